@@ -15,6 +15,9 @@ pub(crate) struct PendingIsr {
     /// Joining members hold the high watermark back from the moment they are proposed; leaving ones until confirmed.
     pub is_expand: bool,
     pub in_flight: bool,
+    /// The members' broker epochs at the first attempt. A retry repeats them, so that the controller refuses a broker that
+    /// has restarted since, possibly with an empty disk (KIP-903).
+    pub broker_epochs: Vec<i64>,
 }
 
 /// What to ask the controller for.
@@ -67,7 +70,7 @@ impl Partition {
             return None;
         }
         let is_new = matches!(&self.role, Role::Leader(leader) if leader.pending.is_none());
-        let proposal = match &self.role {
+        let mut proposal = match &self.role {
             Role::Leader(leader) => match &leader.pending {
                 Some(pending) if pending.in_flight => return None,
                 Some(pending) => pending.clone(),
@@ -79,7 +82,11 @@ impl Partition {
         let Role::Leader(leader) = &mut self.role else { return None };
         let epoch_of =
             |id: i32| if id == local { -1 } else { leader.followers.get(&id).map_or(-1, |f| f.broker_epoch) };
-        let isr = proposal.isr.iter().map(|id| (*id, broker_epoch(*id).unwrap_or_else(|| epoch_of(*id)))).collect();
+        if is_new {
+            proposal.broker_epochs =
+                proposal.isr.iter().map(|id| broker_epoch(*id).unwrap_or_else(|| epoch_of(*id))).collect();
+        }
+        let isr = proposal.isr.iter().copied().zip(proposal.broker_epochs.iter().copied()).collect();
         let leaving = self.state.isr.iter().filter(|id| is_new && !proposal.isr.contains(id));
         let late = leaving.filter_map(|id| Some(leader.followers.get(id)?.late(*id, end, leader.since_ms(), now)));
         let late = late.collect();
@@ -100,7 +107,7 @@ impl Partition {
             let mut isr = self.state.isr.clone();
             isr.extend(&joining);
             tracing::info!(topic = %self.topic, partition = self.key.1, from = ?self.state.isr, to = ?isr, "ISR is to grow: caught up");
-            return Some(PendingIsr { isr, is_expand: true, in_flight: false });
+            return Some(PendingIsr { isr, is_expand: true, in_flight: false, broker_epochs: Vec::new() });
         }
         let lag = self.settings.lag_time_max_ms;
         let late = |id: &i32| leader.followers.get(id).is_some_and(|f| !f.is_caught_up(end, lag, now));
@@ -112,7 +119,7 @@ impl Partition {
             let follower = leader.followers.get(id).copied().unwrap_or_default();
             tracing::warn!(topic = %self.topic, partition = self.key.1, follower = id, follower_end = follower.log_end, leader_end = end, silent_ms = now.mono_ms.saturating_sub(follower.last_caught_up_ms), lag_time_max_ms = lag, "ISR is to shrink: fell behind");
         }
-        Some(PendingIsr { isr: staying, is_expand: false, in_flight: false })
+        Some(PendingIsr { isr: staying, is_expand: false, in_flight: false, broker_epochs: Vec::new() })
     }
 
     /// Rule 7. The broker must be alive in the metadata and fetch under the epoch it is registered with: a fetch of

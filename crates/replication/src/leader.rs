@@ -11,7 +11,7 @@ use crate::read::ReadRequest;
 /// What the leader knows of one follower. Its data is what its next fetch asks from: a fetch acknowledges (rule 3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Follower {
-    /// −1 until it has fetched in this epoch.
+    /// −1 until it has fetched in this epoch, and again once the leader has discarded its position.
     pub log_end: i64,
     pub log_start: i64,
     /// The last time at which it had everything there was.
@@ -47,9 +47,14 @@ impl Leader {
         }
     }
 
-    /// Whoever joins the ISR has its time to fetch like those who were in it: it may have joined below the log's end,
-    /// with its first fetch, and then nothing is known of when it last had everything.
+    /// The ISR has changed. A new member gets the full lag time, because it may have joined below the log end with its
+    /// first fetch. A member that has left must fetch again before it can rejoin (rule 7).
     pub(crate) fn admit(&mut self, before: &[i32], isr: &[i32], now: Now) {
+        for id in before.iter().filter(|id| !isr.contains(id)) {
+            if let Some(follower) = self.followers.get_mut(id) {
+                follower.log_end = -1;
+            }
+        }
         for id in isr.iter().filter(|id| !before.contains(id)) {
             if let Some(follower) = self.followers.get_mut(id) {
                 follower.last_caught_up_ms = follower.last_caught_up_ms.max(now.mono_ms);
@@ -117,7 +122,7 @@ impl Follower {
         let has_fetched = self.last_fetch_ms > i64::MIN;
         Late {
             id,
-            log_end: has_fetched.then_some(self.log_end),
+            log_end: (self.log_end >= 0).then_some(self.log_end),
             leader_end,
             behind_ms: now.mono_ms - self.last_caught_up_ms.max(since_ms),
             last_fetch_ms: has_fetched.then(|| now.mono_ms - self.last_fetch_ms),
@@ -157,6 +162,24 @@ impl Partition {
     /// This leader knows nothing yet of what the follower has.
     pub fn is_unheard(&self, id: i32) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.followers.get(&id).is_some_and(|f| f.log_end < 0))
+    }
+
+    /// Rule 7: discards the position of each follower outside the ISR that has stopped fetching or whose log is offline.
+    /// Returns whether there was one.
+    pub fn discard_stale_positions(&mut self, is_offline: impl Fn(i32) -> bool, now: Now) -> bool {
+        let Role::Leader(leader) = &mut self.role else { return false };
+        let proposed = leader.pending.as_ref().map_or(&[][..], |pending| &pending.isr);
+        let mut any = false;
+        for (id, follower) in &mut leader.followers {
+            if follower.log_end < 0 || self.state.isr.contains(id) || proposed.contains(id) {
+                continue;
+            }
+            if now.mono_ms.saturating_sub(follower.last_fetch_ms) > self.settings.lag_time_max_ms || is_offline(*id) {
+                follower.log_end = -1;
+                any = true;
+            }
+        }
+        any
     }
 
     pub(crate) fn before_append(&mut self, now: Now) {

@@ -205,6 +205,48 @@ fn an_idle_follower_is_not_late_when_records_come() {
     assert_eq!(change.isr, vec![(1, 1)]);
 }
 
+/// Returns leader 1 with min.insync.replicas=2, and follower 2, which has fetched its only record under broker epoch 7.
+fn leader_and_follower(isr: &[i32]) -> (Partition, Partition) {
+    let (mut one, mut two) = (replica(1, 2), replica(2, 2));
+    for p in [&mut one, &mut two] {
+        p.apply(state(1, 0, 0, isr), at(0)).expect("a memory disk");
+    }
+    append(&mut one, "a", at(1)).expect("leads");
+    fetch(&mut one, &mut two, 2, 7, at(2));
+    fetch(&mut one, &mut two, 2, 7, at(3));
+    (one, two)
+}
+
+#[test]
+fn a_follower_that_left_the_isr_must_fetch_before_it_rejoins() {
+    let (mut one, mut two) = leader_and_follower(&[1, 2]);
+    append(&mut one, "b", at(4)).expect("leads");
+    let later = at(2 * LAG_MS);
+    assert_eq!(one.poll_isr(&|_| Some(7), later).expect("the follower is late").isr, [(1, 7)]);
+    one.on_altered(0, AlterOutcome::Altered { leader: 1, leader_epoch: 0, isr: vec![1], partition_epoch: 1 }, later);
+    assert_eq!(one.poll_isr(&|_| Some(7), later), None);
+    fetch(&mut one, &mut two, 2, 7, later);
+    assert_eq!(one.poll_isr(&|_| Some(7), later).expect("the follower is back").isr, [(1, 7), (2, 7)]);
+}
+
+#[test]
+fn a_stale_position_admits_no_follower() {
+    for (is_offline, now) in [(false, at(2 * LAG_MS)), (true, at(4))] {
+        let (mut one, _) = leader_and_follower(&[1, 3]);
+        assert!(!one.discard_stale_positions(|_| false, at(4)));
+        assert!(one.discard_stale_positions(|_| is_offline, now));
+        assert!(one.poll_isr(&|_| Some(7), now).is_none_or(|change| !change.isr.contains(&(2, 7))));
+    }
+}
+
+#[test]
+fn a_retried_expansion_does_not_vouch_for_a_restarted_broker() {
+    let (mut one, _) = leader_and_follower(&[1, 3]);
+    let first = one.poll_isr(&|_| Some(7), at(4)).expect("the follower has caught up");
+    one.on_altered(0, AlterOutcome::Lost, at(5));
+    assert_eq!(one.poll_isr(&|id| Some(if id == 2 { 8 } else { 7 }), at(1_000)), Some(first));
+}
+
 #[test]
 fn a_session_speaks_of_what_changed() {
     let mut sessions = FetchSessions::new(1);

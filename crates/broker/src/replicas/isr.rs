@@ -42,6 +42,12 @@ impl Replicas {
             let serves =
                 |b: &&BrokerRegistration| b.is_active() && b.has_online(state.and_then(|p| p.directory_of(b.id)));
             let broker_epoch = |id: i32| image.brokers.get(&id).filter(serves).map(|b| b.epoch);
+            let is_offline =
+                |id: i32| image.brokers.get(&id).is_some_and(|b| !b.has_online(state.and_then(|p| p.directory_of(id))));
+            if replica.partition.discard_stale_positions(is_offline, world.now) {
+                // An incremental fetch omits an idle partition. The session's next response restores the position.
+                self.sessions.touch(key);
+            }
             let Some(change) = replica.partition.poll_isr(&broker_epoch, world.now) else {
                 if replica.partition.isr_retry_ms() < i64::MAX {
                     self.isr_candidates.insert(key);
