@@ -125,6 +125,9 @@ impl Controller {
         }
         let is_eligible = |r: &BrokerState| {
             let registration = self.image.brokers.get(&r.broker_id);
+            // DIFFERS: Kafka lets a replica join the ISR while its directory is offline or lost.
+            let is_member = partition.isr.contains(&r.broker_id);
+            let registration = registration.filter(|b| is_member || b.has_online(partition.directory_of(b.id)));
             registration.is_some_and(|b| b.is_active() && (r.broker_epoch == -1 || r.broker_epoch == b.epoch))
         };
         if isr.iter().all(is_eligible) { Ok(()) } else { Err(ErrorCode::IneligibleReplica) }

@@ -47,6 +47,11 @@ impl Controller {
         let mut record = register_broker_record(request, self.image.metadata_version().has_directories());
         let mut records: Vec<Record> = Vec::new();
         let is_same = same.is_some();
+        // Only the epoch that the broker wrote down when it stopped cleanly proves that nothing it acknowledged was lost
+        // (KIP-966).
+        let is_clean = existing
+            .is_some_and(|b| b.epoch == request.previous_broker_epoch || names_as_intact(request, b.incarnation));
+        let is_restart = existing.is_some() && !is_same;
         match same {
             Some(old) => {
                 record.fenced = old.fenced;
@@ -55,12 +60,7 @@ impl Controller {
             }
             None => {
                 record.broker_epoch = offset_next;
-                // Only the epoch that the broker wrote down when it stopped cleanly proves that nothing it
-                // acknowledged was lost (KIP-966).
-                let is_clean = existing.is_some_and(|b| {
-                    b.epoch == request.previous_broker_epoch || names_as_intact(request, b.incarnation)
-                });
-                records = self.replicas_restarted(broker, is_clean);
+                records = self.replicas_restarted(broker, is_clean, &record.log_dirs);
                 self.postpone_unclean_elections(now);
             }
         }
@@ -75,6 +75,9 @@ impl Controller {
             self.sessions.replace(broker, broker_epoch, register_offset);
         }
         let records = self.emit(records);
+        if is_restart {
+            self.note_restart(broker, is_clean);
+        }
         tracing::info!(broker, epoch = broker_epoch, amended = is_same, "broker registered");
         ControllerResult { records, response: BrokerRegistrationResponse { broker_epoch, ..Default::default() } }
     }
@@ -153,6 +156,7 @@ impl Controller {
             return refused(BrokerHeartbeatResponse { error_code: error.code(), ..Default::default() });
         }
         self.sessions.heard(broker, now);
+        let is_first = self.store_log_ends(request, now);
         let current = self.control_state(broker);
         let next = self.next_control_state(current, request);
         let mut records = Vec::new();
@@ -167,6 +171,8 @@ impl Controller {
         let mut encoded = self.emit(records);
         let directories = self.directory_changes(request);
         encoded.extend(self.emit(directories));
+        let elections = self.recovery_elections(broker, is_first);
+        encoded.extend(self.emit(elections));
         let end_offset = offset_next + encoded.len() as i64 - 1;
         let session = self.sessions.get_mut(broker).expect("a registered broker has a session");
         session.metadata_offset = request.current_metadata_offset;
@@ -328,6 +334,7 @@ impl Controller {
         records.push(MetadataRecord::UnregisterBroker(record));
         self.sessions.remove(broker);
         let records = self.emit(records);
+        self.note_restart(broker, false);
         let response = UnregisterBrokerResponse { error_message: None, ..Default::default() };
         ControllerResult { records, response }
     }

@@ -6,6 +6,7 @@ use protocol::messages::*;
 use protocol::wire::Uuid;
 
 use super::{Controller, ControllerResult, Record, refused};
+use crate::image::DIRECTORY_LOST;
 
 impl Controller {
     pub fn assign_replicas_to_dirs(
@@ -22,13 +23,13 @@ impl Controller {
         }
         let mut records = Vec::new();
         let mut directories = Vec::with_capacity(request.directories.len());
-        let mut lost = Vec::new();
         for directory in &request.directories {
             let mut answer = DirectoryData { id: directory.id, ..Default::default() };
             for topic in &directory.topics {
                 let mut partitions = Vec::with_capacity(topic.partitions.len());
                 for partition in &topic.partitions {
                     let number = partition.partition_index;
+                    self.recovery.forget_report(broker, (topic.topic_id, number));
                     let assigned = self.assign_replica(broker, directory.id, topic.topic_id, number);
                     let error_code = match assigned {
                         Ok(record) => {
@@ -41,14 +42,8 @@ impl Controller {
                 }
                 answer.topics.push(TopicData { topic_id: topic.topic_id, partitions, ..Default::default() });
             }
-            // A broker assigns replicas to a directory that it has no more to say that they are lost.
-            if !self.image.brokers[&broker].has_online(Some(directory.id)) {
-                lost.push(directory.id);
-            }
             directories.push(answer);
         }
-        let offline = self.replicas_offline(broker, &lost);
-        records.extend(self.emit(offline));
         ControllerResult { records, response: AssignReplicasToDirsResponse { directories, ..Default::default() } }
     }
 
@@ -66,6 +61,16 @@ impl Controller {
         }
         let mut change = self.change(topic, number, partition);
         change.directory = Some((broker, directory));
+        let registration = &self.image.brokers[&broker];
+        if !registration.has_online(Some(directory)) {
+            change.isr.retain(|r| *r != broker);
+            // A failed directory may return intact. A replica that is reported as lost may be damaged.
+            change.unclean = (directory == DIRECTORY_LOST).then_some(broker);
+        } else if !registration.has_online(partition.directory_of(broker)) {
+            // DIFFERS: Kafka keeps a replica eligible when it moves out of a missing directory. The broker had no log to
+            // copy from, so the replica may lead with an empty one.
+            change.replace_log(broker);
+        }
         Ok(change.build().map(MetadataRecord::PartitionChange))
     }
 

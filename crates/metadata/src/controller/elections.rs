@@ -10,7 +10,7 @@ use super::{ApiError, Controller, ControllerResult, RECORDS_MAX_PER_OPERATION, R
 use crate::image::Partition;
 
 impl Controller {
-    fn partitions<'a>(
+    pub(super) fn partitions<'a>(
         &'a self,
         wanted: impl Fn(&Partition) -> bool + 'a,
     ) -> impl Iterator<Item = (Uuid, i32, &'a Partition)> {
@@ -21,6 +21,7 @@ impl Controller {
     /// The change of a partition as it stands, unclean elections allowed if its topic allows them.
     pub(super) fn change<'a>(&'a self, topic: Uuid, number: i32, partition: &'a Partition) -> PartitionChange<'a> {
         let mut change = PartitionChange::new(&self.image, topic, number, partition, self.effective_min_isr(topic));
+        change.recovery = Some(&self.recovery);
         let name = self.image.topics.get(&topic).map_or("", |t| t.name.as_str());
         if self.unclean_election_is_enabled(name) {
             change.election = Election::Unclean;
@@ -64,19 +65,23 @@ impl Controller {
         self.updates(self.partitions(|p| !p.has_leader()), |change| change.unfenced = Some(broker))
     }
 
-    /// A new incarnation of the broker registers. If the old one did not stop cleanly it may have lost records that it
-    /// had acknowledged: with ELR it leaves the eligible replicas too.
-    pub(super) fn replicas_restarted(&self, broker: i32, is_clean: bool) -> Vec<Record> {
-        if is_clean {
-            return self.replicas_missed(broker);
-        }
-        if !self.image.elr_is_on() {
-            return self.replicas_fenced(broker);
-        }
-        let holds = self.partitions(|p| p.isr.contains(&broker) || p.elr.contains(&broker));
-        self.updates(holds, |change| {
+    /// A new incarnation of the broker registers with these directories. After an unclean shutdown it may lack records that
+    /// it has acknowledged, so it leaves the ELR as well as the ISR (rule 16).
+    pub(super) fn replicas_restarted(&self, broker: i32, is_clean: bool, directories: &[Uuid]) -> Vec<Record> {
+        let before = self.image.brokers.get(&broker).map_or(&[][..], |b| &b.log_dirs);
+        let lacks_directory = before.iter().any(|directory| !directories.contains(directory));
+        self.updates(self.partitions(|p| p.isr.contains(&broker) || p.elr.contains(&broker)), |change| {
             change.isr.retain(|r| *r != broker);
-            change.unclean = Some(broker);
+            change.fenced = Some(broker);
+            match is_clean {
+                true => change.election = Election::Online,
+                false => change.unclean = Some(broker),
+            }
+            // A replica that is assigned to the missing directory cannot lead until the directory returns or the broker
+            // assigns another one. A replica without an assignment may have been in that directory, too.
+            if lacks_directory && change.directory_of(broker).is_none_or(|directory| directory.is_reserved()) {
+                change.replace_log(broker);
+            }
         })
     }
 

@@ -27,6 +27,7 @@ mod scram;
 mod sessions;
 mod tokens;
 mod topics;
+mod unclean_recovery;
 
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,8 @@ mod tests_levels;
 mod tests_quotas;
 #[cfg(test)]
 mod tests_reassign;
+#[cfg(test)]
+mod tests_recovery;
 #[cfg(test)]
 mod tests_tokens;
 
@@ -56,6 +59,8 @@ pub use quotas::{Bucket, MutationQuota};
 use sessions::Sessions;
 use tokens::{TOKENS_MAX_PER_SWEEP, TokenIndex};
 pub use topics::topic_name_fault;
+use unclean_recovery::UncleanRecovery;
+pub use unclean_recovery::{LogEnd, LogEndReport};
 
 use crate::config::NodeConfig;
 use crate::features::MetadataVersion;
@@ -107,6 +112,7 @@ pub struct Controller {
     settings: ControllerSettings,
     image: MetadataImage,
     sessions: Sessions,
+    recovery: UncleanRecovery,
     rng: fastrand::Rng,
     no_op_at_ms: i64,
     rebalance_at_ms: i64,
@@ -128,6 +134,7 @@ impl Controller {
     ) -> (Controller, Vec<Vec<u8>>) {
         let mut controller = Controller {
             sessions: Sessions::activate(&image, settings.node.broker_session_timeout_ms, now),
+            recovery: UncleanRecovery::default(),
             image,
             rng: fastrand::Rng::with_seed(seed),
             no_op_at_ms: now.mono_ms + settings.node.metadata_max_idle_interval_ms,

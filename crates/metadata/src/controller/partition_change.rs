@@ -4,6 +4,7 @@
 use protocol::messages::PartitionChangeRecord;
 use protocol::wire::Uuid;
 
+use super::unclean_recovery::{Candidates, UncleanRecovery};
 use crate::features::MetadataVersion;
 use crate::image::{DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, MetadataImage, NO_LEADER, Partition};
 
@@ -44,6 +45,10 @@ pub(super) struct PartitionChange<'a> {
     pub fenced: Option<i32>,
     /// Stopped without writing down that it was clean: what it has cannot be trusted.
     pub unclean: Option<i32>,
+    /// See [`PartitionChange::replace_log`].
+    replaced: Option<i32>,
+    /// Without it the change elects only from the ISR and the ELR.
+    pub recovery: Option<&'a UncleanRecovery>,
 }
 
 impl<'a> PartitionChange<'a> {
@@ -73,7 +78,42 @@ impl<'a> PartitionChange<'a> {
             unfenced: None,
             fenced: None,
             unclean: None,
+            replaced: None,
+            recovery: None,
         }
+    }
+
+    /// Rule 16: the replica's log may be a new, empty one. The replica loses its place in the ISR, in the ELR and as the
+    /// last known leader, unless it is the only replica.
+    pub fn replace_log(&mut self, replica: i32) {
+        if self.replicas.len() > 1 {
+            self.isr.retain(|r| *r != replica);
+            self.replaced = Some(replica);
+            if self.partition.leader == replica {
+                self.fenced = Some(replica);
+            }
+        }
+    }
+
+    /// Returns the replica's directory after this change.
+    pub fn directory_of(&self, replica: i32) -> Option<Uuid> {
+        match self.directory {
+            Some((broker, directory)) if broker == replica => Some(directory),
+            _ => self.partition.directory_of(replica),
+        }
+    }
+
+    /// Without ELR the last member stays in the ISR for as long as it has its log.
+    fn may_empty_isr(&self) -> bool {
+        self.is_elr_on || self.partition.isr.iter().all(|r| self.replaced == Some(*r))
+    }
+
+    fn is_isr_suspect(&self) -> bool {
+        self.recovery.is_some_and(|recovery| recovery.is_isr_suspect((self.topic, self.number), self.partition))
+    }
+
+    fn is_log_online(&self, replica: i32) -> bool {
+        self.image.brokers.get(&replica).is_some_and(|broker| broker.has_online(self.directory_of(replica)))
     }
 
     /// The record, if anything changes.
@@ -94,7 +134,7 @@ impl<'a> PartitionChange<'a> {
         if self.elr != old.elr {
             record.eligible_leader_replicas = Some(self.elr.clone());
         }
-        if record.isr.is_none() && (!self.isr.is_empty() || self.is_elr_on) && self.isr != old.isr {
+        if record.isr.is_none() && (!self.isr.is_empty() || self.may_empty_isr()) && self.isr != old.isr {
             record.isr = Some(self.isr.clone());
         }
         if self.level.bumps_epoch_on_shrink() && record.leader == LEADER_UNCHANGED {
@@ -127,6 +167,11 @@ impl<'a> PartitionChange<'a> {
         if self.adding.iter().any(|r| !isr.contains(r)) {
             return;
         }
+        // DIFFERS: Kafka completes a reassignment on the strength of an ISR member whose log is offline or may have lost
+        // records, and the replicas that leave delete theirs.
+        if self.is_isr_suspect() || !isr.iter().all(|r| self.is_log_online(*r)) {
+            return;
+        }
         // With fewer replicas afterwards, all that remain must be in sync first, or the ISR would shrink for nothing.
         if self.adding.len() < self.removing.len() && replicas.iter().any(|r| !isr.contains(r)) {
             return;
@@ -155,7 +200,7 @@ impl<'a> PartitionChange<'a> {
         let mut candidates: Vec<i32> = self.elr.iter().chain(&self.partition.isr).copied().collect();
         candidates.sort_unstable();
         candidates.dedup();
-        candidates.retain(|r| !self.isr.contains(r) && self.unclean != Some(*r));
+        candidates.retain(|r| !self.isr.contains(r) && self.unclean != Some(*r) && self.replaced != Some(*r));
         // DIFFERS: Kafka keeps replicas that a completed reassignment has removed, and may elect one of them, which has
         // deleted its log by then.
         candidates.retain(|r| self.replicas.contains(r));
@@ -200,16 +245,12 @@ impl<'a> PartitionChange<'a> {
         if let Some(online) = self.replicas.iter().find(|r| self.is_eligible(**r)) {
             return (*online, false);
         }
-        if let Some(last) = self.last_known_leader() {
-            return (last, true);
-        }
-        let any = self.replicas.iter().find(|r| self.election == Election::Unclean && self.is_acceptable(**r));
-        any.map_or((NO_LEADER, false), |any| (*any, true))
+        self.unclean_candidate().map_or((NO_LEADER, false), |replica| (replica, !self.isr.contains(&replica)))
     }
 
     fn is_eligible(&self, replica: i32) -> bool {
         let is_in_sync = self.isr.contains(&replica) || (self.isr.is_empty() && self.elr.contains(&replica));
-        is_in_sync && self.is_acceptable(replica)
+        is_in_sync && !self.is_isr_suspect() && self.is_acceptable(replica)
     }
 
     /// Alive, and with its directory online (`LeaderAcceptor`).
@@ -222,18 +263,32 @@ impl<'a> PartitionChange<'a> {
         if is_fenced || broker.in_controlled_shutdown {
             return false;
         }
-        broker.has_online(self.partition.directory_of(replica))
+        broker.has_online(self.directory_of(replica))
     }
 
-    /// With nobody in ISR and ELR the one that led last is the best there is (KIP-966, balanced recovery).
-    fn last_known_leader(&self) -> Option<i32> {
-        if !self.is_elr_on || !self.isr.is_empty() || !self.elr.is_empty() {
+    /// Returns the replica with the most complete log, if an unclean election is allowed or an unclean recovery can decide.
+    fn unclean_candidate(&self) -> Option<i32> {
+        let recovery = self.recovery?;
+        let is_suspect = self.is_isr_suspect();
+        let needs_recovery = is_suspect || (self.isr.is_empty() && self.elr.is_empty() && self.may_empty_isr());
+        let is_allowed = self.election == Election::Unclean;
+        if !needs_recovery && !is_allowed {
             return None;
         }
-        match self.partition.last_known_elr[..] {
-            [last] if self.is_acceptable(last) && self.replicas.contains(&last) => Some(last),
+        let old = self.partition;
+        let last_leader = match if is_suspect { &old.isr[..] } else { &old.last_known_elr[..] } {
+            _ if old.has_leader() => Some(old.leader),
+            [last] => Some(*last),
             _ => None,
-        }
+        };
+        let candidates = Candidates {
+            available: self.replicas.iter().copied().filter(|r| self.is_acceptable(*r)).collect(),
+            is_any_absent: self.replicas.iter().any(|r| self.image.brokers.contains_key(r) && !self.is_acceptable(*r)),
+            last_leader: last_leader.filter(|last| self.replaced != Some(*last)),
+        };
+        let key = (self.topic, self.number);
+        let may_elect = is_allowed || recovery.can_decide(key, old.leader_epoch, &candidates);
+        recovery.best(key, old.leader_epoch, &candidates).filter(|_| may_elect)
     }
 
     fn update_last_known_leader(&self, record: &mut PartitionChangeRecord) {
@@ -241,9 +296,11 @@ impl<'a> PartitionChange<'a> {
         if !self.is_elr_on {
             return;
         }
-        if record.leader == NO_LEADER && old.last_known_elr.is_empty() && old.has_leader() {
+        let is_replaced = |replica: &i32| self.replaced == Some(*replica);
+        if record.leader == NO_LEADER && old.last_known_elr.is_empty() && old.has_leader() && !is_replaced(&old.leader)
+        {
             record.last_known_elr = Some(vec![old.leader]);
-        } else if record.leader >= 0 && !old.last_known_elr.is_empty() {
+        } else if !old.last_known_elr.is_empty() && (record.leader >= 0 || old.last_known_elr.iter().any(is_replaced)) {
             record.last_known_elr = Some(Vec::new());
         }
     }
@@ -251,10 +308,7 @@ impl<'a> PartitionChange<'a> {
     fn update_assignment(&self, record: &mut PartitionChangeRecord) {
         let old = self.partition;
         if self.level.has_directories() {
-            let directory = |replica: &i32| match self.directory {
-                Some((broker, directory)) if broker == *replica => directory,
-                _ => old.directory_of(*replica).unwrap_or_else(|| default_directory(self.image, *replica)),
-            };
+            let directory = |r: &i32| self.directory_of(*r).unwrap_or_else(|| default_directory(self.image, *r));
             let directories: Vec<Uuid> = self.replicas.iter().map(directory).collect();
             if directories != old.directories {
                 record.directories = Some(directories);

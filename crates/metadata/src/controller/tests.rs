@@ -37,8 +37,8 @@ pub(super) struct Cluster {
     pub controller: Controller,
     pub committed: MetadataImage,
     pub log: Vec<Vec<u8>>,
-    now_ms: i64,
-    incarnations: u8,
+    pub now_ms: i64,
+    pub incarnations: u8,
 }
 
 impl Cluster {

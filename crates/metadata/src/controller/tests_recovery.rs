@@ -1,0 +1,176 @@
+//! Elections after a replica may have lost records, with and without ELR.
+
+use protocol::error::ErrorCode;
+use protocol::messages::assign_replicas_to_dirs_request::{DirectoryData, PartitionData, TopicData};
+use protocol::messages::*;
+use protocol::wire::Uuid;
+
+use super::tests::Cluster;
+use super::unclean_recovery::RECOVERY_TIMEOUT_MS;
+use super::{LogEnd, LogEndReport};
+use crate::image::{DIRECTORY_LOST, NO_LEADER};
+
+const NEW_DIRECTORY: Uuid = Uuid([200; 16]);
+
+fn directory(broker: i32) -> Uuid {
+    Uuid([100 + broker as u8; 16])
+}
+
+/// Returns a cluster with the topic `t`, and the replicas of its partition. The first replica leads.
+fn with_topic<const N: usize>(has_elr: bool, min_isr: &str) -> (Cluster, [i32; N]) {
+    let mut cluster = Cluster::of_three();
+    if !has_elr {
+        let off = FeatureLevelRecord { name: "eligible.leader.replicas.version".into(), ..Default::default() };
+        let records = cluster.controller.emit(vec![MetadataRecord::FeatureLevel(off)]);
+        cluster.append(records);
+    }
+    assert_eq!(cluster.committed.elr_is_on(), has_elr);
+    cluster.create("t", 1, N as i16, &[("min.insync.replicas", min_isr)]);
+    let replicas = cluster.partition("t").replicas.try_into().expect("N replicas");
+    (cluster, replicas)
+}
+
+/// The follower stops, then the leader.
+fn stopped(has_elr: bool, min_isr: &str) -> (Cluster, [i32; 2]) {
+    let (mut cluster, [leader, follower]) = with_topic(has_elr, min_isr);
+    cluster.kill(follower);
+    cluster.kill(leader);
+    (cluster, [leader, follower])
+}
+
+impl Cluster {
+    fn restart_with(&mut self, broker: i32, is_clean: bool, directory: Uuid) {
+        self.incarnations += 1;
+        let mut request = Self::registration(broker, self.incarnations, if is_clean { self.epoch(broker) } else { -1 });
+        request.log_dirs = vec![directory];
+        self.register(&request).expect("registered");
+    }
+
+    /// Sends a heartbeat with a log end, or without one as Apache Kafka does. Returns the leader.
+    fn report(&mut self, broker: i32, end: Option<(i32, i64)>) -> i32 {
+        let (partition, leader_epoch) = ((self.committed.topic_ids["t"], 0), self.partition("t").leader_epoch);
+        let report = end.map(|(epoch, offset)| LogEndReport { partition, leader_epoch, end: LogEnd { epoch, offset } });
+        self.heartbeat(broker, |r| r.unknown_tags = report.map(|r| LogEndReport::encode_all([r])).unwrap_or_default());
+        self.partition("t").leader
+    }
+
+    /// Returns the leader.
+    fn assign_directory(&mut self, broker_id: i32, id: Uuid) -> i32 {
+        let topic_id = self.committed.topic_ids["t"];
+        let topics = vec![TopicData { topic_id, partitions: vec![PartitionData::default()], ..Default::default() }];
+        let directories = vec![DirectoryData { id, topics, ..Default::default() }];
+        let broker_epoch = self.epoch(broker_id);
+        let request = AssignReplicasToDirsRequest { broker_id, broker_epoch, directories, ..Default::default() };
+        let result = self.controller.assign_replicas_to_dirs(&request);
+        self.append(result.records);
+        self.partition("t").leader
+    }
+}
+
+#[test]
+fn a_replica_whose_directory_is_gone_waits_for_the_others() {
+    for (has_elr, min_isr) in [(true, "2"), (true, "1"), (false, "1")] {
+        for (is_clean, follower_end) in [(true, Some((0, 5))), (false, Some((0, 5))), (true, None)] {
+            let (mut cluster, [leader, follower]) = stopped(has_elr, min_isr);
+            cluster.restart_with(leader, is_clean, NEW_DIRECTORY);
+            assert_eq!(cluster.report(leader, Some((-1, 0))), NO_LEADER);
+            assert_eq!(cluster.assign_directory(leader, NEW_DIRECTORY), NO_LEADER);
+            for _ in 0..2 {
+                cluster.now_ms += RECOVERY_TIMEOUT_MS;
+                assert_eq!(cluster.report(leader, Some((-1, 0))), NO_LEADER);
+            }
+            cluster.restart_with(follower, true, directory(follower));
+            assert_eq!(cluster.report(follower, follower_end), follower);
+        }
+    }
+}
+
+#[test]
+fn a_replica_whose_directory_returns_leads_again() {
+    let (mut cluster, [leader, _]) = stopped(true, "2");
+    cluster.restart_with(leader, true, NEW_DIRECTORY);
+    cluster.restart_with(leader, true, directory(leader));
+    assert_eq!(cluster.report(leader, None), leader);
+}
+
+#[test]
+fn the_most_complete_log_leads_after_an_unclean_shutdown() {
+    let ends =
+        [(Some((1, 11)), true), (Some((1, 10)), true), (Some((1, 9)), false), (Some((0, 99)), false), (None, false)];
+    for has_elr in [true, false] {
+        for (follower_end, follower_wins) in ends {
+            let (mut cluster, [leader, follower]) = stopped(has_elr, "1");
+            cluster.restart_with(leader, false, directory(leader));
+            assert_eq!(cluster.report(leader, Some((1, 10))), NO_LEADER);
+            cluster.restart_with(follower, true, directory(follower));
+            let winner = if follower_wins { follower } else { leader };
+            assert_eq!(cluster.report(follower, follower_end), winner, "{has_elr} {follower_end:?}");
+            assert_eq!(cluster.partition("t").isr, [winner]);
+        }
+    }
+}
+
+#[test]
+fn the_last_leader_stops_waiting_for_an_absent_replica() {
+    for has_elr in [true, false] {
+        let (mut cluster, [leader, _]) = stopped(has_elr, "1");
+        cluster.restart_with(leader, false, directory(leader));
+        assert_eq!(cluster.report(leader, Some((1, 10))), NO_LEADER);
+        cluster.now_ms += RECOVERY_TIMEOUT_MS;
+        assert_eq!(cluster.report(leader, Some((1, 10))), leader);
+    }
+}
+
+/// The JVM broker's log may be empty, or an operator may have copied it to the new directory.
+#[test]
+fn an_operator_decides_when_logs_cannot_be_compared() {
+    let (mut cluster, [leader, follower]) = stopped(true, "1");
+    cluster.restart_with(leader, true, NEW_DIRECTORY);
+    cluster.assign_directory(leader, NEW_DIRECTORY);
+    cluster.report(leader, None);
+    cluster.restart_with(follower, true, directory(follower));
+    assert_eq!(cluster.report(follower, Some((0, 5))), NO_LEADER);
+    let request = ElectLeadersRequest { election_type: 1, topic_partitions: None, ..Default::default() };
+    let result = cluster.controller.elect_leaders(&request);
+    cluster.append(result.records);
+    assert_eq!(cluster.partition("t").leader, follower);
+}
+
+#[test]
+fn a_lost_replica_is_neither_in_sync_nor_eligible() {
+    for has_elr in [true, false] {
+        let (mut cluster, [leader, follower]) = with_topic(has_elr, "2");
+        assert_eq!(cluster.assign_directory(leader, DIRECTORY_LOST), follower);
+        assert_eq!((cluster.partition("t").isr, cluster.partition("t").elr), (vec![follower], vec![]));
+        assert_eq!(cluster.alter_isr("t", &[follower, leader]), ErrorCode::IneligibleReplica);
+        cluster.kill(follower);
+        assert_eq!(cluster.assign_directory(leader, directory(leader)), NO_LEADER);
+    }
+}
+
+#[test]
+fn a_sole_replica_leads_again_once_it_has_a_directory() {
+    for has_elr in [true, false] {
+        let (mut cluster, [only]) = with_topic(has_elr, "1");
+        assert_eq!(cluster.assign_directory(only, DIRECTORY_LOST), NO_LEADER);
+        assert_eq!(cluster.assign_directory(only, directory(only)), only);
+        cluster.kill(only);
+        cluster.restart_with(only, false, NEW_DIRECTORY);
+        assert_eq!(cluster.report(only, None), NO_LEADER);
+        assert_eq!(cluster.assign_directory(only, NEW_DIRECTORY), only);
+    }
+}
+
+#[test]
+fn a_reassignment_keeps_the_old_replica_until_every_new_one_is_in_sync() {
+    let (mut cluster, [old]) = with_topic(true, "1");
+    let new = [old % 3 + 1, (old + 1) % 3 + 1];
+    cluster.reassign("t", Some(&new));
+    cluster.alter_isr("t", &[old, new[0]]);
+    cluster.assign_directory(new[0], DIRECTORY_LOST);
+    cluster.alter_isr("t", &[old, new[1]]);
+    cluster.alter_isr("t", &[old, new[0], new[1]]);
+    assert_eq!(cluster.assign_directory(new[0], directory(new[0])), old);
+    cluster.alter_isr("t", &[old, new[0], new[1]]);
+    assert_eq!(cluster.partition("t").replicas, new);
+}

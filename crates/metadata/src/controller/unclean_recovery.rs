@@ -1,0 +1,210 @@
+//! Unclean recovery (KIP-966): the election for a partition in which no replica is known to be complete.
+//!
+//! DIFFERS: Kafka elects the last leader as soon as it returns, even with an empty disk, and the other replicas truncate
+//! their logs to match. Here brokers report the log ends of leaderless partitions, and the most complete log wins.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord};
+use protocol::time::Now;
+use protocol::wire::{UnknownTags, Uuid};
+
+use super::partition_change::Election;
+use super::{Controller, Record};
+use crate::image::Partition;
+
+/// A tagged field of BrokerHeartbeat that holds [`LogEndReport`]s. Zwirn always sends it, and Kafka ignores it.
+const LOG_ENDS_TAG: u32 = 0x5a57;
+const REPORT_BYTES: usize = 36;
+/// After an unclean shutdown, the last leader waits this long for absent replicas.
+pub(super) const RECOVERY_TIMEOUT_MS: i64 = 5 * 60_000;
+
+type PartitionKey = (Uuid, i32);
+
+/// The greater of two log ends belongs to the more complete log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogEnd {
+    /// The latest leader epoch in the log, or −1.
+    pub epoch: i32,
+    pub offset: i64,
+}
+
+/// A broker's log end for a leaderless partition. The log cannot grow while `leader_epoch` lasts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogEndReport {
+    pub partition: PartitionKey,
+    pub leader_epoch: i32,
+    pub end: LogEnd,
+}
+
+impl LogEndReport {
+    /// Returns the tagged fields of a heartbeat that carries these reports.
+    pub fn encode_all(reports: impl IntoIterator<Item = LogEndReport>) -> UnknownTags {
+        let mut bytes = Vec::new();
+        for LogEndReport { partition: (topic, number), leader_epoch, end } in reports {
+            bytes.extend(topic.0);
+            bytes.extend([number, leader_epoch, end.epoch].into_iter().flat_map(i32::to_be_bytes));
+            bytes.extend(end.offset.to_be_bytes());
+        }
+        UnknownTags::one(LOG_ENDS_TAG, &bytes)
+    }
+
+    fn decode(bytes: &[u8]) -> Option<LogEndReport> {
+        let int = |at: usize| Some(i32::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
+        let offset = i64::from_be_bytes(*bytes.get(28..)?.first_chunk()?);
+        let end = LogEnd { epoch: if offset > 0 { int(24)? } else { -1 }, offset };
+        Some(LogEndReport { partition: (Uuid(*bytes.first_chunk()?), int(16)?), leader_epoch: int(20)?, end })
+    }
+}
+
+struct StoredReport {
+    report: LogEndReport,
+    first_ms: i64,
+    latest_ms: i64,
+}
+
+/// What the controller knows about the log of an available replica, from the least to the most promising.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LogState {
+    Empty,
+    /// A later heartbeat will bring the report.
+    Pending,
+    /// The broker runs Apache Kafka and sends no reports.
+    Unknown,
+    EndsAt(LogEnd),
+}
+
+/// The replicas among which an unclean recovery chooses.
+pub(super) struct Candidates {
+    /// These replicas can lead now. They are in assignment order.
+    pub available: Vec<i32>,
+    /// A registered broker has a replica that is not available.
+    pub is_any_absent: bool,
+    /// `None` if the last leader is unknown or its log was replaced.
+    pub last_leader: Option<i32>,
+}
+
+/// This state is not in the metadata log. A new controller receives the reports with the next heartbeats.
+#[derive(Default)]
+pub(super) struct UncleanRecovery {
+    /// The reports in each broker's latest heartbeat, or `None` if it lacked the tagged field.
+    reports: BTreeMap<i32, Option<BTreeMap<PartitionKey, StoredReport>>>,
+    /// These brokers last registered after an unclean shutdown.
+    unclean_brokers: BTreeSet<i32>,
+    /// Without ELR the last ISR member stays in the ISR after an unclean shutdown. The value is the leader epoch in which
+    /// that happened.
+    suspect_isrs: BTreeMap<PartitionKey, i32>,
+}
+
+impl UncleanRecovery {
+    pub fn is_isr_suspect(&self, key: PartitionKey, partition: &Partition) -> bool {
+        self.suspect_isrs.get(&key) == Some(&partition.leader_epoch)
+    }
+
+    pub fn forget_report(&mut self, broker: i32, key: PartitionKey) {
+        if let Some(Some(reports)) = self.reports.get_mut(&broker) {
+            reports.remove(&key);
+        }
+    }
+
+    fn report(&self, broker: i32, key: PartitionKey, leader_epoch: i32) -> Option<&StoredReport> {
+        self.reports.get(&broker)?.as_ref()?.get(&key).filter(|stored| stored.report.leader_epoch == leader_epoch)
+    }
+
+    fn log_state(&self, broker: i32, key: PartitionKey, leader_epoch: i32) -> LogState {
+        match self.report(broker, key, leader_epoch) {
+            Some(stored) if stored.report.end.offset > 0 => LogState::EndsAt(stored.report.end),
+            Some(_) => LogState::Empty,
+            None if matches!(self.reports.get(&broker), Some(None)) => LogState::Unknown,
+            None => LogState::Pending,
+        }
+    }
+
+    /// Rule 17: returns whether the controller knows enough to elect [`UncleanRecovery::best`] without an operator.
+    pub fn can_decide(&self, key: PartitionKey, leader_epoch: i32, candidates: &Candidates) -> bool {
+        let Candidates { available, is_any_absent, last_leader } = candidates;
+        let state = |broker: &i32| self.log_state(*broker, key, leader_epoch);
+        let count = |wanted: LogState| available.iter().filter(|r| state(r) == wanted).count();
+        let has_all = !is_any_absent && (available.len() == 1 || count(LogState::Pending) == 0);
+        let Some(last) = last_leader else {
+            return has_all && (count(LogState::Unknown) == 0 || available.len() - count(LogState::Empty) == 1);
+        };
+        let waited_ms = self.report(*last, key, leader_epoch).map_or(0, |r| r.latest_ms - r.first_ms);
+        available.contains(last) && (has_all || state(last) == LogState::Unknown || waited_ms >= RECOVERY_TIMEOUT_MS)
+    }
+
+    /// Returns the available replica with the most complete log. The last leader gives way only on evidence.
+    pub fn best(&self, key: PartitionKey, leader_epoch: i32, candidates: &Candidates) -> Option<i32> {
+        let state = |broker: i32| self.log_state(broker, key, leader_epoch);
+        let last = candidates.last_leader.filter(|last| candidates.available.contains(last));
+        let may_win = |broker: &i32| match (last.map(state), state(*broker)) {
+            (None | Some(LogState::Empty), _) => true,
+            // A shorter log with a later epoch ends in records that were never committed.
+            (Some(LogState::EndsAt(of_last)), LogState::EndsAt(end)) => end.offset >= of_last.offset,
+            _ => Some(*broker) == last,
+        };
+        let rank = |broker: &i32| {
+            // Of two logs with the same end, the one that was shut down uncleanly may be damaged further down.
+            let is_intact = matches!(state(*broker), LogState::EndsAt(_)) && !self.unclean_brokers.contains(broker);
+            (state(*broker), is_intact, Some(*broker) == last)
+        };
+        candidates.available.iter().copied().rev().filter(may_win).max_by_key(rank)
+    }
+}
+
+impl Controller {
+    /// The image shows that the broker's registration was replaced or removed.
+    pub(super) fn note_restart(&mut self, broker: i32, is_clean: bool) {
+        let (image, recovery) = (&self.image, &mut self.recovery);
+        recovery.reports.remove(&broker);
+        recovery
+            .suspect_isrs
+            .retain(|key, epoch| image.partition(key.0, key.1).is_some_and(|p| p.leader_epoch == *epoch));
+        if is_clean {
+            recovery.unclean_brokers.remove(&broker);
+            return;
+        }
+        recovery.unclean_brokers.insert(broker);
+        for topic in image.topics.values() {
+            let suspects = topic.partitions.iter().filter(|(_, p)| p.isr == [broker] && p.replicas.len() > 1);
+            recovery.suspect_isrs.extend(suspects.map(|(number, p)| ((topic.id, *number), p.leader_epoch)));
+        }
+    }
+
+    /// Stores a heartbeat's reports. Returns whether it is the first heartbeat of this incarnation to this controller.
+    pub(super) fn store_log_ends(&mut self, request: &BrokerHeartbeatRequest, now: Now) -> bool {
+        let broker = request.broker_id;
+        let store = |report: LogEndReport| {
+            let key = report.partition;
+            let partition = self.image.partition(key.0, key.1).filter(|p| p.leader_epoch == report.leader_epoch)?;
+            let before = self.recovery.report(broker, key, report.leader_epoch);
+            if before.is_none() && partition.isr.is_empty() && partition.elr.is_empty() && partition.replicas.len() > 1
+            {
+                let topic = &self.image.topics.get(&key.0)?.name;
+                tracing::info!(%topic, partition = key.1, broker, log_end = report.end.offset, replicas = ?partition.replicas, "no replica is known to be complete; the election waits for the log ends of all replicas");
+            }
+            let first_ms = before.map_or(now.mono_ms, |stored| stored.first_ms);
+            Some((key, StoredReport { report, first_ms, latest_ms: now.mono_ms }))
+        };
+        let field = request.unknown_tags.iter().find(|(tag, _)| *tag == LOG_ENDS_TAG);
+        let reports = field
+            .map(|(_, bytes)| bytes.chunks(REPORT_BYTES).filter_map(LogEndReport::decode).filter_map(store).collect());
+        self.recovery.reports.insert(broker, reports).is_none()
+    }
+
+    /// Returns the elections that a broker's latest heartbeat makes possible. The first heartbeat concerns all of its
+    /// partitions, because it shows whether the broker sends reports at all.
+    pub(super) fn recovery_elections(&self, broker: i32, is_first: bool) -> Vec<Record> {
+        let keys: Vec<PartitionKey> = match is_first {
+            true => self.partitions(|p| !p.has_leader()).map(|(topic, number, _)| (topic, number)).collect(),
+            false => self.recovery.reports.get(&broker).into_iter().flatten().flatten().map(|(key, _)| *key).collect(),
+        };
+        let elect = |(topic, number): PartitionKey| {
+            let partition = self.image.partition(topic, number).filter(|p| !p.has_leader())?;
+            let mut change = self.change(topic, number, partition);
+            change.election = Election::Online;
+            change.build().map(MetadataRecord::PartitionChange)
+        };
+        keys.into_iter().filter_map(elect).collect()
+    }
+}
