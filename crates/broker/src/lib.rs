@@ -20,6 +20,7 @@ mod loopback;
 mod node;
 mod outcomes;
 mod peers;
+mod produce_holds;
 mod publish;
 mod quorum;
 mod rate;

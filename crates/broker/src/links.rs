@@ -44,6 +44,8 @@ pub enum Purpose {
     Replication,
     /// Transactions: coordinators to partition leaders, and the other way round.
     Transactions,
+    /// Probes of a partition leader, which must not queue behind a fetch.
+    Handover,
     /// Finding out whether a broker's process still listens.
     Watch,
 }

@@ -35,6 +35,7 @@ use crate::inspection::Inspection;
 use crate::links::{Contact, Failure, Links, Purpose};
 use crate::loopback::Loopback;
 use crate::peers::{self, Peers};
+use crate::produce_holds::ProduceHolds;
 use crate::quorum::{self, MetadataQuorum};
 use crate::recorder::Recorder;
 use crate::registration::Registration;
@@ -76,6 +77,7 @@ pub(crate) enum Pending {
         key: PartitionKey,
         asks_latest: bool,
     },
+    Probe(Box<replicas::Probe>),
     Peer(peers::Question),
 }
 
@@ -118,6 +120,7 @@ pub struct Node {
     pub(crate) replicas: Replicas,
     pub(crate) coordinators: Coordinators,
     pub(crate) topic_creation: AutoTopicCreation,
+    pub(crate) produce_holds: ProduceHolds,
     pub(crate) observed: Observed,
     pub(crate) recorder: Recorder,
 
@@ -236,6 +239,7 @@ impl Node {
                 self.replicas.on_offsets_answer(leader, key, asks_latest, version, body, &world!(self, now));
             }
             Pending::Nothing => {}
+            Pending::Probe(probe) => self.replicas.on_probe_result(&probe, Some((version, body)), now),
             Pending::Peer(question) => self.peers.on_answer(question, (version, body), now),
         }
     }
@@ -248,6 +252,7 @@ impl Node {
             Pending::Fetch { leader } => self.replicas.on_fetch_failure(leader, failure, &world!(self, now)),
             Pending::Offsets { key, .. } => self.replicas.on_offsets_failure(key),
             Pending::Nothing => {}
+            Pending::Probe(probe) => self.replicas.on_probe_result(&probe, None, now),
             Pending::Peer(question) => self.peers.on_failure(question, failure, now),
         }
     }
@@ -371,7 +376,7 @@ impl Node {
         at = at.min(self.active.as_ref().map_or(i64::MAX, |a| a.next_deadline()));
         at = at.min(self.registration.next_deadline());
         at = at.min(self.replicas.next_deadline()).min(self.coordinators.next_deadline());
-        at = at.min(self.gateway.next_deadline());
+        at = at.min(self.gateway.next_deadline()).min(self.produce_holds.next_deadline());
         at = at.min(self.peers.next_deadline()).min(self.recorder.next_deadline());
         at.min(self.shutdown_deadline())
     }

@@ -23,6 +23,7 @@ impl Node {
     pub(crate) fn drive_broker(&mut self, now: Now) -> bool {
         let mut busy = self.drive_registration(now);
         busy |= self.replicas.drive(&world!(self, now));
+        busy |= self.poll_produce_holds(now);
         self.settle_outcomes(now) | busy
     }
 
@@ -61,6 +62,7 @@ impl Node {
             replicas::Outcome::RoleChanged { topic, partition } => {
                 self.coordinators.on_role_changed(&topic, partition);
             }
+            replicas::Outcome::UnreadyLeaders(brokers) => self.peers.set_unready_leaders(brokers),
             replicas::Outcome::Moved(key) => self.coordinators.on_moved(key),
             replicas::Outcome::Received { topic, bytes } => self.gateway.count_replicated(topic, &self.image, bytes),
             replicas::Outcome::DirectoryFailed(id) => {
@@ -86,6 +88,10 @@ impl Node {
             }
             Ask::CallsForAnswer { peer, request } => {
                 let pending = (Pending::Nothing, timeout_ms);
+                self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
+            }
+            Ask::Probes { probe, peer, request } => {
+                let pending = (Pending::Probe(probe), replicas::LEADER_CHECK_MS);
                 self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
             }
             Ask::AsksOffset { leader, key, asks_latest, peer, request } => {

@@ -79,6 +79,15 @@ impl Node {
             self.replicas.find_unassigned(&world!(self, now));
         }
         self.hurry_for_leaving(delta);
+        self.hurry_for_recovery(delta);
+    }
+
+    /// An unclean recovery waits for the log ends in this broker's next heartbeat.
+    fn hurry_for_recovery(&mut self, delta: &MetadataDelta) {
+        let mut changed = delta.partitions.iter().filter_map(|(topic, number)| self.image.partition(*topic, *number));
+        if changed.any(|p| !p.has_leader() && p.elr.is_empty() && p.replicas.contains(&self.config.node_id)) {
+            self.registration.hurry();
+        }
     }
 
     /// A broker that shuts down may go when all others have said that they have seen this.

@@ -110,6 +110,7 @@ impl Node {
             replicas: Replicas::new(&config, directories, rng.fork(), planted, now),
             coordinators: Coordinators::new(&config, rng.fork(), planted, now),
             topic_creation: Default::default(),
+            produce_holds: Default::default(),
             observed: Default::default(),
             recorder,
             scratch: Scratch::default(),

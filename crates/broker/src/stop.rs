@@ -1,6 +1,5 @@
-//! A controlled stop: leaderships move away, workers close the logs, the quorum hands over, and the directories are
-//! marked as closed in order. The node answers all the while; what it did for clients it refuses once the logs are
-//! being closed.
+//! A controlled stop: followers catch up, leaderships move away, workers close the logs, the quorum hands over, and the
+//! directories get the mark of a clean shutdown. The node answers throughout, but refuses clients once the logs are closing.
 
 use chronicle::What;
 use protocol::time::Now;
@@ -12,6 +11,8 @@ use crate::quorum;
 use crate::registration::lifecycle::State;
 use crate::world::world;
 
+/// A stopping leader waits at most this long for its followers to catch up.
+const DRAIN_MS: i64 = 1_000;
 /// Longest wait for the controller to let this broker go; then it goes anyway, and the controller sees it die.
 const CONTROLLED_SHUTDOWN_MS: i64 = 30_000;
 /// Longest wait for another controller to take over.
@@ -23,6 +24,10 @@ const FORSAKEN_MS: i64 = 1_000;
 /// How far a controlled stop has come.
 pub(crate) enum Shutdown {
     No,
+    /// Appends are paused, and the followers fetch what they lack (rule 18).
+    Drain {
+        until_ms: i64,
+    },
     /// The controller moves our leaderships; give up waiting at this time.
     Broker {
         until_ms: i64,
@@ -54,12 +59,14 @@ impl Node {
         let controlled = self.config.controlled_shutdown_enable;
         tracing::info!(node = self.config.node_id, controlled, "shutdown begins");
         self.tell(What::Stopping { is_controlled: controlled }, now);
-        let mut until_ms = now.mono_ms;
-        if let Some(broker) = self.registration.broker_mut().filter(|_| controlled) {
-            broker.begin_shutdown();
-            until_ms += CONTROLLED_SHUTDOWN_MS;
+        self.shutdown = Shutdown::Broker { until_ms: now.mono_ms };
+        if controlled && self.registration.broker().is_some() {
+            self.replicas.begin_drain(now);
+            self.shutdown = Shutdown::Drain { until_ms: now.mono_ms + DRAIN_MS };
+            if self.replicas.poll_drain() {
+                self.take_step(now);
+            }
         }
-        self.shutdown = Shutdown::Broker { until_ms };
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
@@ -68,11 +75,15 @@ impl Node {
 
     /// The replicas are, or were, there for clients and other brokers.
     pub(crate) fn keeps_replicas(&self) -> bool {
-        matches!(self.shutdown, Shutdown::No | Shutdown::Broker { .. })
+        matches!(self.shutdown, Shutdown::No | Shutdown::Drain { .. } | Shutdown::Broker { .. })
     }
 
     pub(crate) fn shutdown_deadline(&self) -> i64 {
-        let Shutdown::Broker { until_ms } = self.shutdown else { return i64::MAX };
+        let until_ms = match self.shutdown {
+            Shutdown::Drain { until_ms } => return until_ms,
+            Shutdown::Broker { until_ms } => until_ms,
+            _ => return i64::MAX,
+        };
         let heard_ms = self.registration.broker().map_or(i64::MIN, |broker| broker.heard_ms);
         match self.peers.is_quorum_out_of_reach(self.quorum.raft()) {
             true => until_ms.min(heard_ms.max(until_ms - CONTROLLED_SHUTDOWN_MS) + FORSAKEN_MS + 1),
@@ -85,9 +96,12 @@ impl Node {
         while !self.has_failed {
             let is_over = match self.shutdown {
                 Shutdown::No | Shutdown::Quorum | Shutdown::Done => false,
+                Shutdown::Drain { until_ms } => now.mono_ms >= until_ms || self.replicas.poll_drain(),
                 Shutdown::Broker { until_ms } => {
                     let released = self.registration.broker().is_none_or(|broker| broker.state == State::Released);
-                    released || now.mono_ms >= until_ms || self.is_forsaken(now)
+                    (released && !self.replicas.has_unresolved_batches())
+                        || now.mono_ms >= until_ms
+                        || self.is_forsaken(now)
                 }
                 // The quorum goes on meanwhile.
                 Shutdown::Flushes | Shutdown::Logs { .. } | Shutdown::Checkpoints => {
@@ -104,10 +118,15 @@ impl Node {
 
     fn take_step(&mut self, now: Now) {
         self.shutdown = match std::mem::replace(&mut self.shutdown, Shutdown::No) {
+            Shutdown::Drain { .. } => {
+                self.registration.broker_mut().into_iter().for_each(|broker| broker.begin_shutdown());
+                Shutdown::Broker { until_ms: now.mono_ms + CONTROLLED_SHUTDOWN_MS }
+            }
             Shutdown::Broker { .. } => {
                 self.coordinators.end_service();
                 self.settle_coordinators(now);
                 self.replicas.end_service();
+                self.poll_produce_holds(now);
                 self.settle_outcomes(now);
                 Shutdown::Flushes
             }

@@ -29,6 +29,8 @@ use testing::PORT_TAKEN;
 mod copies;
 #[path = "cluster/fencing.rs"]
 mod fencing;
+#[path = "cluster/handover.rs"]
+mod handover;
 #[path = "cluster/levels.rs"]
 mod levels;
 #[path = "cluster/logins.rs"]

@@ -19,12 +19,14 @@ use security::acl::{Operation, ResourceType};
 use storage::{AppendInfo, AppendOrigin};
 
 use super::INTERNAL_TOPICS;
+use super::metadata::is_valid_topic_name;
 use crate::api::Handled;
 use crate::authorization::Rights;
 use crate::coordinators::{Asker, HeldFrame, HeldProduce, Support, VerificationRequest, Verified};
 use crate::effect::ConnId;
 use crate::gateway::{Context, Kind, ReplyTo};
 use crate::node::Node;
+use crate::produce_holds::PartitionRef;
 use crate::replicas::ProduceWait;
 use crate::settings;
 use crate::world::world;
@@ -60,6 +62,20 @@ struct Target {
     id: Uuid,
     /// Set if no partition of the topic can be written.
     error: Option<ErrorCode>,
+}
+
+impl Piece {
+    /// Returns `None` if neither newer metadata nor another leader would change the answer.
+    fn partition_ref(&self, targets: &[Target]) -> Option<PartitionRef> {
+        let target = targets.get(self.topic)?;
+        match target.error {
+            None | Some(ErrorCode::UnknownTopicId) => Some(PartitionRef::ById((target.id, self.partition))),
+            Some(ErrorCode::UnknownTopicOrPartition) if is_valid_topic_name(&target.name) => {
+                Some(PartitionRef::ByName(target.name.clone(), self.partition))
+            }
+            Some(_) => None,
+        }
+    }
 }
 
 struct Refused {
@@ -134,6 +150,12 @@ impl Node {
         let (targets, pieces) = self.split(cx, &request, frame);
         let refused = refuse_all(&request, &pieces, frame, &self.rights(cx));
         let is_unverified = verified.is_none() && refused.is_none();
+        if is_unverified && !self.accepts_all(&targets, &pieces) {
+            let partitions = pieces.iter().filter_map(|piece| piece.partition_ref(&targets));
+            if self.hold_for_leader(cx, (frame, body_at), (acks, timeout_ms), partitions, now) {
+                return Ok(());
+            }
+        }
         let transactional_id = request.transactional_id.filter(|_| is_unverified).map(|id| id.into_owned());
         let verified = match transactional_id {
             Some(id) => match self.begin_verifications(cx, &id, &targets, &pieces, frame, now) {
@@ -145,13 +167,7 @@ impl Node {
             },
             None => verified.unwrap_or_default(),
         };
-        let mut response = ProduceResponse {
-            responses: targets
-                .iter()
-                .map(|t| TopicProduceResponse { name: t.name.clone().into(), topic_id: t.id, ..Default::default() })
-                .collect(),
-            ..Default::default()
-        };
+        let mut response = empty_response(&targets);
         let mut waiting = Vec::new();
         let mut failed = None;
         for piece in &pieces {
@@ -162,14 +178,13 @@ impl Node {
                 Some(code) => Err(code.into()),
                 None => self.append_produced(key, (bytes, piece.inspected), (cx.reply.version, acks), &verified, now),
             };
-            self.gateway.count_produced(target.id, &self.image, outcome.as_ref().ok(), piece.len);
+            self.gateway.count_produced(target.id, &self.image, outcome.as_ref().ok().map(|(info, _)| info), piece.len);
             let Some(topic) = response.responses.get_mut(piece.topic) else { continue };
             let part = match outcome {
-                Ok(info) => {
+                Ok((info, log_start)) => {
                     if acks != 0 {
                         waiting.push((key, (piece.topic, topic.partition_responses.len()), info.last_offset + 1));
                     }
-                    let log_start = self.replicas.get(key).map_or(-1, |p| p.log().log_start_offset());
                     PartitionProduceResponse {
                         index: piece.partition,
                         base_offset: info.first_offset,
@@ -190,6 +205,10 @@ impl Node {
         response.throttle_time_ms = self.throttle_produce(cx, frame.len(), now);
         self.finish_produce(cx, acks, response, waiting, failed, timeout_ms, now);
         Ok(())
+    }
+
+    fn accepts_all(&self, targets: &[Target], pieces: &[Piece]) -> bool {
+        pieces.iter().all(|p| targets.get(p.topic).is_some_and(|t| self.replicas.accepts_appends((t.id, p.partition))))
     }
 
     /// What the producer has to wait, because of its bytes or of the time that its requests took.
@@ -343,6 +362,7 @@ impl Node {
         Target { name, id: id.unwrap_or(Uuid::ZERO), error }
     }
 
+    /// Returns where the batch went, and the log start offset.
     fn append_produced(
         &mut self,
         key: PartitionKey,
@@ -350,7 +370,7 @@ impl Node {
         (version, acks): (i16, i16),
         verified: &Verified,
         now: Now,
-    ) -> Result<AppendInfo, Refused> {
+    ) -> Result<(AppendInfo, i64), Refused> {
         if let Some(Err(code)) = verified.partitions.get(&key) {
             return Err(Refused::before_log(*code));
         }
@@ -376,8 +396,9 @@ impl Node {
         };
         match appended {
             Ok(info) => {
+                let log_start = partition.log().log_start_offset();
                 self.replicas.touch(key);
-                Ok(info)
+                Ok((info, log_start))
             }
             Err(AppendRefused::Code(code)) => Err(code.into()),
             Err(AppendRefused::Storage(error)) => {
@@ -438,6 +459,11 @@ pub(crate) fn place_in(whole: &[u8], part: &[u8]) -> (usize, usize) {
     } else {
         (0, 0)
     }
+}
+
+fn empty_response(targets: &[Target]) -> ProduceResponse<'static> {
+    let topic = |t: &Target| TopicProduceResponse { name: t.name.clone().into(), topic_id: t.id, ..Default::default() };
+    ProduceResponse { responses: targets.iter().map(topic).collect(), ..Default::default() }
 }
 
 fn refused_part(index: i32, refused: Refused, log_start_offset: i64) -> PartitionProduceResponse<'static> {

@@ -30,6 +30,8 @@ pub(super) struct Doubts {
     held: PutAside<Question>,
     /// What was known when those that are held were last looked at: the metadata offset, and changes of watches.
     seen: (i64, u64),
+    /// These brokers have taken over partitions from this one and have not confirmed yet that they lead (rule 20).
+    unready: BTreeSet<i32>,
 }
 
 struct Question {
@@ -64,9 +66,15 @@ impl Peers {
         self.doubts.held.put(cx, (frame, body_at), Question { signs, since_ms, due_ms })
     }
 
+    pub fn set_unready_leaders(&mut self, brokers: BTreeSet<i32>) {
+        self.watches.changes += u64::from(brokers != self.doubts.unready);
+        self.doubts.unready = brokers;
+    }
+
     fn is_any_in_doubt(&self, leaders: &BTreeSet<i32>, world: &World<'_>) -> bool {
         let session_ms = world.config.broker_session_timeout_ms;
-        self.watches.in_doubt(DOUBT_MS, session_ms, world.now).any(|broker| leaders.contains(&broker))
+        !self.doubts.unready.is_disjoint(leaders)
+            || self.watches.in_doubt(DOUBT_MS, session_ms, world.now).any(|broker| leaders.contains(&broker))
     }
 
     /// Questions that are in doubt no longer, or for too long.

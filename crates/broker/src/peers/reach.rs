@@ -76,7 +76,7 @@ impl Reach {
 impl Peers {
     pub fn on_contact(&mut self, peer: &Peer, contact: Contact, raft: &Quorum, world: &World<'_>) {
         // Listeners of brokers need not be there for everybody who watches them.
-        if peer.purpose == Purpose::Watch {
+        if matches!(peer.purpose, Purpose::Watch | Purpose::Handover) {
             return;
         }
         let address = (peer.host.clone(), peer.port);
@@ -160,7 +160,7 @@ fn tell_trouble(peer: &Peer, contact: Contact, voter: Option<i32>, for_ms: i64, 
                 "the leader of partitions that this broker follows cannot be reached at its advertised address: {why}"
             );
         }
-        Purpose::Transactions | Purpose::Watch => {
+        Purpose::Transactions | Purpose::Handover | Purpose::Watch => {
             tracing::warn!(broker, address, for_ms, "a broker cannot be reached at its advertised address: {why}");
         }
     }

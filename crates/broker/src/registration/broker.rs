@@ -1,5 +1,6 @@
 //! This broker towards the controller: what [`super::lifecycle::Lifecycle`] decides is put into requests here, and their answers come back.
 
+use metadata::controller::LogEndReport;
 use protocol::error::ErrorCode;
 use protocol::messages::broker_registration_request::{Feature, Listener};
 use protocol::messages::{BrokerHeartbeatResponse, BrokerRegistrationRequest, BrokerRegistrationResponse};
@@ -22,7 +23,8 @@ impl Registration {
             Due::Heartbeat => {
                 // Before the first publication nothing is applied, however much is replayed.
                 let applied = if replicas.is_published() { world.offset } else { -1 };
-                let request = lifecycle.heartbeat(applied, replicas.cordoned_dirs(world));
+                let mut request = lifecycle.heartbeat(applied, replicas.cordoned_dirs(world));
+                request.unknown_tags = LogEndReport::encode_all(replicas.leaderless_log_ends());
                 (ControlOp::Heartbeat, Outgoing::new(request))
             }
         };

@@ -19,6 +19,7 @@ impl Replicas {
             let Some(topic) = world.image.topics.get(&key.0) else { continue };
             let Some(state) = topic.partitions.get(&key.1) else { continue };
             let (name, state) = (topic.name.clone(), state.clone());
+            self.track_leader_change(key, &state, world);
             let applied = match state.replicas.contains(&world.config.node_id) {
                 true => self.apply_partition(key, &name, &state, world),
                 false => self.remove_replica(key, world),

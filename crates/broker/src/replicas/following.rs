@@ -30,7 +30,7 @@ impl Replicas {
         self.fetchers.retain(|_, fetcher| !fetcher.is_empty() || fetcher.is_in_flight());
     }
 
-    fn leader_peer(&self, leader: i32, world: &World<'_>) -> Option<Peer> {
+    pub(super) fn leader_peer(&self, leader: i32, world: &World<'_>) -> Option<Peer> {
         let endpoint = world.image.brokers.get(&leader)?.endpoint(&world.config.inter_broker_listener_name)?;
         let (listener, host) = (endpoint.name.clone(), endpoint.host.clone());
         Some(Peer { purpose: Purpose::Replication, listener, host, port: endpoint.port })

@@ -15,6 +15,7 @@ mod fetch_sessions;
 mod following;
 mod found_logs;
 mod future_replicas;
+mod handover;
 mod isr;
 mod new_replicas;
 mod offline;
@@ -46,6 +47,7 @@ use assignments::Assignments;
 use cleaner::Cleaner;
 use cold_reads::ColdReads;
 use future_replicas::{FutureReplica, FutureReplicas};
+use handover::Handovers;
 use new_replicas::NewReplicas;
 use offline::Offline;
 use purgatory::{FetchWaits, Waits};
@@ -54,6 +56,7 @@ use throttles::{Throttled, Throttles};
 use upkeep::Periodic;
 
 pub(crate) use cold_reads::Reader;
+pub(crate) use handover::{HoldReason, LEADER_CHECK_MS, Probe};
 pub(crate) use outcome::{Ask, Outcome};
 pub(crate) use purgatory::{DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait};
 pub(crate) use reading::FetchAnswer;
@@ -167,6 +170,7 @@ pub(crate) struct Replicas {
     markers: Waits<MarkerWait>,
     deletes: Waits<DeleteWait>,
     fetches: FetchWaits,
+    handovers: Handovers,
     cold: ColdReads,
     /// Partitions whose log, high watermark or role changed since the waiting requests were last looked at.
     touched: BTreeSet<PartitionKey>,
@@ -238,6 +242,7 @@ impl Replicas {
             markers: Waits::default(),
             deletes: Waits::default(),
             fetches: FetchWaits::default(),
+            handovers: Handovers::default(),
             cold: ColdReads::default(),
             touched: BTreeSet::new(),
             isr_candidates: BTreeSet::new(),
@@ -348,6 +353,7 @@ impl Replicas {
         self.all_failed(failures, world);
         let mut busy = self.settle_touched(world);
         self.drive_fetchers(world);
+        self.poll_handovers(world);
         busy |= self.poll_isr_changes(world);
         self.flush_in_background(world);
         self.expire_waits(world);
@@ -389,6 +395,7 @@ impl Replicas {
             at = periodic.into_iter().map(Periodic::due_ms).fold(at, i64::min);
             at = at.min(self.cleaner.next_deadline()).min(self.rooms.next_deadline());
             at = at.min(self.futures.next_deadline()).min(self.assignments.next_deadline());
+            at = at.min(self.handovers.next_deadline());
             at = at.min(self.fetchers.values().map(Fetcher::next_deadline).min().unwrap_or(i64::MAX));
         }
         for key in &self.isr_candidates {

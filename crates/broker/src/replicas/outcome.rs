@@ -1,5 +1,7 @@
 //! What the replicas want done by the node.
 
+use std::collections::BTreeSet;
+
 use chronicle::What;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AssignReplicasToDirsRequest, FetchRequest, ListOffsetsRequest};
@@ -9,6 +11,7 @@ use storage::FlushWork;
 
 use super::FlushOf;
 use super::cold_reads::Reader;
+use super::handover::Probe;
 use super::purgatory::{DeleteWait, FetchWait, MarkerWait, ProduceWait};
 use crate::effect::Effect;
 use crate::links::Peer;
@@ -22,6 +25,11 @@ pub(crate) enum Ask {
     },
     /// Its answer says nothing: another one is called for by it.
     CallsForAnswer {
+        peer: Peer,
+        request: FetchRequest<'static>,
+    },
+    Probes {
+        probe: Box<Probe>,
         peer: Peer,
         request: FetchRequest<'static>,
     },
@@ -63,6 +71,8 @@ pub(crate) enum Outcome {
         topic: String,
         partition: i32,
     },
+    /// These successors of this broker have not confirmed yet that they lead.
+    UnreadyLeaders(BTreeSet<i32>),
     /// A log or a high watermark has moved.
     Moved(PartitionKey),
     /// Bytes from a leader.

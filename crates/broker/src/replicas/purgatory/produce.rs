@@ -115,8 +115,13 @@ impl Replicas {
             Some(partition) => partition.is_replicated(end),
             None => Some(absence),
         };
+        for wait in self.markers.settle(key, outcome) {
+            self.outcomes.push(Outcome::Marked(wait));
+        }
+        if self.handovers.is_checking(key) {
+            return;
+        }
         let produces = self.produces.settle(key, outcome);
-        let markers = self.markers.settle(key, outcome);
         let flushed = self.flushed_produces.settle(key, |end| match partition {
             Some(partition) => partition.is_promised(end),
             None => Some(absence),
@@ -124,20 +129,29 @@ impl Replicas {
         for wait in produces.into_iter().chain(flushed) {
             self.outcomes.push(Outcome::Produced(wait));
         }
-        for wait in markers {
-            self.outcomes.push(Outcome::Marked(wait));
+    }
+
+    pub(in crate::replicas) fn has_waiting_produces(&self, key: PartitionKey) -> bool {
+        self.produces.is_awaited(key) || self.flushed_produces.is_awaited(key)
+    }
+
+    /// Ends the wait of each batch for whose end offset `result` returns a code.
+    pub(in crate::replicas) fn resolve_produces(
+        &mut self,
+        key: PartitionKey,
+        result: impl Fn(i64) -> Option<ErrorCode>,
+    ) {
+        for waits in [&mut self.flushed_produces, &mut self.produces] {
+            self.outcomes.extend(waits.settle(key, &result).into_iter().map(Outcome::Produced));
         }
     }
 
     /// The broker stops leading everything: nobody can promise anything any more.
     pub(in crate::replicas) fn fail_waits(&mut self) {
+        self.end_leader_checks();
         let keys: Vec<PartitionKey> = self.all.keys().copied().collect();
         for key in keys {
-            let unflushed = self.flushed_produces.settle(key, |_| Some(ErrorCode::NotLeaderOrFollower));
-            let unreplicated = self.produces.settle(key, |_| Some(ErrorCode::NotLeaderOrFollower));
-            for wait in unflushed.into_iter().chain(unreplicated) {
-                self.outcomes.push(Outcome::Produced(wait));
-            }
+            self.resolve_produces(key, |_| Some(ErrorCode::NotLeaderOrFollower));
             for wait in self.markers.settle(key, |_| Some(ErrorCode::NotLeaderOrFollower)) {
                 self.outcomes.push(Outcome::Marked(wait));
             }
