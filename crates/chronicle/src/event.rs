@@ -124,4 +124,12 @@ events! {
     OutOfReach = 23 { node: i32, address: String, ms: i64, why: String }
     /// Another process, at that address, goes on asking to be this broker, which is alive.
     IdTaken = 24 { broker: i32, address: String }
+    /// The broker moved bytes from a log into its quarantine. The offsets are −1 if no batch is intact.
+    Quarantined = 25 { topic: String, partition: i32, reason: String, first_offset: i64, last_offset: i64, bytes: i64 }
+    /// The broker deleted a non-routine entry of its quarantine to free space.
+    QuarantineEvicted = 26 { topic: String, partition: i32, first_offset: i64, last_offset: i64, bytes: i64, cause: String }
+    /// The broker's replica is damaged or incomplete.
+    ReplicaDamaged = 27 { topic: String, partition: i32, problem: String }
+    /// The broker's replica is offline until the operator fixes the file that `error` names.
+    ReplicaOffline = 28 { topic: String, partition: i32, error: String }
 }

@@ -5,8 +5,10 @@
 //! be restarted. Everything here is a function of values: nodes, tools and the simulator ask it alike.
 
 mod codec;
+mod durability;
 mod event;
 mod merge;
+pub mod quarantine;
 mod reasons;
 pub mod stop;
 mod story;

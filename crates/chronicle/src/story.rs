@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::durability;
 use crate::event::What;
 use crate::merge::Seen;
 use crate::reasons::{Fate, Reasons};
@@ -149,13 +150,21 @@ impl Story<'_> {
     fn concerns(&self, at: usize) -> bool {
         let seen = &self.all[at];
         let (node, what) = (seen.node, &seen.event.what);
+        if let Some(replica) = what.replica() {
+            return match self.about {
+                About::Everything => true,
+                About::Topic { topic, partition, .. } => replica == (topic.as_str(), partition.unwrap_or(replica.1)),
+                About::Broker(id) => node == *id,
+                About::Group { .. } => false,
+            };
+        }
         let is_of_quorum = matches!(what, What::QuorumLeader { .. } | What::QuorumLeaderLost { .. });
         match (self.about, what) {
             (_, What::Decided { .. } | What::FellBehind { .. }) => false,
             (About::Everything, _) => true,
             (
                 About::Topic { topic: wanted, partition: number, .. },
-                What::PartitionChanged { topic, partition, .. } | What::Truncated { topic, partition, .. },
+                What::PartitionChanged { topic, partition, .. },
             ) => topic == wanted && number.is_none_or(|number| number == *partition),
             (
                 About::Topic { topic: wanted, .. },
@@ -166,7 +175,7 @@ impl Story<'_> {
                 let has_moved = leader != leader_before && [leader, leader_before].contains(&id);
                 isr_before.contains(id) != isr.contains(id) || has_moved
             }
-            (About::Broker(id), What::Truncated { .. } | What::Throttled { .. }) => node == *id,
+            (About::Broker(id), What::Throttled { .. }) => node == *id,
             (About::Broker(id), What::ConfigChanged { topic, broker, .. }) => {
                 topic.is_empty() && (broker.is_empty() || *broker == id.to_string())
             }
@@ -225,7 +234,13 @@ impl Story<'_> {
                 ),
                 evidence: Vec::new(),
             },
-            other => Draft::whole(own_words(node, other)?),
+            other => match other.replica() {
+                Some((topic, partition)) => {
+                    let (before, after) = durability::sentence(node, other)?;
+                    Draft { before, partition: Some((topic.to_owned(), partition)), after, evidence: Vec::new() }
+                }
+                None => Draft::whole(own_words(node, other)?),
+            },
         })
     }
 

@@ -105,7 +105,8 @@ impl Recorder {
 
     fn lane(&mut self, what: &What) -> &mut Lane {
         match what {
-            What::PartitionChanged { .. } | What::FellBehind { .. } | What::Truncated { .. } => &mut self.partitions,
+            What::PartitionChanged { .. } | What::FellBehind { .. } => &mut self.partitions,
+            _ if what.replica().is_some() => &mut self.partitions,
             _ => &mut self.others,
         }
     }
@@ -189,12 +190,8 @@ impl Recorder {
         let is_wanted = |event: &&[u8]| match topic {
             None => true,
             Some(wanted) => match Event::from_bytes(event).ok().flatten().map(|event| event.what) {
-                Some(
-                    What::PartitionChanged { topic, .. }
-                    | What::FellBehind { topic, .. }
-                    | What::Truncated { topic, .. },
-                ) => topic == wanted,
-                _ => true,
+                Some(What::PartitionChanged { topic, .. } | What::FellBehind { topic, .. }) => topic == wanted,
+                other => other.as_ref().and_then(What::replica).is_none_or(|(topic, _)| topic == wanted),
             },
         };
         chronicle::encode(self.others.iter().chain(self.partitions.iter().filter(is_wanted)))
