@@ -149,7 +149,7 @@ static APIS: &[Api] = {
         Api::there(ApiKey::UpdateFeatures, BC, ALTER, Timed(Node::handle_update_features)),
         Api::here(ApiKey::Envelope, C, ACT, Timed(Node::handle_envelope)),
         Api::here(ApiKey::FetchSnapshot, C, ACT, Timed(Node::handle_fetch_snapshot)),
-        Api::here(ApiKey::DescribeCluster, BC, Named, Body(Node::handle_describe_cluster))
+        Api::here(ApiKey::DescribeCluster, BC, Named, Timed(Node::handle_describe_cluster))
             .at_controller(ALTER)
             .showing_cluster(),
         Api::here(ApiKey::DescribeProducers, B, Named, Body(Node::handle_describe_producers)),

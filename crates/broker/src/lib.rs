@@ -42,6 +42,6 @@ pub use node::{Node, PlantedFaults};
 pub use registration::lifecycle;
 pub use start::StartError;
 pub use status::{
-    BrokerStatus, CleanerStatus, ClusterStatus, DirStatus, GroupStatus, NodeStatus, PartitionStatus, QuorumStatus,
-    TopicOffsets, Waiting,
+    BrokerStatus, CleanerStatus, ClusterStatus, DirStatus, GroupStatus, NodeStatus, PartitionStatus, QuarantineStatus,
+    QuorumStatus, TopicOffsets, Waiting,
 };

@@ -55,6 +55,7 @@ impl Node {
                 self.respond(wait.reply, &FetchResponse { error_code, session_id, ..Default::default() });
             }
             replicas::Outcome::Read(reader) => self.go_on(reader),
+            replicas::Outcome::QuarantineRead(reply, result) => self.on_quarantine_read(reply, result),
             replicas::Outcome::Denied(peer) => {
                 self.peers.on_contact(&peer, Contact::Unauthorized, self.quorum.raft(), &world!(self, now));
             }

@@ -40,6 +40,7 @@ pub struct BrokerStatus {
     pub epoch: i64,
     pub partitions: Vec<PartitionStatus>,
     pub cleaner: CleanerStatus,
+    pub quarantine: Vec<QuarantineStatus>,
     pub isr_changes: IsrChanges,
     /// Of `log.dirs`, that failed or could not be opened.
     pub offline_dirs: usize,
@@ -86,6 +87,16 @@ impl IsrChanges {
         self.shrinks += u64::from(after < before);
         self.expands += u64::from(after > before);
     }
+}
+
+/// The quarantine's entries of one reason.
+#[derive(Clone, Copy, Debug)]
+pub struct QuarantineStatus {
+    pub reason: storage::quarantine::Reason,
+    pub entries: u64,
+    pub bytes: u64,
+    /// Entries that were deleted to free space since the start.
+    pub evictions: u64,
 }
 
 /// Of the log cleaner, since the start.

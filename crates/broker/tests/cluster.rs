@@ -37,6 +37,8 @@ mod logins;
 mod moves;
 #[path = "cluster/pipelining.rs"]
 mod pipelining;
+#[path = "cluster/quarantine.rs"]
+mod quarantine;
 #[path = "cluster/racks.rs"]
 mod racks;
 #[path = "cluster/recorder.rs"]

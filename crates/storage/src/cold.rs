@@ -21,6 +21,13 @@ const SEARCH_BYTES: u32 = 64 << 10;
 /// Something to read where that may wait for a disk.
 pub enum ReadWork {
     Bytes(ReadPlan),
+    /// A range of a file that is not open yet.
+    File {
+        disk: DiskRef,
+        path: PathBuf,
+        at: u64,
+        len: usize,
+    },
     /// Nothing is given back; errors are met again by whoever reads afterwards.
     Warm(Vec<ColdRead>),
 }
@@ -29,6 +36,12 @@ impl ReadWork {
     pub fn run(self) -> io::Result<Vec<u8>> {
         match self {
             ReadWork::Bytes(plan) => plan.bytes(),
+            ReadWork::File { disk, path, at, len } => {
+                let mut bytes = vec![0; len];
+                let read = disk.open(&path, OpenMode::Read)?.read_at(&mut bytes, at)?;
+                bytes.truncate(read);
+                Ok(bytes)
+            }
             ReadWork::Warm(reads) => {
                 for read in reads {
                     let _ = read.run();

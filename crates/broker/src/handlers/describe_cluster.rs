@@ -3,6 +3,7 @@
 use protocol::error::ErrorCode;
 use protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use protocol::time::Now;
 use protocol::wire::DecodeError;
 
 use super::OPERATIONS_NOT_ASKED;
@@ -14,8 +15,11 @@ const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
 impl Node {
-    pub(crate) fn handle_describe_cluster(&mut self, cx: &Context, body: &[u8]) -> Result<(), DecodeError> {
+    pub(crate) fn handle_describe_cluster(&mut self, cx: &Context, body: &[u8], now: Now) -> Result<(), DecodeError> {
         let request: DescribeClusterRequest = cx.decode(body)?;
+        if cx.kind == ListenerKind::Broker && self.handle_quarantine(cx, &request.unknown_tags, now) {
+            return Ok(());
+        }
         let here = if cx.kind == ListenerKind::Broker { BROKERS } else { CONTROLLERS };
         if request.endpoint_type != here {
             let (code, message) = match request.endpoint_type {

@@ -19,6 +19,7 @@ mod metadata;
 mod offset_fetch;
 mod offset_for_leader_epoch;
 pub(crate) mod produce;
+mod quarantine;
 mod quorum;
 mod sasl;
 mod security;

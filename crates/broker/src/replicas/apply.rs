@@ -45,6 +45,7 @@ impl Replicas {
 
     /// Deletions first, then what is there, as the image says it now.
     pub fn apply_topics(&mut self, delta: &MetadataDelta, world: &World<'_>) {
+        self.drop_quarantine_of_deleted_topics(delta, world);
         let deleted = delta.topics_deleted.iter().flat_map(|(id, topic)| topic.partitions.keys().map(|p| (*id, *p)));
         let mut gone: Vec<PartitionKey> = deleted.collect();
         if delta.everything {

@@ -10,7 +10,7 @@ use super::purgatory::FetchWait;
 use super::reading::{is_held_back, may_read};
 use super::{Outcome, Replicas, World};
 use crate::effect::{Effect, ReadId};
-use crate::gateway::Context;
+use crate::gateway::{Context, ReplyTo};
 
 /// What goes on when a read has ended.
 pub(super) enum Continuation {
@@ -18,6 +18,8 @@ pub(super) enum Continuation {
     Fetch(u64),
     /// Of these logs.
     Retention(Vec<PartitionKey>),
+    /// A client waits for a page of a quarantine entry.
+    Quarantine(ReplyTo),
     Other(Reader),
 }
 
@@ -50,9 +52,13 @@ impl Replicas {
 
     /// Goes on with `then` when everything has been read.
     pub(super) fn read_first(&mut self, reads: Vec<ColdRead>, then: Continuation) {
+        self.begin_read(ReadWork::Warm(reads), then);
+    }
+
+    pub(super) fn begin_read(&mut self, work: ReadWork, then: Continuation) {
         let id = self.cold.next_id();
         self.cold.waiting.insert(id, then);
-        self.outcomes.push(Outcome::Effect(Effect::Read { id, work: ReadWork::Warm(reads) }));
+        self.outcomes.push(Outcome::Effect(Effect::Read { id, work }));
     }
 
     /// What [`Effect::Read`] has given, or why it gave nothing.
@@ -66,6 +72,7 @@ impl Replicas {
             // Logs are closed.
             Continuation::Retention(_) if !self.is_published => {}
             Continuation::Retention(keys) => self.retain(&keys, world),
+            Continuation::Quarantine(reply) => self.outcomes.push(Outcome::QuarantineRead(reply, result)),
             Continuation::Other(reader) => self.outcomes.push(Outcome::Read(reader)),
         }
     }

@@ -48,6 +48,7 @@ impl Replicas {
         let found = || self.unclaimed.values().flatten();
         let bytes: u64 = found().map(|u| u.log.size_bytes()).sum();
         tracing::info!(logs = found().count(), bytes, "logs are loaded");
+        self.load_quarantine(world);
         Ok(())
     }
 

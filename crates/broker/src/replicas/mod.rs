@@ -20,6 +20,7 @@ mod new_replicas;
 mod offline;
 mod outcome;
 mod purgatory;
+mod quarantine;
 mod reading;
 mod retention;
 mod room;
@@ -168,6 +169,7 @@ pub(crate) struct Replicas {
     deletes: Waits<DeleteWait>,
     fetches: FetchWaits,
     cold: ColdReads,
+    quarantine: quarantine::Ledger,
     /// Partitions whose log, high watermark or role changed since the waiting requests were last looked at.
     touched: BTreeSet<PartitionKey>,
     /// Leaders whose ISR may want to change.
@@ -239,6 +241,7 @@ impl Replicas {
             deletes: Waits::default(),
             fetches: FetchWaits::default(),
             cold: ColdReads::default(),
+            quarantine: quarantine::Ledger::default(),
             touched: BTreeSet::new(),
             isr_candidates: BTreeSet::new(),
             isr_changes: IsrChanges::default(),
@@ -410,6 +413,7 @@ impl Replicas {
             epoch: broker.epoch,
             partitions: self.partition_status(),
             cleaner: self.cleaner.status,
+            quarantine: self.quarantine_status(),
             isr_changes: self.isr_changes,
             offline_dirs: self.offline.failed.len() + self.offline.missing.len(),
             offline_replicas: self.offline.replicas.len(),

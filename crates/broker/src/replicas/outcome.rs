@@ -11,6 +11,7 @@ use super::FlushOf;
 use super::cold_reads::Reader;
 use super::purgatory::{DeleteWait, FetchWait, MarkerWait, ProduceWait};
 use crate::effect::Effect;
+use crate::gateway::ReplyTo;
 use crate::links::Peer;
 
 /// A request to another node.
@@ -53,6 +54,8 @@ pub(crate) enum Outcome {
     FetchRefused(FetchWait, ErrorCode),
     /// What somebody outside of the replicas waited for is in memory.
     Read(Reader),
+    /// A worker has read a page of a quarantine entry.
+    QuarantineRead(ReplyTo, std::io::Result<Vec<u8>>),
     Ask(Ask),
 
     // News.

@@ -23,6 +23,8 @@ const SPARED_BYTES: u64 = 64 << 20;
 /// Free space is looked at again after so much at most, or so long.
 const LOOK_BYTES: u64 = 1 << 20;
 const LOOK_MS: i64 = 1_000;
+/// The quarantine leaves this much free, or 4 % of a small disk, so that it yields before producers are refused.
+const QUARANTINE_HEADROOM_BYTES: u64 = 512 << 20;
 
 /// What was last seen of a directory's free space.
 #[derive(Clone, Copy, Default)]
@@ -41,6 +43,11 @@ fn spared(total: u64) -> u64 {
 }
 
 impl Room {
+    /// The bytes that the quarantine should give up.
+    fn shortfall(&self) -> u64 {
+        (QUARANTINE_HEADROOM_BYTES.min(self.total / 25) + self.refused).saturating_sub(self.free)
+    }
+
     fn look(&mut self, disk: &dyn Disk, path: &Path) {
         // A disk that does not tell is tried.
         (self.free, self.total) = disk.space(path).unwrap_or((u64::MAX, u64::MAX));
@@ -174,6 +181,7 @@ impl Replicas {
         let online: BTreeSet<usize> = self.online_dirs(world.config).collect();
         for index in &online {
             self.rooms.dirs.entry(*index).or_default().look(&*self.disk, &self.log_dirs[*index].path);
+            self.reclaim_quarantine_space(*index, self.rooms.dirs[index].shortfall(), world);
         }
         let full: BTreeSet<usize> = online.iter().copied().filter(|index| self.rooms.is_full(*index)).collect();
         for index in full.difference(&self.rooms.told) {

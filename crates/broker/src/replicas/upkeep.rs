@@ -106,6 +106,7 @@ impl Replicas {
     pub(super) fn poll_upkeep(&mut self, world: &World<'_>) {
         if self.checkpoint.is_due(world.now) {
             self.write_checkpoints();
+            self.maintain_quarantine(world);
             self.remove_doomed(world);
             self.reopen_replicas(world);
         }

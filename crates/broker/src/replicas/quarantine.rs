@@ -1,0 +1,297 @@
+//! The broker's ledger of quarantined records, and the rules that delete its entries (docs/quarantine.md).
+//!
+//! The directories are listed once, at the start. After that the node's thread only looks at memory; workers read and
+//! delete the files.
+
+use std::collections::BTreeMap;
+
+use chronicle::What;
+use chronicle::quarantine::{EntryInfo, PAGE_BYTES};
+use metadata::MetadataDelta;
+use protocol::wire::Uuid;
+use raft::METADATA_TOPIC;
+use replication::PartitionKey;
+use storage::ReadWork;
+use storage::disposal::{self, Deletion};
+use storage::quarantine::{self, Entry, Reason};
+
+use super::cold_reads::Continuation;
+use super::{Outcome, Replicas, World};
+use crate::gateway::ReplyTo;
+use crate::settings;
+use crate::status::QuarantineStatus;
+
+/// This limit per log directory bounds the ledger's memory and the time of its upkeep.
+const ENTRIES_MAX: usize = 10_000;
+/// Files are deleted in the background, so free space lags behind an eviction. The next eviction waits this long.
+const RECLAIM_PAUSE_MS: i64 = 2_000;
+
+/// Invariant: no entry belongs to the metadata log.
+#[derive(Default)]
+pub(super) struct Ledger {
+    /// Each entry by its id, with the index of its log directory.
+    entries: BTreeMap<i64, (usize, Entry)>,
+    evictions: BTreeMap<Reason, u64>,
+    /// The earliest time at which each directory may evict for free space again.
+    reclaim_ms: BTreeMap<usize, i64>,
+}
+
+/// The order of the fields is the order of eviction.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct EvictionCandidate {
+    /// The replica is still catching up, so the entry may hold records that it will never get back.
+    is_protected: bool,
+    is_serious: bool,
+    time_ms: i64,
+    first_offset: i64,
+    id: i64,
+    bytes: u64,
+}
+
+/// FNV-1a, folded to 48 bits so that an operator can type it.
+fn entry_id(node: i32, entry: &Entry) -> i64 {
+    let text = format!("{node}:{}", entry.path().display());
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325, step);
+    ((hash ^ (hash >> 48)) & 0xffff_ffff_ffff) as i64
+}
+
+/// An entry without a topic id belongs to the topic that has its name.
+fn partition_key(entry: &Entry, world: &World<'_>) -> PartitionKey {
+    let by_name = || world.image.topic_ids.get(&entry.topic).copied().unwrap_or(Uuid::ZERO);
+    (if entry.topic_id.is_zero() { by_name() } else { entry.topic_id }, entry.partition)
+}
+
+/// The image has the full name, which a file's name may lack.
+fn topic_name<'a>(entry: &'a Entry, world: &World<'a>) -> &'a str {
+    world.image.topics.get(&entry.topic_id).map_or(&entry.topic, |topic| &topic.name)
+}
+
+fn is_topic_deleted(entry: &Entry, world: &World<'_>) -> bool {
+    !entry.topic_id.is_zero() && !world.image.topics.contains_key(&entry.topic_id)
+}
+
+impl Replicas {
+    /// Reads the ledger after recovery, and reports the entries that recovery has just made.
+    pub(super) fn load_quarantine(&mut self, world: &World<'_>) {
+        for dir in self.online_dirs(world.config).collect::<Vec<_>>() {
+            let path = &self.log_dirs[dir].path;
+            let entries = quarantine::list(&*self.disk, path).unwrap_or_else(|error| {
+                tracing::warn!(dir = %path.display(), %error, "the quarantine cannot be listed; its files stay untouched");
+                Vec::new()
+            });
+            for entry in entries {
+                let is_new = entry.time_ms >= world.now.wall_ms;
+                self.add_to_ledger(entry, is_new, world);
+            }
+        }
+    }
+
+    /// Adds entries that a log has made at run time.
+    #[allow(dead_code)]
+    pub(super) fn on_quarantined(&mut self, entries: Vec<Entry>, world: &World<'_>) {
+        for entry in entries {
+            self.add_to_ledger(entry, true, world);
+        }
+    }
+
+    fn add_to_ledger(&mut self, entry: Entry, is_new: bool, world: &World<'_>) {
+        let Some(dir) = self.directory_of_path(&entry.log_dir).filter(|_| entry.topic != METADATA_TOPIC) else {
+            return;
+        };
+        let id = entry_id(world.config.node_id, &entry);
+        if is_new && !self.quarantine.entries.contains_key(&id) {
+            self.outcomes.push(Outcome::Noted(What::Quarantined {
+                topic: topic_name(&entry, world).to_owned(),
+                partition: entry.partition,
+                reason: entry.reason.name().to_owned(),
+                first_offset: entry.summary.first_offset,
+                last_offset: entry.summary.last_offset,
+                bytes: entry.bytes as i64,
+            }));
+        }
+        self.quarantine.entries.insert(id, (dir, entry));
+    }
+
+    /// The entries of the online directories, starting at an id.
+    fn ledger(&self, from_id: i64) -> impl Iterator<Item = (i64, &Entry)> {
+        let online = self.quarantine.entries.range(from_id..).filter(|(_, (dir, _))| self.is_online(*dir));
+        online.map(|(id, (_, entry))| (*id, entry))
+    }
+
+    /// The entries that clients may ask for, starting at an id. Those of a deleted topic disappear at once, because the
+    /// ACLs for its name may already belong to a new topic.
+    pub fn quarantined<'a>(&'a self, from_id: i64, world: &'a World<'a>) -> impl Iterator<Item = EntryInfo> {
+        self.ledger(from_id).filter(|(_, entry)| !is_topic_deleted(entry, world)).map(|(id, entry)| EntryInfo {
+            id,
+            broker: world.config.node_id,
+            topic: topic_name(entry, world).to_owned(),
+            topic_id: entry.topic_id,
+            partition: entry.partition,
+            reason: entry.reason.name().to_owned(),
+            first_offset: entry.summary.first_offset,
+            last_offset: entry.summary.last_offset,
+            first_epoch: entry.summary.first_epoch,
+            last_epoch: entry.summary.last_epoch,
+            time_ms: entry.time_ms,
+            bytes: entry.bytes,
+            log_start: self.local_log_start(entry, world),
+        })
+    }
+
+    /// Returns −1 if this broker has no replica of the entry's partition.
+    fn local_log_start(&self, entry: &Entry, world: &World<'_>) -> i64 {
+        self.get(partition_key(entry, world)).map_or(-1, |partition| partition.log().log_start_offset())
+    }
+
+    /// Has a worker read one page of an entry that [`Replicas::quarantined`] lists. [`Outcome::QuarantineRead`] follows.
+    pub fn read_quarantined(&mut self, id: i64, position: u64, len: u32, reply: ReplyTo) {
+        let (_, entry) = &self.quarantine.entries[&id];
+        let at = position.min(entry.bytes);
+        let len = (entry.bytes - at).min(len.min(PAGE_BYTES).into()) as usize;
+        let work = ReadWork::File { disk: self.disk.clone(), path: entry.path(), at, len };
+        self.begin_read(work, Continuation::Quarantine(reply));
+    }
+
+    pub fn delete_quarantined(&mut self, id: i64, reason: Deletion) -> Option<Entry> {
+        let (_, entry) = self.quarantine.entries.remove(&id)?;
+        if let Err(error) = disposal::delete_quarantined(&*self.disk, &entry, reason) {
+            tracing::warn!(file = %entry.path().display(), %error, "a quarantine entry cannot be deleted");
+        }
+        Some(entry)
+    }
+
+    /// Deletes the entries without a topic id whose topic is being deleted. The upkeep finds all others by their id.
+    pub(super) fn drop_quarantine_of_deleted_topics(&mut self, delta: &MetadataDelta, world: &World<'_>) {
+        for topic in delta.topics_deleted.values() {
+            // The first delta replays history: the deleted topic may be a predecessor of the entry's topic.
+            if !self.is_published && world.image.topic_ids.contains_key(&topic.name) {
+                continue;
+            }
+            let named = self.ledger(0).filter(|(_, entry)| entry.topic_id.is_zero() && entry.topic == topic.name);
+            for id in named.map(|(id, _)| id).collect::<Vec<_>>() {
+                self.delete_quarantined(id, Deletion::TopicDeleted);
+            }
+        }
+    }
+
+    /// Applies topic deletion, retention, the log start offset and the size limit.
+    pub(super) fn maintain_quarantine(&mut self, world: &World<'_>) {
+        let mut retentions = BTreeMap::new();
+        let expired = self.ledger(0).filter_map(|(id, entry)| Some((id, self.expiry(entry, &mut retentions, world)?)));
+        for (id, reason) in expired.collect::<Vec<_>>() {
+            if let Some(entry) = self.delete_quarantined(id, reason).filter(|entry| !entry.reason.is_routine()) {
+                tracing::info!(file = %entry.path().display(), ?reason, "a quarantine entry has expired");
+            }
+        }
+        for dir in self.online_dirs(world.config).collect::<Vec<_>>() {
+            self.enforce_quarantine_limit(dir, world);
+        }
+    }
+
+    /// `retentions` caches each topic's `retention.ms`, or −1 if its records do not expire.
+    fn expiry(&self, entry: &Entry, retentions: &mut BTreeMap<Uuid, i64>, world: &World<'_>) -> Option<Deletion> {
+        if is_topic_deleted(entry, world) {
+            return Some(Deletion::TopicDeleted);
+        }
+        let (topic_id, _) = partition_key(entry, world);
+        let topic = world.image.topics.get(&topic_id)?;
+        let retention_ms = *retentions.entry(topic_id).or_insert_with(|| {
+            let config = settings::topic_config(world.image, world.config, &topic.name);
+            if config.cleanup_policy.delete { config.retention_ms } else { -1 }
+        });
+        let newest_ms = if entry.summary.max_timestamp < 0 { entry.time_ms } else { entry.summary.max_timestamp };
+        if retention_ms >= 0 && world.now.wall_ms.saturating_sub(newest_ms) > retention_ms {
+            return Some(Deletion::Retention);
+        }
+        (0..self.local_log_start(entry, world)).contains(&entry.summary.last_offset).then_some(Deletion::BelowLogStart)
+    }
+
+    fn enforce_quarantine_limit(&mut self, dir: usize, world: &World<'_>) {
+        let mut candidates = self.eviction_order(dir, world);
+        // Protected entries do not count, or one large repair would push out everything else.
+        candidates.retain(|candidate| !candidate.is_protected);
+        let mut bytes: u64 = candidates.iter().map(|candidate| candidate.bytes).sum();
+        for (evicted, candidate) in candidates.iter().enumerate() {
+            let cause = if bytes > world.config.zwirn_quarantine_max_bytes as u64 {
+                "the quarantine exceeded zwirn.quarantine.max.bytes"
+            } else if candidates.len() - evicted > ENTRIES_MAX {
+                "the quarantine had too many entries"
+            } else {
+                break;
+            };
+            bytes -= candidate.bytes;
+            self.evict(candidate.id, cause, world);
+        }
+    }
+
+    /// Evicts entries of a nearly full directory until `wanted` bytes are freed or no entry is left.
+    pub(super) fn reclaim_quarantine_space(&mut self, dir: usize, mut wanted: u64, world: &World<'_>) {
+        if wanted == 0 || self.quarantine.reclaim_ms.get(&dir).is_some_and(|at_ms| world.now.mono_ms < *at_ms) {
+            return;
+        }
+        self.quarantine.reclaim_ms.insert(dir, world.now.mono_ms + RECLAIM_PAUSE_MS);
+        for candidate in self.eviction_order(dir, world) {
+            self.evict(candidate.id, "the disk was nearly full", world);
+            wanted = wanted.saturating_sub(candidate.bytes);
+            if wanted == 0 {
+                break;
+            }
+        }
+    }
+
+    fn eviction_order(&self, dir: usize, world: &World<'_>) -> Vec<EvictionCandidate> {
+        let in_dir = self.quarantine.entries.iter().filter(|(_, (index, _))| *index == dir);
+        let mut candidates: Vec<EvictionCandidate> = in_dir
+            .map(|(id, (_, entry))| EvictionCandidate {
+                is_protected: !entry.reason.is_routine() && self.is_catching_up(partition_key(entry, world), world),
+                is_serious: !entry.reason.is_routine(),
+                time_ms: entry.time_ms,
+                first_offset: entry.summary.first_offset,
+                id: *id,
+                bytes: entry.bytes,
+            })
+            .collect();
+        candidates.sort_unstable();
+        candidates
+    }
+
+    fn is_catching_up(&self, key: PartitionKey, world: &World<'_>) -> bool {
+        let local = world.config.node_id;
+        let Some(state) = world.image.partition(key.0, key.1) else { return false };
+        state.replicas.contains(&local) && (!state.isr.contains(&local) || self.get(key).is_none())
+    }
+
+    fn evict(&mut self, id: i64, cause: &str, world: &World<'_>) {
+        let Some(entry) = self.delete_quarantined(id, Deletion::QuarantineFull) else { return };
+        *self.quarantine.evictions.entry(entry.reason).or_default() += 1;
+        if entry.reason.is_routine() {
+            return;
+        }
+        let (topic, partition) = (topic_name(&entry, world).to_owned(), entry.partition);
+        let (first_offset, last_offset) = (entry.summary.first_offset, entry.summary.last_offset);
+        let (reason, bytes, cause) = (entry.reason.name(), entry.bytes as i64, cause.to_owned());
+        tracing::warn!(
+            topic,
+            partition,
+            first_offset,
+            last_offset,
+            bytes,
+            reason,
+            cause,
+            "quarantined records are evicted"
+        );
+        let what = What::QuarantineEvicted { topic, partition, first_offset, last_offset, bytes, cause };
+        self.outcomes.push(Outcome::Noted(what));
+    }
+
+    pub(super) fn quarantine_status(&self) -> Vec<QuarantineStatus> {
+        let status = |reason: Reason| {
+            let sizes = self.ledger(0).filter(|(_, entry)| entry.reason == reason).map(|(_, entry)| entry.bytes);
+            let (entries, bytes) = sizes.fold((0, 0), |(count, sum), size| (count + 1, sum + size));
+            let evictions = self.quarantine.evictions.get(&reason).copied().unwrap_or(0);
+            QuarantineStatus { reason, entries, bytes, evictions }
+        };
+        Reason::ALL.map(status).into()
+    }
+}

@@ -1,0 +1,248 @@
+//! The quarantine's ledger: who may use it, and what deletes its entries.
+
+use alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
+use chronicle::quarantine::{EntryInfo, PAGE_BYTES, Request, Response, TAG};
+use protocol::wire::UnknownTags;
+use security::acl::{Operation, Permission, ResourceType, WILDCARD};
+use storage::quarantine::{Entry, Reason};
+use storage::scan::Summary;
+
+use super::*;
+
+/// The upkeep runs at least once in this time.
+const UPKEEP_MS: i64 = 6_000;
+const START_MS: i64 = 1_700_000_000_000;
+
+/// An entry of 1,000 bytes at one offset, by which the tests tell entries apart. A higher offset is a younger entry.
+fn entry(topic: &str, topic_id: Uuid, reason: Reason, offset: i64) -> Entry {
+    let summary =
+        Summary { first_offset: offset, last_offset: offset, first_epoch: 0, last_epoch: 0, max_timestamp: -1 };
+    let (log_dir, topic, time_ms) = ("/data".into(), topic.to_owned(), START_MS - 20_000 + offset);
+    Entry { log_dir, topic, partition: 0, topic_id, reason, summary, time_ms, bytes: 1_000 }
+}
+
+fn start(size: i32, settings: &str) -> (Cluster, Uuid) {
+    let mut cluster = Cluster::configured(size, &["/data"], &|_| {}, settings);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, size as i16);
+    cluster.run(500);
+    (cluster, topic)
+}
+
+/// Restarts broker 1 with these entries.
+fn plant(cluster: &mut Cluster, entries: &[Entry]) {
+    cluster.kill(1);
+    entries.iter().for_each(|entry| cluster.members[&1].disk.put(entry.path(), &vec![7; entry.bytes as usize]));
+    cluster.run(12_000);
+    cluster.start(1);
+    cluster.run_until_ready();
+}
+
+fn after_upkeep(cluster: &mut Cluster) -> Vec<i64> {
+    cluster.run(UPKEEP_MS);
+    let entries = storage::quarantine::list(&cluster.members[&1].disk, Path::new("/data")).expect("a directory");
+    entries.iter().map(|entry| entry.summary.first_offset).collect()
+}
+
+fn ask_raw(cluster: &mut Cluster, request: &[u8]) -> Response {
+    let request = DescribeClusterRequest { unknown_tags: UnknownTags::one(TAG, request), ..Default::default() };
+    let bytes = cluster.ask(1, ApiKey::DescribeCluster, 1, &request);
+    let (_, response) = decode_response::<DescribeClusterRequest>(&bytes, 1).expect("decodes");
+    Response::decode(response.unknown_tags.iter().next().expect("a tagged field").1).expect("decodes")
+}
+
+fn ask(cluster: &mut Cluster, request: &Request) -> Result<Response, ErrorCode> {
+    match ask_raw(cluster, &request.encode()) {
+        Response::Error(code, _) => Err(code),
+        response => Ok(response),
+    }
+}
+
+fn list(cluster: &mut Cluster) -> Vec<EntryInfo> {
+    let mut entries: Vec<EntryInfo> = Vec::new();
+    loop {
+        let from_id = entries.last().map_or(0, |entry| entry.id + 1);
+        match ask(cluster, &Request::List { topic: None, from_id }) {
+            Ok(Response::Entries(page)) if page.is_empty() => return entries,
+            Ok(Response::Entries(page)) => entries.extend(page),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+fn delete_topic(cluster: &mut Cluster) {
+    let topics = vec![DeleteTopicState { name: Some("t".into()), ..Default::default() }];
+    cluster.ask(1, ApiKey::DeleteTopics, 6, &DeleteTopicsRequest { topics, timeout_ms: 5_000, ..Default::default() });
+}
+
+/// What `zwirn why t` says about the quarantine.
+fn why(cluster: &mut Cluster) -> Vec<String> {
+    let events = chronicle::merge(vec![cluster.node(1).expect("it runs").recording()]);
+    let about = chronicle::About::Topic { topic: "t".to_owned(), partition: None, replicas: vec![1] };
+    let sentences = chronicle::tell(&events, &about).into_iter().map(|sentence| sentence.text);
+    sentences.filter(|text| text.contains("quarantine")).collect()
+}
+
+#[test]
+fn each_request_needs_its_own_acl() {
+    let settings = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+                    super.users=User:node;User:c\nallow.everyone.if.no.acl.found=true\n";
+    let mut cluster = logins::secured_and(1, settings);
+    cluster.run_until_ready();
+    cluster.log_in(1, "PLAIN", "bob", "b-secret");
+    // The file's name cannot hold this name, and the ACLs must apply to all of it.
+    let name = "t".repeat(240);
+    let topic = cluster.create_topic(1, &name, 1, 1);
+    plant(&mut cluster, &[entry(&name, topic, Reason::Damaged, 0)]);
+    cluster.log_in(1, "PLAIN", "bob", "b-secret");
+    let id = list(&mut cluster)[0].id;
+    let listing = Request::List { topic: Some(name.clone()), from_id: 0 };
+    let requests = [listing, Request::Read { id, position: 0, len: 1 }, Request::Purge { id }];
+    let grants =
+        [("eve", Operation::All), ("bob", Operation::Describe), ("bob", Operation::Read), ("bob", Operation::Delete)];
+    for (allowed, (user, operation)) in grants.into_iter().enumerate() {
+        let creation = create_acls_request::AclCreation {
+            resource_type: ResourceType::Topic as i8,
+            resource_name: name.clone().into(),
+            principal: format!("User:{user}").into(),
+            host: WILDCARD.into(),
+            operation: operation as i8,
+            permission_type: Permission::Allow as i8,
+            ..Default::default()
+        };
+        cluster.ask(1, ApiKey::CreateAcls, 3, &CreateAclsRequest { creations: vec![creation], ..Default::default() });
+        assert_eq!(list(&mut cluster).len(), allowed.min(1));
+        for (i, request) in requests.iter().enumerate() {
+            let denial = (i >= allowed).then_some(ErrorCode::TopicAuthorizationFailed);
+            assert_eq!(ask(&mut cluster, request).err(), denial, "{request:?} after {operation:?} for {user}");
+        }
+    }
+    assert_eq!(after_upkeep(&mut cluster), [0; 0]);
+}
+
+#[test]
+fn reads_are_bounded_and_their_failures_stay_local() {
+    let (mut cluster, topic) = start(1, "");
+    let large = Entry { bytes: u64::from(PAGE_BYTES) + 5, ..entry("t", topic, Reason::Damaged, 0) };
+    plant(&mut cluster, std::slice::from_ref(&large));
+    let id = list(&mut cluster)[0].id;
+    let read = |id, position| Request::Read { id, position, len: u32::MAX };
+    for (position, len) in [(0, PAGE_BYTES as usize), (PAGE_BYTES.into(), 5), (u64::MAX, 0)] {
+        assert!(ask(&mut cluster, &read(id, position)) == Ok(Response::Bytes(vec![7; len])), "at {position}");
+    }
+    assert_eq!(ask(&mut cluster, &read(id - 1, 0)), Err(ErrorCode::ResourceNotFound));
+    assert!(matches!(ask_raw(&mut cluster, &[1, 2]), Response::Error(ErrorCode::InvalidRequest, _)));
+    cluster.members[&1].disk.plant(large.path(), Op::Read, std::io::ErrorKind::Other);
+    assert_eq!(ask(&mut cluster, &read(id, 0)), Err(ErrorCode::KafkaStorageError));
+    assert_eq!(cluster.produce(1, topic, "a").0, ErrorCode::None);
+}
+
+#[test]
+fn entries_go_with_their_topic_and_not_with_its_predecessor() {
+    let (mut cluster, old) = start(1, "");
+    delete_topic(&mut cluster);
+    let new = cluster.create_topic(1, "t", 1, 1);
+    let owners =
+        [("t", old), ("t", new), ("t", Uuid::ZERO), ("unknown", Uuid::ZERO), ("__cluster_metadata", Uuid::ONE)];
+    let entries: Vec<Entry> =
+        owners.iter().zip(0..).map(|((name, id), i)| entry(name, *id, Reason::Damaged, i)).collect();
+    plant(&mut cluster, &entries);
+    assert_eq!(after_upkeep(&mut cluster), [1, 2, 3, 4]);
+    delete_topic(&mut cluster);
+    assert_eq!(list(&mut cluster).iter().map(|entry| &entry.topic).collect::<Vec<_>>(), ["unknown"]);
+    assert_eq!(after_upkeep(&mut cluster), [3, 4]);
+}
+
+#[test]
+fn retention_applies_where_the_policy_deletes() {
+    let (mut cluster, _) = start(1, "");
+    let short = cluster.create_topic_with(1, "short", 1, 1, &[("retention.ms", "80000")]);
+    let compact =
+        cluster.create_topic_with(1, "compact", 1, 1, &[("retention.ms", "1"), ("cleanup.policy", "compact")]);
+    let forever = cluster.create_topic_with(1, "forever", 1, 1, &[("retention.ms", "-1")]);
+    let owners = [("short", short, 0), ("short", short, 1), ("compact", compact, 2), ("forever", forever, 3)];
+    let mut entries = owners.map(|(name, id, offset)| entry(name, id, Reason::LostByLeader, offset));
+    entries[0].summary.max_timestamp = START_MS - 80_000;
+    plant(&mut cluster, &entries);
+    assert_eq!(after_upkeep(&mut cluster), [1, 2, 3]);
+    cluster.run(60_000);
+    assert_eq!(after_upkeep(&mut cluster), [2, 3]);
+}
+
+#[test]
+fn delete_records_removes_entries_that_lie_wholly_below() {
+    let (mut cluster, topic) = start(1, "");
+    let mut entries = [-1, 0, 1, 2].map(|offset| entry("t", topic, Reason::LostByLeader, offset));
+    entries[1].summary.last_offset = 2;
+    plant(&mut cluster, &entries);
+    (0..3).for_each(|offset| assert_eq!(cluster.produce(1, topic, "a"), (ErrorCode::None, offset)));
+    assert_eq!(cluster.delete_records(1, "t", 2), (ErrorCode::None, 2));
+    assert_eq!(after_upkeep(&mut cluster), [-1, 0, 2]);
+}
+
+fn two_serious_then_two_routine(topic: Uuid) -> [Entry; 4] {
+    let reasons = [(Reason::Damaged, 0), (Reason::LostByLeader, 1), (Reason::Diverged, 2), (Reason::TornWrite, 3)];
+    reasons.map(|(reason, offset)| entry("t", topic, reason, offset))
+}
+
+#[test]
+fn the_size_limit_evicts_routine_entries_first_and_silently() {
+    let (mut cluster, topic) = start(1, "zwirn.quarantine.max.bytes=3000\n");
+    plant(&mut cluster, &two_serious_then_two_routine(topic));
+    assert_eq!(after_upkeep(&mut cluster), [0, 1, 3]);
+    assert!(why(&mut cluster).is_empty());
+    assert_eq!(cluster.alter_broker(1, "", "zwirn.quarantine.max.bytes", Some("1000")).0, ErrorCode::None);
+    assert_eq!(after_upkeep(&mut cluster), [1]);
+    let sentence =
+        "broker 1 deleted offset 0 of t-0 from its quarantine: the quarantine exceeded zwirn.quarantine.max.bytes.";
+    assert_eq!(why(&mut cluster), [sentence]);
+    let status = cluster.node(1).expect("it runs").status().broker.expect("a broker").quarantine;
+    let counts: Vec<_> = status.iter().map(|of| (of.entries, of.bytes, of.evictions)).collect();
+    assert_eq!(counts, [(0, 0, 1), (0, 0, 1), (1, 1_000, 0), (0, 0, 1)]);
+}
+
+#[test]
+fn the_number_of_entries_is_bounded_and_listed_in_pages() {
+    let (mut cluster, topic) = start(1, "");
+    plant(&mut cluster, &(0..10_002).map(|offset| entry("t", topic, Reason::Diverged, offset)).collect::<Vec<_>>());
+    assert_eq!(after_upkeep(&mut cluster)[0], 2);
+    assert_eq!(list(&mut cluster).len(), 10_000);
+}
+
+#[test]
+fn the_size_limit_waits_until_the_replica_is_in_sync() {
+    let (mut cluster, topic) = start(3, "zwirn.quarantine.max.bytes=0\n");
+    cluster.part();
+    plant(&mut cluster, &two_serious_then_two_routine(topic));
+    assert_eq!(after_upkeep(&mut cluster), [0, 1]);
+    cluster.is_apart = false;
+    cluster.run(15_000);
+    assert_eq!(after_upkeep(&mut cluster), [0; 0]);
+}
+
+#[test]
+fn a_nearly_full_disk_takes_only_the_space_that_it_needs() {
+    let (mut cluster, topic) = start(1, "");
+    plant(&mut cluster, &two_serious_then_two_routine(topic).map(|entry| Entry { bytes: 1 << 20, ..entry }));
+    cluster.members[&1].disk.leave_room("/", 20_000);
+    assert_eq!(after_upkeep(&mut cluster), [0, 1, 3]);
+    for _ in 0..35 {
+        assert_eq!(cluster.produce(1, topic, &"x".repeat(100_000)).0, ErrorCode::None);
+        cluster.run(1_500);
+    }
+    assert_eq!(after_upkeep(&mut cluster), [0; 0]);
+}
+
+#[test]
+fn entries_survive_a_reassignment_and_keep_their_ids() {
+    let (mut cluster, topic) = start(3, "");
+    plant(&mut cluster, &[entry("t", topic, Reason::Diverged, 0)]);
+    let before = list(&mut cluster).remove(0);
+    let partitions = vec![ReassignablePartition { replicas: Some(vec![2, 3]), ..Default::default() }];
+    let topics = vec![ReassignableTopic { name: "t".into(), partitions, ..Default::default() }];
+    let request = AlterPartitionReassignmentsRequest { topics, timeout_ms: 5_000, ..Default::default() };
+    cluster.ask(1, ApiKey::AlterPartitionReassignments, 0, &request);
+    assert_eq!(after_upkeep(&mut cluster), [0]);
+    plant(&mut cluster, &[]);
+    assert_eq!(list(&mut cluster), [EntryInfo { log_start: -1, ..before }]);
+}
