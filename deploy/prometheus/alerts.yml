@@ -57,6 +57,20 @@ groups:
           summary: A partition is led by a replica that was not in sync; records may be lost
           action: The controller's log names the partition. See unclean.leader.election.enable.
 
+      - alert: KafkaRecordsQuarantined
+        expr: zwirn_quarantine_entries{reason!~"diverged|torn-write"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has quarantined records ({{ $labels.reason }}) that the partition may lack"
+          action: Run zwirn quarantine list, replay or export what you need, then purge the entries. See docs/quarantine.md.
+
+      - alert: KafkaQuarantineEvicted
+        expr: increase(zwirn_quarantine_evictions_total{reason!~"diverged|torn-write"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} deleted quarantined records ({{ $labels.reason }}) to free space"
+          action: Export the remaining entries, then raise zwirn.quarantine.max.bytes or free disk space.
+
       - alert: KafkaDiskFull
         expr: zwirn_log_directory_full == 1
         labels: {severity: critical}

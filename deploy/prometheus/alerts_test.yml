@@ -17,6 +17,14 @@ tests:
         values: 1x20
       - series: zwirn_tls_certificate_not_after_seconds{instance="a"}
         values: 1210000x20
+      - series: zwirn_quarantine_entries{instance="a",reason="diverged"}
+        values: 1+1x20
+      - series: zwirn_quarantine_entries{instance="a",reason="damaged"}
+        values: 0x10 1x10
+      - series: zwirn_quarantine_evictions_total{instance="a",reason="diverged"}
+        values: 1+1x20
+      - series: zwirn_quarantine_evictions_total{instance="a",reason="damaged"}
+        values: 0x10 1x10
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing"}) by (alertname)
         eval_time: 4m
@@ -29,3 +37,5 @@ tests:
           - {labels: '{alertname="KafkaNodeBusy"}', value: 1}
           - {labels: '{alertname="KafkaInternalTopicMissing"}', value: 1}
           - {labels: '{alertname="KafkaCertificateEnds"}', value: 1}
+          - {labels: '{alertname="KafkaRecordsQuarantined"}', value: 1}
+          - {labels: '{alertname="KafkaQuarantineEvicted"}', value: 1}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use broker::{BrokerStatus, CleanerStatus, ClientSeries, DirStatus};
+use broker::{BrokerStatus, CleanerStatus, ClientSeries, DirStatus, QuarantineStatus};
 
 use super::Facts;
 use super::measures::SECONDS;
@@ -53,6 +53,7 @@ fn broker(page: &mut Page, broker: &BrokerStatus) {
     page.gauge("zwirn_partitions_without_leader", "Replicas on this broker whose partition has no leader.", offline);
     directories(page, &broker.dirs);
     cleaner(page, &broker.cleaner);
+    quarantine(page, &broker.quarantine);
     topics(page, broker);
 }
 
@@ -74,6 +75,21 @@ fn directories(page: &mut Page, dirs: &[DirStatus]) {
 fn cleaner(page: &mut Page, cleaner: &CleanerStatus) {
     page.counter("zwirn_log_cleaner_passes_total", "Logs that were compacted.", cleaner.passes);
     page.counter("zwirn_log_cleaner_failures_total", "Passes of the log cleaner that failed.", cleaner.failures);
+}
+
+fn quarantine(page: &mut Page, reasons: &[QuarantineStatus]) {
+    type Read = fn(&QuarantineStatus) -> u64;
+    let families: [(&str, &str, &str, Read); 3] = [
+        ("zwirn_quarantine_entries", "gauge", "Entries in this broker's quarantine.", |q| q.entries),
+        ("zwirn_quarantine_bytes", "gauge", "Bytes in this broker's quarantine.", |q| q.bytes),
+        ("zwirn_quarantine_evictions_total", "counter", "Quarantine entries deleted to free space.", |q| q.evictions),
+    ];
+    for (name, kind, help, read) in families {
+        page.family(name, kind, help);
+        for status in reasons {
+            page.value(name, &format!("reason=\"{}\"", status.reason.name()), read(status));
+        }
+    }
 }
 
 /// Sums per topic: a series per partition is too much for clusters with many.
