@@ -24,7 +24,7 @@ const USAGE: Usage = Usage {
     options: &[
         value(
             "files",
-            "Files, separated by commas: .log, .checkpoint, .index, .timeindex, .snapshot, .txnindex. Required.",
+            "Files, separated by commas: .log, .checkpoint, .index, .timeindex, .snapshot, .txnindex, .records. Required.",
         ),
         flag(
             "print-data-log",
@@ -141,7 +141,7 @@ fn read(parsed: &Parsed) -> Result<(Vec<String>, Options), Stop> {
 
 fn dump_file(path: &Path, options: Options, findings: &mut Findings, terminal: &mut Terminal<'_>) -> Result<(), Fatal> {
     match path.extension().and_then(|extension| extension.to_str()) {
-        Some("log" | "checkpoint") => segment::dump(path, options, findings, terminal),
+        Some("log" | "checkpoint" | "records") => segment::dump(path, options, findings, terminal),
         Some("index") => index::dump_offsets(path, options, findings, terminal),
         Some("timeindex") => index::dump_times(path, options, findings, terminal),
         Some("snapshot") => state::dump_producers(path, terminal),

@@ -71,6 +71,8 @@ fn title(path: &Path, options: Options, terminal: &mut Terminal<'_>) -> Result<(
     if name.ends_with(".log") {
         let words = if options.old_form { "Starting offset" } else { "Log starting offset" };
         terminal.line(format_args!("{words}: {}", base_offset(path)?));
+    } else if name.ends_with(".records") {
+        terminal.line("Quarantine entry");
     } else if name == "bootstrap.checkpoint" {
         terminal.line("KRaft bootstrap snapshot");
     } else {

@@ -11,6 +11,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use protocol::wire::Uuid;
+use storage::quarantine::{self, Reason};
 use storage::real::RealDisk;
 use storage::{DirKind, Disk, MetaProperties, checkpoint, logs_in, parse_partition_dir};
 
@@ -196,7 +197,25 @@ fn directory(dir: &Path, cluster: Option<&Cluster>, report: &mut Report) -> Opti
         }
     }
     replicas(dir, meta.as_ref(), was_clean, cluster, report);
+    quarantined(dir, report);
     meta
+}
+
+fn quarantined(dir: &Path, report: &mut Report) {
+    // The check of the replicas reports a directory that cannot be listed.
+    let entries = quarantine::list(&RealDisk, dir).unwrap_or_default();
+    if entries.is_empty() {
+        return;
+    }
+    let count = |reason: &Reason| {
+        let count = entries.iter().filter(|entry| entry.reason == *reason).count();
+        (count > 0).then(|| format!("{count} {}", reason.name()))
+    };
+    let counts = Reason::ALL.iter().filter_map(count).collect::<Vec<_>>().join(", ");
+    let bytes: u64 = entries.iter().map(|entry| entry.bytes).sum();
+    let verdict = if entries.iter().all(|entry| entry.reason.is_routine()) { Verdict::Ok } else { Verdict::Note };
+    let detail = format!("holds {bytes} bytes ({counts}); Apache Kafka ignores these files: see docs/quarantine.md");
+    report.add("quarantine", verdict, detail);
 }
 
 /// meta.properties, as a start needs it.

@@ -13,6 +13,7 @@ use super::{Report, topic_id};
 const OFFSET_ENTRY: usize = 8;
 const TIME_ENTRY: usize = 12;
 const ABORTED_ENTRY: u64 = 34;
+const DAMAGE_MARKER: &str = "zwirn-damage";
 
 pub struct Replica {
     pub topic_id: Option<Uuid>,
@@ -147,6 +148,10 @@ fn beside(dir: &Path, name: &str, len: u64, log_end: i64, report: &mut Report) {
 }
 
 fn leftovers(names: &[(String, u64)], report: &mut Report) {
+    if names.iter().any(|(name, _)| name == DAMAGE_MARKER) {
+        let detail = "the replica awaits repair, and Apache Kafka would take it for complete: see docs/guarantees.md";
+        report.note(DAMAGE_MARKER, detail);
+    }
     let count = |suffix: &str| names.iter().filter(|(name, _)| name.ends_with(suffix)).count();
     for (suffix, what) in [
         (".cleaned", "of an unfinished cleaning, removed"),

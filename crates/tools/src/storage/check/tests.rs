@@ -285,3 +285,16 @@ fn messages_of_old_formats_are_no_damage() {
     dir.change("old-0/00000000000000000100.log", |log| log[30] ^= 1);
     assert!(dir.check().1.contains("damaged at position 0"), "the first of them, which is short");
 }
+
+#[test]
+fn quarantine_entries_and_damage_markers_are_reported() {
+    let dir = Copy::new("quarantine");
+    let entry = format!("quarantine.t.0.{}.damaged.1.2.0.0.-1.5.records", Uuid::ZERO);
+    for name in [&entry, "disk-epochs-0/zwirn-damage", "disk-epochs-0/00000000000000000000.unflushed"] {
+        fs::write(dir.0.join(name), "abc").unwrap();
+    }
+    let (code, text) = dir.check();
+    assert_eq!(code, 0, "{text}");
+    assert!(text.contains("holds 3 bytes (1 damaged)") && text.contains("awaits repair"), "{text}");
+    assert!(!text.contains("unflushed"), "{text}");
+}
