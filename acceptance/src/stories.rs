@@ -26,6 +26,7 @@ mod move_dirs;
 mod oauth;
 mod older;
 mod producer;
+mod quarantine;
 mod reassign;
 mod secured;
 mod shapes;
@@ -98,6 +99,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story demo", false, faults::demo),
     ("story dev", false, dev::story),
     ("story dev-secure", false, dev::secure),
+    ("story quarantine", false, quarantine::story),
     ("story why", false, why::story),
 ];
 

@@ -36,6 +36,7 @@ mod log_dirs;
 mod metadata_shell;
 mod producer_perf;
 pub mod props;
+mod quarantine;
 mod quorum;
 mod quorum_voters;
 pub mod random;
@@ -140,6 +141,7 @@ pub const TOOLS: &[Tool] = &[
         replica_verification::main,
     ),
     tool("why", "", "say what became of a topic, a broker or a group, and why", why::main),
+    tool("quarantine", "", "list, show, export, replay or purge records that replicas dropped", quarantine::main),
     tool("can-stop", "", "say whether a node may be restarted now", can_stop::main),
     tool("config", "", "explain configuration keys, and what a properties file makes of them", config::main),
     tool("takeover", "", "say whether nodes of Apache Kafka can be replaced in place", takeover::main),

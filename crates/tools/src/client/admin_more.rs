@@ -90,7 +90,7 @@ impl Client {
         Ok(self.learn(&nodes))
     }
 
-    pub(super) fn learn(&mut self, nodes: &[ClusterNode]) -> Vec<i32> {
+    pub(crate) fn learn(&mut self, nodes: &[ClusterNode]) -> Vec<i32> {
         for node in nodes {
             let Ok(port) = u16::try_from(node.port) else { continue };
             let address = Address { host: node.host.clone(), port };

@@ -85,7 +85,7 @@ impl Client {
     }
 
     /// For nodes that may not answer.
-    fn impatient(&self) -> Client {
+    pub(crate) fn impatient(&self) -> Client {
         let settings = Settings {
             connect_timeout: PATIENCE.min(self.settings.connect_timeout),
             request_timeout: PATIENCE.min(self.settings.request_timeout),

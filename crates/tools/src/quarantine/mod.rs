@@ -1,0 +1,207 @@
+//! `zwirn quarantine`: lists, reads, replays and deletes the records that brokers have taken out of their logs.
+
+mod output;
+mod remote;
+mod replay;
+mod salvage;
+#[cfg(test)]
+mod tests;
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use chronicle::quarantine::{EntryInfo, PAGE_BYTES};
+use storage::DiskFile;
+use storage::quarantine::Reason;
+
+use crate::argparse::{Command, Option_, Parsed, Program, append, flag, required, value};
+use crate::quorum::connect;
+use crate::terminal::Terminal;
+use output::count;
+use remote::{Brokers, LivePartition};
+use salvage::Transactions;
+
+const fn command(name: &'static str, about: &'static str, options: &'static [Option_]) -> Command {
+    Command { name, about, options, exclusive: &[] }
+}
+
+const PROGRAM: Program = Program {
+    name: "quarantine",
+    about: "Works with the records that brokers took out of their logs after a failover, a crash or damage.",
+    examples: &[
+        "zwirn quarantine list --bootstrap-server localhost:9092",
+        "zwirn quarantine show --bootstrap-server localhost:9092 --topic orders",
+        "zwirn quarantine export --bootstrap-server localhost:9092 --topic orders --output saved",
+        "zwirn quarantine replay --bootstrap-server localhost:9092 --topic orders --to-topic orders-recovered",
+        "zwirn quarantine purge --bootstrap-server localhost:9092 --topic orders",
+    ],
+    options: &[
+        required("bootstrap-server", "", "Brokers to start from."),
+        value("command-config", "", "Properties file for the client."),
+        value("topic", "", "Selects the entries of this topic. Every command except list requires it."),
+        value("partition", "", "Selects the entries of this partition."),
+        value("broker", "", "Selects the entries on this broker."),
+        append("entry", "", "Selects an entry by the id that list prints. May be repeated."),
+        append("reason", "", "Selects by reason: diverged, torn-write, lost-by-leader or damaged. May be repeated."),
+    ],
+    commands: &[
+        command("list", "Lists the entries of all brokers.", &[flag("json", "", "Prints one JSON object per entry.")]),
+        command("show", "Prints the intact records of the entries.", &[]),
+        command(
+            "export",
+            "Saves the entries byte for byte, as segment files that dump-log reads.",
+            &[value("output", "", "The directory to save them in; the current one by default.")],
+        ),
+        command(
+            "replay",
+            "Writes the records to a topic, with headers that name their origin.",
+            &[
+                required("to-topic", "", "The topic to write to, which may be the original one."),
+                flag("dry-run", "", "Counts the records and writes nothing."),
+                flag("include-undecided", "", "Also writes records of transactions whose outcome is unknown."),
+                flag("include-present", "", "Also writes records that the partition still has."),
+            ],
+        ),
+        command("purge", "Deletes the entries for good.", &[]),
+    ],
+};
+
+pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
+    let parsed = match PROGRAM.parse(args, terminal) {
+        Ok(parsed) => parsed,
+        Err(code) => return code,
+    };
+    if parsed.command != "list" && !parsed.has("topic") {
+        return PROGRAM.refuse(args, "argument --topic is required", terminal);
+    }
+    let reasons = Reason::ALL.map(Reason::name);
+    if let Some(unknown) = parsed.all("reason").iter().find(|name| !reasons.contains(&name.as_str())) {
+        let message = format!("argument --reason: '{unknown}' is none of {}", reasons.join(", "));
+        return PROGRAM.refuse(args, &message, terminal);
+    }
+    match run(&parsed, terminal) {
+        Ok(()) => 0,
+        Err(message) => {
+            terminal.error(format_args!("quarantine: error: {message}"));
+            1
+        }
+    }
+}
+
+fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
+    let brokers = Brokers::new(connect(parsed)?);
+    let listing = brokers.list(parsed.get("topic"), parsed.number("broker")?)?;
+    listing.warnings.iter().for_each(|warning| terminal.error(warning));
+    let entries = select(parsed, listing.entries)?;
+    match parsed.command {
+        "list" if parsed.has("json") => entries.iter().for_each(|entry| terminal.line(output::json(entry))),
+        _ if entries.is_empty() => {
+            let is_unknown = |topic: &&str| brokers.client().topic_names().is_ok_and(|all| !all.contains_key(*topic));
+            if let Some(topic) = parsed.get("topic").filter(is_unknown) {
+                terminal.error(format_args!("The topic {topic} does not exist."));
+            }
+            terminal.line("No quarantine entries were found.");
+        }
+        "list" => output::table(&entries, terminal),
+        "show" => show(parsed, &brokers, &entries, terminal)?,
+        "export" => export(Path::new(parsed.get("output").unwrap_or(".")), &brokers, &entries, terminal)?,
+        "replay" => replay::run(parsed, &brokers, &entries, terminal)?,
+        _ => purge(&brokers, &entries, terminal)?,
+    }
+    if listing.is_incomplete && !parsed.has("entry") && !["list", "show"].contains(&parsed.command) {
+        return Err(format!("the {} covers only the brokers that answered; --broker selects one", parsed.command));
+    }
+    Ok(())
+}
+
+/// Applies the selecting options, and sorts each partition's entries in the order in which their records were written.
+fn select(parsed: &Parsed, mut entries: Vec<EntryInfo>) -> Result<Vec<EntryInfo>, String> {
+    let partition: Option<i32> = parsed.number("partition")?;
+    let allows = |option: &str, value: &String| !parsed.has(option) || parsed.all(option).contains(value);
+    entries.retain(|entry| {
+        partition.is_none_or(|partition| partition == entry.partition)
+            && allows("reason", &entry.reason)
+            && allows("entry", &output::id(entry))
+    });
+    if let Some(id) = parsed.all("entry").iter().find(|id| entries.iter().all(|entry| output::id(entry) != **id)) {
+        return Err(format!("no selected entry has the id {id}"));
+    }
+    entries.sort_by_cached_key(|e| (e.topic.clone(), e.partition, e.first_epoch, e.first_offset, e.broker, e.time_ms));
+    Ok(entries)
+}
+
+/// Splits the sorted entries of one topic.
+fn by_partition(entries: &[EntryInfo]) -> impl Iterator<Item = &[EntryInfo]> {
+    entries.chunk_by(|a, b| a.partition == b.partition)
+}
+
+/// Without a leader, the replicas on the entries' brokers tell where the partition starts.
+fn log_start(entries: &[EntryInfo], live: Option<&LivePartition<'_>>) -> i64 {
+    live.map(|live| live.offsets.start).or(entries.iter().map(|entry| entry.log_start).max()).unwrap_or(0)
+}
+
+fn failure(entry: &EntryInfo, error: impl std::fmt::Display) -> String {
+    format!("entry {} on broker {}: {error}", output::id(entry), entry.broker)
+}
+
+fn show(parsed: &Parsed, brokers: &Brokers, entries: &[EntryInfo], terminal: &mut Terminal<'_>) -> Result<(), String> {
+    // A metadata refresh forgets fenced brokers, so the client that reads the entries does not look for leaders.
+    let mut client = connect(parsed)?;
+    let open_file = |entry: &EntryInfo| brokers.open(entry);
+    for entries in by_partition(entries) {
+        let live = LivePartition::open(&mut client, &entries[0].topic, entries[0].partition)?;
+        let log_start = log_start(entries, live.as_ref());
+        let mut transactions = Transactions::new(entries, &open_file);
+        for entry in entries {
+            match output::show(entry, open_file(entry), log_start, &mut transactions, terminal.out) {
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
+                result => result.map_err(|error| failure(entry, error))?,
+            }
+        }
+    }
+    Ok(())
+}
+
+fn export(dir: &Path, brokers: &Brokers, entries: &[EntryInfo], terminal: &mut Terminal<'_>) -> Result<(), String> {
+    for entry in entries {
+        let failed = |error| failure(entry, format_args!("the export to {} failed: {error}", dir.display()));
+        terminal.line(save(dir, entry, &*brokers.open(entry)).map_err(failed)?.display());
+    }
+    Ok(())
+}
+
+/// The file gets its name once it is complete and on disk, because a purge may follow at once.
+fn save(output: &Path, entry: &EntryInfo, source: &dyn DiskFile) -> io::Result<PathBuf> {
+    let dir = output.join(format!("{}-{}", entry.topic, entry.partition));
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+    // dump-log takes the text before the first dot for the base offset.
+    let path = dir.join(format!("{:020}.{}.log", entry.first_offset.max(0), output::id(entry)));
+    let partial = path.with_extension("partial");
+    let mut file = File::create(&partial)?;
+    let mut page = vec![0; PAGE_BYTES as usize];
+    let copied = (0..entry.bytes).step_by(page.len()).try_for_each(|at| {
+        let len = source.read_at(&mut page, at)?;
+        file.write_all(&page[..len])
+    });
+    if let Err(error) = copied.and_then(|()| file.sync_all()) {
+        let _ = fs::remove_file(&partial);
+        return Err(error);
+    }
+    fs::write(path.with_extension("json"), output::json(entry) + "\n")?;
+    fs::rename(&partial, &path)?;
+    File::open(&dir)?.sync_all()?;
+    Ok(path)
+}
+
+fn purge(brokers: &Brokers, entries: &[EntryInfo], terminal: &mut Terminal<'_>) -> Result<(), String> {
+    let (mut purged, mut bytes) = (0, 0u64);
+    let result = entries.iter().try_for_each(|entry| {
+        brokers.purge(entry).map_err(|error| failure(entry, error))?;
+        (purged, bytes) = (purged + 1, bytes.saturating_add(entry.bytes));
+        Ok(())
+    });
+    terminal.line(format_args!("Purged {} ({}).", count(purged, "entry", "entries"), count(bytes, "byte", "bytes")));
+    result
+}

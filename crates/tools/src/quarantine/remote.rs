@@ -1,0 +1,242 @@
+//! The tool's requests: the brokers' ledgers, the bytes of an entry, and what a partition holds today.
+
+use std::collections::BTreeSet;
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use chronicle::quarantine::{EntryInfo, PAGE_BYTES, PAGE_ENTRIES, Request, Response, TAG};
+use protocol::error::ErrorCode;
+use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use protocol::messages::{DescribeClusterRequest, FetchRequest};
+use protocol::records::{BatchHeader, Batches};
+use protocol::wire::UnknownTags;
+use storage::{DiskFile, FileRef};
+
+use super::output::escape;
+use super::salvage::{BatchId, batch_id};
+use crate::client::consumer::{EARLIEST, LATEST};
+use crate::client::{Client, ClientError, Target, Topics};
+
+const PARALLEL_BROKERS: usize = 16;
+
+#[derive(Default)]
+pub struct Listing {
+    pub entries: Vec<EntryInfo>,
+    /// One sentence for each broker whose ledger is missing.
+    pub warnings: Vec<String>,
+    /// A broker that may have entries did not answer.
+    pub is_incomplete: bool,
+}
+
+/// A client that the files of several entries share.
+#[derive(Clone)]
+pub struct Brokers(Arc<Mutex<Client>>);
+
+fn ask(client: &mut Client, broker: i32, request: &Request) -> Result<Response, ClientError> {
+    let tags = UnknownTags::one(TAG, &request.encode());
+    let build = |_: i16| DescribeClusterRequest { unknown_tags: tags.clone(), ..Default::default() };
+    let answer = client.once(Target::Broker(broker), build)?;
+    let answer = answer.get()?;
+    let Some((_, bytes)) = answer.unknown_tags.iter().find(|(tag, _)| *tag == TAG) else {
+        return Err(ClientError::Unsupported("it runs Apache Kafka or an older Zwirn".to_owned()));
+    };
+    match Response::decode(bytes).ok_or_else(malformed)? {
+        Response::Error(code, message) => Err(ClientError::Server { code, message: escape(message.as_bytes()) }),
+        response => Ok(response),
+    }
+}
+
+fn malformed() -> ClientError {
+    ClientError::Malformed("the broker's response does not match the request".to_owned())
+}
+
+fn ledger(mut client: Client, broker: i32, topic: Option<&str>) -> Result<Vec<EntryInfo>, ClientError> {
+    let mut entries: Vec<EntryInfo> = Vec::new();
+    loop {
+        let from_id = entries.last().map_or(0, |entry| entry.id.saturating_add(1));
+        let request = Request::List { topic: topic.map(str::to_owned), from_id };
+        let Response::Entries(page) = ask(&mut client, broker, &request)? else { return Err(malformed()) };
+        if page.iter().any(|entry| entry.id < from_id || entry.broker != broker) {
+            return Err(malformed());
+        }
+        let is_last = page.len() < PAGE_ENTRIES;
+        entries.extend(page);
+        if is_last {
+            return Ok(entries);
+        }
+    }
+}
+
+impl Brokers {
+    pub fn new(client: Client) -> Brokers {
+        Brokers(Arc::new(Mutex::new(client)))
+    }
+
+    pub fn client(&self) -> MutexGuard<'_, Client> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Asks every registered broker, fenced or not: an entry stays behind when its partition moves.
+    pub fn list(&self, topic: Option<&str>, only: Option<i32>) -> Result<Listing, String> {
+        let mut client = self.client();
+        let nodes = client.describe_cluster(true).map_err(|error| error.to_string())?.nodes;
+        let mut ids = client.learn(&nodes);
+        ids.retain(|id| only.is_none_or(|only| only == *id));
+        if let (Some(id), true) = (only, ids.is_empty()) {
+            return Err(format!("the cluster has no broker {id}"));
+        }
+        let mut listing = Listing::default();
+        for ids in ids.chunks(PARALLEL_BROKERS) {
+            let ledgers: Vec<_> = std::thread::scope(|scope| {
+                let clients = ids.iter().map(|id| (*id, client.impatient()));
+                let threads: Vec<_> = clients.map(|(id, own)| scope.spawn(move || ledger(own, id, topic))).collect();
+                threads.into_iter().map(|thread| thread.join().expect("listing does not panic")).collect()
+            });
+            for (id, ledger) in ids.iter().zip(ledgers) {
+                match ledger {
+                    Ok(entries) => listing.entries.extend(entries),
+                    Err(ClientError::Server { code: ErrorCode::TopicAuthorizationFailed, message }) => {
+                        return Err(message);
+                    }
+                    Err(ClientError::Unsupported(why)) => {
+                        listing.warnings.push(format!("Broker {id} serves no quarantine: {why}."));
+                    }
+                    Err(error) => {
+                        listing.is_incomplete = true;
+                        listing
+                            .warnings
+                            .push(format!("Broker {id} could not be asked, so its entries are missing: {error}"));
+                    }
+                }
+            }
+        }
+        Ok(listing)
+    }
+
+    pub fn purge(&self, entry: &EntryInfo) -> Result<(), ClientError> {
+        match ask(&mut self.client(), entry.broker, &Request::Purge { id: entry.id }) {
+            Err(error) if error.code() != Some(ErrorCode::ResourceNotFound) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    pub fn open(&self, entry: &EntryInfo) -> FileRef {
+        Arc::new(RemoteFile { brokers: self.clone(), entry: entry.clone() })
+    }
+}
+
+/// A read-only view of an entry on its broker.
+struct RemoteFile {
+    brokers: Brokers,
+    entry: EntryInfo,
+}
+
+impl DiskFile for RemoteFile {
+    fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
+        let len = self.entry.bytes.saturating_sub(at).min(buf.len() as u64) as usize;
+        let mut position = at;
+        for page in buf[..len].chunks_mut(PAGE_BYTES as usize) {
+            let request = Request::Read { id: self.entry.id, position, len: page.len() as u32 };
+            match ask(&mut self.brokers.client(), self.entry.broker, &request) {
+                Ok(Response::Bytes(bytes)) if bytes.len() == page.len() => page.copy_from_slice(&bytes),
+                Ok(_) => return Err(io::Error::other("the file is shorter than the ledger says")),
+                Err(error) => return Err(io::Error::other(error.to_string())),
+            }
+            position += page.len() as u64;
+        }
+        Ok(len)
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.entry.bytes)
+    }
+
+    fn write_at(&self, _: &mut [IoSlice<'_>], _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn set_len(&self, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn preallocate(&self, _: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn raw_fd(&self) -> Option<i32> {
+        None
+    }
+}
+
+/// A partition as its leader serves it now.
+pub struct LivePartition<'a> {
+    client: &'a mut Client,
+    topic: &'a str,
+    partition: i32,
+    /// From the log start offset to the high watermark.
+    pub offsets: Range<i64>,
+    /// The offsets that the last fetch covered, and the batches that it returned.
+    window: Range<i64>,
+    batches: BTreeSet<BatchId>,
+}
+
+impl<'a> LivePartition<'a> {
+    /// Returns `None` if the partition has no leader.
+    pub fn open(client: &'a mut Client, topic: &'a str, partition: i32) -> Result<Option<Self>, String> {
+        let failed = |error: ClientError| format!("the offsets of {topic}-{partition} are unknown: {error}");
+        client.refresh("metadata", Topics::Named(&[topic]), false).map_err(failed)?;
+        if client.metadata.leader(topic, partition).is_none() {
+            return Ok(None);
+        }
+        let mut offset = |time: i64| {
+            let found = client.offsets(&[((topic.to_owned(), partition), time)], false).into_values().next();
+            found.unwrap_or_else(|| Err(malformed())).map(|found| found.offset).map_err(failed)
+        };
+        let offsets = offset(EARLIEST)?..offset(LATEST)?;
+        Ok(Some(LivePartition { client, topic, partition, offsets, window: 0..0, batches: BTreeSet::new() }))
+    }
+
+    /// Whether consumers can read this very batch, as they can after a damaged replica was repaired.
+    pub fn contains(&mut self, header: &BatchHeader) -> Result<bool, ClientError> {
+        let offset = header.last_offset();
+        if self.offsets.contains(&offset) && !self.window.contains(&offset) {
+            self.fetch(offset)?;
+        }
+        Ok(self.batches.contains(&batch_id(header)))
+    }
+
+    fn fetch(&mut self, fetch_offset: i64) -> Result<(), ClientError> {
+        let (name, partition, max_bytes) = (self.topic, self.partition, PAGE_BYTES as i32);
+        let metadata = &self.client.metadata;
+        let leader =
+            metadata.leader(name, partition).ok_or(ClientError::server(ErrorCode::LeaderNotAvailable, None))?;
+        let topic_id = metadata.topics.get(name).map(|topic| topic.id).unwrap_or_default();
+        let build = |_: i16| {
+            let wanted =
+                FetchPartition { partition, fetch_offset, partition_max_bytes: max_bytes, ..Default::default() };
+            let topic = FetchTopic { topic: name.into(), topic_id, partitions: vec![wanted], ..Default::default() };
+            FetchRequest { max_bytes, session_epoch: -1, topics: vec![topic], ..Default::default() }
+        };
+        // Apache Kafka answers a throttled fetch without any topic.
+        let answer = self.client.call("fetch", Target::Broker(leader), build, |response| {
+            if response.responses.is_empty() { ErrorCode::RequestTimedOut } else { ErrorCode::None }
+        })?;
+        let response = answer.get()?;
+        let data = response.responses.first().and_then(|topic| topic.partitions.first()).ok_or_else(malformed)?;
+        if data.error_code != 0 {
+            return Err(ClientError::server(ErrorCode::from_i16(data.error_code), None));
+        }
+        self.window = fetch_offset..fetch_offset + 1;
+        self.batches.clear();
+        for batch in Batches::new(data.records.as_ref().map_or(&[], |records| records.bytes())).map_while(Result::ok) {
+            self.window.end = batch.header.next_offset();
+            self.batches.extend(batch.verify_crc().ok().map(|()| batch_id(&batch.header)));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,234 @@
+//! `zwirn quarantine replay`: produces quarantined records as an ordinary client.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
+
+use chronicle::quarantine::EntryInfo;
+use protocol::records::{BatchHeader, Record, Scratch};
+
+use super::output::count;
+use super::remote::{Brokers, LivePartition};
+use super::salvage::{BatchId, EntryReader, Piece, Transactions, TxnState, batch_id};
+use super::{by_partition, failure, log_start};
+use crate::argparse::Parsed;
+use crate::client::producer::{self, Config, Producer};
+use crate::client::{Client, ClientError, Topics};
+use crate::console_producer::producer_config;
+use crate::props::Props;
+use crate::quorum::connect;
+use crate::terminal::{Terminal, wall_ms};
+
+/// Why a record is not replayed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Skip {
+    Duplicate,
+    BelowLogStart,
+    Present,
+    Aborted,
+    Undecided,
+}
+
+impl Skip {
+    fn text(self) -> &'static str {
+        match self {
+            Skip::Duplicate => "that another entry holds too",
+            Skip::BelowLogStart => "below the log start offset",
+            Skip::Present => "that the partition still has (see --include-present)",
+            Skip::Aborted => "of aborted transactions",
+            Skip::Undecided => "of transactions whose outcome is unknown (see --include-undecided)",
+        }
+    }
+}
+
+/// Chooses the batches of one partition.
+pub struct BatchFilter<'a> {
+    pub transactions: Transactions<'a>,
+    /// `None` if records that the partition still has are replayed too.
+    pub live: Option<LivePartition<'a>>,
+    pub includes_undecided: bool,
+    pub visited: BTreeSet<BatchId>,
+}
+
+impl BatchFilter<'_> {
+    pub fn skip(&mut self, header: &BatchHeader) -> io::Result<Option<Skip>> {
+        if !self.visited.insert(batch_id(header)) {
+            return Ok(Some(Skip::Duplicate));
+        }
+        let failed = |error| io::Error::other(format!("the partition cannot be read (see --include-present): {error}"));
+        if let Some(live) = &mut self.live
+            && live.contains(header).map_err(failed)?
+        {
+            return Ok(Some(Skip::Present));
+        }
+        Ok(match self.transactions.state(header)? {
+            Some(TxnState::Aborted) => Some(Skip::Aborted),
+            Some(TxnState::Undecided) if !self.includes_undecided => Some(Skip::Undecided),
+            _ => None,
+        })
+    }
+}
+
+struct Replay<'a> {
+    target: &'a str,
+    /// `None` in a dry run.
+    producer: Option<Producer>,
+    keeps_partitions: bool,
+    written: u64,
+    skipped: BTreeMap<Skip, u64>,
+    damaged_bytes: u64,
+}
+
+pub fn run(
+    parsed: &Parsed,
+    brokers: &Brokers,
+    entries: &[EntryInfo],
+    terminal: &mut Terminal<'_>,
+) -> Result<(), String> {
+    let (source, target) = (parsed.get("topic").unwrap_or_default(), parsed.get("to-topic").unwrap_or_default());
+    let mut client = connect(parsed)?;
+    client.refresh("metadata", Topics::Named(&[source, target]), false).map_err(|error| error.to_string())?;
+    let partitions = |topic: &str| client.metadata.topics.get(topic).map_or(0, |topic| topic.partitions.len());
+    let producer = Producer::new(client.settings.clone(), config(parsed)?);
+    let mut replay = Replay {
+        target,
+        producer: (!parsed.has("dry-run")).then_some(producer),
+        keeps_partitions: partitions(target) > 0 && partitions(target) == partitions(source),
+        written: 0,
+        skipped: BTreeMap::new(),
+        damaged_bytes: 0,
+    };
+    let result = by_partition(entries).try_for_each(|entries| replay.partition(parsed, &mut client, brokers, entries));
+    replay.producer.iter_mut().for_each(Producer::flush);
+    let flushed = replay.collect_acks().map_err(|error| error.to_string());
+    replay.report(terminal);
+    result.and(flushed)
+}
+
+fn config(parsed: &Parsed) -> Result<Config, String> {
+    let props = parsed.get("command-config").map(Props::load).transpose()?.unwrap_or_default();
+    let config = producer_config(&props)?;
+    // A broker has accepted each record once, so only the target topic limits its size. The operator purges the entries
+    // on the strength of the report, so it counts only records that all in-sync replicas have.
+    Ok(Config { acks: -1, transactional_id: None, request_bytes_max: config.buffer_bytes_max, ..config })
+}
+
+impl Replay<'_> {
+    fn partition(
+        &mut self,
+        parsed: &Parsed,
+        client: &mut Client,
+        brokers: &Brokers,
+        entries: &[EntryInfo],
+    ) -> Result<(), String> {
+        let EntryInfo { topic, partition, .. } = &entries[0];
+        let live = LivePartition::open(client, topic, *partition)?;
+        if live.is_none() && !parsed.has("include-present") {
+            return Err(format!(
+                "{topic}-{partition} has no leader that could say which records it still has; --include-present replays all"
+            ));
+        }
+        let log_start = log_start(entries, live.as_ref());
+        let open_file = |entry: &EntryInfo| brokers.open(entry);
+        let mut filter = BatchFilter {
+            transactions: Transactions::new(entries, &open_file),
+            live: live.filter(|_| !parsed.has("include-present")),
+            includes_undecided: parsed.has("include-undecided"),
+            visited: BTreeSet::new(),
+        };
+        entries.iter().try_for_each(|entry| {
+            self.entry(entry, brokers, log_start, &mut filter).map_err(|error| failure(entry, error))
+        })
+    }
+
+    fn entry(
+        &mut self,
+        entry: &EntryInfo,
+        brokers: &Brokers,
+        log_start: i64,
+        filter: &mut BatchFilter<'_>,
+    ) -> io::Result<()> {
+        let (mut reader, mut scratch) = (EntryReader::new(brokers.open(entry), entry.bytes), Scratch::default());
+        while let Some(piece) = reader.next_piece()? {
+            let batch = match piece {
+                Piece::Batch(batch) if batch.header.is_control() => continue,
+                Piece::Batch(batch) => batch,
+                Piece::Damage { len, .. } => {
+                    self.damaged_bytes += len;
+                    continue;
+                }
+            };
+            let Ok(records) = batch.records(&mut scratch).and_then(Iterator::collect::<Result<Vec<_>, _>>) else {
+                self.damaged_bytes += batch.bytes.len() as u64;
+                continue;
+            };
+            let (skip, state) = (filter.skip(&batch.header)?, filter.transactions.state(&batch.header)?);
+            for record in records {
+                match (0..log_start).contains(&record.offset).then_some(Skip::BelowLogStart).or(skip) {
+                    Some(skip) => *self.skipped.entry(skip).or_default() += 1,
+                    None => self.send(entry, &batch.header, &record, state)?,
+                }
+            }
+            self.collect_acks()?;
+        }
+        Ok(())
+    }
+
+    fn send(
+        &mut self,
+        entry: &EntryInfo,
+        batch: &BatchHeader,
+        record: &Record<'_>,
+        state: Option<TxnState>,
+    ) -> io::Result<()> {
+        let Some(producer) = &mut self.producer else {
+            self.written += 1;
+            return Ok(());
+        };
+        let mut origin = vec![
+            ("zwirn.quarantine.topic", entry.topic.clone()),
+            ("zwirn.quarantine.partition", entry.partition.to_string()),
+            ("zwirn.quarantine.offset", record.offset.to_string()),
+            ("zwirn.quarantine.epoch", batch.partition_leader_epoch.to_string()),
+            ("zwirn.quarantine.reason", entry.reason.clone()),
+        ];
+        origin.extend(state.map(|state| ("zwirn.quarantine.transaction", state.name().to_owned())));
+        let mut headers: Vec<(&[u8], Option<&[u8]>)> = record.headers.clone().collect();
+        headers.extend(origin.iter().map(|(key, value)| (key.as_bytes(), Some(value.as_bytes()))));
+        let result = producer.send(&producer::Record {
+            topic: self.target,
+            partition: self.keeps_partitions.then_some(entry.partition),
+            key: record.key,
+            value: record.value,
+            headers: &headers,
+            timestamp_ms: if record.timestamp < 0 { wall_ms() } else { record.timestamp },
+            tag: record.offset as u64,
+        });
+        result.map_err(|error| self.write_failure(record.offset, &error))
+    }
+
+    /// Counts the acknowledged records, and returns the first failure.
+    fn collect_acks(&mut self) -> io::Result<()> {
+        let Some(producer) = &mut self.producer else { return Ok(()) };
+        producer.poll(Duration::ZERO);
+        let outcomes = producer.outcomes();
+        self.written += outcomes.iter().filter(|outcome| outcome.result.is_ok()).count() as u64;
+        let failed = outcomes.into_iter().find_map(|outcome| Some((outcome.tag as i64, outcome.result.err()?)));
+        failed.map_or(Ok(()), |(offset, error)| Err(self.write_failure(offset, &error)))
+    }
+
+    fn write_failure(&self, offset: i64, error: &ClientError) -> io::Error {
+        io::Error::other(format!("the record from offset {offset} cannot be written to {}: {error}", self.target))
+    }
+
+    fn report(&self, terminal: &mut Terminal<'_>) {
+        let verb = if self.producer.is_some() { "Replayed" } else { "Would replay" };
+        terminal.line(format_args!("{verb} {} to {}.", count(self.written, "record", "records"), self.target));
+        for (skip, n) in &self.skipped {
+            terminal.line(format_args!("Skipped {} {}.", count(*n, "record", "records"), skip.text()));
+        }
+        if self.damaged_bytes > 0 {
+            terminal.line(format_args!("Skipped {}.", count(self.damaged_bytes, "damaged byte", "damaged bytes")));
+        }
+    }
+}

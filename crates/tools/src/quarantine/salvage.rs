@@ -1,0 +1,133 @@
+//! Finds the intact batches of an entry, and the outcome of their transactions.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use chronicle::quarantine::EntryInfo;
+use protocol::records::{Batch, BatchHeader, ControlRecordType, Scratch};
+use storage::FileRef;
+use storage::scan::Scanner;
+
+/// The base offset, leader epoch and checksum, which are equal on all replicas that hold a batch.
+pub type BatchId = (i64, i32, u32);
+
+pub fn batch_id(header: &BatchHeader) -> BatchId {
+    (header.base_offset, header.partition_leader_epoch, header.crc)
+}
+
+pub enum Piece<'a> {
+    Batch(Batch<'a>),
+    Damage { position: u64, len: u64 },
+}
+
+/// Splits an entry into intact batches and the bytes between them.
+pub struct EntryReader {
+    scanner: Scanner,
+    position: u64,
+    end: u64,
+}
+
+impl EntryReader {
+    pub fn new(file: FileRef, end: u64) -> EntryReader {
+        EntryReader { scanner: Scanner::new(file, end), position: 0, end }
+    }
+
+    pub fn next_piece(&mut self) -> io::Result<Option<Piece<'_>>> {
+        let position = self.position;
+        match self.scanner.next_intact(position)? {
+            Some((at, header)) if at == position => {
+                self.position += header.size() as u64;
+                Ok(Some(Piece::Batch(Batch { bytes: self.scanner.bytes_at(at, header.size())?, header })))
+            }
+            next => {
+                self.position = next.map_or(self.end, |(at, _)| at);
+                Ok((self.position > position).then_some(Piece::Damage { position, len: self.position - position }))
+            }
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TxnState {
+    Committed,
+    Aborted,
+    /// The quarantine holds no marker that certainly belongs to the transaction.
+    Undecided,
+}
+
+impl TxnState {
+    pub fn name(self) -> &'static str {
+        match self {
+            TxnState::Committed => "committed",
+            TxnState::Aborted => "aborted",
+            TxnState::Undecided => "undecided",
+        }
+    }
+}
+
+/// The transactions in the entries of one partition. The first transactional batch triggers a pass over all entries.
+pub struct Transactions<'a> {
+    entries: &'a [EntryInfo],
+    open_file: &'a dyn Fn(&EntryInfo) -> FileRef,
+    outcomes: Option<BTreeMap<BatchId, TxnState>>,
+}
+
+impl<'a> Transactions<'a> {
+    pub fn new(entries: &'a [EntryInfo], open_file: &'a dyn Fn(&EntryInfo) -> FileRef) -> Self {
+        Transactions { entries, open_file, outcomes: None }
+    }
+
+    /// Returns `None` for a batch that is not transactional.
+    pub fn state(&mut self, header: &BatchHeader) -> io::Result<Option<TxnState>> {
+        if !header.is_transactional() {
+            return Ok(None);
+        }
+        if self.outcomes.is_none() {
+            self.outcomes = Some(self.find_outcomes()?);
+        }
+        let outcome = self.outcomes.as_ref().and_then(|outcomes| outcomes.get(&batch_id(header)));
+        Ok(Some(outcome.copied().unwrap_or(TxnState::Undecided)))
+    }
+
+    /// A marker decides only the batches that precede it in an unbroken piece of one log. Damage or a gap may hide an
+    /// abort marker, and the next commit marker would then belong to a later transaction.
+    fn find_outcomes(&self) -> io::Result<BTreeMap<BatchId, TxnState>> {
+        let mut entries: Vec<&EntryInfo> = self.entries.iter().collect();
+        entries.sort_by_key(|entry| (entry.broker, entry.time_ms, entry.first_offset));
+        let (mut outcomes, mut scratch) = (BTreeMap::new(), Scratch::default());
+        let mut open: BTreeMap<i64, Vec<BatchId>> = BTreeMap::new();
+        let mut expected = None;
+        for entry in entries {
+            let mut reader = EntryReader::new((self.open_file)(entry), entry.bytes);
+            while let Some(piece) = reader.next_piece()? {
+                let Piece::Batch(batch) = piece else {
+                    open.clear();
+                    continue;
+                };
+                let header = &batch.header;
+                // One truncation makes an entry for each segment, all with the same time.
+                let place = |offset: i64| (entry.broker, entry.time_ms, offset);
+                if expected.replace(place(header.next_offset())) != Some(place(header.base_offset)) {
+                    open.clear();
+                }
+                if header.is_control() {
+                    let batches = open.remove(&header.producer_id).unwrap_or_default();
+                    if let Some(state) = marker(&batch, &mut scratch) {
+                        outcomes.extend(batches.into_iter().map(|id| (id, state)));
+                    }
+                } else if header.is_transactional() {
+                    open.entry(header.producer_id).or_default().push(batch_id(header));
+                }
+            }
+        }
+        Ok(outcomes)
+    }
+}
+
+fn marker(batch: &Batch<'_>, scratch: &mut Scratch) -> Option<TxnState> {
+    match ControlRecordType::parse(batch.records(scratch).ok()?.next()?.ok()?.key?)? {
+        ControlRecordType::Commit => Some(TxnState::Committed),
+        ControlRecordType::Abort => Some(TxnState::Aborted),
+        _ => None,
+    }
+}

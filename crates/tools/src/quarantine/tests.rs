@@ -1,0 +1,109 @@
+use protocol::records::{BatchBuilder, BatchSpec, ControlRecordType, end_txn_marker, set_base_offset};
+use storage::mem::MemDisk;
+use storage::{Disk, FileRef, OpenMode};
+
+use super::replay::{BatchFilter, Skip};
+use super::salvage::{EntryReader, Piece};
+use super::*;
+
+fn data(base_offset: i64, transactional: bool, value: &[u8]) -> Vec<u8> {
+    let spec = BatchSpec { base_offset, producer_id: 7, transactional, ..Default::default() };
+    let mut builder = BatchBuilder::new(spec);
+    builder.append(0, None, Some(value), &[]);
+    builder.build()
+}
+
+fn txn(offset: i64) -> Vec<u8> {
+    data(offset, true, b"")
+}
+
+fn marker(offset: i64, commits: bool) -> Vec<u8> {
+    let kind = if commits { ControlRecordType::Commit } else { ControlRecordType::Abort };
+    let mut batch = end_txn_marker(7, 0, kind, 0, 0);
+    set_base_offset(&mut batch, offset);
+    batch
+}
+
+fn damaged(mut batch: Vec<u8>) -> Vec<u8> {
+    batch[30] ^= 1;
+    batch
+}
+
+#[derive(Default)]
+struct Fixture {
+    disk: MemDisk,
+    entries: Vec<EntryInfo>,
+}
+
+impl Fixture {
+    fn with(mut self, broker: i32, time_ms: i64, batches: &[Vec<u8>]) -> Self {
+        let (id, bytes) = (self.entries.len() as i64, batches.concat());
+        self.disk.put(format!("/q/{id}"), &bytes);
+        self.entries.push(EntryInfo { id, broker, time_ms, bytes: bytes.len() as u64, ..Default::default() });
+        self
+    }
+
+    fn open(&self, entry: &EntryInfo) -> FileRef {
+        self.disk.open(Path::new(&format!("/q/{}", entry.id)), OpenMode::Read).unwrap()
+    }
+
+    /// What replay does with each data batch.
+    fn skips(&self, includes_undecided: bool) -> Vec<Option<Skip>> {
+        let open = |entry: &EntryInfo| self.open(entry);
+        let transactions = Transactions::new(&self.entries, &open);
+        let mut filter = BatchFilter { transactions, live: None, includes_undecided, visited: Default::default() };
+        let mut skips = Vec::new();
+        for entry in &self.entries {
+            let mut reader = EntryReader::new(open(entry), entry.bytes);
+            while let Some(piece) = reader.next_piece().unwrap() {
+                match piece {
+                    Piece::Batch(batch) if !batch.header.is_control() => {
+                        skips.push(filter.skip(&batch.header).unwrap())
+                    }
+                    _ => {}
+                }
+            }
+        }
+        skips
+    }
+}
+
+#[test]
+fn show_salvages_behind_damage_and_prints_only_text() {
+    let hostile = b"\x1b[2J\n\xff\xc2\x9b\xe2\x80\xae\xc3\xa4\"";
+    let batches = [data(0, false, b"deleted"), damaged(data(1, false, b"x")), data(2, false, hostile), vec![1; 9]];
+    let fixture = Fixture::default().with(1, 0, &batches);
+    let (entry, open, mut out) = (&fixture.entries[0], |entry: &EntryInfo| fixture.open(entry), Vec::new());
+    output::show(entry, open(entry), 1, &mut Transactions::new(&fixture.entries, &open), &mut out).unwrap();
+    let out = String::from_utf8(out).unwrap();
+    let lines: Vec<&str> = out.lines().collect();
+    assert_eq!(lines[1], format!("# Skipped {} damaged bytes at position {}.", batches[1].len(), batches[0].len()));
+    assert!(lines[2].ends_with(r#"key=null value="\u{1b}[2J\n\xff\u{9b}\u{202e}ä\"""#), "{out}");
+    assert!(lines[3].starts_with("# Skipped 9 damaged bytes"), "{out}");
+    assert_eq!(lines[4..], ["# Skipped 1 record below the log start offset, 1."]);
+}
+
+#[test]
+fn replay_never_writes_aborted_records() {
+    let fixture = Fixture::default().with(1, 0, &[txn(0), marker(1, false), txn(2), marker(3, true), txn(4)]);
+    assert_eq!(fixture.skips(false), [Some(Skip::Aborted), None, Some(Skip::Undecided)]);
+    assert_eq!(fixture.skips(true), [Some(Skip::Aborted), None, None]);
+}
+
+#[test]
+fn a_commit_marker_counts_only_within_an_unbroken_log() {
+    let behind_damage = Fixture::default().with(1, 0, &[txn(0), damaged(marker(1, false)), txn(2), marker(3, true)]);
+    assert_eq!(behind_damage.skips(false), [Some(Skip::Undecided), None]);
+    let in_next_entry = |broker, time_ms, offset| {
+        Fixture::default().with(1, 0, &[txn(0)]).with(broker, time_ms, &[marker(offset, true)]).skips(false)[0]
+    };
+    assert_eq!(in_next_entry(1, 0, 1), None);
+    assert_eq!([in_next_entry(2, 0, 1), in_next_entry(1, 5, 1), in_next_entry(1, 0, 2)], [Some(Skip::Undecided); 3]);
+}
+
+#[test]
+fn replay_writes_a_batch_of_two_replicas_once() {
+    let fixture = Fixture::default().with(1, 0, &[txn(0)]).with(2, 0, &[txn(0), marker(1, true)]);
+    let fixture = fixture.with(3, 0, &[data(0, false, b"another history")]);
+    assert_eq!(fixture.skips(false), [None, Some(Skip::Duplicate), None]);
+}
