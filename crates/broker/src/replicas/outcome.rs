@@ -14,6 +14,7 @@ use super::cold_reads::Reader;
 use super::handover::Probe;
 use super::purgatory::{DeleteWait, FetchWait, MarkerWait, ProduceWait};
 use crate::effect::Effect;
+use crate::gateway::ReplyTo;
 use crate::links::Peer;
 
 /// A request to another node.
@@ -61,6 +62,8 @@ pub(crate) enum Outcome {
     FetchRefused(FetchWait, ErrorCode),
     /// What somebody outside of the replicas waited for is in memory.
     Read(Reader),
+    /// A worker has read a page of a quarantine entry.
+    QuarantineRead(ReplyTo, std::io::Result<Vec<u8>>),
     Ask(Ask),
 
     // News.
