@@ -154,7 +154,8 @@ struct Opened {
 /// The metadata directory must be there. Another one that cannot be used is left out, as long as one is left; one that
 /// is there and empty, such as a new disk, is formatted.
 ///
-/// DIFFERS: Apache Kafka makes a directory that is not there, which is more often a disk that is not mounted.
+/// DIFFERS: Apache Kafka makes a directory that is not there, which is more often a disk that is not mounted. It refuses
+/// to start with an empty one; here that is formatted, and receives only replicas that another broker can restore.
 fn open_dirs(config: &NodeConfig, disk: &DiskRef, rng: &mut fastrand::Rng) -> Result<Opened, StartError> {
     let metadata = LogDir::open(disk.clone(), &config.metadata_log_dir).map_err(StartError::Dir)?;
     let cluster_id = check_identity(config, &metadata, None)?;
@@ -209,14 +210,14 @@ fn open_or_format(
     rng: &mut fastrand::Rng,
 ) -> Result<LogDir, DirError> {
     if disk.exists(path) && !disk.exists(&path.join(META_PROPERTIES)) {
-        tracing::warn!(dir = %path.display(), "log directory is not formatted, as a new disk is; it is formatted now");
+        tracing::warn!(dir = %path.display(), "the log directory is not formatted and is taken for a new disk; replicas that no other broker can restore stay offline");
         let meta = MetaProperties {
             version: 1,
             cluster_id: Some(cluster_id.to_owned()),
             node_id: Some(config.node_id),
             directory_id: Some(random_uuid(rng)),
         };
-        meta.write(&**disk, path).map_err(|error| DirError::Io(path.to_owned(), error))?;
+        LogDir::format_unconfirmed(&**disk, path, &meta).map_err(|error| DirError::Io(path.to_owned(), error))?;
     }
     LogDir::open(disk.clone(), path)
 }

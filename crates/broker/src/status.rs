@@ -46,6 +46,8 @@ pub struct BrokerStatus {
     pub offline_dirs: usize,
     /// Replicas in such directories, or that could not be opened.
     pub offline_replicas: usize,
+    /// Replicas that wait for a repair or are being repaired.
+    pub damaged_replicas: usize,
     /// Internal topics that cannot be created, with the reason: groups or transactions do not work without them.
     pub topics_waited_for: Vec<(String, String)>,
     /// That take no new replicas.

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use protocol::records::{BatchBuilder, BatchSpec, Batches};
 use protocol::time::Now;
+use storage::disposal::TEST_PERMIT;
 use storage::mem::MemDisk;
+use storage::quarantine::Reason;
 use storage::{AppendOrigin, Disk, Evidence, Log, LogConfig, OpenMode, OpenOptions, Verification};
 
 use crate::golden;
@@ -35,10 +37,10 @@ pub fn damage(disk: &MemDisk, input: &mut Input<'_>) {
         let len = file.len().expect("memory");
         match kind % 6 {
             0 => file.write_at(&mut [IoSlice::new(bytes)], at.min(len)),
-            1 => file.set_len(at.min(len)),
-            2 => file.set_len(len + at),
+            1 => file.set_len(at.min(len), TEST_PERMIT),
+            2 => file.set_len(len + at, TEST_PERMIT),
             3 => disk.remove_file(&path),
-            4 => file.set_len(0).and_then(|()| file.write_at(&mut [IoSlice::new(bytes)], 0)),
+            4 => file.set_len(0, TEST_PERMIT).and_then(|()| file.write_at(&mut [IoSlice::new(bytes)], 0)),
             _ => {
                 let mut name = path.into_os_string();
                 if !bytes.is_empty() && !bytes.contains(&b'/') && bytes.len() < 60 {
@@ -118,7 +120,7 @@ fn open_and_use(disk: &MemDisk, options: &OpenOptions) -> Option<i64> {
     let end = log.end_offset();
     read_through(&mut log);
     log.roll(end, NOW).expect("memory");
-    log.truncate_to(end - 1, NOW).expect("memory");
+    log.truncate_to(end - 1, Reason::Diverged, NOW).expect("memory");
     log.check();
     let middle = log.log_start_offset() + (log.end_offset() - log.log_start_offset()) / 2;
     log.set_log_start(middle, NOW).expect("memory");

@@ -5,6 +5,8 @@ use std::path::Path;
 
 use protocol::records::Batches;
 use protocol::time::Now;
+use storage::disposal::{self, Deletion};
+use storage::quarantine::{self, Reason};
 use storage::{
     AppendError, AppendOrigin, DiskRef, EpochEnd, Evidence, FlushWork, Log, LogConfig, OpenOptions, OutOfRange,
 };
@@ -15,6 +17,9 @@ use crate::records::check_fetched;
 use crate::snapshot::{BOOTSTRAP_SNAPSHOT_ID, Snapshots};
 use crate::types::{METADATA_TOPIC_ID, OffsetAndEpoch};
 use crate::voters::VoterHistory;
+
+/// The metadata log keeps this many routine entries in the quarantine. Others stay until an operator deletes them.
+const ROUTINE_ENTRIES_MAX: usize = 16;
 
 /// Where a replica's log stands to ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +33,10 @@ pub enum Validity {
 
 /// Invariants: if the log does not start at 0, there is a snapshot at or beyond its start; `flushing` ≤ end.
 pub struct MetadataLog {
+    disk: DiskRef,
     log: Log,
+    /// Its routine entries in the quarantine, oldest first.
+    quarantined: Vec<quarantine::Entry>,
     pub snapshots: Snapshots,
     /// What the flush under way will have put on disk; cut back when the log is.
     flushing: Option<i64>,
@@ -41,16 +49,48 @@ impl MetadataLog {
         let options =
             OpenOptions { topic_id: Some(METADATA_TOPIC_ID), evidence, recovery_point: 0, log_start_offset: 0, now };
         disk.create_dir_all(dir)?;
+        let quarantined = quarantine::list(&*disk, dir.parent().unwrap_or(dir))?;
         let log = Log::open(disk.clone(), dir, config, &options)?;
         if log.topic_id() != Some(METADATA_TOPIC_ID) {
             let reason = format!("{}: partition.metadata names the topic id of another topic", dir.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
-        let snapshots = Snapshots::open(disk, dir, log.log_start_offset())?;
-        let mut out = Self { log, snapshots, flushing: None };
+        let snapshots = Snapshots::open(disk.clone(), dir, log.first_segment_base())?;
+        let mut out = Self { disk, log, quarantined, snapshots, flushing: None };
+        out.resolve_damage(evidence, now)?;
         // A crash came between the download of a snapshot and the truncation that it calls for.
         out.restart_at_latest_snapshot(now)?;
+        out.trim_quarantine()?;
         Ok(out)
+    }
+
+    /// The metadata log cannot have holes. A snapshot may cover one; a power failure may have made one in the unflushed tail.
+    fn resolve_damage(&mut self, evidence: Evidence, now: Now) -> io::Result<()> {
+        self.log.check_against_metadata(i32::MAX);
+        let Some(damage) = self.log.damage().cloned() else { return Ok(()) };
+        if let Some(id) = self.snapshots.latest().filter(|id| id.offset >= damage.until) {
+            tracing::warn!(problem = damage.problem, snapshot = %id, "the metadata log is damaged before its latest snapshot, and now starts there");
+            self.log.set_log_start(id.offset, now)?;
+            self.snapshots.remove_before(id, self.delete_due_ms(now))?;
+        } else if evidence == Evidence::Unknown && damage.until < i64::MAX {
+            let end = self.log.contiguous_end(damage.from)?;
+            self.log.prepare_truncation(end, Reason::Damaged, now)?.map_or(Ok(()), |work| work.run())?;
+            self.log.truncate_to(end, Reason::Damaged, now)?;
+        } else {
+            // The next start looks at the files again, which the operator may have restored.
+            self.log.clear_damage()?;
+            self.log.flush_now()?;
+            let remedy = "Restore the file. If a majority of the voters is healthy, you can instead move the directory's segments and snapshots away";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{}. {remedy}", damage.problem)));
+        }
+        Ok(self.log.clear_damage()?)
+    }
+
+    fn trim_quarantine(&mut self) -> io::Result<()> {
+        self.quarantined.extend(self.log.take_quarantined());
+        self.quarantined.retain(|entry| entry.topic_id == METADATA_TOPIC_ID && entry.reason.is_routine());
+        let mut excess = self.quarantined.drain(..self.quarantined.len().saturating_sub(ROUTINE_ENTRIES_MAX));
+        excess.try_for_each(|entry| disposal::delete_quarantined(&*self.disk, &entry, Deletion::QuarantineFull))
     }
 
     pub fn start_offset(&self) -> i64 {
@@ -109,7 +149,8 @@ impl MetadataLog {
     }
 
     pub fn truncate_to(&mut self, offset: i64, now: Now) -> io::Result<()> {
-        self.log.truncate_to(offset, now)?;
+        self.log.truncate_to(offset, Reason::Diverged, now)?;
+        self.trim_quarantine()?;
         let end = self.log.end_offset();
         self.flushing = self.flushing.map(|upto| upto.min(end));
         Ok(())
@@ -208,7 +249,7 @@ impl MetadataLog {
         if self.flushing.is_some() || self.is_flushed() {
             return Ok(None);
         }
-        let work = self.log.begin_flush()?;
+        let work = self.log.begin_flush();
         self.flushing = work.as_ref().map(|work| work.upto);
         Ok(work)
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
+use storage::disposal::SideFiles;
 use storage::{DiskRef, FileRef, FlushWork, OpenMode};
 
 use crate::types::OffsetAndEpoch;
@@ -58,14 +59,13 @@ pub struct Snapshots {
 impl Snapshots {
     /// Removes what is partial, deleted, or older than the log, and lists the rest.
     pub fn open(disk: DiskRef, dir: &Path, log_start_offset: i64) -> io::Result<Self> {
-        let mut whole = BTreeMap::new();
+        let (mut whole, mut unneeded) = (BTreeMap::new(), Vec::new());
         for entry in disk.read_dir(dir)? {
             let Some((id, kind)) = parse_name(&entry.name) else { continue };
             if kind == FileKind::Whole && id.offset >= log_start_offset {
                 whole.insert(id, entry.len);
             } else {
-                tracing::info!(file = entry.name, "removing a snapshot file that is not needed");
-                disk.remove_file(&dir.join(&entry.name))?;
+                unneeded.push(entry.name);
             }
         }
         let out = Self { disk, dir: dir.to_owned(), whole, doomed: Vec::new(), part_next: 0 };
@@ -75,6 +75,11 @@ impl Snapshots {
                 dir.display()
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        }
+        // An older snapshot is all that is left if the start fails above.
+        for file in unneeded {
+            tracing::info!(file, "removing a snapshot file that is not needed");
+            out.disk.remove_side_file(&dir.join(file))?;
         }
         Ok(out)
     }
@@ -123,7 +128,7 @@ impl Snapshots {
         let stem = stem.strip_suffix(SUFFIX).expect("file_name ends so");
         let path = self.dir.join(format!("{stem}-{}{PART_SUFFIX}", self.part_next));
         self.part_next += 1;
-        let file = self.disk.open(&path, OpenMode::Truncate)?;
+        let file = self.disk.create_side_file(&path)?;
         Ok(SnapshotPart { disk: self.disk.clone(), file, path, whole_path: self.path(id), id, size: 0 })
     }
 
@@ -138,7 +143,7 @@ impl Snapshots {
         for (old, _) in std::mem::replace(&mut self.whole, kept) {
             let path = self.path(old);
             let doomed = path.with_extension("checkpoint.deleted");
-            self.disk.rename_later(&path, &doomed)?;
+            self.disk.rename_side_file_later(&path, &doomed)?;
             tracing::info!(snapshot = %old, "snapshot marked for deletion");
             self.doomed.push((due_ms, doomed));
         }
@@ -152,7 +157,7 @@ impl Snapshots {
             if *due_ms > now_ms {
                 return true;
             }
-            if let Err(error) = disk.remove_file_later(path) {
+            if let Err(error) = disk.remove_side_file_later(path) {
                 tracing::warn!(file = %path.display(), %error, "cannot delete a snapshot; it will go at the next start");
             }
             false
@@ -196,7 +201,7 @@ impl SnapshotPart {
     }
 
     pub fn discard(self) {
-        if let Err(error) = self.disk.remove_file(&self.path) {
+        if let Err(error) = self.disk.remove_side_file(&self.path) {
             tracing::warn!(file = %self.path.display(), %error, "cannot remove a partial snapshot; it will go at the next start");
         }
     }

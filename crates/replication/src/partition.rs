@@ -3,6 +3,7 @@
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
+use storage::quarantine::Reason;
 use storage::{AppendError, AppendInfo, AppendOrigin, EpochEnd, Guard, Log, StorageError};
 
 use crate::PartitionKey;
@@ -329,12 +330,12 @@ impl Partition {
         moved
     }
 
-    /// Rule 12 (KIP-279, KIP-595): the leader says where our last epoch ends in its history; cut back to what both
-    /// have. Returns the new end.
-    pub fn truncate_on_divergence(&mut self, leaders: EpochEnd, now: Now) -> Result<i64, StorageError> {
+    /// Rule 12 (KIP-279, KIP-595): the leader says where our last epoch ends in its history. Returns the offset to which
+    /// this log must be truncated.
+    pub fn divergence_point(&self, leaders: EpochEnd) -> i64 {
         let end = self.log.end_offset();
         if self.settings.planted.ignore_divergence {
-            return Ok(end);
+            return i64::MAX;
         }
         let ours = self.log.epochs().end_offset_for(leaders.epoch, end);
         let to = match ours {
@@ -344,28 +345,39 @@ impl Partition {
             Some(ours) => ours.end_offset.min(end),
             None => leaders.end_offset,
         };
-        let to = if self.settings.planted.truncate_to_high_watermark { self.high_watermark } else { to.min(end) };
-        self.truncate_to(to, now)?;
-        Ok(self.log.end_offset())
+        if self.settings.planted.truncate_to_high_watermark { self.high_watermark } else { to.min(end) }
+    }
+
+    /// Why the records from an offset on go to the quarantine if the leader does not have them.
+    pub fn divergence_reason(&self, offset: i64) -> Reason {
+        if offset < self.high_watermark { Reason::LostByLeader } else { Reason::Diverged }
     }
 
     /// Rule 13: a log without any epoch cannot ask by epoch; only what is committed is known to be shared.
     pub fn truncate_without_epochs(&mut self, now: Now) -> Result<(), StorageError> {
         // KIP-101: what every follower did once, and what lost records.
         let planted = self.settings.planted.truncate_to_high_watermark;
-        if (planted || self.log.latest_epoch().is_none()) && self.log.end_offset() > self.high_watermark {
-            self.truncate_to(self.high_watermark, now)?;
+        let has_no_epochs = self.log.latest_epoch().is_none() && self.log.damage().is_none();
+        if (planted || has_no_epochs) && self.log.end_offset() > self.high_watermark {
+            self.truncate_to(self.high_watermark, Reason::Diverged, now)?;
         }
         Ok(())
     }
 
-    pub fn truncate_to(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
+    pub fn truncate_to(&mut self, offset: i64, reason: Reason, now: Now) -> Result<(), StorageError> {
         let from = self.log.end_offset();
-        if offset < self.high_watermark {
+        if reason == Reason::LostByLeader {
             tracing::warn!(topic = %self.topic, partition = self.key.1, from, to = offset, high_watermark = self.high_watermark, "truncates below the high watermark");
         }
-        self.log.truncate_to(offset, now)?;
+        self.log.truncate_to(offset, reason, now)?;
         self.high_watermark = self.high_watermark.min(self.log.end_offset());
+        Ok(())
+    }
+
+    /// See [`Log::clear_damage`].
+    pub fn clear_damage(&mut self) -> Result<(), StorageError> {
+        self.log.clear_damage()?;
+        self.high_watermark = self.high_watermark.max(self.log.log_start_offset());
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 //! takes its place (KIP-113).
 
 use protocol::time::Now;
+use storage::quarantine::Reason;
 use storage::{Log, StorageError};
 
 use crate::partition::Partition;
@@ -29,13 +30,13 @@ impl Partition {
                 }
                 None => latest.start_offset,
             };
-            copy.truncate_to(cut, now)?;
+            copy.truncate_to(cut, Reason::Diverged, now)?;
             if (copy.end_offset(), copy.epochs().latest()) == (copy_end, Some(latest)) {
                 break;
             }
         }
         if copy.end_offset() > end {
-            copy.truncate_to(end, now)?;
+            copy.truncate_to(end, Reason::Diverged, now)?;
         }
         Ok(copy.end_offset() == end)
     }

@@ -8,6 +8,7 @@ use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use storage::mem::MemDisk;
+use storage::quarantine::Reason;
 use storage::{AppendOrigin, EpochEnd, Log, LogConfig, Verification};
 
 use crate::*;
@@ -62,7 +63,7 @@ fn fetch(leader: &mut Partition, follower: &mut Partition, id: i32, broker_epoch
     leader.on_follower_fetch(&ask, id, 0, broker_epoch, now);
     let read = leader.read(&ask, Reader::Follower { id, broker_epoch }).expect("the leader answers");
     if let Some(ends) = read.diverging {
-        follower.truncate_on_divergence(ends, now).expect("a memory disk");
+        follower.truncate_to(follower.divergence_point(ends), Reason::Diverged, now).expect("a memory disk");
         return Some(ends);
     }
     let bytes = read.plan.map(|plan| plan.bytes().expect("a memory disk")).unwrap_or_default();
@@ -369,7 +370,9 @@ fn a_copy_becomes_what_its_original_is_whatever_happens_to_it() {
             let what = rng.u32(0..10);
             match what {
                 0..=3 => drop(append(&mut p, &format!("{seed}/{step}"), at(0)).expect("it leads")),
-                5 => p.truncate_to(rng.i64(p.log().log_start_offset()..=end), at(0)).expect("a memory disk"),
+                5 => p
+                    .truncate_to(rng.i64(p.log().log_start_offset()..=end), Reason::Diverged, at(0))
+                    .expect("a memory disk"),
                 6 => p.log_mut().set_log_start(rng.i64(0..=end), at(0)).expect("a memory disk"),
                 7 if rng.u32(0..8) == 0 => p.start_over_at(rng.i64(0..=end + 5), at(0)).expect("a memory disk"),
                 _ => drop(copy_on(&mut p, &mut copy, rng.u32(1..400))),

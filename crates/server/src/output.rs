@@ -254,7 +254,9 @@ mod tests {
         let disks: [(&dyn Disk, _); 2] = [(&real, dir.clone()), (&memory, "/x".into())];
         for (disk, dir) in disks {
             disk.create_dir_all(&dir).expect("a directory");
-            let file = disk.open(&dir.join("segment"), OpenMode::Truncate).expect("a new file");
+            let file = disk
+                .open(&dir.join("segment"), OpenMode::Truncate(storage::disposal::TEST_PERMIT))
+                .expect("a new file");
             file.write_at(&mut [IoSlice::new(b"0123456789")], 0).expect("room");
             let mut output = Output::default();
             output.push(Frame { bytes: b"first".to_vec(), ..Frame::default() });

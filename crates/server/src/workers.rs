@@ -210,12 +210,31 @@ impl Queue {
     }
 }
 
+/// Waits for a file descriptor if clients hold all of them: a file that could not be opened has not failed its fsync.
+fn flush(work: &FlushWork) -> io::Result<()> {
+    const RETRY: Duration = Duration::from_millis(50);
+    const RETRIES_PER_MESSAGE: u64 = 200;
+    let mut retries = 0;
+    loop {
+        match work.run() {
+            Err(error) if storage::checkpoint::has_too_many_files(&error) => {
+                if retries % RETRIES_PER_MESSAGE == 0 {
+                    tracing::error!(%error, "too many files are open, and a flush waits: raise the limit (ulimit -n, LimitNOFILE of a service)");
+                }
+                retries += 1;
+                std::thread::sleep(RETRY);
+            }
+            result => return result,
+        }
+    }
+}
+
 impl Job {
     fn run(self, pace: &Pace) -> Done {
         match self {
             Job::Flush { id, work } => {
                 let begun = Instant::now();
-                let result = work.run();
+                let result = flush(&work);
                 Done::Flushed { id, took: begun.elapsed(), result }
             }
             Job::Read { id, work } => Done::Read { id, result: work.run() },

@@ -11,18 +11,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use crate::FlushWork;
+use crate::checkpoint::is_full;
 use crate::disk::{DirEntry, Disk, DiskRef, FileRef, NameFilter, OpenMode};
+use crate::disposal::Permit;
 use crate::log::StorageError;
 
 /// Changes that one run of a worker carries out: other work waits behind it.
 const CHANGES_PER_RUN: usize = 256;
 
 enum Change {
-    Rename { from: PathBuf, to: PathBuf },
+    Rename { from: PathBuf, to: PathBuf, permit: Permit },
     Replace { path: PathBuf, bytes: Vec<u8> },
-    RemoveFile(PathBuf),
-    RemoveDir(PathBuf),
-    RemoveFiles { dir: PathBuf, which: NameFilter },
+    RemoveFile(PathBuf, Permit),
+    RemoveDir(PathBuf, Permit),
+    RemoveFiles { dir: PathBuf, which: NameFilter, permit: Permit },
+    SyncFile(PathBuf),
     SyncDir(PathBuf),
 }
 
@@ -31,26 +34,26 @@ impl Change {
     fn concerns(&self, path: &Path) -> bool {
         let is_related = |changed: &Path| path.starts_with(changed) || changed.starts_with(path);
         match self {
-            Change::Rename { from, to } => is_related(from) || is_related(to),
-            Change::RemoveFile(changed) | Change::RemoveDir(changed) | Change::Replace { path: changed, .. } => {
+            Change::Rename { from, to, .. } => is_related(from) || is_related(to),
+            Change::RemoveFile(changed, _) | Change::RemoveDir(changed, _) | Change::Replace { path: changed, .. } => {
                 is_related(changed)
             }
-            Change::RemoveFiles { dir, which } => {
+            Change::RemoveFiles { dir, which, .. } => {
                 path == dir || path.strip_prefix(dir).is_ok_and(|rest| which(&rest.to_string_lossy()))
             }
-            Change::SyncDir(_) => false,
+            Change::SyncFile(_) | Change::SyncDir(_) => false,
         }
     }
 
     /// Whether a sync of a directory is to cover it.
     fn is_within(&self, dir: &Path) -> bool {
         match self {
-            Change::Rename { from, to } => from.parent() == Some(dir) || to.parent() == Some(dir),
-            Change::RemoveFile(path) | Change::RemoveDir(path) | Change::Replace { path, .. } => {
+            Change::Rename { from, to, .. } => from.parent() == Some(dir) || to.parent() == Some(dir),
+            Change::RemoveFile(path, _) | Change::RemoveDir(path, _) | Change::Replace { path, .. } => {
                 path.parent() == Some(dir)
             }
             Change::RemoveFiles { dir: changed, .. } => changed == dir,
-            Change::SyncDir(_) => false,
+            Change::SyncFile(_) | Change::SyncDir(_) => false,
         }
     }
 
@@ -58,27 +61,42 @@ impl Change {
         match self {
             Change::Rename { from: path, .. }
             | Change::Replace { path, .. }
-            | Change::RemoveFile(path)
-            | Change::RemoveDir(path)
+            | Change::RemoveFile(path, _)
+            | Change::RemoveDir(path, _)
             | Change::RemoveFiles { dir: path, .. }
+            | Change::SyncFile(path)
             | Change::SyncDir(path) => path,
         }
     }
 
     fn carry_out(&self, disk: &dyn Disk) -> io::Result<()> {
         match self {
-            Change::Rename { from, to } => disk.rename_later(from, to),
+            // The log already uses the new name, so even a full disk is a failure here.
+            Change::Rename { from, to, permit } => {
+                disk.rename_later(from, to, *permit).map_err(|error| match is_full(&error) {
+                    true => io::Error::new(io::ErrorKind::InvalidData, format!("the rename failed: {error}")),
+                    false => error,
+                })
+            }
             Change::Replace { path, bytes } => disk.replace_later(path, bytes.clone()),
-            Change::RemoveFile(path) => disk.remove_file_later(path),
-            Change::RemoveDir(path) => disk.remove_dir_later(path),
-            Change::RemoveFiles { dir, which } => {
+            Change::RemoveFile(path, permit) => disk.remove_file_later(path, *permit),
+            Change::RemoveDir(path, permit) => disk.remove_dir_later(path, *permit),
+            Change::RemoveFiles { dir, which, permit } => {
                 for entry in disk.read_dir(dir)?.iter().filter(|entry| which(&entry.name)) {
-                    disk.remove_file_later(&dir.join(&entry.name))?;
+                    disk.remove_file_later(&dir.join(&entry.name), *permit)?;
                 }
                 Ok(())
             }
+            Change::SyncFile(path) => disk.sync_file_later(path),
             Change::SyncDir(path) => disk.sync_dir(path),
         }
+    }
+
+    /// The originals of a compaction must stay if their replacement did not get its name.
+    fn depends_on(&self, failed: &Change) -> bool {
+        matches!(failed, Change::Rename { .. })
+            && matches!(self, Change::Rename { .. } | Change::RemoveFile(..))
+            && self.path().parent() == failed.path().parent()
     }
 }
 
@@ -141,7 +159,6 @@ impl Backlog {
         for _ in 0..CHANGES_PER_RUN {
             match self.run_next(self.state()) {
                 None => break,
-                // The rest does not depend on it.
                 Some((_, done)) => self.note_failure(done),
             }
         }
@@ -171,6 +188,9 @@ impl Backlog {
         let result = change.carry_out(&*self.disk);
         let mut state = self.state();
         state.running = None;
+        if result.is_err() {
+            state.waiting.retain(|later| !later.depends_on(&change));
+        }
         self.has_changes.store(state.is_busy(), Ordering::Release);
         drop(state);
         self.done.notify_all();
@@ -239,7 +259,7 @@ fn name_until_then(state: &State, path: &Path) -> Option<PathBuf> {
     let mut name = path.to_owned();
     for change in state.waiting.iter().rev() {
         match change {
-            Change::Rename { from, to } if name.starts_with(to) => {
+            Change::Rename { from, to, .. } if name.starts_with(to) => {
                 let below = name.strip_prefix(to).ok()?;
                 name = if below.as_os_str().is_empty() { from.clone() } else { from.join(below) };
             }
@@ -254,7 +274,7 @@ impl Disk for Backlog {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<FileRef> {
         match mode {
             OpenMode::Read | OpenMode::ReadWrite => self.by_present_name(path, |name| self.disk.open(name, mode)),
-            OpenMode::Create | OpenMode::Truncate => {
+            OpenMode::Create | OpenMode::Truncate(_) => {
                 self.settle(path)?;
                 self.disk.open(path, mode)
             }
@@ -277,20 +297,24 @@ impl Disk for Backlog {
         self.disk.exists(path)
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+    fn is_link(&self, path: &Path) -> bool {
+        self.disk.is_link(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path, permit: Permit) -> io::Result<()> {
         self.settle(from)?;
         self.settle(to)?;
-        self.disk.rename(from, to)
+        self.disk.rename(from, to, permit)
     }
 
-    fn remove_file(&self, path: &Path) -> io::Result<()> {
+    fn remove_file(&self, path: &Path, permit: Permit) -> io::Result<()> {
         self.settle(path)?;
-        self.disk.remove_file(path)
+        self.disk.remove_file(path, permit)
     }
 
-    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+    fn remove_dir_all(&self, path: &Path, permit: Permit) -> io::Result<()> {
         self.settle(path)?;
-        self.disk.remove_dir_all(path)
+        self.disk.remove_dir_all(path, permit)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
@@ -329,8 +353,8 @@ impl Disk for Backlog {
         self.disk.is_gone(memory, whereabouts)
     }
 
-    fn rename_later(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.put(Change::Rename { from: from.to_owned(), to: to.to_owned() });
+    fn rename_later(&self, from: &Path, to: &Path, permit: Permit) -> io::Result<()> {
+        self.put(Change::Rename { from: from.to_owned(), to: to.to_owned(), permit });
         Ok(())
     }
 
@@ -339,18 +363,23 @@ impl Disk for Backlog {
         Ok(())
     }
 
-    fn remove_file_later(&self, path: &Path) -> io::Result<()> {
-        self.put(Change::RemoveFile(path.to_owned()));
+    fn remove_file_later(&self, path: &Path, permit: Permit) -> io::Result<()> {
+        self.put(Change::RemoveFile(path.to_owned(), permit));
         Ok(())
     }
 
-    fn remove_dir_later(&self, path: &Path) -> io::Result<()> {
-        self.put(Change::RemoveDir(path.to_owned()));
+    fn remove_dir_later(&self, path: &Path, permit: Permit) -> io::Result<()> {
+        self.put(Change::RemoveDir(path.to_owned(), permit));
         Ok(())
     }
 
-    fn remove_files_later(&self, dir: &Path, which: NameFilter) -> io::Result<()> {
-        self.put(Change::RemoveFiles { dir: dir.to_owned(), which });
+    fn remove_files_later(&self, dir: &Path, which: NameFilter, permit: Permit) -> io::Result<()> {
+        self.put(Change::RemoveFiles { dir: dir.to_owned(), which, permit });
+        Ok(())
+    }
+
+    fn sync_file_later(&self, path: &Path) -> io::Result<()> {
+        self.put(Change::SyncFile(path.to_owned()));
         Ok(())
     }
 
@@ -363,6 +392,7 @@ impl Disk for Backlog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disposal::TEST_PERMIT;
     use crate::mem::{MemDisk, Op};
 
     fn file(disk: &dyn Disk, path: &str, content: &[u8]) {
@@ -375,9 +405,9 @@ mod tests {
         let below = MemDisk::new();
         let backlog = Backlog::new(Arc::new(below.clone()));
         file(&*backlog, "/d/t-0/a", b"old");
-        backlog.rename_later(Path::new("/d/t-0"), Path::new("/d/t-0-delete")).expect("noted");
+        backlog.rename_later(Path::new("/d/t-0"), Path::new("/d/t-0-delete"), TEST_PERMIT).expect("noted");
         backlog.sync_dir_later(Path::new("/d")).expect("noted");
-        backlog.remove_dir_later(Path::new("/d/t-0-delete")).expect("noted");
+        backlog.remove_dir_later(Path::new("/d/t-0-delete"), TEST_PERMIT).expect("noted");
         assert_eq!(below.paths(), [PathBuf::from("/d/t-0/a")]);
         backlog.work().expect("changes").run().expect("a healthy disk");
         assert!(below.paths().is_empty() && backlog.work().is_none());
@@ -388,7 +418,7 @@ mod tests {
         let below = MemDisk::new();
         let backlog = Backlog::new(Arc::new(below.clone()));
         file(&*backlog, "/d/a.swap", b"compacted");
-        backlog.rename_later(Path::new("/d/a.swap"), Path::new("/d/a")).expect("noted");
+        backlog.rename_later(Path::new("/d/a.swap"), Path::new("/d/a"), TEST_PERMIT).expect("noted");
         backlog.set_modified(Path::new("/d/a"), 1_234).expect("there");
         backlog.work().expect("changes").run().expect("a healthy disk");
         let found = below.read_dir(Path::new("/d")).expect("there");
@@ -400,7 +430,7 @@ mod tests {
         let below = MemDisk::new();
         let backlog = Backlog::new(Arc::new(below.clone()));
         file(&*backlog, "/d/t-0.future/a", b"copied");
-        backlog.rename_later(Path::new("/d/t-0.future"), Path::new("/d/t-0")).expect("noted");
+        backlog.rename_later(Path::new("/d/t-0.future"), Path::new("/d/t-0"), TEST_PERMIT).expect("noted");
         backlog.sync_dir(Path::new("/d/t-0")).expect("there");
         assert_eq!(below.paths(), [PathBuf::from("/d/t-0/a")]);
     }
@@ -411,8 +441,8 @@ mod tests {
         let backlog = Backlog::new(Arc::new(below.clone()));
         file(&*backlog, "/d/t-0/a", b"old");
         file(&*backlog, "/d/u-0/a", b"another");
-        backlog.rename_later(Path::new("/d/t-0"), Path::new("/d/t-0-delete")).expect("noted");
-        backlog.remove_dir_later(Path::new("/d/u-0")).expect("noted");
+        backlog.rename_later(Path::new("/d/t-0"), Path::new("/d/t-0-delete"), TEST_PERMIT).expect("noted");
+        backlog.remove_dir_later(Path::new("/d/u-0"), TEST_PERMIT).expect("noted");
         file(&*backlog, "/d/t-0/a", b"new");
         assert_eq!(below.read(Path::new("/d/t-0/a")).expect("there"), b"new");
         assert_eq!(below.read(Path::new("/d/t-0-delete/a")).expect("there"), b"old");
@@ -428,7 +458,7 @@ mod tests {
         file(&*backlog, "/d/a", b"old");
         file(&*backlog, "/d/a.new", b"new");
         for (from, to) in [("/d/a.new", "/d/a.swap"), ("/d/a", "/d/a.old"), ("/d/a.swap", "/d/a"), ("/d", "/e")] {
-            backlog.rename_later(Path::new(from), Path::new(to)).expect("noted");
+            backlog.rename_later(Path::new(from), Path::new(to), TEST_PERMIT).expect("noted");
         }
         let read = |path: &str| backlog.read(Path::new(path)).map_err(|error| error.kind());
         assert_eq!((read("/e/a"), read("/e/a.old")), (Ok(b"new".to_vec()), Ok(b"old".to_vec())));
@@ -444,8 +474,8 @@ mod tests {
         file(&*backlog, "/d/a", b"");
         file(&*backlog, "/e/a", b"");
         below.plant("/d", Op::Write, io::ErrorKind::Other);
-        backlog.remove_file_later(Path::new("/d/a")).expect("noted");
-        backlog.remove_file_later(Path::new("/e/a")).expect("noted");
+        backlog.remove_file_later(Path::new("/d/a"), TEST_PERMIT).expect("noted");
+        backlog.remove_file_later(Path::new("/e/a"), TEST_PERMIT).expect("noted");
         let error = backlog.work().expect("changes").run().expect_err("a disk that fails");
         assert_eq!(error.downcast::<StorageError>().expect("a path").path, Path::new("/d/a"));
         assert_eq!(below.paths(), [PathBuf::from("/d/a")]);
@@ -458,14 +488,14 @@ mod tests {
         file(&*backlog, "/d/a", b"");
         file(&*backlog, "/e/a", b"");
         below.plant("/d", Op::Write, io::ErrorKind::Other);
-        backlog.remove_file_later(Path::new("/d/a")).expect("noted");
-        backlog.rename_later(Path::new("/e/a"), Path::new("/e/b")).expect("noted");
+        backlog.remove_file_later(Path::new("/d/a"), TEST_PERMIT).expect("noted");
+        backlog.rename_later(Path::new("/e/a"), Path::new("/e/b"), TEST_PERMIT).expect("noted");
         assert!(backlog.open(Path::new("/e/b"), OpenMode::Read).is_ok());
         let error = backlog.work().expect("a failure to tell").run().expect_err("a disk that fails");
         assert_eq!(error.downcast::<StorageError>().expect("a path").path, Path::new("/d/a"));
         assert!(backlog.work().is_none());
-        backlog.remove_file_later(Path::new("/d/a")).expect("noted");
-        backlog.remove_file_later(Path::new("/e/b")).expect("noted");
+        backlog.remove_file_later(Path::new("/d/a"), TEST_PERMIT).expect("noted");
+        backlog.remove_file_later(Path::new("/e/b"), TEST_PERMIT).expect("noted");
         assert!(backlog.finish().is_err() && !below.exists(Path::new("/e/b")), "the rest is done");
     }
 }

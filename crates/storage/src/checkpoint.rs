@@ -3,18 +3,21 @@
 use std::io;
 use std::path::Path;
 
-use crate::disk::{Disk, OpenMode};
+use crate::StorageError;
+use crate::disk::Disk;
+use crate::disposal::SideFiles;
 
 const VERSION: &str = "0";
 /// Entries that a file may announce; far beyond the partitions of any broker.
 const ENTRIES_MAX: usize = 10_000_000;
+const BYTES_MAX: usize = 256 << 20;
 
 /// The entry lines of a checkpoint; a missing or empty file has none.
 pub fn read_lines(disk: &dyn Disk, path: &Path) -> io::Result<Vec<String>> {
     if !disk.exists(path) {
         return Ok(Vec::new());
     }
-    let bytes = disk.read(path)?;
+    let bytes = disk.read_head(path, BYTES_MAX)?;
     if bytes.is_empty() {
         return Ok(Vec::new());
     }
@@ -71,6 +74,8 @@ pub fn is_full(error: &io::Error) -> bool {
 
 /// The process, or the machine, may open no more files until it closes some.
 pub fn has_too_many_files(error: &io::Error) -> bool {
+    let error =
+        error.get_ref().and_then(|inner| inner.downcast_ref::<StorageError>()).map_or(error, |inner| &inner.error);
     let limits = [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE];
     error.raw_os_error().is_some_and(|code| limits.iter().any(|limit| limit.raw_os_error() == code))
 }
@@ -82,8 +87,7 @@ pub fn replace_if_room(disk: &(impl Disk + ?Sized), path: &Path, bytes: &[u8]) -
             tracing::warn!(path = %path.display(), %error, "no room to replace this file: it stays as it was");
             let mut tmp = path.as_os_str().to_owned();
             tmp.push(".tmp");
-            disk.remove_file(tmp.as_ref())
-                .or_else(|e| if e.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(e) })
+            disk.remove_side_file(tmp.as_ref())
         }
         replaced => replaced,
     }
@@ -93,7 +97,7 @@ pub fn replace_if_room(disk: &(impl Disk + ?Sized), path: &Path, bytes: &[u8]) -
 pub fn replace(disk: &(impl Disk + ?Sized), path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut tmp = path.as_os_str().to_owned();
     tmp.push(".tmp");
-    let file = disk.open(tmp.as_ref(), OpenMode::Truncate)?;
+    let file = disk.create_side_file(tmp.as_ref())?;
     file.write_at(&mut [io::IoSlice::new(bytes)], 0)?;
-    disk.rename(tmp.as_ref(), path)
+    disk.rename_side_file(tmp.as_ref(), path)
 }

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use protocol::records::{BatchHeader, HEADER_LEN};
 
@@ -10,6 +11,7 @@ use crate::Log;
 use crate::disk::{DiskRef, OpenMode};
 use crate::index::{Index, Position};
 use crate::log::ReadPlan;
+use crate::retention::AgeCheck;
 use crate::segment::{Segment, file_name};
 
 /// Written so recently that it is in memory, whatever is asked for.
@@ -58,6 +60,7 @@ pub struct ColdRead {
     /// Small files, read whole.
     files: Vec<PathBuf>,
     records: Vec<ColdRecords>,
+    age: Option<Arc<AgeCheck>>,
 }
 
 struct ColdRecords {
@@ -69,7 +72,14 @@ struct ColdRecords {
 }
 
 impl ColdRead {
+    pub(crate) fn of_age(disk: DiskRef, time_index: PathBuf, check: Arc<AgeCheck>) -> ColdRead {
+        ColdRead { disk, files: vec![time_index], records: Vec::new(), age: Some(check) }
+    }
+
     fn run(self) -> io::Result<()> {
+        if let Some(check) = &self.age {
+            check.run(&*self.disk)?;
+        }
         for path in self.files.iter().filter(|path| self.disk.exists(path)) {
             self.disk.read(path)?;
         }
@@ -152,15 +162,16 @@ impl Log {
             }
         }
         let files = if with_aborted { vec![self.dir.join(file_name(first, "txnindex"))] } else { Vec::new() };
-        (!records.is_empty()).then(|| ColdRead { disk: self.disk.clone(), files, records })
+        (!records.is_empty()).then(|| ColdRead { disk: self.disk.clone(), files, records, age: None })
     }
 
-    /// Time indexes that have not been read since the log was opened; all, or the oldest one alone.
-    pub fn cold_times(&self, all: bool) -> Option<ColdRead> {
-        let unread = self.segments.values().take(if all { usize::MAX } else { 1 });
-        let unread = unread.filter(|segment| !segment.knows_largest_timestamp());
+    /// Time indexes that have not been read since the log was opened, and that a search for this time may need.
+    pub fn cold_times(&self, timestamp: Option<i64>) -> Option<ColdRead> {
+        let is_young = |s: &&Segment| s.max_timestamp.zip(timestamp).is_some_and(|(max, at)| max.timestamp >= at);
+        let target = self.segments.values().find(is_young).filter(|segment| !segment.time_index.is_loaded());
+        let unread = self.segments.values().filter(|segment| !segment.knows_largest_timestamp()).chain(target);
         let files: Vec<PathBuf> = unread.map(|s| self.dir.join(file_name(s.base_offset, "timeindex"))).collect();
-        (!files.is_empty()).then(|| ColdRead { disk: self.disk.clone(), files, records: Vec::new() })
+        (!files.is_empty()).then(|| ColdRead { disk: self.disk.clone(), files, records: Vec::new(), age: None })
     }
 
     /// What [`Log::offset_for_timestamp`] would have to wait for once it knows the time indexes; without a time, what

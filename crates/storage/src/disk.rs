@@ -4,10 +4,14 @@
 //! Every call is synchronous. What may be slow, an fsync of log data or a cold read, is handed out as a value
 //! ([`crate::FlushWork`]) that the owner of the threads runs where it likes; what changes a directory and is not waited
 //! for is asked for with the `*_later` methods, which [`crate::Backlog`] collects into such a value.
+//!
+//! Whatever can destroy bytes takes a [`Permit`]; see [`crate::disposal`].
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use crate::disposal::{Permit, SideFiles};
 
 pub type DiskRef = Arc<dyn Disk>;
 pub type FileRef = Arc<dyn DiskFile>;
@@ -21,13 +25,16 @@ pub enum OpenMode {
     /// Created empty if missing, kept as it is otherwise.
     Create,
     /// Created, or emptied.
-    Truncate,
+    Truncate(Permit),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// For a symbolic link, the fields describe its target.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DirEntry {
     pub name: String,
     pub is_dir: bool,
+    /// Only the name is known, as for a link to a volume that is not mounted.
+    pub is_unreachable: bool,
     pub len: u64,
     /// When a file's contents last changed, by the machine's clock.
     pub modified_ms: i64,
@@ -42,10 +49,13 @@ pub trait Disk: Send + Sync {
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     fn exists(&self, path: &Path) -> bool;
-    /// Atomic within a directory; durable after [`Disk::sync_dir`].
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    fn remove_file(&self, path: &Path) -> io::Result<()>;
-    fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
+    fn is_link(&self, _path: &Path) -> bool {
+        false
+    }
+    /// Atomic within a file system; durable after [`Disk::sync_dir`].
+    fn rename(&self, from: &Path, to: &Path, permit: Permit) -> io::Result<()>;
+    fn remove_file(&self, path: &Path, permit: Permit) -> io::Result<()>;
+    fn remove_dir_all(&self, path: &Path, permit: Permit) -> io::Result<()>;
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Makes a frozen snapshot read-only (mode 0400), as Kafka does.
     fn set_read_only(&self, path: &Path) -> io::Result<()>;
@@ -75,8 +85,8 @@ pub trait Disk: Send + Sync {
     // Changes that nobody waits for. A disk by itself makes them at once.
 
     /// Nothing happens where there is no such file.
-    fn rename_later(&self, from: &Path, to: &Path) -> io::Result<()> {
-        unless_missing(self.rename(from, to))
+    fn rename_later(&self, from: &Path, to: &Path, permit: Permit) -> io::Result<()> {
+        unless_missing(self.rename(from, to, permit))
     }
 
     /// A file whose directory is there. It stays as it was if the disk is full, and may do so if the process dies: for
@@ -85,18 +95,18 @@ pub trait Disk: Send + Sync {
         unless_missing(crate::checkpoint::replace_if_room(self, path, &bytes))
     }
 
-    fn remove_file_later(&self, path: &Path) -> io::Result<()> {
-        unless_missing(self.remove_file(path))
+    fn remove_file_later(&self, path: &Path, permit: Permit) -> io::Result<()> {
+        unless_missing(self.remove_file(path, permit))
     }
 
-    fn remove_dir_later(&self, path: &Path) -> io::Result<()> {
-        unless_missing(self.remove_dir_all(path))
+    fn remove_dir_later(&self, path: &Path, permit: Permit) -> io::Result<()> {
+        unless_missing(self.remove_dir_all(path, permit))
     }
 
     /// Those files of a directory whose names are chosen.
-    fn remove_files_later(&self, dir: &Path, which: NameFilter) -> io::Result<()> {
+    fn remove_files_later(&self, dir: &Path, which: NameFilter, permit: Permit) -> io::Result<()> {
         for entry in self.read_dir(dir)?.iter().filter(|entry| which(&entry.name)) {
-            self.remove_file_later(&dir.join(&entry.name))?;
+            self.remove_file_later(&dir.join(&entry.name), permit)?;
         }
         Ok(())
     }
@@ -105,9 +115,18 @@ pub trait Disk: Send + Sync {
         self.sync_dir(path)
     }
 
+    /// Nothing happens where there is no such file.
+    fn sync_file_later(&self, path: &Path) -> io::Result<()> {
+        unless_missing(self.open(path, OpenMode::Read).and_then(|file| file.sync()))
+    }
+
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.read_head(path, usize::MAX)
+    }
+
+    fn read_head(&self, path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
         let file = self.open(path, OpenMode::Read)?;
-        let mut out = vec![0; file.len()? as usize];
+        let mut out = vec![0; (file.len()? as usize).min(bytes_max)];
         let n = file.read_at(&mut out, 0)?;
         out.truncate(n);
         Ok(out)
@@ -118,10 +137,10 @@ pub trait Disk: Send + Sync {
         let mut tmp = path.as_os_str().to_owned();
         tmp.push(".tmp");
         let tmp = PathBuf::from(tmp);
-        let file = self.open(&tmp, OpenMode::Truncate)?;
+        let file = self.create_side_file(&tmp)?;
         file.write_at(&mut [IoSlice::new(bytes)], 0)?;
         file.sync()?;
-        self.rename(&tmp, path)?;
+        self.rename_side_file(&tmp, path)?;
         match path.parent() {
             Some(dir) => self.sync_dir(dir),
             None => Ok(()),
@@ -140,7 +159,7 @@ pub trait DiskFile: Send + Sync {
     /// Writes all of `bufs`, one behind the other. Leaves the slices advanced.
     fn write_at(&self, bufs: &mut [IoSlice<'_>], at: u64) -> io::Result<()>;
     fn len(&self) -> io::Result<u64>;
-    fn set_len(&self, len: u64) -> io::Result<()>;
+    fn set_len(&self, len: u64, permit: Permit) -> io::Result<()>;
     /// Data and what is needed to read it back (fdatasync).
     fn sync(&self) -> io::Result<()>;
     /// Reserves blocks up to `end` without changing the length; a hint, and free to do nothing.

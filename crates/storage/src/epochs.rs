@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use crate::checkpoint;
 use crate::disk::DiskRef;
+use crate::disposal::SideFiles;
 
 const FILE: &str = "leader-epoch-checkpoint";
 
@@ -31,12 +32,13 @@ pub struct LeaderEpochs {
 }
 
 impl LeaderEpochs {
-    /// `Err` if the file is there and cannot be understood: the caller rebuilds it from the batches.
-    pub fn open(disk: DiskRef, dir: &std::path::Path) -> (LeaderEpochs, io::Result<()>) {
-        let path = dir.join(FILE);
-        let mut epochs = LeaderEpochs { disk, path, entries: Vec::new(), is_dirty: false };
-        let result = epochs.load();
-        (epochs, result)
+    /// A missing or damaged file gives no entries, and recovery reads them from the batches.
+    pub fn open(disk: DiskRef, dir: &std::path::Path) -> LeaderEpochs {
+        let mut epochs = LeaderEpochs { disk, path: dir.join(FILE), entries: Vec::new(), is_dirty: false };
+        if let Err(error) = epochs.load() {
+            tracing::warn!(%error, "the leader epochs cannot be read and are rebuilt from the batches");
+        }
+        epochs
     }
 
     fn load(&mut self) -> io::Result<()> {
@@ -66,7 +68,7 @@ impl LeaderEpochs {
         self.entries.push(entry);
     }
 
-    fn save(&mut self) -> io::Result<()> {
+    pub(crate) fn save(&mut self) -> io::Result<()> {
         self.is_dirty = true;
         let lines = self.entries.iter().map(|e| format!("{} {}", e.epoch, e.start_offset));
         self.disk.replace_later(&self.path, checkpoint::format_lines(lines).into_bytes())
@@ -89,27 +91,25 @@ impl LeaderEpochs {
         self.save()
     }
 
-    /// In memory only, for rebuilding: follow with [`LeaderEpochs::flush`].
+    /// In memory only, for rebuilding: follow with [`LeaderEpochs::save`].
     pub(crate) fn note(&mut self, epoch: i32, start_offset: i64) {
         if epoch >= 0 && self.latest().is_none_or(|last| last.epoch < epoch) {
             self.push(EpochEntry { epoch, start_offset });
         }
     }
 
-    pub(crate) fn flush(&mut self) -> io::Result<()> {
-        self.save()
-    }
-
-    /// In memory only: what starts at or beyond an offset is not to be believed.
-    pub(crate) fn forget_from(&mut self, offset: i64) -> bool {
-        let before = self.entries.len();
+    /// Drops the entries that start at or beyond an offset, in memory only.
+    pub(crate) fn forget_from(&mut self, offset: i64) {
         self.entries.retain(|e| e.start_offset < offset);
-        self.entries.len() != before
     }
 
     /// The file, if the next flush of the log has to cover it too.
-    pub(crate) fn take_unsynced(&mut self) -> Option<PathBuf> {
-        std::mem::take(&mut self.is_dirty).then(|| self.path.clone())
+    pub(crate) fn unsynced(&self) -> Option<&std::path::Path> {
+        self.is_dirty.then_some(&self.path)
+    }
+
+    pub(crate) fn on_flush_begun(&mut self) {
+        self.is_dirty = false;
     }
 
     /// Rule of `LeaderEpochFileCache.endOffsetFor`: the latest epoch ends at the log's end; another one where the next
@@ -143,13 +143,18 @@ impl LeaderEpochs {
 
     /// The log now starts at `start_offset`; the epoch that wrote there keeps an entry.
     pub fn truncate_from_start(&mut self, start_offset: i64) -> io::Result<()> {
+        if self.forget_before(start_offset) { self.save() } else { Ok(()) }
+    }
+
+    /// The same in memory only; returns whether anything changed.
+    pub(crate) fn forget_before(&mut self, start_offset: i64) -> bool {
         let after = self.entries.partition_point(|e| e.start_offset <= start_offset);
         if after == 0 || (after == 1 && self.entries[0].start_offset == start_offset) {
-            return Ok(());
+            return false;
         }
         self.entries.drain(..after - 1);
         self.entries[0].start_offset = start_offset;
-        self.save()
+        true
     }
 
     /// The entries of a log with the same records.
@@ -164,6 +169,12 @@ impl LeaderEpochs {
     /// The log's directory has another name now.
     pub(crate) fn moved_to(&mut self, dir: &std::path::Path) {
         self.path = dir.join(FILE);
+    }
+
+    /// Drops all entries and removes the file before it returns.
+    pub(crate) fn remove(&mut self) -> io::Result<()> {
+        self.entries.clear();
+        self.disk.remove_side_file(&self.path)
     }
 
     pub fn truncate_all(&mut self) -> io::Result<()> {

@@ -5,8 +5,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use crate::checkpoint::replace_if_room;
+use crate::damage::DAMAGE_FILE;
 use crate::disk::{DiskRef, FileRef, OpenMode, unless_missing};
-use crate::{Backlog, Log};
+use crate::disposal::{SideFiles, TailCut};
+use crate::recovery::PARTITION_METADATA;
+use crate::segment::{FILE_SUFFIXES, file_name};
+use crate::{Backlog, Log, StorageError};
+
+/// With `flush.messages=1`, an empty file with this suffix marks a segment until the one before it is flushed. If recovery
+/// finds a gap before a marked segment, nothing behind the gap was acknowledged, and the log ends there.
+pub(crate) const UNFLUSHED: &str = "unflushed";
 
 pub struct FlushWork {
     pub(crate) disk: DiskRef,
@@ -15,8 +24,10 @@ pub struct FlushWork {
     pub(crate) names: Vec<PathBuf>,
     /// A file that gets its name once its content is there.
     pub(crate) rename: Option<(PathBuf, PathBuf)>,
-    /// A directory that got new entries.
-    pub(crate) dir: Option<PathBuf>,
+    /// Directories that got new entries.
+    pub(crate) dirs: Vec<PathBuf>,
+    /// A truncation whose bytes are to be copied to the quarantine.
+    pub(crate) cut: Option<Arc<TailCut>>,
     /// Small files to replace, each with its new content.
     pub(crate) replacements: Vec<(PathBuf, Vec<u8>)>,
     pub(crate) backlog: Option<Arc<Backlog>>,
@@ -40,7 +51,8 @@ impl FlushWork {
             files: Vec::new(),
             names: Vec::new(),
             rename: None,
-            dir: None,
+            dirs: Vec::new(),
+            cut: None,
             replacements,
             backlog: None,
             closing: Mutex::new(Vec::new()),
@@ -55,36 +67,151 @@ impl FlushWork {
 
     /// A file that is written and not yet to be found: it gets its name, and is durable under it.
     pub fn publish(disk: DiskRef, file: FileRef, from: PathBuf, to: PathBuf) -> Self {
-        let dir = to.parent().map(Path::to_owned);
-        Self { files: vec![file], rename: Some((from, to)), dir, ..Self::replace(disk, Vec::new()) }
+        let dirs = to.parent().map(Path::to_owned).into_iter().collect();
+        Self { files: vec![file], rename: Some((from, to)), dirs, ..Self::replace(disk, Vec::new()) }
     }
 
     pub(crate) fn of_backlog(disk: DiskRef, backlog: Arc<Backlog>) -> Self {
         Self { backlog: Some(backlog), ..Self::replace(disk, Vec::new()) }
     }
 
+    /// A run that failed for lack of file descriptors can be repeated.
     pub fn run(&self) -> io::Result<()> {
         if let Some(backlog) = &self.backlog {
             return backlog.run();
         }
-        for mut log in std::mem::take(&mut *self.closing.lock().expect("nobody panics with the lock")) {
+        if let Some(cut) = &self.cut {
+            return cut.prepare(true);
+        }
+        let mut closing = self.closing.lock().expect("nobody panics with the lock");
+        while let Some(log) = closing.last_mut() {
             log.close()?;
+            closing.pop();
         }
         for file in &self.files {
             file.sync()?;
         }
         for name in &self.names {
-            unless_missing(self.disk.open(name, OpenMode::ReadWrite).and_then(|file| file.sync()))?;
+            unless_missing(self.disk.open(name, OpenMode::Read).and_then(|file| file.sync()))?;
         }
-        if let Some((from, to)) = &self.rename {
-            self.disk.rename(from, to)?;
+        if let Some((from, to)) =
+            self.rename.as_ref().filter(|(from, to)| self.disk.exists(from) || !self.disk.exists(to))
+        {
+            self.disk.rename_side_file(from, to)?;
         }
         for (path, content) in &self.replacements {
             self.disk.write_atomically(path, content)?;
         }
-        match &self.dir {
-            Some(dir) => self.disk.sync_dir(dir),
-            None => Ok(()),
+        self.dirs.iter().try_for_each(|dir| self.disk.sync_dir(dir))
+    }
+}
+
+impl Log {
+    pub(crate) fn mark_unsynced(&mut self, base: i64) {
+        self.unsynced_from = Some(self.unsynced_from.map_or(base, |from| from.min(base)));
+        self.was_written = true;
+    }
+
+    pub(crate) fn before_roll(&mut self, next_base: i64) -> io::Result<()> {
+        let sealed = self.active().base_offset;
+        self.mark_unsynced(sealed);
+        if self.config.flush_messages == 1 && self.owes_flush() && next_base == self.next_offset {
+            self.disk.create_side_file(&self.dir.join(file_name(next_base, UNFLUSHED)))?;
+            self.unflushed_marks.push(next_base);
         }
+        Ok(())
+    }
+
+    /// Roughly what recovery would verify if the process died now.
+    pub fn unflushed_bytes(&self) -> u64 {
+        self.unflushed_bytes
+    }
+
+    /// The work that makes everything appended so far durable; `None` if it is durable already.
+    pub fn begin_flush(&mut self) -> Option<FlushWork> {
+        let work = self.flush_work()?;
+        (self.unsynced_from, self.unflushed_bytes, self.flushing_upto) = (None, 0, self.next_offset);
+        (self.dir_is_dirty, self.is_linked_durably) = (false, true);
+        self.epochs.on_flush_begun();
+        Some(work)
+    }
+
+    pub(crate) fn flush_work(&self) -> Option<FlushWork> {
+        if self.recovery_point >= self.next_offset && !self.dir_is_dirty && self.unsynced_from.is_none() {
+            return None;
+        }
+        let from = self.segments.range(..=self.recovery_point).next_back().map_or(i64::MIN, |(base, _)| *base);
+        let mut work = FlushWork { upto: self.next_offset, ..FlushWork::replace(self.disk.clone(), Vec::new()) };
+        for (base, segment) in self.segments.range(from.min(self.unsynced_from.unwrap_or(i64::MAX))..) {
+            match segment.opened() {
+                Some(file) => work.files.push(file.clone()),
+                None => work.names.push(segment.path().to_owned()),
+            }
+            // Recovery rebuilds the indexes of the active segment after a power failure.
+            if self.segment_end(*base) < i64::MAX {
+                work.names.extend(FILE_SUFFIXES[1..].iter().map(|suffix| self.dir.join(file_name(*base, suffix))));
+            }
+        }
+        work.names.extend(self.epochs.unsynced().map(Path::to_owned));
+        if self.dir_is_dirty || self.epochs.unsynced().is_some() {
+            work.names.push(self.dir.join(PARTITION_METADATA));
+            work.names.extend(self.damage.is_some().then(|| self.dir.join(DAMAGE_FILE)));
+            work.dirs.push(self.dir.clone());
+        }
+        work.dirs.extend(self.dir.parent().filter(|_| !self.is_linked_durably).map(Path::to_owned));
+        Some(work)
+    }
+
+    /// A flush that covered everything below `upto` has ended well.
+    pub fn on_flushed(&mut self, upto: i64) {
+        // What was cut off meanwhile is not there any more, and what has taken its place was not covered.
+        self.recovery_point = self.recovery_point.max(upto.min(self.flushing_upto));
+        let unflushed = self.recovery_point.saturating_add(1)..=self.next_offset;
+        for base in self.unflushed_marks.extract_if(.., |base| !unflushed.contains(base)) {
+            // A mark that stays has no effect below the recovery point.
+            let _ = self.disk.remove_side_file_later(&self.dir.join(file_name(base, UNFLUSHED)));
+        }
+    }
+
+    /// Up to where this log may promise to have its records: all but `flush.messages` − 1 of them are on the disk then.
+    pub fn promised_end(&self) -> i64 {
+        self.next_offset.min(self.recovery_point.saturating_add(self.config.flush_messages - 1))
+    }
+
+    /// A flush is due before this log may promise all that it has.
+    pub fn owes_flush(&self) -> bool {
+        self.promised_end() < self.next_offset
+    }
+
+    /// Flushes here and now.
+    pub fn flush_now(&mut self) -> Result<(), StorageError> {
+        if let Some(work) = self.flush_work() {
+            work.run().map_err(|e| self.failed(e))?;
+            self.begin_flush();
+            self.on_flushed(work.upto);
+        }
+        Ok(())
+    }
+
+    /// A clean stop: every record is on disk, the next start scans nothing.
+    // DIFFERS: Kafka syncs the last segment of each log here, written to or not.
+    pub fn close(&mut self) -> Result<(), StorageError> {
+        self.cancel_cleaning();
+        if !self.is_blank {
+            self.write_aborts().map_err(|e| self.failed(e))?;
+            self.flush_now()?;
+            self.producers.end_offset = self.next_offset;
+            let (path, bytes) = self.producers.snapshot(&self.dir);
+            replace_if_room(&*self.disk, &path, &bytes).map_err(|e| self.failed(e))?;
+        }
+        let sealed = self.active().seal();
+        sealed.map_err(|e| self.failed(e))?;
+        // The next start checks the offset index against the batches, and cannot check these two as cheaply.
+        let active = self.active().base_offset;
+        let names = ["timeindex", "txnindex"].map(|suffix| self.dir.join(file_name(active, suffix))).to_vec();
+        let has_aborts = self.disk.exists(&names[1]);
+        let dirs = has_aborts.then(|| self.dir.clone()).into_iter().collect();
+        let work = FlushWork { names, dirs, ..FlushWork::replace(self.disk.clone(), Vec::new()) };
+        if self.was_written && self.size > 0 { work.run().map_err(|e| self.failed(e)) } else { Ok(()) }
     }
 }

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use crate::checkpoint::is_full;
 use crate::disk::{Disk, OpenMode};
+use crate::disposal::SideFiles;
 
 /// Entries that may wait in memory before they are written; a crash costs a scan of what they cover.
 const PENDING_MAX: usize = 256;
@@ -90,7 +91,7 @@ pub struct Index<E> {
 impl<E: IndexEntry> Index<E> {
     pub fn create(disk: &dyn Disk, path: PathBuf, base_offset: i64, bytes_max: u64) -> io::Result<Self> {
         let entries_max = (bytes_max as usize / E::SIZE).max(1);
-        disk.open(&path, OpenMode::Truncate)?.set_len((entries_max * E::SIZE) as u64)?;
+        disk.resize_side_file(&path, 0, (entries_max * E::SIZE) as u64)?;
         Ok(Self { path, base_offset, entries: Vec::new(), written: 0, entries_max, is_loaded: true })
     }
 
@@ -118,6 +119,16 @@ impl<E: IndexEntry> Index<E> {
         self.entries = entries;
         self.is_loaded = true;
         true
+    }
+
+    /// Reads only the last entry of a sealed file. The outer `None` means that the file is missing or malformed.
+    pub fn read_last(&self, disk: &dyn Disk) -> Option<Option<E>> {
+        let file = disk.open(&self.path, OpenMode::Read).ok()?;
+        let len = file.len().ok().filter(|len| len % E::SIZE as u64 == 0)?;
+        let Some(at) = len.checked_sub(E::SIZE as u64) else { return Some(None) };
+        let mut bytes = vec![0; E::SIZE];
+        file.read_at(&mut bytes, at).ok()?;
+        bytes.iter().any(|byte| *byte != 0).then(|| E::decode(&bytes, self.base_offset))?.map(Some)
     }
 
     fn read_entries(&self, disk: &dyn Disk) -> Option<Vec<E>> {
@@ -154,10 +165,12 @@ impl<E: IndexEntry> Index<E> {
         self.path = dir.join(self.path.file_name().unwrap_or_default());
     }
 
-    pub fn reset(&mut self) {
+    /// Drops all entries. A file that cannot be opened is removed, so that a new one can take its place.
+    pub fn reset(&mut self, disk: &dyn Disk) -> io::Result<()> {
         self.entries.clear();
         self.written = 0;
         self.is_loaded = true;
+        disk.open(&self.path, OpenMode::ReadWrite).map(drop).or_else(|_| disk.remove_side_file(&self.path))
     }
 
     pub fn last(&self) -> Option<&E> {
@@ -196,10 +209,10 @@ impl<E: IndexEntry> Index<E> {
         for entry in &self.entries[self.written..] {
             entry.encode(self.base_offset, &mut bytes);
         }
-        let file = disk.open(&self.path, OpenMode::Create)?;
-        match file.write_at(&mut [IoSlice::new(&bytes)], (self.written * E::SIZE) as u64) {
-            // They wait on; an index that ends early costs a longer look into the segment.
-            Err(error) if is_full(&error) => return file.set_len((self.written * E::SIZE) as u64),
+        let file = disk.open(&self.path, OpenMode::Create);
+        match file.and_then(|file| file.write_at(&mut [IoSlice::new(&bytes)], (self.written * E::SIZE) as u64)) {
+            // The entries wait on. The batch is in the segment already, so its append must not fail.
+            Err(error) if is_full(&error) => return Ok(()),
             written => written?,
         }
         self.written = self.entries.len();
@@ -211,24 +224,21 @@ impl<E: IndexEntry> Index<E> {
         if !self.is_loaded {
             return Ok(());
         }
-        let file = disk.open(&self.path, OpenMode::Create)?;
         self.write(disk)?;
-        file.set_len((self.entries.len() * E::SIZE) as u64)
+        let len = (self.written * E::SIZE) as u64;
+        disk.resize_side_file(&self.path, len, len)
     }
 
     /// Gives the file its active length back.
     pub fn unseal(&mut self, disk: &dyn Disk) -> io::Result<()> {
-        let file = disk.open(&self.path, OpenMode::Create)?;
-        file.set_len((self.written * E::SIZE) as u64)?;
-        file.set_len((self.entries_max * E::SIZE) as u64)
+        let len = self.entries_max.max(self.written) * E::SIZE;
+        disk.resize_side_file(&self.path, (self.written * E::SIZE) as u64, len as u64)
     }
 
-    /// Keeps only entries for which `keep` holds (a prefix), and zeroes the rest of the file.
-    pub fn truncate(&mut self, disk: &dyn Disk, keep: impl Fn(&E) -> bool) -> io::Result<()> {
-        let len = self.entries.partition_point(keep);
-        self.entries.truncate(len);
-        self.written = self.written.min(len);
-        self.unseal(disk)
+    /// Keeps the prefix of entries for which `keep` holds, in memory only.
+    pub fn truncate(&mut self, keep: impl Fn(&E) -> bool) {
+        self.entries.truncate(self.entries.partition_point(keep));
+        self.written = self.written.min(self.entries.len());
     }
 }
 
@@ -239,20 +249,18 @@ impl Index<Position> {
         after.checked_sub(1).map_or(0, |i| self.entries[i].at)
     }
 
+    /// The nearest entry at or below an offset.
+    pub fn floor_entry(&self, offset: i64) -> Option<Position> {
+        self.entries[..self.entries.partition_point(|e| e.offset <= offset)].last().copied()
+    }
+
     /// Where to begin looking for `offset`: the position of an earlier batch, or of the segment's first.
     pub fn floor(&self, offset: i64) -> u32 {
-        let after = self.entries.partition_point(|e| e.offset <= offset);
-        after.checked_sub(1).map_or(0, |i| self.entries[i].at)
+        self.floor_entry(offset).map_or(0, |entry| entry.at)
     }
 }
 
 impl Index<Stamp> {
-    /// Entries of batches behind an offset go; whatever the file has of them is written over.
-    pub fn forget_behind(&mut self, offset: i64) {
-        self.entries.truncate(self.entries.partition_point(|e| e.offset <= offset));
-        self.written = self.written.min(self.entries.len());
-    }
-
     /// The offset from which to look for a record at or after `timestamp`; `None` for the segment's beginning.
     pub fn floor(&self, timestamp: i64) -> Option<i64> {
         let after = self.entries.partition_point(|e| e.timestamp < timestamp);

@@ -8,10 +8,12 @@ pub mod checkpoint;
 mod cleaner;
 mod cold;
 mod config;
+mod damage;
 pub mod disk;
 pub mod disposal;
 mod epochs;
 mod flush;
+mod follower;
 mod index;
 mod log;
 mod log_dir;
@@ -26,6 +28,7 @@ mod retention;
 pub mod scan;
 mod segment;
 mod times;
+mod truncation;
 mod txn_index;
 mod verification;
 mod witness;
@@ -37,19 +40,18 @@ pub use backlog::Backlog;
 pub use cleaner::{CleanLimits, CleanStats, CleanStep, CleanWork, Cleanable, Rewritten};
 pub use cold::{ColdRead, ReadWork};
 pub use config::{LogConfig, TimestampType};
+pub use damage::{Damage, concerns_one_file};
 pub use disk::{DirEntry, Disk, DiskFile, DiskRef, FileRef, NameFilter, OpenMode};
 pub use epochs::{EpochEnd, EpochEntry, LeaderEpochs};
 pub use flush::FlushWork;
-pub use log::{
-    AppendError, AppendInfo, AppendOrigin, Evidence, Log, OpenOptions, OutOfRange, ReadPlan, StorageError,
-    TimestampOffset,
-};
+pub use log::{AppendError, AppendInfo, AppendOrigin, Log, OutOfRange, ReadPlan, StorageError, TimestampOffset};
 pub use log_dir::{
     Checkpoints, DirError, DirKind, LogDir, META_PROPERTIES, MetaProperties, future_dir, logs_in, parse_partition_dir,
     partition_dir,
 };
 pub use new_logs::{NewLog, NewLogs};
 pub use producers::{ProducerEntry, ProducerStates};
+pub use recovery::{Evidence, OpenOptions};
 pub use txn_index::AbortedTxn;
 pub use verification::{Guard, Verification};
 pub use witness::{BootNote, LogKey, Reached};

@@ -3,27 +3,30 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use protocol::error::ErrorCode;
 use protocol::records::{
-    Batch, BatchHeader, Batches, ControlRecordType, RecordError, Scratch, TimestampType, set_base_offset,
-    set_log_append_time, set_partition_leader_epoch,
+    Batch, BatchHeader, ControlRecordType, RecordError, Scratch, TimestampType, set_base_offset, set_log_append_time,
+    set_partition_leader_epoch,
 };
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use crate::checkpoint::replace_if_room;
+use crate::LogConfig;
+use crate::checkpoint::is_full;
+use crate::damage::Damage;
 use crate::disk::{DiskRef, FileRef};
+use crate::disposal::{PendingDeletion, SideFiles, TailCut};
 use crate::epochs::LeaderEpochs;
 use crate::producers::{ProducerStates, Sequenced};
-use crate::recovery::PARTITION_METADATA;
+use crate::quarantine::Entry;
 use crate::segment::{Segment, file_name};
 use crate::txn_index::{self, AbortedTxn};
 use crate::verification::{Guard, Verification, Verifications};
-use crate::{FlushWork, LogConfig};
 
 /// Appended bytes after which the producers' state is written between two rolls: what a restart after a crash replays.
 const PROGRESS_BYTES: u64 = 16 << 20;
@@ -37,7 +40,8 @@ pub struct StorageError {
 
 impl fmt::Display for StorageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path.display(), self.error)
+        let (path, error) = (self.path.display().to_string(), self.error.to_string());
+        if error.starts_with(&path) { f.write_str(&error) } else { write!(f, "{path}: {error}") }
     }
 }
 
@@ -47,29 +51,6 @@ impl From<StorageError> for io::Error {
     fn from(error: StorageError) -> Self {
         io::Error::new(error.error.kind(), error)
     }
-}
-
-/// What is known of the machine since the log was last written: decides how much must be looked at again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Evidence {
-    /// The log was closed in order: nothing is scanned.
-    CleanShutdown,
-    /// The process died, the kernel did not: every completed write is there, only the last one may be cut off.
-    SameBoot,
-    /// Power may have failed: everything beyond the recovery point is checked.
-    Unknown,
-}
-
-#[derive(Clone, Debug)]
-pub struct OpenOptions {
-    /// `None`: whatever `partition.metadata` says.
-    pub topic_id: Option<Uuid>,
-    pub evidence: Evidence,
-    /// Everything below is on disk, from `recovery-point-offset-checkpoint`.
-    pub recovery_point: i64,
-    /// From `log-start-offset-checkpoint`; 0 where it has none.
-    pub log_start_offset: i64,
-    pub now: Now,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -174,9 +155,28 @@ pub struct Log {
     /// There has never been a record in it: should power take its files, an empty log is made again.
     pub(crate) is_blank: bool,
     /// Files renamed `.deleted`, and when to remove them.
-    pub(crate) doomed: Vec<(i64, PathBuf)>,
-    /// The segment that was cut since the last flush: its length is not on disk, whatever the recovery point says.
-    pub(crate) unsynced_cut: Option<i64>,
+    pub(crate) doomed: Vec<(i64, PendingDeletion)>,
+    /// The parent directory has been synced since this one was created.
+    pub(crate) is_linked_durably: bool,
+    /// The first segment that was cut or sealed since the last flush. The recovery point says nothing about its length and
+    /// its indexes.
+    pub(crate) unsynced_from: Option<i64>,
+    /// Segments that have an `.unflushed` file.
+    pub(crate) unflushed_marks: Vec<i64>,
+    /// Bytes appended since the last flush began.
+    pub(crate) unflushed_bytes: u64,
+    /// The active segment's indexes have changed since the log was opened.
+    pub(crate) was_written: bool,
+    /// Aborted transactions for which their index had no room yet.
+    pub(crate) unwritten_aborts: Vec<AbortedTxn>,
+    pub(crate) damage: Option<Damage>,
+    pub(crate) has_lost_records: bool,
+    /// Missing offsets that recovery found, each with its segment, until the topic's cleanup policy is known.
+    pub(crate) gaps: Vec<(i64, Range<i64>)>,
+    /// The leader has sent a gap that the next batch confirmed, so the log was compacted at some time.
+    pub(crate) has_copied_gap: bool,
+    pub(crate) prepared_cut: Option<Arc<TailCut>>,
+    pub(crate) quarantined: Vec<Entry>,
     /// What the last flush that was begun covers and has not been cut off since.
     pub(crate) flushing_upto: i64,
     pub(crate) size: u64,
@@ -270,6 +270,7 @@ impl Log {
 
     /// A new leader notes where its epoch begins, even if it will write nothing.
     pub fn assign_epoch_start(&mut self, epoch: i32) -> Result<(), StorageError> {
+        self.abandon_cut();
         let next = self.next_offset;
         self.epochs.assign(epoch, next).map_err(|e| self.failed(e))
     }
@@ -370,79 +371,8 @@ impl Log {
         Ok(Some(self.verifications.begin(producer, sequence, has_own_epoch, now.wall_ms)))
     }
 
-    /// Appends what a leader sent, as it is: whole batches whose offsets go on where this log ends. A batch of an
-    /// epoch above `epoch_max` ends the append (KAFKA-18723), as does one that is cut off. Returns the offsets
-    /// appended, if any.
-    pub fn append_as_follower(
-        &mut self,
-        bytes: &[u8],
-        epoch_max: i32,
-        now: Now,
-    ) -> Result<Option<AppendInfo>, AppendError> {
-        let mut run: Vec<BatchHeader> = Vec::new();
-        let mut run_len = 0;
-        let mut expected = self.begin_within(bytes, now).map_err(AppendError::Storage)?.unwrap_or(self.next_offset);
-        let mut max_timestamp = -1;
-        let mut failure = None;
-        for batch in Batches::new(bytes) {
-            let checked = batch.and_then(|b| b.verify_crc().map(|()| b)).map_err(AppendError::Corrupt);
-            let header = match checked {
-                Ok(batch) => batch.header,
-                Err(error) => {
-                    failure = Some(error);
-                    break;
-                }
-            };
-            if header.partition_leader_epoch > epoch_max {
-                break;
-            }
-            // An empty log may begin anywhere; compaction leaves gaps, but nothing ever goes back.
-            if header.base_offset < expected {
-                failure = Some(AppendError::Unexpected { expected, got: header.base_offset });
-                break;
-            }
-            expected = header.next_offset();
-            max_timestamp = max_timestamp.max(header.max_timestamp);
-            run_len += header.size();
-            run.push(header);
-        }
-        let info = match (run.first(), run.last()) {
-            (Some(first), Some(last)) => Some(AppendInfo {
-                first_offset: first.base_offset,
-                last_offset: last.last_offset(),
-                log_append_time: -1,
-                max_timestamp,
-                is_duplicate: false,
-            }),
-            _ => None,
-        };
-        let whole = bytes.get(..run_len).unwrap_or_default();
-        self.append_run(whole, &run, now).map_err(AppendError::Storage)?;
-        match failure {
-            Some(error) => Err(error),
-            None => Ok(info),
-        }
-    }
-
-    /// Where records have been deleted up to the middle of a batch, the leader has the whole of it, and sends that to a log
-    /// that starts over at the offset. Readers begin at the offset all the same.
-    fn begin_within(&mut self, bytes: &[u8], now: Now) -> Result<Option<i64>, StorageError> {
-        if self.size > 0 {
-            return Ok(None);
-        }
-        let Some(Ok(first)) = Batches::new(bytes).next() else { return Ok(None) };
-        let base = first.header.base_offset;
-        if !(base..first.header.next_offset()).contains(&self.next_offset) || base == self.next_offset {
-            return Ok(None);
-        }
-        if self.active().base_offset != base {
-            self.begin_segments_at(base, now)?;
-        }
-        Ok(Some(base))
-    }
-
     /// Writes batches whose offsets and epochs are final, rolling where a segment is full.
-    fn append_run(&mut self, bytes: &[u8], batches: &[BatchHeader], now: Now) -> Result<(), StorageError> {
+    pub(crate) fn append_run(&mut self, bytes: &[u8], batches: &[BatchHeader], now: Now) -> Result<(), StorageError> {
         let mut first = 0;
         let mut from = 0;
         let mut at = 0;
@@ -453,8 +383,8 @@ impl Log {
                 (first, from, pending) = (i, at, 0);
                 // A leader's cleaner leaves gaps. The segment begins where the log ends, not behind the gap, which after a
                 // loss of power would pass for a lost segment's.
-                let reach = header.last_offset() - i64::from(i32::MAX);
-                self.roll(self.next_offset.max(reach), now)?;
+                let is_addressable = header.last_offset() - self.next_offset <= i64::from(i32::MAX);
+                self.roll(if is_addressable { self.next_offset } else { header.base_offset }, now)?;
             }
             at += header.size();
             pending += header.size() as u64;
@@ -466,18 +396,19 @@ impl Log {
         let Some(last) = batches.last() else { return Ok(()) };
         let next_offset = last.next_offset();
         let config = self.config.clone();
-        self.is_blank = false;
+        (self.is_blank, self.was_written) = (false, true);
         let segment = self.active();
         segment.modified_ms = now.wall_ms;
         let written = segment.append(bytes, batches, &config);
         written.map_err(|e| self.failed(e))?;
         self.size += bytes.len() as u64;
+        self.unflushed_bytes += bytes.len() as u64;
         self.next_offset = next_offset;
         let mut at = 0;
         for header in batches {
             let epoch = header.partition_leader_epoch;
             let noted = match header.is_old() {
-                false => self.epochs.assign(epoch, header.base_offset),
+                false => self.epochs.assign(epoch, header.base_offset.max(self.log_start)),
                 // Messages without an epoch behind batches that have one: only the high watermark can be relied on.
                 true => self.epochs.truncate_all(),
             };
@@ -499,9 +430,18 @@ impl Log {
             self.verifications.settle(header);
         }
         let marker = if header.is_control() { self.marker_of(batch) } else { None };
-        if let Some(aborted) = self.producers.update(header, marker) {
-            let base = self.segments.range(..=header.base_offset).next_back().map_or(self.log_start, |(b, _)| *b);
-            txn_index::append(&*self.disk, &self.dir.join(file_name(base, "txnindex")), &aborted)?;
+        let Some(aborted) = self.producers.update(header, marker) else { return Ok(()) };
+        self.unwritten_aborts.push(aborted);
+        // The marker is in the segment already, so a full disk must not fail its append.
+        self.write_aborts().or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) })
+    }
+
+    /// This comes before any snapshot of the producers: recovery finds only the aborts behind the snapshot again.
+    pub(crate) fn write_aborts(&mut self) -> io::Result<()> {
+        while let Some(aborted) = self.unwritten_aborts.first() {
+            let base = self.segments.range(..=aborted.last_offset).next_back().map_or(self.log_start, |(b, _)| *b);
+            txn_index::append(&*self.disk, &self.dir.join(file_name(base, "txnindex")), aborted)?;
+            self.unwritten_aborts.remove(0);
         }
         Ok(())
     }
@@ -518,8 +458,9 @@ impl Log {
         let config = self.config.clone();
         let segment = self.active();
         let size = u64::from(segment.size) + pending;
-        if size == 0 {
-            return false;
+        let is_out_of_reach = header.last_offset() - segment.base_offset > i64::from(i32::MAX);
+        if size == 0 || is_out_of_reach {
+            return is_out_of_reach;
         }
         let waited = match segment.first_timestamp {
             Some(first) if first >= 0 => header.max_timestamp.saturating_sub(first),
@@ -529,7 +470,6 @@ impl Log {
             || waited > config.segment_ms_max() - segment.roll_jitter_ms(&config)
             || segment.index.is_full()
             || segment.time_index.is_nearly_full()
-            || header.last_offset() - segment.base_offset > i64::from(i32::MAX)
     }
 
     /// Seals the active segment and starts the next one.
@@ -537,6 +477,7 @@ impl Log {
         if self.active().base_offset == base_offset {
             return Ok(());
         }
+        self.write_aborts().and_then(|()| self.before_roll(base_offset)).map_err(|e| self.failed(e))?;
         self.producers.end_offset = self.next_offset.max(base_offset);
         self.producers.write_snapshot(&*self.disk, &self.dir).map_err(|e| self.failed(e))?;
         let sealed = self.active().seal();
@@ -560,6 +501,7 @@ impl Log {
         if self.size - self.snapshot_bytes < PROGRESS_BYTES {
             return Ok(());
         }
+        self.write_aborts().map_err(|e| self.failed(e))?;
         let disk = self.disk.clone();
         let segment = self.active();
         let written = segment.time_index.write(&*disk).and_then(|()| segment.index.write(&*disk));
@@ -581,7 +523,7 @@ impl Log {
             return Ok(());
         }
         let path = self.dir.join(file_name(offset, "snapshot"));
-        self.disk.remove_file_later(&path).map_err(|e| self.failed(e))
+        self.disk.remove_side_file_later(&path).map_err(|e| self.failed(e))
     }
 
     /// Where to read from. A reader at the end of a sealed segment goes on in the next one; nothing is skipped.
@@ -595,23 +537,23 @@ impl Log {
         if offset < self.log_start || offset > self.next_offset {
             return Err(OutOfRange::OffsetOutOfRange);
         }
-        let dir = self.dir.clone();
-        let failed = |error: io::Error| match error.kind() {
-            io::ErrorKind::InvalidData => OutOfRange::Damaged,
-            _ => OutOfRange::Storage(StorageError { path: dir.clone(), error }),
-        };
         if offset < upto.unwrap_or(i64::MAX).min(self.next_offset) {
             let mut from = self.segments.range(..=offset).next_back().map_or(i64::MIN, |(base, _)| *base);
             loop {
                 let mut rest = self.segments.range_mut(from..);
-                let Some((_, segment)) = rest.next() else { break };
+                let Some((&base, segment)) = rest.next() else { break };
                 let next = rest.next().map_or(i64::MAX, |(base, _)| *base);
-                // Where a whole segment may be read, its end need not be looked for.
-                let upto = upto.filter(|upto| *upto < next);
-                if let Some(plan) = segment.read(offset, bytes_max, whole_first, upto).map_err(failed)? {
-                    return Ok(plan);
+                // Where a whole segment may be read, its end need not be looked for. A damaged one may overlap the next.
+                let upto = upto.filter(|upto| *upto < next).or(self.damage.as_ref().map(|_| next));
+                match segment.read(offset, bytes_max, whole_first, upto, next) {
+                    Ok(Some(plan)) => return Ok(plan),
+                    Ok(None) => from = next,
+                    Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                        self.note_damage(base, &format!("is damaged near offset {offset}"));
+                        return Err(OutOfRange::Damaged);
+                    }
+                    Err(error) => return Err(OutOfRange::Storage(self.failed(error))),
                 }
-                from = next;
             }
         }
         let at = u64::from(self.active().size);
@@ -655,77 +597,8 @@ impl Log {
                 break;
             }
         }
+        found.extend(self.unwritten_aborts.iter().filter(|t| t.last_offset >= from && t.first_offset < upto));
         Ok(found)
-    }
-
-    /// What an fsync must cover so that everything appended so far is durable; `None` if it is already.
-    pub fn begin_flush(&mut self) -> Result<Option<FlushWork>, StorageError> {
-        if self.recovery_point >= self.next_offset && !self.dir_is_dirty {
-            return Ok(None);
-        }
-        let from = self.segments.range(..=self.recovery_point).next_back().map_or(i64::MIN, |(base, _)| *base);
-        let from = from.min(self.unsynced_cut.take().unwrap_or(i64::MAX));
-        let dir = self.dir.clone();
-        let (mut files, mut names) = (Vec::new(), Vec::new());
-        let active = self.active().base_offset;
-        for (base, segment) in self.segments.range_mut(from..) {
-            files.push(segment.file().map_err(|error| StorageError { path: dir.clone(), error })?);
-            // That of the active segment is made anew after a loss of power.
-            if *base != active {
-                names.push(dir.join(file_name(*base, "txnindex")));
-            }
-        }
-        // Below the recovery point the epochs are not looked up in the batches again.
-        if let Some(path) = self.epochs.take_unsynced() {
-            names.push(path);
-            self.dir_is_dirty = true;
-        }
-        if self.dir_is_dirty && self.topic_id.is_some() {
-            names.push(self.dir.join(PARTITION_METADATA));
-        }
-        let dir = std::mem::take(&mut self.dir_is_dirty).then(|| self.dir.clone());
-        self.flushing_upto = self.next_offset;
-        let work = FlushWork::replace(self.disk.clone(), Vec::new());
-        Ok(Some(FlushWork { files, names, dir, upto: self.next_offset, ..work }))
-    }
-
-    /// A flush that covered everything below `upto` has ended well.
-    pub fn on_flushed(&mut self, upto: i64) {
-        // What was cut off meanwhile is not there any more, and what has taken its place was not covered.
-        self.recovery_point = self.recovery_point.max(upto.min(self.flushing_upto));
-    }
-
-    /// Up to where this log may promise to have its records: all but `flush.messages` − 1 of them are on the disk then.
-    pub fn promised_end(&self) -> i64 {
-        self.next_offset.min(self.recovery_point.saturating_add(self.config.flush_messages - 1))
-    }
-
-    /// A flush is due before this log may promise all that it has.
-    pub fn owes_flush(&self) -> bool {
-        self.promised_end() < self.next_offset
-    }
-
-    /// Flushes here and now.
-    pub fn flush_now(&mut self) -> Result<(), StorageError> {
-        if let Some(work) = self.begin_flush()? {
-            work.run().map_err(|e| self.failed(e))?;
-            self.on_flushed(work.upto);
-        }
-        Ok(())
-    }
-
-    /// A clean stop: every record is on disk, the next start scans nothing.
-    // DIFFERS: Kafka syncs the last segment of each log here, written to or not.
-    pub fn close(&mut self) -> Result<(), StorageError> {
-        self.cancel_cleaning();
-        if !self.is_blank {
-            self.flush_now()?;
-            self.producers.end_offset = self.next_offset;
-            let (path, bytes) = self.producers.snapshot(&self.dir);
-            replace_if_room(&*self.disk, &path, &bytes).map_err(|e| self.failed(e))?;
-        }
-        let sealed = self.active().seal();
-        sealed.map_err(|e| self.failed(e))
     }
 
     pub fn check(&self) {
@@ -751,7 +624,18 @@ impl Log {
             dir_is_dirty: true,
             is_blank: false,
             doomed: Vec::new(),
-            unsynced_cut: None,
+            is_linked_durably: false,
+            unsynced_from: None,
+            unflushed_marks: Vec::new(),
+            unflushed_bytes: 0,
+            was_written: false,
+            unwritten_aborts: Vec::new(),
+            damage: None,
+            has_lost_records: false,
+            gaps: Vec::new(),
+            has_copied_gap: false,
+            prepared_cut: None,
+            quarantined: Vec::new(),
             flushing_upto: 0,
             size: 0,
             snapshot_bytes: 0,

@@ -8,14 +8,18 @@ use std::path::{Path, PathBuf};
 use protocol::wire::Uuid;
 
 use crate::checkpoint;
-use crate::disk::{Disk, DiskRef};
-use crate::log::Evidence;
+use crate::disk::{Disk, DiskRef, OpenMode};
+use crate::disposal::SideFiles;
+use crate::recovery::Evidence;
 use crate::witness::{BootNote, LogKey, Reached, Witness};
 
 const LOCK: &str = ".lock";
 pub const META_PROPERTIES: &str = "meta.properties";
 const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 const BOOT_ID: &str = ".zwirn_boot_id";
+/// The broker has formatted the directory itself, which may be the mount point of a disk that is not mounted.
+const UNCONFIRMED: &str = "zwirn-unconfirmed-disk";
+const PROBE: &str = ".zwirn_probe";
 const CLEANER_OFFSETS: &str = "cleaner-offset-checkpoint";
 const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
 const LOG_STARTS: &str = "log-start-offset-checkpoint";
@@ -216,6 +220,18 @@ impl LogDir {
         }
     }
 
+    /// Formats a directory that was found empty at the start.
+    pub fn format_unconfirmed(disk: &dyn Disk, path: &Path, meta: &MetaProperties) -> io::Result<()> {
+        let text = "This directory was empty when the broker started. Delete this file if the disk is really new.\n";
+        disk.write_atomically(&path.join(UNCONFIRMED), text.as_bytes())?;
+        meta.write(disk, path)
+    }
+
+    /// The file that an operator deletes to confirm that the directory is a new disk.
+    pub fn unconfirmed_mark(&self) -> Option<PathBuf> {
+        Some(self.path.join(UNCONFIRMED)).filter(|mark| self.disk.exists(mark))
+    }
+
     /// Reads only: whoever finds that the directory is not his leaves it as it was, but for the lock's file.
     /// [`LogDir::take_into_use`] comes before anything is written.
     pub fn open(disk: DiskRef, path: &Path) -> Result<LogDir, DirError> {
@@ -249,7 +265,7 @@ impl LogDir {
         let was_clean = disk.exists(&mark);
         let mut clean_broker_epoch = -1;
         if was_clean {
-            let bytes = disk.read(&mark).map_err(failed)?;
+            let bytes = disk.read_head(&mark, 4096).unwrap_or_default();
             clean_broker_epoch = parse_broker_epoch(&String::from_utf8_lossy(&bytes)).unwrap_or(-1);
         }
         let id = meta.directory_id.expect("checked above");
@@ -263,7 +279,7 @@ impl LogDir {
         if !self.was_clean {
             return Ok(());
         }
-        let removed = self.disk.remove_file(&self.path.join(CLEAN_SHUTDOWN));
+        let removed = self.disk.remove_side_file(&self.path.join(CLEAN_SHUTDOWN));
         removed.and_then(|()| self.disk.sync_dir(&self.path)).map_err(|error| DirError::Io(self.path.clone(), error))
     }
 
@@ -285,7 +301,7 @@ impl LogDir {
     /// Replica directories and the like, in name order.
     pub fn partitions(&self) -> io::Result<Vec<(String, (String, i32, DirKind))>> {
         let entries = self.disk.read_dir(&self.path)?;
-        let dirs = entries.into_iter().filter(|e| e.is_dir);
+        let dirs = entries.into_iter().filter(|e| e.is_dir || e.is_unreachable);
         Ok(dirs.filter_map(|e| parse_partition_dir(&e.name).map(|parsed| (e.name, parsed))).collect())
     }
 
@@ -312,35 +328,48 @@ impl LogDir {
         }
     }
 
-    /// What makes no sense says nothing: recovery looks at more, a follower asks its leader. Only deleted records may
-    /// come back, where the log's start is forgotten and no segment ends there.
-    fn read_offsets(&self, name: &str) -> io::Result<Offsets> {
+    /// `None` if the file is missing or unusable. Recovery then reads more, and deleted records may reappear.
+    fn read_offsets(&self, name: &str) -> Option<Offsets> {
         let path = self.path.join(name);
-        let entries = match checkpoint::read_offsets(&*self.disk, &path) {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                tracing::warn!(path = %path.display(), %error, "checkpoint is damaged; nothing in it is used");
-                Vec::new()
-            }
-            read => read?,
+        let entries = checkpoint::read_offsets(&*self.disk, &path).inspect_err(|error| {
+            tracing::warn!(path = %path.display(), %error, "checkpoint is damaged; nothing in it is used");
+        });
+        let has_content = self.disk.read_head(&path, 1).is_ok_and(|head| !head.is_empty());
+        Some(
+            entries
+                .ok()
+                .filter(|_| has_content)?
+                .into_iter()
+                .map(|(topic, partition, offset)| ((topic, partition), offset))
+                .collect(),
+        )
+    }
+
+    /// Reads the checkpoints, and says whether the recovery points are known.
+    pub fn read_checkpoints(&self) -> (Checkpoints, bool) {
+        let recovery_points = self.read_offsets(RECOVERY_POINTS);
+        let has_recovery_points = recovery_points.is_some();
+        let checkpoints = Checkpoints {
+            high_watermarks: self.read_offsets(HIGH_WATERMARKS).unwrap_or_default(),
+            log_starts: self.read_offsets(LOG_STARTS).unwrap_or_default(),
+            recovery_points: recovery_points.unwrap_or_default(),
+            cleaned: self.read_offsets(CLEANER_OFFSETS).unwrap_or_default(),
         };
-        Ok(entries.into_iter().map(|(topic, partition, offset)| ((topic, partition), offset)).collect())
+        (checkpoints, has_recovery_points)
     }
 
-    pub fn recovery_points(&self) -> io::Result<Offsets> {
-        self.read_offsets(RECOVERY_POINTS)
+    /// Whether the directory itself can still be read and written, so that an error concerns one partition only.
+    pub fn is_healthy(&self) -> bool {
+        let probe = self.path.join(PROBE);
+        let is_readable = self.disk.open(&self.path.join(META_PROPERTIES), OpenMode::Read).is_ok();
+        let written = self.disk.create_side_file(&probe).and_then(|_| self.disk.remove_side_file(&probe));
+        is_readable && written.err().is_none_or(|error| checkpoint::is_full(&error))
     }
 
-    pub fn log_starts(&self) -> io::Result<Offsets> {
-        self.read_offsets(LOG_STARTS)
-    }
-
-    /// Up to where a cleaner has compacted; a log that is named here may have gaps.
-    pub fn cleaner_offsets(&self) -> io::Result<Offsets> {
-        self.read_offsets(CLEANER_OFFSETS)
-    }
-
-    pub fn high_watermarks(&self) -> io::Result<Offsets> {
-        self.read_offsets(HIGH_WATERMARKS)
+    /// Records are missing, so the broker must not tell the controller that nothing was lost since its last epoch.
+    pub fn on_records_lost(&mut self) {
+        (self.clean_broker_epoch, self.same_boot) = (-1, None);
+        self.witness.forget();
     }
 
     /// The files that say this, each with its content.
@@ -366,7 +395,7 @@ impl LogDir {
         self.witness.begin(&note)?;
         // Earlier versions had a note in the directory, which its copies had as well.
         let outdated = self.path.join(BOOT_ID);
-        if self.disk.exists(&outdated) { self.disk.remove_file(&outdated) } else { Ok(()) }
+        if self.disk.exists(&outdated) { self.disk.remove_side_file(&outdated) } else { Ok(()) }
     }
 
     /// The broker has its epoch.

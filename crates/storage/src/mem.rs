@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::disk::{DirEntry, Disk, DiskFile, FileRef, OpenMode};
+use crate::disposal::Permit;
 use contents::Contents;
 
 type File = Arc<Mutex<Contents>>;
@@ -24,6 +25,8 @@ pub const FSYNC: &str = "fsync of";
 /// What a planted fault strikes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
+    /// Opening a file or listing a directory, as wrong permissions do.
+    Open,
     Read,
     /// Also whatever changes a directory: files made, renamed, removed.
     Write,
@@ -34,11 +37,15 @@ pub enum Op {
 struct Tree {
     files: BTreeMap<PathBuf, File>,
     synced_names: BTreeMap<PathBuf, File>,
+    /// Renames between two directories that are not durable yet. A journal keeps both halves or neither.
+    moves: Vec<(PathBuf, PathBuf, File)>,
+    /// Files and directories that stand for symbolic links, and whether each target can be reached.
+    links: BTreeMap<PathBuf, bool>,
     dirs: BTreeSet<PathBuf>,
     locks: BTreeSet<PathBuf>,
     /// Operations on paths that begin so fail so.
     faults: Vec<(PathBuf, Op, io::ErrorKind)>,
-    /// So many more writes succeed, and then every one fails so.
+    /// So many more writes and syncs succeed, and then every one fails so.
     writes_left: Option<(u64, io::ErrorKind)>,
     /// Below this path all files together may hold so many bytes.
     capacity: Option<(PathBuf, u64)>,
@@ -58,7 +65,22 @@ impl Tree {
         below.take_while(move |(path, _)| path.starts_with(dir)).filter(move |(path, _)| path.parent() == Some(dir))
     }
 
+    fn is_unreachable(&self, path: &Path) -> bool {
+        self.links.iter().any(|(link, is_reachable)| !is_reachable && path.starts_with(link))
+    }
+
+    /// A fault or link that was planted on a file goes with it.
+    fn forget_name(&mut self, path: &Path) {
+        self.links.remove(path);
+        self.faults.retain(|(of, op, _)| *op != Op::Open || of != path);
+    }
+
     fn sync_names(&mut self, dir: &Path) {
+        let concerns = |(from, to, _): &mut (PathBuf, PathBuf, File)| [from.parent(), to.parent()].contains(&Some(dir));
+        for (from, to, file) in self.moves.extract_if(.., concerns) {
+            self.synced_names.remove(&from);
+            self.synced_names.insert(to, file);
+        }
         let gone: Vec<PathBuf> = Tree::files_in(&self.synced_names, dir).map(|(path, _)| path.clone()).collect();
         for path in gone {
             self.synced_names.remove(&path);
@@ -122,6 +144,25 @@ impl MemDisk {
         MemDisk { tree: Arc::new(Mutex::new(tree)) }
     }
 
+    /// The same machine once more, with its memory and its unsynced changes, but without locks and faults.
+    pub fn fork(&self) -> MemDisk {
+        let tree = self.tree();
+        let mut copies = BTreeMap::new();
+        let mut copy = |file: &File| -> File {
+            let new = || Arc::new(Mutex::new(file.lock().expect("not poisoned").clone()));
+            copies.entry(Arc::as_ptr(file)).or_insert_with(new).clone()
+        };
+        let tree = Tree {
+            files: tree.files.iter().map(|(path, file)| (path.clone(), copy(file))).collect(),
+            synced_names: tree.synced_names.iter().map(|(path, file)| (path.clone(), copy(file))).collect(),
+            moves: tree.moves.iter().map(|(from, to, file)| (from.clone(), to.clone(), copy(file))).collect(),
+            dirs: tree.dirs.clone(),
+            now_ms: tree.now_ms,
+            ..Tree::default()
+        };
+        MemDisk { tree: Arc::new(Mutex::new(tree)) }
+    }
+
     /// A file with its directory, both synced.
     pub fn put(&self, path: impl Into<PathBuf>, data: &[u8]) {
         let path = path.into();
@@ -131,7 +172,9 @@ impl MemDisk {
         let file = Arc::new(Mutex::new(contents));
         let mut tree = self.tree();
         tree.dirs.extend(path.ancestors().skip(1).map(Path::to_owned));
-        tree.synced_names.insert(path.clone(), file.clone());
+        if !path.starts_with(MEMORY) {
+            tree.synced_names.insert(path.clone(), file.clone());
+        }
         tree.files.insert(path, file);
     }
 
@@ -158,6 +201,7 @@ impl MemDisk {
                 tree.sync_names(&dir);
             }
         }
+        tree.moves.clear();
         tree.files = tree.synced_names.clone();
         for file in tree.files.values() {
             file.lock().expect("not poisoned").lose_power(rng);
@@ -187,15 +231,26 @@ impl MemDisk {
         self.tree().faults.push((path.into(), op, error));
     }
 
-    /// So many more writes succeed, whatever they change; all after them fail.
+    /// From now on the file or directory behaves like a symbolic link to another volume, which may not be mounted.
+    pub fn make_link(&self, path: impl Into<PathBuf>, is_mounted: bool) {
+        self.tree().links.insert(path.into(), is_mounted);
+    }
+
+    /// So many more writes and syncs succeed, whatever they change; all after them fail.
     pub fn fail_after(&self, writes: u64, error: io::ErrorKind) {
         self.tree().writes_left = Some((writes, error));
+    }
+
+    /// What is left of the count given to [`MemDisk::fail_after`].
+    pub fn operations_left(&self) -> u64 {
+        self.tree().writes_left.map_or(u64::MAX, |(left, _)| left)
     }
 
     pub fn heal(&self) {
         let mut tree = self.tree();
         tree.writes_left = None;
         tree.faults.clear();
+        tree.links.values_mut().for_each(|is_reachable| *is_reachable = true);
         tree.capacity = None;
     }
 
@@ -206,6 +261,56 @@ impl MemDisk {
         self.tree().capacity = Some((path, used + bytes));
     }
 
+    pub fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.check(from, Op::Write)?;
+        let mut tree = self.tree();
+        tree.may_take_long("renaming of", from);
+        if let Some(contents) = tree.files.remove(from) {
+            if from.parent() != to.parent() {
+                tree.moves.push((from.to_owned(), to.to_owned(), contents.clone()));
+            }
+            tree.forget_name(from);
+            tree.forget_name(to);
+            tree.files.insert(to.to_owned(), contents);
+            return Ok(());
+        }
+        if !tree.dirs.contains(from) {
+            return Err(not_found(from));
+        }
+        // A directory: renamed with all that is in it, and that is durable at once.
+        let moved = |path: PathBuf| match path.strip_prefix(from) {
+            Ok(rest) if rest.as_os_str().is_empty() => to.to_owned(),
+            Ok(rest) => to.join(rest),
+            Err(_) => path,
+        };
+        let renamed = |names: &mut BTreeMap<PathBuf, File>| {
+            *names = std::mem::take(names).into_iter().map(|(path, file)| (moved(path), file)).collect();
+        };
+        tree.dirs = std::mem::take(&mut tree.dirs).into_iter().map(moved).collect();
+        tree.forget_name(from);
+        renamed(&mut tree.files);
+        renamed(&mut tree.synced_names);
+        Ok(())
+    }
+
+    pub fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.check(path, Op::Write)?;
+        self.tree().forget_name(path);
+        self.tree().files.remove(path).map(|_| ()).ok_or_else(|| not_found(path))
+    }
+
+    pub fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.check(path, Op::Write)?;
+        let mut tree = self.tree();
+        if !tree.dirs.contains(path) {
+            return Err(not_found(path));
+        }
+        tree.files.retain(|file, _| !file.starts_with(path));
+        tree.synced_names.retain(|file, _| !file.starts_with(path));
+        tree.dirs.retain(|dir| !dir.starts_with(path));
+        Ok(())
+    }
+
     fn used(&self, below: &Path) -> u64 {
         let tree = self.tree();
         let files = tree.files.iter().filter(|(path, _)| path.starts_with(below));
@@ -214,11 +319,14 @@ impl MemDisk {
 
     fn check(&self, path: &Path, op: Op) -> io::Result<()> {
         let mut tree = self.tree();
-        if let (Op::Write, Some((left, error))) = (op, &mut tree.writes_left) {
+        if let (Op::Write | Op::Sync, Some((left, error))) = (op, &mut tree.writes_left) {
             match left.checked_sub(1) {
                 Some(fewer) => *left = fewer,
                 None => return Err(io::Error::new(*error, format!("planted: {}", path.display()))),
             }
+        }
+        if op == Op::Open && tree.is_unreachable(path) {
+            return Err(not_found(path));
         }
         match tree.faults.iter().find(|(prefix, of, _)| *of == op && path.starts_with(prefix)) {
             Some((_, _, error)) => Err(io::Error::new(*error, format!("planted: {}", path.display()))),
@@ -237,10 +345,11 @@ impl MemDisk {
 impl Disk for MemDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<FileRef> {
         self.check(path, if mode == OpenMode::Read { Op::Read } else { Op::Write })?;
+        self.check(path, Op::Open)?;
         let mut tree = self.tree();
         let existing = tree.files.get(path).cloned();
         let contents = match (existing, mode) {
-            (Some(contents), OpenMode::Truncate) => {
+            (Some(contents), OpenMode::Truncate(_)) => {
                 let mut emptied = contents.lock().expect("not poisoned");
                 emptied.set_len(0);
                 emptied.modified_ms = tree.now_ms;
@@ -248,7 +357,7 @@ impl Disk for MemDisk {
                 contents
             }
             (Some(contents), _) => contents,
-            (None, OpenMode::Create | OpenMode::Truncate) => {
+            (None, OpenMode::Create | OpenMode::Truncate(_)) => {
                 if path.parent().is_some_and(|dir| !tree.dirs.contains(dir)) {
                     return Err(not_found(path));
                 }
@@ -265,6 +374,7 @@ impl Disk for MemDisk {
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
         self.check(path, Op::Read)?;
+        self.check(path, Op::Open)?;
         let mut tree = self.tree();
         tree.may_take_long("listing of", path);
         if !tree.dirs.contains(path) {
@@ -276,6 +386,7 @@ impl Disk for MemDisk {
             out.push(DirEntry {
                 name: file.file_name().unwrap_or_default().to_string_lossy().into(),
                 is_dir: false,
+                is_unreachable: tree.is_unreachable(file),
                 len: contents.len,
                 modified_ms: contents.modified_ms,
             });
@@ -284,7 +395,8 @@ impl Disk for MemDisk {
             if dir.parent() == Some(path) {
                 out.push(DirEntry {
                     name: dir.file_name().unwrap_or_default().to_string_lossy().into(),
-                    is_dir: true,
+                    is_dir: !tree.is_unreachable(dir),
+                    is_unreachable: tree.is_unreachable(dir),
                     len: 0,
                     modified_ms: 0,
                 });
@@ -305,50 +417,23 @@ impl Disk for MemDisk {
 
     fn exists(&self, path: &Path) -> bool {
         let tree = self.tree();
-        tree.files.contains_key(path) || tree.dirs.contains(path)
+        (tree.files.contains_key(path) || tree.dirs.contains(path)) && !tree.is_unreachable(path)
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.check(from, Op::Write)?;
-        let mut tree = self.tree();
-        tree.may_take_long("renaming of", from);
-        if let Some(contents) = tree.files.remove(from) {
-            tree.files.insert(to.to_owned(), contents);
-            return Ok(());
-        }
-        if !tree.dirs.contains(from) {
-            return Err(not_found(from));
-        }
-        // A directory: renamed with all that is in it, and that is durable at once.
-        let moved = |path: PathBuf| match path.strip_prefix(from) {
-            Ok(rest) if rest.as_os_str().is_empty() => to.to_owned(),
-            Ok(rest) => to.join(rest),
-            Err(_) => path,
-        };
-        let renamed = |names: &mut BTreeMap<PathBuf, File>| {
-            *names = std::mem::take(names).into_iter().map(|(path, file)| (moved(path), file)).collect();
-        };
-        tree.dirs = std::mem::take(&mut tree.dirs).into_iter().map(moved).collect();
-        renamed(&mut tree.files);
-        renamed(&mut tree.synced_names);
-        Ok(())
+    fn is_link(&self, path: &Path) -> bool {
+        self.tree().links.contains_key(path)
     }
 
-    fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.check(path, Op::Write)?;
-        self.tree().files.remove(path).map(|_| ()).ok_or_else(|| not_found(path))
+    fn rename(&self, from: &Path, to: &Path, _: Permit) -> io::Result<()> {
+        MemDisk::rename(self, from, to)
     }
 
-    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.check(path, Op::Write)?;
-        let mut tree = self.tree();
-        if !tree.dirs.contains(path) {
-            return Err(not_found(path));
-        }
-        tree.files.retain(|file, _| !file.starts_with(path));
-        tree.synced_names.retain(|file, _| !file.starts_with(path));
-        tree.dirs.retain(|dir| !dir.starts_with(path));
-        Ok(())
+    fn remove_file(&self, path: &Path, _: Permit) -> io::Result<()> {
+        MemDisk::remove_file(self, path)
+    }
+
+    fn remove_dir_all(&self, path: &Path, _: Permit) -> io::Result<()> {
+        MemDisk::remove_dir_all(self, path)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
@@ -433,7 +518,7 @@ impl DiskFile for MemFile {
         Ok(self.contents().len)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64, _: Permit) -> io::Result<()> {
         self.disk.check(&self.path, Op::Write)?;
         let now_ms = self.disk.tree().now_ms;
         let mut contents = self.contents();

@@ -13,7 +13,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use rustix::fs::{FallocateFlags, FlockOperation};
 use rustix::io::ReadWriteFlags;
 
+use crate::damage::concerns_one_file;
 use crate::disk::{DirEntry, Disk, DiskFile, FileRef, OpenMode};
+use crate::disposal::Permit;
 
 /// The kernel reads ahead and forgets in pieces about so large.
 const PROBE_BYTES: usize = 64 << 10;
@@ -31,20 +33,33 @@ impl Disk for RealDisk {
             OpenMode::Read => &mut options,
             OpenMode::ReadWrite => options.write(true),
             OpenMode::Create => options.write(true).create(true),
-            OpenMode::Truncate => options.write(true).create(true).truncate(true),
+            OpenMode::Truncate(_) => options.write(true).create(true).truncate(true),
         };
-        Ok(Arc::new(RealFile(options.open(path)?)))
+        let file = options.open(path).map_err(|error| match concerns_one_file(&error) {
+            true => io::Error::new(error.kind(), format!("{}: {error}", path.display())),
+            false => error,
+        })?;
+        Ok(Arc::new(RealFile(file)))
     }
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
         let mut out = Vec::new();
         for entry in fs::read_dir(path)? {
             let entry = entry?;
-            let Ok(meta) = entry.metadata() else { continue };
             let name = entry.file_name().to_string_lossy().into_owned();
+            let meta = match entry.metadata() {
+                // The file was removed during the listing.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                Ok(meta) if meta.is_symlink() => fs::metadata(entry.path()),
+                meta => meta,
+            };
+            let Ok(meta) = meta else {
+                out.push(DirEntry { name, is_unreachable: true, ..DirEntry::default() });
+                continue;
+            };
             let modified = meta.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
             let modified_ms = i64::try_from(modified.as_millis()).unwrap_or(i64::MAX);
-            out.push(DirEntry { name, is_dir: meta.is_dir(), len: meta.len(), modified_ms });
+            out.push(DirEntry { name, is_dir: meta.is_dir(), is_unreachable: false, len: meta.len(), modified_ms });
         }
         out.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(out)
@@ -58,15 +73,19 @@ impl Disk for RealDisk {
         path.exists()
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+    fn is_link(&self, path: &Path) -> bool {
+        path.is_symlink()
+    }
+
+    fn rename(&self, from: &Path, to: &Path, _: Permit) -> io::Result<()> {
         fs::rename(from, to)
     }
 
-    fn remove_file(&self, path: &Path) -> io::Result<()> {
+    fn remove_file(&self, path: &Path, _: Permit) -> io::Result<()> {
         fs::remove_file(path)
     }
 
-    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+    fn remove_dir_all(&self, path: &Path, _: Permit) -> io::Result<()> {
         fs::remove_dir_all(path)
     }
 
@@ -150,7 +169,7 @@ impl DiskFile for RealFile {
         Ok(self.0.metadata()?.len())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64, _: Permit) -> io::Result<()> {
         self.0.set_len(len)
     }
 

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use crate::Log;
+use crate::disposal;
 use crate::log::StorageError;
 
 impl Log {
@@ -24,22 +25,31 @@ impl Log {
         }
         self.interim_snapshot = (!self.segments.contains_key(&offset)).then_some(offset);
         self.snapshot_bytes = self.size;
-        Ok(())
+        if let Some(damage) = original.damage.clone() {
+            self.add_damage(damage);
+        }
+        self.sync_in_background().map_err(|e| self.failed(e))
     }
 
     /// Gives the log's directory another name, within the same parent, and makes that durable.
     pub fn rename_to(&mut self, to: &Path) -> Result<(), StorageError> {
         self.cancel_cleaning();
-        self.disk.rename_later(&self.dir, to).map_err(|e| self.failed(e))?;
+        disposal::rename_log(&*self.disk, &self.dir, to).map_err(|e| self.failed(e))?;
         self.dir = to.to_owned();
         self.epochs.moved_to(to);
         for segment in self.segments.values_mut() {
             segment.moved_to(to);
         }
-        for (_, path) in &mut self.doomed {
-            *path = to.join(path.file_name().unwrap_or_default());
-        }
-        let parent = to.parent().unwrap_or(Path::new("/"));
-        self.disk.sync_dir_later(parent).map_err(|e| self.failed(e))
+        self.doomed.iter_mut().for_each(|(_, pending)| pending.moved_to(to));
+        // The next flush waits for the new name.
+        self.dir_is_dirty = true;
+        Ok(())
+    }
+
+    /// Syncs what was copied since the last flush, ahead of the rename that gives up the original.
+    fn sync_in_background(&self) -> std::io::Result<()> {
+        let mut unflushed = self.segments.values().filter(|s| self.segment_end(s.base_offset) > self.recovery_point);
+        unflushed.try_for_each(|segment| self.disk.sync_file_later(segment.path()))?;
+        self.disk.sync_dir_later(&self.dir)
     }
 }

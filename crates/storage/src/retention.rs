@@ -1,199 +1,164 @@
-//! What makes a log shorter: truncation at its end, retention and record deletion at its start, deletion as a whole.
+//! Shortens a log at its start: retention, and records that a user has deleted.
 
-use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 
 use protocol::time::Now;
-use protocol::wire::Uuid;
 
+use crate::disk::{Disk, OpenMode};
+use crate::disposal::{self, Deletion, SideFiles};
 use crate::log::StorageError;
-use crate::log_dir::{DirKind, hex, parse_partition_dir};
-use crate::segment::{Segment, file_name};
-use crate::{Log, txn_index};
+use crate::scan::Scanner;
+use crate::segment::{Segment, TimeSource, base_of};
+use crate::{ColdRead, Log};
 
-/// Directory names are cut to what file systems allow.
-const DIR_NAME_MAX: usize = 255;
+/// Reads the largest timestamp of a segment from its batches.
+pub struct AgeCheck {
+    path: PathBuf,
+    size: u32,
+    max_timestamp: OnceLock<i64>,
+}
+
+impl AgeCheck {
+    pub(crate) fn run(&self, disk: &dyn Disk) -> io::Result<i64> {
+        if let Some(known) = self.max_timestamp.get() {
+            return Ok(*known);
+        }
+        let (summary, _) = Scanner::new(disk.open(&self.path, OpenMode::Read)?, u64::from(self.size)).summarize(0)?;
+        Ok(*self.max_timestamp.get_or_init(|| summary.max_timestamp))
+    }
+}
+
+impl Segment {
+    /// The check that must confirm that the segment is older than `cutoff_ms`, unless that is certain.
+    // DIFFERS: Kafka's retention trusts the last entry of the time index. Here the segment's last batches and the time of its
+    // file must both agree with it; otherwise all batches are read before the segment is deleted.
+    fn needed_age_check(&mut self, cutoff_ms: i64) -> Option<Arc<AgeCheck>> {
+        let is_certain = match self.time_source {
+            TimeSource::Batches => true,
+            TimeSource::IndexAndTail => self.modified_ms < cutoff_ms,
+            TimeSource::Index => self.size == 0,
+        };
+        if is_certain {
+            return None;
+        }
+        let (path, size) = (self.path().to_owned(), self.size);
+        self.age_check.take_if(|check| check.size != size || check.path != path);
+        Some(
+            self.age_check
+                .get_or_insert_with(|| Arc::new(AgeCheck { path, size, max_timestamp: OnceLock::new() }))
+                .clone(),
+        )
+    }
+
+    /// Without `may_read`, a segment whose age is not known yet has not expired.
+    fn has_expired(&mut self, disk: &dyn Disk, cutoff_ms: i64, may_read: bool) -> io::Result<bool> {
+        if !(may_read || self.knows_largest_timestamp()) || self.latest_ms() >= cutoff_ms {
+            return Ok(false);
+        }
+        match self.needed_age_check(cutoff_ms) {
+            Some(check) if may_read => {
+                let latest = check.run(disk)?;
+                Ok(if latest < 0 { self.modified_ms } else { latest } < cutoff_ms)
+            }
+            check => Ok(check.is_none()),
+        }
+    }
+}
 
 impl Log {
-    /// Removes everything at and beyond `offset`; a follower does so when its leader's history differs.
-    pub fn truncate_to(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
-        if offset >= self.next_offset {
-            // A leader that wrote nothing left an epoch at the very end, which its successor does not know.
-            return self.epochs.truncate_from_end(offset).map_err(|e| self.failed(e));
-        }
-        if offset <= self.log_start || offset <= self.first_segment_base() {
-            return self.truncate_fully_and_start_at(offset.max(0), now);
-        }
-        tracing::info!(dir = %self.dir.display(), from = self.next_offset, to = offset, "log is truncated");
-        self.cancel_cleaning();
-        self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(offset));
-        let dir = self.dir.clone();
-        let failed = |error| StorageError { path: dir.clone(), error };
-        for (_, mut segment) in self.segments.split_off(&offset) {
-            segment.remove(&dir).map_err(failed)?;
-            self.dir_is_dirty = true;
-        }
-        let was_sealed = self.segments.len();
-        let segment = self.segments.last_entry().expect("the offset lies in a segment").into_mut();
-        let base = segment.base_offset;
-        segment.load_index().and_then(|()| segment.load_time_index()).map_err(failed)?;
-        let at = segment.position_of(offset).map_err(failed)?;
-        segment.truncate(at, offset).map_err(failed)?;
-        segment.modified_ms = now.wall_ms;
-        debug_assert!(was_sealed > 0);
-        txn_index::truncate(&*self.disk, &dir.join(file_name(base, "txnindex")), offset).map_err(failed)?;
-        self.next_offset = offset;
-        self.recovery_point = self.recovery_point.min(offset);
-        self.flushing_upto = self.flushing_upto.min(offset);
-        self.unsynced_cut = Some(self.unsynced_cut.map_or(base, |cut| cut.min(base)));
-        self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
-        self.epochs.truncate_from_end(offset).map_err(failed)?;
-        // Lists the directory, which carries out what waits to be changed in it. Nobody else may do that later: should the
-        // process die now, the file of leader epochs must not be older than the cut.
-        self.recover_producers(i64::MAX, now)?;
-        self.check();
-        Ok(())
-    }
-
-    /// Drops everything and begins anew at an offset: nothing here is part of the leader's history.
-    pub fn truncate_fully_and_start_at(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
-        tracing::info!(dir = %self.dir.display(), from = self.next_offset, to = offset, "log starts over");
-        self.cancel_cleaning();
-        self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(offset));
-        self.begin_segments_at(offset, now)?;
-        self.log_start = offset;
-        self.next_offset = offset;
-        self.recovery_point = offset;
-        self.flushing_upto = offset;
-        self.epochs.truncate_all().map_err(|e| self.failed(e))?;
-        self.remove_snapshots(i64::MAX)?;
-        self.producers.clear(offset);
-        Ok(())
-    }
-
-    /// One empty segment takes the place of all that are there.
-    pub(crate) fn begin_segments_at(&mut self, base_offset: i64, now: Now) -> Result<(), StorageError> {
-        let dir = self.dir.clone();
-        let failed = |error| StorageError { path: dir.clone(), error };
-        for (_, mut segment) in std::mem::take(&mut self.segments) {
-            segment.remove(&dir).map_err(failed)?;
-        }
-        let segment = Segment::create(&self.disk, &dir, base_offset, &self.config, now.wall_ms).map_err(failed)?;
-        self.segments.insert(base_offset, segment);
-        self.size = 0;
-        self.dir_is_dirty = true;
-        self.is_blank = false;
-        Ok(())
-    }
-
-    /// Records below `offset` are gone for readers; files go when all they hold is below.
+    /// Hides the records below `offset` from readers, and deletes the segments that hold no others.
     pub fn set_log_start(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
         let offset = offset.min(self.next_offset);
-        if offset <= self.log_start {
-            return Ok(());
+        if offset > self.log_start {
+            self.delete_below(offset, Deletion::BelowLogStart, now)?;
         }
-        self.log_start = offset;
-        self.epochs.truncate_from_start(offset).map_err(|e| self.failed(e))?;
-        self.delete_segments(now, |next_base, _| next_base <= offset)?;
         Ok(())
     }
 
-    /// Applies time and size retention below the high watermark; returns whether anything went. Of a segment behind one
-    /// that goes the time may not have been read yet: it is looked at in the next pass.
-    pub fn apply_retention(&mut self, high_watermark: i64, now: Now) -> Result<bool, StorageError> {
-        // Records may have been deleted right before a crash: whatever the policy, their files go.
-        let start = self.log_start;
-        let had_deleted = self.delete_segments(now, |next_base, _| next_base <= start)?;
-        if !self.config.delete {
-            return Ok(had_deleted);
-        }
-        let config = self.config.clone();
-        // `None` as long as there is less than is to be kept.
-        let mut excess = u64::try_from(config.retention_bytes).ok().and_then(|limit| self.size.checked_sub(limit));
-        let before = self.segments.len();
-        let expired = |segment: &mut Segment| {
-            config.retention_ms >= 0 && now.wall_ms.saturating_sub(segment.latest_ms()) > config.retention_ms
-        };
-        let mut is_first = true;
-        // An active segment of which nothing is to be kept is rolled, so that it can go too.
-        let end = self.next_offset;
-        let keeps_nothing = config.retention_bytes == 0;
-        if end <= high_watermark && self.active().size > 0 && (keeps_nothing || expired(self.active())) {
-            self.roll(end, now)?;
-        }
-        let deleted = self.delete_segments(now, |next_base, segment| {
-            if next_base > high_watermark {
-                return false;
-            }
-            let size = u64::from(segment.size);
-            // Size retention keeps at least the limit: a segment goes only if what is left still reaches it.
-            let left = excess.and_then(|excess| excess.checked_sub(size));
-            let may_look = std::mem::take(&mut is_first) || segment.knows_largest_timestamp();
-            let goes = left.is_some() || (may_look && expired(segment));
-            if goes {
-                excess = left;
-            }
-            goes
-        })?;
-        if deleted {
-            let base = self.first_segment_base();
-            if base > self.log_start {
-                self.log_start = base;
-                self.epochs.truncate_from_start(base).map_err(|e| self.failed(e))?;
-            }
-            tracing::info!(dir = %self.dir.display(), segments = before - self.segments.len(), log_start = self.log_start, "retention deleted segments");
-        }
-        Ok(deleted || had_deleted)
+    fn retention_cutoff_ms(&self, now: Now) -> Option<i64> {
+        (self.config.delete && self.config.retention_ms >= 0)
+            .then(|| now.wall_ms.saturating_sub(self.config.retention_ms))
     }
 
-    /// Deletes sealed segments from the oldest on while `goes` says so.
-    fn delete_segments(
-        &mut self,
-        now: Now,
-        mut goes: impl FnMut(i64, &mut Segment) -> bool,
-    ) -> Result<bool, StorageError> {
-        let dir = self.dir.clone();
-        let failed = |error| StorageError { path: dir.clone(), error };
-        let mut any = false;
-        while self.segments.len() > 1 {
-            let next_base = self.segments.keys().nth(1).copied().expect("two segments");
-            let mut first = self.segments.first_entry().expect("two segments");
-            if !goes(next_base, first.get_mut()) {
-                break;
+    /// What [`Log::apply_retention`] would have to read of the oldest segment.
+    pub fn cold_retention(&mut self, now: Now) -> Option<ColdRead> {
+        let cutoff_ms = self.retention_cutoff_ms(now)?;
+        let oldest = self.segments.values_mut().next()?;
+        if oldest.knows_largest_timestamp() && oldest.latest_ms() >= cutoff_ms {
+            return None;
+        }
+        let check = oldest.needed_age_check(cutoff_ms).filter(|check| check.max_timestamp.get().is_none())?;
+        Some(ColdRead::of_age(self.disk.clone(), oldest.path().with_extension("timeindex"), check))
+    }
+
+    /// Applies time and size retention below the high watermark, and returns whether a segment was deleted. Only the oldest
+    /// segment is read to learn its age, so another call may delete more.
+    pub fn apply_retention(&mut self, high_watermark: i64, now: Now) -> Result<bool, StorageError> {
+        let cutoff_ms = self.retention_cutoff_ms(now);
+        let limit = u64::try_from(self.config.retention_bytes).ok().filter(|_| self.config.delete);
+        let (end, oldest) = (self.next_offset, self.first_segment_base());
+        // An active segment of which nothing is to be kept is rolled, so that it can go too.
+        let active = self.active();
+        let keeps_nothing = limit == Some(0) || cutoff_ms.is_some_and(|cutoff_ms| active.latest_ms() < cutoff_ms);
+        if end <= high_watermark && active.size > 0 && keeps_nothing {
+            self.roll(end, now)?;
+        }
+        let (mut base, mut size) = (oldest, self.size);
+        while self.segment_end(base) <= high_watermark.max(self.log_start).min(end) {
+            let next_base = self.segment_end(base);
+            let segment = self.segments.get_mut(&base).expect("a base offset of this log");
+            size -= u64::from(segment.size);
+            // A crash may have left segments below the log start. Size retention keeps at least the limit.
+            if next_base > self.log_start && limit.is_none_or(|limit| size < limit) {
+                let expired = cutoff_ms.map_or(Ok(false), |ms| segment.has_expired(&*self.disk, ms, base == oldest));
+                if !expired.map_err(|e| self.failed(e))? {
+                    break;
+                }
             }
-            let mut segment = first.remove();
-            if let Some(cancelled) = self.cleaning.take() {
-                cancelled.store(true, Ordering::Relaxed);
-            }
+            base = next_base;
+        }
+        if base > oldest {
+            let segments = self.segments.range(..base).count();
+            self.delete_below(base.max(self.log_start), Deletion::Retention, now)?;
+            tracing::info!(dir = %self.dir.display(), segments, log_start = self.log_start, "retention deleted segments");
+        }
+        Ok(base > oldest)
+    }
+
+    fn delete_below(&mut self, offset: i64, reason: Deletion, now: Now) -> Result<(), StorageError> {
+        self.log_start = offset;
+        // The epochs change first. Recovery takes segments that are missing above their start for a loss.
+        self.epochs.truncate_from_start(offset).map_err(|e| self.failed(e))?;
+        self.dir_is_dirty = true;
+        let oldest = self.first_segment_base();
+        while self.segments.len() > 1 && self.segment_end(self.first_segment_base()) <= offset {
+            let (base, segment) = self.segments.pop_first().expect("two segments");
             self.size -= u64::from(segment.size);
-            let due = now.mono_ms + self.config.file_delete_delay_ms;
-            self.doomed.extend(segment.mark_deleted(&dir).map_err(failed)?.into_iter().map(|path| (due, path)));
-            any = true;
+            let pending = disposal::delete_segment(&*self.disk, &self.dir, base, reason).map_err(|e| self.failed(e))?;
+            self.doomed.extend(pending.map(|file| (now.mono_ms + self.config.file_delete_delay_ms, file)));
         }
-        if any {
-            self.remove_snapshots(self.first_segment_base())?;
+        if self.first_segment_base() > oldest {
+            self.cancel_cleaning();
+            self.remove_snapshots(self.first_segment_base()).map_err(|e| self.failed(e))?;
         }
-        Ok(any)
+        Ok(())
     }
 
     /// Producer snapshots below an offset cover records that are gone.
-    fn remove_snapshots(&mut self, below: i64) -> Result<(), StorageError> {
-        let is_below = move |name: &str| {
-            let offset = name.strip_suffix(".snapshot").and_then(|n| n.parse::<i64>().ok());
-            offset.is_some_and(|offset| offset < below)
-        };
-        self.disk.remove_files_later(&self.dir, Box::new(is_below)).map_err(|e| self.failed(e))
+    pub(crate) fn remove_snapshots(&mut self, below: i64) -> io::Result<()> {
+        let is_below = move |name: &str| base_of(name, "snapshot").is_some_and(|offset| offset < below);
+        self.disk.remove_side_files_later(&self.dir, Box::new(is_below))
     }
 
     /// Removes files whose delay is over. Cheap if there is nothing to do.
     pub fn poll(&mut self, now: Now) -> Result<(), StorageError> {
-        let dir = self.dir.clone();
-        let failed = |error| StorageError { path: dir.clone(), error };
-        let (due, later): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.doomed).into_iter().partition(|d| d.0 <= now.mono_ms);
-        self.doomed = later;
-        for (_, path) in due {
-            self.disk.remove_file_later(&path).map_err(failed)?;
+        let due: Vec<_> = self.doomed.extract_if(.., |(due_ms, _)| *due_ms <= now.mono_ms).collect();
+        due.iter().try_for_each(|(_, pending)| pending.finish(&*self.disk)).map_err(|e| self.failed(e))?;
+        if !due.is_empty() {
+            // A full disk may have refused the file when these segments were deleted.
+            self.epochs.save().map_err(|e| self.failed(e))?;
         }
         self.maybe_note_progress()
     }
@@ -202,22 +167,5 @@ impl Log {
     pub fn expire_producers(&mut self, now: Now) {
         self.producers.expire(now.wall_ms, self.config.producer_expiration_ms);
         self.verifications.expire(now.wall_ms, self.config.producer_expiration_ms);
-    }
-
-    /// Renames the directory so that nothing takes it for a replica; the caller removes it after the delay.
-    pub fn retire(mut self, suffix: &str, id: Uuid) -> Result<PathBuf, StorageError> {
-        self.cancel_cleaning();
-        let parent = self.dir.parent().unwrap_or(Path::new("/")).to_owned();
-        let name = self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let tail = format!(".{}-{suffix}", hex(id));
-        // A copy under way has such a tail already, which goes.
-        let (topic, partition, _) = parse_partition_dir(&name).unwrap_or((name, 0, DirKind::Replica));
-        let partition = partition.to_string();
-        let room = DIR_NAME_MAX.saturating_sub(tail.len() + partition.len() + 1);
-        let cut = topic.get(..topic.len().min(room)).unwrap_or(&topic);
-        let to = parent.join(format!("{cut}-{partition}{tail}"));
-        self.disk.rename_later(&self.dir, &to).map_err(|e| self.failed(e))?;
-        self.disk.sync_dir_later(&parent).map_err(|e| self.failed(e))?;
-        Ok(to)
     }
 }

@@ -33,6 +33,28 @@ pub struct Summary {
     pub max_timestamp: i64,
 }
 
+impl Summary {
+    pub const EMPTY: Summary =
+        Summary { first_offset: -1, last_offset: -1, first_epoch: -1, last_epoch: -1, max_timestamp: -1 };
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Checksums {
+    Verify,
+    Skip,
+}
+
+/// The result of following batches until the file ends or a batch is bad.
+pub(crate) struct Walk {
+    /// The position behind the last good batch.
+    pub position: u64,
+    pub is_complete: bool,
+    pub next_offset: i64,
+    pub last: Option<BatchHeader>,
+    /// The last offsets that a batch skipped.
+    pub last_gap: Option<Range<i64>>,
+}
+
 impl Scanner {
     pub fn new(file: FileRef, end: u64) -> Scanner {
         Scanner { file, end, buffer: Vec::new(), buffer_at: 0, read_bytes: READ_BYTES.start, wasted_bytes: 0 }
@@ -43,6 +65,10 @@ impl Scanner {
         let left = usize::try_from(self.end.saturating_sub(at)).unwrap_or(usize::MAX);
         let len = len.min(left);
         if at < self.buffer_at || at + len as u64 > self.buffer_at + self.buffer.len() as u64 {
+            // Reading ahead is wasted on a caller that skips from header to header of large batches.
+            if at > self.buffer_at + (self.buffer.len() + READ_BYTES.start) as u64 {
+                self.read_bytes = READ_BYTES.start;
+            }
             self.buffer.resize(len.max(self.read_bytes).min(left), 0);
             self.read_bytes = (self.read_bytes * 2).min(READ_BYTES.end);
             let read = self.file.read_at(&mut self.buffer, at);
@@ -62,6 +88,49 @@ impl Scanner {
 
     pub fn has_valid_checksum(&mut self, at: u64, header: &BatchHeader) -> io::Result<bool> {
         Ok(Batch::parse(self.bytes_at(at, header.size())?).is_ok_and(|batch| batch.verify_crc().is_ok()))
+    }
+
+    /// Calls `each` for the batches from a position on, whose offsets must rise from `expected`.
+    pub(crate) fn walk(
+        &mut self,
+        from: u64,
+        expected: i64,
+        checksums: Checksums,
+        mut each: impl FnMut(&BatchHeader) -> io::Result<()>,
+    ) -> io::Result<Walk> {
+        let mut walk = Walk { position: from, is_complete: false, next_offset: expected, last: None, last_gap: None };
+        while let Some(header) = self.header_at(walk.position)?.filter(|header| header.base_offset >= walk.next_offset)
+        {
+            if checksums == Checksums::Verify && !self.has_valid_checksum(walk.position, &header)? {
+                break;
+            }
+            let end = walk.position + header.size() as u64;
+            // A compressed message of format 0 or 1 carries only its last offset.
+            if header.base_offset > walk.next_offset && !header.is_old() {
+                // A jump that the next batch takes back is a damaged base offset.
+                let skipped = walk.next_offset + 1..header.next_offset();
+                if self.header_at(end)?.is_some_and(|next| skipped.contains(&next.base_offset)) {
+                    break;
+                }
+                if from == 0 || walk.last.is_some() {
+                    walk.last_gap = Some(walk.next_offset..header.base_offset);
+                }
+            }
+            each(&header)?;
+            (walk.position, walk.next_offset, walk.last) = (end, header.next_offset(), Some(header));
+        }
+        walk.is_complete = walk.position == self.end;
+        Ok(walk)
+    }
+
+    /// Whether the bytes from a position on look like an interrupted write: the start of one batch, and nothing intact.
+    pub(crate) fn is_torn_from(&mut self, from: u64) -> io::Result<bool> {
+        let is_short = match self.header_at(from)? {
+            // A file system may extend a file before it has written the data.
+            Some(header) => self.is_zero_from(from + header.size() as u64 - 8)?,
+            None => true,
+        };
+        Ok(is_short && self.next_intact(from)?.is_none())
     }
 
     /// Finds the first batch with a valid checksum at or after a position, skipping damaged bytes.
@@ -88,8 +157,7 @@ impl Scanner {
 
     /// Summarizes everything from a position on, and counts the bytes of the intact batches.
     pub fn summarize(&mut self, mut from: u64) -> io::Result<(Summary, u64)> {
-        let mut summary =
-            Summary { first_offset: -1, last_offset: -1, first_epoch: -1, last_epoch: -1, max_timestamp: -1 };
+        let mut summary = Summary::EMPTY;
         let mut intact_bytes = 0;
         while let Some((at, header)) = self.next_intact(from)? {
             if intact_bytes == 0 || header.base_offset < summary.first_offset {

@@ -3,12 +3,16 @@
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use protocol::records::{BatchHeader, HEADER_LEN, MESSAGE_LEN_MIN, crc32c};
 
 use crate::checkpoint::is_full;
 use crate::disk::{DiskRef, FileRef, OpenMode};
+use crate::disposal::{self, Piece};
 use crate::index::{Index, Position, Stamp};
+use crate::retention::AgeCheck;
+use crate::scan::Scanner;
 use crate::{LogConfig, ReadPlan};
 
 /// Batches at the tail whose positions are known without a look at the disk: what followers and tailing consumers ask.
@@ -30,6 +34,16 @@ struct TailBatch {
     at: u32,
 }
 
+/// Where a segment's largest timestamp comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeSource {
+    Index,
+    /// The time index names one of the last batches, and that batch agrees.
+    IndexAndTail,
+    /// This process has written or verified every batch.
+    Batches,
+}
+
 pub struct Segment {
     disk: DiskRef,
     pub base_offset: i64,
@@ -44,6 +58,9 @@ pub struct Segment {
     pub first_timestamp: Option<i64>,
     /// Largest timestamp, and the last offset of the batch that holds it; `None` as long as no record has a time.
     pub max_timestamp: Option<Stamp>,
+    pub time_source: TimeSource,
+    /// A worker reads the batches before retention deletes the segment.
+    pub age_check: Option<Arc<AgeCheck>>,
     /// When the segment was made or opened: rolling counts from there where its first batch has no time.
     pub created_ms: i64,
     /// When it was last written to: as old are records without a time.
@@ -57,9 +74,17 @@ pub(crate) const FILE_SUFFIXES: [&str; 4] = ["log", "index", "timeindex", "txnin
 /// Behind the name of what a cleaner is still writing, and of what it has written but not yet put in its place.
 pub(crate) const CLEANED: &str = ".cleaned";
 pub(crate) const SWAP: &str = ".swap";
+pub(crate) const DELETED: &str = ".deleted";
 
 pub fn file_name(base_offset: i64, suffix: &str) -> String {
     format!("{base_offset:020}.{suffix}")
+}
+
+/// The inverse of [`file_name`].
+pub fn base_of(name: &str, suffix: &str) -> Option<i64> {
+    let (digits, rest) = name.split_once('.')?;
+    (rest == suffix && digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit()))
+        .then(|| digits.parse().ok())?
 }
 
 impl Segment {
@@ -83,7 +108,11 @@ impl Segment {
         now_ms: i64,
     ) -> io::Result<Segment> {
         let path = dir.join(file_name(base_offset, "log") + behind);
-        let file = disk.open(&path, OpenMode::Truncate)?;
+        let file = disk.open(&path, OpenMode::Create)?;
+        if file.len()? > 0 {
+            let message = format!("{} has records that are not part of the open log", path.display());
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
+        }
         let index_path = dir.join(file_name(base_offset, "index") + behind);
         let time_path = dir.join(file_name(base_offset, "timeindex") + behind);
         Ok(Segment {
@@ -97,6 +126,8 @@ impl Segment {
             bytes_since_index: 0,
             first_timestamp: None,
             max_timestamp: None,
+            time_source: TimeSource::Batches,
+            age_check: None,
             created_ms: now_ms,
             modified_ms: now_ms,
             tail: VecDeque::new(),
@@ -114,7 +145,7 @@ impl Segment {
         now_ms: i64,
     ) -> io::Result<Segment> {
         let size = u32::try_from(len).ok().filter(|size| *size <= i32::MAX as u32).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("segment of {len} bytes exceeds 2 GiB"))
+            io::Error::new(io::ErrorKind::InvalidData, format!("{} exceeds 2 GiB", file_name(base_offset, "log")))
         })?;
         let index_path = dir.join(file_name(base_offset, "index"));
         let time_path = dir.join(file_name(base_offset, "timeindex"));
@@ -130,6 +161,8 @@ impl Segment {
             bytes_since_index: 0,
             first_timestamp: None,
             max_timestamp: None,
+            time_source: TimeSource::Index,
+            age_check: None,
             created_ms: now_ms,
             tail: VecDeque::new(),
             reserved: 0,
@@ -143,6 +176,14 @@ impl Segment {
         let file = self.disk.open(&self.path, OpenMode::ReadWrite)?;
         self.file = Some(file.clone());
         Ok(file)
+    }
+
+    pub fn scanner(&mut self) -> io::Result<Scanner> {
+        Ok(Scanner::new(self.file()?, u64::from(self.size)))
+    }
+
+    pub(crate) fn piece(&self, from: u32) -> Piece {
+        Piece { path: self.path.clone(), from: u64::from(from), end: u64::from(self.size) }
     }
 
     pub(crate) fn opened(&self) -> Option<&FileRef> {
@@ -167,7 +208,7 @@ impl Segment {
         }
         if let Err(error) = file.write_at(&mut [IoSlice::new(run)], u64::from(self.size)) {
             // A part may have been written. Nobody may take it for a batch, whatever comes to lie before it.
-            let _ = file.set_len(u64::from(self.size));
+            let _ = disposal::trim_to_appended(&*file, self.size);
             self.reserved = 0;
             return Err(error);
         }
@@ -229,7 +270,7 @@ impl Segment {
         self.time_index.seal(&*self.disk)?;
         if self.reserved > u64::from(self.size) {
             // Gives back the blocks that were reserved beyond the end; the records are as old as before.
-            self.file()?.set_len(u64::from(self.size))?;
+            disposal::trim_to_appended(&*self.file()?, self.size)?;
             self.disk.set_modified(&self.path, self.modified_ms)?;
             self.reserved = 0;
         }
@@ -239,6 +280,18 @@ impl Segment {
     /// Forgets the tail: the segment is not the active one any more.
     pub fn retire(&mut self) {
         self.tail = VecDeque::new();
+    }
+
+    pub fn is_retired(&self) -> bool {
+        self.tail.is_empty()
+    }
+
+    /// Prepares the index files for appends.
+    pub fn activate(&mut self) -> io::Result<()> {
+        self.index.unseal(&*self.disk)?;
+        self.time_index.unseal(&*self.disk)?;
+        self.time_index.write(&*self.disk)?;
+        self.index.write(&*self.disk)
     }
 
     /// Until somebody reads or writes here again. A node may have more segments than it may have open files.
@@ -268,7 +321,7 @@ impl Segment {
     }
 
     /// Position and header-known bounds of the first batch whose last offset is at or above `offset`; without one, where
-    /// the search ended: at the segment's end, or at what is no batch.
+    /// the search ended: at the segment's end, or at damage.
     fn locate(&mut self, offset: i64) -> io::Result<Result<TailBatch, u32>> {
         if self.tail.front().is_some_and(|first| first.base_offset <= offset) {
             let i = self.tail.partition_point(|b| b.next_offset <= offset);
@@ -278,14 +331,58 @@ impl Segment {
             return Ok(Err(0));
         }
         self.load_index()?;
-        let mut at = self.index.floor(offset);
-        while let Some(header) = self.header_at(at)? {
-            if header.last_offset() >= offset {
-                return Ok(Ok(TailBatch { base_offset: header.base_offset, next_offset: header.next_offset(), at }));
+        let (mut at, mut next) = self.search_start(offset)?;
+        let (mut expected, mut disorder_at, mut previous) = (self.base_offset, None, None);
+        while let Some(header) = next {
+            let end = at.saturating_add(header.size() as u32);
+            if header.base_offset < expected {
+                disorder_at.get_or_insert(at);
+            } else if header.last_offset() >= offset {
+                // The checksum does not cover base offsets, so the neighbours have to confirm a gap.
+                let is_gap = header.base_offset > offset;
+                if is_gap && self.header_at(end)?.is_some_and(|next| next.base_offset < header.next_offset()) {
+                    disorder_at.get_or_insert(at);
+                }
+                if let Some((at, header)) = previous.filter(|_| is_gap)
+                    && !self.scanner()?.has_valid_checksum(u64::from(at), &header)?
+                {
+                    disorder_at.get_or_insert(at);
+                }
+                let batch = TailBatch { base_offset: header.base_offset, next_offset: header.next_offset(), at };
+                return Ok(disorder_at.filter(|_| is_gap).map_or(Ok(batch), Err));
             }
-            at = at.saturating_add(header.size() as u32);
+            previous = Some((at, header));
+            (at, expected, next) = (end, expected.max(header.next_offset()), self.header_at(end)?);
         }
-        Ok(Err(at))
+        Ok(Err(disorder_at.unwrap_or(at)))
+    }
+
+    /// The nearest position before an offset that the index names and the batch there confirms, and that batch.
+    fn search_start(&mut self, offset: i64) -> io::Result<(u32, Option<BatchHeader>)> {
+        let mut candidate = self.index.floor_entry(offset);
+        while let Some(entry) = candidate {
+            candidate = self.index.floor_entry(entry.offset - 1);
+            // Older followers of Apache Kafka index a run of batches by its first position and its last offset.
+            let offsets = candidate.map_or(self.base_offset, |before| before.offset + 1)..=entry.offset;
+            if let Some(header) = self.header_at(entry.at)?.filter(|header| offsets.contains(&header.last_offset())) {
+                return Ok((entry.at, Some(header)));
+            }
+        }
+        Ok((0, self.header_at(0)?))
+    }
+
+    pub fn last_batch(&mut self) -> io::Result<Option<BatchHeader>> {
+        self.load_index()?;
+        let (mut at, mut last) = self.search_start(i64::MAX)?;
+        while let Some(header) = self.header_at(at)? {
+            (at, last) = (at.saturating_add(header.size() as u32), Some(header));
+        }
+        Ok(last)
+    }
+
+    /// See [`Index::read_last`].
+    pub fn last_index_entries(&self) -> (Option<Option<Position>>, Option<Option<Stamp>>) {
+        (self.index.read_last(&*self.disk), self.time_index.read_last(&*self.disk))
     }
 
     /// Reads the index of a segment that was opened from disk, if it is not there yet.
@@ -300,28 +397,24 @@ impl Segment {
         if is_there { Ok(()) } else { self.rebuild_indexes() }
     }
 
-    /// Indexes are no part of a flush: what power has damaged of them is made again from the batches.
-    fn rebuild_indexes(&mut self) -> io::Result<()> {
-        tracing::warn!(segment = %self.path.display(), "damaged indexes are made again");
-        let size = self.size;
-        let config = LogConfig::default();
-        let (tail, reserved) = (std::mem::take(&mut self.tail), self.reserved);
-        self.forget();
-        while self.size < size {
-            let at = std::mem::replace(&mut self.size, size);
-            let header = self.header_at(at)?;
-            self.size = at;
-            match header {
-                Some(header) => self.note(&header, &config)?,
-                None => break,
+    /// Writes both indexes again from the batch headers.
+    pub fn rebuild_indexes(&mut self) -> io::Result<()> {
+        tracing::warn!(segment = %self.path.display(), "the indexes are missing or do not match the segment, and are rebuilt");
+        let (size, config, mut scanner) = (self.size, LogConfig::default(), self.scanner()?);
+        let tail = std::mem::take(&mut self.tail);
+        let rebuilt = self.forget().and_then(|()| {
+            while let Some(header) = scanner.header_at(u64::from(self.size))? {
+                self.note(&header, &config)?;
             }
-        }
-        (self.size, self.tail, self.reserved) = (size, tail, reserved);
-        if let Some(max) = self.max_timestamp {
-            self.time_index.maybe_append(&*self.disk, max)?;
-        }
-        self.index.seal(&*self.disk)?;
-        self.time_index.seal(&*self.disk)
+            Ok(())
+        });
+        (self.size, self.tail) = (size, tail);
+        rebuilt.and_then(|()| self.seal())
+    }
+
+    /// Where a truncation to `offset` cuts the file. It takes the whole segment if damage hides the place.
+    pub fn cut_position(&mut self, offset: i64) -> io::Result<u32> {
+        Ok(self.locate(offset)?.map_or_else(|at| if at < self.size { 0 } else { at }, |batch| batch.at))
     }
 
     /// The position of `offset`'s batch, or the segment's end.
@@ -331,15 +424,17 @@ impl Segment {
 
     /// The bytes from the batch that holds `offset`, at most `bytes_max` of them unless the first batch alone is
     /// larger, and none of a batch that begins at or beyond `upto`. `None` if the segment has nothing at or above
-    /// `offset`; [`io::ErrorKind::InvalidData`] if damage hides whether it has.
+    /// `offset`; [`io::ErrorKind::InvalidData`] if damage hides whether it has. The next segment begins at `next_base`.
     pub fn read(
         &mut self,
         offset: i64,
         bytes_max: u32,
         whole_first: bool,
         upto: Option<i64>,
+        next_base: i64,
     ) -> io::Result<Option<ReadPlan>> {
         let first = match self.locate(offset)? {
+            Ok(first) if first.next_offset > next_base => return Err(io::ErrorKind::InvalidData.into()),
             Ok(first) => first,
             Err(at) if at < self.size => return Err(io::ErrorKind::InvalidData.into()),
             Err(_) => return Ok(None),
@@ -439,68 +534,46 @@ impl Segment {
         i64::from(drawn) % most
     }
 
-    /// Cuts the file at a batch boundary; `end_offset` is the offset of the first batch that goes.
-    pub fn truncate(&mut self, at: u32, end_offset: i64) -> io::Result<()> {
-        let file = self.file()?;
-        file.set_len(u64::from(at))?;
-        self.size = at;
-        self.reserved = 0;
-        self.tail.retain(|b| b.at < at);
-        self.index.truncate(&*self.disk, |e| e.offset < end_offset && e.at < at)?;
-        self.time_index.truncate(&*self.disk, |e| e.offset < end_offset)?;
-        self.max_timestamp = self.last_stamp();
-        if at == 0 {
-            self.first_timestamp = None;
-        }
-        // Whatever lies after the last kept time index entry may hold the largest timestamp.
-        let from = self.index.last().map_or(0, |e| e.at);
-        let mut at = from;
+    /// Makes this the active segment after a truncation to `end_offset` has left `size` bytes of it. Returns the offset behind
+    /// its last batch.
+    pub fn reopen(&mut self, size: u32, end_offset: i64) -> io::Result<i64> {
+        self.load_index().and_then(|()| self.load_time_index())?;
+        (self.size, self.reserved, self.age_check) = (size, 0, None);
+        self.tail.retain(|b| b.at < size);
+        self.index.truncate(|e| e.offset < end_offset && e.at < size);
+        self.time_index.truncate(|e| e.offset < end_offset);
+        (self.max_timestamp, self.time_source) = (self.last_stamp(), TimeSource::Index);
+        // The batches behind the last index entry may hold the largest timestamp.
+        let (from, _) = self.search_start(end_offset)?;
+        let (mut at, mut next_offset) = (from, self.base_offset);
         while let Some(header) = self.header_at(at)? {
             self.note_time(&header);
-            at = at.saturating_add(header.size() as u32);
+            (at, next_offset) = (at.saturating_add(header.size() as u32), next_offset.max(header.next_offset()));
         }
-        self.bytes_since_index = self.size - from;
-        Ok(())
+        self.bytes_since_index = size - from;
+        self.first_batch_timestamp()?;
+        self.activate().map(|()| next_offset)
     }
 
-    /// Renames all files to `<name>.deleted`; they are removed later.
-    pub fn mark_deleted(&mut self, dir: &Path) -> io::Result<Vec<PathBuf>> {
-        let mut marked = Vec::new();
-        for suffix in FILE_SUFFIXES {
-            let name = file_name(self.base_offset, suffix);
-            let to = dir.join(format!("{name}.deleted"));
-            self.disk.rename_later(&dir.join(name), &to)?;
-            marked.push(to);
-        }
-        Ok(marked)
-    }
-
-    /// For a truncation: others are about to get the names.
-    pub fn remove(&mut self, dir: &Path) -> io::Result<()> {
-        for suffix in FILE_SUFFIXES {
-            let path = dir.join(file_name(self.base_offset, suffix));
-            if self.disk.exists(&path) {
-                self.disk.remove_file(&path)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Takes the segment as it is up to the last index entry, from where batches are noted again; returns the offset of
-    /// that batch, or `None` if the entry does not fit the file.
-    pub fn resume_at_last_entry(&mut self) -> io::Result<Option<i64>> {
-        let Some(entry) = self.index.last().copied() else { return Ok(None) };
-        let Some(header) = self.header_at(entry.at)?.filter(|h| h.last_offset() == entry.offset) else {
+    /// Accepts the segment up to its last index entry below `offset`, from where the caller notes the batches again.
+    /// Returns the base offset of that batch, or `None` if the indexes do not fit the file.
+    pub fn resume_below(&mut self, offset: i64) -> io::Result<Option<i64>> {
+        if !self.index.load(&*self.disk) || !self.time_index.load(&*self.disk) {
             return Ok(None);
-        };
-        let Some(first) = self.header_at(0)? else { return Ok(None) };
-        self.first_timestamp = Some(first.max_timestamp);
-        // What is behind the entry is noted again, if it is still there.
-        self.time_index.forget_behind(entry.offset);
+        }
+        let (at, Some(header)) = self.search_start(offset.saturating_sub(1))? else { return Ok(None) };
+        self.index.truncate(|e| e.at <= at);
+        self.time_index.truncate(|e| e.offset <= header.last_offset());
+        let is_named = self.index.last().is_some_and(|entry| entry.offset == header.last_offset());
+        // A time index that has lost entries is behind the batch.
+        if !is_named || self.last_stamp().map_or(NO_TIMESTAMP, |stamp| stamp.timestamp) < header.max_timestamp {
+            return Ok(None);
+        }
+        self.first_batch_timestamp()?;
         self.max_timestamp = self.last_stamp();
         self.tail.clear();
         self.bytes_since_index = 0;
-        self.size = entry.at;
+        self.size = at;
         Ok(Some(header.base_offset))
     }
 
@@ -512,13 +585,15 @@ impl Segment {
     }
 
     /// Starts over with empty indexes and no memory of batches: they are noted again, one by one.
-    pub fn forget(&mut self) {
-        self.index.reset();
-        self.time_index.reset();
+    pub fn forget(&mut self) -> io::Result<()> {
+        self.index.reset(&*self.disk)?;
+        self.time_index.reset(&*self.disk)?;
+        self.time_source = TimeSource::Index;
         self.tail.clear();
         self.bytes_since_index = 0;
         self.first_timestamp = None;
         self.max_timestamp = None;
         self.size = 0;
+        Ok(())
     }
 }

@@ -11,7 +11,9 @@ use protocol::records::{Batch, BatchBuilder, BatchSpec, Batches, ControlRecordTy
 use protocol::time::Now;
 
 use crate::disk::{Disk, DiskRef, OpenMode};
+use crate::disposal::TEST_PERMIT;
 use crate::mem::{MemDisk, Op};
+use crate::quarantine::Reason;
 use crate::{AppendOrigin, Backlog, Evidence, Log, LogConfig, OpenOptions, OutOfRange, Verification};
 
 const DIR: &str = "/logs/t-0";
@@ -32,7 +34,7 @@ fn open_on(disk: DiskRef, config: &LogConfig, evidence: Evidence, now: Now) -> L
 }
 
 fn put(disk: &MemDisk, name: &str, bytes: &[u8]) {
-    let file = disk.open(&Path::new(DIR).join(name), OpenMode::Truncate).expect("a file in memory");
+    let file = disk.open(&Path::new(DIR).join(name), OpenMode::Truncate(TEST_PERMIT)).expect("a file in memory");
     file.write_at(&mut [IoSlice::new(bytes)], 0).expect("memory");
 }
 
@@ -263,7 +265,7 @@ fn random_life(seed: u64) {
             3 if !model.is_empty() => {
                 let keep = rng.usize(0..model.len());
                 let offset = Batch::parse(&model[keep]).expect("of the model").header.base_offset;
-                log.truncate_to(offset, NOW).expect("memory");
+                log.truncate_to(offset, Reason::Diverged, NOW).expect("memory");
                 model.truncate(keep);
             }
             4 => {
@@ -295,23 +297,90 @@ fn random_life(seed: u64) {
 }
 
 #[test]
-fn a_gap_between_segments_ends_a_log_unless_a_cleaner_may_have_made_it() {
-    for compact in [false, true] {
+fn a_gap_between_segments_costs_no_record_and_is_damage_unless_the_topic_is_compacted() {
+    for (compact, evidence) in [(false, Evidence::SameBoot), (true, Evidence::SameBoot), (true, Evidence::Unknown)] {
         let disk = MemDisk::new();
-        disk.create_dir_all(Path::new(DIR)).expect("memory");
-        let config = LogConfig { compact, ..LogConfig::default() };
-        let mut log = open(&disk, &config, Evidence::CleanShutdown);
         for base_offset in [0, 10] {
-            log.roll(base_offset, NOW).expect("memory");
-            let mut bytes = batch(7, 2 * (base_offset / 10) as i32, 2, 10);
-            protocol::records::set_base_offset(&mut bytes, base_offset);
-            log.append_as_follower(&bytes, 0, NOW).expect("goes on");
+            disk.put(Path::new(DIR).join(format!("{base_offset:020}.log")), &batch_at(base_offset));
         }
-        log.flush_now().expect("memory");
-        drop(log);
-        let log = open(&disk, &config, Evidence::Unknown);
-        assert_eq!(log.end_offset(), if compact { 12 } else { 2 }, "compact: {compact}");
+        let mut log = open(&disk, &LogConfig { compact, ..LogConfig::default() }, evidence);
+        log.check_against_metadata(0);
+        assert_eq!(read_all(&mut log), [batch_at(0), batch_at(10)].concat());
+        // Above the recovery point a power failure explains the gap as well as a cleaner does.
+        assert_eq!(log.damage().is_some(), !compact || evidence == Evidence::Unknown, "{compact}, {evidence:?}");
     }
+}
+
+fn batch_at(base_offset: i64) -> Vec<u8> {
+    let mut bytes = batch(-1, -1, 2, 10);
+    protocol::records::set_base_offset(&mut bytes, base_offset);
+    protocol::records::set_partition_leader_epoch(&mut bytes, 0);
+    bytes
+}
+
+fn create(disk: &MemDisk, config: LogConfig) -> Log {
+    Log::create(Arc::new(disk.clone()), Path::new(DIR), None, config, NOW).expect("memory")
+}
+
+#[test]
+fn a_follower_takes_only_jumps_that_the_next_batch_or_compaction_explains() {
+    let cases: [(bool, &[i64], i64); 5] = [
+        (true, &[0, 258, 4], 2),
+        (false, &[0, 258, 260], 262),
+        (true, &[0, 258], 2),
+        (false, &[256], 0),
+        (true, &[256], 258),
+    ];
+    for (compact, offsets, end) in cases {
+        let mut log = create(&MemDisk::new(), LogConfig { compact, ..LogConfig::default() });
+        let _ = log.append_as_follower(&offsets.iter().copied().flat_map(batch_at).collect::<Vec<_>>(), 0, NOW);
+        assert_eq!(log.end_offset(), end, "{offsets:?}, compact: {compact}");
+    }
+}
+
+#[test]
+fn a_batch_beyond_the_reach_of_an_empty_segment_begins_its_own() {
+    let disk = MemDisk::new();
+    let mut log = create(&disk, LogConfig { compact: true, ..LogConfig::default() });
+    log.append_as_follower(&batch_at(5_000_000_000), 0, NOW).expect("a gap of compaction");
+    assert_eq!(disk.files_with(Path::new(DIR), ".log"), [Vec::new(), batch_at(5_000_000_000)]);
+}
+
+#[test]
+fn a_truncation_inside_a_batch_leaves_no_hole_and_keeps_the_bytes() {
+    let disk = MemDisk::new();
+    let mut log = create(&disk, LogConfig::default());
+    log.append_as_follower(&[0, 2, 4].map(batch_at).concat(), 0, NOW).expect("in order");
+    log.truncate_to(3, Reason::LostByLeader, NOW).expect("memory");
+    assert_eq!(log.end_offset(), 2);
+    let entries = log.take_quarantined();
+    assert_eq!(crate::quarantine::list(&disk, &entries[0].log_dir).expect("memory"), entries);
+    assert_eq!((entries[0].summary.first_offset, entries[0].summary.last_offset), (2, 5));
+    assert_eq!(disk.read(&entries[0].path()).expect("memory"), [2, 4].map(batch_at).concat());
+}
+
+#[test]
+fn with_flush_messages_1_a_power_failure_during_a_roll_leaves_a_prefix() {
+    let config = LogConfig { flush_messages: 1, segment_bytes: 200, ..LogConfig::default() };
+    let batches = [0, 2, 4, 6, 8].map(batch_at).concat();
+    for seed in 0..100 {
+        let disk = MemDisk::new();
+        create(&disk, config.clone()).append_as_follower(&batches, 0, NOW).expect("in order");
+        disk.lose_power(&mut fastrand::Rng::with_seed(seed));
+        let log = open(&disk, &config, Evidence::Unknown);
+        assert!(batches.starts_with(&disk.files_with(Path::new(DIR), ".log").concat()), "seed {seed}");
+        assert_eq!(log.damage(), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn the_empty_segment_of_a_failed_roll_does_not_end_the_log() {
+    let disk = MemDisk::new();
+    create(&disk, LogConfig::default())
+        .append_as_follower(&[0, 2, 4].map(batch_at).concat(), 0, NOW)
+        .expect("in order");
+    put(&disk, "00000000000000000002.log", b"");
+    assert_eq!(open(&disk, &LogConfig::default(), Evidence::SameBoot).end_offset(), 6);
 }
 
 /// It was cut off because the leader's history differed, and power took that back while what came later stayed.
@@ -333,7 +402,7 @@ fn a_segment_that_is_there_again_is_older_than_what_is_before_it() {
         append(&mut log, 2, 1);
         let path = Path::new(DIR).join("00000000000000000002.log");
         let removed = disk.read(&path).expect("it is there");
-        log.truncate_to(2, NOW).expect("memory");
+        log.truncate_to(2, Reason::Diverged, NOW).expect("memory");
         for sequence in [2, 4, 6] {
             append(&mut log, sequence, 3);
         }
@@ -353,7 +422,7 @@ fn a_segment_that_is_there_again_is_older_than_what_is_before_it() {
 fn a_copied_gap_is_no_damage() {
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("memory");
-    let config = LogConfig { segment_bytes: 100, ..LogConfig::default() };
+    let config = LogConfig { segment_bytes: 100, compact: true, ..LogConfig::default() };
     let mut log = open(&disk, &config, Evidence::CleanShutdown);
     for base_offset in [0, 10, 20] {
         let mut bytes = batch(7, 2 * (base_offset / 10) as i32, 2, 10);

@@ -4,6 +4,7 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 
 use crate::disk::{Disk, OpenMode};
+use crate::disposal::SideFiles;
 
 const ENTRY_LEN: usize = 34;
 
@@ -41,7 +42,11 @@ pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<AbortedTxn>> {
         return Ok(Vec::new());
     }
     let bytes = disk.read(path)?;
-    Ok(bytes.chunks_exact(ENTRY_LEN).filter_map(AbortedTxn::decode).collect())
+    Ok(bytes
+        .chunks_exact(ENTRY_LEN)
+        .filter_map(AbortedTxn::decode)
+        .filter(|txn| txn.first_offset < txn.last_offset)
+        .collect())
 }
 
 /// The file is made at the first aborted transaction.
@@ -53,10 +58,12 @@ pub fn append(disk: &dyn Disk, path: &Path, txn: &AbortedTxn) -> io::Result<()> 
 
 /// Drops what was aborted at or beyond an offset.
 pub fn truncate(disk: &dyn Disk, path: &Path, end_offset: i64) -> io::Result<()> {
-    let kept: Vec<u8> =
-        read(disk, path)?.iter().filter(|t| t.last_offset < end_offset).flat_map(AbortedTxn::encode).collect();
-    if disk.exists(path) {
-        disk.open(path, OpenMode::Truncate)?.write_at(&mut [IoSlice::new(&kept)], 0)?;
+    if !disk.exists(path) {
+        return Ok(());
     }
-    Ok(())
+    // The entries are in the order of their markers. The file is shortened in place, so a crash cannot take earlier ones.
+    let is_kept =
+        |entry: &&[u8]| AbortedTxn::decode(entry).is_some_and(|txn| (1..end_offset).contains(&txn.last_offset));
+    let len = (disk.read(path)?.chunks_exact(ENTRY_LEN).take_while(is_kept).count() * ENTRY_LEN) as u64;
+    disk.resize_side_file(path, len, len)
 }

@@ -13,6 +13,7 @@ use protocol::wire::Uuid;
 
 use crate::Log;
 use crate::disk::{Disk, DiskRef, FileRef, OpenMode};
+use crate::disposal::SideFiles;
 
 const HEAD_BYTES: usize = 4096;
 const SLOT_BYTES: usize = 32;
@@ -88,7 +89,7 @@ impl Witness {
     pub fn begin(&mut self, note: &BootNote) -> io::Result<()> {
         self.forget();
         let Some(path) = self.path.clone() else { return Ok(()) };
-        let file = self.disk.open(&path, OpenMode::Truncate)?;
+        let file = self.disk.create_side_file(&path)?;
         self.slots = note.logs.iter().enumerate().map(|(at, (key, reached))| (*key, (at, *reached))).collect();
         let slots: Vec<u8> = note.logs.iter().flat_map(|(key, reached)| slot(*key, *reached)).collect();
         file.write_at(&mut [IoSlice::new(&slots)], HEAD_BYTES as u64)?;
@@ -147,10 +148,10 @@ impl Witness {
         self.slots.clear();
         self.free.clear();
         if let Some(file) = self.file.take() {
-            let _ = file.set_len(0);
+            let _ = file.write_at(&mut [IoSlice::new(&[0])], 0);
         }
         if let Some(path) = self.path.as_ref().filter(|path| self.disk.exists(path)) {
-            if let Err(error) = self.disk.remove_file(path) {
+            if let Err(error) = self.disk.remove_side_file(path) {
                 tracing::warn!(path = %path.display(), %error, "cannot be removed");
             }
         }
@@ -164,7 +165,7 @@ fn forget_gone(disk: &dyn Disk, memory: &Path) {
         let path = memory.join(&entry.name);
         if !entry.is_dir && whereabouts_in(disk, &path).is_some_and(|whereabouts| disk.is_gone(&path, &whereabouts)) {
             tracing::info!(path = %path.display(), "its log directory is gone");
-            let _ = disk.remove_file(&path);
+            let _ = disk.remove_side_file(&path);
         }
     }
 }
@@ -240,7 +241,7 @@ mod tests {
 
         assert_eq!(Witness::of(&disk, dir, Uuid([2; 16])).1, None, "a directory that was formatted anew");
         let path = disk.memory_of(dir).expect("memory");
-        disk.open(&path, OpenMode::ReadWrite).and_then(|file| file.set_len(HEAD_BYTES as u64 - 1)).expect("memory");
+        disk.resize_side_file(&path, HEAD_BYTES as u64 - 1, HEAD_BYTES as u64 - 1).expect("memory");
         assert_eq!(Witness::of(&disk, dir, id).1, None);
         witness.forget();
         assert!(!disk.exists(&path));

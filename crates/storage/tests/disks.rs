@@ -5,6 +5,7 @@ use std::io::{ErrorKind, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
+use storage::disposal::TEST_PERMIT;
 use storage::mem::MemDisk;
 use storage::real::RealDisk;
 use storage::{Backlog, Disk, DiskRef, OpenMode};
@@ -54,7 +55,7 @@ fn kind<T>(result: std::io::Result<T>) -> ErrorKind {
 }
 
 fn put(disk: &dyn Disk, path: &Path, bytes: &[u8]) {
-    let file = disk.open(path, OpenMode::Truncate).expect("a new file");
+    let file = disk.open(path, OpenMode::Truncate(TEST_PERMIT)).expect("a new file");
     file.write_at(&mut [IoSlice::new(bytes)], 0).expect("room");
 }
 
@@ -70,7 +71,7 @@ fn opening(disk: &dyn Disk, dir: &Path) {
     assert!(!disk.exists(&file));
     put(disk, &file, b"abc");
     assert!(disk.exists(&file));
-    for (mode, kept) in [(OpenMode::ReadWrite, 3), (OpenMode::Create, 3), (OpenMode::Truncate, 0)] {
+    for (mode, kept) in [(OpenMode::ReadWrite, 3), (OpenMode::Create, 3), (OpenMode::Truncate(TEST_PERMIT), 0)] {
         assert_eq!(disk.open(&file, mode).and_then(|file| file.len()).expect("a file"), kept, "{mode:?}");
     }
 }
@@ -94,8 +95,8 @@ fn lengths(disk: &dyn Disk, dir: &Path) {
     let path = dir.join("file");
     put(disk, &path, b"abcdef");
     let file = disk.open(&path, OpenMode::ReadWrite).expect("a file");
-    file.set_len(2).expect("a file");
-    file.set_len(4).expect("a file");
+    file.set_len(2, TEST_PERMIT).expect("a file");
+    file.set_len(4, TEST_PERMIT).expect("a file");
     assert_eq!(disk.read(&path).expect("a file"), b"ab\0\0", "what was cut off does not come back");
 }
 
@@ -115,13 +116,13 @@ fn listing(disk: &dyn Disk, dir: &Path) {
 fn renaming(disk: &dyn Disk, dir: &Path) {
     put(disk, &dir.join("from"), b"new");
     put(disk, &dir.join("to"), b"old");
-    disk.rename(&dir.join("from"), &dir.join("to")).expect("a file");
+    disk.rename(&dir.join("from"), &dir.join("to"), TEST_PERMIT).expect("a file");
     assert_eq!(names(disk, dir), ["to"]);
     assert_eq!(disk.read(&dir.join("to")).expect("a file"), b"new");
-    assert_eq!(kind(disk.rename(&dir.join("from"), &dir.join("to"))), ErrorKind::NotFound);
+    assert_eq!(kind(disk.rename(&dir.join("from"), &dir.join("to"), TEST_PERMIT)), ErrorKind::NotFound);
     disk.create_dir_all(&dir.join("log/deep")).expect("a directory");
     put(disk, &dir.join("log/deep/file"), b"abc");
-    disk.rename(&dir.join("log"), &dir.join("log-delete")).expect("a directory");
+    disk.rename(&dir.join("log"), &dir.join("log-delete"), TEST_PERMIT).expect("a directory");
     disk.sync_dir(dir).expect("a directory");
     assert!(!disk.exists(&dir.join("log")));
     assert_eq!(disk.read(&dir.join("log-delete/deep/file")).expect("it went along"), b"abc");
@@ -129,23 +130,23 @@ fn renaming(disk: &dyn Disk, dir: &Path) {
 
 fn removing(disk: &dyn Disk, dir: &Path) {
     put(disk, &dir.join("file"), b"");
-    disk.remove_file(&dir.join("file")).expect("a file");
-    assert_eq!(kind(disk.remove_file(&dir.join("file"))), ErrorKind::NotFound);
+    disk.remove_file(&dir.join("file"), TEST_PERMIT).expect("a file");
+    assert_eq!(kind(disk.remove_file(&dir.join("file"), TEST_PERMIT)), ErrorKind::NotFound);
     disk.create_dir_all(&dir.join("log/deep")).expect("a directory");
     put(disk, &dir.join("log/deep/file"), b"");
     put(disk, &dir.join("log-2"), b"");
-    disk.remove_dir_all(&dir.join("log")).expect("a directory");
+    disk.remove_dir_all(&dir.join("log"), TEST_PERMIT).expect("a directory");
     assert_eq!(names(disk, dir), ["log-2"]);
-    assert_eq!(kind(disk.remove_dir_all(&dir.join("log"))), ErrorKind::NotFound);
+    assert_eq!(kind(disk.remove_dir_all(&dir.join("log"), TEST_PERMIT)), ErrorKind::NotFound);
 }
 
 fn nameless(disk: &dyn Disk, dir: &Path) {
     put(disk, &dir.join("file"), b"abc");
     let file = disk.open(&dir.join("file"), OpenMode::ReadWrite).expect("a file");
-    disk.rename(&dir.join("file"), &dir.join("renamed")).expect("a file");
+    disk.rename(&dir.join("file"), &dir.join("renamed"), TEST_PERMIT).expect("a file");
     file.write_at(&mut [IoSlice::new(b"x")], 0).expect("room");
     assert_eq!(disk.read(&dir.join("renamed")).expect("a file"), b"xbc");
-    disk.remove_file(&dir.join("renamed")).expect("a file");
+    disk.remove_file(&dir.join("renamed"), TEST_PERMIT).expect("a file");
     let mut all = [0; 3];
     assert_eq!(file.read_at(&mut all, 0).expect("it is there while it is open"), 3);
     assert_eq!(all, *b"xbc");
@@ -178,7 +179,7 @@ fn memory(disk: &dyn Disk, dir: &Path) {
         assert_ne!(a, b);
         put(disk, &a, b"said");
         assert_eq!(disk.read(&a).expect("memory"), b"said");
-        disk.remove_file(&a).expect("memory");
+        disk.remove_file(&a, TEST_PERMIT).expect("memory");
     }
 }
 
@@ -186,15 +187,15 @@ fn memory(disk: &dyn Disk, dir: &Path) {
 fn later(disk: &dyn Disk, dir: &Path) {
     put(disk, &dir.join("a"), b"a");
     put(disk, &dir.join("b"), b"b");
-    disk.rename_later(&dir.join("a"), &dir.join("c")).expect("a file");
-    disk.rename_later(&dir.join("none"), &dir.join("d")).expect("nothing happens");
+    disk.rename_later(&dir.join("a"), &dir.join("c"), TEST_PERMIT).expect("a file");
+    disk.rename_later(&dir.join("none"), &dir.join("d"), TEST_PERMIT).expect("nothing happens");
     disk.replace_later(&dir.join("e"), b"e".to_vec()).expect("room");
     assert_eq!(disk.read(&dir.join("c")).expect("a file"), b"a");
     assert_eq!(names(disk, dir), ["b", "c", "e"]);
-    disk.remove_files_later(dir, Box::new(|name| name != "b")).expect("a directory");
+    disk.remove_files_later(dir, Box::new(|name| name != "b"), TEST_PERMIT).expect("a directory");
     disk.sync_dir_later(dir).expect("a directory");
     assert_eq!(names(disk, dir), ["b"]);
-    disk.remove_file_later(&dir.join("b")).expect("a file");
-    disk.remove_dir_later(&dir.join("none")).expect("nothing happens");
+    disk.remove_file_later(&dir.join("b"), TEST_PERMIT).expect("a file");
+    disk.remove_dir_later(&dir.join("none"), TEST_PERMIT).expect("nothing happens");
     assert_eq!(names(disk, dir), [""; 0]);
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use protocol::records::{Batch, BatchBuilder, BatchSpec, Batches};
 use protocol::time::Now;
+use storage::disposal::TEST_PERMIT;
 use storage::mem::MemDisk;
 use storage::{
     AppendError, AppendInfo, AppendOrigin, Disk, Evidence, Log, LogConfig, OpenMode, OpenOptions, StorageError,
@@ -193,9 +194,9 @@ fn a_short_file_and_a_zeroed_tail_end_the_log_where_it_is_whole() {
             let len = disk.read(&last).expect("memory").len() as u64;
             let base: i64 = last.file_stem().expect("a name").to_string_lossy().parse().expect("a number");
             let file = disk.open(&last, OpenMode::ReadWrite).expect("memory");
-            file.set_len(len - 10).expect("memory");
+            file.set_len(len - 10, TEST_PERMIT).expect("memory");
             if zeroed {
-                file.set_len(len + 5_000).expect("memory");
+                file.set_len(len + 5_000, TEST_PERMIT).expect("memory");
             }
             let mut log = open(&disk, evidence, 0).expect("it can be cut");
             assert_eq!(log.end_offset(), 39, "only the last batch is gone; {base}");
@@ -216,7 +217,7 @@ fn what_is_missing_or_nonsense_is_made_again() {
                 let file = one.open(&path, OpenMode::ReadWrite).expect("memory");
                 match damage {
                     "missing" => one.remove_file(&path).expect("memory"),
-                    "empty" => file.set_len(0).expect("memory"),
+                    "empty" => file.set_len(0, TEST_PERMIT).expect("memory"),
                     _ => file.write_at(&mut [IoSlice::new(&[0xa5; 64])], 0).expect("memory"),
                 }
                 let evidence = if is_closed { Evidence::CleanShutdown } else { Evidence::SameBoot };
@@ -238,7 +239,10 @@ fn leftovers_are_cleared_away() {
     let disk = forty(true);
     for name in ["00000000000000000000.log.deleted", "00000000000000000000.log.cleaned", "leader-epoch-checkpoint.tmp"]
     {
-        disk.open(&Path::new(DIR).join(name), OpenMode::Create).expect("memory").set_len(100).expect("memory");
+        disk.open(&Path::new(DIR).join(name), OpenMode::Create)
+            .expect("memory")
+            .set_len(100, TEST_PERMIT)
+            .expect("memory");
     }
     let mut log = open(&disk, Evidence::CleanShutdown, 40).expect("closed");
     assert_eq!(sequences(&mut log), (0..40).collect::<Vec<_>>());

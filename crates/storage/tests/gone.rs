@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use protocol::wire::Uuid;
+use storage::disposal::TEST_PERMIT;
 use storage::real::RealDisk;
 use storage::{DiskRef, LogDir, MetaProperties, OpenMode};
 
@@ -37,7 +38,7 @@ fn kill(disk: &DiskRef, file: &Path) {
 fn only_what_is_said_of_directories_that_are_gone_is_forgotten() {
     let disk: DiskRef = Arc::new(RealDisk);
     let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("gone");
-    let _ = disk.remove_dir_all(&root);
+    let _ = disk.remove_dir_all(&root, TEST_PERMIT);
     let dir = |name: &str| root.join(name).join("data");
     let mut files = BTreeMap::new();
     for name in ["kept", "renamed", "removed", "in use"] {
@@ -48,17 +49,17 @@ fn only_what_is_said_of_directories_that_are_gone_is_forgotten() {
         }
         files.insert(name, file);
     }
-    disk.rename(&dir("renamed"), &root.join("renamed/old")).expect("a writable target directory");
+    disk.rename(&dir("renamed"), &root.join("renamed/old"), TEST_PERMIT).expect("a writable target directory");
     // One that takes another's place must not be taken for it. Of those that are gone none gives its number to a new one.
     for name in ["renamed", "next"] {
         disk.create_dir_all(&dir(name)).expect("a writable target directory");
     }
-    disk.remove_dir_all(&root.join("removed")).expect("a writable target directory");
-    disk.remove_dir_all(&root.join("in use")).expect("a writable target directory");
+    disk.remove_dir_all(&root.join("removed"), TEST_PERMIT).expect("a writable target directory");
+    disk.remove_dir_all(&root.join("in use"), TEST_PERMIT).expect("a writable target directory");
     files.extend(begin(&disk, &dir("next")).map(|file| ("next", file)));
     let left: Vec<&str> = files.iter().filter(|(_, file)| disk.exists(file)).map(|(name, _)| *name).collect();
     for file in files.values().filter(|file| disk.exists(file)) {
-        disk.remove_file(file).expect("it is ours");
+        disk.remove_file(file, TEST_PERMIT).expect("it is ours");
     }
     assert_eq!(left, ["in use", "kept", "next", "renamed"]);
     assert!(disk.exists(&root.join("renamed/old")));

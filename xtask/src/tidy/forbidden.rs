@@ -95,6 +95,11 @@ const RULES: &[Rule] = &[
         what: "randomness that cannot be repeated: a seed is an argument",
         allowed: &MAINS,
     },
+    Rule {
+        patterns: &["TEST_PERMIT"],
+        what: "a permit for tests: record data is removed through storage::disposal",
+        allowed: &["fuzzing", "simulator", "crates/storage/src/disposal/mod.rs"],
+    },
     Rule { patterns: &["todo!(", "unimplemented!(", "dbg!("], what: "unfinished work", allowed: &[] },
 ];
 

@@ -1,11 +1,13 @@
 //! Brings the replicas of this broker to what the image says.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use metadata::config::TopicConfig;
 use metadata::{ConfigResource, MetadataDelta, image};
 use protocol::wire::Uuid;
 use replication::{Fetcher, Partition, PartitionKey, PartitionState, Settings};
+use storage::disposal::{self, Deletion};
 use storage::{Log, LogConfig, StorageError};
 
 use super::throttles::Throttled;
@@ -20,11 +22,9 @@ impl Replicas {
             let Some(state) = topic.partitions.get(&key.1) else { continue };
             let (name, state) = (topic.name.clone(), state.clone());
             self.track_leader_change(key, &state, world);
-            let applied = match state.replicas.contains(&world.config.node_id) {
-                true => self.apply_partition(key, &name, &state, world),
-                false => self.remove_replica(key, world),
-            };
-            if let Err(error) = applied {
+            if !state.replicas.contains(&world.config.node_id) {
+                self.remove_replica(key, Deletion::Reassigned, world);
+            } else if let Err(error) = self.apply_partition(key, &name, &state, world) {
                 // Without a log it cannot serve, whatever the reason; one that has its log goes with its directory.
                 if !self.all.contains_key(&key) {
                     self.offline.replicas.insert(key);
@@ -52,12 +52,18 @@ impl Replicas {
         if delta.everything {
             gone.extend(self.all.keys().filter(|key| world.image.partition(key.0, key.1).is_none()));
         }
-        let failed: Vec<StorageError> =
-            gone.into_iter().filter_map(|key| self.remove_replica(key, world).err()).collect();
+        for key in gone {
+            self.remove_replica(key, Deletion::TopicDeleted, world);
+        }
+        // The first delta also has the deletions of long ago.
+        let is_news = self.was_published;
+        self.release_offline_logs(
+            &|name| is_news && delta.topics_deleted.iter().any(|(_, topic)| topic.name == name),
+            world,
+        );
         self.new.forget();
         self.apply_partitions(self.changed_partitions(delta, world), world);
         self.make_logs(world);
-        self.failures.extend(failed);
     }
 
     fn changed_partitions(&self, delta: &MetadataDelta, world: &World<'_>) -> Vec<PartitionKey> {
@@ -78,8 +84,9 @@ impl Replicas {
         state: &image::Partition,
         world: &World<'_>,
     ) -> Result<(), StorageError> {
-        if !self.all.contains_key(&key) {
-            if self.may_be_offline(key, topic, state, world) {
+        let is_new = !self.all.contains_key(&key);
+        if is_new {
+            if self.may_be_offline(key, topic, state, world) || self.hold_offline(key, topic, state, world) {
                 self.offline.replicas.insert(key);
                 return Ok(());
             }
@@ -121,11 +128,15 @@ impl Replicas {
             if let Some(fetcher) = before.and_then(|leader| self.fetchers.get_mut(&leader)) {
                 fetcher.remove(key);
             }
-            if let Some(leader) = followed.filter(|_| !self.rooms.is_left(key)) {
+            if let Some(leader) = followed.filter(|_| self.may_fetch(key)) {
                 self.fetchers.entry(leader).or_insert_with(|| Fetcher::new(local)).add(key);
             }
         }
         self.isr_candidates.insert(key);
+        self.check_damage(key, world);
+        if is_new {
+            self.accept_if_sole(key, world);
+        }
         Ok(())
     }
 
@@ -145,12 +156,10 @@ impl Replicas {
             return Ok(false);
         };
         if log.topic_id().is_none() {
-            log.set_topic_id(key.0)?;
+            log.adopt(key.0)?;
         }
         log.update_config(log_config);
-        if log.cleaned_upto().is_some() {
-            self.cleaner.on_loaded(key);
-        }
+        log.check_against_metadata(state.leader_epoch);
         let settings = self.partition_settings(&topic_config, world);
         let partition = Partition::new(key, topic.to_owned(), world.config.node_id, log, high_watermark, settings);
         let mut replica = Replica::new(partition, dir, topic_config);
@@ -187,23 +196,22 @@ impl Replicas {
         }
     }
 
-    fn remove_replica(&mut self, key: PartitionKey, world: &World<'_>) -> Result<(), StorageError> {
+    fn remove_replica(&mut self, key: PartitionKey, reason: Deletion, world: &World<'_>) {
         self.offline.replicas.remove(&key);
-        let Some(replica) = self.detach_replica(key) else { return Ok(()) };
+        let Some(replica) = self.detach_replica(key) else { return };
         let delay_ms = replica.topic_config.file_delete_delay_ms;
-        tracing::info!(topic = %replica.partition.topic, partition = key.1, "replica is removed");
+        tracing::info!(topic = %replica.partition.topic, partition = key.1, ?reason, "replica is removed");
         if let Some(future) = replica.future {
-            self.doom_log(future.log, delay_ms, world);
+            self.delete_log(future.log, reason, delay_ms, world);
         }
-        let path = self.retire_log(replica.partition.into_log(), "delete")?;
-        self.doomed.push((world.now.mono_ms + delay_ms, path));
-        Ok(())
+        self.delete_log(replica.partition.into_log(), reason, delay_ms, world);
     }
 
     /// From here on nobody serves the replica; its log stays where it is.
     pub(super) fn detach_replica(&mut self, key: PartitionKey) -> Option<Replica> {
         let replica = self.all.remove(&key)?;
         self.futures.forget(key);
+        self.repairs.forget(key);
         for fetcher in self.fetchers.values_mut() {
             fetcher.remove(key);
         }
@@ -212,10 +220,31 @@ impl Replicas {
         Some(replica)
     }
 
-    pub(super) fn retire_log(&mut self, log: Log, suffix: &str) -> Result<std::path::PathBuf, StorageError> {
-        let id = random_uuid(&mut self.rng);
+    /// Renames the log's directory now, and removes it after the delay.
+    pub(super) fn delete_log(&mut self, mut log: Log, reason: Deletion, delay_ms: i64, world: &World<'_>) {
+        log.cancel_cleaning();
         self.forget_log(&log);
-        log.retire(suffix, id)
+        self.on_quarantined(log.take_quarantined(), world);
+        // The next topic of this name must not inherit the log's lines in the checkpoints.
+        self.checkpoint.hurry(world.now);
+        match disposal::delete_log(&*self.disk, log.dir(), reason, random_uuid(&mut self.rng)) {
+            Ok(pending) => self.doomed.push((world.now.mono_ms + delay_ms, pending)),
+            Err(error) => self.failures.push(StorageError { path: log.dir().to_owned(), error }),
+        }
+    }
+
+    pub(super) fn set_log_aside(&mut self, log: Log, reason: &str) {
+        self.forget_log(&log);
+        self.set_dir_aside(log.dir(), reason);
+    }
+
+    pub(super) fn set_dir_aside(&mut self, dir: &Path, reason: &str) {
+        match disposal::set_aside(&*self.disk, dir, random_uuid(&mut self.rng)) {
+            Ok(to) => {
+                tracing::warn!(dir = %to.display(), reason, "the log is renamed to -stray and kept; delete it if you do not need its records")
+            }
+            Err(error) => self.failures.push(StorageError { path: dir.to_owned(), error }),
+        }
     }
 
     /// `all`: this broker's own settings have changed, or everything may have.

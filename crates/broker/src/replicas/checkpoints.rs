@@ -33,6 +33,10 @@ impl Replicas {
                 out.log_starts.insert(name, log.log_start_offset());
             }
         }
+        for (name, log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {
+            out.recovery_points.insert(name.clone(), log.recovery_point.max(0));
+            out.log_starts.insert(name.clone(), log.log_start);
+        }
         out
     }
 
@@ -55,7 +59,6 @@ impl Replicas {
                 continue;
             }
             let changed = self.changed_checkpoints(index, &self.checkpoints(index));
-            self.on_checkpoint_begun(index, changed.is_empty());
             if !changed.is_empty() {
                 self.checkpointing.insert(index);
                 let work = FlushWork::replace(self.disk.clone(), changed);
@@ -66,7 +69,7 @@ impl Replicas {
 
     pub(super) fn on_checkpoints_written(&mut self, index: usize, result: io::Result<()>, world: &World<'_>) {
         self.checkpointing.remove(&index);
-        let Err(error) = result else { return self.on_checkpoint_on_disk(index) };
+        let Err(error) = result else { return };
         let dir = self.log_dirs[index].path.clone();
         // Not known to be there: the next round writes them again.
         self.written.retain(|path, _| path.parent() != Some(&dir));

@@ -1,7 +1,7 @@
 //! Which log is compacted next, and what comes of it (`LogCleaner`, `LogCleanerManager`). The work itself is an effect;
 //! only new segments are put in their places here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 
 use metadata::config::NodeConfig;
@@ -28,16 +28,10 @@ struct Running {
     begun_ms: i64,
 }
 
-/// Invariants: a partition has at most one pass under way; a resting one has none. One that is not `noted` has none
-/// either: recovery takes gaps for damage unless `cleaner-offset-checkpoint` says that a cleaner may have made them.
+/// Invariants: a partition has at most one pass under way; a resting one has none.
 pub(crate) struct Cleaner {
     running: BTreeMap<CleanId, Running>,
     resting: BTreeMap<PartitionKey, Resting>,
-    /// Named in `cleaner-offset-checkpoint`, as it is on disk or about to be.
-    noted: BTreeSet<PartitionKey>,
-    /// In the file that is being written, by directory.
-    noting: BTreeMap<usize, BTreeSet<PartitionKey>>,
-    wants_note: bool,
     next: u64,
     threads: usize,
     backoff_ms: i64,
@@ -51,9 +45,6 @@ impl Cleaner {
         Self {
             running: BTreeMap::new(),
             resting: BTreeMap::new(),
-            noted: BTreeSet::new(),
-            noting: BTreeMap::new(),
-            wants_note: false,
             next: 0,
             threads: if is_enabled { config.log_cleaner_threads.max(0) as usize } else { 0 },
             backoff_ms: config.log_cleaner_backoff_ms.max(1),
@@ -74,19 +65,6 @@ impl Cleaner {
 
     pub fn next_deadline(&self) -> i64 {
         if self.running.len() < self.threads { self.due_ms } else { i64::MAX }
-    }
-
-    /// A log that was compacted before has its place in the file.
-    pub fn on_loaded(&mut self, key: PartitionKey) {
-        self.noted.insert(key);
-    }
-
-    /// It is in another directory now, whose file names it or does not.
-    pub fn on_moved(&mut self, key: PartitionKey, is_noted: bool) {
-        match is_noted {
-            true => self.noted.insert(key),
-            false => self.noted.remove(&key),
-        };
     }
 
     // DIFFERS: a partition on which Kafka's cleaner has failed is left alone until the broker starts again, and grows
@@ -110,9 +88,6 @@ impl Replicas {
             match self.dirtiest_log(world) {
                 Ok(Some((key, what))) => self.begin_cleaning(key, &what, world),
                 Ok(None) => {
-                    if self.cleaner.wants_note {
-                        self.write_checkpoints();
-                    }
                     self.cleaner.due_ms = world.now.mono_ms + self.cleaner.backoff_ms;
                     return self.apply_retention_to_compacted(world);
                 }
@@ -126,7 +101,6 @@ impl Replicas {
 
     fn dirtiest_log(&mut self, world: &World<'_>) -> Result<Option<(PartitionKey, Cleanable)>, StorageError> {
         self.cleaner.resting.retain(|key, _| self.all.contains_key(key));
-        self.cleaner.noted.retain(|key| self.all.contains_key(key));
         let mut dirtiest: Option<(PartitionKey, Cleanable)> = None;
         let mut ratio_max: f64 = 0.0;
         for (key, replica) in &mut self.all {
@@ -143,11 +117,6 @@ impl Replicas {
             let stable = replica.partition.last_stable_offset();
             let Some(found) = replica.partition.log_mut().cleanable(stable, world.now)? else { continue };
             ratio_max = ratio_max.max(found.ratio);
-            if found.is_due && !self.cleaner.noted.contains(key) {
-                replica.partition.log_mut().set_cleaned_upto(Some(found.first_dirty()));
-                self.cleaner.wants_note = true;
-                continue;
-            }
             if found.is_due && dirtiest.as_ref().is_none_or(|(_, most)| found.ratio > most.ratio) {
                 dirtiest = Some((*key, found));
             }
@@ -198,7 +167,7 @@ impl Replicas {
                     replica.partition.log_mut().cancel_cleaning();
                 }
                 // What the system says of the disk; damaged records and the like leave the directory as it is.
-                if error.raw_os_error().is_some() {
+                if error.raw_os_error().is_some() || error.kind() == io::ErrorKind::NotFound {
                     self.storage_failed(StorageError { path: work.dir().to_owned(), error }, world);
                 }
             }
@@ -206,28 +175,6 @@ impl Replicas {
         self.cleaner.running.remove(&id);
         // There may be more to do at once.
         self.cleaner.due_ms = world.now.mono_ms;
-    }
-
-    /// A directory's checkpoints are about to be written, unless they are on disk as they are.
-    pub(super) fn on_checkpoint_begun(&mut self, index: usize, is_on_disk: bool) {
-        self.on_copies_noting(index);
-        let replicas = self.all.iter().filter(|(_, replica)| replica.dir == index);
-        let named = replicas.filter(|(_, replica)| replica.partition.log().cleaned_upto().is_some());
-        self.cleaner.noting.insert(index, named.map(|(key, _)| *key).collect());
-        self.cleaner.wants_note = false;
-        if is_on_disk {
-            self.on_checkpoint_on_disk(index);
-        }
-    }
-
-    pub(super) fn on_checkpoint_on_disk(&mut self, index: usize) {
-        self.on_copies_noted(index);
-        let noting = self.cleaner.noting.remove(&index).unwrap_or_default();
-        if !noting.is_subset(&self.cleaner.noted) {
-            // At once: a log has waited for this.
-            self.cleaner.due_ms = i64::MIN;
-        }
-        self.cleaner.noted.extend(noting);
     }
 
     fn swap_in(

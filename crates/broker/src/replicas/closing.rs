@@ -55,7 +55,9 @@ impl Replicas {
     }
 
     pub fn write_marks(&mut self, world: &World<'_>) {
-        for dir in (0..self.log_dirs.len()).filter(|dir| self.is_online(*dir)).collect::<Vec<_>>() {
+        // An offline log was not closed, so the next start has to recover it.
+        let is_closed = |dir: &usize| self.is_online(*dir) && self.offline.logs.values().all(|log| log.dir != *dir);
+        for dir in (0..self.log_dirs.len()).filter(is_closed).collect::<Vec<_>>() {
             let mark = self.log_dirs[dir].clean_mark(world.broker_epoch());
             self.flush(FlushOf::Mark(dir), FlushWork::replace(self.disk.clone(), vec![mark]));
         }

@@ -114,6 +114,6 @@ impl Replicas {
     /// What a look-up by time would have to wait for, in two steps; `None` asks for the latest record.
     pub fn cold_times(&mut self, key: PartitionKey, timestamp: Option<i64>, step: u8) -> Option<ColdRead> {
         let log = self.all.get_mut(&key)?.partition.log_mut();
-        if step == 0 { log.cold_times(true) } else { log.cold_at_timestamp(timestamp) }
+        if step == 0 { log.cold_times(timestamp) } else { log.cold_at_timestamp(timestamp) }
     }
 }

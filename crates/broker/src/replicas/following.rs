@@ -177,12 +177,15 @@ impl Replicas {
                     // What we ask for next says what we have. The flush lets us go on.
                     return FetcherOutcome::Backoff { until_ms: i64::MAX };
                 }
+                if replica.behind == 0 {
+                    self.on_caught_up(key);
+                }
                 // The leader learns of a new log start from our next fetch.
                 if fed.appended || fed.log_start_moved { FetcherOutcome::Moved } else { FetcherOutcome::Unchanged }
             }
             Err(AppendError::Storage(error)) => self.fail_fetch(error, world),
             Err(error) => {
-                tracing::error!(topic = %partition.topic, partition = key.1, offset = asked.offset, %error, "what the leader sent is not appended");
+                tracing::error!(topic = %partition.topic, partition = key.1, offset = asked.offset, %error, "the leader sent a damaged batch, so this replica cannot catch up; check the leader's segment with zwirn dump-log");
                 later(backoff_ms)
             }
         }
@@ -198,23 +201,30 @@ impl Replicas {
         let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
         let partition = &mut replica.partition;
         tracing::info!(topic = %partition.topic, partition = key.1, our_end = asked.offset, epoch = ends.epoch, leaders_end = ends.end_offset, "history differs from the leader's");
-        match partition.truncate_on_divergence(ends, world.now) {
-            // Nothing to cut off, and no epoch either: asking again at once would get the same answer.
-            Ok(_) if partition.fetch_position() == (asked.offset, asked.log_start, asked.last_epoch) => {
-                FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
-            }
-            Ok(to) => {
-                let leader = partition.leader().unwrap_or(-1);
-                let topic = partition.topic.clone();
-                if to < asked.offset {
-                    let what = What::Truncated { topic, partition: key.1, from: asked.offset, to, leader };
-                    self.outcomes.push(Outcome::Noted(what));
-                }
-                self.touched.insert(key);
-                FetcherOutcome::Moved
-            }
-            Err(error) => self.fail_fetch(error, world),
+        let to = partition.divergence_point(ends);
+        // Asking again at once would get the same answer if nothing was cut, or if the same records were cut before.
+        let is_repeated = replica.last_truncation == (asked.offset, to);
+        let is_done = self.truncate_to_leader(key, to, world);
+        let has_moved =
+            self.get(key).is_some_and(|p| p.fetch_position() != (asked.offset, asked.log_start, asked.last_epoch));
+        match is_done && has_moved && !is_repeated {
+            true => FetcherOutcome::Moved,
+            false => FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms },
         }
+    }
+
+    /// Gives up the records that the leader does not have, and returns whether that is done.
+    fn truncate_to_leader(&mut self, key: PartitionKey, to: i64, world: &World<'_>) -> bool {
+        let Some((from, reason)) = self.get(key).map(|p| (p.log().end_offset(), p.divergence_reason(to))) else {
+            return false;
+        };
+        let is_done = self.truncate(key, to, reason, world);
+        if let Some(replica) = self.all.get_mut(&key).filter(|_| is_done && to < from) {
+            replica.last_truncation = (from, to);
+            let (topic, leader) = (replica.partition.topic.clone(), replica.partition.leader().unwrap_or(-1));
+            self.outcomes.push(Outcome::Noted(What::Truncated { topic, partition: key.1, from, to, leader }));
+        }
+        is_done
     }
 
     /// The failure is looked at once the fetcher is back in its place.
@@ -225,7 +235,7 @@ impl Replicas {
 
     // Rule 15: our end lies outside of the leader's log.
 
-    fn ask_offset(&mut self, leader: i32, key: PartitionKey, asks_latest: bool, world: &World<'_>) {
+    pub(super) fn ask_offset(&mut self, leader: i32, key: PartitionKey, asks_latest: bool, world: &World<'_>) {
         let Some(peer) = self.leader_peer(leader, world) else { return self.on_offsets_failure(key) };
         let Some(partition) = self.get(key) else { return };
         let asked = ListOffsetsPartition {
@@ -259,10 +269,15 @@ impl Replicas {
             return;
         };
         let end = replica.partition.log().end_offset();
-        let done = if asks_latest && part.offset < end {
+        let done = if self.repairs.is_withdrawn(key) && !asks_latest {
+            return self.cut_damage(key, part.offset, world);
+        } else if asks_latest && part.offset < end {
             // An unclean election chose a leader that has less than we have.
             tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_end = part.offset, "the leader's log ends before ours: we cut ours back to it");
-            replica.partition.truncate_to(part.offset, world.now)
+            if self.truncate_to_leader(key, part.offset, world) {
+                self.resume_fetching(leader, key);
+            }
+            return;
         } else if asks_latest {
             return self.ask_offset(leader, key, false, world);
         } else if part.offset > end {
@@ -285,7 +300,8 @@ impl Replicas {
 
     pub(super) fn resume_fetching(&mut self, leader: i32, key: PartitionKey) {
         self.touched.insert(key);
-        if let Some(fetcher) = self.fetchers.get_mut(&leader).filter(|_| !self.rooms.is_left(key)) {
+        let may_fetch = self.may_fetch(key);
+        if let Some(fetcher) = self.fetchers.get_mut(&leader).filter(|_| may_fetch) {
             fetcher.add(key);
         }
     }

@@ -6,9 +6,12 @@ use std::collections::BTreeMap;
 use metadata::image;
 use protocol::wire::Uuid;
 use replication::PartitionKey;
-use storage::{DirKind, Log, LogConfig, LogDir, LogKey, OpenOptions, Reached, StorageError};
+use storage::checkpoint::has_too_many_files;
+use storage::disposal::{Deletion, PendingDeletion};
+use storage::{DirKind, Log, LogDir, LogKey, OpenOptions, Reached, StorageError};
 
 use super::future_replicas::FutureReplica;
+use super::offline_logs::OfflineLog;
 use super::{Replicas, Unclaimed, World};
 use crate::settings;
 
@@ -23,7 +26,7 @@ impl Replicas {
             return Ok(());
         };
         tracing::warn!(dir = %dir.path.display(), %topic, partition, "records that were written are not here, as in a directory that was put back from a copy");
-        dir.same_boot = None;
+        dir.on_records_lost();
         if dir.was_clean {
             return Ok(());
         }
@@ -100,39 +103,50 @@ impl Replicas {
     /// Recovers every log of a directory; the image will say whose they are.
     fn load_logs(&mut self, index: usize, world: &World<'_>) -> Result<(), StorageError> {
         let log_config = settings::log_config(&settings::topic_config(world.image, world.config, ""), world.config);
-        let Some(dir) = self.log_dirs.get(index) else { return Ok(()) };
-        let failed = |error| StorageError { path: dir.path.clone(), error };
-        let recovery_points = dir.recovery_points().map_err(failed)?;
-        let log_starts = dir.log_starts().map_err(failed)?;
-        let high_watermarks = dir.high_watermarks().map_err(failed)?;
-        // Only ever a hint; a file that cannot be read is none.
-        let cleaned = dir.cleaner_offsets().unwrap_or_default();
-        for (name, (topic, partition, kind)) in dir.partitions().map_err(failed)? {
-            let path = dir.path.join(&name);
-            match kind {
-                DirKind::Deleted => {
-                    self.doomed.push((world.now.mono_ms, path));
-                    continue;
-                }
-                DirKind::Replica | DirKind::Future if topic != "__cluster_metadata" => {}
-                _ => continue,
+        let dir = &self.log_dirs[index];
+        let (root, evidence, was_clean) = (dir.path.clone(), dir.evidence(), dir.was_clean);
+        let (checkpoints, has_recovery_points) = dir.read_checkpoints();
+        let mut expected = checkpoints.recovery_points.clone();
+        let listed = dir.partitions().map_err(|error| StorageError { path: root.clone(), error })?;
+        for (name, (topic, partition, kind)) in listed {
+            let path = root.join(&name);
+            self.doomed.extend(PendingDeletion::resume(&path).map(|pending| (world.now.mono_ms, pending)));
+            if !matches!(kind, DirKind::Replica | DirKind::Future) || topic == "__cluster_metadata" {
+                continue;
             }
-            let id = (topic, partition);
-            let options = OpenOptions {
-                topic_id: None,
-                evidence: dir.evidence(),
-                recovery_point: recovery_points.get(&id).copied().unwrap_or(0),
-                log_start_offset: log_starts.get(&id).copied().unwrap_or(0),
-                now: world.now,
-            };
-            // Whether the topic is compacted the image will say; that it once was, and may have gaps, is known here.
-            let log_config = LogConfig { compact: cleaned.contains_key(&id), ..log_config.clone() };
-            let mut log = Log::open(self.disk.clone(), &path, log_config, &options)?;
-            log.set_cleaned_upto(cleaned.get(&id).copied());
-            let high_watermark = high_watermarks.get(&id).copied().unwrap_or(0);
-            let is_future = kind == DirKind::Future;
-            let found = Unclaimed { log, dir: index, high_watermark, is_future };
-            self.unclaimed.entry(id).or_default().push(found);
+            let (id, is_future) = ((topic, partition), kind == DirKind::Future);
+            let recovery_point = expected.remove(&id).unwrap_or(if has_recovery_points { 0 } else { -1 });
+            let log_start = checkpoints.log_starts.get(&id).copied().unwrap_or(0);
+            let options =
+                OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset: log_start, now: world.now };
+            match Log::open(self.disk.clone(), &path, log_config.clone(), &options) {
+                Ok(mut log) => {
+                    if log.has_lost_records() {
+                        self.log_dirs[index].on_records_lost();
+                    }
+                    // The ledger is read from the directory once all logs are open.
+                    log.take_quarantined();
+                    log.set_cleaned_upto(checkpoints.cleaned.get(&id).copied());
+                    let high_watermark = checkpoints.high_watermarks.get(&id).copied().unwrap_or(0);
+                    self.unclaimed.entry(id).or_default().push(Unclaimed {
+                        log,
+                        dir: index,
+                        high_watermark,
+                        is_future,
+                    });
+                }
+                Err(error) if has_too_many_files(&error.error) || !self.log_dirs[index].is_healthy() => {
+                    return Err(error);
+                }
+                Err(error) => {
+                    let log = OfflineLog { dir: index, path, topic_id: None, is_future, log_start, recovery_point };
+                    self.add_offline_log(id, log, &error);
+                }
+            }
+        }
+        for ((topic, partition), _) in expected.into_iter().filter(|(_, end)| was_clean && *end > 0) {
+            tracing::warn!(dir = %root.display(), topic, partition, "a log that had records at the clean shutdown is gone");
+            self.log_dirs[index].on_records_lost();
         }
         Ok(())
     }
@@ -171,24 +185,19 @@ impl Replicas {
             found.into_iter().partition(|found| found.log.topic_id().is_none_or(|id| id == key.0));
         // A log of another topic that had the same name is set aside, never taken over.
         for other in others {
-            self.retire_log(other.log, "stray")?;
+            self.set_log_aside(other.log, "its partition.metadata names another topic id");
         }
         let (mut copies, mut logs): (Vec<_>, Vec<_>) = ours.into_iter().partition(|found| found.is_future);
         // DIFFERS: Apache Kafka does not start where a replica lies in two directories, as it may after a directory has
-        // failed while a replica was moved. Here the one that the controller knows counts, or else the longer one; the
-        // other is set aside and kept.
+        // failed while a replica was moved. Here the one that the controller knows counts unless it is empty, or else
+        // the longer one; the other is set aside and kept.
         let assigned = state.directory_of(world.config.node_id);
-        logs.sort_by_key(|found| (assigned == Some(self.log_dirs[found.dir].id), found.log.end_offset()));
+        logs.sort_by_key(|found| {
+            (assigned == Some(self.log_dirs[found.dir].id) && found.log.end_offset() > 0, found.log.end_offset())
+        });
         let mut log = logs.pop();
         for other in logs {
-            let dir = other.log.dir().display().to_string();
-            tracing::error!(
-                topic,
-                partition = key.1,
-                dir,
-                "the replica lies in two directories; this one is set aside"
-            );
-            self.retire_log(other.log, "stray")?;
+            self.set_log_aside(other.log, "the replica lies in two log directories");
         }
         if log.is_none() {
             let abandoned = copies.iter().position(|found| self.is_abandoned(found, state, world));
@@ -199,14 +208,24 @@ impl Replicas {
                 log = Some(found);
             }
         }
-        let at = log.as_ref().and_then(|log| copies.iter().position(|copy| copy.dir != log.dir));
+        for copy in &mut copies {
+            copy.log.update_config(settings::log_config(
+                &settings::topic_config(world.image, world.config, topic),
+                world.config,
+            ));
+            copy.log.check_against_metadata(state.leader_epoch);
+        }
+        let at = log
+            .as_ref()
+            .filter(|log| log.log.damage().is_none())
+            .and_then(|log| copies.iter().position(|copy| copy.dir != log.dir && copy.log.damage().is_none()));
         let copy = at.map(|at| copies.swap_remove(at));
         for other in copies {
-            // Without its original it may be all that there is.
-            let suffix = if log.is_some() { "delete" } else { "stray" };
-            let path = self.retire_log(other.log, suffix)?;
-            if log.is_some() {
-                self.doomed.push((world.now.mono_ms, path));
+            let is_complete =
+                |log: &Unclaimed| log.log.damage().is_none() && log.log.end_offset() >= other.log.end_offset();
+            match log.as_ref().is_some_and(is_complete) {
+                true => self.delete_log(other.log, Deletion::Duplicate, 0, world),
+                false => self.set_log_aside(other.log, "this copy may have records that the replica lacks"),
             }
         }
         Ok((log, copy))
@@ -235,24 +254,16 @@ impl Replicas {
     }
 
     /// Logs that the caught-up image does not know. Kept on disk, out of the way, as Kafka does: the operator may know
-    /// better than the metadata. Copies whose originals may be in a directory that is offline stay as they are.
+    /// better than the metadata. Logs with the name of an offline replica stay as they are.
     pub(super) fn set_strays_aside(&mut self, world: &World<'_>) {
         for ((topic, partition), found) in std::mem::take(&mut self.unclaimed) {
             for unclaimed in found {
-                if unclaimed.is_future && self.may_be_needed(&unclaimed, &topic, partition, world) {
-                    continue;
-                }
-                tracing::warn!(topic, partition, "this log is not in the metadata; it is renamed to -stray and kept");
-                if let Err(error) = self.retire_log(unclaimed.log, "stray") {
-                    tracing::error!(topic, partition, %error, "a stray log cannot be renamed");
+                let key = world.image.partition_key(&topic, partition);
+                match key.is_some_and(|key| self.offline.replicas.contains(&key)) {
+                    true => self.unclaimed.entry((topic.clone(), partition)).or_default().push(unclaimed),
+                    false => self.set_log_aside(unclaimed.log, "the metadata does not assign it to this broker"),
                 }
             }
         }
-    }
-
-    fn may_be_needed(&self, copy: &Unclaimed, topic: &str, partition: i32, world: &World<'_>) -> bool {
-        let Some(key) = world.image.partition_key(topic, partition) else { return false };
-        let is_ours = copy.log.topic_id().is_none_or(|id| id == key.0);
-        is_ours && self.offline.replicas.contains(&key)
     }
 }

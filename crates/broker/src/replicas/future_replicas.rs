@@ -14,6 +14,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::PartitionKey;
+use storage::disposal::{self, Deletion};
 use storage::{AppendError, Log, ReadPlan, ReadWork, StorageError};
 
 use super::{FlushOf, Outcome, Replicas, World, random_uuid};
@@ -51,11 +52,6 @@ enum Stage {
     /// Has never had everything.
     Copying,
     Flushing,
-    /// A log with a cleaner's gaps has its line in the cleaner's checkpoint of its directory, or recovery would take
-    /// them for damage.
-    Noting {
-        is_being_written: bool,
-    },
     Settled,
 }
 
@@ -167,7 +163,7 @@ impl Replicas {
             return ErrorCode::None;
         }
         // A copy may have been begun in a directory that cannot be seen; there must not be two.
-        if !self.offline.is_empty() {
+        if !self.offline.is_empty() || self.repairs.is_lost(key) {
             return ErrorCode::KafkaStorageError;
         }
         self.begin_move(key, dir, world)
@@ -205,7 +201,8 @@ impl Replicas {
             }
             Err(error) => {
                 // What there is of it would be found by the next start.
-                let _ = self.disk.remove_dir_all(&path);
+                let pending = disposal::delete_log(&*self.disk, &path, Deletion::Duplicate, id);
+                self.doomed.extend(pending.ok().map(|pending| (world.now.mono_ms, pending)));
                 self.storage_failed(error, world);
                 ErrorCode::KafkaStorageError
             }
@@ -213,7 +210,7 @@ impl Replicas {
     }
 
     /// The replica stays where it is.
-    fn cancel_move(&mut self, key: PartitionKey, world: &World<'_>) {
+    pub(super) fn cancel_move(&mut self, key: PartitionKey, world: &World<'_>) {
         let Some(replica) = self.all.get_mut(&key) else { return };
         let Some(future) = replica.future.take() else { return };
         self.futures.forget(key);
@@ -222,15 +219,7 @@ impl Replicas {
         if future.is_announced {
             self.tell_directory(key);
         }
-        self.doom_log(future.log, delay_ms, world);
-    }
-
-    /// Renamed now, removed later.
-    pub(super) fn doom_log(&mut self, log: Log, delay_ms: i64, world: &World<'_>) {
-        match self.retire_log(log, "delete") {
-            Ok(path) => self.doomed.push((world.now.mono_ms + delay_ms, path)),
-            Err(error) => self.storage_failed(error, world),
-        }
+        self.delete_log(future.log, Deletion::Duplicate, delay_ms, world);
     }
 
     /// Copies in a directory that failed are lost; their originals stay.
@@ -407,15 +396,13 @@ impl Replicas {
         }
         match future.stage {
             Stage::Copying => match future.log.begin_flush() {
-                Ok(Some(work)) => {
+                Some(work) => {
                     future.stage = Stage::Flushing;
                     self.flush(FlushOf::FutureReplica { key, upto: work.upto }, work);
                 }
-                Ok(None) => self.on_copy_on_disk(key, world),
-                Err(error) => self.storage_failed(error, world),
+                None => future.stage = Stage::Settled,
             },
-            Stage::Flushing | Stage::Noting { is_being_written: true } => {}
-            Stage::Noting { is_being_written: false } => self.write_checkpoints(),
+            Stage::Flushing => {}
             Stage::Settled => {
                 let local = world.config.node_id;
                 let assigned = world.image.partition(key.0, key.1).and_then(|p| p.directory_of(local));
@@ -440,36 +427,8 @@ impl Replicas {
             return self.directory_failed(dir, &why, world);
         }
         future.log.on_flushed(upto);
-        self.on_copy_on_disk(key, world);
-    }
-
-    fn on_copy_on_disk(&mut self, key: PartitionKey, world: &World<'_>) {
-        let Some(replica) = self.all.get_mut(&key) else { return };
-        let Some(future) = &mut replica.future else { return };
-        future.stage = match future.log.cleaned_upto() {
-            Some(_) => Stage::Noting { is_being_written: false },
-            None => Stage::Settled,
-        };
+        future.stage = Stage::Settled;
         self.futures.hurry(key, world.now);
-    }
-
-    /// Checkpoints of a directory are about to be written, copies in it among what they name.
-    pub(super) fn on_copies_noting(&mut self, dir: usize) {
-        self.note_copies(dir, false, Stage::Noting { is_being_written: true });
-    }
-
-    /// They are on disk.
-    pub(super) fn on_copies_noted(&mut self, dir: usize) {
-        self.note_copies(dir, true, Stage::Settled);
-    }
-
-    fn note_copies(&mut self, dir: usize, is_being_written: bool, to: Stage) {
-        for key in self.futures.due.keys() {
-            let future = self.all.get_mut(key).and_then(|replica| replica.future.as_mut());
-            if let Some(future) = future.filter(|m| m.dir == dir && m.stage == Stage::Noting { is_being_written }) {
-                future.stage = to;
-            }
-        }
     }
 
     /// The copy becomes the replica. First the old directory gets another name, then the new one: whoever finds only
@@ -492,16 +451,15 @@ impl Replicas {
             }
         };
         let from = old.dir().to_owned();
-        match old.retire("delete", id) {
+        match disposal::delete_log(&*self.disk, &from, Deletion::Duplicate, id) {
             Ok(path) => self.doomed.push((world.now.mono_ms + replica.topic_config.file_delete_delay_ms, path)),
             // The replica is safe where it is now.
-            Err(error) => failed.push(error),
+            Err(error) => failed.push(StorageError { path: from.clone(), error }),
         }
         failed.extend(replica.partition.log_mut().rename_to(&to).err());
         replica.dir = dir;
         let (topic, end) = (&replica.partition.topic, replica.partition.log().end_offset());
         tracing::info!(%topic, partition = key.1, from = %from.display(), to = %to.display(), end, "replica has moved to another log directory");
-        self.cleaner.on_moved(key, replica.partition.log().cleaned_upto().is_some());
         // What was copied since the flush.
         self.grown.insert(key);
         self.touched.insert(key);
@@ -522,7 +480,7 @@ impl Replicas {
         let replica = self.all.get(&key)?;
         match replica.future.as_ref().filter(|future| future.is_announced) {
             Some(future) => Some(self.log_dirs[future.dir].id),
-            None if self.rooms.is_left(key) => Some(DIRECTORY_LOST),
+            None if self.rooms.is_left(key) || self.repairs.is_lost(key) => Some(DIRECTORY_LOST),
             None => Some(self.log_dirs[replica.dir].id),
         }
     }

@@ -19,10 +19,12 @@ mod handover;
 mod isr;
 mod new_replicas;
 mod offline;
+mod offline_logs;
 mod outcome;
 mod purgatory;
 mod quarantine;
 mod reading;
+mod repair;
 mod retention;
 mod room;
 mod throttles;
@@ -37,6 +39,7 @@ use metadata::config::{NodeConfig, TopicConfig};
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 use replication::{FetchSessions, Fetcher, Partition, PartitionKey};
+use storage::disposal::PendingDeletion;
 use storage::{DiskRef, FlushWork, Log, LogDir, StorageError};
 
 use crate::effect::ConnId;
@@ -52,6 +55,7 @@ use handover::Handovers;
 use new_replicas::NewReplicas;
 use offline::Offline;
 use purgatory::{FetchWaits, Waits};
+use repair::Repairs;
 use room::Rooms;
 use throttles::{Throttled, Throttles};
 use upkeep::Periodic;
@@ -73,6 +77,8 @@ pub(crate) enum FlushOf {
         key: PartitionKey,
         upto: i64,
     },
+    /// Of the bytes that a truncation is about to take out of a log.
+    Quarantine(PartitionKey),
     /// Of the directory with this index.
     Checkpoints(usize),
     /// Of logs that are being closed, and of what is to be said of them.
@@ -106,6 +112,14 @@ struct Replica {
     is_flushing: bool,
     /// Has an entry in `flushes`.
     is_flush_due: bool,
+    /// Since when its unflushed tail is large enough to slow recovery down.
+    unflushed_since_ms: Option<i64>,
+    /// A worker copies the end of its log to the quarantine.
+    is_quarantining: bool,
+    /// The offset of the damage that the operator was last told about.
+    reported_damage: Option<i64>,
+    /// The log's end before and after the last truncation that a leader asked for.
+    last_truncation: (i64, i64),
 }
 
 impl Replica {
@@ -122,6 +136,10 @@ impl Replica {
             flushed_segments,
             is_flushing: false,
             is_flush_due: false,
+            unflushed_since_ms: None,
+            is_quarantining: false,
+            reported_damage: None,
+            last_truncation: (-1, -1),
         }
     }
 
@@ -151,6 +169,7 @@ pub(crate) struct Replicas {
     has_failed: bool,
     log_dirs: Vec<LogDir>,
     offline: Offline,
+    repairs: Repairs,
     rooms: Rooms,
     futures: FutureReplicas,
     assignments: Assignments,
@@ -180,7 +199,7 @@ pub(crate) struct Replicas {
     isr_candidates: BTreeSet<PartitionKey>,
     isr_changes: IsrChanges,
     /// Log directories of deleted partitions, and when to remove them.
-    doomed: Vec<(i64, PathBuf)>,
+    doomed: Vec<(i64, PendingDeletion)>,
     /// Leaders and followers that got a new segment since the last flush.
     grown: BTreeSet<PartitionKey>,
     /// By `flush.ms`: when to flush what.
@@ -228,6 +247,7 @@ impl Replicas {
             has_failed: false,
             log_dirs: dirs.online,
             offline: Offline { missing: dirs.missing, ..Offline::default() },
+            repairs: Repairs::default(),
             rooms: Rooms::default(),
             futures: FutureReplicas::new(config),
             assignments: Assignments::default(),
@@ -340,6 +360,7 @@ impl Replicas {
         match of {
             FlushOf::Partition { key, upto } => self.on_partition_flushed(key, upto, result, world),
             FlushOf::FutureReplica { key, upto } => self.on_copy_flushed(key, upto, result, world),
+            FlushOf::Quarantine(key) => self.on_truncation_prepared(key, result, world),
             FlushOf::Checkpoints(dir) => self.on_checkpoints_written(dir, result, world),
             FlushOf::Closing(dir) => self.on_closed(dir, result, world),
             FlushOf::Mark(dir) => self.on_marked(dir, result),
@@ -354,6 +375,7 @@ impl Replicas {
         self.poll_rooms(world);
         let failures = std::mem::take(&mut self.failures);
         self.all_failed(failures, world);
+        self.poll_repairs(world);
         let mut busy = self.settle_touched(world);
         self.drive_fetchers(world);
         self.poll_handovers(world);
@@ -396,7 +418,7 @@ impl Replicas {
         if self.is_published {
             let periodic = [&self.isr_check, &self.checkpoint, &self.retention, &self.expiration];
             at = periodic.into_iter().map(Periodic::due_ms).fold(at, i64::min);
-            at = at.min(self.cleaner.next_deadline()).min(self.rooms.next_deadline());
+            at = at.min(self.cleaner.next_deadline()).min(self.rooms.next_deadline()).min(self.repairs.next_deadline());
             at = at.min(self.futures.next_deadline()).min(self.assignments.next_deadline());
             at = at.min(self.handovers.next_deadline());
             at = at.min(self.fetchers.values().map(Fetcher::next_deadline).min().unwrap_or(i64::MAX));
@@ -423,6 +445,7 @@ impl Replicas {
             quarantine: self.quarantine_status(),
             isr_changes: self.isr_changes,
             offline_dirs: self.offline.failed.len() + self.offline.missing.len(),
+            damaged_replicas: self.repairs.len(),
             offline_replicas: self.offline.replicas.len(),
             topics_waited_for: Vec::new(),
             cordoned_dirs: config.log_dirs.iter().filter(|dir| config.is_cordoned(dir)).count(),

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use metadata::config::TopicConfig;
 use metadata::image;
 use replication::PartitionKey;
+use storage::disposal::Deletion;
 use storage::{Log, LogConfig, NewLog, NewLogs, StorageError};
 
 use super::{Outcome, Replica, Replicas, Unclaimed, World};
@@ -124,7 +125,8 @@ impl Replicas {
                 let found = Unclaimed { log, dir, high_watermark: 0, is_future: false };
                 self.unclaimed.entry(name.clone()).or_default().push(found);
             }
-            Ok(log) => self.doom_log(log, 0, world),
+            Ok(log) if world.image.topics.contains_key(&key.0) => self.delete_log(log, Deletion::Reassigned, 0, world),
+            Ok(log) => self.delete_log(log, Deletion::TopicDeleted, 0, world),
             Err(error) => {
                 if is_wanted {
                     self.offline.replicas.insert(key);

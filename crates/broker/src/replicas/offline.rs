@@ -5,7 +5,7 @@
 //! DIFFERS: Kafka's broker also stops if no controller has heard of the failure after `log.dir.failure.timeout.ms`. Who
 //! cannot reach a controller for so long is fenced, and what has failed is led by others; what has not serves on here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -17,6 +17,7 @@ use replication::PartitionKey;
 use storage::StorageError;
 use storage::checkpoint::{has_too_many_files, is_full};
 
+use super::offline_logs::OfflineLog;
 use super::{Outcome, Replicas, World};
 
 /// Invariants: no replica of `Replicas::all` lies in a directory of `failed`, and none is in `replicas`.
@@ -26,7 +27,9 @@ pub(super) struct Offline {
     pub failed: BTreeSet<usize>,
     /// Directories of the configuration that could not be opened at the start.
     pub missing: Vec<PathBuf>,
-    /// What is, or may be, in one of them.
+    /// Logs that are offline in a working directory, by topic and partition.
+    pub logs: BTreeMap<(String, i32), OfflineLog>,
+    /// The replicas that are not served for any of these reasons.
     pub replicas: BTreeSet<PartitionKey>,
 }
 
@@ -47,6 +50,7 @@ impl Replicas {
             return self.notice_full(&error, world);
         }
         match self.directory_of_path(&error.path) {
+            Some(index) if self.confine_failure(index, &error, world) => {}
             Some(index) => self.directory_failed(index, &error, world),
             None => self.fail(format!("log.dirs: {error}")),
         }
@@ -96,7 +100,7 @@ impl Replicas {
             found.retain(|unclaimed| unclaimed.dir != index);
             !found.is_empty()
         });
-        self.doomed.retain(|(_, doomed)| !doomed.starts_with(&path));
+        self.doomed.retain(|(_, doomed)| !doomed.path().starts_with(&path));
         self.outcomes.push(Outcome::DirectoryFailed(id));
         // The controller moves what it knows to be in this directory; of the rest it hears here.
         let local = world.config.node_id;
@@ -121,10 +125,11 @@ impl Replicas {
             return false;
         }
         let local = world.config.node_id;
+        let can_copy = !state.isr.contains(&local) && super::room::is_served_elsewhere(key, world);
         match state.directory_of(local).filter(|id| !id.is_reserved()) {
             Some(id) => self.online_dirs(world.config).all(|index| self.log_dirs[index].id != id),
-            // Nobody has said where it is. Who is in the ISR has a log, but for a partition that was only just made.
-            None => state.isr.contains(&local) && (self.offline.replicas.contains(&key) || state.partition_epoch > 0),
+            // Its directory is unknown. It may be the last good copy, unless the partition was only just created.
+            None => !can_copy && (self.offline.replicas.contains(&key) || state.partition_epoch > 0),
         }
     }
 

@@ -88,7 +88,6 @@ impl Replicas {
     }
 
     /// Adds entries that a log has made at run time.
-    #[allow(dead_code)]
     pub(super) fn on_quarantined(&mut self, entries: Vec<Entry>, world: &World<'_>) {
         for entry in entries {
             self.add_to_ledger(entry, true, world);

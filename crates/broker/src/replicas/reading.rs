@@ -236,6 +236,7 @@ impl Replicas {
         let mut nearer = None;
         let outcome = match self.all.get_mut(&key) {
             None => Err(missing),
+            Some(_) if self.repairs.is_withdrawn(key) => Err(ErrorCode::NotLeaderOrFollower),
             Some(replica) => {
                 nearer = nearer_replica(world.image, world.config.node_id, &replica.partition, entry, wait);
                 let held_back = is_held_back(replica, wait.reader, &self.throttles) || nearer.is_some();
@@ -270,9 +271,11 @@ impl Replicas {
                     failed(key.1, ErrorCode::KafkaStorageError)
                 })
             }
-            Err(code) => {
+            Err(mut code) => {
                 if code == ErrorCode::CorruptMessage {
-                    tracing::error!(topic = %key.0, partition = key.1, offset = entry.offset, "damaged batch in the log");
+                    self.check_damage(key, world);
+                    // The reader will get the records from another replica.
+                    code = if self.repairs.is_withdrawn(key) { ErrorCode::KafkaStorageError } else { code };
                 }
                 let mut data = failed(key.1, code);
                 if exists {

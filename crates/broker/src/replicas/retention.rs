@@ -16,15 +16,14 @@ impl Replicas {
     pub(super) fn apply_retention(&mut self, which: impl Fn(&TopicConfig) -> bool, world: &World<'_>) {
         let of_them = self.all.iter().filter(|(_, replica)| which(&replica.topic_config));
         let mut keys: Vec<PartitionKey> = of_them.map(|(key, _)| *key).collect();
-        let unread = self.retain_later(&keys);
+        let unread = self.retain_later(&keys, world);
         keys.retain(|key| unread.binary_search(key).is_err());
         self.retain(&keys, world);
     }
 
-    /// Whether the oldest segment goes is said by its time index: logs of which it has not been read since the start wait
-    /// for that. Returns them, in their order.
-    fn retain_later(&mut self, keys: &[PartitionKey]) -> Vec<PartitionKey> {
-        let unread = |key: &PartitionKey| Some((*key, self.get(*key)?.log().cold_times(false)?));
+    /// Has a worker read the oldest segments whose age must be confirmed. Returns their logs, in order.
+    fn retain_later(&mut self, keys: &[PartitionKey], world: &World<'_>) -> Vec<PartitionKey> {
+        let unread = |key: &PartitionKey| Some((*key, self.get_mut(*key)?.log_mut().cold_retention(world.now)?));
         let (later, reads): (Vec<PartitionKey>, Vec<ColdRead>) = keys.iter().filter_map(unread).unzip();
         if !later.is_empty() {
             self.read_first(reads, Continuation::Retention(later.clone()));
@@ -51,6 +50,6 @@ impl Replicas {
         self.touched.extend(&changed);
         self.all_failed(failed, world);
         // The next segment may be as old.
-        self.retain_later(&changed);
+        self.retain_later(&changed, world);
     }
 }

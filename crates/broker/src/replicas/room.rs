@@ -139,6 +139,9 @@ impl Replicas {
         if !self.is_published || !replica.partition.is_leader() {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
+        if self.repairs.is_withdrawn(key) {
+            return Err(ErrorCode::KafkaStorageError);
+        }
         let path = &self.log_dirs[replica.dir].path;
         if !self.rooms.has_room(&*self.disk, replica.dir, path, len, world.now) {
             let error = format!("{} has no room", path.display());
@@ -217,8 +220,12 @@ impl Replicas {
         }
     }
 
-    fn leave_or_return(&mut self, key: PartitionKey, world: &World<'_>) {
-        let is_left = self.rooms.is_left(key);
+    pub(super) fn may_fetch(&self, key: PartitionKey) -> bool {
+        !self.rooms.is_left(key) && !self.repairs.is_withdrawn(key)
+    }
+
+    pub(super) fn leave_or_return(&mut self, key: PartitionKey, world: &World<'_>) {
+        let is_left = !self.may_fetch(key);
         let Some(leader) = self.get(key).and_then(Partition::followed) else { return };
         match self.fetchers.get_mut(&leader) {
             Some(fetcher) if is_left => fetcher.remove(key),
@@ -232,7 +239,7 @@ impl Replicas {
 }
 
 /// Somebody else can lead the partition.
-fn is_served_elsewhere(key: PartitionKey, world: &World<'_>) -> bool {
+pub(super) fn is_served_elsewhere(key: PartitionKey, world: &World<'_>) -> bool {
     let Some(partition) = world.image.partition(key.0, key.1) else { return false };
     let serves = |id: &i32| {
         let broker = world.image.brokers.get(id).filter(|broker| broker.is_active());

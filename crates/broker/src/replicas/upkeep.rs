@@ -1,13 +1,19 @@
 //! What is due without anybody asking: flushes in the background, checkpoints, retention, files whose time has come.
 
 use std::io;
-use std::path::PathBuf;
 
 use protocol::time::Now;
 use replication::PartitionKey;
 use storage::StorageError;
 
 use super::{FlushOf, Replicas, World};
+
+/// Recovery verifies what was not flushed. At each checkpoint the log with the most such bytes is flushed, if it has this many.
+const UNFLUSHED_BYTES_MIN: u64 = 16 << 20;
+/// It waits this long first, so that the kernel has written most of them back by itself.
+const UNFLUSHED_MS_MIN: i64 = 60_000;
+/// The checkpoints follow a deletion or truncation after this long, so that one write covers many.
+const HURRY_MS: i64 = 50;
 
 /// Something that is done again and again.
 pub(super) struct Periodic {
@@ -22,6 +28,10 @@ impl Periodic {
 
     pub fn due_ms(&self) -> i64 {
         self.due_ms
+    }
+
+    pub fn hurry(&mut self, now: Now) {
+        self.due_ms = self.due_ms.min(now.mono_ms + HURRY_MS);
     }
 
     /// Whether it is time; the next time is a period from now.
@@ -45,8 +55,6 @@ impl Replicas {
                 self.grown.insert(key);
             }
         }
-        let mut work = Vec::new();
-        let mut failed = Vec::new();
         for key in std::mem::take(&mut self.grown) {
             let Some(replica) = self.all.get_mut(&key) else { continue };
             if replica.is_flushing {
@@ -54,19 +62,26 @@ impl Replicas {
                 continue;
             }
             replica.flushed_segments = replica.partition.log().segment_count();
-            match replica.partition.log_mut().begin_flush() {
-                Ok(Some(flush)) => {
-                    replica.is_flushing = true;
-                    work.push((key, flush));
-                }
-                Ok(None) => {}
-                Err(error) => failed.push(error),
+            if let Some(work) = replica.partition.log_mut().begin_flush() {
+                (replica.is_flushing, replica.unflushed_since_ms) = (true, None);
+                self.flush(FlushOf::Partition { key, upto: work.upto }, work);
             }
         }
-        for (key, flush) in work {
-            self.flush(FlushOf::Partition { key, upto: flush.upto }, flush);
+    }
+
+    // DIFFERS: Kafka flushes a log only when it rolls, so a crash leaves up to a segment of each partition to verify. Here
+    // each log directory also flushes one large tail per checkpoint that has been unflushed for a minute.
+    fn flush_largest_tails(&mut self, now: Now) {
+        let mut largest = vec![None; self.log_dirs.len()];
+        for (key, replica) in &mut self.all {
+            let bytes = replica.partition.log().unflushed_bytes();
+            if bytes >= UNFLUSHED_BYTES_MIN
+                && now.mono_ms - *replica.unflushed_since_ms.get_or_insert(now.mono_ms) >= UNFLUSHED_MS_MIN
+            {
+                largest[replica.dir] = largest[replica.dir].max(Some((bytes, *key)));
+            }
         }
-        self.all_failed(failed, world);
+        self.grown.extend(largest.into_iter().flatten().map(|(_, key)| key));
     }
 
     pub(super) fn all_failed(&mut self, errors: Vec<StorageError>, world: &World<'_>) {
@@ -85,10 +100,16 @@ impl Replicas {
         // Nobody relies any more on what is deleted or offline.
         let Some(replica) = self.all.get_mut(&key) else { return };
         if let Err(error) = result {
+            let (dir, error) = (replica.dir, StorageError { path: replica.partition.log().dir().to_owned(), error });
             // What the kernel could not write may be lost, and a second fsync would not say so.
-            let (dir, log) = (replica.dir, replica.partition.log().dir().display());
-            let why = format!("{log} cannot be flushed: {error}");
-            return self.directory_failed(dir, &why, world);
+            if !self.confine_failure(dir, &error, world) || self.all.contains_key(&key) {
+                self.directory_failed(
+                    dir,
+                    &format!("{} cannot be flushed: {}", error.path.display(), error.error),
+                    world,
+                );
+            }
+            return;
         }
         replica.is_flushing = false;
         let had_promised = replica.partition.log().promised_end();
@@ -107,6 +128,7 @@ impl Replicas {
         if self.checkpoint.is_due(world.now) {
             self.write_checkpoints();
             self.maintain_quarantine(world);
+            self.flush_largest_tails(world.now);
             self.remove_doomed(world);
             self.reopen_replicas(world);
         }
@@ -121,19 +143,19 @@ impl Replicas {
     }
 
     fn remove_doomed(&mut self, world: &World<'_>) {
-        let (due, later) = std::mem::take(&mut self.doomed).into_iter().partition(|d| d.0 <= world.now.mono_ms);
-        self.doomed = later;
-        let due: Vec<(i64, PathBuf)> = due;
-        for (_, path) in due {
-            if let Err(error) = self.disk.remove_dir_later(&path) {
-                tracing::warn!(path = %path.display(), %error, "a deleted partition's directory cannot be removed");
+        for (_, pending) in self.doomed.extract_if(.., |(due_ms, _)| *due_ms <= world.now.mono_ms) {
+            if let Err(error) = pending.finish(&*self.disk) {
+                tracing::warn!(path = %pending.path().display(), %error, "a deleted partition's directory cannot be removed");
             }
         }
-        let mut failed = Vec::new();
+        let (mut failed, mut entries) = (Vec::new(), Vec::new());
         for replica in self.all.values_mut() {
+            entries.extend(replica.partition.log_mut().take_quarantined());
+            entries.extend(replica.future.iter_mut().flat_map(|future| future.log.take_quarantined()));
             failed.extend(replica.partition.tick(world.now).err());
             failed.extend(replica.future.as_mut().and_then(|future| future.log.poll(world.now).err()));
         }
+        self.on_quarantined(entries, world);
         self.all_failed(failed, world);
     }
 }

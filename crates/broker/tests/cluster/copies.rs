@@ -9,7 +9,7 @@ impl Cluster {
         disk.remove_dir_all(partition).expect("memory");
         disk.create_dir_all(partition).expect("memory");
         for path in copy.paths().iter().filter(|path| path.starts_with(partition)) {
-            let file = disk.open(path, storage::OpenMode::Truncate).expect("memory");
+            let file = disk.open(path, storage::OpenMode::Truncate(storage::disposal::TEST_PERMIT)).expect("memory");
             let bytes = copy.read(path).expect("memory");
             file.write_at(&mut [std::io::IoSlice::new(&bytes)], 0).expect("memory");
         }

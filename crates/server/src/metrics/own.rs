@@ -51,6 +51,11 @@ fn broker(page: &mut Page, broker: &BrokerStatus) {
     let help = "Directories of log.dirs that get no new replicas.";
     page.gauge("zwirn_log_directories_cordoned", help, broker.cordoned_dirs);
     page.gauge("zwirn_partitions_without_leader", "Replicas on this broker whose partition has no leader.", offline);
+    page.gauge(
+        "zwirn_damaged_replicas",
+        "Replicas on this broker that are damaged and not repaired yet.",
+        broker.damaged_replicas,
+    );
     directories(page, &broker.dirs);
     cleaner(page, &broker.cleaner);
     quarantine(page, &broker.quarantine);

@@ -114,7 +114,7 @@ impl Terms {
     }
 }
 
-fn control_type(mut records: RecordIter<'_>) -> Result<Option<ControlRecordType>, RecordError> {
+pub(super) fn control_type(mut records: RecordIter<'_>) -> Result<Option<ControlRecordType>, RecordError> {
     match records.next().transpose()? {
         // A kind of a later version says nothing of transactions.
         Some(record) => {

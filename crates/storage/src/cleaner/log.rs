@@ -10,8 +10,9 @@ use protocol::time::Now;
 use super::filter::{LastOfProducer, Terms};
 use super::work::{CleanLimits, CleanWork, Rewritten, Source};
 use crate::Log;
+use crate::disposal::{self, SideFiles};
 use crate::log::StorageError;
-use crate::segment::{CLEANED, FILE_SUFFIXES, SWAP, Segment, file_name};
+use crate::segment::{Segment, TimeSource, file_name};
 
 /// What of a log could be compacted now.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -25,12 +26,6 @@ pub struct Cleanable {
     pub ratio: f64,
     /// Something has waited for `max.compaction.lag.ms`, or more than `min.cleanable.dirty.ratio` is dirty.
     pub is_due: bool,
-}
-
-impl Cleanable {
-    pub fn first_dirty(&self) -> i64 {
-        self.first_dirty
-    }
 }
 
 impl Log {
@@ -47,6 +42,10 @@ impl Log {
     /// Nothing of the active segment, of what is not decided yet, or of what `min.compaction.lag.ms` protects is
     /// cleaned. `None` if there is nothing that could be.
     pub fn cleanable(&mut self, last_stable_offset: i64, now: Now) -> Result<Option<Cleanable>, StorageError> {
+        // Compaction would erase the signs of the damage, and may rely on records that are wrong.
+        if self.damage.is_some() {
+            return Ok(None);
+        }
         let end = self.next_offset;
         // A checkpoint that is older than a truncation or newer than the log says nothing.
         let known = self.cleaned_upto.filter(|offset| (self.log_start..=end).contains(offset));
@@ -119,12 +118,14 @@ impl Log {
     /// A pass over what [`Log::cleanable`] found. A pass that is under way already ends.
     pub fn begin_cleaning(&mut self, what: &Cleanable, limits: CleanLimits, now: Now) -> CleanWork {
         self.cancel_cleaning();
+        self.cleaned_upto = Some(what.first_dirty);
         let last = |(id, entry): (&i64, &crate::ProducerEntry)| {
             let data_offset = entry.batches.back().map(|batch| batch.last_offset).filter(|offset| *offset >= 0);
             (*id, LastOfProducer { data_offset, epoch: entry.epoch })
         };
         let cancelled = Arc::default();
         self.cleaning = Some(Arc::clone(&cancelled));
+        let source = |(base, segment): (&i64, &Segment)| Source { base: *base, size: segment.size };
         let sources = self.segments.range(..what.first_uncleanable);
         CleanWork {
             disk: self.disk.clone(),
@@ -138,8 +139,8 @@ impl Log {
                 delete_retention_ms: self.config.delete_retention_ms,
             },
             first_dirty: what.first_dirty,
-            sources: sources.map(|(base, segment)| Source { base: *base, size: segment.size }).collect(),
-            later: self.segments.range(what.first_uncleanable..).map(|(base, _)| *base).collect(),
+            sources: sources.map(source).collect(),
+            later: self.segments.range(what.first_uncleanable..).map(source).collect(),
             cancelled,
             has_swapped: false,
             stats: super::CleanStats::default(),
@@ -165,9 +166,6 @@ impl Log {
 
     /// Puts a group's new segment in the place of the old ones; `false` if the log has changed meanwhile, and the pass
     /// has to end.
-    ///
-    /// The names change in Kafka's order. `.swap` says that the new segment is whole: whoever finds it removes what it
-    /// stands for and finishes the exchange. Until all of its files are called that, `.cleaned` says that it is to go.
     pub fn swap_in(&mut self, work: &mut CleanWork, new: &Rewritten, now: Now) -> Result<bool, StorageError> {
         let (Some(base), true) = (new.old.first().copied(), self.is_cleaned_by(work)) else {
             work.forget(new);
@@ -175,25 +173,24 @@ impl Log {
         };
         let dir = self.dir.clone();
         let failed = |error| StorageError { path: dir.clone(), error };
-        self.rename_files(base, CLEANED, SWAP)?;
+        let pending = disposal::replace_segments(&*self.disk, &dir, &new.old).map_err(failed)?;
         let due_ms = now.mono_ms + self.config.file_delete_delay_ms;
+        self.doomed.extend(pending.into_iter().map(|file| (due_ms, file)));
         let (mut created_ms, mut modified_ms) = (now.wall_ms, now.wall_ms);
         for old in &new.old {
-            let Some(mut segment) = self.segments.remove(old) else { continue };
+            let Some(segment) = self.segments.remove(old) else { continue };
             (created_ms, modified_ms) = (segment.created_ms, segment.modified_ms);
             self.size -= u64::from(segment.size);
-            let marked = segment.mark_deleted(&dir).map_err(failed)?;
-            self.doomed.extend(marked.into_iter().map(|path| (due_ms, path)));
             // What such a snapshot says is in a later one, or follows from the batches.
             let snapshot = dir.join(file_name(*old, "snapshot"));
             if *old != base {
-                self.disk.remove_file_later(&snapshot).map_err(failed)?;
+                self.disk.remove_side_file_later(&snapshot).map_err(failed)?;
             }
         }
-        self.rename_files(base, SWAP, "")?;
         let mut segment = Segment::open(&self.disk, &dir, base, new.size, &self.config, created_ms).map_err(failed)?;
         // What is left is as old as it was.
         segment.modified_ms = modified_ms;
+        (segment.max_timestamp, segment.time_source) = (new.max_timestamp, TimeSource::Batches);
         self.disk.set_modified(&dir.join(file_name(base, "log")), modified_ms).map_err(failed)?;
         self.size += u64::from(segment.size);
         self.snapshot_bytes = self.snapshot_bytes.min(self.size);
@@ -201,15 +198,6 @@ impl Log {
         work.has_swapped = true;
         self.check();
         Ok(true)
-    }
-
-    fn rename_files(&self, base: i64, from: &str, to: &str) -> Result<(), StorageError> {
-        for suffix in FILE_SUFFIXES {
-            let name = file_name(base, suffix);
-            let path = self.dir.join(format!("{name}{from}"));
-            self.disk.rename_later(&path, &self.dir.join(format!("{name}{to}"))).map_err(|e| self.failed(e))?;
-        }
-        Ok(())
     }
 
     /// A pass has finished; `false` if the log has changed meanwhile.

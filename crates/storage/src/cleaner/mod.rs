@@ -10,6 +10,7 @@
 //! Names of files are Kafka's, so that either of us finishes what the other was killed at: `.cleaned` is half made and
 //! goes, `.swap` is whole and takes the place of what it was made from.
 
+mod aborts;
 mod filter;
 mod log;
 mod map;

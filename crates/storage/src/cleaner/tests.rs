@@ -11,6 +11,7 @@ use protocol::time::Now;
 
 use super::{CleanLimits, CleanStep};
 use crate::disk::{DirEntry, Disk, DiskFile, DiskRef, FileRef, OpenMode};
+use crate::disposal::Permit;
 use crate::mem::MemDisk;
 use crate::{AppendOrigin, Evidence, Log, LogConfig, OpenOptions};
 
@@ -287,7 +288,7 @@ fn a_log_that_is_cut_meanwhile_keeps_what_it_has() {
     let found = log.cleanable(end, at(0)).expect("readable").expect("dirty");
     let mut work = log.begin_cleaning(&found, LIMITS, at(0));
     let CleanStep::Rewritten(new) = work.run(&mut |_| {}).expect("memory") else { panic!("no group") };
-    log.truncate_to(100, at(0)).expect("memory");
+    log.truncate_to(100, crate::quarantine::Reason::Diverged, at(0)).expect("memory");
     let before = records(&mut log);
     assert!(!log.swap_in(&mut work, &new, at(0)).expect("memory"));
     assert!(matches!(work.run(&mut |_| {}).expect("memory"), CleanStep::Cancelled));
@@ -311,7 +312,7 @@ fn spend(left: &AtomicI64) -> io::Result<()> {
 
 impl Disk for Fuse {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<FileRef> {
-        if matches!(mode, OpenMode::Create | OpenMode::Truncate) {
+        if matches!(mode, OpenMode::Create | OpenMode::Truncate(_)) {
             spend(&self.left)?;
         }
         Ok(Arc::new(FuseFile(self.disk.open(path, mode)?, self.left.clone())))
@@ -325,15 +326,15 @@ impl Disk for Fuse {
     fn exists(&self, path: &Path) -> bool {
         self.disk.exists(path)
     }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+    fn rename(&self, from: &Path, to: &Path, _: Permit) -> io::Result<()> {
         spend(&self.left)?;
         self.disk.rename(from, to)
     }
-    fn remove_file(&self, path: &Path) -> io::Result<()> {
+    fn remove_file(&self, path: &Path, _: Permit) -> io::Result<()> {
         spend(&self.left)?;
         self.disk.remove_file(path)
     }
-    fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
+    fn remove_dir_all(&self, path: &Path, _: Permit) -> io::Result<()> {
         self.disk.remove_dir_all(path)
     }
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
@@ -367,9 +368,9 @@ impl DiskFile for FuseFile {
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64, permit: Permit) -> io::Result<()> {
         spend(&self.1)?;
-        self.0.set_len(len)
+        self.0.set_len(len, permit)
     }
     fn sync(&self) -> io::Result<()> {
         self.0.sync()
@@ -404,6 +405,9 @@ fn a_process_that_dies_at_any_step_leaves_a_log_that_is_whole() {
             disk.read_dir(Path::new(DIR)).expect("memory").into_iter().map(|entry| entry.name).collect();
         let is_temporary = |name: &String| [".cleaned", ".swap", ".deleted"].iter().any(|s| name.ends_with(s));
         assert!(!names.iter().any(is_temporary), "killed at step {step}: {names:?}");
+        // Without a recovery point, the gaps could also be the work of the power failure.
+        assert!(log.damage().is_none() || evidence == Evidence::Unknown, "killed at step {step}");
+        log.clear_damage().expect("memory");
         while clean(&mut log, at(0)).expect("clean") {}
         assert_eq!(latest(&records(&mut log)), before, "cleaned again after step {step}");
         assert_eq!(records(&mut log).len(), 17);

@@ -15,6 +15,8 @@ use super::reader::SegmentReader;
 use super::transactions::Transactions;
 use crate::LogConfig;
 use crate::disk::{DiskRef, OpenMode};
+use crate::disposal::SideFiles;
+use crate::index::Stamp;
 use crate::segment::{CLEANED, FILE_SUFFIXES, Segment, file_name};
 use crate::txn_index::{self, AbortedTxn};
 
@@ -54,6 +56,7 @@ pub enum CleanStep {
 pub struct Rewritten {
     pub(super) old: Vec<i64>,
     pub(super) size: u64,
+    pub(super) max_timestamp: Option<Stamp>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -71,8 +74,8 @@ pub struct CleanWork {
     pub(super) first_dirty: i64,
     /// The segments that may be cleaned.
     pub(super) sources: Vec<Source>,
-    /// Those behind them: their indexes may name transactions that began before.
-    pub(super) later: Vec<i64>,
+    /// The segments behind them, in which transactions may end that began before.
+    pub(super) later: Vec<Source>,
     pub(super) cancelled: Arc<AtomicBool>,
     /// Names in the directory changed since it was last synced.
     pub(super) has_swapped: bool,
@@ -137,13 +140,13 @@ impl CleanWork {
             return Ok(CleanStep::Finished { end_offset: pass.map.latest_offset + 1 });
         };
         let old: Vec<i64> = group.iter().map(|source| source.base).collect();
-        let size = self.rewrite(pass, pace)?;
+        let (size, max_timestamp) = self.rewrite(pass, pace)?;
         pass.groups.pop_front();
-        Ok(CleanStep::Rewritten(Rewritten { old, size }))
+        Ok(CleanStep::Rewritten(Rewritten { old, size, max_timestamp }))
     }
 
     fn read_dirty_section(&mut self, pace: &mut dyn FnMut(u64)) -> io::Result<Pass> {
-        let aborted = self.aborted_transactions()?;
+        let aborted = self.aborted_transactions(pace)?;
         let (from, end) = (self.first_dirty, self.terms.upper_bound);
         // DIFFERS: when the map was full in the middle of a segment, Kafka's next pass takes producers for aborted whose
         // transaction had ended before that place, and does not index what they have written since: earlier records of
@@ -156,8 +159,13 @@ impl CleanWork {
         let dirty: Vec<Source> = self.sources.get(first..).unwrap_or_default().to_vec();
         let mut scratch = Scratch::default();
         let mut is_full = false;
+        let lag_ms = self.config.min_compaction_lag_ms;
+        let young_after_ms = if lag_ms > 0 { self.terms.now_ms.saturating_sub(lag_ms) } else { i64::MAX };
         for (i, source) in dirty.iter().enumerate() {
             self.each_batch(source, pace, &mut |batch| {
+                if batch.header.max_timestamp > young_after_ms {
+                    return Err(io::Error::other("a time index hides records that min.compaction.lag.ms protects"));
+                }
                 is_full =
                     filter::index(batch, from, &mut map, &mut transactions, &mut scratch).map_err(io::Error::other)?;
                 Ok(!is_full)
@@ -179,17 +187,6 @@ impl CleanWork {
         Ok(Pass { map, transactions: Transactions::new(aborted), groups })
     }
 
-    /// Transactions that were aborted in the part of the log that is read. Indexes of later segments may grow while
-    /// they are read: what they gain begins beyond it.
-    fn aborted_transactions(&self) -> io::Result<Vec<AbortedTxn>> {
-        let mut found = Vec::new();
-        for base in self.sources.iter().map(|source| source.base).chain(self.later.iter().copied()) {
-            let entries = txn_index::read(&*self.disk, &self.dir.join(file_name(base, "txnindex")))?;
-            found.extend(entries.into_iter().filter(|txn| txn.first_offset < self.terms.upper_bound));
-        }
-        Ok(found)
-    }
-
     /// Calls `each` for the batches of a segment until it says `false`. One that is damaged is an error: nothing is
     /// made of it, and nothing is thrown away for it.
     fn each_batch(
@@ -200,6 +197,8 @@ impl CleanWork {
     ) -> io::Result<()> {
         let path = self.dir.join(file_name(source.base, "log"));
         let mut reader = SegmentReader::open(&self.disk, path, source.size, self.limits.io_bytes)?;
+        let mut bases = self.sources.iter().chain(&self.later).map(|other| other.base);
+        let mut offsets = source.base..bases.find(|base| *base > source.base).unwrap_or(i64::MAX);
         while let Some(piece) = reader.next_piece()? {
             if self.cancelled.load(Ordering::Relaxed) {
                 return Err(io::ErrorKind::Interrupted.into());
@@ -208,6 +207,15 @@ impl CleanWork {
             pace(piece.len() as u64);
             for batch in Batches::new(piece) {
                 let batch = batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(io::Error::other)?;
+                // With a damaged base offset an old value would pass for the latest of its key.
+                if batch.header.base_offset < offsets.start || batch.header.next_offset() > offsets.end {
+                    let name = file_name(source.base, "log");
+                    return Err(io::Error::other(format!(
+                        "{name} has offsets out of order at {}",
+                        batch.header.base_offset
+                    )));
+                }
+                offsets.start = batch.header.next_offset();
                 if !each(&batch)? {
                     return Ok(());
                 }
@@ -246,11 +254,11 @@ impl CleanWork {
         Ok(groups)
     }
 
-    /// Writes what stays of the first group as `.cleaned`, all of it on disk, and returns its size.
-    fn rewrite(&mut self, pass: &mut Pass, pace: &mut dyn FnMut(u64)) -> io::Result<u64> {
+    /// Writes what stays of the first group as `.cleaned`, all of it on disk, and returns its size and largest timestamp.
+    fn rewrite(&mut self, pass: &mut Pass, pace: &mut dyn FnMut(u64)) -> io::Result<(u64, Option<Stamp>)> {
         let Pass { map, transactions, groups } = pass;
         let Some((group, base)) = groups.front().and_then(|group| Some((group, group.first()?.base))) else {
-            return Ok(0);
+            return Ok((0, None));
         };
         self.discard(base);
         let mut output = Output::create(self, base)?;
@@ -273,7 +281,7 @@ impl CleanWork {
         let written = output.finish()?;
         self.stats.bytes_written += written;
         self.stats.keyless += keyless;
-        Ok(written)
+        Ok((written, output.segment.max_timestamp))
     }
 
     /// Removes what a run has written, because its log is no more.
@@ -286,7 +294,7 @@ impl CleanWork {
         for suffix in FILE_SUFFIXES {
             let path = self.dir.join(file_name(base, suffix) + CLEANED);
             if self.disk.exists(&path) {
-                let _ = self.disk.remove_file(&path);
+                let _ = self.disk.remove_side_file(&path);
             }
         }
     }
@@ -347,7 +355,7 @@ impl Output {
         Ok(())
     }
 
-    fn finish(mut self) -> io::Result<u64> {
+    fn finish(&mut self) -> io::Result<u64> {
         self.write()?;
         self.segment.seal()?;
         for suffix in FILE_SUFFIXES {

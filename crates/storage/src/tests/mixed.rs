@@ -66,7 +66,7 @@ fn a_log_of_old_messages_is_opened_whole_and_goes_on() {
             log.close().expect("memory");
             let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
             assert_eq!(read_all(&mut log), written);
-            log.truncate_to(109, NOW).expect("memory");
+            log.truncate_to(109, Reason::Diverged, NOW).expect("memory");
             assert!(log.end_offset() <= 109, "a message goes as a whole");
         }
     }
@@ -97,8 +97,26 @@ fn a_clean_stop_keeps_what_cannot_be_read() {
         now: NOW,
     };
     let opened = Log::open(std::sync::Arc::new(disk.clone()), Path::new(DIR), LogConfig::default(), &options);
-    assert!(opened.is_err());
-    assert_eq!(disk.read(&path).expect("memory"), bytes);
+    let mut log = opened.expect("the readable part is served");
+    assert!(log.has_lost_records() && log.end_offset() == 1);
+    assert_eq!(disk.read(&log.take_quarantined()[0].path()).expect("memory"), later);
+}
+
+/// The recent record lies in the middle, so neither the shortened index nor the segment's last batches reveal it.
+#[test]
+fn retention_reads_the_batches_before_it_believes_a_time_index() {
+    let config =
+        LogConfig { retention_ms: DAY_MS, index_interval_bytes: 0, segment_ms: i64::MAX, ..LogConfig::default() };
+    let (disk, mut log) = empty(&config);
+    for timestamp in [5, 6, NOW.wall_ms, 2, 1] {
+        log.append_as_leader(&mut timed(&[timestamp]), 0, CLIENT, NOW).expect("memory");
+    }
+    log.roll(5, NOW).and_then(|()| log.close()).expect("memory");
+    let name = "00000000000000000000.timeindex";
+    put(&disk, name, &disk.read(&Path::new(DIR).join(name)).expect("memory")[..12]);
+    let mut log = open(&disk, &config, Evidence::CleanShutdown);
+    assert!(!log.apply_retention(5, NOW).expect("memory"));
+    assert!(log.apply_retention(5, later(DAY_MS + 1)).expect("memory"));
 }
 
 #[test]

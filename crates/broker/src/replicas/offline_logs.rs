@@ -1,0 +1,170 @@
+//! Single replicas that are offline while their log directory works. Their files stay untouched.
+//!
+//! DIFFERS: Kafka takes the whole log directory offline for a missing or unreadable file, and stops if it is the only one.
+//! Here only that replica goes offline, and the controller is told that it is lost.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use chronicle::What;
+use metadata::image::{self, DIRECTORY_LOST};
+use protocol::wire::Uuid;
+use replication::PartitionKey;
+use storage::disposal::{self, Deletion};
+use storage::{DirKind, StorageError};
+
+use super::repair::can_report_lost;
+use super::room::is_served_elsewhere;
+use super::{Outcome, Replicas, World, random_uuid};
+
+const REMEDY: &str = "Fix the file and restart this node. If another replica is in sync, you can move the partition's directory away instead";
+
+/// A log that cannot be used until the node restarts.
+pub(super) struct OfflineLog {
+    /// Index into the node's log directories.
+    pub dir: usize,
+    pub path: PathBuf,
+    /// It is known only if the log was open before.
+    pub topic_id: Option<Uuid>,
+    pub is_future: bool,
+    /// The checkpoints keep these two for the next start.
+    pub log_start: i64,
+    pub recovery_point: i64,
+}
+
+impl Replicas {
+    /// Confines an error to the partition whose file it concerns, and returns whether that was possible.
+    pub(super) fn confine_failure(&mut self, dir: usize, error: &StorageError, world: &World<'_>) -> bool {
+        let name = error.path.strip_prefix(&self.log_dirs[dir].path).ok().and_then(|below| below.iter().next());
+        let Some((topic, partition, kind)) = name.and_then(|name| storage::parse_partition_dir(name.to_str()?)) else {
+            return false;
+        };
+        if !storage::concerns_one_file(&error.error) || !self.log_dirs[dir].is_healthy() {
+            return false;
+        }
+        let key = world.image.partition_key(&topic, partition);
+        match (key.and_then(|key| Some((key, self.all.get_mut(&key)?))), kind) {
+            (Some((key, replica)), DirKind::Replica | DirKind::Future) if replica.dir == dir => {
+                if replica.partition.log_mut().forget_missing_segments() {
+                    self.check_damage(key, world);
+                } else if can_report_lost(world) || !is_served_elsewhere(key, world) {
+                    self.take_offline(key, error, world);
+                } else {
+                    // Only the end of this broker makes the controller elect another replica.
+                    return false;
+                }
+            }
+            (Some((key, _)), DirKind::Future) => {
+                tracing::error!(topic, partition, %error, "the copy in another log directory has failed");
+                self.cancel_move(key, world);
+            }
+            _ => tracing::error!(topic, partition, %error, "the files of a log that is not in use cannot be changed"),
+        }
+        true
+    }
+
+    fn take_offline(&mut self, key: PartitionKey, error: &StorageError, world: &World<'_>) {
+        let Some(mut replica) = self.detach_replica(key) else { return };
+        replica.partition.log_mut().cancel_cleaning();
+        let log = replica.partition.log();
+        let offline = OfflineLog {
+            dir: replica.dir,
+            path: log.dir().to_owned(),
+            topic_id: Some(key.0),
+            is_future: false,
+            log_start: log.log_start_offset(),
+            recovery_point: log.recovery_point(),
+        };
+        self.add_offline_log((replica.partition.topic.clone(), key.1), offline, error);
+        self.apply_partitions([key], world);
+    }
+
+    pub(super) fn add_offline_log(&mut self, name: (String, i32), log: OfflineLog, error: &StorageError) {
+        self.report_offline(&name.0, name.1, &format_args!("{error}. {REMEDY}"));
+        self.log_dirs[log.dir].on_records_lost();
+        self.offline.logs.insert(name, log);
+    }
+
+    fn report_offline(&mut self, topic: &str, partition: i32, error: &dyn fmt::Display) {
+        tracing::error!(topic, partition, %error, "the replica is offline, and its files are untouched");
+        let (topic, error) = (topic.to_owned(), error.to_string());
+        self.outcomes.push(Outcome::Noted(What::ReplicaOffline { topic, partition, error }));
+    }
+
+    /// Whether a replica without an open log must stay offline instead of starting with an empty one.
+    pub(super) fn hold_offline(
+        &mut self,
+        key: PartitionKey,
+        topic: &str,
+        state: &image::Partition,
+        world: &World<'_>,
+    ) -> bool {
+        let is_found = self.has_found(key, topic, state, world);
+        match self.offline.logs.get(&(topic.to_owned(), key.1)) {
+            Some(log) if !(log.is_future && is_found) => {}
+            _ if is_found => return false,
+            _ => {
+                let Some(doubt) = self.doubt_about_absence(key, topic, state, world) else { return false };
+                if !self.offline.replicas.contains(&key) {
+                    self.report_offline(topic, key.1, &doubt);
+                }
+            }
+        }
+        if can_report_lost(world) && state.directory_of(world.config.node_id) != Some(DIRECTORY_LOST) {
+            self.assignments.want(key, DIRECTORY_LOST);
+        }
+        true
+    }
+
+    /// Why the log of a replica that was not found at the start may exist after all.
+    fn doubt_about_absence(
+        &self,
+        key: PartitionKey,
+        topic: &str,
+        state: &image::Partition,
+        world: &World<'_>,
+    ) -> Option<String> {
+        let local = world.config.node_id;
+        let can_copy = is_served_elsewhere(key, world) && !state.isr.contains(&local);
+        if can_copy || (self.was_published && !self.offline.replicas.contains(&key)) {
+            return None;
+        }
+        // After a crash such a log may be that of a deleted topic, whose directory was not renamed in time.
+        let mut namesakes = self.unclaimed.get(&(topic.to_owned(), key.1)).into_iter().flatten();
+        if let Some(found) = namesakes.find(|found| found.log.size_bytes() > 0 && self.log_dirs[found.dir].was_clean) {
+            return Some(format!(
+                "{}/partition.metadata does not name the topic's id {}. Correct the file or move the directory away, then restart this node",
+                found.log.dir().display(),
+                key.0
+            ));
+        }
+        let mark = self.log_dirs.iter().find_map(|dir| dir.unconfirmed_mark())?;
+        let assigned = state.directory_of(local);
+        let was_here = self.log_dirs.iter().any(|dir| assigned == Some(dir.id));
+        let is_new = state.partition_epoch == 0 && assigned.is_none_or(|id| id.is_reserved());
+        (!was_here && !is_new).then(|| {
+            format!(
+                "its log may be on a disk that is not mounted. Mount the disk, or delete {} to start with an empty log, then restart this node",
+                mark.display()
+            )
+        })
+    }
+
+    /// Frees the names of offline logs that the metadata no longer assigns to this broker.
+    pub(super) fn release_offline_logs(&mut self, is_deleted: &dyn Fn(&str) -> bool, world: &World<'_>) {
+        let is_released = |(topic, partition): &(String, i32), _: &mut OfflineLog| {
+            let state =
+                world.image.partition_key(topic, *partition).and_then(|key| world.image.partition(key.0, key.1));
+            is_deleted(topic) || state.is_none_or(|state| !state.replicas.contains(&world.config.node_id))
+        };
+        for (_, log) in self.offline.logs.extract_if(.., is_released).collect::<Vec<_>>() {
+            if log.topic_id.is_some_and(|id| !world.image.topics.contains_key(&id)) {
+                let pending =
+                    disposal::delete_log(&*self.disk, &log.path, Deletion::TopicDeleted, random_uuid(&mut self.rng));
+                self.doomed.extend(pending.ok().map(|pending| (world.now.mono_ms, pending)));
+            } else {
+                self.set_dir_aside(&log.path, "the log was offline and is no longer assigned to this broker");
+            }
+        }
+    }
+}

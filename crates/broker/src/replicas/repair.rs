@@ -1,0 +1,221 @@
+//! Replicas whose logs are damaged or incomplete (rule 22), and truncations that wait for the quarantine.
+//!
+//! DIFFERS: Kafka keeps a damaged replica in the ISR and lets it lead. Here it withdraws if another replica is in sync, moves
+//! its log to the quarantine from the damaged segment on, and copies those records again. Otherwise it serves what it has.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use chronicle::What;
+use metadata::image::DIRECTORY_LOST;
+use replication::PartitionKey;
+use storage::StorageError;
+use storage::quarantine::Reason;
+
+use super::room::is_served_elsewhere;
+use super::{FlushOf, Outcome, Replicas, World};
+
+const POLL_MS: i64 = 1_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// No other replica is in sync, so this one works as usual.
+    Serving,
+    /// The replica neither serves nor fetches, and is reported to the controller as lost.
+    Withdrawn,
+    /// The log was cut and the replica fetches. A controller of Apache Kafka may have left it in the ELR; it then stays lost
+    /// until it has caught up, so that it cannot be elected with a short log.
+    Refilling { is_lost: bool },
+}
+
+/// Invariant: a log is cut for a repair only while the committed metadata rules out its election and a leader has answered.
+#[derive(Default)]
+pub(super) struct Repairs {
+    stages: BTreeMap<PartitionKey, Stage>,
+    due_ms: i64,
+}
+
+impl Repairs {
+    pub fn len(&self) -> usize {
+        self.stages.len()
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        if self.stages.is_empty() { i64::MAX } else { self.due_ms }
+    }
+
+    pub fn is_withdrawn(&self, key: PartitionKey) -> bool {
+        self.stages.get(&key) == Some(&Stage::Withdrawn)
+    }
+
+    pub fn is_lost(&self, key: PartitionKey) -> bool {
+        matches!(self.stages.get(&key), Some(Stage::Withdrawn | Stage::Refilling { is_lost: true }))
+    }
+
+    pub fn forget(&mut self, key: PartitionKey) {
+        self.stages.remove(&key);
+    }
+}
+
+impl Replicas {
+    /// Begins or advances the repair of a replica, if its log knows of damage.
+    pub(super) fn check_damage(&mut self, key: PartitionKey, world: &World<'_>) {
+        let Some(replica) = self.all.get_mut(&key) else { return };
+        let Some(damage) = replica.partition.log().damage() else { return };
+        if replica.reported_damage.replace(damage.from) != Some(damage.from) {
+            let (topic, partition, problem) = (replica.partition.topic.clone(), key.1, damage.problem.clone());
+            tracing::error!(
+                topic,
+                partition,
+                problem,
+                "the replica is damaged; it copies the records again if another replica is in sync, and otherwise serves what it has"
+            );
+            self.outcomes.push(Outcome::Noted(What::ReplicaDamaged { topic, partition, problem }));
+        }
+        if self.repairs.stages.is_empty() {
+            self.repairs.due_ms = world.now.mono_ms + POLL_MS;
+        }
+        self.repairs.stages.entry(key).or_insert(Stage::Serving);
+        self.advance_repair(key, world);
+    }
+
+    /// A fetch has brought the replica up to the leader's high watermark.
+    pub(super) fn on_caught_up(&mut self, key: PartitionKey) {
+        if let Some(Stage::Refilling { is_lost: is_lost @ true }) = self.repairs.stages.get_mut(&key) {
+            *is_lost = false;
+            self.tell_directory(key);
+        }
+    }
+
+    pub(super) fn poll_repairs(&mut self, world: &World<'_>) {
+        if world.now.mono_ms >= self.repairs.next_deadline() {
+            self.repairs.due_ms = world.now.mono_ms + POLL_MS;
+            for key in self.repairs.stages.keys().copied().collect::<Vec<_>>() {
+                self.advance_repair(key, world);
+                self.accept_if_sole(key, world);
+            }
+        }
+    }
+
+    fn advance_repair(&mut self, key: PartitionKey, world: &World<'_>) {
+        let (Some(&stage), Some(partition)) = (self.repairs.stages.get(&key), self.get(key)) else { return };
+        let is_in_sync = partition.state().isr.contains(&world.config.node_id);
+        // Before metadata.version 3.7 a replica cannot leave the ISR by itself.
+        let can_withdraw = (can_report_lost(world) || !is_in_sync) && is_served_elsewhere(key, world);
+        let log = partition.log();
+        match stage {
+            Stage::Refilling { is_lost: false } if is_in_sync => {
+                tracing::info!(topic = %partition.topic, partition = key.1, "the replica is repaired");
+                self.all.entry(key).and_modify(|replica| replica.reported_damage = None);
+                self.end_repair(key, world);
+            }
+            Stage::Refilling { .. } => {}
+            _ if log.damage().is_none_or(|damage| damage.until <= log.log_start_offset()) => {
+                self.end_repair(key, world)
+            }
+            Stage::Serving if can_withdraw => {
+                self.cancel_move(key, world);
+                self.set_stage(key, Some(Stage::Withdrawn), world);
+                self.advance_repair(key, world);
+            }
+            Stage::Withdrawn if !can_withdraw => self.set_stage(key, Some(Stage::Serving), world),
+            Stage::Withdrawn if is_out_of_elections(key, world) => {
+                if let Some(leader) = partition.followed() {
+                    self.ask_offset(leader, key, false, world);
+                }
+            }
+            Stage::Serving | Stage::Withdrawn => {}
+        }
+    }
+
+    /// A partition with one replica has nothing to repair it from.
+    pub(super) fn accept_if_sole(&mut self, key: PartitionKey, world: &World<'_>) {
+        let is_sole = self.get(key).is_some_and(|partition| partition.state().replicas.len() == 1);
+        if is_sole && self.repairs.stages.contains_key(&key) {
+            self.end_repair(key, world);
+        }
+    }
+
+    fn end_repair(&mut self, key: PartitionKey, world: &World<'_>) {
+        let failure = self.get_mut(key).and_then(|partition| partition.clear_damage().err());
+        self.failures.extend(failure);
+        self.set_stage(key, None, world);
+    }
+
+    fn set_stage(&mut self, key: PartitionKey, stage: Option<Stage>, world: &World<'_>) {
+        self.repairs.forget(key);
+        self.repairs.stages.extend(stage.map(|stage| (key, stage)));
+        self.leave_or_return(key, world);
+        self.touched.insert(key);
+        if can_report_lost(world) {
+            self.tell_directory(key);
+        }
+    }
+
+    /// The leader of a withdrawn replica has said where its log starts.
+    pub(super) fn cut_damage(&mut self, key: PartitionKey, leader_start: i64, world: &World<'_>) {
+        let Some(log) = self.get(key).map(|partition| partition.log()) else { return };
+        let Some(damage) = log.damage().filter(|_| is_out_of_elections(key, world)) else { return };
+        if damage.until <= leader_start {
+            // The damaged records are deleted anyway, and the next fetch moves the log start past them.
+            return self.end_repair(key, world);
+        }
+        let from = damage.from.max(log.log_start_offset());
+        if self.truncate(key, from, Reason::Damaged, world) {
+            let is_lost = world.image.partition(key.0, key.1).is_some_and(|p| p.elr.contains(&world.config.node_id));
+            self.set_stage(key, Some(Stage::Refilling { is_lost }), world);
+        }
+    }
+
+    /// Truncates a follower's log, and returns whether that is done. If a worker has to fill the quarantine first, the
+    /// follower asks its leader again afterwards, and the answer leads here once more.
+    pub(super) fn truncate(&mut self, key: PartitionKey, offset: i64, reason: Reason, world: &World<'_>) -> bool {
+        let Some(replica) = self.all.get_mut(&key).filter(|replica| !replica.is_quarantining) else { return false };
+        let was_flushed = offset < replica.partition.log().recovery_point();
+        let result = match replica.partition.log_mut().prepare_truncation(offset, reason, world.now) {
+            Ok(Some(work)) => {
+                replica.is_quarantining = true;
+                self.flush(FlushOf::Quarantine(key), work);
+                return false;
+            }
+            Ok(None) => replica.partition.truncate_to(offset, reason, world.now),
+            Err(error) => Err(error),
+        };
+        let entries = replica.partition.log_mut().take_quarantined();
+        self.on_quarantined(entries, world);
+        self.touched.insert(key);
+        if was_flushed {
+            // The recovery point on disk is too high now.
+            self.checkpoint.hurry(world.now);
+        }
+        result.map_err(|error| self.failures.push(error)).is_ok()
+    }
+
+    pub(super) fn on_truncation_prepared(&mut self, key: PartitionKey, result: io::Result<()>, world: &World<'_>) {
+        let Some(replica) = self.all.get_mut(&key).filter(|_| self.is_published) else { return };
+        replica.is_quarantining = false;
+        let log = replica.partition.log_mut();
+        match result {
+            Ok(()) => self.leave_or_return(key, world),
+            // Retention or compaction may have removed a segment meanwhile. The follower tries again after its backoff.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                if !log.forget_missing_segments() {
+                    return;
+                }
+            }
+            Err(error) => return self.failures.push(StorageError { path: log.dir().to_owned(), error }),
+        }
+        self.check_damage(key, world);
+    }
+}
+
+pub(super) fn can_report_lost(world: &World<'_>) -> bool {
+    world.image.metadata_version().has_directories()
+}
+
+fn is_out_of_elections(key: PartitionKey, world: &World<'_>) -> bool {
+    let local = world.config.node_id;
+    world.image.partition(key.0, key.1).is_some_and(|state| {
+        !state.isr.contains(&local) && (!can_report_lost(world) || state.directory_of(local) == Some(DIRECTORY_LOST))
+    })
+}

@@ -1,0 +1,74 @@
+//! Finds the aborted transactions of a pass in the batches themselves.
+//!
+//! DIFFERS: Kafka's cleaner takes aborted transactions from the `.txnindex` files. If one is missing, an aborted value replaces
+//! the committed value of its key; if one is wrong, committed records are dropped. Here the markers in the log decide.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::Ordering;
+
+use protocol::records::{Batch, ControlRecordType, RecordError, Scratch};
+
+use super::filter::control_type;
+use super::work::CleanWork;
+use crate::disk::OpenMode;
+use crate::scan::Scanner;
+use crate::segment::file_name;
+use crate::txn_index::{self, AbortedTxn};
+
+impl CleanWork {
+    /// The transactions that have data in the segments to be cleaned and end with an abort marker.
+    pub(super) fn aborted_transactions(&self, pace: &mut dyn FnMut(u64)) -> io::Result<Vec<AbortedTxn>> {
+        // Both maps are keyed by producer id.
+        let (mut first_offsets, mut last_markers) = (BTreeMap::new(), BTreeMap::new());
+        let mut aborted = Vec::new();
+        for source in self.sources.iter().chain(&self.later) {
+            let is_cleaned = source.base < self.terms.upper_bound;
+            if !is_cleaned && first_offsets.is_empty() {
+                break;
+            }
+            let path = self.dir.join(file_name(source.base, "log"));
+            let index = txn_index::read(&*self.disk, &path.with_extension("txnindex")).unwrap_or_default();
+            let mut scanner = Scanner::new(self.disk.open(&path, OpenMode::Read)?, u64::from(source.size));
+            let mut at = 0;
+            while at < u64::from(source.size) && (is_cleaned || !first_offsets.is_empty()) {
+                if self.cancelled.load(Ordering::Relaxed) {
+                    return Err(io::ErrorKind::Interrupted.into());
+                }
+                let damaged = || io::Error::other(format!("{} is damaged at position {at}", path.display()));
+                let header = scanner.header_at(at)?.ok_or_else(damaged)?;
+                // A damaged header could hide a marker.
+                if !first_offsets.is_empty() && !scanner.has_valid_checksum(at, &header)? {
+                    return Err(damaged());
+                }
+                let (producer_id, last_offset) = (header.producer_id, header.last_offset());
+                if header.is_control() {
+                    let kind = marker_type(scanner.bytes_at(at, header.size())?).map_err(|_| damaged())?;
+                    let after = last_markers.insert(producer_id, last_offset).unwrap_or(-1);
+                    if let (Some(first_offset), Some(ControlRecordType::Abort)) =
+                        (first_offsets.remove(&producer_id), kind)
+                    {
+                        // The index also knows where the transaction began before earlier passes thinned it out.
+                        let entry =
+                            index.binary_search_by_key(&last_offset, |txn| txn.last_offset).ok().map(|i| index[i]);
+                        let fits = |txn: &AbortedTxn| {
+                            txn.producer_id == producer_id && (after + 1..=first_offset).contains(&txn.first_offset)
+                        };
+                        let last_stable_offset = first_offsets.values().copied().min().unwrap_or(last_offset + 1);
+                        let derived = AbortedTxn { producer_id, first_offset, last_offset, last_stable_offset };
+                        aborted.push(entry.filter(fits).unwrap_or(derived));
+                    }
+                } else if header.is_transactional() && is_cleaned {
+                    first_offsets.entry(producer_id).or_insert(header.base_offset);
+                }
+                at += header.size() as u64;
+            }
+            pace(at);
+        }
+        Ok(aborted)
+    }
+}
+
+fn marker_type(bytes: &[u8]) -> Result<Option<ControlRecordType>, RecordError> {
+    control_type(Batch::parse(bytes)?.records(&mut Scratch::default())?)
+}

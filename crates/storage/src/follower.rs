@@ -1,0 +1,113 @@
+//! Appends batches that a leader has sent, after checking that they continue this log.
+
+use protocol::records::{BatchHeader, Batches, RecordError};
+use protocol::time::Now;
+
+use crate::{AppendError, AppendInfo, Log, StorageError};
+
+impl Log {
+    /// Appends what a leader sent, as it is: whole batches whose offsets go on where this log ends. A batch of an
+    /// epoch above `epoch_max` ends the append (KAFKA-18723), as does one that is cut off. Returns the offsets
+    /// appended, if any.
+    pub fn append_as_follower(
+        &mut self,
+        bytes: &[u8],
+        epoch_max: i32,
+        now: Now,
+    ) -> Result<Option<AppendInfo>, AppendError> {
+        let mut run: Vec<BatchHeader> = Vec::new();
+        let mut run_len = 0;
+        let mut expected = self.begin_within(bytes, now).map_err(AppendError::Storage)?.unwrap_or(self.next_offset);
+        let mut max_timestamp = -1;
+        let mut failure = None;
+        for batch in Batches::new(bytes) {
+            let checked = batch.and_then(|b| b.verify_crc().map(|()| b)).map_err(AppendError::Corrupt);
+            let header = match checked {
+                Ok(batch) => batch.header,
+                Err(error) => {
+                    failure = Some(error);
+                    break;
+                }
+            };
+            if header.partition_leader_epoch > epoch_max {
+                failure = run
+                    .is_empty()
+                    .then_some(AppendError::Corrupt(RecordError::Malformed("a leader epoch above the leader's own")));
+                break;
+            }
+            if header.base_offset < expected {
+                failure = Some(AppendError::Unexpected { expected, got: header.base_offset });
+                break;
+            }
+            // A compressed message of format 0 or 1 carries only its last offset.
+            if header.base_offset > expected && !header.is_old() {
+                let verdict = self.check_jump(&header, expected, &bytes[run_len + header.size()..], run.is_empty());
+                if !matches!(verdict, Ok(true)) {
+                    failure = verdict.err();
+                    break;
+                }
+            }
+            expected = header.next_offset();
+            max_timestamp = max_timestamp.max(header.max_timestamp);
+            run_len += header.size();
+            run.push(header);
+        }
+        let info = match (run.first(), run.last()) {
+            (Some(first), Some(last)) => Some(AppendInfo {
+                first_offset: first.base_offset,
+                last_offset: last.last_offset(),
+                log_append_time: -1,
+                max_timestamp,
+                is_duplicate: false,
+            }),
+            _ => None,
+        };
+        let whole = bytes.get(..run_len).unwrap_or_default();
+        self.append_run(whole, &run, now).map_err(AppendError::Storage)?;
+        match failure {
+            Some(error) => Err(error),
+            None => Ok(info),
+        }
+    }
+
+    /// Where records have been deleted up to the middle of a batch, the leader has the whole of it, and sends that to a log
+    /// that starts over at the offset. Readers begin at the offset all the same.
+    fn begin_within(&mut self, bytes: &[u8], now: Now) -> Result<Option<i64>, StorageError> {
+        if self.size > 0 {
+            return Ok(None);
+        }
+        let Some(Ok(first)) = Batches::new(bytes).next() else { return Ok(None) };
+        let base = first.header.base_offset;
+        if !(base..first.header.next_offset()).contains(&self.next_offset) || base == self.next_offset {
+            return Ok(None);
+        }
+        if self.active().base_offset != base {
+            self.begin_segments_at(base, now).map_err(|e| self.failed(e))?;
+        }
+        Ok(Some(base))
+    }
+
+    /// Whether a batch that skips offsets may be appended now. `rest` is what follows it in the response.
+    // DIFFERS: Kafka's follower accepts any forward jump in the last batch of a response, although no checksum covers a base
+    // offset. Here the next batch has to confirm a jump. A last batch that jumps is fetched again as the first one, and if
+    // it then comes alone, it is refused where one flipped bit explains the jump and compaction does not.
+    fn check_jump(
+        &mut self,
+        header: &BatchHeader,
+        expected: i64,
+        rest: &[u8],
+        is_first: bool,
+    ) -> Result<bool, AppendError> {
+        let is_explained = match rest.first_chunk().map(|offset| i64::from_be_bytes(*offset)) {
+            Some(next_base) => next_base >= header.next_offset(),
+            None if !is_first => return Ok(false),
+            None => {
+                let was_compacted = self.config.compact || self.cleaned_upto.is_some() || self.has_copied_gap;
+                let has_lost_records = header.records_count <= header.last_offset_delta;
+                was_compacted || has_lost_records || (header.base_offset ^ expected).count_ones() > 1
+            }
+        };
+        self.has_copied_gap |= is_explained;
+        is_explained.then_some(true).ok_or(AppendError::Unexpected { expected, got: header.base_offset })
+    }
+}

@@ -1,0 +1,208 @@
+//! Opens a log.
+//!
+//! The batches are the only primary source. Indexes, checkpoints and snapshots are caches: they are checked against the
+//! batches, and a wrong one costs time. Bytes that recovery takes out of a log go to the quarantine.
+
+mod epochs;
+mod producers;
+mod sealed;
+mod unflushed;
+
+use std::io;
+use std::path::Path;
+
+use protocol::time::Now;
+use protocol::wire::Uuid;
+
+use crate::damage::{DAMAGE_FILE, Damage};
+use crate::disk::{DirEntry, DiskRef};
+use crate::disposal::{self, SideFiles};
+use crate::epochs::LeaderEpochs;
+use crate::log::StorageError;
+use crate::segment::{FILE_SUFFIXES, Segment, base_of};
+use crate::{Log, LogConfig};
+
+pub(crate) const PARTITION_METADATA: &str = "partition.metadata";
+const PARTITION_METADATA_BYTES_MAX: usize = 4096;
+
+/// How the last process that used the log ended. It decides how much recovery reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Evidence {
+    /// The log was closed. Recovery reads only the end of each segment.
+    CleanShutdown,
+    /// The process died and the machine stayed up. Writeback may have failed, so recovery verifies every batch above the
+    /// recovery point.
+    SameBoot,
+    /// Power may have failed. Recovery verifies and reindexes every segment that was not completely flushed.
+    Unknown,
+}
+
+/// The offsets come from the log directory's checkpoints. Those are keyed by name and may describe an earlier topic.
+#[derive(Clone, Debug)]
+pub struct OpenOptions {
+    /// `None`: whatever `partition.metadata` says.
+    pub topic_id: Option<Uuid>,
+    pub evidence: Evidence,
+    /// Everything below was flushed. It is −1 if the checkpoint file is missing or damaged.
+    pub recovery_point: i64,
+    /// It is 0 if the checkpoint has no line for the log.
+    pub log_start_offset: i64,
+    pub now: Now,
+}
+
+impl Log {
+    /// Creates a log. If the directory turns out to have segments, they are recovered in full.
+    pub fn create(
+        disk: DiskRef,
+        dir: &Path,
+        topic_id: Option<Uuid>,
+        config: LogConfig,
+        now: Now,
+    ) -> Result<Log, StorageError> {
+        let evidence = if disk.exists(dir) { Evidence::Unknown } else { Evidence::CleanShutdown };
+        disk.create_dir_all(dir).map_err(|error| StorageError { path: dir.to_owned(), error })?;
+        Log::open(disk, dir, config, &OpenOptions { topic_id, evidence, recovery_point: -1, log_start_offset: 0, now })
+    }
+
+    /// Opens a log as it was left; a directory without segments becomes an empty one.
+    pub fn open(disk: DiskRef, dir: &Path, config: LogConfig, options: &OpenOptions) -> Result<Log, StorageError> {
+        let epochs = LeaderEpochs::open(disk.clone(), dir);
+        let mut log = Log::new(disk, dir.to_owned(), config, epochs);
+        log.recover(options).map_err(|e| log.failed(e))?;
+        log.check();
+        Ok(log)
+    }
+
+    fn recover(&mut self, options: &OpenOptions) -> io::Result<()> {
+        let is_clean = options.evidence == Evidence::CleanShutdown;
+        // A clean shutdown has synced the names of the files, if the log had any record.
+        self.dir_is_dirty = !is_clean;
+        let mut files = self.disk.read_dir(&self.dir)?;
+        let was_deleting = files.iter().any(|file| base_of(&file.name, "log.deleted").is_some());
+        if disposal::finish_interrupted_work(&*self.disk, &self.dir, &files)? {
+            files = self.disk.read_dir(&self.dir)?;
+        }
+        if files.iter().any(|file| file.name == DAMAGE_FILE) {
+            self.load_damage();
+        }
+        self.load_segments(&files, options)?;
+        self.load_topic_id(options.topic_id)?;
+        let epochs_start = self.epochs.entries().first().map(|entry| entry.start_offset);
+        let (scanned_from, end) = self.recover_segments(options, &files)?;
+        self.next_offset = end;
+        self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
+        self.recover_log_start(options, epochs_start, was_deleting)?;
+        if is_clean && self.next_offset < options.recovery_point {
+            tracing::warn!(dir = %self.dir.display(), end, expected = options.recovery_point, "the log is shorter than it was at its clean shutdown");
+            self.has_lost_records = true;
+        }
+        self.recovery_point = match options.recovery_point {
+            _ if is_clean => self.next_offset,
+            point if point > self.next_offset => scanned_from.min(self.next_offset),
+            point => point.max(0),
+        };
+        // The epoch file and the indexes of aborted transactions do not show whether a power failure has shortened them.
+        let rebuild_from = if options.evidence == Evidence::Unknown { scanned_from } else { i64::MAX };
+        self.recover_epochs(rebuild_from)?;
+        self.recover_producers(rebuild_from.max(self.log_start), options.now)?;
+        self.is_blank = is_clean && self.next_offset == 0 && self.damage.is_none();
+        self.dir_is_dirty |= self.is_blank;
+        self.is_linked_durably = self.recovery_point > 0;
+        let active = self.active().base_offset;
+        self.segments.values_mut().filter(|s| s.size == 0 || s.base_offset != active).for_each(Segment::close);
+        Ok(())
+    }
+
+    fn load_segments(&mut self, files: &[DirEntry], options: &OpenOptions) -> io::Result<()> {
+        let now_ms = options.now.wall_ms;
+        for (base, file) in files.iter().filter_map(|file| Some((base_of(&file.name, "log")?, file))) {
+            if file.is_unreachable || file.is_dir {
+                let path = self.dir.join(&file.name);
+                let message = format!("{} is neither a readable file nor a link to one", path.display());
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+            }
+            let mut segment = Segment::open(&self.disk, &self.dir, base, file.len, &self.config, now_ms)?;
+            segment.modified_ms = file.modified_ms;
+            self.segments.insert(base, segment);
+        }
+        for suffix in &FILE_SUFFIXES[1..] {
+            for (base, file) in files.iter().filter_map(|file| Some((base_of(&file.name, suffix)?, file))) {
+                if self.segments.contains_key(&base) {
+                    continue;
+                }
+                // The leader epochs reveal missing first segments, and the log's end reveals missing last ones.
+                if *suffix != "txnindex" && base > self.first_segment_base() && self.segment_end(base) < i64::MAX {
+                    self.note_missing_segment(base);
+                }
+                self.disk.remove_side_file_later(&self.dir.join(&file.name))?;
+            }
+        }
+        if self.segments.is_empty() {
+            self.segments.insert(0, Segment::create(&self.disk, &self.dir, 0, &self.config, now_ms)?);
+        }
+        Ok(())
+    }
+
+    // DIFFERS: Kafka does not start if `partition.metadata` is empty or malformed. Here the log is adopted by the topic of its
+    // name and counts as damaged, so it is served only if no other replica is in sync.
+    fn load_topic_id(&mut self, expected: Option<Uuid>) -> io::Result<()> {
+        let path = self.dir.join(PARTITION_METADATA);
+        let bytes = match self.disk.read_head(&path, PARTITION_METADATA_BYTES_MAX) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => read?,
+        };
+        let text = String::from_utf8_lossy(&bytes);
+        self.topic_id = text.lines().find_map(|line| Uuid::parse(line.strip_prefix("topic_id:")?.trim()));
+        match (self.topic_id, expected) {
+            (None, Some(id)) => self.write_topic_id(id),
+            _ => Ok(()),
+        }
+    }
+
+    /// Gives a log that was found without a topic id to the topic of its name. The records may be an earlier topic's.
+    pub fn adopt(&mut self, id: Uuid) -> Result<(), StorageError> {
+        if self.size > 0 {
+            let problem = format!("{} did not name the topic", self.dir.join(PARTITION_METADATA).display());
+            self.add_damage(Damage { from: self.log_start, until: self.next_offset, problem });
+        }
+        self.write_topic_id(id).map_err(|e| self.failed(e))
+    }
+
+    fn write_topic_id(&mut self, id: Uuid) -> io::Result<()> {
+        // The log's first flush syncs the file. Syncing it here would cost a new topic one fsync for each partition.
+        let text = format!("version: 0\ntopic_id: {id}");
+        self.disk.replace_later(&self.dir.join(PARTITION_METADATA), text.into_bytes())?;
+        self.topic_id = Some(id);
+        self.dir_is_dirty = true;
+        Ok(())
+    }
+
+    /// Both brokers move the first entry of `leader-epoch-checkpoint` along with the log start offset. That file lives and
+    /// dies with the topic id, so it is a second witness of where the log starts.
+    // DIFFERS: Kafka applies a line of `log-start-offset-checkpoint` by the topic's name alone. Here the partition's own
+    // leader epochs must confirm it. If they do not, deleted records may reappear, but no record is hidden or deleted.
+    fn recover_log_start(&mut self, options: &OpenOptions, witness: Option<i64>, was_deleting: bool) -> io::Result<()> {
+        let (first, checkpoint) = (self.first_segment_base(), options.log_start_offset);
+        let confirmed = match witness {
+            Some(start) => checkpoint.min(start),
+            None if checkpoint <= first || checkpoint > self.next_offset => 0,
+            None if options.evidence == Evidence::CleanShutdown => checkpoint,
+            // Messages of formats 0 and 1 have no epochs, and no topic is created with them any more.
+            None if self.last_batch()?.is_some_and(|last| last.partition_leader_epoch < 0) => checkpoint,
+            None => 0,
+        };
+        self.log_start = confirmed.max(first);
+        if self.log_start < checkpoint {
+            tracing::warn!(dir = %self.dir.display(), checkpoint, log_start = self.log_start, "the log does not confirm its line in log-start-offset-checkpoint; the line is ignored");
+        }
+        if let Some(start) = witness.filter(|start| (0..first).contains(start) && checkpoint < first && !was_deleting) {
+            // The log keeps its start. Followers would otherwise delete their own copies of these records.
+            self.log_start = start;
+            self.has_lost_records = true;
+            let problem = format!("{} has no segment for offsets {start} to {}", self.dir.display(), first - 1);
+            self.add_damage(Damage { from: start, until: first, problem });
+        }
+        self.next_offset = self.next_offset.max(self.log_start);
+        Ok(())
+    }
+}

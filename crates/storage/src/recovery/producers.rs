@@ -1,0 +1,100 @@
+//! Rebuilds the state of producers from a snapshot and the batches behind it.
+
+use std::io;
+
+use protocol::time::Now;
+
+use crate::disposal::SideFiles;
+use crate::producers::ProducerStates;
+use crate::segment::{base_of, file_name};
+use crate::{Log, txn_index};
+
+/// How far back batches are looked for that a client may send again: five of the usual 16 KiB, of a few producers.
+const RECALLED_BYTES: u32 = 256 * 1024;
+
+impl Log {
+    /// Loads the newest usable snapshot of at most `upto`, without those who have not been heard of for long, and replays
+    /// the batches after it; of what is replayed nobody is left out (`ProducerStateManager.loadFromSnapshot`).
+    pub(crate) fn recover_producers(&mut self, upto: i64, now: Now) -> io::Result<()> {
+        let dir = self.dir.clone();
+        let files = self.disk.read_dir(&dir)?;
+        let mut snapshots: Vec<i64> = files.iter().filter_map(|file| base_of(&file.name, "snapshot")).collect();
+        let mut states = ProducerStates::default();
+        states.clear(self.log_start);
+        snapshots.sort_unstable();
+        while let Some(offset) = snapshots.pop() {
+            let path = dir.join(file_name(offset, "snapshot"));
+            let usable = offset <= self.next_offset.min(upto) && offset >= self.log_start;
+            match usable.then(|| ProducerStates::read_snapshot(&*self.disk, &path, offset)).flatten() {
+                Some(loaded) => {
+                    states = loaded;
+                    states.expire(now.wall_ms, self.config.producer_expiration_ms);
+                    break;
+                }
+                // Beyond the log's end or damaged: it would be believed after the next append.
+                None if offset > self.next_offset || usable => self.disk.remove_side_file(&path)?,
+                None => {}
+            }
+        }
+        self.snapshot_bytes = self.size;
+        self.earlier_producers = None;
+        self.producers = states;
+        self.recall_batches()?;
+        self.replay_producers()
+    }
+
+    // DIFFERS: after a restart Kafka knows only the last batch of each producer, which is all that a snapshot has. Of several
+    // that a client sends again, because their answers were lost with the broker, it refuses the first, and the client writes
+    // them all a second time under its next epoch. Here the log's tail says what was before.
+    fn recall_batches(&mut self) -> io::Result<()> {
+        let end = self.producers.end_offset;
+        let last = self.producers.entries().values().filter_map(|e| e.batches.back()).map(|b| b.last_offset).max();
+        let Some((_, segment)) = self.segments.range_mut(..end).next_back() else { return Ok(()) };
+        let until = segment.position_of(end)?;
+        segment.load_index()?;
+        let mut at = segment.index.floor_at(until.saturating_sub(RECALLED_BYTES));
+        let mut headers = Vec::new();
+        while let Some(header) = segment.header_at(at)?.filter(|_| at < until) {
+            // Producers that have been silent for long have no answers to wait for.
+            if headers.is_empty() && last.is_none_or(|last| last < header.base_offset) {
+                return Ok(());
+            }
+            at = at.saturating_add(header.size() as u32);
+            headers.push(header);
+        }
+        self.producers.recall(&headers);
+        Ok(())
+    }
+
+    fn replay_producers(&mut self) -> io::Result<()> {
+        let dir = self.dir.clone();
+        let from = self.producers.end_offset;
+        self.unwritten_aborts.retain(|aborted| aborted.last_offset < from);
+        let first = self.segments.range(..=from).next_back().map_or(i64::MIN, |(base, _)| *base);
+        let bases: Vec<i64> = self.segments.range(first..).map(|(base, _)| *base).collect();
+        for base in bases {
+            if self.segment_end(base) <= from {
+                continue;
+            }
+            // What was aborted from here on is found again by the replay.
+            let path = dir.join(file_name(base, "txnindex"));
+            txn_index::truncate(&*self.disk, &path, from.max(base))?;
+            let segment = self.segments.get_mut(&base).expect("listed above");
+            let mut at = u64::from(if from > base { segment.position_of(from)? } else { 0 });
+            let mut scanner = segment.scanner()?;
+            if segment.is_retired() {
+                segment.close();
+            }
+            while let Some(header) = scanner.header_at(at)? {
+                // Records may be deleted up to the middle of a batch.
+                if header.last_offset() >= from && header.has_producer_id() {
+                    let marker = if header.is_control() { scanner.bytes_at(at, header.size())? } else { &[] };
+                    self.note_producer(&header, marker)?;
+                }
+                at += header.size() as u64;
+            }
+        }
+        self.producers.end_offset = self.next_offset;
+        Ok(())
+    }
+}

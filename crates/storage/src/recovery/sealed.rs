@@ -1,0 +1,92 @@
+//! Checks segments that were flushed. Only the end of each is read, unless it contradicts the indexes or the next segment.
+
+use std::io;
+
+use protocol::time::Now;
+
+use crate::Log;
+use crate::quarantine::Reason;
+use crate::scan::{Checksums, Walk};
+use crate::segment::{Segment, TimeSource};
+
+/// How the last entries of a segment's indexes compare with its batches.
+pub(super) struct IndexCheck {
+    walk: Walk,
+    is_usable: bool,
+    /// The indexes describe batches that the file does not have, in a way that one damaged index does not explain.
+    pub suggests_loss: bool,
+}
+
+impl Log {
+    // DIFFERS: Kafka does not look into flushed segments at its start. Here each one must end where its indexes and the next
+    // segment say, so that a replica with a missing or shortened segment does not count as in sync.
+    pub(super) fn check_sealed(&mut self, base: i64, now: Now) -> io::Result<()> {
+        let next_base = self.segment_end(base);
+        let segment = self.segments.get_mut(&base).expect("listed by the caller");
+        let IndexCheck { mut walk, is_usable, suggests_loss } = check_indexes(segment, next_base)?;
+        if !is_usable {
+            let mut scanner = segment.scanner()?;
+            walk = scanner.walk(0, base, Checksums::Verify, |_| Ok(()))?;
+            if walk.is_complete && walk.next_offset <= next_base {
+                segment.rebuild_indexes()?;
+            } else if !walk.is_complete && scanner.next_intact(walk.position)?.is_none() {
+                // Readers can pass the hole once the unreadable rest is out of their way.
+                self.cut_segment(base, walk.position, Reason::Damaged, now)?.rebuild_indexes()?;
+                walk.is_complete = walk.next_offset == next_base;
+            }
+        }
+        self.segments.get_mut(&base).expect("listed by the caller").close();
+        if !walk.is_complete {
+            self.note_damage(base, &format!("is damaged at position {}", walk.position));
+        } else if walk.next_offset > next_base {
+            self.note_damage(base, "has offsets that belong to a later segment");
+        } else if suggests_loss {
+            self.note_damage(base, "lacks batches that its indexes name");
+        } else {
+            self.note_gap(base, walk.next_offset..next_base);
+        }
+        Ok(())
+    }
+
+    /// Compaction may explain a gap. [`Log::check_against_metadata`] decides.
+    pub(super) fn note_gap(&mut self, base: i64, gap: std::ops::Range<i64>) {
+        // A follower leaves a gap between segments where an index could not address the next batch.
+        if !gap.is_empty() && gap.end - base < i64::from(i32::MAX) {
+            self.gaps.push((base, gap));
+        }
+    }
+}
+
+pub(super) fn check_indexes(segment: &mut Segment, next_base: i64) -> io::Result<IndexCheck> {
+    let (position, stamp) = segment.last_index_entries();
+    let (entry, latest) = (position.flatten(), stamp.flatten().filter(|stamp| stamp.timestamp >= 0));
+    let (mut has_entry, mut has_latest, mut max_timestamp) = (entry.is_none(), false, -1);
+    let mut first_offset = i64::MAX;
+    let mut scanner = segment.scanner()?;
+    let from = entry.map_or(0, |entry| u64::from(entry.at));
+    let mut walk = scanner.walk(from, segment.base_offset, Checksums::Skip, |header| {
+        has_entry |= entry.is_some_and(|entry| entry.offset == header.last_offset());
+        has_latest |= latest.is_some_and(|latest| latest.timestamp == header.max_timestamp);
+        max_timestamp = max_timestamp.max(header.max_timestamp);
+        first_offset = first_offset.min(header.base_offset);
+        Ok(())
+    })?;
+    if !has_entry {
+        first_offset = segment.base_offset;
+        walk = scanner.walk(0, segment.base_offset, Checksums::Skip, |header| {
+            has_latest |= latest.is_some_and(|latest| latest.timestamp == header.max_timestamp);
+            Ok(())
+        })?;
+    }
+    // Where timestamps are out of order, the latest one may lie before the batches that were read.
+    let lacks_latest = !has_latest && latest.is_some_and(|latest| from == 0 || latest.offset >= first_offset);
+    let times_fit = stamp.is_some() && !lacks_latest && max_timestamp <= latest.map_or(-1, |latest| latest.timestamp);
+    let is_usable = position.is_some() && has_entry && times_fit && walk.is_complete && walk.next_offset <= next_base;
+    if is_usable {
+        segment.max_timestamp = latest;
+        segment.time_source = if has_latest { TimeSource::IndexAndTail } else { TimeSource::Index };
+    }
+    let named = [entry.map(|entry| entry.offset), latest.map(|latest| latest.offset)];
+    let names_the_gap = named.into_iter().flatten().any(|offset| (walk.next_offset..next_base).contains(&offset));
+    Ok(IndexCheck { suggests_loss: names_the_gap || (!has_entry && lacks_latest), walk, is_usable })
+}

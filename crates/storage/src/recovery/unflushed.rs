@@ -1,0 +1,221 @@
+//! Verifies the segments that a crash may have damaged, and finds the end of the log.
+
+use std::io;
+use std::ops::Bound::{Excluded, Unbounded};
+
+use protocol::time::Now;
+
+use super::sealed::check_indexes;
+use super::{Evidence, OpenOptions};
+use crate::Log;
+use crate::disk::DirEntry;
+use crate::disposal::Piece;
+use crate::flush::UNFLUSHED;
+use crate::quarantine::Reason;
+use crate::scan::{Checksums, Walk};
+use crate::segment::{Segment, TimeSource, base_of, file_name};
+
+impl Log {
+    /// Returns the base offset of the first segment that was verified batch by batch, and the end of the log.
+    pub(super) fn recover_segments(&mut self, options: &OpenOptions, files: &[DirEntry]) -> io::Result<(i64, i64)> {
+        self.unflushed_marks = files.iter().filter_map(|file| base_of(&file.name, UNFLUSHED)).collect();
+        self.drop_abandoned_rolls(options.now)?;
+        let flushed = self.segments.range(..options.recovery_point).next_back().map(|(base, _)| *base);
+        let mut from = match options.evidence {
+            Evidence::CleanShutdown => self.active().base_offset,
+            _ => flushed.unwrap_or(self.first_segment_base()),
+        };
+        let mut last = self.verify_from(from, options)?;
+        // Such a recovery point is an earlier topic's, or older than a truncation.
+        let is_outdated = options.evidence == Evidence::Unknown && last.next_offset < options.recovery_point;
+        if is_outdated && from > self.first_segment_base() {
+            from = self.first_segment_base();
+            last = self.verify_from(from, &OpenOptions { recovery_point: -1, ..options.clone() })?;
+        }
+        for base in self.segments.range(..from).map(|(base, _)| *base).collect::<Vec<_>>() {
+            self.check_sealed(base, options.now)?;
+        }
+        self.has_lost_records |= self.damage.is_some();
+        if options.evidence != Evidence::CleanShutdown {
+            self.mark_unsynced(from);
+        }
+        let active = self.active().base_offset;
+        // The checksum does not cover a base offset, and only the recovery point can confirm that of the last batch.
+        match last.last_gap.filter(|_| last.next_offset != options.recovery_point) {
+            Some(gap) if last.last.is_some_and(|last| last.base_offset == gap.end) => {
+                self.note_damage(active, &format!("ends with a jump from offset {} to {}", gap.start, gap.end));
+            }
+            Some(gap) if gap.end > options.recovery_point => self.note_gap(active, gap),
+            _ => {}
+        }
+        Ok((from, last.next_offset))
+    }
+
+    /// A roll that failed half-way leaves an empty segment, and smaller batches may still have gone to the one before.
+    fn drop_abandoned_rolls(&mut self, now: Now) -> io::Result<()> {
+        let empty: Vec<i64> = self.segments.values().filter(|s| s.size == 0).map(|s| s.base_offset).collect();
+        for base in empty {
+            let Some((before, segment)) = self.segments.range_mut(..base).next_back() else { continue };
+            let from = segment.last_index_entries().0.flatten().map_or(0, |entry| u64::from(entry.at));
+            let walk = segment.scanner()?.walk(from, *before, Checksums::Verify, |_| Ok(()))?;
+            segment.close();
+            if walk.next_offset > base && walk.last_gap.is_none() {
+                self.cut_segments(&[base], Reason::Diverged, now)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Verifies the segments from this one on, and returns the walk of the last.
+    fn verify_from(&mut self, mut base: i64, options: &OpenOptions) -> io::Result<Walk> {
+        loop {
+            let mut walk = self.reindex(base, options)?;
+            if !walk.is_complete {
+                self.cut_at_damage(base, &walk, options)?;
+            }
+            if options.evidence == Evidence::Unknown && self.undo_lost_truncation(base, &walk, options)? {
+                walk = self.reindex(base, options)?;
+            }
+            self.check_boundary(base, &walk, options)?;
+            let next = self.later_segments(base).next();
+            let segment = self.segments.get_mut(&base).expect("a cut keeps its first segment");
+            let Some(next) = next else { return segment.activate().map(|()| walk) };
+            segment.retire();
+            segment.seal()?;
+            segment.close();
+            base = next;
+        }
+    }
+
+    fn later_segments(&self, base: i64) -> impl Iterator<Item = i64> {
+        self.segments.range((Excluded(base), Unbounded)).map(|(base, _)| *base)
+    }
+
+    /// Walks a segment up to its end or its first bad batch, and brings its indexes up to date.
+    fn reindex(&mut self, base: i64, options: &OpenOptions) -> io::Result<Walk> {
+        let next_base = self.segment_end(base);
+        let segment = self.segments.get_mut(&base).expect("listed by the caller");
+        let suggests_loss = next_base < i64::MAX && check_indexes(segment, next_base)?.suggests_loss;
+        let (size, mut scanner) = (segment.size, segment.scanner()?);
+        let resumed = match options.evidence {
+            Evidence::CleanShutdown => segment.resume_below(i64::MAX)?,
+            Evidence::SameBoot => segment.resume_below(options.recovery_point)?,
+            Evidence::Unknown => None,
+        };
+        if resumed.is_none() {
+            segment.forget()?;
+        }
+        let (from, expected) = (u64::from(segment.size), resumed.unwrap_or(base));
+        // A log that ends where it was closed is served as Kafka serves it: a bad checksum costs one batch, not the rest.
+        let is_as_closed = options.evidence == Evidence::CleanShutdown && {
+            let walk = scanner.walk(from, expected, Checksums::Skip, |_| Ok(()))?;
+            walk.is_complete && (options.recovery_point <= 0 || walk.next_offset == options.recovery_point)
+        };
+        let checksums = if is_as_closed { Checksums::Skip } else { Checksums::Verify };
+        let walk = scanner.walk(from, expected, checksums, |header| segment.note(header, &self.config))?;
+        segment.size = size;
+        self.unflushed_bytes += if options.evidence == Evidence::CleanShutdown { 0 } else { walk.position - from };
+        let is_verified = size == 0 || (from == 0 && !is_as_closed);
+        segment.time_source = if is_verified { TimeSource::Batches } else { TimeSource::Index };
+        if suggests_loss && walk.is_complete && !self.unflushed_marks.contains(&next_base) {
+            self.note_damage(base, "lacks batches that its indexes name");
+        }
+        Ok(walk)
+    }
+
+    // DIFFERS: Kafka deletes everything behind the first bad batch that recovery finds. Here those bytes go to the quarantine,
+    // and later segments stay in the log unless the damage lies in the part that was never flushed.
+    fn cut_at_damage(&mut self, base: i64, walk: &Walk, options: &OpenOptions) -> io::Result<()> {
+        let later: Vec<i64> = self.later_segments(base).collect();
+        let was_flushed = options.evidence == Evidence::CleanShutdown || walk.next_offset < options.recovery_point;
+        let mut scanner = self.segments.get_mut(&base).expect("listed by the caller").scanner()?;
+        let is_torn = !was_flushed && later.is_empty() && scanner.is_torn_from(walk.position)?;
+        let is_padding = scanner.is_zero_from(walk.position)?;
+        if !is_torn && !is_padding {
+            let file = self.dir.join(file_name(base, "log"));
+            tracing::warn!(file = %file.display(), position = walk.position, offset = walk.next_offset, "the segment is damaged and is cut here");
+            self.has_lost_records = true;
+        }
+        if later.first().is_some_and(|next| *next != walk.next_offset) {
+            match was_flushed || options.recovery_point < 0 {
+                true => self.note_damage(base, &format!("was damaged at position {}", walk.position)),
+                false => self.cut_segments(&later, Reason::Damaged, options.now)?,
+            }
+        }
+        let reason = if is_torn { Reason::TornWrite } else { Reason::Damaged };
+        self.cut_segment(base, walk.position, reason, options.now).map(drop)
+    }
+
+    /// A power failure can undo a truncation and keep what was appended after it. The old bytes then show as segments of an
+    /// earlier epoch, or as a tail that overlaps the next segment. Returns whether this segment was shortened.
+    fn undo_lost_truncation(&mut self, base: i64, walk: &Walk, options: &OpenOptions) -> io::Result<bool> {
+        let Some(last) = walk.last else { return Ok(false) };
+        for next in self.later_segments(base).collect::<Vec<_>>() {
+            let segment = self.segments.get_mut(&next).expect("listed above");
+            let first = segment.header_at(0)?.filter(|first| !first.is_old());
+            let is_older = first.is_some_and(|first| first.partition_leader_epoch < last.partition_leader_epoch);
+            // The checksum does not cover an epoch, so a segment that continues the offsets is only suspected.
+            if is_older && (next == walk.next_offset || walk.last_gap.is_some()) {
+                self.note_damage(base, "is followed by a segment of an earlier leader epoch");
+            } else if is_older {
+                self.cut_segments(&[next], Reason::Diverged, options.now)?;
+                continue;
+            }
+            if next >= walk.next_offset {
+                break;
+            }
+            let at = self.segments.get_mut(&base).expect("listed by the caller").cut_position(next)?;
+            if walk.last_gap.is_some() {
+                self.note_damage(base, "had offsets that belong to a later segment");
+            }
+            return self.cut_segment(base, u64::from(at), Reason::Damaged, options.now).map(|_| true);
+        }
+        Ok(false)
+    }
+
+    /// A gap between two segments is either a lost tail or the work of a cleaner.
+    fn check_boundary(&mut self, base: i64, walk: &Walk, options: &OpenOptions) -> io::Result<()> {
+        let Some(next) = self.later_segments(base).next().filter(|next| *next != walk.next_offset) else {
+            return Ok(());
+        };
+        let was_unflushed = options.evidence == Evidence::Unknown && walk.next_offset >= options.recovery_point;
+        if next < walk.next_offset {
+            self.note_damage(base, "has offsets that belong to a later segment");
+        } else if was_unflushed && self.unflushed_marks.contains(&next) {
+            self.cut_segments(&self.later_segments(base).collect::<Vec<_>>(), Reason::TornWrite, options.now)?;
+        } else if was_unflushed {
+            self.note_damage(base, &format!("may have lost offsets {} to {}", walk.next_offset, next - 1));
+        } else {
+            self.note_gap(base, walk.next_offset..next);
+        }
+        Ok(())
+    }
+
+    /// Moves whole segments to the quarantine.
+    fn cut_segments(&mut self, bases: &[i64], reason: Reason, now: Now) -> io::Result<()> {
+        let pieces =
+            bases.iter().filter_map(|base| self.segments.remove(base)).map(|segment| segment.piece(0)).collect();
+        self.cut(pieces, reason, now)
+    }
+
+    /// Moves the end of a segment to the quarantine. The segment stays in the log, even if it is empty then.
+    pub(super) fn cut_segment(&mut self, base: i64, at: u64, reason: Reason, now: Now) -> io::Result<&mut Segment> {
+        let mut segment = self.segments.remove(&base).expect("listed by the caller");
+        self.cut(vec![segment.piece(at as u32)], reason, now)?;
+        match at {
+            0 => segment = Segment::create(&self.disk, &self.dir, base, &self.config, now.wall_ms)?,
+            at => segment.size = at as u32,
+        }
+        self.mark_unsynced(base);
+        Ok(self.segments.entry(base).or_insert(segment))
+    }
+
+    fn cut(&mut self, pieces: Vec<Piece>, reason: Reason, now: Now) -> io::Result<()> {
+        let cut = self.tail_cut(pieces, reason, now);
+        cut.prepare(true)?;
+        self.quarantined.extend(cut.commit()?);
+        self.has_lost_records |= !reason.is_routine() && !self.quarantined.is_empty();
+        self.dir_is_dirty = true;
+        Ok(())
+    }
+}

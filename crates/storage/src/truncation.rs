@@ -1,0 +1,165 @@
+//! Shortens a log at its end. The bytes go to the quarantine.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use protocol::time::Now;
+use protocol::wire::Uuid;
+
+use crate::disposal::{self, Deletion, Piece, TailCut};
+use crate::log::StorageError;
+use crate::quarantine::{Entry, Reason};
+use crate::scan::Summary;
+use crate::segment::{Segment, file_name};
+use crate::{FlushWork, Log, parse_partition_dir, txn_index};
+
+/// An unflushed tail up to this size is copied without a worker, so that an ordinary failover waits for no fsync.
+const INLINE_BYTES_MAX: u64 = 8 << 20;
+
+impl Log {
+    /// The quarantine entries that this log has made since the last call.
+    pub fn take_quarantined(&mut self) -> Vec<Entry> {
+        std::mem::take(&mut self.quarantined)
+    }
+
+    /// Returns work that has to run before [`Log::truncate_to`], or `None` if the log can be truncated now. Records that
+    /// were flushed must be on disk in the quarantine before they leave the log.
+    pub fn prepare_truncation(
+        &mut self,
+        offset: i64,
+        reason: Reason,
+        now: Now,
+    ) -> Result<Option<FlushWork>, StorageError> {
+        if offset >= self.next_offset {
+            return Ok(None);
+        }
+        let cut = self.cut_from(offset, reason, now).map_err(|e| self.failed(e))?.1;
+        let bytes: u64 = cut.pieces.iter().map(|piece| piece.end - piece.from).sum();
+        let is_ready = cut.is_prepared() || (offset >= self.recovery_point && bytes <= INLINE_BYTES_MAX);
+        self.prepared_cut = Some(cut.clone());
+        Ok((!is_ready).then(|| FlushWork { cut: Some(cut), ..FlushWork::replace(self.disk.clone(), Vec::new()) }))
+    }
+
+    /// Moves every batch with an offset at or beyond `offset` to the quarantine. The log then ends behind its last batch.
+    pub fn truncate_to(&mut self, offset: i64, reason: Reason, now: Now) -> Result<(), StorageError> {
+        if offset >= self.next_offset {
+            // A leader that wrote nothing left an epoch at the very end, which its successor does not know.
+            return self.epochs.truncate_from_end(offset).map_err(|e| self.failed(e));
+        }
+        tracing::info!(dir = %self.dir.display(), from = self.next_offset, to = offset, "log is truncated");
+        let ((base, at), cut) = self.cut_from(offset, reason, now).map_err(|e| self.failed(e))?;
+        cut.prepare(false).map_err(|e| self.failed(e))?;
+        self.commit_truncation(&cut, (base, at), offset.max(0), now).map_err(|e| self.failed_midway(&e))
+    }
+
+    /// After such a failure the files no longer match this value, so even a full disk must take the replica offline.
+    fn failed_midway(&self, error: &io::Error) -> StorageError {
+        self.failed(io::Error::new(io::ErrorKind::InvalidData, format!("a truncation did not finish: {error}")))
+    }
+
+    /// The segment and position at which a truncation cuts, and the cut itself.
+    fn cut_from(&mut self, offset: i64, reason: Reason, now: Now) -> io::Result<((i64, u32), Arc<TailCut>)> {
+        let first = self.first_segment_base();
+        let (base, at) = match self.segments.range_mut(..=offset).next_back().filter(|_| offset > self.log_start) {
+            Some((base, _)) if *base == offset => (offset, 0),
+            Some((base, segment)) => (*base, segment.cut_position(offset)?),
+            None => (first, 0),
+        };
+        let pieces = self.segments.range(base..).map(|(of, segment)| segment.piece(if *of == base { at } else { 0 }));
+        let pieces: Vec<Piece> = pieces.collect();
+        let prepared = self.prepared_cut.take_if(|cut| cut.pieces == pieces);
+        self.abandon_cut();
+        Ok(((base, at), prepared.unwrap_or_else(|| Arc::new(self.tail_cut(pieces, reason, now)))))
+    }
+
+    /// The copies of a cut that will not be committed still belong into the ledger.
+    pub(crate) fn abandon_cut(&mut self) {
+        if let Some(cut) = self.prepared_cut.take() {
+            self.quarantined.extend(cut.copies());
+        }
+    }
+
+    pub(crate) fn tail_cut(&self, pieces: Vec<Piece>, reason: Reason, now: Now) -> TailCut {
+        let name = self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let (topic, partition) =
+            parse_partition_dir(&name).map_or((name, 0), |(topic, partition, _)| (topic, partition));
+        let template = Entry {
+            log_dir: self.dir.parent().unwrap_or(Path::new("/")).to_owned(),
+            topic,
+            partition,
+            topic_id: self.topic_id.unwrap_or(Uuid::ZERO),
+            reason,
+            summary: Summary::EMPTY,
+            time_ms: now.wall_ms,
+            bytes: 0,
+        };
+        TailCut::new(self.disk.clone(), template, pieces)
+    }
+
+    fn commit_truncation(&mut self, cut: &TailCut, (base, at): (i64, u32), offset: i64, now: Now) -> io::Result<()> {
+        self.cancel_cleaning();
+        self.quarantined.extend(cut.commit()?);
+        if at == 0 && base == self.first_segment_base() {
+            return self.reset_to(offset.min(self.log_start), now);
+        }
+        self.segments.retain(|of, _| *of < base || (*of == base && at > 0));
+        self.dir_is_dirty |= cut.pieces.iter().any(|piece| piece.from == 0);
+        let (&last, segment) = self.segments.iter_mut().next_back().expect("the first segment stays");
+        // An end that lay beyond the last batch would make a follower skip the offsets in between.
+        let end = segment.reopen(if last == base { at } else { segment.size }, offset)?;
+        let end = end.min(offset).max(self.log_start);
+        segment.modified_ms = now.wall_ms;
+        txn_index::truncate(&*self.disk, &self.dir.join(file_name(last, "txnindex")), end)?;
+        self.unwritten_aborts.retain(|aborted| aborted.last_offset < end);
+        self.next_offset = end;
+        self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(end));
+        self.recovery_point = self.recovery_point.min(end);
+        self.flushing_upto = self.flushing_upto.min(end);
+        self.mark_unsynced(last);
+        self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
+        self.epochs.truncate_from_end(end)?;
+        // This lists the directory, which carries out the changes that wait in it. If the process dies now, the file of
+        // leader epochs must not be older than the cut.
+        self.recover_producers(i64::MAX, now)?;
+        self.check();
+        Ok(())
+    }
+
+    /// Empties the log and continues at an offset. If the log ends at or below it, its records lie below the new log start
+    /// and are deleted. Otherwise they go to the quarantine.
+    pub fn truncate_fully_and_start_at(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
+        tracing::info!(dir = %self.dir.display(), from = self.next_offset, to = offset, "log starts over");
+        if offset < self.next_offset {
+            self.truncate_to(self.log_start.min(offset), Reason::Diverged, now)?;
+        }
+        self.cancel_cleaning();
+        self.abandon_cut();
+        self.reset_to(offset, now).map_err(|e| self.failed_midway(&e))
+    }
+
+    fn reset_to(&mut self, offset: i64, now: Now) -> io::Result<()> {
+        // Old epochs beside the new segment would look as if the first segments had been lost.
+        self.epochs.remove()?;
+        self.begin_segments_at(offset, now)?;
+        self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(offset));
+        (self.log_start, self.next_offset, self.recovery_point, self.flushing_upto) = (offset, offset, offset, offset);
+        self.unwritten_aborts.clear();
+        self.producers.clear(offset);
+        self.earlier_producers = None;
+        self.remove_snapshots(i64::MAX)
+    }
+
+    /// Replaces the segments, which hold nothing at or above the log start, with an empty one.
+    pub(crate) fn begin_segments_at(&mut self, base_offset: i64, now: Now) -> io::Result<()> {
+        for base in self.segments.keys().rev() {
+            disposal::delete_segment_now(&*self.disk, &self.dir, *base, Deletion::BelowLogStart)?;
+        }
+        let segment = Segment::create(&self.disk, &self.dir, base_offset, &self.config, now.wall_ms)?;
+        self.segments = [(base_offset, segment)].into();
+        self.size = 0;
+        self.dir_is_dirty = true;
+        self.is_blank = false;
+        Ok(())
+    }
+}
