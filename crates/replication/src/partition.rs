@@ -158,6 +158,8 @@ impl Partition {
 
     pub fn set_settings(&mut self, settings: Settings) {
         self.settings = settings;
+        // A lower min.insync.replicas may release the high watermark (rule 2).
+        self.maybe_advance();
     }
 
     /// min(min.insync.replicas, replicas): a topic of one replica is not unwritable for a broker-wide 2 (KAFKA-15583).

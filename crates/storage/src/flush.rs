@@ -131,8 +131,9 @@ impl Log {
     pub fn begin_flush(&mut self) -> Option<FlushWork> {
         let work = self.flush_work()?;
         (self.unsynced_from, self.unflushed_bytes, self.flushing_upto) = (None, 0, self.next_offset);
-        (self.dir_is_dirty, self.is_linked_durably) = (false, true);
+        (self.dir_is_dirty, self.is_parent_synced) = (false, true);
         self.epochs.on_flush_begun();
+        self.unsynced_copies.clear();
         Some(work)
     }
 
@@ -152,13 +153,14 @@ impl Log {
                 work.names.extend(FILE_SUFFIXES[1..].iter().map(|suffix| self.dir.join(file_name(*base, suffix))));
             }
         }
+        work.names.extend_from_slice(&self.unsynced_copies);
         work.names.extend(self.epochs.unsynced().map(Path::to_owned));
         if self.dir_is_dirty || self.epochs.unsynced().is_some() {
             work.names.push(self.dir.join(PARTITION_METADATA));
             work.names.extend(self.damage.is_some().then(|| self.dir.join(DAMAGE_FILE)));
             work.dirs.push(self.dir.clone());
         }
-        work.dirs.extend(self.dir.parent().filter(|_| !self.is_linked_durably).map(Path::to_owned));
+        work.dirs.extend(self.dir.parent().filter(|_| !self.is_parent_synced).map(Path::to_owned));
         Some(work)
     }
 

@@ -156,8 +156,8 @@ pub struct Log {
     pub(crate) is_blank: bool,
     /// Files renamed `.deleted`, and when to remove them.
     pub(crate) doomed: Vec<(i64, PendingDeletion)>,
-    /// The parent directory has been synced since this one was created.
-    pub(crate) is_linked_durably: bool,
+    /// The parent directory has been synced since this log added an entry to it.
+    pub(crate) is_parent_synced: bool,
     /// The first segment that was cut or sealed since the last flush. The recovery point says nothing about its length and
     /// its indexes.
     pub(crate) unsynced_from: Option<i64>,
@@ -176,6 +176,8 @@ pub struct Log {
     /// The leader has sent a gap that the next batch confirmed, so the log was compacted at some time.
     pub(crate) has_copied_gap: bool,
     pub(crate) prepared_cut: Option<Arc<TailCut>>,
+    /// Quarantine files that the next flush covers.
+    pub(crate) unsynced_copies: Vec<PathBuf>,
     pub(crate) quarantined: Vec<Entry>,
     /// What the last flush that was begun covers and has not been cut off since.
     pub(crate) flushing_upto: i64,
@@ -544,7 +546,7 @@ impl Log {
                 let Some((&base, segment)) = rest.next() else { break };
                 let next = rest.next().map_or(i64::MAX, |(base, _)| *base);
                 // Where a whole segment may be read, its end need not be looked for. A damaged one may overlap the next.
-                let upto = upto.filter(|upto| *upto < next).or(self.damage.as_ref().map(|_| next));
+                let upto = upto.filter(|upto| *upto < next).or(self.has_lost_records.then_some(next));
                 match segment.read(offset, bytes_max, whole_first, upto, next) {
                     Ok(Some(plan)) => return Ok(plan),
                     Ok(None) => from = next,
@@ -624,7 +626,7 @@ impl Log {
             dir_is_dirty: true,
             is_blank: false,
             doomed: Vec::new(),
-            is_linked_durably: false,
+            is_parent_synced: false,
             unsynced_from: None,
             unflushed_marks: Vec::new(),
             unflushed_bytes: 0,
@@ -635,6 +637,7 @@ impl Log {
             gaps: Vec::new(),
             has_copied_gap: false,
             prepared_cut: None,
+            unsynced_copies: Vec::new(),
             quarantined: Vec::new(),
             flushing_upto: 0,
             size: 0,

@@ -49,7 +49,11 @@ impl Log {
         }
         tracing::info!(dir = %self.dir.display(), from = self.next_offset, to = offset, "log is truncated");
         let ((base, at), cut) = self.cut_from(offset, reason, now).map_err(|e| self.failed(e))?;
-        cut.prepare(false).map_err(|e| self.failed(e))?;
+        if !cut.is_prepared() {
+            cut.prepare(false).map_err(|e| self.failed(e))?;
+            self.unsynced_copies.extend(cut.copies().map(|entry| entry.path()));
+            self.is_parent_synced = false;
+        }
         self.commit_truncation(&cut, (base, at), offset.max(0), now).map_err(|e| self.failed_midway(&e))
     }
 

@@ -282,6 +282,7 @@ impl Replicas {
             replica.partition.log_mut().update_config(log_config);
             replica.topic_config = config;
             replica.throttled = throttled;
+            self.touched.insert(key);
         }
     }
 

@@ -17,7 +17,7 @@ use replication::PartitionKey;
 use storage::StorageError;
 use storage::checkpoint::{has_too_many_files, is_full};
 
-use super::offline_logs::OfflineLog;
+use super::offline_logs::{OfflineLog, can_start_empty};
 use super::{Outcome, Replicas, World};
 
 /// Invariants: no replica of `Replicas::all` lies in a directory of `failed`, and none is in `replicas`.
@@ -125,11 +125,13 @@ impl Replicas {
             return false;
         }
         let local = world.config.node_id;
-        let can_copy = !state.isr.contains(&local) && super::room::is_served_elsewhere(key, world);
         match state.directory_of(local).filter(|id| !id.is_reserved()) {
             Some(id) => self.online_dirs(world.config).all(|index| self.log_dirs[index].id != id),
             // Its directory is unknown. It may be the last good copy, unless the partition was only just created.
-            None => !can_copy && (self.offline.replicas.contains(&key) || state.partition_epoch > 0),
+            None => {
+                !can_start_empty(key, state, world)
+                    && (self.offline.replicas.contains(&key) || state.partition_epoch > 0)
+            }
         }
     }
 

@@ -125,8 +125,7 @@ impl Replicas {
         world: &World<'_>,
     ) -> Option<String> {
         let local = world.config.node_id;
-        let can_copy = is_served_elsewhere(key, world) && !state.isr.contains(&local);
-        if can_copy || (self.was_published && !self.offline.replicas.contains(&key)) {
+        if can_start_empty(key, state, world) || (self.was_published && !self.offline.replicas.contains(&key)) {
             return None;
         }
         // After a crash such a log may be that of a deleted topic, whose directory was not renamed in time.
@@ -167,4 +166,10 @@ impl Replicas {
             }
         }
     }
+}
+
+/// Whether an empty log is harmless: the replica cannot be elected, and another one has the records.
+pub(super) fn can_start_empty(key: PartitionKey, state: &image::Partition, world: &World<'_>) -> bool {
+    let local = world.config.node_id;
+    !state.isr.contains(&local) && !state.elr.contains(&local) && is_served_elsewhere(key, world)
 }

@@ -50,7 +50,7 @@ impl TailCut {
         self.actions.get().is_some()
     }
 
-    /// Without `is_durable` the copies are synced in the background, which is enough for bytes that were never flushed.
+    /// Without `is_durable` the log's next flush syncs the copies, which is enough for bytes that were never flushed.
     pub fn prepare(&self, is_durable: bool) -> io::Result<()> {
         if self.is_prepared() {
             return Ok(());
@@ -112,7 +112,7 @@ impl TailCut {
             .try_for_each(|at| file.write_at(&mut [IoSlice::new(scanner.bytes_at(at, COPY_BYTES)?)], at - piece.from));
         let synced = written.and_then(|()| match is_durable {
             true => file.sync().and_then(|()| self.disk.sync_dir(&entry.log_dir)),
-            false => self.disk.sync_file_later(&path).and_then(|()| self.disk.sync_dir_later(&entry.log_dir)),
+            false => Ok(()),
         });
         // The original still has all the bytes.
         synced.inspect_err(|_| drop(self.disk.remove_file(&path, PERMIT)))

@@ -7,28 +7,26 @@ use protocol::records::BatchHeader;
 use crate::Log;
 use crate::epochs::EpochEntry;
 
+/// Followers that return ask about the latest epochs. Each older entry could cost the start another index to read.
+const CHECKED_EPOCHS: usize = 2;
+
 impl Log {
     /// Entries from `rebuild_from` on are read from the batches in any case.
     pub(super) fn recover_epochs(&mut self, rebuild_from: i64) -> io::Result<()> {
-        let before = self.epochs.entries().to_vec();
+        let first = self.epochs.entries().first().copied();
         self.epochs.forget_from(rebuild_from.min(self.next_offset));
-        if let Some(last) = self.last_batch()?.filter(|last| last.partition_leader_epoch >= 0) {
-            if !self.epochs_match_batches(&last)? {
-                tracing::warn!(dir = %self.dir.display(), "leader-epoch-checkpoint contradicts the batches and is rebuilt");
-                self.epochs.forget_from(i64::MIN);
-            }
-            if self.latest_epoch() != Some(last.partition_leader_epoch) {
-                self.read_later_epochs(&last)?;
-            }
+        let known = self.latest_epoch().unwrap_or(-1);
+        if let Some(last) = self.last_batch()?.filter(|last| last.partition_leader_epoch > known) {
+            self.read_later_epochs(&last)?;
         }
         // Without any entry, nothing would confirm the log start offset at the next start.
-        if let Some(first) = before.first().filter(|first| first.start_offset == self.log_start && self.log_start > 0)
-            && self.epochs.latest().is_none()
+        if let Some(first) =
+            first.filter(|_| self.epochs.latest().is_none() && self.log_start > self.first_segment_base())
         {
             self.epochs.note(first.epoch, self.log_start);
         }
         self.epochs.forget_before(self.log_start);
-        if self.epochs.entries() == before { Ok(()) } else { self.epochs.save() }
+        Ok(())
     }
 
     pub(super) fn last_batch(&mut self) -> io::Result<Option<BatchHeader>> {
@@ -39,16 +37,27 @@ impl Log {
             .map_or(Ok(None), |segment| segment.last_batch())
     }
 
-    /// Compares the latest entry with the batches around its start. Followers that return are truncated by that entry.
-    fn epochs_match_batches(&mut self, last: &BatchHeader) -> io::Result<bool> {
-        let Some(EpochEntry { epoch, start_offset }) = self.epochs.latest() else { return Ok(true) };
-        if epoch > last.partition_leader_epoch {
-            return Ok(false);
+    /// Compares the latest entries with the batches around their starts, and drops all entries if one is wrong. A leader with wrong
+    /// epochs would make its followers truncate.
+    pub(super) fn drop_contradicted_epochs(&mut self) -> io::Result<()> {
+        let Some(last) = self.last_batch()?.filter(|last| last.partition_leader_epoch >= 0) else { return Ok(()) };
+        let entries = self.epochs.entries().iter().copied().enumerate().rev();
+        let latest: Vec<_> =
+            entries.filter(|(_, entry)| entry.start_offset < last.next_offset()).take(CHECKED_EPOCHS).collect();
+        for (number, EpochEntry { epoch, start_offset }) in latest {
+            let starts_late =
+                number > 0 && self.epoch_of(start_offset.saturating_sub(1))?.is_some_and(|before| before >= epoch);
+            // If the latest epoch wrote nothing, it may not have been replaced in the file yet.
+            let is_wrong = self
+                .epoch_of(start_offset)?
+                .is_some_and(|first| first < epoch || (first > epoch && Some(epoch) != self.latest_epoch()));
+            if starts_late || is_wrong || epoch > last.partition_leader_epoch {
+                tracing::warn!(dir = %self.dir.display(), "leader-epoch-checkpoint contradicts the batches and is rebuilt");
+                self.epochs.forget_from(i64::MIN);
+                break;
+            }
         }
-        let has_earlier = start_offset > self.log_start && self.epochs.entries().len() > 1;
-        let before = if has_earlier { self.epoch_of(start_offset - 1)? } else { None };
-        Ok(before.is_none_or(|before| before < epoch)
-            && self.epoch_of(start_offset)?.is_none_or(|first| first == epoch))
+        Ok(())
     }
 
     /// The epoch of the batch that holds an offset, if that batch still exists.

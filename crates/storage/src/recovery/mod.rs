@@ -87,10 +87,12 @@ impl Log {
         }
         self.load_segments(&files, options)?;
         self.load_topic_id(options.topic_id)?;
-        let epochs_start = self.epochs.entries().first().map(|entry| entry.start_offset);
         let (scanned_from, end) = self.recover_segments(options, &files)?;
         self.next_offset = end;
         self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
+        let stored_epochs = self.epochs.entries().to_vec();
+        self.drop_contradicted_epochs()?;
+        let epochs_start = self.epochs.entries().first().map(|entry| entry.start_offset);
         self.recover_log_start(options, epochs_start, was_deleting)?;
         if is_clean && self.next_offset < options.recovery_point {
             tracing::warn!(dir = %self.dir.display(), end, expected = options.recovery_point, "the log is shorter than it was at its clean shutdown");
@@ -104,10 +106,13 @@ impl Log {
         // The epoch file and the indexes of aborted transactions do not show whether a power failure has shortened them.
         let rebuild_from = if options.evidence == Evidence::Unknown { scanned_from } else { i64::MAX };
         self.recover_epochs(rebuild_from)?;
+        if self.epochs.entries() != stored_epochs {
+            self.epochs.save()?;
+        }
         self.recover_producers(rebuild_from.max(self.log_start), options.now)?;
         self.is_blank = is_clean && self.next_offset == 0 && self.damage.is_none();
         self.dir_is_dirty |= self.is_blank;
-        self.is_linked_durably = self.recovery_point > 0;
+        self.is_parent_synced = self.recovery_point > 0;
         let active = self.active().base_offset;
         self.segments.values_mut().filter(|s| s.size == 0 || s.base_offset != active).for_each(Segment::close);
         Ok(())

@@ -43,6 +43,8 @@ impl Log {
         // The checksum does not cover a base offset, and only the recovery point can confirm that of the last batch.
         match last.last_gap.filter(|_| last.next_offset != options.recovery_point) {
             Some(gap) if last.last.is_some_and(|last| last.base_offset == gap.end) => {
+                self.has_lost_records |=
+                    options.evidence == Evidence::CleanShutdown || (gap.start ^ gap.end).count_ones() == 1;
                 self.note_damage(active, &format!("ends with a jump from offset {} to {}", gap.start, gap.end));
             }
             Some(gap) if gap.end > options.recovery_point => self.note_gap(active, gap),
