@@ -99,9 +99,13 @@ impl Target<'_> {
     }
 
     pub fn end(&self) -> Result<(), Failure> {
-        match self.is_ours {
-            true => self.nodes.admin()?.delete_topic(&self.load.topic).map_err(|e| e.to_string()),
-            false => Ok(()),
+        if !self.is_ours {
+            return Ok(());
+        }
+        match self.nodes.admin()?.delete_topic(&self.load.topic) {
+            // A slow deletion is retried, and the retry finds the topic gone.
+            Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => Ok(()),
+            result => result.map_err(|e| e.to_string()),
         }
     }
 }

@@ -10,12 +10,11 @@ use acceptance::env::{Env, Side};
 use acceptance::process;
 
 use super::figures::{Figure, load, load_program};
+use super::warm_up::{Limits, WarmUp};
 use super::{JVM, parse_numbers, table};
 
 const USAGE: &str = "usage: cargo xtask bench cores [--seconds N] [--only kafka|zwirn] [--write]";
 const LOAD: &str = "--nodes-are brokers --topic cores --replicas 1 --acks 1 --partitions 100 --connections 200 --batch 16384 --codec gzip";
-/// A JVM compiles what it runs often.
-const JVM_WARM_UP_SECONDS: &str = "20";
 
 /// Of one side: processors, and MB a second.
 pub type Speeds = Vec<(usize, f64)>;
@@ -63,10 +62,21 @@ fn measure(env: &Env, side: Side, program: &Path, cores: usize, seconds: u64) ->
     }
     cluster.start_command(1, node)?;
     cluster.wait_for_brokers(1)?;
-    let mut command = load(program, "produce", &cluster);
-    let warm_up = if side == Side::Kafka { JVM_WARM_UP_SECONDS } else { "2" };
-    command.args(LOAD.split(' ')).args(["--seconds", &seconds.to_string(), "--warm-up", warm_up]);
-    let said = process::output(command)?;
+    let window = || -> Result<Vec<Figure>, String> {
+        let mut command = load(program, "produce", &cluster);
+        command.args(LOAD.split(' ')).args(["--seconds", &seconds.to_string(), "--warm-up", "2"]);
+        process::output(command)?.lines().map(Figure::parse).collect()
+    };
+    if side == Side::Kafka {
+        // The load saturates the node's processors, so the JIT compiler gets only a part of one.
+        let limits = Limits { min_seconds: 180, max_seconds: 360 };
+        let warm_up = WarmUp::run(limits, seconds, || {
+            let cost = window()?.into_iter().find(|figure| figure.name == "CPU of all nodes" && figure.unit == "s/GB");
+            Ok(cost.ok_or("load did not report the CPU time")?.value)
+        })?;
+        println!("kafka, {cores} cores, warm-up: {warm_up}");
+    }
+    let figures = window()?;
     super::end(cluster)?;
-    said.lines().map(Figure::parse).collect()
+    Ok(figures)
 }

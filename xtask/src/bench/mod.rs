@@ -1,6 +1,6 @@
-//! `cargo xtask bench`: Apache Kafka and Zwirn one after the other, three nodes each, under the same load. Each round runs
-//! both, the order turning from round to round. `bench` alone makes the page of docs; `bench produce`, `groups`, `transactions`,
-//! `failover`, `secured`, `acls`, `cores`, `scale` and `sustained` look closer at one thing.
+//! `cargo xtask bench`: Apache Kafka and Zwirn one after the other, three nodes each, under the same load. `bench` alone
+//! generates docs/benchmarks.md; `bench produce`, `groups`, `transactions`, `failover`, `secured`, `acls`, `cores`, `scale` and
+//! `sustained` each measure one subject in more detail.
 
 mod acls;
 mod coordinators;
@@ -12,6 +12,7 @@ mod scale;
 mod secured;
 mod sustained;
 mod table;
+mod warm_up;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

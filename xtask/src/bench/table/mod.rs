@@ -1,5 +1,5 @@
-//! `cargo xtask bench [NAME…]`: the page with all figures. Each round starts Apache Kafka, Zwirn and the floor one after the
-//! other, the order turning from round to round, and gives each the same workloads.
+//! `cargo xtask bench [NAME…]`: the page with all figures. Apache Kafka, Zwirn and the floor run the same workloads,
+//! one cluster at a time.
 
 mod page;
 mod plot;
@@ -13,7 +13,7 @@ use acceptance::env::Env;
 use acceptance::process::target_dir;
 
 use super::figures;
-use results::Machine;
+use super::warm_up::Limits;
 pub use results::{Kills, Results};
 use subject::{Peer, Subject};
 use workloads::{WORKLOADS, Workload};
@@ -26,8 +26,10 @@ pub struct Scale {
     rounds: usize,
     /// Of a measured part.
     seconds: u64,
-    /// A JVM compiles what it runs often; the others have nothing to warm.
-    jvm_warm_up: u64,
+    /// A new Apache Kafka cluster first gets small requests for this many seconds.
+    jvm_preheat: u64,
+    /// Apache Kafka then warms up on each workload within these limits.
+    jvm_warm_up: Limits,
     /// Read while producers are at work.
     cold_mb: u64,
     /// Of the cluster that has many.
@@ -51,7 +53,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     if args == ["page"] {
         // Of what docs/benchmarks.json has.
         let dir = root.join("docs");
-        return write(&dir, &Results::read(&dir, Machine::this()?));
+        return write(&dir, &Results::read(&dir));
     }
     let options = parse(args)?;
     let is_chosen = |w: &&Workload| options.names.is_empty() || options.names.iter().any(|name| name == w.name);
@@ -60,7 +62,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let programs = figures::programs(root)?;
     let dir = if options.is_written { root.join("docs") } else { target_dir(root).join("bench") };
     let command = format!("cargo xtask bench {}", args.join(" ")).trim_end().replace(" --write", "");
-    let mut results = Results::read(&dir, Machine::this()?);
+    let mut results = Results::read(&dir);
     results.begin(&chosen, &command)?;
     super::produce::touch_memory(options.scale.touched_bytes);
     let mut peers = vec![Peer::Kafka, Peer::Zwirn, Peer::Floor];
@@ -68,14 +70,17 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         println!("without Apache Kafka: {missing}");
         peers.retain(|peer| *peer != Peer::Kafka);
     }
-    for round in 1..=options.scale.rounds {
+    let (repeatable, others): (Vec<&Workload>, Vec<_>) = chosen.iter().partition(|workload| workload.is_repeatable());
+    let scale = &options.scale;
+    let mut clusters = vec![(&repeatable, scale.rounds)];
+    clusters.extend(std::iter::repeat_n((&others, 1), scale.rounds));
+    for (workloads, rounds) in clusters {
         for peer in &peers {
-            println!("round {round}: {}", peer.name());
-            measure(&env, &programs, *peer, &chosen, &options.scale, &mut results)?;
+            let measured = measure(&env, &programs, *peer, workloads, rounds, scale, &mut results);
+            // A failure keeps the figures that were measured before it.
+            write(&dir, &results)?;
+            measured?;
         }
-        peers.reverse();
-        // What is there is kept, whatever becomes of the next round.
-        write(&dir, &results)?;
     }
     println!("\n{}", page::table(&results));
     println!("{}", dir.join("benchmarks.md").display());
@@ -85,16 +90,18 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
 /// Puts what another benchmark has found on the page in docs.
 pub fn keep(root: &Path, found: impl FnOnce(&mut Results) -> Result<(), String>) -> Result<(), String> {
     let dir = root.join("docs");
-    let mut results = Results::read(&dir, Machine::this()?);
+    let mut results = Results::read(&dir);
     found(&mut results)?;
     write(&dir, &results)
 }
 
+/// Starts one cluster and measures each workload on it `rounds` times.
 fn measure(
     env: &Env,
     programs: &Path,
     peer: Peer,
     chosen: &[&Workload],
+    rounds: usize,
     scale: &Scale,
     results: &mut Results,
 ) -> Result<(), String> {
@@ -103,26 +110,33 @@ fn measure(
     if chosen.is_empty() {
         return Ok(());
     }
+    println!("{}", peer.name());
     let mut subject = Subject::start(env, programs, peer)?;
     if peer == Peer::Kafka {
-        subject.warm_up(scale.jvm_warm_up)?;
+        subject.preheat(scale.jvm_preheat)?;
     }
     for workload in chosen {
-        let mut run = |rate| workload.run(&mut subject, scale, rate).map_err(|e| format!("{}: {e}", workload.name));
+        let failed = |e: String| format!("{}: {e}", workload.name);
         let mut rate = results.rate(workload.name).or(workload.rate);
-        let mut figures = run(rate)?;
-        if results.rate(workload.name).is_none() {
-            // Ratios need a rate that both can take. The first one to be measured sets it for all.
-            while let Some(less) = rate.map(|rate| rate / 2).filter(|rate| *rate > 0 && figures.contains(&None)) {
-                rate = Some(less);
-                figures = run(rate)?;
-            }
-            results.set_rate(workload.name, rate);
+        for warm_up in workload.warm_up(&subject, scale, rate).map_err(failed)? {
+            println!("    {:<12} warm-up: {warm_up}", workload.name);
+            results.add_warm_up(workload.name, &warm_up);
         }
-        for (figure, value) in workload.figures.iter().zip(figures) {
-            let shown = value.map_or_else(|| "too slow".to_owned(), |value| format!("{value:.2}"));
-            println!("    {:<12} {:<45} {shown:>10} {}", workload.name, figure.what, figure.unit);
-            results.add(workload.name, figure, peer, value);
+        for _ in 0..rounds {
+            let mut figures = workload.run(&mut subject, scale, rate).map_err(failed)?;
+            if results.rate(workload.name).is_none() {
+                // Ratios need a rate that both can take. The first one to be measured sets it for all.
+                while let Some(less) = rate.map(|rate| rate / 2).filter(|rate| *rate > 0 && figures.contains(&None)) {
+                    rate = Some(less);
+                    figures = workload.run(&mut subject, scale, rate).map_err(failed)?;
+                }
+                results.set_rate(workload.name, rate);
+            }
+            for (figure, value) in workload.figures.iter().zip(figures) {
+                let shown = value.map_or_else(|| "too slow".to_owned(), |value| format!("{value:.2}"));
+                println!("    {:<12} {:<45} {shown:>10} {}", workload.name, figure.what, figure.unit);
+                results.add(workload.name, figure, peer, value);
+            }
         }
     }
     subject.end()
@@ -144,10 +158,24 @@ fn write(dir: &Path, results: &Results) -> Result<(), String> {
 }
 
 fn parse(args: &[&str]) -> Result<Options, String> {
-    let full =
-        Scale { rounds: 5, seconds: 20, jvm_warm_up: 60, cold_mb: 8_000, partitions: 10_000, touched_bytes: 8 << 30 };
-    let quick =
-        Scale { rounds: 1, seconds: 3, jvm_warm_up: 30, cold_mb: 1_000, partitions: 1_000, touched_bytes: 2 << 30 };
+    let full = Scale {
+        rounds: 5,
+        seconds: 20,
+        jvm_preheat: 120,
+        jvm_warm_up: Limits::FULL,
+        cold_mb: 8_000,
+        partitions: 10_000,
+        touched_bytes: 8 << 30,
+    };
+    let quick = Scale {
+        rounds: 1,
+        seconds: 3,
+        jvm_preheat: 30,
+        jvm_warm_up: Limits::QUICK,
+        cold_mb: 1_000,
+        partitions: 1_000,
+        touched_bytes: 2 << 30,
+    };
     let mut options = Options { names: Vec::new(), scale: full, is_written: args.contains(&"--write") };
     if args.contains(&"--quick") {
         options.scale = quick;

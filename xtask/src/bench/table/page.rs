@@ -12,26 +12,30 @@ use super::workloads::{Figure, WORKLOADS};
 const HEAD: &str = "\
 # Benchmarks
 
-Apache Kafka 4.3.1, Zwirn, and the *floor* under the same load, one after the other in one run. The floor (`xtask/floor`) is the
-least program that does a broker's work: it receives batches, looks at their checksums, appends them to files, gives them to two
-followers that do the same, and answers. No broker on the same machine can need much less. `cargo xtask bench --write` makes
-this page.
+`cargo xtask bench --write` runs the same load against Apache Kafka 4.3.1, Zwirn and the *floor*, and generates this page. The
+floor (`xtask/floor`) is a minimal program that verifies checksums, appends batches to files, replicates them to two followers
+and answers. It shows roughly the least that any broker needs on the machine.
 ";
 
 const RULES: &str = "\
 ## How it is measured
 
-- Three nodes, each broker and controller, `min.insync.replicas=2`, and otherwise the defaults; nothing is flushed that Kafka
-  would not flush. Apache Kafka has heaps of 1 GiB and G1, and is warmed up before it is measured.
-- The clients are native (`xtask/load`): one thread that sends requests made beforehand, so that the brokers are what is
-  measured. Their producers are not idempotent. At a fixed rate a request counts from when it was due, sent or not.
-- `--quick` measures once, for 3 s, after half a minute of warm-up: a JVM still gets faster then.
-- Where Apache Kafka does not take a workload's rate, all get half of it, or half of that. *Too slow* is who did not take it in
-  every round; such a round has no ratio.
-- CPU is user and system time of all three nodes. GB and MB are powers of ten.
-- Each round starts every cluster anew, in turning order. *Ahead* is the median of the rounds' ratios, with the smallest and the
-  largest behind it if there were several: above 1 the first is better, below 1 the other.
-- *Wanted* is what Zwirn is to reach. What it has not reached is marked with `*`.
+- Three nodes are each broker and controller, with `min.insync.replicas=2`. Zwirn flushes nothing that Kafka would not flush.
+  Apache Kafka has heaps of 1 GiB and G1.
+- The client (`xtask/load`) is one native thread that sends prepared requests. Its producers are not idempotent. At a fixed
+  rate, a request's latency counts from when it was due.
+- A window is `--seconds` of load on a new topic. Apache Kafka first gets 120 s of small requests. It then runs each workload
+  for at least 60 s and until two consecutive windows agree within 5 % in CPU per GB produced, or until 120 s have passed.
+  A JVM that runs for hours may get faster still. Zwirn and the floor warm up for one window.
+- A round is one more window on the same cluster; `cold` and `partitions` get a new cluster for each round. Kafka runs first,
+  then Zwirn, then the floor, so a change in the machine's speed affects the ratios.
+- Figures are medians of the rounds. *Ahead* is the ratio of the medians, followed by the smallest and largest ratio of any
+  two rounds. A range that includes 1 shows no lead.
+- If Apache Kafka does not sustain a workload's rate, the rate is halved for all. *Too slow* means that a cluster missed the
+  rate in some round; that row has no ratio.
+- CPU is the user and system time of all three nodes. GB and MB are powers of ten.
+- *Wanted* is Zwirn's goal, and `*` marks a missed goal. An empty cell was not measured.
+- `--quick` only tests the harness: its JVM is still cold, which overstates Zwirn's lead several times.
 ";
 
 const CORES: &str = "
@@ -83,24 +87,32 @@ What hurts first there, reckoned from the figures above, from 100,000 partitions
 
 pub fn page(results: &Results) -> String {
     let mut out = HEAD.to_owned();
-    let machine = |what: &str| results.machine(what);
     let _ = write!(
         out,
-        "\nMeasured on {} cores of {} with {} GB of memory, Linux {}. These cores carried everything: three nodes and the \
-         clients.\n\n![Zwirn beside Apache Kafka](benchmarks-kafka.svg)\n\n![Zwirn beside the floor](benchmarks-floor.svg)\n\n",
-        machine("cores"),
-        machine("processor"),
-        machine("memory_gb"),
-        machine("kernel")
+        "\nThe three nodes and the clients shared {}.\n\n\
+         ![Zwirn beside Apache Kafka](benchmarks-kafka.svg)\n\n",
+        results.machine("workloads")
     );
+    if super::plot::has_floor(results) {
+        out += "![Zwirn beside the floor](benchmarks-floor.svg)\n\n";
+    }
     let _ = writeln!(out, "{}\n## Workloads\n", table(results));
-    let _ = writeln!(out, "| name | what | measured by | on |\n|---|---|---|---|");
+    let _ = writeln!(
+        out,
+        "| name | what | Kafka's warm-up (CPU of each window) | measured by | on |\n|---|---|---|---|---|"
+    );
     for workload in WORKLOADS {
         if let Some((command, date)) = results.source(workload.name) {
             let rate = results.rate(workload.name).filter(|rate| workload.rate != Some(*rate));
             let rate = rate.map_or_else(String::new, |rate| format!("; here at {rate} MB/s"));
-            let _ = writeln!(out, "| {} | {}{rate} | `{command}` | {date} |", workload.name, workload.what);
+            let warm_ups = results.warm_ups(workload.name).join("; ");
+            let _ =
+                writeln!(out, "| {} | {}{rate} | {warm_ups} | `{command}` | {date} |", workload.name, workload.what);
         }
+    }
+    let missing: Vec<&str> = WORKLOADS.iter().map(|w| w.name).filter(|name| results.source(name).is_none()).collect();
+    if !missing.is_empty() {
+        let _ = writeln!(out, "\nThese workloads have no complete run against a warm JVM: {}.", missing.join(", "));
     }
     let _ = write!(out, "\n{RULES}");
     out + &processors(results) + &sustained(results) + &killed_broker(results) + &many(results)
@@ -114,8 +126,11 @@ fn sustained(results: &Results) -> String {
         for (when, what) in told {
             let _ = writeln!(out, "- {side}, {when}: {}", what.as_str().unwrap_or_default());
         }
-        let _ =
-            writeln!(out, "\n`cargo xtask bench sustained --minutes {minutes} --only {side} --write`, last on {date}.");
+        let _ = writeln!(
+            out,
+            "\n`cargo xtask bench sustained --minutes {minutes} --only {side} --write` ran on {date}, on {}.",
+            results.machine("sustained")
+        );
     }
     if out.is_empty() { out } else { format!("{SUSTAINED}\n{out}") }
 }
@@ -130,7 +145,10 @@ fn processors(results: &Results) -> String {
         let [kafka, zwirn] = speeds(cores).map(number);
         let _ = writeln!(out, "| {cores} | {kafka} | {zwirn} |");
     }
-    out + &format!("\nMeasured by `cargo xtask bench cores --write`, last on {date}.\n")
+    out + &format!(
+        "\n`cargo xtask bench cores --write` ran on {date}.\nThe machine had {}.\n",
+        results.machine("cores")
+    )
 }
 
 /// What `bench scale` has measured.
@@ -143,7 +161,11 @@ fn many(results: &Results) -> String {
         let cells: Vec<String> = runs.values().map(|run| number(run[name].as_f64())).collect();
         let _ = writeln!(out, "| {name} | {} |", cells.join(" | "));
     }
-    let _ = writeln!(out, "\nMeasured by `cargo xtask bench scale --write`, last on {date}.");
+    let _ = writeln!(
+        out,
+        "\n`cargo xtask bench scale --write` ran on {date}.\nThe machine had {}.",
+        results.machine("scale")
+    );
     out + LARGER
 }
 
@@ -158,7 +180,11 @@ fn killed_broker(results: &Results) -> String {
         let (what, client) = (row.what, row.client);
         let _ = writeln!(out, "| {what} | {client} | {} | {} |", shown(row.kafka), shown(row.zwirn));
     }
-    let _ = writeln!(out, "\nMeasured by `cargo xtask bench failover --write`, last on {date}.");
+    let _ = writeln!(
+        out,
+        "\n`cargo xtask bench failover --write` ran on {date}.\nThe machine had {}.",
+        results.machine("failover")
+    );
     out
 }
 

@@ -23,6 +23,10 @@ pub fn beside_floor(results: &Results) -> String {
     chart("How many times better the floor is than Zwirn", &rows(results, Peer::Floor, Peer::Zwirn), BAD, GOOD)
 }
 
+pub fn has_floor(results: &Results) -> bool {
+    !rows(results, Peer::Floor, Peer::Zwirn).is_empty()
+}
+
 fn rows(results: &Results, one: Peer, other: Peer) -> Vec<(String, Ratio)> {
     let figures = WORKLOADS.iter().flat_map(|workload| workload.figures.iter().map(move |figure| (workload, figure)));
     let row = |(workload, figure): (&super::Workload, &super::workloads::Figure)| {

@@ -7,12 +7,12 @@ use acceptance::process;
 use serde_json::{Map, Value, json};
 
 use super::super::cores::Speeds;
+use super::super::warm_up::WarmUp;
 use super::super::{failover, figures as scale};
 use super::subject::Peer;
 use super::workloads::{Figure, Workload};
 
-pub struct Machine(Value);
-
+/// The sections of the page. Each names the machine that it was measured on.
 pub struct Results(Value);
 
 /// What the kills of a broker cost one client.
@@ -40,7 +40,7 @@ impl Kills {
     }
 }
 
-/// Of the rounds' ratios.
+/// The ratio of two medians, with the extreme ratios of any two rounds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Ratio {
     pub median: f64,
@@ -48,34 +48,42 @@ pub struct Ratio {
     pub max: f64,
 }
 
-impl Machine {
-    pub fn this() -> Result<Machine, String> {
-        let read = |path: &str| std::fs::read_to_string(path).map_err(|e| format!("{path}: {e}"));
-        let (cpus, memory) = (read("/proc/cpuinfo")?, read("/proc/meminfo")?);
-        let field = |text: &str, name: &str| {
-            let line = text.lines().find(|line| line.starts_with(name));
-            line.and_then(|line| line.split_once(':')).map_or("?".to_owned(), |(_, value)| value.trim().to_owned())
-        };
-        let kb: f64 = field(&memory, "MemTotal").trim_end_matches(" kB").parse().unwrap_or(0.0);
-        Ok(Machine(json!({
-            "processor": field(&cpus, "model name"),
-            "cores": cpus.lines().filter(|line| line.starts_with("processor")).count(),
-            "memory_gb": (kb * 1024.0 / 1e9).round(),
-            "kernel": read("/proc/sys/kernel/osrelease")?.trim(),
-        })))
-    }
+/// Describes the machine that runs the benchmark.
+fn this_machine() -> Result<String, String> {
+    let read = |path: &str| std::fs::read_to_string(path).map_err(|e| format!("{path}: {e}"));
+    let (cpus, memory) = (read("/proc/cpuinfo")?, read("/proc/meminfo")?);
+    let field = |text: &str, name: &str| {
+        let line = text.lines().find(|line| line.starts_with(name));
+        line.and_then(|line| line.split_once(':')).map_or("?".to_owned(), |(_, value)| value.trim().to_owned())
+    };
+    let kb: f64 = field(&memory, "MemTotal").trim_end_matches(" kB").parse().unwrap_or(0.0);
+    Ok(format!(
+        "{} cores of {} with {:.0} GB of memory, Linux {}",
+        cpus.lines().filter(|line| line.starts_with("processor")).count(),
+        field(&cpus, "model name"),
+        kb * 1024.0 / 1e9,
+        read("/proc/sys/kernel/osrelease")?.trim(),
+    ))
 }
 
 impl Results {
-    /// Those that are there, if they are of this machine.
-    pub fn read(dir: &Path, machine: Machine) -> Results {
+    pub fn read(dir: &Path) -> Results {
         let text = std::fs::read_to_string(dir.join("benchmarks.json")).unwrap_or_default();
-        let known = serde_json::from_str::<Value>(&text).ok().filter(|known| known["machine"] == machine.0);
-        Results(known.unwrap_or_else(|| json!({ "machine": machine.0, "workloads": {} })))
+        Results(serde_json::from_str(&text).unwrap_or_else(|_| json!({})))
+    }
+
+    /// Prepares a section for new figures. It loses those of another machine, which cannot be compared with them.
+    fn open_section(&mut self, section: &str) -> Result<(), String> {
+        let machine = this_machine()?;
+        if self.machine(section) != machine {
+            self.0[section] = json!({ "machine": machine });
+        }
+        Ok(())
     }
 
     /// Forgets what earlier runs have found of these.
     pub fn begin(&mut self, workloads: &[&Workload], command: &str) -> Result<(), String> {
+        self.open_section("workloads")?;
         let date = today()?;
         for workload in workloads {
             self.0["workloads"][workload.name] = json!({ "command": command, "date": date, "figures": {} });
@@ -93,6 +101,7 @@ impl Results {
     }
 
     pub fn set_costs(&mut self, costs: &[failover::Figure]) -> Result<(), String> {
+        self.open_section("failover")?;
         for cost in costs {
             self.0["failover"]["costs_ms"][&cost.what][&cost.client][cost.side.name()] = json!(cost.costs_ms);
         }
@@ -102,6 +111,7 @@ impl Results {
 
     /// What `bench scale` has found with so many partitions.
     pub fn set_scale(&mut self, partitions: u64, legs: &[(&str, Vec<scale::Figure>)]) -> Result<(), String> {
+        self.open_section("scale")?;
         for (side, figures) in legs {
             let figures = figures.iter().map(|f| (format!("{}, {}", f.name, f.unit), rounded(f.value)));
             self.0["scale"]["runs"][format!("{partitions:>7} {side}")] = figures.collect::<Map<_, _>>().into();
@@ -111,6 +121,7 @@ impl Results {
     }
 
     pub fn set_cores(&mut self, legs: &[(&str, Speeds)]) -> Result<(), String> {
+        self.open_section("cores")?;
         for (side, speeds) in legs {
             let speeds = speeds.iter().map(|(cores, speed)| (cores.to_string(), rounded(*speed)));
             self.0["cores"]["mb_per_s"][side] = speeds.collect::<Map<_, _>>().into();
@@ -129,6 +140,7 @@ impl Results {
     }
 
     pub fn set_sustained(&mut self, side: &str, minutes: u64, told: &[(&str, String)]) -> Result<(), String> {
+        self.open_section("sustained")?;
         let told: Map<_, _> = told.iter().map(|(when, what)| ((*when).to_owned(), json!(what))).collect();
         self.0["sustained"][side] = json!({ "minutes": minutes, "date": today()?, "told": told });
         Ok(())
@@ -167,20 +179,23 @@ impl Results {
 
     pub fn add(&mut self, workload: &str, figure: &Figure, peer: Peer, value: Option<f64>) {
         let values = &mut self.0["workloads"][workload]["figures"][figure.what][peer.name()];
-        let value = value.map_or(Value::Null, rounded);
-        match values {
-            Value::Array(values) => values.push(value),
-            none => *none = json!([value]),
-        }
+        push(values, value.map_or(Value::Null, rounded));
+    }
+
+    pub fn add_warm_up(&mut self, workload: &str, warm_up: &WarmUp) {
+        push(&mut self.0["workloads"][workload]["warm_ups"], json!(warm_up.to_string()));
+    }
+
+    pub fn warm_ups(&self, workload: &str) -> Vec<&str> {
+        self.0["workloads"][workload]["warm_ups"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
     }
 
     pub fn to_json(&self) -> String {
         format!("{:#}\n", self.0)
     }
 
-    pub fn machine(&self, what: &str) -> String {
-        let value = &self.0["machine"][what];
-        value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+    pub fn machine(&self, section: &str) -> &str {
+        self.0[section]["machine"].as_str().unwrap_or_default()
     }
 
     /// The command that measured it, and its day.
@@ -203,12 +218,21 @@ impl Results {
         self.values(workload, figure, peer).contains(&None)
     }
 
-    /// How many times better one is than the other, round by round.
+    /// How many times better one is than the other. There is no ratio if either was too slow in any round.
     pub fn ahead(&self, workload: &str, figure: &Figure, one: Peer, other: Peer) -> Option<Ratio> {
-        let (one, other) = (self.values(workload, figure, one), self.values(workload, figure, other));
-        let ratio = |(one, other): (f64, f64)| if figure.is_more_better { one / other } else { other / one };
-        let pairs = one.into_iter().zip(other).filter_map(|(one, other)| one.zip(other));
-        spread(pairs.map(ratio).filter(|ratio| ratio.is_finite()).collect())
+        let rounds = |peer| spread(self.values(workload, figure, peer).into_iter().collect::<Option<_>>()?);
+        let (above, below) = if figure.is_more_better { (one, other) } else { (other, one) };
+        let (above, below) = (rounds(above)?, rounds(below)?);
+        let ratio =
+            Ratio { median: above.median / below.median, min: above.min / below.max, max: above.max / below.min };
+        ratio.max.is_finite().then_some(ratio)
+    }
+}
+
+fn push(list: &mut Value, value: Value) {
+    match list {
+        Value::Array(values) => values.push(value),
+        none => *none = json!([value]),
     }
 }
 

@@ -65,8 +65,9 @@ impl Subject<'_> {
         Ok(Subject { env, side, load: programs.join("load"), nodes })
     }
 
-    pub fn warm_up(&self, seconds: u64) -> Result<(), String> {
-        let line = "--topic warm-up --partitions 100 --connections 20 --batch 16384 --rate 30 --readers 1";
+    /// The JIT compiler counts calls, not bytes, so many small requests warm a JVM fastest.
+    pub fn preheat(&self, seconds: u64) -> Result<(), String> {
+        let line = "--topic preheat --partitions 6 --connections 6 --batch 4096 --rate 8 --readers 1";
         self.load("produce", line, seconds).map(drop)
     }
 

@@ -3,12 +3,13 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use acceptance::env::{expect, wait_until};
+use acceptance::env::{Side, expect, wait_until};
 use acceptance::process;
 
+use super::super::warm_up::WarmUp;
 use super::super::{forget, start_node};
 use super::Scale;
-use super::subject::{Said, Subject, value};
+use super::subject::{Subject, value};
 
 pub struct Workload {
     pub name: &'static str,
@@ -50,6 +51,7 @@ const fn more(what: &'static str, unit: &'static str, kafka: Option<f64>, floor:
 
 const CPU: &str = "CPU of all nodes";
 const ACK_P99: &str = "acknowledged p99";
+const COLD_PRODUCERS: &str = "--partitions 3 --connections 3 --batch 10000 --rate 10";
 const CODECS: [&str; 4] = ["lz4", "zstd", "snappy", "gzip"];
 
 pub const WORKLOADS: &[Workload] = &[
@@ -70,7 +72,7 @@ pub const WORKLOADS: &[Workload] = &[
     Workload {
         name: "top",
         what: "RF=3, acks=all, batches of 64 KiB to 6 partitions over 12 connections, as fast as they are answered",
-        figures: &[more("produced", "MB/s", Some(4.0), Some(1.0 / 0.7))],
+        figures: &[more("produced", "MB/s", Some(4.0), Some(1.0 / 0.7)), less(CPU, "s/GB", None, None)],
         rate: None,
         kind: Kind::Load("--partitions 6 --connections 12 --batch 65536"),
     },
@@ -136,32 +138,52 @@ impl Workload {
         matches!(self.kind, Kind::Load(_))
     }
 
+    /// Whether a round leaves the cluster as it found it, so that the next round can use the same one.
+    pub fn is_repeatable(&self) -> bool {
+        matches!(self.kind, Kind::Load(_) | Kind::Codecs(_))
+    }
+
+    /// The arguments of each `load produce` that the workload measures.
+    fn loads(&self, rate: Option<u32>) -> Vec<String> {
+        let at_rate = rate.map_or_else(String::new, |rate| format!(" --rate {rate}"));
+        match self.kind {
+            Kind::Load(line) => vec![format!("{line}{at_rate} --topic {}", self.name)],
+            Kind::Codecs(line) => CODECS.map(|codec| format!("{line}{at_rate} --codec {codec} --topic {codec}")).into(),
+            Kind::Cold => vec![format!("{COLD_PRODUCERS} --topic quiet")],
+            Kind::Partitions => Vec::new(),
+        }
+    }
+
+    /// Apache Kafka runs each load until its cost is stable. Native nodes run it once and have no report.
+    pub fn warm_up(&self, subject: &Subject<'_>, scale: &Scale, rate: Option<u32>) -> Result<Vec<WarmUp>, String> {
+        let mut reports = Vec::new();
+        for line in self.loads(rate) {
+            let window = || value(&subject.load("produce", &line, scale.seconds)?, CPU, "s/GB");
+            match subject.side {
+                Side::Kafka => reports.push(WarmUp::run(scale.jvm_warm_up, scale.seconds, window)?),
+                Side::Zwirn => _ = window()?,
+            }
+        }
+        Ok(reports)
+    }
+
     /// The values of its figures; none where the nodes were too slow for the rate.
     pub fn run(&self, subject: &mut Subject<'_>, scale: &Scale, rate: Option<u32>) -> Result<Vec<Option<f64>>, String> {
-        let at_rate = rate.map_or_else(String::new, |rate| format!(" --rate {rate}"));
-        let has_kept_up = |said: &[Said]| -> Result<bool, String> {
-            Ok(value(said, "produced", "MB/s")? >= f64::from(rate.unwrap_or(0)) * 0.95)
+        let figures: Vec<(&str, &str)> = match self.kind {
+            Kind::Load(_) => self.figures.iter().map(|figure| (figure.what, figure.unit)).collect(),
+            Kind::Codecs(_) => vec![(CPU, "s/GB")],
+            Kind::Cold => return Ok(cold(subject, scale)?.into_iter().map(Some).collect()),
+            Kind::Partitions => return Ok(partitions(subject, scale)?.into_iter().map(Some).collect()),
         };
-        match self.kind {
-            Kind::Load(line) => {
-                let said = subject.load("produce", &format!("{line}{at_rate} --topic {}", self.name), scale.seconds)?;
-                let has_kept_up = has_kept_up(&said)?;
-                let figure =
-                    |figure: &Figure| Ok(Some(value(&said, figure.what, figure.unit)?).filter(|_| has_kept_up));
-                self.figures.iter().map(figure).collect()
+        let mut values = Vec::new();
+        for line in self.loads(rate) {
+            let said = subject.load("produce", &line, scale.seconds)?;
+            let has_kept_up = value(&said, "produced", "MB/s")? >= f64::from(rate.unwrap_or(0)) * 0.95;
+            for (what, unit) in &figures {
+                values.push(has_kept_up.then_some(value(&said, what, unit)?));
             }
-            Kind::Codecs(line) => {
-                let one = |codec: &&str| {
-                    let line = format!("{line}{at_rate} --codec {codec} --topic {codec}");
-                    let said = subject.load("produce", &line, scale.seconds)?;
-                    let has_kept_up = has_kept_up(&said)?;
-                    Ok(Some(value(&said, CPU, "s/GB")?).filter(|_| has_kept_up))
-                };
-                CODECS.iter().map(one).collect()
-            }
-            Kind::Cold => Ok(cold(subject, scale)?.into_iter().map(Some).collect()),
-            Kind::Partitions => Ok(partitions(subject, scale)?.into_iter().map(Some).collect()),
         }
+        Ok(values)
     }
 }
 
@@ -170,9 +192,8 @@ fn cold(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<f64>, String> {
     subject.load("produce", &format!("{fill} --replicas 1 --acks 1"), 600)?;
     process::run(Command::new("sync"))?;
     forget(subject.cluster()?, "cold")?;
-    let line = "--partitions 3 --connections 3 --batch 10000 --rate 10";
-    let quiet = subject.load("produce", &format!("{line} --topic quiet"), scale.seconds)?;
-    let read = subject.load("produce", &format!("{line} --topic beside --behind cold"), scale.seconds)?;
+    let quiet = subject.load("produce", &format!("{COLD_PRODUCERS} --topic quiet"), scale.seconds)?;
+    let read = subject.load("produce", &format!("{COLD_PRODUCERS} --topic beside --behind cold"), scale.seconds)?;
     Ok(vec![value(&quiet, ACK_P99, "ms")?, value(&read, ACK_P99, "ms")?, value(&read, "delivered", "MB/s")?])
 }
 
@@ -192,7 +213,8 @@ fn partitions(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<f64>, Stri
         topics.iter().try_for_each(|topic| cluster.wait_for_isr(topic, 3, LIMIT).map(drop))
     };
     in_sync(cluster)?;
-    std::thread::sleep(Duration::from_secs(3));
+    // A JVM goes on compiling the code that created the partitions.
+    std::thread::sleep(Duration::from_secs(if side == Side::Kafka { scale.jvm_warm_up.max_seconds } else { 3 }));
     let cpu = |cluster: &acceptance::cluster::Cluster| -> Result<f64, String> {
         let all: Option<f64> = (1..=3).map(|id| cluster.cpu_seconds(id)).sum();
         all.ok_or_else(|| "a node has ended".to_owned())
