@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use broker::LinkId;
 use mio::net::TcpStream;
+use rustix::io::Errno;
 
 /// A link that is not up yet.
 struct Dial {
@@ -15,6 +16,20 @@ struct Dial {
     deadline_ms: i64,
     /// So far every address said that nobody listens there.
     all_refused: bool,
+    has_tried_ipv4: bool,
+}
+
+impl Dial {
+    /// Records that `connect` failed at once. On a machine without IPv6, the name's IPv4 addresses alone decide whether the
+    /// peer has refused.
+    fn connect_failed(&mut self, address: SocketAddr, error: &io::Error) {
+        let lacks_ipv6 = address.is_ipv6()
+            && matches!(
+                Errno::from_io_error(error),
+                Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT | Errno::NETUNREACH)
+            );
+        self.all_refused &= error.kind() == ErrorKind::ConnectionRefused || (lacks_ipv6 && self.has_tried_ipv4);
+    }
 }
 
 #[derive(Default)]
@@ -47,7 +62,16 @@ impl Dials {
             Err(_) => VecDeque::new(),
         };
         let is_known = !addresses.is_empty();
-        self.open.insert(link, Dial { target: (listener, host.to_owned()), addresses, deadline_ms, all_refused: true });
+        self.open.insert(
+            link,
+            Dial {
+                target: (listener, host.to_owned()),
+                addresses,
+                deadline_ms,
+                all_refused: true,
+                has_tried_ipv4: false,
+            },
+        );
         if is_known { self.next(link) } else { Next::Resolve }
     }
 
@@ -75,9 +99,10 @@ impl Dials {
     fn next(&mut self, link: LinkId) -> Next {
         let Some(dial) = self.open.get_mut(&link) else { return Next::Nothing };
         while let Some(address) = dial.addresses.pop_front() {
+            dial.has_tried_ipv4 |= address.is_ipv4();
             match TcpStream::connect(address) {
                 Ok(stream) => return Next::Connecting(stream),
-                Err(error) => dial.all_refused &= error.kind() == ErrorKind::ConnectionRefused,
+                Err(error) => dial.connect_failed(address, &error),
             }
         }
         let refused = dial.all_refused;
@@ -97,5 +122,24 @@ impl Dials {
 
     pub fn overdue(&self, now_ms: i64) -> Vec<LinkId> {
         self.open.iter().filter(|(_, dial)| dial.deadline_ms <= now_ms).map(|(link, _)| *link).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_ipv6_neither_hides_a_refusal_nor_counts_as_one() {
+        for errno in [Errno::ADDRNOTAVAIL, Errno::AFNOSUPPORT, Errno::NETUNREACH] {
+            for (has_tried_ipv4, address, refused) in
+                [(true, "[::1]:1", true), (false, "[::1]:1", false), (true, "127.0.0.1:1", false)]
+            {
+                let (target, addresses) = Default::default();
+                let mut dial = Dial { target, addresses, deadline_ms: 0, all_refused: true, has_tried_ipv4 };
+                dial.connect_failed(address.parse().unwrap(), &errno.into());
+                assert_eq!(dial.all_refused, refused, "{errno} at {address}");
+            }
+        }
     }
 }

@@ -2,7 +2,9 @@
 //! environment ask for.
 
 use std::io::Read;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
+
+use crate::ip_family::IpPreference;
 
 /// The variables that end up in the command line of Kafka's JVM.
 const JVM_OPTIONS: [&str; 3] = ["KAFKA_OPTS", "KAFKA_JMX_OPTS", "EXTRA_ARGS"];
@@ -93,8 +95,8 @@ fn resolve(address: &str) -> Result<SocketAddr, String> {
     if !full.contains(':') {
         return Err(wrong.to_owned());
     }
-    let mut found = full.to_socket_addrs().map_err(|error| format!("{wrong} ({error})"))?;
-    found.next().ok_or_else(|| "the host has no address".to_owned())
+    let found = IpPreference::from_env().resolve(full).map_err(|error| format!("{wrong} ({error})"))?;
+    found.first().copied().ok_or_else(|| "the host has no address".to_owned())
 }
 
 #[cfg(test)]

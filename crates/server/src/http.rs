@@ -11,6 +11,7 @@ use metadata::config::NodeConfig;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
 
+use crate::ip_family::IpPreference;
 use crate::output::{Output, Progress};
 use crate::sockets;
 
@@ -90,12 +91,15 @@ pub struct Http {
 impl Http {
     pub fn open(addresses: &[SocketAddr], visitors: Visitors) -> Result<Http, String> {
         let open = |address: &SocketAddr| {
-            let socket = sockets::open(*address, 16);
+            let socket = sockets::open(*address, 16, IpPreference::from_env());
             // The token is given with `register`.
             socket.map(|socket| (Token(usize::MAX), socket)).map_err(|error| {
                 format!("health and metrics: cannot listen on {address}: {error}; choose another port")
             })
         };
+        // A wildcard comes last, so that it leaves IPv6 to another address with the same port.
+        let mut addresses = addresses.to_vec();
+        addresses.sort_by_key(|address| address.ip().is_unspecified());
         let listeners = addresses.iter().map(open).collect::<Result<_, _>>()?;
         Ok(Http { listeners, clients: HashMap::new(), visitors })
     }

@@ -17,6 +17,7 @@ mod endpoints;
 mod frame;
 mod handshakes;
 mod http;
+mod ip_family;
 mod listening;
 mod log4j;
 mod log_output;

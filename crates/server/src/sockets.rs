@@ -1,25 +1,30 @@
 //! Listening sockets, and what the process may use of the system.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 
 use metadata::config::{Listener, NodeConfig};
 use mio::net::{TcpListener, TcpStream};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::ip_family::IpPreference;
 use crate::listening::name_of;
 
 /// Binds every listener of the configuration. The message is for the operator.
 pub fn bind_listeners(config: &mut NodeConfig) -> Result<Vec<TcpListener>, String> {
     let mut bound = Vec::new();
-    for at in 0..config.listeners.len() {
+    let mut order: Vec<usize> = (0..config.listeners.len()).collect();
+    // 0.0.0.0 comes last, so that it leaves IPv6 to another listener on the same port (KIP-797).
+    order.sort_by_key(|at| config.listeners[*at].host.as_deref() == Some("0.0.0.0"));
+    for at in order {
         let opened = listen_at(&config.listeners[at], config.socket_listen_backlog_size)?;
         let port = opened.local_addr().map_err(|error| error.to_string())?.port();
         config.set_bound_port(at, port);
-        bound.push(opened);
+        bound.push((at, opened));
     }
-    Ok(bound)
+    bound.sort_by_key(|(at, _)| *at);
+    Ok(bound.into_iter().map(|(_, opened)| opened).collect())
 }
 
 /// The message is for the operator.
@@ -36,21 +41,32 @@ pub fn listen_at(listener: &Listener, backlog: i32) -> Result<TcpListener, Strin
 }
 
 fn open_listener(listener: &Listener, backlog: i32) -> io::Result<TcpListener> {
-    let Some(host) = &listener.host else {
-        // Both families through one socket, as Java does it; without IPv6 in the kernel, IPv4 alone.
-        let any_v6 = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), listener.port);
-        return match open(any_v6, backlog) {
-            Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
-                open(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), listener.port), backlog)
-            }
-            other => other,
-        };
-    };
-    let address = (host.as_str(), listener.port).to_socket_addrs()?.next();
-    open(address.ok_or_else(|| io::Error::other("the host has no address"))?, backlog)
+    let preference = IpPreference::from_env();
+    let addresses = preference.resolve((listener.host.as_deref().unwrap_or("0.0.0.0"), listener.port))?;
+    let mut result = Err(io::Error::other("the host has no address"));
+    for address in addresses {
+        result = open(address, backlog, preference);
+        // DIFFERS: Kafka does not start if the first address of a listener's name belongs to no local interface. Zwirn tries
+        // the name's other addresses.
+        if !result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
+            break;
+        }
+    }
+    result
 }
 
-pub fn open(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
+/// A listener at 0.0.0.0 accepts both families, as in a JVM. It falls back to IPv4 if IPv6 is missing or taken.
+pub fn open(address: SocketAddr, backlog: i32, preference: IpPreference) -> io::Result<TcpListener> {
+    if address.ip() == Ipv4Addr::UNSPECIFIED
+        && preference != IpPreference::V4Stack
+        && let Ok(listener) = open_exactly(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), address.port()), backlog)
+    {
+        return Ok(listener);
+    }
+    open_exactly(address, backlog)
+}
+
+fn open_exactly(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
     let socket = socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
     // A restarted node must not wait for the old connections' last packets.
@@ -113,12 +129,25 @@ mod tests {
                     listeners=PLAINTEXT://:9092\nlog.dirs=/d\nlistener.security.protocol.map=C:PLAINTEXT,PLAINTEXT:PLAINTEXT\n\
                     socket.receive.buffer.bytes=20000\nreplica.socket.receive.buffer.bytes=30000\n";
         let (config, _) = NodeConfig::from_text(text, "f", &[]).expect("valid");
-        let listener = open(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0), 1).expect("a port of the system's choice");
+        let listener =
+            open_exactly(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0), 1).expect("a port of the system's choice");
         for (follows, bytes) in [(false, 20_000), (true, 30_000)] {
             let stream = TcpStream::connect(listener.local_addr().expect("bound")).expect("loopback");
             configure(&stream, &config, follows).expect("an open socket");
             // Linux takes twice as much, for its own notes.
             assert_eq!(sockopt::socket_recv_buffer_size(&stream).expect("an open socket"), 2 * bytes);
         }
+    }
+
+    #[test]
+    fn the_ipv4_wildcard_accepts_both_families() {
+        let ipv6 = std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0));
+        let any = |port, preference| open(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port), 4, preference);
+        let listener = any(0, IpPreference::V4First).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        assert!(std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok());
+        assert_eq!(std::net::TcpStream::connect((Ipv6Addr::LOCALHOST, port)).is_ok(), ipv6.is_ok());
+        assert_eq!(any(port, IpPreference::V4First).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        assert!(any(0, IpPreference::V4Stack).unwrap().local_addr().unwrap().is_ipv4());
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
@@ -21,6 +21,7 @@ use security::vouched::Verdict;
 use storage::{CleanStep, CleanWork, FlushWork, Log, NewLog, NewLogs, ReadWork, StorageError};
 use tls::Session;
 
+use crate::ip_family::IpPreference;
 use crate::metrics::{self, Facts, Names, Process};
 use crate::secured::{Found, Look, NewKeys};
 use crate::sockets::listen_at;
@@ -230,7 +231,7 @@ impl Job {
                 Done::CredentialMade { work, credential }
             }
             Job::Resolve { link, host, port } => {
-                Done::Resolved { link, addresses: (host.as_str(), port).to_socket_addrs().map(Iterator::collect) }
+                Done::Resolved { link, addresses: IpPreference::from_env().resolve((host.as_str(), port)) }
             }
             Job::TryConfig { id, listeners, backlog, keys } => {
                 // All at once: they must not be in each other's way.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, ErrorKind, Read};
 use std::marker::PhantomData;
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use credentials::Denial;
@@ -313,10 +313,17 @@ impl Connection {
     }
 }
 
+/// Puts IPv4 first, as a JVM does, so that host ACLs see the same source address as with Kafka's tools.
+pub(super) fn resolve(address: &Address) -> std::io::Result<Vec<SocketAddr>> {
+    let mut sockets: Vec<SocketAddr> = (address.host.as_str(), address.port).to_socket_addrs()?.collect();
+    sockets.sort_by_key(SocketAddr::is_ipv6);
+    Ok(sockets)
+}
+
 pub fn dial(address: &Address, deadline: Instant) -> Result<TcpStream, ClientError> {
     let lost = |error: std::io::Error| ClientError::Network(format!("{address}: {error}"));
     let mut last = None;
-    for socket in (address.host.as_str(), address.port).to_socket_addrs().map_err(lost)? {
+    for socket in resolve(address).map_err(lost)? {
         match TcpStream::connect_timeout(&socket, left(deadline).min(CONNECT_TIMEOUT)) {
             Ok(connected) => return Ok(connected),
             Err(error) => last = Some(error),

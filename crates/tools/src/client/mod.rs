@@ -382,9 +382,8 @@ impl Client {
 
 /// Java writes an address as `name/ip:port`, with nothing before the slash if it was given as a number.
 fn shown(address: &Address) -> String {
-    use std::net::ToSocketAddrs;
     let numeric = address.host.parse::<std::net::IpAddr>().is_ok();
     let name = if numeric { "" } else { &address.host };
-    let ip = (address.host.as_str(), address.port).to_socket_addrs().ok().and_then(|mut all| all.next());
+    let ip = connection::resolve(address).ok().and_then(|all| all.first().copied());
     ip.map_or_else(|| format!("{name}/<unresolved>:{}", address.port), |ip| format!("{name}/{ip}"))
 }
