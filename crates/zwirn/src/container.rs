@@ -139,6 +139,7 @@ fn start(args: &[String], called: &str) -> Result<(), String> {
     let file = write()?;
     // As a JVM's command line has it, for whoever looks for a broker's process.
     let mut server = Command::new(own);
+    server.env("KAFKA_OPTS", &wanted.kafka_opts);
     if let Some(file) =
         LOG4J.iter().find(|file| Path::new(file).exists()).filter(|_| std::env::var_os(LOG4J_OPTS).is_none())
     {

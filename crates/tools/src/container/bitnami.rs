@@ -1,9 +1,13 @@
 //! What the start scripts of bitnami/kafka make of variables that are no settings: log-ins, and the stores for TLS.
 
+use super::jaas_file::JaasFile;
 use super::settings::Settings;
 use super::variables::{ReadFile, Variables};
 
 const CERTS: [&str; 2] = ["/opt/bitnami/kafka/config/certs", "/bitnami/kafka/config/certs"];
+const DEFAULT_PASSWORD: &str = "bitnami";
+const DEFAULT_PASSWORD_WARNING: &str = "a user has the image's public default password; set KAFKA_CLIENT_PASSWORDS, \
+                                        KAFKA_INTER_BROKER_PASSWORD and KAFKA_CONTROLLER_PASSWORD";
 const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
 const SCRAM: &str = "org.apache.kafka.common.security.scram.ScramLoginModule required";
 
@@ -13,7 +17,7 @@ fn users(variables: &Variables) -> Result<Vec<(String, String)>, String> {
         let text = variables.get(name).unwrap_or(default);
         text.split([',', ';', ' ']).filter(|part| !part.is_empty()).map(str::to_owned).collect()
     };
-    let (users, passwords) = (list("KAFKA_CLIENT_USERS", "user"), list("KAFKA_CLIENT_PASSWORDS", "bitnami"));
+    let (users, passwords) = (list("KAFKA_CLIENT_USERS", "user"), list("KAFKA_CLIENT_PASSWORDS", DEFAULT_PASSWORD));
     if users.len() != passwords.len() {
         let (n, m) = (users.len(), passwords.len());
         return Err(format!(
@@ -30,7 +34,7 @@ fn quoted(text: &str) -> String {
 /// The user by whom nodes log in to each other, or to controllers.
 fn node_user(variables: &Variables, of: &str, default: &str) -> (String, String) {
     let get = |what: &str, default: &str| variables.get(&format!("KAFKA_{of}_{what}")).unwrap_or(default).to_owned();
-    (get("USER", default), get("PASSWORD", "bitnami"))
+    (get("USER", default), get("PASSWORD", DEFAULT_PASSWORD))
 }
 
 /// Listeners and what is spoken on them.
@@ -43,8 +47,29 @@ fn protocols(settings: &Settings) -> Vec<(String, String)> {
     pairs.filter(|(name, _)| is_there(name)).map(|(name, of)| (name.to_owned(), of.trim().to_owned())).collect()
 }
 
-/// Adds what the settings leave open, and returns the SCRAM users that the first format writes, each behind its mechanism.
-pub fn log_ins(variables: &Variables, settings: &mut Settings) -> Result<Vec<(String, (String, String))>, String> {
+fn variables_define_users(variables: &Variables, file: &JaasFile, remarks: &mut Vec<String>) -> bool {
+    match file {
+        JaasFile::None => true,
+        JaasFile::Missing(path) if variables.get("KAFKA_CLIENT_PASSWORDS").is_some() => {
+            remarks
+                .push(format!("{path} is missing or has no KafkaServer section; KAFKA_CLIENT_USERS defines the users"));
+            true
+        }
+        // A forgotten mount must not enable the default password.
+        JaasFile::Missing(_) | JaasFile::Found(_) => false,
+    }
+}
+
+/// A mechanism, with a user's name and password.
+pub type ScramUser = (String, (String, String));
+
+/// Adds the login settings that are not set yet, and returns the SCRAM users that the first format creates.
+pub fn log_ins(
+    variables: &Variables,
+    file: &JaasFile,
+    settings: &mut Settings,
+    remarks: &mut Vec<String>,
+) -> Result<Vec<ScramUser>, String> {
     let protocols = protocols(settings);
     if !protocols.iter().any(|(_, protocol)| protocol.starts_with("SASL_")) {
         return Ok(Vec::new());
@@ -57,18 +82,22 @@ pub fn log_ins(variables: &Variables, settings: &mut Settings) -> Result<Vec<(St
     let controller = node_user(variables, "CONTROLLER", "controller_user");
     let between_name = settings.get("inter.broker.listener.name").unwrap_or("INTERNAL").to_owned();
     let controllers = settings.get("controller.listener.names").unwrap_or("CONTROLLER").to_owned();
-    let has_file =
-        variables.get("KAFKA_OPTS").is_some_and(|options| options.contains("java.security.auth.login.config"));
-    for (listener, _) in protocols.iter().filter(|(_, protocol)| protocol.starts_with("SASL_") && !has_file) {
+    let uses_variables = variables_define_users(variables, file, remarks);
+    let mut has_default = false;
+    for (listener, _) in protocols.iter().filter(|(_, protocol)| protocol.starts_with("SASL_")) {
         let name = listener.to_lowercase();
         let is_controller = controllers.split(',').any(|other| other.trim() == listener);
         let own = if is_controller { Some(&controller) } else { (*listener == between_name).then_some(&between) };
         let mechanisms =
             if is_controller { get(settings, "sasl.mechanism.controller.protocol") } else { enabled.clone() };
-        if is_controller {
+        if is_controller && !mechanisms.is_empty() {
             settings.offer(&format!("listener.name.{name}.sasl.enabled.mechanisms"), mechanisms.clone());
         }
         for mechanism in mechanisms.split(',').map(str::trim).filter(|mechanism| !mechanism.is_empty()) {
+            let key = format!("listener.name.{name}.{}.sasl.jaas.config", mechanism.to_lowercase());
+            if !uses_variables || settings.has(&key) {
+                continue;
+            }
             let is_plain = mechanism == "PLAIN";
             let mut jaas = if is_plain { PLAIN } else { SCRAM }.to_owned();
             if let Some((user, password)) = own {
@@ -77,23 +106,30 @@ pub fn log_ins(variables: &Variables, settings: &mut Settings) -> Result<Vec<(St
             let clients = users.iter().filter(|_| !is_controller);
             for (user, password) in clients.chain(own).filter(|_| is_plain) {
                 jaas.push_str(&format!(" user_{user}={}", quoted(password)));
+                has_default |= password == DEFAULT_PASSWORD;
             }
-            let key = format!("listener.name.{name}.{}.sasl.jaas.config", mechanism.to_lowercase());
             settings.offer(&key, jaas + ";");
         }
     }
-    let mut scram = Vec::new();
-    let mut add = |mechanism: &str, user: &(String, String)| scram.push((mechanism.to_owned(), user.clone()));
-    for mechanism in enabled.split(',').map(str::trim).filter(|mechanism| mechanism.starts_with("SCRAM-")) {
-        users.iter().for_each(|user| add(mechanism, user));
+    // DIFFERS: bitnami/kafka creates SCRAM users with its default password even if a JAAS file defines the users. Zwirn then
+    // creates only the users whose password a variable sets.
+    let is_wanted = |password: &str| uses_variables || variables.get(password).is_some();
+    let mut scram: Vec<ScramUser> = Vec::new();
+    for mechanism in enabled.split(',').map(str::trim).filter(|_| is_wanted("KAFKA_CLIENT_PASSWORDS")) {
+        scram.extend(users.iter().map(|user| (mechanism.to_owned(), user.clone())));
     }
-    for (key, user) in
-        [("sasl.mechanism.inter.broker.protocol", &between), ("sasl.mechanism.controller.protocol", &controller)]
-    {
-        let mechanism = get(settings, key);
-        if mechanism.starts_with("SCRAM-") && !(enabled.contains(&mechanism) && users.contains(user)) {
-            add(&mechanism, user);
+    for (key, user, password) in [
+        ("sasl.mechanism.inter.broker.protocol", between, "KAFKA_INTER_BROKER_PASSWORD"),
+        ("sasl.mechanism.controller.protocol", controller, "KAFKA_CONTROLLER_PASSWORD"),
+    ] {
+        let entry = (get(settings, key), user);
+        if is_wanted(password) && !scram.contains(&entry) {
+            scram.push(entry);
         }
+    }
+    scram.retain(|(mechanism, _)| mechanism.starts_with("SCRAM-"));
+    if has_default || scram.iter().any(|(_, (_, password))| password == DEFAULT_PASSWORD) {
+        remarks.push(DEFAULT_PASSWORD_WARNING.to_owned());
     }
     Ok(scram)
 }
@@ -170,7 +206,7 @@ mod tests {
         ] {
             settings.set(key, value, "");
         }
-        let scram = log_ins(&variables, &mut settings).unwrap();
+        let scram = log_ins(&variables, &JaasFile::None, &mut settings, &mut Vec::new()).unwrap();
         let expected = [("alice", "a\""), ("bob", "b"), ("user", "bit,nami")];
         let with_mechanism =
             |(user, password): (&str, &str)| ("SCRAM-SHA-256".to_owned(), (user.into(), password.into()));
@@ -179,5 +215,27 @@ mod tests {
             "{PLAIN} username=\"user\" password=\"bit,nami\" user_alice=\"a\\\"\" user_bob=\"b\" user_user=\"bit,nami\";"
         );
         assert_eq!(settings.get("listener.name.in.plain.sasl.jaas.config"), Some(plain.as_str()));
+    }
+
+    /// Returns everything that defines a user, and the remarks.
+    fn logins(file: &JaasFile, passwords: &str) -> (String, Vec<String>) {
+        let (mut variables, mut settings, mut remarks) = (Variables::default(), Settings::default(), Vec::new());
+        variables.set("KAFKA_CLIENT_PASSWORDS", passwords.to_owned());
+        settings.set("listeners", "SASL_PLAINTEXT://:1", "");
+        let scram = log_ins(&variables, file, &mut settings, &mut remarks).unwrap();
+        (format!("{}{scram:?}", settings.text()), remarks)
+    }
+
+    #[test]
+    fn a_jaas_file_disables_the_default_password() {
+        let (found, missing) = (JaasFile::Found("/f".into()), JaasFile::Missing("/f".into()));
+        for (file, passwords, has_plain_users) in
+            [(&found, "", false), (&found, "secret", false), (&missing, "", false), (&missing, "secret", true)]
+        {
+            let (text, _) = logins(file, passwords);
+            assert!(!text.contains(DEFAULT_PASSWORD) && text.contains(passwords), "{text}");
+            assert_eq!(text.contains("user_user"), has_plain_users, "{text}");
+        }
+        assert_eq!(logins(&JaasFile::None, "").1, [DEFAULT_PASSWORD_WARNING]);
     }
 }

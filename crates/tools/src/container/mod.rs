@@ -2,6 +2,7 @@
 //! first format. The variables are those of the images apache/kafka, confluentinc/cp-kafka and bitnami/kafka.
 
 mod bitnami;
+mod jaas_file;
 mod kafka;
 mod settings;
 mod variables;
@@ -10,12 +11,13 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use metadata::config::{NodeConfig, broker_key, decode_node_properties, nearest_broker_key, parse_properties};
+use metadata::config::{NodeConfig, Outside, broker_key, decode_node_properties, nearest_broker_key, parse_properties};
 use storage::MetaProperties;
 use storage::real::RealDisk;
 
 use crate::storage::{self as format, directories};
 use crate::terminal::Terminal;
+use jaas_file::JaasFile;
 use settings::Settings;
 use variables::{Variables, variable_of};
 
@@ -32,6 +34,8 @@ pub struct Wanted {
     config: NodeConfig,
     /// Its `server.properties`. There are secrets in it.
     pub properties: String,
+    /// The server's `KAFKA_OPTS`, which name its JAAS file.
+    pub kafka_opts: String,
     /// By the variables of bitnami/kafka.
     pub is_bitnami: bool,
     /// What its user should know, and never a secret.
@@ -39,7 +43,7 @@ pub struct Wanted {
     cluster_id: Option<(String, &'static str)>,
     /// For `storage format`.
     format_options: Vec<String>,
-    scram: Vec<(String, (String, String))>,
+    scram: Vec<bitnami::ScramUser>,
 }
 
 /// How things are outside of the variables.
@@ -57,7 +61,10 @@ pub fn wanted(args: &[String], place: &Place<'_>) -> Result<Wanted, String> {
     let env = std::env::vars_os().map(|(name, value)| (name.to_string_lossy().into(), value.to_string_lossy().into()));
     let mut remarks = Vec::new();
     let mut variables = Variables::read(env, args, &read_file, &mut remarks)?;
-    let is_bitnami = place.is_bitnami || variables.are_bitnamis();
+    let has_bitnami_files =
+        ["server.properties", jaas_file::FILE_NAME].iter().any(|name| Path::new(MOUNTED_BITNAMI).join(name).exists());
+    let is_bitnami = place.is_bitnami || variables.are_bitnamis() || has_bitnami_files;
+    let jaas_file = if is_bitnami { JaasFile::find(&variables, &read_file)? } else { JaasFile::None };
     let mut settings = Settings::default();
     let mounted = mounted_file(&variables, place, is_bitnami);
     if let Some(path) = &mounted {
@@ -78,7 +85,7 @@ pub fn wanted(args: &[String], place: &Place<'_>) -> Result<Wanted, String> {
             kafka::single_node(&mut settings, &mut remarks)?;
             kafka::one_copy(&mut settings);
             bitnami::stores(&variables, &read_file, &mut settings)?;
-            scram = bitnami::log_ins(&variables, &mut settings)?;
+            scram = bitnami::log_ins(&variables, &jaas_file, &mut settings, &mut remarks)?;
         }
     } else {
         put(&variables, false, &mut settings, &mut remarks);
@@ -92,7 +99,10 @@ pub fn wanted(args: &[String], place: &Place<'_>) -> Result<Wanted, String> {
     }
     drop_unknown(&mut settings, is_bitnami, &mut remarks);
     let properties = settings.text();
-    let (config, _) = format::read(&properties, "").map_err(|errors| {
+    let kafka_opts = jaas_file.kafka_opts(&variables);
+    let env = |name: &str| if name == "KAFKA_OPTS" { Some(kafka_opts.clone()) } else { std::env::var(name).ok() };
+    let outside = Outside { env: &env, file: &|path| std::fs::read_to_string(path) };
+    let (config, _) = NodeConfig::from_text_and(&properties, "", &[], Some(&outside)).map_err(|errors| {
         let explain = |error: &metadata::config::ConfigError| {
             let value = error.value.as_ref().map(|value| format!("={value}")).unwrap_or_default();
             let name = match settings.origin(&error.key) {
@@ -109,12 +119,16 @@ pub fn wanted(args: &[String], place: &Place<'_>) -> Result<Wanted, String> {
     let mut format_options: Vec<String> = first.into_iter().collect();
     let more = variables.get("STORAGE_FORMAT_ARGS").unwrap_or_default();
     format_options.extend(more.split_whitespace().map(str::to_owned));
-    Ok(Wanted { config, properties, is_bitnami, remarks, cluster_id, format_options, scram })
+    Ok(Wanted { config, properties, kafka_opts, is_bitnami, remarks, cluster_id, format_options, scram })
+}
+
+fn bitnami_dir(variables: &Variables) -> &str {
+    variables.get("KAFKA_MOUNTED_CONF_DIR").unwrap_or(MOUNTED_BITNAMI)
 }
 
 fn mounted_file(variables: &Variables, place: &Place<'_>, is_bitnami: bool) -> Option<String> {
     let usual = match is_bitnami {
-        true => format!("{}/server.properties", variables.get("KAFKA_MOUNTED_CONF_DIR").unwrap_or(MOUNTED_BITNAMI)),
+        true => format!("{}/server.properties", bitnami_dir(variables)),
         false => MOUNTED.to_owned(),
     };
     if Path::new(&usual).exists() { Some(usual) } else { place.mounted.clone() }
