@@ -1,9 +1,8 @@
 //! The five codecs, each bounded in what it may produce.
 
-use std::borrow::Cow;
 use std::io::{self, Read, Write};
 
-use super::RecordError;
+use super::{RecordError, gzip, lz4};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(i8)]
@@ -53,12 +52,26 @@ impl Compression {
 #[derive(Debug, Default)]
 pub struct Scratch {
     buf: Vec<u8>,
+    /// Holds one lz4 block, which is at most 4 MiB.
+    block: Vec<u8>,
+}
+
+/// Whatever `Strict` accepts, `Lenient` decodes to the same bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Strictness {
+    /// A producer's batch must be readable by Kafka's Java consumer, which would otherwise never get past it.
+    Strict,
+    /// A stored batch may have been accepted by Apache Kafka or by an earlier Zwirn.
+    Lenient,
 }
 
 /// Larger buffers are given back after use, so that one huge batch does not stay in memory for ever.
 const SCRATCH_KEPT_MAX: usize = 4 << 20;
 
-fn broken(error: impl std::fmt::Display) -> RecordError {
+/// Java's gzip and snappy decoders recurse for each empty stream, and thousands of them overflow the stack.
+pub(super) const EMPTY_STREAMS_MAX: usize = 100;
+
+pub(super) fn broken(error: impl std::fmt::Display) -> RecordError {
     RecordError::Decompression(error.to_string())
 }
 
@@ -69,13 +82,18 @@ pub fn decompress<'s>(
     max: usize,
     scratch: &'s mut Scratch,
 ) -> Result<&'s [u8], RecordError> {
-    if compression == Compression::None { Ok(bytes) } else { unpack(compression, bytes, max, scratch) }
+    if compression == Compression::None {
+        Ok(bytes)
+    } else {
+        unpack(compression, bytes, Strictness::Lenient, max, scratch)
+    }
 }
 
 /// As [`decompress`]; what comes of it lies in `scratch`.
 pub(super) fn unpack<'s>(
     compression: Compression,
     bytes: &[u8],
+    strictness: Strictness,
     max: usize,
     scratch: &'s mut Scratch,
 ) -> Result<&'s [u8], RecordError> {
@@ -86,68 +104,21 @@ pub(super) fn unpack<'s>(
     out.clear();
     match compression {
         Compression::None => out.extend_from_slice(bytes.get(..max).unwrap_or(bytes)),
-        Compression::Gzip => read_bounded(flate2::read::MultiGzDecoder::new(bytes), max, out)?,
-        Compression::Lz4 => {
-            check_lz4(bytes)?;
-            read_bounded(lz4_flex::frame::FrameDecoder::new(bytes), max, out)?;
-        }
+        Compression::Gzip => gzip::decode(bytes, strictness, max, out)?,
+        Compression::Lz4 => lz4::decode(bytes, strictness, max, &mut scratch.block, out)?,
         Compression::Zstd => read_bounded(zstd::stream::read::Decoder::with_buffer(bytes).map_err(broken)?, max, out)?,
-        Compression::Snappy => unsnap(bytes, max, out)?,
+        Compression::Snappy => unsnap(bytes, strictness, max, out)?,
     }
     Ok(out)
 }
 
-const LZ4_MAGIC: [u8; 4] = 0x184d_2204u32.to_le_bytes();
-/// Every block can be read without those before it.
-const LZ4_INDEPENDENT: u8 = 0x20;
-/// Eight bytes more in the header.
-const LZ4_CONTENT_SIZE: u8 = 0x08;
-/// A dictionary, and a bit without meaning.
-const LZ4_UNKNOWN: u8 = 0x03;
-
-/// Kafka's Java clients read frames of independent blocks only. One of another kind in a log would be a record that
-/// these consumers never get past; Kafka's broker refuses it as well.
-fn check_lz4(bytes: &[u8]) -> Result<(), RecordError> {
-    match bytes.strip_prefix(&LZ4_MAGIC).and_then(<[u8]>::first) {
-        None => Err(broken("no lz4 frame")),
-        Some(flags) if flags & LZ4_INDEPENDENT == 0 => Err(broken("lz4 blocks that depend on each other")),
-        Some(flags) if flags & LZ4_UNKNOWN != 0 => Err(broken("an lz4 frame with a dictionary")),
-        Some(_) => Ok(()),
-    }
+pub(super) fn check_limit(len: usize, max: usize) -> Result<(), RecordError> {
+    if len > max { Err(RecordError::Decompression(format!("more than {max} bytes"))) } else { Ok(()) }
 }
 
-/// Up to Kafka 0.10 clients took the magic into the checksum of a frame's header, where it does not belong, and messages of
-/// format 0 have it so (KAFKA-3160). With the right one in its place others can read them.
-pub(super) fn mend_lz4(bytes: &[u8]) -> Cow<'_, [u8]> {
-    let Some(flags) = bytes.get(LZ4_MAGIC.len()) else { return Cow::Borrowed(bytes) };
-    let end = LZ4_MAGIC.len() + if flags & LZ4_CONTENT_SIZE == 0 { 2 } else { 10 };
-    let mut mended = bytes.to_vec();
-    if let (Some(descriptor), Some(checksum)) = (bytes.get(LZ4_MAGIC.len()..end), mended.get_mut(end)) {
-        *checksum = (xxh32_of_few(descriptor) >> 8) as u8;
-    }
-    Cow::Owned(mended)
-}
-
-/// xxHash-32 without a seed, of fewer than 16 bytes.
-fn xxh32_of_few(bytes: &[u8]) -> u32 {
-    const PRIMES: [u32; 5] = [0x9e37_79b1, 0x85eb_ca77, 0xc2b2_ae3d, 0x27d4_eb2f, 0x1656_67b1];
-    let mut hash = PRIMES[4].wrapping_add(bytes.len() as u32);
-    let mut words = bytes.chunks_exact(4);
-    for word in words.by_ref() {
-        let word = word.iter().rev().fold(0, |word, byte| word << 8 | u32::from(*byte));
-        hash = hash.wrapping_add(word.wrapping_mul(PRIMES[2])).rotate_left(17).wrapping_mul(PRIMES[3]);
-    }
-    for byte in words.remainder() {
-        hash = hash.wrapping_add(u32::from(*byte).wrapping_mul(PRIMES[4])).rotate_left(11).wrapping_mul(PRIMES[0]);
-    }
-    hash = (hash ^ hash >> 15).wrapping_mul(PRIMES[1]);
-    hash = (hash ^ hash >> 13).wrapping_mul(PRIMES[2]);
-    hash ^ hash >> 16
-}
-
-fn read_bounded(reader: impl Read, max: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
-    reader.take(max as u64 + 1).read_to_end(out).map_err(broken)?;
-    if out.len() > max { Err(RecordError::Decompression(format!("more than {max} bytes"))) } else { Ok(()) }
+pub(super) fn read_bounded(reader: impl Read, max: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
+    reader.take(max.saturating_sub(out.len()) as u64 + 1).read_to_end(out).map_err(broken)?;
+    check_limit(out.len(), max)
 }
 
 /// Framing of the Java library (xerial): magic, two versions, then blocks with a length before each.
@@ -156,13 +127,28 @@ const XERIAL_HEADER_LEN: usize = 16;
 /// Kafka's block size.
 const XERIAL_BLOCK: usize = 32 << 10;
 
-fn unsnap(bytes: &[u8], max: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
+fn unsnap(bytes: &[u8], strictness: Strictness, max: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
     if !bytes.starts_with(&XERIAL_MAGIC) {
         return unsnap_block(bytes, max, out);
     }
-    let mut rest = bytes.get(XERIAL_HEADER_LEN..).ok_or_else(|| broken("snappy header is cut off"))?;
-    while !rest.is_empty() {
-        let (len, after) = rest.split_first_chunk::<4>().ok_or_else(|| broken("snappy block is cut off"))?;
+    let (mut rest, mut headers_in_a_row) = (bytes, 0);
+    // Java ignores trailing bytes that are too few for a length.
+    while let Some((len, after)) = rest.split_first_chunk::<4>() {
+        // Several streams may follow each other, each with its header.
+        if let Some(header) = rest.strip_prefix(&XERIAL_MAGIC) {
+            // Java's consumer accepts any version in the first header only.
+            let is_too_old = header.first_chunk().is_some_and(|version| i32::from_be_bytes(*version) < 1);
+            if strictness == Strictness::Strict && is_too_old && rest.len() < bytes.len() {
+                return Err(broken("a snappy stream has a version below 1"));
+            }
+            rest = rest.get(XERIAL_HEADER_LEN..).ok_or_else(|| broken("snappy header is cut off"))?;
+            headers_in_a_row += 1;
+            if strictness == Strictness::Strict && headers_in_a_row > EMPTY_STREAMS_MAX {
+                return Err(broken("the snappy data has too many empty streams"));
+            }
+            continue;
+        }
+        headers_in_a_row = 0;
         let len = u32::from_be_bytes(*len) as usize;
         let block = after.get(..len).ok_or_else(|| broken("snappy block is cut off"))?;
         unsnap_block(block, max, out)?;

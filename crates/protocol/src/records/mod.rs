@@ -7,7 +7,9 @@
 mod builder;
 mod compression;
 mod control;
+mod gzip;
 mod header;
+mod lz4;
 mod old;
 mod record;
 mod retain;
@@ -32,6 +34,8 @@ pub use validate::{
 };
 
 use std::fmt;
+
+use compression::Strictness;
 
 /// Largest decompressed size of one batch, whatever its compressed size: a bound on what a few hostile bytes can ask.
 pub const DECOMPRESSED_BYTES_MAX: usize = 100 << 20;
@@ -119,6 +123,19 @@ impl<'a> Batch<'a> {
         }
         let payload = self.bytes.get(HEADER_LEN..).ok_or(RecordError::Incomplete)?;
         let bytes = compression::decompress(self.header.compression()?, payload, DECOMPRESSED_BYTES_MAX, scratch)?;
+        Ok(RecordIter::new(self.header, bytes))
+    }
+
+    /// As [`Batch::records`], for a producer's batch of format 2. It fails if Kafka's Java consumer could not decompress it.
+    fn produced_records<'s>(&self, scratch: &'s mut Scratch) -> Result<RecordIter<'s>, RecordError>
+    where
+        'a: 's,
+    {
+        let payload = self.bytes.get(HEADER_LEN..).ok_or(RecordError::Incomplete)?;
+        let bytes = match self.header.compression()? {
+            Compression::None => payload,
+            codec => compression::unpack(codec, payload, Strictness::Strict, DECOMPRESSED_BYTES_MAX, scratch)?,
+        };
         Ok(RecordIter::new(self.header, bytes))
     }
 }

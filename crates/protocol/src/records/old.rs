@@ -4,8 +4,6 @@
 //! A message is a batch of its own, or, if it is compressed, a wrapper whose value holds messages. A wrapper has the offset
 //! of the last one in it.
 
-use std::borrow::Cow;
-
 use super::header::{COMPRESSION_MASK, LOG_APPEND_TIME, bytes_at};
 use super::{BatchHeader, Compression, LOG_OVERHEAD, Record, RecordError, Scratch, TimestampType, compression};
 use crate::wire::Reader;
@@ -82,11 +80,13 @@ impl<'a> Messages<'a> {
         }
         let wrapped =
             Message::parse(bytes)?.value.ok_or(RecordError::Malformed("a compressed message without a value"))?;
-        let wrapped = match (codec, header.magic) {
-            (Compression::Lz4, 0) => compression::mend_lz4(wrapped),
-            _ => Cow::Borrowed(wrapped),
-        };
-        let rest = compression::unpack(codec, &wrapped, super::DECOMPRESSED_BYTES_MAX, scratch)?;
+        let rest = compression::unpack(
+            codec,
+            wrapped,
+            compression::Strictness::Lenient,
+            super::DECOMPRESSED_BYTES_MAX,
+            scratch,
+        )?;
         let mut last = None;
         let mut at = rest;
         while let Some(message) = next(&mut at)? {

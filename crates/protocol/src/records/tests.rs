@@ -183,6 +183,52 @@ fn lz4_frames_that_kafkas_clients_cannot_read_are_refused() {
 }
 
 #[test]
+fn only_forms_that_java_reads_are_accepted_and_stored_forms_stay_readable() {
+    let mut scratch = Scratch::default();
+    for line in include_str!("../../tests/golden/compressed-forms.txt").lines().filter(|line| !line.starts_with('#')) {
+        let [java, expected, codec, name, hex] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let compression = Compression::parse(codec).expect("a codec");
+        let mut builder = BatchBuilder::new(BatchSpec { compression, ..Default::default() });
+        builder.append(0, None, None, &[]);
+        let mut bytes = builder.build();
+        bytes.truncate(HEADER_LEN);
+        bytes.extend((0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex")));
+        let length = (bytes.len() - LOG_OVERHEAD) as u32;
+        bytes[8..LOG_OVERHEAD].copy_from_slice(&length.to_be_bytes());
+        let crc = crc32c(&bytes[header::ATTRIBUTES_AT..]);
+        bytes[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
+
+        let is_accepted = validate(&bytes, &rules(), None, &mut scratch).is_ok();
+        assert_eq!(is_accepted, expected == "accepted", "{codec} {name}");
+        assert_eq!(inspect(&bytes, &mut scratch).is_some(), is_accepted, "{codec} {name}");
+        assert!(!is_accepted || java == "reads", "{codec} {name}");
+        let records = Batch::parse(&bytes).expect("a batch").records(&mut scratch);
+        assert!(expected == "rejected" || records.is_ok_and(|mut all| all.all(|r| r.is_ok())), "{codec} {name}");
+    }
+}
+
+#[test]
+fn strict_decoding_bounds_empty_streams_and_the_output() {
+    let pack = |codec, plain: &[u8]| {
+        let mut packed = Vec::new();
+        compression::compress(codec, None, plain, &mut packed).expect("a vector takes everything");
+        packed
+    };
+    let unpack = |codec, packed: &[u8], max| {
+        compression::unpack(codec, packed, Strictness::Strict, max, &mut Scratch::default()).map(<[u8]>::to_vec)
+    };
+    for codec in [Compression::Gzip, Compression::Snappy] {
+        assert!(unpack(codec, &pack(codec, b"").repeat(100), 0).is_ok());
+        assert!(unpack(codec, &pack(codec, b"").repeat(101), 0).is_err());
+    }
+    let plain: Vec<u8> = (0..65_536u32).flat_map(|n| (n / 7).to_le_bytes()).collect();
+    for (codec, _) in CODECS {
+        assert!(unpack(codec, &pack(codec, &plain), plain.len()).is_ok_and(|out| out == plain));
+        assert!(unpack(codec, &pack(codec, &plain), plain.len() - 1).is_err());
+    }
+}
+
+#[test]
 fn patches_leave_the_crc_valid() {
     let mut bytes = WALKTHROUGH.to_vec();
     set_base_offset(&mut bytes, 1234);

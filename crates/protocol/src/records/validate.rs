@@ -116,7 +116,7 @@ pub fn inspect(bytes: &[u8], scratch: &mut Scratch) -> Option<Inspected> {
     let batch = Batches::new(bytes).next()?.ok().filter(|batch| !batch.header.is_old())?;
     batch.verify_crc().ok()?;
     let mut inspected = Inspected { latest: -1, earliest: None, has_keys: true };
-    for (expected, record) in (0..).zip(batch.records(scratch).ok()?) {
+    for (expected, record) in (0..).zip(batch.produced_records(scratch).ok()?) {
         let record = record.ok().filter(|record| record.offset_delta == expected)?;
         inspected.latest = inspected.latest.max(record.timestamp);
         if record.timestamp >= 0 {
@@ -199,7 +199,7 @@ fn check_records(batch: &Batch<'_>, rules: &Rules, scratch: &mut Scratch) -> Res
     let mut code = ErrorCode::InvalidRecord;
     let mut faults = Vec::new();
     let mut last = -1;
-    for (expected, record) in (0..).zip(batch.records(scratch)?) {
+    for (expected, record) in (0..).zip(batch.produced_records(scratch)?) {
         let record = record?;
         if record.offset_delta != expected {
             return Err(ValidationError::new(ErrorCode::InvalidRecord, "offsets within the batch are not consecutive"));
