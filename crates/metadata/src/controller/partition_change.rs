@@ -124,7 +124,7 @@ impl<'a> PartitionChange<'a> {
         if !self.removing.is_empty() && (isr.is_empty() || replicas.is_empty()) {
             return;
         }
-        if self.adding.iter().any(|r| !isr.contains(r)) {
+        if self.adding.iter().filter(stays).any(|r| !isr.contains(r)) {
             return;
         }
         // With fewer replicas afterwards, all that remain must be in sync first, or the ISR would shrink for nothing.

@@ -91,12 +91,17 @@ impl Controller {
             let why = format!("The replication factor is changed from {target} to {}", wanted.len());
             return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, why));
         }
-        let mut change = PartitionChange::new(&self.image, topic, number, partition, self.effective_min_isr(topic));
-        let mut removing: Vec<i32> = partition.replicas.iter().copied().filter(|r| !wanted.contains(r)).collect();
-        // DIFFERS: while another move is under way Kafka forgets replicas that it was still adding if the new one adds
-        // others, and goes on removing one that is to stay if nothing else is to go.
+        let min_isr = self.effective_min_isr(topic);
+        let mut change = PartitionChange::new(&self.image, topic, number, partition, min_isr);
+        let dropped = droppable(partition, wanted, min_isr);
+        change.isr.retain(|r| !dropped.contains(r));
+        let mut removing = partition.replicas.clone();
+        removing.retain(|r| !wanted.contains(r) && !dropped.contains(r));
+        // DIFFERS: when a plan replaces a running reassignment, Kafka may forget which replicas it was adding, remove one
+        // that is to stay, or wait forever for one that is no longer wanted. Zwirn keeps track of the original replicas, so
+        // the new plan completes and a cancellation restores them.
         let is_new = |r: &i32| !partition.replicas.contains(r) || partition.adding.contains(r);
-        let mut adding: Vec<i32> = wanted.iter().copied().filter(is_new).collect();
+        let mut adding: Vec<i32> = wanted.iter().chain(&removing).copied().filter(is_new).collect();
         removing.sort_unstable();
         adding.sort_unstable();
         change.replicas = wanted.iter().chain(&removing).copied().collect();
@@ -153,6 +158,20 @@ impl Controller {
         };
         refused(ListPartitionReassignmentsResponse { error_message: None, topics, ..Default::default() })
     }
+}
+
+/// Returns the replicas that only the replaced plan wanted and that can go at once.
+///
+/// A replica whose records may be needed stays, listed as both adding and removing, so that completion and cancellation
+/// both remove it. A controller of Apache Kafka cannot complete that state, so it is kept rare.
+fn droppable(partition: &Partition, wanted: &[i32], min_isr: usize) -> Vec<i32> {
+    let mut unwanted: Vec<i32> = partition.adding.iter().copied().filter(|r| !wanted.contains(r)).collect();
+    let others_suffice = partition.isr.iter().filter(|r| !unwanted.contains(r)).count() >= min_isr;
+    unwanted.retain(|r| {
+        let is_complete = partition.isr.contains(r) || partition.elr.contains(r);
+        partition.has_leader() && partition.leader != *r && (others_suffice || !is_complete)
+    });
+    unwanted
 }
 
 /// What of a topic moves, if anything does.

@@ -120,6 +120,37 @@ fn a_move_is_taken_back_or_replaced() {
 }
 
 #[test]
+fn a_cancellation_restores_the_original_replicas_after_any_change_of_plan() {
+    for isr in [&[1][..], &[1, 3]] {
+        for second in [&[2][..], &[4], &[1, 2], &[3, 4]] {
+            let mut cluster = Cluster::of_five();
+            cluster.assigned("t", &[1]);
+            assert_eq!(cluster.reassign("t", Some(&[2, 3])), ErrorCode::None);
+            assert_eq!(cluster.alter_isr("t", isr), ErrorCode::None);
+            assert_eq!(cluster.reassign("t", Some(second)), ErrorCode::None);
+            assert_eq!(cluster.partition("t").replicas.contains(&3), second.contains(&3));
+            assert_eq!(cluster.reassign("t", None), ErrorCode::None);
+            let p = cluster.partition("t");
+            assert_eq!((&p.replicas[..], &p.isr[..]), (&[1][..], &[1][..]), "{isr:?}, {second:?}");
+        }
+    }
+}
+
+#[test]
+fn a_change_of_plan_keeps_the_only_complete_replica_until_it_is_copied() {
+    let mut cluster = Cluster::of_five();
+    cluster.assigned("t", &[1]);
+    assert_eq!(cluster.reassign("t", Some(&[2, 3])), ErrorCode::None);
+    assert_eq!(cluster.alter_isr("t", &[1, 3]), ErrorCode::None);
+    cluster.kill(1);
+    assert_eq!(cluster.reassign("t", Some(&[2])), ErrorCode::None);
+    assert_eq!(cluster.listed(), [(vec![2, 1, 3], vec![2, 3], vec![1, 3])]);
+    assert_eq!(cluster.reassign("t", None), ErrorCode::InvalidReplicaAssignment);
+    assert_eq!(cluster.alter_isr("t", &[3, 2]), ErrorCode::NewLeaderElected);
+    assert_eq!(cluster.partition("t").replicas, [2]);
+}
+
+#[test]
 fn a_move_back_must_not_lose_records() {
     let mut cluster = Cluster::of_five();
     cluster.assigned("t", &[1]);
