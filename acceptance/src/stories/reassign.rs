@@ -78,6 +78,22 @@ fn is_gone(cluster: &Cluster, broker: i32) -> Result<(), String> {
     expect(!(0..PARTITIONS).any(left), || format!("node {broker} still has replicas"))
 }
 
+/// Throttles are set and cleared although broker 2, which has replicas, is down.
+fn leave_a_dead_broker(cluster: &mut Cluster, tool: &Tool<'_>, servers: &str, path: &Path) -> Result<(), String> {
+    cluster.kill(2)?;
+    wait_until(MOVED_MAX, "broker 2 to be fenced", || {
+        let listed = tool.env.line(&format!("cluster list-endpoints --bootstrap-server {servers}"))?.good()?;
+        expect(!listed.stdout.contains("\n2 "), || listed.complaint("broker 2 should be gone"))
+    })?;
+    tool.carry_out(servers, &plan(path, &[1, 3])?, &["--throttle", "50000000"])?;
+    for action in ["--verify", "--cancel"] {
+        let args = [action, "--reassignment-json-file", &plan(path, &[1, 2, 3])?];
+        tool.run(servers, &args)?.good()?.has("throttles on brokers 1,3")?;
+    }
+    cluster.start_node(2)?;
+    cluster.wait_for_brokers(3).map(drop)
+}
+
 pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = Cluster::start(env, "reassign", "min.insync.replicas=1\nlog.segment.delete.delay.ms=1000\n")?;
     let servers = cluster.bootstrap();
@@ -118,7 +134,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     ours.run(&others, &["--execute", "--reassignment-json-file", &wanted])?.good()?;
     cluster.kill(2)?;
     ours.run(&others, &["--list"])?.good()?.has("adding: 2.")?;
-    // With its throttles the tool would wait for the dead broker.
+    // With its throttles Kafka's tool would wait for the dead broker.
     let cancel = ["--cancel", "--reassignment-json-file", &wanted, "--preserve-throttles"];
     kafkas.run(&others, &cancel)?.good()?.has("Successfully cancelled partition reassignment")?;
     replicas_are(&cluster, &[1, 3])?;
@@ -140,6 +156,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let total: u64 = ends.sum();
     expect(total == records, || format!("{total} records are there, {records} were sent"))?;
     notes.push(format!("{records} records sent meanwhile, {records} there, replicas equal"));
+    leave_a_dead_broker(&mut cluster, &ours, &others, &path)?;
     cluster.stop_all(Duration::from_secs(20))?;
     cluster.done();
     Ok(())

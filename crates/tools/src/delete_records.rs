@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::client::consumer::TopicPartition;
 use crate::client::{Client, Settings, Topics};
-use crate::java::partition_order;
+use crate::java::{self, partition_order};
 use crate::jopt::{Parsed, Stop, Usage, value};
 use crate::props::Props;
 use crate::terminal::Terminal;
@@ -101,7 +101,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Failure> {
 
 fn parse(text: &str) -> Result<Vec<(TopicPartition, i64)>, Failure> {
     let bad = failure(OPERATION);
-    let json: Value = serde_json::from_str(text).map_err(|_| bad("The input string is not a valid JSON".to_owned()))?;
+    let json: Value = java::parse_json(text).map_err(|_| bad("The input string is not a valid JSON".to_owned()))?;
     match json.get("version") {
         None => {}
         Some(version) if version.as_i64() == Some(1) => {}

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use regex_lite::Regex;
 
 use crate::client::{Client, ClientError, Settings};
+use crate::java;
 use crate::jopt::{Parsed, Stop, Usage, flag, value};
 use crate::props::Props;
 use crate::terminal::Terminal;
@@ -146,12 +147,12 @@ fn parse_time(text: &str) -> Result<i64, String> {
 
 fn rules(parsed: &Parsed) -> Result<Vec<Rule>, String> {
     if let Some(list) = parsed.get("topic-partitions").map_err(message)? {
-        return list.split(',').map(parse_rule).collect();
+        return java::split(list, ',').map(parse_rule).collect();
     }
     let topic = topic_filter(parsed.get("topic").map_err(message)?.unwrap_or(".*"))?;
     let mut only = BTreeSet::new();
     if let Some(list) = parsed.get("partitions").map_err(message)?.filter(|list| !list.is_empty()) {
-        for id in list.split(',') {
+        for id in java::split(list, ',') {
             only.insert(id.parse().map_err(|_| {
                 format!("--partitions expects a comma separated list of numeric partition ids, but received: {list}")
             })?);

@@ -1,5 +1,19 @@
-//! The order in which a Java program walks a `HashMap` of strings. Kafka's tools print some lists in it, and whoever
-//! compares outputs compares that too.
+//! Behaviour of Java's libraries that shows in Kafka's tools: the input that they accept, and the `HashMap` order in which
+//! they print some lists.
+
+use serde_json::Value;
+
+/// Splits a list and ignores separators at its end, as `String.split` does. Shell pipelines often leave one there.
+pub fn split(text: &str, separator: char) -> std::str::Split<'_, char> {
+    text.trim_end_matches(separator).split(separator)
+}
+
+/// Parses the first JSON value and ignores the text after it, as Jackson does.
+pub fn parse_json(text: &str) -> serde_json::Result<Value> {
+    let first = serde_json::Deserializer::from_str(text).into_iter().next();
+    // Blank text has no value, and `from_str` supplies the error for that.
+    first.unwrap_or_else(|| serde_json::from_str(text))
+}
 
 /// `String.hashCode`, over UTF-16 units.
 pub fn string_hash(text: &str) -> u32 {
@@ -67,5 +81,18 @@ mod tests {
         assert_eq!(string_hash(""), 0);
         assert_eq!(string_hash("a"), 97);
         assert_eq!(string_hash("hello"), 99_162_322);
+    }
+
+    #[test]
+    fn only_trailing_separators_are_ignored() {
+        assert_eq!(split("1,,2,,", ',').collect::<Vec<_>>(), ["1", "", "2"]);
+    }
+
+    #[test]
+    fn text_may_follow_a_json_document() {
+        assert_eq!(parse_json("{\"version\":1}\n\nSave this").unwrap()["version"], 1);
+        for wrong in ["", " \n", "{", "Current {}"] {
+            assert!(parse_json(wrong).is_err(), "{wrong}");
+        }
     }
 }

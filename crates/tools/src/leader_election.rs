@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::client::consumer::TopicPartition;
 use crate::client::{Client, ClientError, Election, ElectionResult, Settings};
-use crate::java::partition_order;
+use crate::java::{self, partition_order};
 use crate::jopt::{Parsed, Stop, Usage, flag, value};
 use crate::props::Props;
 use crate::terminal::Terminal;
@@ -167,7 +167,7 @@ fn partitions(parsed: &Parsed) -> Result<Option<Vec<TopicPartition>>, Failure> {
 }
 
 fn parse(text: &str) -> Result<Vec<TopicPartition>, Failure> {
-    let json: Value = serde_json::from_str(text).map_err(|_| failure(OPERATION, "Replica election data is empty"))?;
+    let json: Value = java::parse_json(text).map_err(|_| failure(OPERATION, "Replica election data is empty"))?;
     let list = json.get("partitions").and_then(Value::as_array);
     let list = list.ok_or_else(|| failure(OPERATION, "Replica election data is missing \"partitions\" field"))?;
     let mut out: Vec<TopicPartition> = Vec::with_capacity(list.len());

@@ -11,6 +11,7 @@ use std::fmt::Write;
 use protocol::api::ApiKey;
 
 use crate::client::{Client, ClientError, ConfigDescription, Resource, Settings};
+use crate::java;
 use crate::jopt::{Parsed, Stop};
 use crate::props::Props;
 use crate::terminal::Terminal;
@@ -118,7 +119,7 @@ fn alter(
     if let Some(additions) = parsed.get("add-config").map_err(text)? {
         set.extend(parse_additions(additions).map_err(Failure::Message)?);
     }
-    let deletions = parsed.all("delete-config").iter().flat_map(|keys| keys.split(','));
+    let deletions = parsed.all("delete-config").iter().flat_map(|keys| java::split(keys, ','));
     let delete: Vec<String> = deletions.map(|key| key.trim().to_owned()).collect();
     let name = &entities.names[0];
     let resource = Resource { kind, name: name.clone() };

@@ -4,7 +4,7 @@ use security::scram::Mechanism;
 
 use crate::client::Client;
 use crate::client::quotas::{Entity, Filter, Quota, QuotaEntry};
-use crate::java::{hash_order, hash_order_by, string_hash};
+use crate::java::{self, hash_order, hash_order_by, string_hash};
 use crate::jopt::Parsed;
 use crate::terminal::Terminal;
 
@@ -186,7 +186,7 @@ fn changes(parsed: &Parsed) -> Result<Changes, Failure> {
     if let Some(additions) = parsed.get("add-config").map_err(text)? {
         set.extend(parse_additions(additions).map_err(Failure::Message)?);
     }
-    let deletions = parsed.all("delete-config").iter().flat_map(|keys| keys.split(','));
+    let deletions = parsed.all("delete-config").iter().flat_map(|keys| java::split(keys, ','));
     Ok((set, deletions.map(|key| key.trim().to_owned()).collect()))
 }
 

@@ -12,7 +12,7 @@ use crate::client::consumer::TopicPartition;
 use crate::client::groups::GroupListing;
 use crate::client::{Client, ClientError};
 use crate::groups::{capital, connect};
-use crate::java::hash_order;
+use crate::java::{self, hash_order};
 use crate::jopt::{Parsed, Stop, Usage, flag, optional, value};
 use crate::terminal::Terminal;
 
@@ -240,7 +240,8 @@ fn names_of(parsed: &Parsed, option: &str, what: [&str; 2], known: &[&str]) -> R
         return Ok(vec![]);
     };
     let find = |name: &str| known.iter().find(|known| known.eq_ignore_ascii_case(name.trim()));
-    let found: Option<Vec<String>> = text.split(',').map(|name| find(name).map(|name| (*name).to_owned())).collect();
+    let found: Option<Vec<String>> =
+        java::split(text, ',').map(|name| find(name).map(|name| (*name).to_owned())).collect();
     let [list, valid] = what;
     found
         .ok_or_else(|| Failure::Usage(format!("Invalid {list} list '{text}'. Valid {valid} are: {}", known.join(", "))))
@@ -305,7 +306,7 @@ fn partitions_of(text: &str) -> Result<(&str, Option<Vec<i32>>), Stop> {
         return Err(Stop::Usage(format!("Invalid topic arg '{text}', expected topic name and partitions")));
     };
     let mut partitions = Vec::new();
-    for part in list.split(',') {
+    for part in java::split(list, ',') {
         let bad = || Stop::Usage(format!("Invalid partition '{part}' specified in topic arg '{text}''"));
         partitions.push(part.parse().map_err(|_| bad())?);
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use self::decoder::Decoder;
-use crate::java::hash_order;
+use crate::java::{self, hash_order};
 use crate::jopt::{Parsed, Stop, Usage, flag, optional, value};
 use crate::terminal::Terminal;
 
@@ -120,7 +120,7 @@ pub fn dump(files: &[String], options: Options, terminal: &mut Terminal<'_>) -> 
 
 fn read(parsed: &Parsed) -> Result<(Vec<String>, Options), Stop> {
     parsed.require(&["files"])?;
-    let files = parsed.get("files")?.unwrap_or_default().split(',').map(|file| file.trim().to_owned()).collect();
+    let files = java::split(parsed.get("files")?.unwrap_or_default(), ',').map(|file| file.trim().to_owned()).collect();
     let decoders = decoder::OPTIONS.iter().map(|(name, _)| *name);
     let shows_data = ["print-data-log", "key-decoder-class", "value-decoder-class"];
     let print_data = decoders.chain(shows_data).any(|name| parsed.has(name));

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::Failure;
 use crate::client::Moves;
 use crate::client::consumer::TopicPartition;
+use crate::java;
 
 /// Topic, partition and broker.
 pub type Replica = (String, i32, i32);
@@ -29,7 +30,7 @@ fn command(message: impl Into<String>) -> Failure {
 }
 
 fn document(text: &str) -> Result<Value, Failure> {
-    let value: Value = serde_json::from_str(text).map_err(|error| operation(format!("not valid JSON: {error}")))?;
+    let value: Value = java::parse_json(text).map_err(|error| operation(format!("not valid JSON: {error}")))?;
     match value.get("version").map_or(Some(1), Value::as_i64) {
         Some(1) => Ok(value),
         version => {

@@ -10,7 +10,7 @@ use super::plan::{self, Assignment, Plan, Replica, ids, shown};
 use super::{COMMAND, Failure};
 use crate::client::consumer::TopicPartition;
 use crate::client::{Client, ClientError, LogDir, Moves, Resource, exception_class};
-use crate::java::hash_order;
+use crate::java::{self, hash_order};
 use crate::random;
 use crate::terminal::Terminal;
 
@@ -83,7 +83,7 @@ impl Run<'_, '_> {
             let class = "java.lang.NumberFormatException";
             id.parse::<i32>().map_err(|_| Failure::thrown(class, format!("For input string: \"{id}\"")))
         };
-        let brokers: Vec<i32> = brokers.split(',').map(number).collect::<Result<_, _>>()?;
+        let brokers: Vec<i32> = java::split(brokers, ',').map(number).collect::<Result<_, _>>()?;
         let twice = plan::repeated(brokers.iter().copied());
         if !twice.is_empty() {
             let twice: Vec<i32> = twice.into_iter().collect();
@@ -191,8 +191,20 @@ impl Run<'_, '_> {
         Ok(())
     }
 
+    /// Leaves out the brokers that are down, with a warning. Only a broker itself accepts a change of its configuration.
+    // DIFFERS: Kafka's tool fails if it cannot set or clear the throttle of a broker that is down (KAFKA-13392), so it cannot
+    // move replicas off a dead broker with a throttle. Zwirn's tool skips that broker.
+    fn live_brokers(&mut self, brokers: BTreeSet<i32>) -> Result<Vec<i32>, Failure> {
+        let known = self.client.learn_nodes()?;
+        let (live, down): (Vec<i32>, Vec<i32>) = brokers.iter().partition(|broker| known.contains(broker));
+        for broker in down {
+            let _ = writeln!(self.terminal.err, "Warning: Broker {broker} is down, so its throttle stays unchanged.");
+        }
+        Ok(live)
+    }
+
     fn set_on_brokers(&mut self, brokers: BTreeSet<i32>, set: &[(String, String)]) -> Result<(), Failure> {
-        for broker in brokers {
+        for broker in self.live_brokers(brokers)? {
             let resource = Resource { kind: Resource::BROKER, name: broker.to_string() };
             self.client.alter_configs(&resource, &[], set)?;
         }
@@ -273,8 +285,8 @@ impl Run<'_, '_> {
     fn clear_throttles(&mut self, plan: &Plan) -> Result<(), Failure> {
         let mut brokers: BTreeSet<i32> = self.client.learn_nodes()?.into_iter().collect();
         brokers.extend(plan.partitions.iter().flat_map(|(_, replicas)| replicas));
-        let all: Vec<i32> = brokers.iter().copied().collect();
-        let (s, shown) = (plural(all.len()), ids(&all, ","));
+        let brokers = self.live_brokers(brokers)?;
+        let (s, shown) = (plural(brokers.len()), ids(&brokers, ","));
         self.terminal.line(format_args!("Clearing broker-level throttles on broker{s} {shown}"));
         let broker_keys = BROKER_THROTTLES.map(str::to_owned);
         for broker in brokers {
@@ -289,7 +301,11 @@ impl Run<'_, '_> {
         let topic_keys = TOPIC_THROTTLES.map(str::to_owned);
         for topic in topics {
             let resource = Resource { kind: Resource::TOPIC, name: topic.to_owned() };
-            self.client.alter_configs(&resource, &topic_keys, &[])?;
+            match self.client.alter_configs(&resource, &topic_keys, &[]) {
+                // A topic that was deleted meanwhile must not leave the other topics throttled.
+                Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {}
+                result => result?,
+            }
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use super::checkpoint::{BOOTSTRAP_CHECKPOINT, FIRST_SNAPSHOT, METADATA_DIR, Vote
 use super::features::{check_level, default_level, parse_feature, parse_release};
 use super::scram;
 use crate::argparse::Parsed;
-use crate::java::hash_order;
+use crate::java::{self, hash_order};
 use crate::random::random_uuid;
 use crate::terminal::{Terminal, wall_ms};
 
@@ -82,7 +82,7 @@ impl Formatting {
             );
         }
         if let Some(list) = parsed.get("initial-controllers") {
-            formatting.voters = Some(list.split(',').map(Voter::parse).collect::<Result<_, _>>()?);
+            formatting.voters = Some(java::split(list, ',').map(Voter::parse).collect::<Result<_, _>>()?);
         }
         if parsed.has("standalone") {
             formatting.voters = Some(vec![only_voter(config)?]);

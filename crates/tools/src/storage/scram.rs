@@ -7,6 +7,7 @@ use base64::{Engine, alphabet};
 use protocol::messages::UserScramCredentialRecord;
 use security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, Mechanism};
 
+use crate::java;
 use crate::random::random_bytes;
 
 /// `SCRAM-SHA-256=[name=alice,password=secret]`, or with `salt` and `saltedpassword` in base64, and `iterations`.
@@ -17,7 +18,7 @@ pub fn parse(text: &str) -> Result<UserScramCredentialRecord<'static>, String> {
     let config = config.strip_prefix('[').ok_or("Expected configuration string to start with [")?;
     let config = config.strip_suffix(']').ok_or("Expected configuration string to end with ]")?;
     let mut parts = BTreeMap::new();
-    for part in config.split(',') {
+    for part in java::split(config, ',') {
         let (key, value) =
             part.split_once('=').ok_or_else(|| format!("No equals sign found in SCRAM component: {part}"))?;
         let bare = value.strip_prefix('"').and_then(|value| value.strip_suffix('"'));

@@ -7,6 +7,7 @@ use protocol::error::ErrorCode;
 use regex_lite::Regex;
 
 use crate::client::{Client, ClientError, NewTopic, Settings};
+use crate::java;
 use crate::jopt::{Parsed, Stop, key_values};
 use crate::props::Props;
 use crate::terminal::Terminal;
@@ -205,8 +206,8 @@ fn ensure_exists(found: &[String], parsed: &Parsed) -> Result<(), Failure> {
 /// `1:2,2:3`: the brokers of partition 0, of partition 1, …, all with as many replicas.
 fn parse_assignment(text: &str) -> Result<Vec<Vec<i32>>, String> {
     let mut out: Vec<Vec<i32>> = Vec::new();
-    for (i, part) in text.split(',').enumerate() {
-        let brokers = part.split(':').map(|id| id.trim().parse::<i32>());
+    for (i, part) in java::split(text, ',').enumerate() {
+        let brokers = java::split(part, ':').map(|id| id.trim().parse::<i32>());
         let brokers: Vec<i32> =
             brokers.collect::<Result<_, _>>().map_err(|_| format!("For input string: \"{}\"", part.trim()))?;
         let mut unique = brokers.clone();
