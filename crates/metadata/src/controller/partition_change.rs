@@ -164,7 +164,7 @@ impl<'a> PartitionChange<'a> {
         if !self.removing.is_empty() && (isr.is_empty() || replicas.is_empty()) {
             return;
         }
-        if self.adding.iter().any(|r| !isr.contains(r)) {
+        if self.adding.iter().filter(stays).any(|r| !isr.contains(r)) {
             return;
         }
         // DIFFERS: Kafka completes a reassignment on the strength of an ISR member whose log is offline or may have lost
