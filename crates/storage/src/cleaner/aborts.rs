@@ -16,9 +16,15 @@ use crate::scan::Scanner;
 use crate::segment::file_name;
 use crate::txn_index::{self, AbortedTxn};
 
+/// The transactions that have data in the segments to be cleaned and were not committed.
+pub(super) struct Uncommitted {
+    pub aborted: Vec<AbortedTxn>,
+    /// The first offsets, by producer id, of transactions whose marker was lost. Their values stay, but replace no others.
+    pub undecided: BTreeMap<i64, i64>,
+}
+
 impl CleanWork {
-    /// The transactions that have data in the segments to be cleaned and end with an abort marker.
-    pub(super) fn aborted_transactions(&self, pace: &mut dyn FnMut(u64)) -> io::Result<Vec<AbortedTxn>> {
+    pub(super) fn uncommitted_transactions(&self, pace: &mut dyn FnMut(u64)) -> io::Result<Uncommitted> {
         // Both maps are keyed by producer id.
         let (mut first_offsets, mut last_markers) = (BTreeMap::new(), BTreeMap::new());
         let mut aborted = Vec::new();
@@ -65,7 +71,7 @@ impl CleanWork {
             }
             pace(at);
         }
-        Ok(aborted)
+        Ok(Uncommitted { aborted, undecided: first_offsets })
     }
 }
 

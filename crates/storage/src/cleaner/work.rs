@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use protocol::records::{Batch, BatchHeader, Batches, Scratch};
 
+use super::aborts::Uncommitted;
 use super::filter::{self, Terms};
 use super::map::OffsetMap;
 use super::reader::SegmentReader;
@@ -146,7 +147,7 @@ impl CleanWork {
     }
 
     fn read_dirty_section(&mut self, pace: &mut dyn FnMut(u64)) -> io::Result<Pass> {
-        let aborted = self.aborted_transactions(pace)?;
+        let Uncommitted { aborted, undecided } = self.uncommitted_transactions(pace)?;
         let (from, end) = (self.first_dirty, self.terms.upper_bound);
         // DIFFERS: when the map was full in the middle of a segment, Kafka's next pass takes producers for aborted whose
         // transaction had ended before that place, and does not index what they have written since: earlier records of
@@ -165,6 +166,9 @@ impl CleanWork {
             self.each_batch(source, pace, &mut |batch| {
                 if batch.header.max_timestamp > young_after_ms {
                     return Err(io::Error::other("a time index hides records that min.compaction.lag.ms protects"));
+                }
+                if undecided.get(&batch.header.producer_id).is_some_and(|first| batch.header.base_offset >= *first) {
+                    return Ok(true);
                 }
                 is_full =
                     filter::index(batch, from, &mut map, &mut transactions, &mut scratch).map_err(io::Error::other)?;
