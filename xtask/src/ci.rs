@@ -28,16 +28,24 @@ fn computing() -> Vec<Stage> {
         Stage::new("oracle", oracle::stage),
         Stage::new("compaction", compaction::stage),
         Stage::new("simulator", |root| {
-            cargo(root, &["run", "--quiet", "--release", "-p", "simulator", "--", "--seeds", SIMULATOR_SEEDS])?;
-            cargo(root, &["run", "--quiet", "--release", "-p", "simulator", "--", "--causes"])?;
+            simulate(root, &["--seeds", SIMULATOR_SEEDS])?;
+            simulate(root, &["--causes"])?;
             Ok(Outcome::Note(format!("{SIMULATOR_SEEDS} seeds")))
         }),
+        Stage::new("durability", |root| {
+            simulate(root, &["--damage-matrix", "--one-in", "6"])?;
+            simulate(root, &["--crash-points"])?;
+            simulate(root, &["--histories", "200"])
+        }),
+        Stage::new("whole damage matrix", |root| simulate(root, &["--damage-matrix"])).long(),
         Stage::new("hot paths", hot_paths::stage),
         // Checkers that notice nothing would pass every seed.
-        Stage::new("planted faults", |root| {
-            cargo(root, &["run", "--quiet", "--release", "-p", "simulator", "--", "--mutations"])
-        }),
+        Stage::new("planted faults", |root| simulate(root, &["--mutations"])),
     ]
+}
+
+fn simulate(root: &Path, args: &[&str]) -> Result<Outcome, String> {
+    cargo(root, &[&["run", "--quiet", "--release", "-p", "simulator", "--"], args].concat())
 }
 
 /// What waits for processes most of the time, the longest first. All of it needs the release binary.

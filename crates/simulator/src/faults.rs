@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use broker::{Node, NodeStatus, PartitionStatus};
 
-use crate::client::PARTITIONS;
+use crate::client::{PARTITIONS, TOPIC};
+use crate::durability::damage::{Damage, damages_of, is_segment};
 use crate::life::NODES;
 use crate::network::CLIENTS;
 use crate::plan::Plan;
@@ -40,7 +41,7 @@ impl Faults {
         }
         let id = world.rng.i32(1..=NODES);
         let other = world.rng.i32(0..=NODES);
-        match world.rng.u32(0..18) {
+        match world.rng.u32(0..20) {
             0..=1 => world.kill(id),
             2 => self.kill_leader(world),
             3 => self.cut_power(world, id),
@@ -77,6 +78,8 @@ impl Faults {
             }
             15 if id != other => self.kill_with_words_under_way(world, id, other),
             17 => self.stop(world, id),
+            18 => damage_cache(world, id),
+            19 => self.delete_segment(world, id),
             _ => {}
         }
     }
@@ -102,6 +105,26 @@ impl Faults {
         if !self.has_power && world.hosts[&id].is_powered && (self.damaged.is_none() || !self.spares_records) {
             self.damaged = Some(id);
             world.cut_power(id);
+        }
+    }
+
+    /// A cleanup job deletes a segment of a stopped node. Like a power failure, that may hit only one node at a time.
+    fn delete_segment(&mut self, world: &mut World, id: i32) {
+        if self.has_power
+            || !self.spares_records
+            || self.damaged.is_some()
+            || !(1..=NODES).all(|id| is_whole(world, id))
+        {
+            return;
+        }
+        world.kill(id);
+        let (disk, dir) = (world.hosts[&id].disk.clone(), format!("/data/{TOPIC}-0"));
+        let segments: Vec<_> =
+            disk.paths().into_iter().filter(|path| path.starts_with(&dir) && is_segment(path)).collect();
+        if let Some(path) = world.rng.choice(segments) {
+            world.note(&format!("delete {} of {id}", path.display()));
+            Damage::Missing.apply(&disk, &path);
+            self.damaged = Some(id);
         }
     }
 
@@ -193,6 +216,20 @@ impl Faults {
     }
 }
 
+/// A node is killed, and one of its indexes, snapshots or checkpoints is lost. That may happen to any number of nodes.
+fn damage_cache(world: &mut World, id: i32) {
+    world.kill(id);
+    let disk = world.hosts[&id].disk.clone();
+    let kind = [".index", ".timeindex", ".snapshot", "-epoch-checkpoint", "-offset-checkpoint"][world.rng.usize(0..5)];
+    let caches: Vec<_> = disk.paths().into_iter().filter(|path| path.to_string_lossy().ends_with(kind)).collect();
+    let Some(path) = world.rng.choice(caches) else { return };
+    let mut damages = damages_of(&disk, &path);
+    damages.retain(|(name, damage)| !damage.is_temporary() && !name.starts_with("flipped"));
+    let (name, damage) = world.rng.choice(damages).expect("anything can be missing");
+    world.note(&format!("{} of {id} is {name}", path.display()));
+    damage.apply(&disk, &path);
+}
+
 /// Whether a node has everything again, is in sync in all partitions, and is known to be by those who lead them. That
 /// it still stands in an ISR proves nothing: it may stand there from before.
 fn is_whole(world: &World, id: i32) -> bool {
@@ -203,6 +240,9 @@ fn is_whole(world: &World, id: i32) -> bool {
     let Some(own) = statuses.iter().find(|status| status.node_id == id && status.is_ready()).map(partitions) else {
         return false;
     };
+    if statuses.iter().any(|status| status.broker.as_ref().is_some_and(|broker| broker.damaged_replicas > 0)) {
+        return false;
+    }
     let mut led = BTreeSet::new();
     for theirs in statuses.iter().flat_map(partitions) {
         let ours = own.iter().find(|p| p.topic == theirs.topic && p.partition == theirs.partition);

@@ -9,6 +9,7 @@ mod client;
 mod consumer;
 mod coordinators;
 mod creator;
+mod durability;
 mod faults;
 mod forbidden;
 mod hot_paths;
@@ -29,10 +30,12 @@ mod worker;
 mod world;
 
 use std::process::{Child, Command, ExitCode, Stdio};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use broker::PlantedFaults;
 
+use crate::durability::Suite;
 use crate::mutations::MUTATIONS;
 
 const USAGE: &str = "\
@@ -41,6 +44,11 @@ usage: simulator --seed N [--print]    one life, its digest and what is wrong wi
        simulator --mutation NAME       plants a fault (with --seed N: in that life) and wants it noticed
        simulator --mutations           all of them, one after the other
        simulator --causes              lets one thing go wrong at a time, and wants it named by what the nodes remember
+       simulator --damage-matrix       damages every kind of file in every way, and looks for each record afterwards
+       simulator --crash-points        crashes a broker after each file operation of rolls, truncations and the like
+       simulator --histories N         mixes an operator's actions with crashes and damage, for N seeds
+                 [--case TEXT]         only the cases of these three whose names contain TEXT (--print shows the log)
+                 [--one-in N]          only a sample of them, drawn with the seed --from
        simulator --hot-path NAME       the same requests again and again, for counting instructions";
 
 #[derive(Default)]
@@ -51,6 +59,9 @@ struct Options {
     mutation: Option<String>,
     all_mutations: bool,
     causes: bool,
+    suite: Option<Suite>,
+    case: String,
+    one_in: u64,
     hot_path: Option<String>,
     is_printed: bool,
 }
@@ -73,6 +84,7 @@ fn main() -> ExitCode {
         );
     }
     let passed = match (&options.seed, &options.seeds, &options.mutation) {
+        _ if let Some(suite) = options.suite => run_suite(suite, &options),
         (Some(seed), _, mutation) => one(*seed, mutation.as_deref(), options.is_printed),
         (None, Some(seeds), None) => many(options.from, *seeds),
         (None, None, Some(name)) => is_noticed(name),
@@ -91,7 +103,7 @@ fn main() -> ExitCode {
 }
 
 fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
-    let mut options = Options { from: 1, ..Options::default() };
+    let mut options = Options { from: 1, one_in: 1, ..Options::default() };
     while let Some(arg) = args.next() {
         let mut value = || args.next().ok_or_else(|| format!("{arg} needs a value"));
         let number = |text: String| text.parse::<u64>().map_err(|_| format!("{text} is no number"));
@@ -101,6 +113,11 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--from" => options.from = number(value()?)?,
             "--mutations" => options.all_mutations = true,
             "--causes" => options.causes = true,
+            "--damage-matrix" => options.suite = Some(Suite::DamageMatrix),
+            "--crash-points" => options.suite = Some(Suite::CrashPoints),
+            "--histories" => options.suite = Some(Suite::Histories(number(value()?)?)),
+            "--one-in" => options.one_in = number(value()?)?.max(1),
+            "--case" => options.case = value()?,
             "--print" => options.is_printed = true,
             "--hot-path" => options.hot_path = Some(value()?),
             "--mutation" => {
@@ -140,6 +157,43 @@ fn one(seed: u64, mutation: Option<&str>, is_printed: bool) -> bool {
         outcome.violations.len()
     );
     outcome.violations.is_empty()
+}
+
+/// Spreads the cases of a suite over all cores.
+fn run_suite(suite: Suite, options: &Options) -> bool {
+    let start = Instant::now();
+    let threads = if options.is_printed { 1 } else { std::thread::available_parallelism().map_or(1, |n| n.get()) };
+    let running = Arc::new(Mutex::new(vec![String::new(); threads]));
+    let (names, default_hook) = (running.clone(), std::panic::take_hook());
+    std::panic::set_hook(Box::new(move |panic| {
+        default_hook(panic);
+        eprintln!("running: {:?}", names.lock().expect("not poisoned"));
+    }));
+    let share = |thread: usize| {
+        let (mut number, mut run, mut failed) = (0, 0, 0);
+        durability::run(suite, &mut |name, case| {
+            number += 1;
+            let is_sampled = fastrand::Rng::with_seed(number as u64 + (options.from << 32)).u64(0..options.one_in) == 0;
+            if number % threads == thread && is_sampled && name.contains(&options.case) {
+                name.clone_into(&mut running.lock().expect("not poisoned")[thread]);
+                let log = || tracing_subscriber::fmt().without_time().with_target(false).finish();
+                let _printing = options.is_printed.then(|| tracing::subscriber::set_default(log()));
+                run += 1;
+                if let Err(problem) = case() {
+                    println!("{name} {problem}");
+                    failed += 1;
+                }
+            }
+        });
+        (run, failed)
+    };
+    let (run, failed) = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..threads).map(|thread| scope.spawn(move || share(thread))).collect();
+        let counts = threads.into_iter().map(|thread| thread.join().expect("no case panics"));
+        counts.fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1))
+    });
+    println!("{run} cases in {:.1} s, {failed} failed", seconds(start.elapsed()));
+    run > 0 && failed == 0
 }
 
 /// A life in a process of its own.

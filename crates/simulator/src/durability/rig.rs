@@ -1,0 +1,296 @@
+//! Three nodes, and what an operator can do with them. Node 3 is always a controller.
+
+use std::path::PathBuf;
+
+use metadata::config::NodeConfig;
+use metadata::image::Partition;
+use protocol::api::ApiKey;
+use protocol::codec::Message;
+use protocol::messages::*;
+use protocol::wire::Uuid;
+use storage::Disk;
+use storage::mem::MemDisk;
+use testing::Cluster;
+
+use crate::client::{decoded, frame};
+
+pub const TOPIC: &str = "t";
+pub const CONTROLLER: i32 = 3;
+pub const LOG_DIRS: [&str; 2] = ["/data", "/more"];
+pub const METADATA_DIR: &str = "/meta";
+const STEP_MS: i64 = 250;
+const ANSWER_MS: i64 = 1_500;
+const SETTINGS: &str = "controller.listener.names=CONTROLLER
+listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
+broker.heartbeat.interval.ms=1000
+broker.session.timeout.ms=3000
+replica.lag.time.max.ms=4000
+replica.high.watermark.checkpoint.interval.ms=2000
+log.initial.task.delay.ms=0
+log.retention.check.interval.ms=1000
+log.cleaner.backoff.ms=1000
+log.cleaner.io.buffer.size=8192
+log.segment.delete.delay.ms=1000
+log.index.interval.bytes=200
+metadata.max.idle.interval.ms=0
+transaction.partition.verification.enable=false
+";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    Clean,
+    Kill,
+    PowerLoss,
+}
+
+impl Stop {
+    pub const ALL: [Stop; 3] = [Stop::Clean, Stop::Kill, Stop::PowerLoss];
+}
+
+pub struct Rig {
+    pub cluster: Cluster,
+    voters: Vec<i32>,
+    settings: String,
+}
+
+impl Rig {
+    pub fn new(voters: &[i32], settings: &str) -> Rig {
+        let mut rig = Rig::empty(voters, settings);
+        for id in 1..=CONTROLLER {
+            let disk = MemDisk::new();
+            testing::format(&disk, "c2ltdWxhdGVkY2x1c3RlcQ", id, &[LOG_DIRS[0], LOG_DIRS[1], METADATA_DIR]);
+            rig.cluster.add(id, disk, rig.config(id, &LOG_DIRS));
+        }
+        rig.start_all();
+        assert!(rig.until(20_000, |rig| rig.cluster.is_ready()), "an undamaged cluster starts");
+        rig
+    }
+
+    fn empty(voters: &[i32], settings: &str) -> Rig {
+        let mut cluster = Cluster::new(1_700_000_000_000);
+        (cluster.fatal, cluster.partings) = (Some(Vec::new()), Some(Vec::new()));
+        Rig { cluster, voters: voters.to_vec(), settings: settings.to_owned() }
+    }
+
+    /// The same machines as they would be if all processes were killed now.
+    pub fn fork(&self) -> Rig {
+        let mut fork = Rig::empty(&self.voters, &self.settings);
+        fork.cluster.now = self.cluster.now;
+        for (id, member) in &self.cluster.members {
+            let member = testing::Member { node: None, disk: member.disk.fork(), config: member.config.clone() };
+            fork.cluster.members.insert(*id, member);
+        }
+        fork
+    }
+
+    pub fn disk(&self, id: i32) -> MemDisk {
+        self.cluster.members[&id].disk.clone()
+    }
+
+    fn config(&self, id: i32, log_dirs: &[&str]) -> NodeConfig {
+        let quorum = self.voters.iter().map(|id| format!("{id}@host{id}:9093")).collect::<Vec<_>>().join(",");
+        let roles = match self.voters.contains(&id) {
+            true => format!(",CONTROLLER://host{id}:9093\nprocess.roles=broker,controller"),
+            false => "\nprocess.roles=broker".to_owned(),
+        };
+        let text = format!(
+            "node.id={id}\nlisteners=PLAINTEXT://host{id}:9092{roles}\ncontroller.quorum.voters={quorum}\n\
+             log.dirs={}\nmetadata.log.dir={METADATA_DIR}\n{SETTINGS}{}",
+            log_dirs.join(","),
+            self.settings
+        );
+        NodeConfig::from_text(&text, "rig", &[]).expect("a valid configuration").0
+    }
+
+    /// Edits the configuration of a stopped node.
+    pub fn set_log_dirs(&mut self, id: i32, log_dirs: &[&str]) {
+        self.cluster.add(id, self.disk(id), self.config(id, log_dirs));
+    }
+
+    /// Time passes in coarse steps, which saves most of the nodes' idle turns.
+    pub fn run(&mut self, ms: i64) {
+        self.cluster.settle();
+        for step_ms in (0..ms).step_by(STEP_MS as usize).map(|done_ms| STEP_MS.min(ms - done_ms)) {
+            self.cluster.now.mono_ms += step_ms;
+            self.cluster.now.wall_ms += step_ms;
+            self.cluster.settle();
+        }
+        self.cluster.members.values().for_each(|member| member.disk.set_time(self.cluster.now.wall_ms));
+    }
+
+    pub fn until(&mut self, ms: i64, holds: impl Fn(&Rig) -> bool) -> bool {
+        for _ in 0..ms / STEP_MS {
+            if holds(self) {
+                return true;
+            }
+            self.run(STEP_MS);
+        }
+        holds(self)
+    }
+
+    pub fn is_running(&self, id: i32) -> bool {
+        self.cluster.members[&id].node.is_some()
+    }
+
+    /// A node that refuses to start is noted like one that stops with an error.
+    pub fn start(&mut self, id: i32) {
+        self.run(1);
+        if let Some(Err(error)) = (!self.is_running(id)).then(|| self.cluster.try_start(id)) {
+            tracing::error!(id, %error, "the node does not start");
+            self.cluster.fatal.get_or_insert_default().push((id, error.to_string()));
+        }
+    }
+
+    pub fn start_all(&mut self) {
+        (1..=CONTROLLER).rev().for_each(|id| self.start(id));
+    }
+
+    pub fn stop(&mut self, id: i32, how: Stop, seed: u64) {
+        let now = self.cluster.now;
+        if let Some(node) = self.cluster.node(id).filter(|_| how == Stop::Clean) {
+            node.shutdown(now);
+            self.until(60_000, |rig| !rig.is_running(id));
+        }
+        self.cluster.kill(id);
+        if how == Stop::PowerLoss {
+            self.disk(id).lose_power(&mut fastrand::Rng::with_seed(seed));
+        }
+    }
+
+    /// A topic's id and its only partition, as the last running node knows them.
+    pub fn partition(&self, topic: &str) -> Option<(Uuid, &Partition)> {
+        let image = self.cluster.members.values().rev().find_map(|member| member.node.as_ref())?.image();
+        let (id, _) = image.partition_key(topic, 0)?;
+        Some((id, image.partition(id, 0)?))
+    }
+
+    pub fn leader(&self, topic: &str) -> Option<i32> {
+        self.partition(topic).map(|(_, state)| state.leader).filter(|id| *id > 0 && self.is_running(*id))
+    }
+
+    /// Whether all nodes serve, and every replica of the topic is open, undamaged and in sync.
+    pub fn is_healthy(&self) -> bool {
+        let Some((_, state)) = self.partition(TOPIC).filter(|_| self.leader(TOPIC).is_some()) else { return false };
+        let is_well = |id: i32| {
+            let status = self.cluster.members[&id].node.as_ref().map(|node| node.status()).filter(|s| s.is_ready());
+            status.and_then(|status| status.broker).is_some_and(|broker| {
+                let has_log = broker.partitions.iter().any(|p| p.topic == TOPIC && p.high_watermark == p.log_end);
+                broker.damaged_replicas == 0 && has_log == state.replicas.contains(&id)
+            })
+        };
+        state.isr.len() == state.replicas.len() && (1..=CONTROLLER).all(is_well)
+    }
+
+    pub fn partition_dir(&self, id: i32, topic: &str) -> Option<PathBuf> {
+        LOG_DIRS.iter().map(|dir| PathBuf::from(format!("{dir}/{topic}-0"))).find(|dir| self.disk(id).exists(dir))
+    }
+
+    pub fn ask(&mut self, id: i32, key: ApiKey, version: i16, request: &impl Message) -> Option<Vec<u8>> {
+        let conn = self.cluster.connect(id, 0);
+        self.cluster.send_frame(id, conn, frame(key, version, request).split_off(4));
+        self.cluster.settle();
+        self.until(ANSWER_MS, |rig| rig.cluster.answers.contains_key(&conn) || !rig.is_running(id));
+        let now = self.cluster.now;
+        self.cluster.node(id).into_iter().for_each(|node| node.closed(conn, now));
+        self.cluster.answers.remove(&conn)?.pop_front()
+    }
+
+    fn ask_controller(&mut self, key: ApiKey, version: i16, request: &impl Message) {
+        if let Some(id) = self.cluster.ids().pop() {
+            self.ask(id, key, version, request);
+        }
+    }
+
+    pub fn create(&mut self, topic: &str, replicas: &[i32], configs: &[(&str, &str)]) {
+        use create_topics_request::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig};
+        let configs = configs.iter().map(|(name, value)| CreatableTopicConfig {
+            name: (*name).into(),
+            value: Some((*value).into()),
+            ..Default::default()
+        });
+        let topic = CreatableTopic {
+            name: topic.into(),
+            num_partitions: -1,
+            replication_factor: -1,
+            assignments: vec![CreatableReplicaAssignment { broker_ids: replicas.to_vec(), ..Default::default() }],
+            configs: configs.collect(),
+            ..Default::default()
+        };
+        let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 1_000, ..Default::default() };
+        self.ask_controller(ApiKey::CreateTopics, 7, &request);
+    }
+
+    pub fn delete_topic(&mut self) {
+        let request = DeleteTopicsRequest { topic_names: vec![TOPIC.into()], timeout_ms: 1_000, ..Default::default() };
+        self.ask_controller(ApiKey::DeleteTopics, 5, &request);
+    }
+
+    pub fn set(&mut self, name: &str, value: &str) {
+        use incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+        let configs = vec![AlterableConfig { name: name.into(), value: Some(value.into()), ..Default::default() }];
+        let resource =
+            AlterConfigsResource { resource_type: 2, resource_name: TOPIC.into(), configs, ..Default::default() };
+        let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+        self.ask_controller(ApiKey::IncrementalAlterConfigs, 1, &request);
+    }
+
+    pub fn reassign(&mut self, replicas: &[i32]) {
+        use alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
+        let partitions = vec![ReassignablePartition { replicas: Some(replicas.to_vec()), ..Default::default() }];
+        let topics = vec![ReassignableTopic { name: TOPIC.into(), partitions, ..Default::default() }];
+        let request = AlterPartitionReassignmentsRequest { topics, timeout_ms: 1_000, ..Default::default() };
+        self.ask_controller(ApiKey::AlterPartitionReassignments, 1, &request);
+    }
+
+    pub fn elect_uncleanly(&mut self) {
+        let topic =
+            elect_leaders_request::TopicPartitions { topic: TOPIC.into(), partitions: vec![0], ..Default::default() };
+        let request =
+            ElectLeadersRequest { election_type: 1, topic_partitions: Some(vec![topic]), ..Default::default() };
+        self.ask_controller(ApiKey::ElectLeaders, 2, &request);
+    }
+
+    /// Moves a broker's replica to its other log directory.
+    pub fn move_replica(&mut self, id: i32) {
+        use alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic};
+        let is_in_first = self.partition_dir(id, TOPIC).is_some_and(|dir| dir.starts_with(LOG_DIRS[0]));
+        let topics = vec![AlterReplicaLogDirTopic { name: TOPIC.into(), partitions: vec![0], ..Default::default() }];
+        let dirs =
+            vec![AlterReplicaLogDir { path: LOG_DIRS[usize::from(is_in_first)].into(), topics, ..Default::default() }];
+        self.ask(id, ApiKey::AlterReplicaLogDirs, 2, &AlterReplicaLogDirsRequest { dirs, ..Default::default() });
+    }
+
+    pub fn delete_records(&mut self, offset: i64) {
+        use delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+        let partitions = vec![DeleteRecordsPartition { offset, ..Default::default() }];
+        let topics = vec![DeleteRecordsTopic { name: TOPIC.into(), partitions, ..Default::default() }];
+        let request = DeleteRecordsRequest { topics, timeout_ms: 1_000, ..Default::default() };
+        self.leader(TOPIC).and_then(|leader| self.ask(leader, ApiKey::DeleteRecords, 2, &request));
+    }
+
+    /// Returns the base offset if the batch is acknowledged with acks=all.
+    pub fn produce(&mut self, topic: &str, batch: Vec<u8>) -> Option<i64> {
+        use produce_request::{PartitionProduceData, TopicProduceData};
+        let records = Some(protocol::wire::Records::Inline(batch.into()));
+        let partition_data = vec![PartitionProduceData { records, ..Default::default() }];
+        let topic_data = vec![TopicProduceData { name: topic.into(), partition_data, ..Default::default() }];
+        let transactional_id = Some("rig".into());
+        let request = ProduceRequest { transactional_id, acks: -1, timeout_ms: 500, topic_data, ..Default::default() };
+        let answer = self.ask(self.leader(topic)?, ApiKey::Produce, 9, &request)?;
+        let response = decoded::<ProduceRequest<'_>>(&answer, 9).ok()?;
+        let part = response.responses.first()?.partition_responses.first()?;
+        (part.error_code == 0).then_some(part.base_offset)
+    }
+
+    /// Writes a marker as a transaction coordinator would, and returns `None` unless that is acknowledged.
+    pub fn end_transaction(&mut self, topic: &str, producer_id: i64, transaction_result: bool) -> Option<()> {
+        use write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
+        let topics =
+            vec![WritableTxnMarkerTopic { name: topic.into(), partition_indexes: vec![0], ..Default::default() }];
+        let markers = vec![WritableTxnMarker { producer_id, transaction_result, topics, ..Default::default() }];
+        let request = WriteTxnMarkersRequest { markers, ..Default::default() };
+        let answer = self.ask(self.leader(topic)?, ApiKey::WriteTxnMarkers, 1, &request)?;
+        let response = decoded::<WriteTxnMarkersRequest<'_>>(&answer, 1).ok()?;
+        (response.markers.first()?.topics.first()?.partitions.first()?.error_code == 0).then_some(())
+    }
+}
