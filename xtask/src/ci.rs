@@ -44,7 +44,7 @@ fn computing() -> Vec<Stage> {
     ]
 }
 
-fn simulate(root: &Path, args: &[&str]) -> Result<Outcome, String> {
+fn simulate(root: &Path, args: &[&str]) -> Result<(), String> {
     cargo(root, &[&["run", "--quiet", "--release", "-p", "simulator", "--"], args].concat())
 }
 

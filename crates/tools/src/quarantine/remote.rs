@@ -156,7 +156,7 @@ impl DiskFile for RemoteFile {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    fn set_len(&self, _: u64) -> io::Result<()> {
+    fn set_len(&self, _: u64, _: storage::disposal::Permit) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
