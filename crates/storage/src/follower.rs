@@ -87,7 +87,7 @@ impl Log {
         Ok(Some(base))
     }
 
-    /// Whether a batch that skips offsets may be appended now. `rest` is what follows it in the response.
+    /// Rule 21: whether a batch that skips offsets may be appended now. `rest` is what follows it in the response.
     // DIFFERS: Kafka's follower accepts any forward jump in the last batch of a response, although no checksum covers a base
     // offset. Here the next batch has to confirm a jump. A last batch that jumps is fetched again as the first one, and if
     // it then comes alone, it is refused where one flipped bit explains the jump and compaction does not.
