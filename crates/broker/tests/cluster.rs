@@ -27,6 +27,8 @@ use testing::PORT_TAKEN;
 
 #[path = "cluster/copies.rs"]
 mod copies;
+#[path = "cluster/damage.rs"]
+mod damage;
 #[path = "cluster/fencing.rs"]
 mod fencing;
 #[path = "cluster/handover.rs"]
