@@ -11,6 +11,7 @@ use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use protocol::messages::{DescribeClusterRequest, FetchRequest};
 use protocol::records::{BatchHeader, Batches};
 use protocol::wire::UnknownTags;
+use storage::disposal::Permit;
 use storage::{DiskFile, FileRef};
 
 use super::output::escape;
@@ -156,7 +157,7 @@ impl DiskFile for RemoteFile {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    fn set_len(&self, _: u64) -> io::Result<()> {
+    fn set_len(&self, _: u64, _: Permit) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 

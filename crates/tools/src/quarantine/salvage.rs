@@ -96,8 +96,12 @@ impl<'a> Transactions<'a> {
         entries.sort_by_key(|entry| (entry.broker, entry.time_ms, entry.first_offset));
         let (mut outcomes, mut scratch) = (BTreeMap::new(), Scratch::default());
         let mut open: BTreeMap<i64, Vec<BatchId>> = BTreeMap::new();
-        let mut expected = None;
+        let (mut expected, mut previous) = (None, None);
         for entry in entries {
+            // One truncation makes an entry for each segment, and their times are one millisecond apart.
+            if previous.replace((entry.broker, entry.time_ms)) != Some((entry.broker, entry.time_ms - 1)) {
+                open.clear();
+            }
             let mut reader = EntryReader::new((self.open_file)(entry), entry.bytes);
             while let Some(piece) = reader.next_piece()? {
                 let Piece::Batch(batch) = piece else {
@@ -105,9 +109,7 @@ impl<'a> Transactions<'a> {
                     continue;
                 };
                 let header = &batch.header;
-                // One truncation makes an entry for each segment, all with the same time.
-                let place = |offset: i64| (entry.broker, entry.time_ms, offset);
-                if expected.replace(place(header.next_offset())) != Some(place(header.base_offset)) {
+                if expected.replace(header.next_offset()) != Some(header.base_offset) {
                     open.clear();
                 }
                 if header.is_control() {

@@ -97,8 +97,8 @@ fn a_commit_marker_counts_only_within_an_unbroken_log() {
     let in_next_entry = |broker, time_ms, offset| {
         Fixture::default().with(1, 0, &[txn(0)]).with(broker, time_ms, &[marker(offset, true)]).skips(false)[0]
     };
-    assert_eq!(in_next_entry(1, 0, 1), None);
-    assert_eq!([in_next_entry(2, 0, 1), in_next_entry(1, 5, 1), in_next_entry(1, 0, 2)], [Some(Skip::Undecided); 3]);
+    assert_eq!(in_next_entry(1, 1, 1), None);
+    assert_eq!([in_next_entry(2, 1, 1), in_next_entry(1, 5, 1), in_next_entry(1, 1, 2)], [Some(Skip::Undecided); 3]);
 }
 
 #[test]
