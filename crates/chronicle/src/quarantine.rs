@@ -53,7 +53,7 @@ pub struct EntryInfo {
     pub last_epoch: i32,
     pub time_ms: i64,
     pub bytes: u64,
-    /// The log start offset of the broker's replica, or −1 if the broker has no replica.
+    /// The log start offset of the broker's replica, or −1 if the broker has no intact replica.
     pub log_start: i64,
 }
 

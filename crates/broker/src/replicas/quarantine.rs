@@ -11,9 +11,9 @@ use metadata::MetadataDelta;
 use protocol::wire::Uuid;
 use raft::METADATA_TOPIC;
 use replication::PartitionKey;
-use storage::ReadWork;
 use storage::disposal::{self, Deletion};
 use storage::quarantine::{self, Entry, Reason};
+use storage::{Log, ReadWork};
 
 use super::cold_reads::Continuation;
 use super::{Outcome, Replicas, World};
@@ -138,9 +138,14 @@ impl Replicas {
         })
     }
 
-    /// Returns −1 if this broker has no replica of the entry's partition.
+    /// Returns −1 if this broker has no replica of the entry's partition, or a damaged one: a lost segment moves the
+    /// log start although no user asked for that.
     fn local_log_start(&self, entry: &Entry, world: &World<'_>) -> i64 {
-        self.get(partition_key(entry, world)).map_or(-1, |partition| partition.log().log_start_offset())
+        self.intact_log(partition_key(entry, world)).map_or(-1, Log::log_start_offset)
+    }
+
+    fn intact_log(&self, key: PartitionKey) -> Option<&Log> {
+        self.get(key).map(|partition| partition.log()).filter(|log| log.damage().is_none())
     }
 
     /// Has a worker read one page of an entry that [`Replicas::quarantined`] lists. [`Outcome::QuarantineRead`] follows.
@@ -258,7 +263,7 @@ impl Replicas {
     fn is_catching_up(&self, key: PartitionKey, world: &World<'_>) -> bool {
         let local = world.config.node_id;
         let Some(state) = world.image.partition(key.0, key.1) else { return false };
-        state.replicas.contains(&local) && (!state.isr.contains(&local) || self.get(key).is_none())
+        state.replicas.contains(&local) && (!state.isr.contains(&local) || self.intact_log(key).is_none())
     }
 
     fn evict(&mut self, id: i64, cause: &str, world: &World<'_>) {
