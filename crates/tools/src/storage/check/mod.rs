@@ -24,6 +24,7 @@ pub const BOOTSTRAP_CHECKPOINT: &str = "bootstrap.checkpoint";
 /// What is said of a directory that a process is at work on.
 pub const IN_USE: &str = "in use";
 pub const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
+const UNREACHABLE: &str = "is a dangling link or cannot be accessed: mount or restore its target";
 const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
 const OFFSET_CHECKPOINTS: [&str; 4] =
     ["recovery-point-offset-checkpoint", "log-start-offset-checkpoint", HIGH_WATERMARKS, "cleaner-offset-checkpoint"];
@@ -323,6 +324,9 @@ fn replicas(
         Ok(entries) => entries,
         Err(error) => return report.refuse("directory", error.to_string()),
     };
+    for entry in entries.iter().filter(|entry| entry.is_unreachable && parse_partition_dir(&entry.name).is_some()) {
+        report.refuse(&entry.name, UNREACHABLE);
+    }
     let (mut good, mut bytes) = (0, 0);
     let mut found = BTreeSet::new();
     for entry in entries.iter().filter(|entry| entry.is_dir && entry.name != METADATA_DIR) {

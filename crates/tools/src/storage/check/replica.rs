@@ -8,7 +8,7 @@ use storage::real::RealDisk;
 use storage::{Disk, ProducerStates, checkpoint};
 
 use super::walk::{self, End, Order};
-use super::{Report, topic_id};
+use super::{Report, UNREACHABLE, topic_id};
 
 const OFFSET_ENTRY: usize = 8;
 const TIME_ENTRY: usize = 12;
@@ -30,7 +30,10 @@ pub fn look(dir: &Path, was_clean: bool) -> Replica {
     });
     let mut replica = Replica { topic_id: id, bytes: 0, report };
     match RealDisk.read_dir(dir) {
-        Ok(entries) => {
+        Ok(mut entries) => {
+            for entry in entries.extract_if(.., |entry| entry.is_unreachable && entry.name.ends_with(".log")) {
+                replica.report.refuse(entry.name, UNREACHABLE);
+            }
             let names: Vec<(String, u64)> = entries.into_iter().map(|entry| (entry.name, entry.len)).collect();
             segments(dir, &names, was_clean, &mut replica);
             leftovers(&names, &mut replica.report);

@@ -298,3 +298,17 @@ fn quarantine_entries_and_damage_markers_are_reported() {
     assert!(text.contains("holds 3 bytes (1 damaged)") && text.contains("awaits repair"), "{text}");
     assert!(!text.contains("unflushed"), "{text}");
 }
+
+#[test]
+fn links_are_followed_and_dangling_ones_refused() {
+    for name in ["disk-epochs-0", "disk-segments-0/00000000000000000000.log", METADATA_DIR, LOG] {
+        let (dir, elsewhere) = (Copy::new("links"), Copy::new("link-targets"));
+        let (before, target) = (dir.check(), elsewhere.0.join("target"));
+        fs::rename(dir.0.join(name), &target).unwrap();
+        std::os::unix::fs::symlink(&target, dir.0.join(name)).unwrap();
+        assert_eq!(dir.check(), before, "{name}");
+        drop(elsewhere);
+        let (code, text) = dir.check();
+        assert!(code == 1 && (name == LOG || text.contains("dangling link")), "{name}: {text}");
+    }
+}
