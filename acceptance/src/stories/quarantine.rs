@@ -42,7 +42,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     cluster.stop(3, SOON)?;
     operator.list_warns("Broker 3 could not be asked")?;
     let properties = cluster.node(3).properties.to_string_lossy().into_owned();
-    env.zwirn(&["takeover", "check", "--config", &properties])?.good()?.has("1 lost-by-leader")?;
+    env.zwirn(&["takeover", "check", "--config", &properties])?.good()?.has("Apache Kafka ignores these files")?;
     if let Err(why) = &env.kafka {
         notes.push(format!("Apache Kafka was left out: {why}"));
     } else {
