@@ -94,6 +94,7 @@ impl Replicas {
                 return Ok(());
             }
             self.offline.replicas.remove(&key);
+            self.refill_if_replaced(key, state, world);
         }
         let local = world.config.node_id;
         // With several directories the controller does not know which one was chosen.

@@ -178,7 +178,7 @@ impl Replicas {
                     return FetcherOutcome::Backoff { until_ms: i64::MAX };
                 }
                 if replica.behind == 0 {
-                    self.on_caught_up(key);
+                    self.report_found(key);
                 }
                 // The leader learns of a new log start from our next fetch.
                 if fed.appended || fed.log_start_moved { FetcherOutcome::Moved } else { FetcherOutcome::Unchanged }

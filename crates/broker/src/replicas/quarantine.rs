@@ -42,6 +42,8 @@ struct EvictionCandidate {
     /// The replica is still catching up, so the entry may hold records that it will never get back.
     is_protected: bool,
     is_serious: bool,
+    /// No log has these records any more, whereas a repair has copied those of most damaged entries again.
+    is_only_copy: bool,
     time_ms: i64,
     first_offset: i64,
     id: i64,
@@ -250,6 +252,7 @@ impl Replicas {
             .map(|(id, (_, entry))| EvictionCandidate {
                 is_protected: !entry.reason.is_routine() && self.is_catching_up(partition_key(entry, world), world),
                 is_serious: !entry.reason.is_routine(),
+                is_only_copy: entry.reason == quarantine::Reason::LostByLeader,
                 time_ms: entry.time_ms,
                 first_offset: entry.summary.first_offset,
                 id: *id,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use chronicle::What;
-use metadata::image::DIRECTORY_LOST;
+use metadata::image::{self, DIRECTORY_LOST};
 use replication::PartitionKey;
 use storage::StorageError;
 use storage::quarantine::Reason;
@@ -79,11 +79,21 @@ impl Replicas {
         self.advance_repair(key, world);
     }
 
-    /// A fetch has brought the replica up to the leader's high watermark.
-    pub(super) fn on_caught_up(&mut self, key: PartitionKey) {
+    /// Stops reporting a refilling replica as lost, because it has caught up or has left the ELR.
+    pub(super) fn report_found(&mut self, key: PartitionKey) {
         if let Some(Stage::Refilling { is_lost: is_lost @ true }) = self.repairs.stages.get_mut(&key) {
             *is_lost = false;
             self.tell_directory(key);
+        }
+    }
+
+    /// An empty log that replaces one in a missing directory must not inherit its place in the ELR.
+    pub(super) fn refill_if_replaced(&mut self, key: PartitionKey, state: &image::Partition, world: &World<'_>) {
+        let assigned = state.directory_of(world.config.node_id).filter(|id| !id.is_reserved());
+        let is_replaced = assigned.is_some_and(|id| self.log_dirs.iter().all(|dir| dir.id != id));
+        let is_empty = self.get(key).is_some_and(|partition| partition.log().end_offset() == 0);
+        if is_replaced && is_empty && state.replicas.len() > 1 && is_in_elr(key, world) {
+            self.repairs.stages.insert(key, Stage::Refilling { is_lost: true });
         }
     }
 
@@ -109,6 +119,7 @@ impl Replicas {
                 self.all.entry(key).and_modify(|replica| replica.reported_damage = None);
                 self.end_repair(key, world);
             }
+            Stage::Refilling { is_lost: true } if !is_in_elr(key, world) => self.report_found(key),
             Stage::Refilling { .. } => {}
             _ if log.damage().is_none_or(|damage| damage.until <= log.log_start_offset()) => {
                 self.end_repair(key, world)
@@ -162,8 +173,7 @@ impl Replicas {
         }
         let from = damage.from.max(log.log_start_offset());
         if self.truncate(key, from, Reason::Damaged, world) {
-            let is_lost = world.image.partition(key.0, key.1).is_some_and(|p| p.elr.contains(&world.config.node_id));
-            self.set_stage(key, Some(Stage::Refilling { is_lost }), world);
+            self.set_stage(key, Some(Stage::Refilling { is_lost: is_in_elr(key, world) }), world);
         }
     }
 
@@ -211,6 +221,10 @@ impl Replicas {
 
 pub(super) fn can_report_lost(world: &World<'_>) -> bool {
     world.image.metadata_version().has_directories()
+}
+
+fn is_in_elr(key: PartitionKey, world: &World<'_>) -> bool {
+    world.image.partition(key.0, key.1).is_some_and(|state| state.elr.contains(&world.config.node_id))
 }
 
 fn is_out_of_elections(key: PartitionKey, world: &World<'_>) -> bool {
