@@ -164,7 +164,8 @@ impl Fixture {
 
     fn recovery_point(&self) -> i64 {
         let lines = read_offsets(&self.rig.disk(self.victim), &self.log_dir().join("recovery-point-offset-checkpoint"));
-        lines.into_iter().flatten().find(|(topic, ..)| topic == TOPIC).map_or(0, |(.., offset)| offset)
+        let is_current = self.kind != LogKind::Recreated || self.stop == Stop::Clean;
+        lines.into_iter().flatten().find(|(topic, ..)| topic == TOPIC && is_current).map_or(0, |(.., offset)| offset)
     }
 
     fn try_damage(&self, path: &Path, damage: &Damage) -> Result<(), String> {

@@ -66,7 +66,9 @@ impl Workload {
             transactional,
             ..Default::default()
         };
-        let mut builder = BatchBuilder::new(spec);
+        // The cleaner keeps the last batch of each producer, so only batches without one leave gaps.
+        let mut builder =
+            BatchBuilder::new(if self.content == Content::Compacted { BatchSpec::default() } else { spec });
         for key in keys {
             let value = [&self.next_id.to_be_bytes()[..], &[b'x'; 60]].concat();
             builder.append(timestamp, Some(&key.to_be_bytes()), Some(&value), &[]);
@@ -88,7 +90,7 @@ impl Workload {
             // An aborted transaction overwrites the keys of the committed one before it.
             _ if is_aborted => [2 * number, 2 * number + 1],
             // Compaction removes these batches, which leaves gaps inside and between segments.
-            _ if number % 4 == 3 => [0, 1],
+            _ if number % 4 == 3 || number % 8 == 1 => [0, 1],
             _ => [2 * number + 2, 2 * number + 3],
         };
         let is_expired = self.content == Content::Plain && number < EXPIRED_BATCHES;
@@ -123,7 +125,7 @@ impl Workload {
             _ => ("min.cleanable.dirty.ratio", "0".to_owned(), "1"),
         };
         rig.set(name, &on);
-        rig.run(1_100);
+        rig.run(2_100);
         rig.set(name, off);
     }
 }

@@ -27,8 +27,8 @@ impl Log {
         };
         let mut last = self.verify_from(from, options)?;
         // Such a recovery point is an earlier topic's, or older than a truncation.
-        let is_outdated = options.evidence == Evidence::Unknown && last.next_offset < options.recovery_point;
-        if is_outdated && from > self.first_segment_base() {
+        let is_outdated = options.evidence != Evidence::CleanShutdown && last.next_offset < options.recovery_point;
+        if is_outdated {
             from = self.first_segment_base();
             last = self.verify_from(from, &OpenOptions { recovery_point: -1, ..options.clone() })?;
         }
