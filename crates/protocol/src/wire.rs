@@ -720,7 +720,12 @@ impl Writer {
     pub fn nullable_records(&mut self, flexible: bool, v: Option<&Records<'_>>) {
         self.length(flexible, v.map(Records::len));
         match v {
-            Some(Records::Inline(bytes)) => self.raw(bytes),
+            Some(Records::Inline(bytes)) => {
+                // Without room for the fields that follow, the first of them would copy the records once more.
+                const FOLLOWING_BYTES: usize = 256;
+                self.buf.reserve(bytes.len() + FOLLOWING_BYTES.min(bytes.len()));
+                self.raw(bytes);
+            }
             Some(Records::External { len, id }) if *len > 0 => {
                 self.splices.push(Splice { at: self.buf.len(), len: *len, id: *id });
             }
