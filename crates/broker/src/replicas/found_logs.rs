@@ -12,6 +12,7 @@ use storage::{DirKind, Log, LogDir, LogKey, OpenOptions, Reached, StorageError};
 
 use super::future_replicas::FutureReplica;
 use super::offline_logs::OfflineLog;
+use super::room::is_served_elsewhere;
 use super::{Replicas, Unclaimed, World};
 use crate::settings;
 
@@ -185,6 +186,12 @@ impl Replicas {
             found.into_iter().partition(|found| found.log.topic_id().is_none_or(|id| id == key.0));
         // A log of another topic that had the same name is set aside, never taken over.
         for other in others {
+            if other.log.size_bytes() > 0 && ours.is_empty() && !is_served_elsewhere(key, world) {
+                tracing::error!(
+                    topic, partition = key.1, file = %other.log.dir().join("partition.metadata").display(), topic_id = %key.0,
+                    "the file names another topic id, so the replica starts empty. Unless the topic was recreated, stop the node, correct the file and rename the -stray directory back"
+                );
+            }
             self.set_log_aside(other.log, "its partition.metadata names another topic id");
         }
         let (mut copies, mut logs): (Vec<_>, Vec<_>) = ours.into_iter().partition(|found| found.is_future);

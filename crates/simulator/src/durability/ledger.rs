@@ -49,7 +49,9 @@ impl Ledger {
                     has_error = fetch(rig, record.offset, &mut served).is_none();
                 }
                 if !served.contains(&(*id, record.offset)) {
-                    unserved.insert(*id, has_error);
+                    // A flipped bit can move a batch into a gap that compaction has left. Readers still get its records.
+                    let has_moved = served.range((*id, i64::MIN)..=(*id, i64::MAX)).next().is_some();
+                    unserved.insert(*id, has_error || has_moved);
                 }
             }
         }

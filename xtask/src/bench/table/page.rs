@@ -20,7 +20,7 @@ and answers. It shows roughly the least that any broker needs on the machine.
 const RULES: &str = "\
 ## How it is measured
 
-- Three nodes are each broker and controller, with `min.insync.replicas=2`. Zwirn flushes nothing that Kafka would not flush.
+- Three nodes are each broker and controller, with `min.insync.replicas=2`. Neither broker flushes before it acknowledges.
   Apache Kafka has heaps of 1 GiB and G1.
 - The client (`xtask/load`) is one native thread that sends prepared requests. Its producers are not idempotent. At a fixed
   rate, a request's latency counts from when it was due.
