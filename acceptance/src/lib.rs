@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod compaction;
 pub mod containers;
 pub mod conversations;
+pub mod damage;
 pub mod dump_log;
 pub mod env;
 pub mod jars;

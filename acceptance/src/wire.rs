@@ -102,8 +102,20 @@ pub fn end_offset(port: u16, topic: &str, partition: i32) -> Result<i64, String>
 
 /// Fetch, version 4: what a partition has from an offset on, a batch at least.
 pub fn fetch(port: u16, topic: &str, partition: i32, offset: i64) -> Result<Vec<u8>, String> {
+    fetch_with(port, topic, partition, offset, 1_000, 1)
+}
+
+/// As [`fetch`], with the request's limits for time and size.
+pub fn fetch_with(
+    port: u16,
+    topic: &str,
+    partition: i32,
+    offset: i64,
+    max_wait_ms: i32,
+    max_bytes: i32,
+) -> Result<Vec<u8>, String> {
     let mut body = Vec::new();
-    for number in [-1i32, 1_000, 1, 1] {
+    for number in [-1i32, max_wait_ms, 1, max_bytes] {
         body.extend(number.to_be_bytes());
     }
     body.push(0);
@@ -112,7 +124,7 @@ pub fn fetch(port: u16, topic: &str, partition: i32, offset: i64) -> Result<Vec<
     body.extend(1i32.to_be_bytes());
     body.extend(partition.to_be_bytes());
     body.extend(offset.to_be_bytes());
-    body.extend(1i32.to_be_bytes());
+    body.extend(max_bytes.to_be_bytes());
     let answer = request(port, 1, 4, &body)?;
     let mut r = Reader { bytes: &answer };
     r.take(8)?;

@@ -5,8 +5,8 @@ use std::path::Path;
 use acceptance::process::cargo;
 use acceptance::stages::{Outcome, Stage};
 use acceptance::{
-    clients, compaction, conversations, dump_log, kafka_tests, oracle, page, random_conversations, stories, takeover,
-    testkit, tools,
+    clients, compaction, conversations, damage, dump_log, kafka_tests, oracle, page, random_conversations, stories,
+    takeover, testkit, tools,
 };
 
 use crate::{codegen, deny, fuzz, hot_paths, lanes, package, tidy};
@@ -61,6 +61,7 @@ fn waiting() -> Vec<Stage> {
         Stage::new("conversations", conversations::stage),
         Stage::new("kafka tests", kafka_tests::stage),
         Stage::new("random conversations", random_conversations::stage),
+        Stage::new("damage", damage::stage),
         Stage::new("dump-log", dump_log::stage),
         Stage::new("packages", package::stage),
         Stage::new("compose files", package::compose_files).long(),

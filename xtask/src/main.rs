@@ -14,8 +14,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use acceptance::{
-    clients, compaction, conversations, dump_log, jars, kafka_tests, oracle, random_conversations, stories, takeover,
-    tools,
+    clients, compaction, conversations, damage, dump_log, jars, kafka_tests, oracle, random_conversations, stories,
+    takeover, tools,
 };
 
 const USAGE: &str = "\
@@ -47,6 +47,8 @@ usage: cargo xtask <command>
   fuzz [TARGET]... [--seconds N]
                           libFuzzer on what comes from sockets and disks; needs cargo-fuzz and a nightly toolchain
   hot-paths [--write]     instructions that a node needs for a request, compared with those of xtask/instructions.txt
+  damage [--seed N] [--rounds N]
+                          Zwirn and Apache Kafka start on copies of damaged logs; Zwirn must keep every intact record
   swap [--steps N] [--seed N]
                           nodes of Apache Kafka and of Zwirn take each other's places, at random, under a producer
   takeover [--versions X,…] [--minutes M] [--seed N] [--only ROUND] [--control]
@@ -95,6 +97,7 @@ fn main() -> ExitCode {
         ["hot-paths"] => hot_paths::run(&root, false),
         ["hot-paths", "--write"] => hot_paths::run(&root, true),
         ["fuzz", ref rest @ ..] => fuzz::run(&root, rest),
+        ["damage", ref rest @ ..] => damage::run(&root, rest),
         ["swap", ref rest @ ..] => stories::swap(&root, rest),
         ["takeover", ref rest @ ..] => takeover::run(&root, rest),
         ["bench", ref rest @ ..] => bench::run(&root, rest),

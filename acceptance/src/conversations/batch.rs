@@ -92,7 +92,7 @@ fn varlong(out: &mut Vec<u8>, value: i64) {
     out.push(bits as u8);
 }
 
-fn crc32c(bytes: &[u8]) -> u32 {
+pub fn crc32c(bytes: &[u8]) -> u32 {
     crc(bytes, 0x82f6_3b78)
 }
 

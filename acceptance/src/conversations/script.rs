@@ -247,6 +247,11 @@ fn parse_request(api: &str, tail: &str, rest: &[&str]) -> Result<Request, String
     })
 }
 
+/// Parses the body of a request.
+pub fn parse_body(text: &str) -> Result<Node, String> {
+    Parser { rest: text }.value()
+}
+
 pub fn hex(text: &str) -> Result<Vec<u8>, String> {
     let digits: Vec<char> = text.chars().filter(|c| !c.is_whitespace()).collect();
     let byte =

@@ -31,7 +31,7 @@ pub enum End {
 }
 
 /// The same seed, the same steps.
-pub struct Random(u64);
+pub struct Random(pub u64);
 
 impl Random {
     pub fn below(&mut self, n: usize) -> usize {

@@ -11,6 +11,8 @@ mod logs;
 mod rounds;
 mod shape;
 
+pub(crate) use field::Random;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
