@@ -298,10 +298,6 @@ impl ProducerStates {
         if snapshot.crc != crc32c(body.get(4..)?) {
             return None;
         }
-        // Such a snapshot belongs to another log.
-        if snapshot.producer_entries.iter().any(|e| e.last_offset.max(e.current_txn_first_offset) >= end_offset) {
-            return None;
-        }
         let mut states = ProducerStates { end_offset, ..ProducerStates::default() };
         for e in snapshot.producer_entries {
             let batch = ProducedBatch {

@@ -25,7 +25,8 @@ impl Log {
         while let Some(offset) = snapshots.pop() {
             let path = dir.join(file_name(offset, "snapshot"));
             let usable = offset <= self.next_offset.min(upto) && offset >= self.log_start;
-            match usable.then(|| ProducerStates::read_snapshot(&*self.disk, &path, offset)).flatten() {
+            let loaded = usable.then(|| ProducerStates::read_snapshot(&*self.disk, &path, offset)).flatten();
+            match loaded.filter(|states| !is_foreign(states)) {
                 Some(loaded) => {
                     states = loaded;
                     states.expire(now.wall_ms, self.config.producer_expiration_ms);
@@ -97,4 +98,12 @@ impl Log {
         self.producers.end_offset = self.next_offset;
         Ok(())
     }
+}
+
+/// A snapshot that names offsets at or beyond its own belongs to another log.
+fn is_foreign(states: &ProducerStates) -> bool {
+    states.entries().values().any(|entry| {
+        let last_offset = entry.batches.back().map(|batch| batch.last_offset);
+        last_offset.max(entry.current_txn_first_offset) >= Some(states.end_offset)
+    })
 }
