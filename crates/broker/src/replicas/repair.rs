@@ -112,6 +112,9 @@ impl Replicas {
         let is_in_sync = partition.state().isr.contains(&world.config.node_id);
         // Before metadata.version 3.7 a replica cannot leave the ISR by itself.
         let can_withdraw = (can_report_lost(world) || !is_in_sync) && is_served_elsewhere(key, world);
+        // A replica that starts with damage also gives up its place in the ELR to a complete one that is still down.
+        let can_withdraw =
+            can_withdraw || ((!self.was_published || stage == Stage::Withdrawn) && shares_elr(key, world));
         let log = partition.log();
         match stage {
             Stage::Refilling { is_lost: false } if is_in_sync => {
@@ -225,6 +228,13 @@ pub(super) fn can_report_lost(world: &World<'_>) -> bool {
 
 fn is_in_elr(key: PartitionKey, world: &World<'_>) -> bool {
     world.image.partition(key.0, key.1).is_some_and(|state| state.elr.contains(&world.config.node_id))
+}
+
+fn shares_elr(key: PartitionKey, world: &World<'_>) -> bool {
+    let Some(state) = world.image.partition(key.0, key.1) else { return false };
+    let local = world.config.node_id;
+    let has_other = state.elr.iter().any(|id| *id != local && state.directory_of(*id) != Some(DIRECTORY_LOST));
+    has_other && (state.elr.contains(&local) || state.isr.contains(&local))
 }
 
 fn is_out_of_elections(key: PartitionKey, world: &World<'_>) -> bool {

@@ -37,6 +37,8 @@ pub type Files = Vec<(PathBuf, Vec<u8>)>;
 #[derive(Clone)]
 pub enum Damage {
     Missing,
+    /// A segment is deleted with all files of its base offset.
+    MissingWithIndexes,
     /// Replaces the file's content, or all files of the directory.
     Replace(Files),
     Link,
@@ -49,6 +51,10 @@ impl Damage {
     pub fn apply(&self, disk: &MemDisk, path: &Path) {
         match self {
             Damage::Missing => disk.remove_file(path).or_else(|_| disk.remove_dir_all(path)).expect("it exists"),
+            Damage::MissingWithIndexes => {
+                let files = disk.paths().into_iter().filter(|file| file.with_extension("log") == path);
+                files.for_each(|file| Damage::Missing.apply(disk, &file));
+            }
             Damage::Replace(files) => {
                 if disk.remove_dir_all(path).is_ok() {
                     disk.create_dir_all(path).expect("memory");

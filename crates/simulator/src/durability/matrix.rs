@@ -115,6 +115,10 @@ impl Fixture {
     fn damages(&self, path: &Path) -> Vec<(String, Damage)> {
         let disk = self.rig.disk(self.victim);
         let mut damages = damages_of(&disk, path);
+        // In a compacted log nothing tells this from the cleaner's work.
+        if is_segment(path) && self.workload.content == Content::Plain {
+            damages.push(("missing-with-indexes".to_owned(), Damage::MissingWithIndexes));
+        }
         let mut versions: Vec<_> = self.backups.iter().map(|backup| files_at(backup, path)).collect();
         versions.retain(|files| !files.is_empty() && *files != files_at(&disk, path));
         versions.dedup();
@@ -175,7 +179,7 @@ impl Fixture {
         let workload = self.intact_part(&rig);
         let is_harmless = damage.is_temporary() || matches!(damage, Damage::Link);
         let withheld = if is_harmless { RecordIds::new() } else { self.may_withhold(path, &disk) };
-        self.start(&mut rig);
+        self.start(&mut rig)?;
         if damage.is_temporary() {
             // Below this minimum the high watermark would stay at its checkpoint.
             rig.set("min.insync.replicas", "1");
@@ -186,7 +190,7 @@ impl Fixture {
                 .map_err(|e| format!("before the fix: {e}"))?;
             rig.stop(self.victim, Stop::Clean, 0);
             disk.heal();
-            self.start(&mut rig);
+            self.start(&mut rig)?;
         }
         let is_cache = self.kind != LogKind::Metadata
             && !is_segment(path)
@@ -201,7 +205,7 @@ impl Fixture {
         let checkpoints = disk.paths().into_iter().filter(|path| kind_of(path).ends_with("offset-checkpoint"));
         checkpoints.for_each(|path| Damage::Missing.apply(&disk, &path));
         let workload = self.intact_part(&rig);
-        self.start(&mut rig);
+        self.start(&mut rig)?;
         self.use_cluster(rig, workload, &RecordIds::new(), true)
     }
 
@@ -217,14 +221,14 @@ impl Fixture {
                 &LOG_DIRS.into_iter().filter(|dir| !self.dir.starts_with(dir)).collect::<Vec<_>>(),
             ),
         }
-        self.start(&mut rig);
+        self.start(&mut rig)?;
         if has_mount_point {
             workload.write(&mut rig, 1);
         }
         rig.stop(self.victim, Stop::Clean, 0);
         Damage::Replace(files).apply(&disk, self.log_dir());
         rig.set_log_dirs(self.victim, &LOG_DIRS);
-        self.start(&mut rig);
+        self.start(&mut rig)?;
         self.use_cluster(rig, workload, &RecordIds::new(), true)
     }
 
@@ -234,12 +238,18 @@ impl Fixture {
         workload
     }
 
-    fn start(&self, rig: &mut Rig) {
+    fn start(&self, rig: &mut Rig) -> Result<(), String> {
         rig.start(CONTROLLER);
         rig.start(self.victim);
         rig.run(if self.role == Role::Sole { 0 } else { 4_000 });
+        let broker = rig.cluster.node(self.victim).and_then(|node| node.status().broker);
+        let leads = rig.partition(TOPIC).is_some_and(|(_, state)| state.leader == self.victim && !state.elr.is_empty());
+        if leads && broker.is_some_and(|broker| broker.damaged_replicas > 0) {
+            return Err("the damaged replica leads although a complete one is eligible".to_owned());
+        }
         rig.start_all();
         rig.until(10_000, Rig::is_healthy);
+        Ok(())
     }
 
     fn use_cluster(

@@ -37,8 +37,8 @@ impl Log {
             .map_or(Ok(None), |segment| segment.last_batch())
     }
 
-    /// Compares the latest entries with the batches around their starts, and drops all entries if one is wrong. A leader with wrong
-    /// epochs would make its followers truncate.
+    /// Compares the latest entries with the batches around their starts, and drops all entries if one is wrong. A leader
+    /// with wrong epochs would make its followers truncate.
     pub(super) fn drop_contradicted_epochs(&mut self) -> io::Result<()> {
         let Some(last) = self.last_batch()?.filter(|last| last.partition_leader_epoch >= 0) else { return Ok(()) };
         let entries = self.epochs.entries().iter().copied().enumerate().rev();
