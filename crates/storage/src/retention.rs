@@ -94,8 +94,14 @@ impl Log {
     }
 
     /// Applies time and size retention below the high watermark, and returns whether a segment was deleted. Only the oldest
-    /// segment is read to learn its age, so another call may delete more.
-    pub fn apply_retention(&mut self, high_watermark: i64, now: Now) -> Result<bool, StorageError> {
+    /// segment is read to learn its age, so another call may delete more. Time retention does not move the log start past
+    /// `unexpired_from`, the offset of a record that is in the quarantine instead of the log.
+    pub fn apply_retention(
+        &mut self,
+        high_watermark: i64,
+        unexpired_from: Option<i64>,
+        now: Now,
+    ) -> Result<bool, StorageError> {
         let cutoff_ms = self.retention_cutoff_ms(now);
         let limit = u64::try_from(self.config.retention_bytes).ok().filter(|_| self.config.delete);
         let (end, oldest) = (self.next_offset, self.first_segment_base());
@@ -112,6 +118,7 @@ impl Log {
             size -= u64::from(segment.size);
             // A crash may have left segments below the log start. Size retention keeps at least the limit.
             if next_base > self.log_start && limit.is_none_or(|limit| size < limit) {
+                let cutoff_ms = cutoff_ms.filter(|_| unexpired_from.is_none_or(|offset| next_base <= offset));
                 let expired = cutoff_ms.map_or(Ok(false), |ms| segment.has_expired(&*self.disk, ms, base == oldest));
                 if !expired.map_err(|e| self.failed(e))? {
                     break;

@@ -195,6 +195,20 @@ impl Replicas {
         }
     }
 
+    /// The first offset of each partition's non-routine entries that have not expired. Time retention stops there, as it would
+    /// if the records were still in the log; otherwise the log start would pass them and delete their entry.
+    pub(super) fn first_unexpired_in_quarantine(&self, world: &World<'_>) -> BTreeMap<PartitionKey, i64> {
+        let (mut retentions, mut offsets) = (BTreeMap::new(), BTreeMap::new());
+        for (_, entry) in self.ledger(0).filter(|(_, entry)| !entry.reason.is_routine()) {
+            let first = entry.summary.first_offset;
+            if first >= 0 && self.expiry(entry, &mut retentions, world).is_none() {
+                let offset = offsets.entry(partition_key(entry, world)).or_insert(first);
+                *offset = first.min(*offset);
+            }
+        }
+        offsets
+    }
+
     /// `retentions` caches each topic's `retention.ms`, or −1 if its records do not expire.
     fn expiry(&self, entry: &Entry, retentions: &mut BTreeMap<Uuid, i64>, world: &World<'_>) -> Option<Deletion> {
         if is_topic_deleted(entry, world) {

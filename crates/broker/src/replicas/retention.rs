@@ -1,4 +1,4 @@
-//! When logs are looked at for what is too old or too much of them.
+//! Schedules time and size retention.
 
 use metadata::config::TopicConfig;
 use replication::PartitionKey;
@@ -34,14 +34,16 @@ impl Replicas {
     pub(super) fn retain(&mut self, keys: &[PartitionKey], world: &World<'_>) {
         let mut changed = Vec::new();
         let mut failed = Vec::new();
+        let quarantined = self.first_unexpired_in_quarantine(world);
         for key in keys {
             let Some(replica) = self.all.get_mut(key) else { continue };
-            // The cleaner has its files; there is a next time.
+            // The cleaner is using the files. The next check covers this log.
             if replica.partition.log().is_being_cleaned() {
                 continue;
             }
             let high_watermark = replica.partition.high_watermark();
-            match replica.partition.log_mut().apply_retention(high_watermark, world.now) {
+            match replica.partition.log_mut().apply_retention(high_watermark, quarantined.get(key).copied(), world.now)
+            {
                 Ok(true) => changed.push(*key),
                 Ok(false) => {}
                 Err(error) => failed.push(error),
