@@ -79,7 +79,7 @@ pub fn prototype() -> &'static Prototype {
 pub fn world() -> Cluster {
     let mut world = Cluster::new(START_MS);
     world.fatal = Some(Vec::new());
-    world.partings = Some(Vec::new());
+    world.close_reasons = Some(Vec::new());
     world
 }
 

@@ -41,7 +41,7 @@ const SESSION_MS: i64 = 2_000;
 const LOGIN: i32 = 0;
 
 /// What a client wants of the network.
-pub enum Act {
+pub enum Action {
     /// A new connection to a port of a node; the old one goes.
     Dial(i32, u16),
     /// Over the connection that is there or about to be.
@@ -111,7 +111,7 @@ impl Role {
         let directory = match (&mut *self, known) {
             (Role::Creator(creator), _) => return creator.next_question(now),
             (Role::Reassigner(reassigner), _) => return reassigner.next_question(now),
-            (Role::Keeper(keeper), _) => return keeper.next_question(now, &mut checkers.rules),
+            (Role::Keeper(keeper), _) => return keeper.next_question(now, &mut checkers.acls),
             (Role::Visitor(visitor), _) => return visitor.next_question(now, checkers),
             (role, None) => return Ok(metadata(&role.topics())),
             (_, Some(directory)) => directory,
@@ -196,7 +196,7 @@ pub struct Client {
     /// It waits at least this long for an answer.
     pub patience_ms: i64,
     correlation: i32,
-    acts: Vec<Act>,
+    actions: Vec<Action>,
 }
 
 impl Client {
@@ -212,7 +212,7 @@ impl Client {
             nodes,
             patience_ms: 0,
             correlation: 0,
-            acts: Vec::new(),
+            actions: Vec::new(),
         }
     }
 
@@ -221,8 +221,8 @@ impl Client {
         Client { session_end_ms: Some(0), ..Client::new(role, nodes, seed) }
     }
 
-    pub fn take_acts(&mut self) -> Vec<Act> {
-        std::mem::take(&mut self.acts)
+    pub fn take_actions(&mut self) -> Vec<Action> {
+        std::mem::take(&mut self.actions)
     }
 
     /// Asks what there is to ask, or gives up what has taken too long.
@@ -236,7 +236,7 @@ impl Client {
         checkers.transactions.set_now(now.mono_ms);
         let question = match self.role.next_question(self.directory.as_ref(), now, checkers) {
             Ok(question) => question,
-            Err(at_ms) => return self.acts.push(Act::WakeAt(at_ms)),
+            Err(at_ms) => return self.actions.push(Action::WakeAt(at_ms)),
         };
         let anybody = self.rng.i32(1..=self.nodes);
         let to = match question.to {
@@ -258,19 +258,19 @@ impl Client {
         let deadline_ms = now.mono_ms + question.timeout_ms.max(self.patience_ms);
         let (key, correlation) = (question.key, self.correlation);
         self.asked = Some(Asked { key, correlation, sent_ms: now.mono_ms, deadline_ms });
-        self.acts.push(Act::Send(frame));
-        self.acts.push(Act::WakeAt(deadline_ms));
+        self.actions.push(Action::Send(frame));
+        self.actions.push(Action::WakeAt(deadline_ms));
     }
 
     fn dial(&mut self, node: i32, now: Now) {
         self.connected_to = Some(node);
-        let Some(end_ms) = &mut self.session_end_ms else { return self.acts.push(Act::Dial(node, CLIENT_PORT)) };
+        let Some(end_ms) = &mut self.session_end_ms else { return self.actions.push(Action::Dial(node, CLIENT_PORT)) };
         *end_ms = now.mono_ms + SESSION_MS;
-        self.acts.push(Act::Dial(node, INTERNAL_PORT));
+        self.actions.push(Action::Dial(node, INTERNAL_PORT));
         let handshake = SaslHandshakeRequest { mechanism: "PLAIN".into() };
-        self.acts.push(Act::Send(frame(ApiKey::SaslHandshake, 1, &handshake)));
+        self.actions.push(Action::Send(frame(ApiKey::SaslHandshake, 1, &handshake)));
         let login = SaslAuthenticateRequest { auth_bytes: b"\0n\0p".into(), ..Default::default() };
-        self.acts.push(Act::Send(frame(ApiKey::SaslAuthenticate, 1, &login)));
+        self.actions.push(Action::Send(frame(ApiKey::SaslAuthenticate, 1, &login)));
     }
 
     pub fn on_frame(&mut self, frame: &[u8], now: Now, checkers: &mut Checkers) {
@@ -291,13 +291,13 @@ impl Client {
         };
         checkers.collect();
         match result {
-            Ok(()) => self.acts.push(Act::WakeAt(now.mono_ms)),
+            Ok(()) => self.actions.push(Action::WakeAt(now.mono_ms)),
             Err(reason) => {
                 let of = self.connected_to.unwrap_or(0);
-                self.acts.push(Act::Note(format!("node {of} says {reason}")));
+                self.actions.push(Action::Note(format!("node {of} says {reason}")));
                 // The leader is another one by now, or will be.
                 self.directory = None;
-                self.acts.push(Act::WakeAt(now.mono_ms + self.rng.i64(1..BACKOFF_MS)));
+                self.actions.push(Action::WakeAt(now.mono_ms + self.rng.i64(1..BACKOFF_MS)));
             }
         }
     }
@@ -308,11 +308,11 @@ impl Client {
         if self.asked.take().is_some_and(|asked| asked.key != ApiKey::Metadata) {
             self.role.on_lost(now);
         }
-        self.acts.push(Act::WakeAt(now.mono_ms + self.rng.i64(1..BACKOFF_MS)));
+        self.actions.push(Action::WakeAt(now.mono_ms + self.rng.i64(1..BACKOFF_MS)));
     }
 
     fn fail(&mut self, now: Now) {
-        self.acts.push(Act::Close);
+        self.actions.push(Action::Close);
         self.on_closed(now);
     }
 

@@ -86,7 +86,7 @@ impl Faults {
 
     /// How much is wrong right now.
     pub fn troubles(&self, world: &World) -> usize {
-        world.hosts.values().filter(|host| host.is_hindered()).count() + usize::from(!world.net.is_whole())
+        world.hosts.values().filter(|host| host.is_impaired()).count() + usize::from(!world.net.is_whole())
     }
 
     pub fn relieve(&mut self, world: &mut World) {

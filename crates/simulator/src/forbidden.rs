@@ -140,7 +140,7 @@ fn allow() -> Vec<u8> {
 }
 
 /// Whether something came of it after all.
-pub fn look(node: &Node, violations: &mut Vec<String>) {
+pub fn check(node: &Node, violations: &mut Vec<String>) {
     let status = node.status();
     let (id, image) = (status.node_id, node.image());
     if image.topic(LOOT).is_some() || (status.is_ready() && image.topic(VAULT).is_none()) {

@@ -15,7 +15,7 @@ use protocol::time::Now;
 use security::acl::{EVERYBODY, Operation, PatternType, Permission, ResourceType, WILDCARD};
 
 use crate::checkers::Checkers;
-use crate::checkers::rules::Rules;
+use crate::checkers::acls::Acls;
 use crate::client::{LEDGER, OUTPUT, Question, TOPIC, To, accept, decoded, frame};
 use crate::life::NODES;
 use crate::plan::{GROUP, LOOP_GROUP};
@@ -140,7 +140,7 @@ impl Keeper {
     }
 
     /// What to ask now, or when there will be something to ask.
-    pub fn next_question(&mut self, now: Now, rules: &mut Rules) -> Result<Question, i64> {
+    pub fn next_question(&mut self, now: Now, rules: &mut Acls) -> Result<Question, i64> {
         let to = To::Node(self.rng.i32(1..=NODES));
         if !self.has_granted {
             return Ok(create(to, &grants()));
@@ -204,7 +204,7 @@ impl Keeper {
         }
         let (doors, is_there) = std::mem::take(&mut self.asked);
         for door in doors {
-            checkers.rules.on_answered(door);
+            checkers.acls.on_answered(door);
             self.doors.insert(door, is_there);
         }
         Ok(())

@@ -55,7 +55,7 @@ pub fn live(seed: u64, planted: PlantedFaults, is_printed: bool) -> Outcome {
     while world.now.mono_ms < until && world.checkers.violations.is_empty() {
         let pause = world.rng.i64(20..LOOK_MS * 2);
         world.run_until((world.now.mono_ms + pause).min(until));
-        world.look_at_disks();
+        world.check_disks();
         // Troubles add up now and then; mostly one is over before the next begins.
         if faults.troubles(&world) > 0 && world.rng.u32(0..5) < 2 {
             faults.relieve(&mut world);
@@ -107,12 +107,12 @@ pub fn begin(world: &mut World) {
 
 /// Distance is no fault: nobody gives up a connection for it, whatever is created meanwhile.
 fn go_on(world: &mut World) {
-    let before = world.given_up;
+    let before = world.disconnects;
     world.run_until(world.now.mono_ms + CALM_MS);
-    if world.given_up > before {
+    if world.disconnects > before {
         world
             .checkers
-            .violation(format!("{} connections were given up, and nothing was wrong", world.given_up - before));
+            .violation(format!("{} connections were given up, and nothing was wrong", world.disconnects - before));
     }
 }
 
@@ -141,13 +141,13 @@ fn come_right(world: &mut World) {
             return;
         }
     }
-    world.look_at_disks();
+    world.check_disks();
     let violations = &mut world.checkers.violations;
     world.checkers.acknowledged.finish(violations);
     world.checkers.transactions.finish();
     world.checkers.collect();
     if world.checkers.acknowledged.is_compacted {
-        world.look_at_latest();
+        world.check_compaction();
     }
 }
 
@@ -182,7 +182,7 @@ fn what_is_missing(world: &World) -> Option<String> {
             }
             Role::Keeper(keeper) => {
                 let since_ms = keeper.done_ms.unwrap_or(i64::MAX);
-                if let Some(difference) = world.checkers.rules.what_differs(NODES, since_ms) {
+                if let Some(difference) = world.checkers.acls.what_differs(NODES, since_ms) {
                     return Some(difference);
                 }
             }

@@ -57,7 +57,7 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::of(GROUPS, "load-to-high-watermark", 40, |m| m.runtime.load_to_high_watermark = true),
     Mutation::of(LOOP, "lose-transactional-offsets", 20, |m| m.groups.lose_transactional_offsets = true),
     Mutation::of(LOOP, "tell-unstable-offsets", 40, |m| m.groups.tell_unstable_offsets = true),
-    Mutation::of(Plan::is_locked, "written-is-heard", 10, |m| m.raft.written_is_heard = true),
+    Mutation::of(Plan::has_authorizer, "written-is-heard", 10, |m| m.raft.written_is_heard = true),
 ];
 
 pub fn find(name: &str) -> Option<&'static Mutation> {

@@ -67,18 +67,18 @@ impl Plan {
     }
 
     /// Time-outs between nodes that are as short as they can be: requests that were given up arrive all the same.
-    pub fn is_impatient(&self) -> bool {
+    pub fn has_short_timeouts(&self) -> bool {
         self.seed / 16 % 2 == 1
     }
 
     /// Nodes log in to each other.
-    pub fn has_logins(&self) -> bool {
+    pub fn has_sasl(&self) -> bool {
         self.seed.is_multiple_of(3)
     }
 
     /// Nodes ask who may do what, and that changes all the time.
-    pub fn is_locked(&self) -> bool {
-        self.has_logins() && self.seed.is_multiple_of(9)
+    pub fn has_authorizer(&self) -> bool {
+        self.has_sasl() && self.seed.is_multiple_of(9)
     }
 
     /// The nodes are regions apart: one way takes this many milliseconds.
@@ -95,7 +95,7 @@ impl Plan {
     fn is_new(&self, number: usize) -> bool {
         match self.choice(1, 4) {
             // An old client's transactions have no protection against a marker that comes again (KIP-890).
-            _ if self.is_impatient() && self.extra != Extra::Groups => true,
+            _ if self.has_short_timeouts() && self.extra != Extra::Groups => true,
             0 => true,
             1 => number.is_multiple_of(2),
             2 => number % 2 == 1,
@@ -104,7 +104,7 @@ impl Plan {
     }
 
     pub fn populate(&self, world: &mut World) {
-        if self.is_locked() {
+        if self.has_authorizer() {
             self.lock(world);
         }
         self.add_clients(world);
@@ -146,7 +146,7 @@ impl Plan {
         }
         if self.moves {
             // Whoever may move partitions may also change ACLs.
-            let new = if self.is_locked() { Client::of_super_user } else { Client::new };
+            let new = if self.has_authorizer() { Client::of_super_user } else { Client::new };
             world.add_client(new(Role::Reassigner(Reassigner::new(seed)), NODES, seed + 30));
         }
         match self.extra {

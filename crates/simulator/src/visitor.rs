@@ -8,7 +8,7 @@ use protocol::messages::describe_topic_partitions_response::DescribeTopicPartiti
 use protocol::time::Now;
 
 use crate::checkers::Checkers;
-use crate::checkers::rules::Due;
+use crate::checkers::acls::Due;
 use crate::client::{Answer, Question, To, decoded, frame};
 use crate::forbidden::Deed;
 use crate::keeper::{VAULT, behind};
@@ -49,7 +49,7 @@ impl Visitor {
             self.asked = Asked::Deed(deed);
             return Ok(deed.question(to));
         }
-        let due = checkers.rules.due(self.node);
+        let due = checkers.acls.due(self.node);
         let names = (0..due.doors()).map(behind).chain([VAULT.to_owned(), NOWHERE.to_owned()]);
         let topics = names.map(|name| TopicRequest { name: name.into(), ..Default::default() }).collect();
         let request = DescribeTopicPartitionsRequest { topics, ..Default::default() };
@@ -68,7 +68,7 @@ impl Visitor {
         let response = decoded::<DescribeTopicPartitionsRequest<'_>>(answer.frame, VERSION)?;
         let about = |name: &str| response.topics.iter().find(|topic| topic.name.as_deref() == Some(name));
         let open = (0..due.doors()).map(|door| about(&behind(door)).is_some_and(is_visible)).collect();
-        checkers.rules.on_said(&due, open, answer.sent_ms, &mut checkers.violations);
+        checkers.acls.on_said(&due, open, answer.sent_ms, &mut checkers.violations);
         // But for its name: what may not be seen looks like what is not there.
         let unnamed =
             |name| about(name).map(|topic| DescribeTopicPartitionsResponseTopic { name: None, ..topic.clone() });

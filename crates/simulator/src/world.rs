@@ -1,4 +1,5 @@
-//! The machines, the network between them, the clients and the time: one thread, one seed, one order of events.
+//! The simulated hosts, network, clients and clock. One thread runs them, and the seed determines
+//! the order of all events.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::net::IpAddr;
@@ -11,7 +12,7 @@ use storage::mem::{FSYNC, MemDisk};
 use storage::{CleanWork, FlushWork, NewLogs, ReadWork};
 
 use crate::checkers::{Checkers, compacted};
-use crate::client::{Act, Client};
+use crate::client::{Action, Client};
 use crate::coordinators::COORDINATORS;
 use crate::forbidden;
 use crate::membership::{BEAT_MS, SESSION_MS};
@@ -21,13 +22,13 @@ use crate::trace::Trace;
 
 const DATA_DIR: &str = "/data";
 const CLUSTER_ID: &str = "c2ltdWxhdGVkY2x1c3RlcQ";
-/// In the order in which the nodes have them.
+/// The ports in the order of the nodes' listeners.
 const PORTS: [u16; 3] = [CLIENT_PORT, CONTROLLER_PORT, INTERNAL_PORT];
-/// How long a connection that cannot get through waits before it tries again.
+/// The delay before a blocked delivery is retried.
 const RETRY_MS: i64 = 20;
-/// A disk that takes so long holds its node up.
+/// A disk with at least this latency stalls its node.
 const HANGING_DISK_MS: i64 = 500;
-/// Turns of one node within a millisecond before it is taken for one that never comes to rest.
+/// A node that needs more turns than this within one millisecond is in a livelock.
 const TURNS_MAX: usize = 1_000;
 
 pub struct Host {
@@ -37,20 +38,20 @@ pub struct Host {
     pub incarnation: u32,
     pub is_powered: bool,
     pub is_paused: bool,
-    /// Its disk takes this long for whatever it is asked.
+    /// If set, every disk operation takes this long.
     pub slow_disk_ms: Option<i64>,
-    /// What it has been asked is then done, also if it is fast again.
+    /// When the pending slow operations complete. They stay slow even if the disk is fast again.
     disk_hangs_until_ms: i64,
     conn_next: u64,
-    /// What it thought of the cluster when it was last printed.
+    /// The node's view of the cluster as last printed in the trace.
     view: String,
     /// A node that is due again at once gets its turn a millisecond later.
     not_before_ms: i64,
 }
 
 impl Host {
-    /// Its node is not there, or stands still.
-    pub fn is_hindered(&self) -> bool {
+    /// Whether the node is down, is paused or has a slow disk.
+    pub fn is_impaired(&self) -> bool {
         self.node.is_none() || self.is_paused || self.slow_disk_ms.is_some()
     }
 
@@ -61,7 +62,7 @@ impl Host {
 
 enum Event {
     Dial(PipeId),
-    /// What comes next on a connection, to one of its ends.
+    /// Delivers a connection's next item to one of its ends.
     Deliver(PipeId, usize),
     Flushed {
         node: i32,
@@ -107,7 +108,7 @@ impl PartialOrd for Queued {
     }
 }
 impl Ord for Queued {
-    /// Earliest first out of a max-heap.
+    /// Reverses the order, so that the max-heap yields the earliest event first.
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (other.at_ms, other.seq).cmp(&(self.at_ms, self.seq))
     }
@@ -123,17 +124,18 @@ pub struct World {
     pub trace: Trace,
     pub flush_ms: (i64, i64),
     pub planted: PlantedFaults,
-    /// Connections that nodes gave up.
-    pub given_up: usize,
-    /// Steps of the log cleaners, of all nodes and their lives.
+    /// The number of outgoing connections that nodes have closed.
+    pub disconnects: usize,
+    /// The number of log cleaner steps, over all nodes and restarts.
     compactions: usize,
     queue: BinaryHeap<Queued>,
     seq: u64,
     touched: BTreeSet<i32>,
 }
 
-/// What a node with a listener for brokers has besides. It logs in to others, and has to do it again every few seconds.
-fn logins(id: i32) -> String {
+/// Extra settings for an inter-broker listener with SASL. Nodes authenticate to each other, and
+/// reauthenticate every few seconds.
+fn sasl_settings(id: i32) -> String {
     let entry = "org.apache.kafka.common.security.plain.PlainLoginModule required username=n password=p user_n=p;";
     format!(
         "listeners=PLAINTEXT://host{id}:{CLIENT_PORT},CONTROLLER://host{id}:{CONTROLLER_PORT},\
@@ -146,13 +148,13 @@ fn logins(id: i32) -> String {
     )
 }
 
-/// Clients may do what ACLs say, and the nodes everything.
-const LOCKS: &str =
+/// ACLs apply to clients. The nodes are super users.
+const AUTHORIZER_SETTINGS: &str =
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:n\n";
 
-/// Small indexes, so that segments roll; short times, so that much happens in a minute.
+/// Small indexes make segments roll often, and short timeouts make much happen in a minute.
 fn properties(id: i32, nodes: i32, plan: &Plan) -> String {
-    let timeout_ms = if plan.is_impatient() { 1_500 } else { 30_000 };
+    let timeout_ms = if plan.has_short_timeouts() { 1_500 } else { 30_000 };
     let flush_messages = if plan.is_flushed { 1 } else { i64::MAX };
     let voters: Vec<String> = (1..=nodes).map(|n| format!("{n}@host{n}:{CONTROLLER_PORT}")).collect();
     format!(
@@ -170,8 +172,8 @@ fn properties(id: i32, nodes: i32, plan: &Plan) -> String {
          group.consumer.session.timeout.ms={SESSION_MS}\ngroup.consumer.min.session.timeout.ms=1000\n\
          group.consumer.heartbeat.interval.ms={BEAT_MS}\ngroup.consumer.min.heartbeat.interval.ms=100\n{}{}",
         voters.join(","),
-        if plan.has_logins() { logins(id) } else { String::new() },
-        if plan.is_locked() { LOCKS } else { "" }
+        if plan.has_sasl() { sasl_settings(id) } else { String::new() },
+        if plan.has_authorizer() { AUTHORIZER_SETTINGS } else { "" }
     )
 }
 
@@ -187,7 +189,7 @@ impl World {
             trace: Trace::default(),
             flush_ms: (0, 4),
             planted,
-            given_up: 0,
+            disconnects: 0,
             compactions: 0,
             queue: BinaryHeap::new(),
             seq: 0,
@@ -197,7 +199,7 @@ impl World {
             let disk = MemDisk::default();
             testing::format(&disk, CLUSTER_ID, id, &[DATA_DIR]);
             let text = properties(id, nodes, &Plan::of(seed));
-            let (config, _) = NodeConfig::from_text(&text, "server.properties", &[]).expect("our own configuration");
+            let (config, _) = NodeConfig::from_text(&text, "server.properties", &[]).expect("a valid configuration");
             let host = Host {
                 config: Arc::new(config),
                 disk,
@@ -238,7 +240,7 @@ impl World {
 
     fn disk_delay(&mut self, id: i32) -> i64 {
         let usual = self.rng.i64(self.flush_ms.0..=self.flush_ms.1);
-        let host = self.hosts.get_mut(&id).expect("a host of this world");
+        let host = self.hosts.get_mut(&id).expect("a known host");
         let delay = host.slow_disk_ms.unwrap_or(usual);
         if delay >= HANGING_DISK_MS {
             host.disk_hangs_until_ms = self.now.mono_ms + delay;
@@ -252,12 +254,12 @@ impl World {
 
     // Time.
 
-    /// Until a time, or until something is wrong.
+    /// Runs until `at_ms` or the first violation.
     pub fn run_until(&mut self, at_ms: i64) {
         while self.checkers.violations.is_empty() && self.step(at_ms) {}
     }
 
-    /// The next millisecond in which something happens; false if that is after `until_ms`.
+    /// Runs the next millisecond that has an event. Returns false if that is after `until_ms`.
     fn step(&mut self, until_ms: i64) -> bool {
         let event_at = self.queue.peek().map_or(i64::MAX, |queued| queued.at_ms);
         let deadline = |host: &Host| match &host.node {
@@ -281,41 +283,43 @@ impl World {
         for id in std::mem::take(&mut self.touched) {
             self.turn(id);
         }
-        self.note_troubles();
+        self.report_impaired_nodes();
         true
     }
 
-    /// Who cannot hear of changes at the moment, for the checker that wants to know.
-    fn note_troubles(&mut self) {
-        if !self.checkers.rules.are_there() {
+    /// Tells the ACL checker which nodes cannot receive metadata changes at the moment.
+    fn report_impaired_nodes(&mut self) {
+        if !self.checkers.acls.is_enabled() {
             return;
         }
         for (id, host) in &self.hosts {
             let is_cut = self.hosts.keys().any(|other| other != id && self.net.is_cut(*id, *other));
             let hangs = host.is_paused || self.now.mono_ms < host.disk_hangs_until_ms;
             if is_cut || hangs || host.node.is_none() {
-                self.checkers.rules.on_trouble(*id, self.now.mono_ms);
+                self.checkers.acls.on_impaired(*id, self.now.mono_ms);
             }
         }
     }
 
-    /// A log that is cut off looks into its directory then and there, and has it brought up to date before.
-    fn tell<T>(&mut self, id: i32, what: impl FnOnce(&mut Node) -> T) -> Option<T> {
-        self.on_thread(id, what, |waited| waited.starts_with(FSYNC))
+    /// Passes an event to a node. Only an fsync is a violation here, because a truncation lists its
+    /// directory synchronously and first waits for pending changes to it.
+    fn notify<T>(&mut self, id: i32, what: impl FnOnce(&mut Node) -> T) -> Option<T> {
+        self.on_request_thread(id, what, |waited| waited.starts_with(FSYNC))
     }
 
-    /// What a node does on the thread that answers, and which waits for its disk are faults there.
-    fn on_thread<T>(
+    /// Runs `what` as the node's request thread. `is_fault` selects the disk waits that are
+    /// violations on that thread.
+    fn on_request_thread<T>(
         &mut self,
         id: i32,
         what: impl FnOnce(&mut Node) -> T,
         is_fault: impl Fn(&String) -> bool,
     ) -> Option<T> {
-        let host = self.hosts.get_mut(&id).expect("a host of this world");
+        let host = self.hosts.get_mut(&id).expect("a known host");
         let node = host.node.as_mut()?;
         let (done, waited) = host.disk.serve(|| what(node));
         if let Some(waited) = waited.into_iter().find(is_fault) {
-            self.checkers.violation(format!("node {id} lets everybody wait for {waited}"));
+            self.checkers.violation(format!("node {id} blocks its request thread on {waited}"));
         }
         Some(done)
     }
@@ -331,24 +335,24 @@ impl World {
                 node.turn(now);
                 node.take_effects()
             };
-            let Some(effects) = self.on_thread(id, turn, |_| true) else { return };
-            self.hosts.get_mut(&id).expect("a host of this world").not_before_ms = now.mono_ms + 1;
+            let Some(effects) = self.on_request_thread(id, turn, |_| true) else { return };
+            self.hosts.get_mut(&id).expect("a known host").not_before_ms = now.mono_ms + 1;
             if effects.is_empty() {
                 break;
             }
             for effect in effects {
-                self.carry_out(id, effect);
+                self.execute(id, effect);
             }
             if round == TURNS_MAX {
-                self.checkers.violation(format!("node {id} never comes to rest"));
+                self.checkers.violation(format!("node {id} never becomes idle"));
                 return;
             }
         }
         let Some(host) = self.hosts.get_mut(&id) else { return };
         if let Some(node) = &host.node {
             let status = node.status();
-            self.checkers.leaders.look(&status, &mut self.checkers.violations);
-            self.checkers.rules.look(&status, host.incarnation, now.mono_ms);
+            self.checkers.leaders.check(&status, &mut self.checkers.violations);
+            self.checkers.acls.check(&status, host.incarnation, now.mono_ms);
             if self.trace.is_printed {
                 let view = view(node, &status);
                 if view != host.view {
@@ -359,33 +363,33 @@ impl World {
         }
     }
 
-    /// Looks into all disks: too slow for every event.
-    pub fn look_at_disks(&mut self) {
+    /// Checks the contents of all disks. This is too slow to do after every event.
+    pub fn check_disks(&mut self) {
         for host in self.hosts.values() {
             let Some(node) = &host.node else { continue };
             let status = node.status();
-            self.checkers.quorum.look(&status, &host.disk, &mut self.checkers.violations);
-            self.checkers.replicas.look(&status, &host.disk, &mut self.checkers.violations);
-            if self.checkers.rules.are_there() {
-                forbidden::look(node, &mut self.checkers.violations);
+            self.checkers.quorum.check(&status, &host.disk, &mut self.checkers.violations);
+            self.checkers.replicas.check(&status, &host.disk, &mut self.checkers.violations);
+            if self.checkers.acls.is_enabled() {
+                forbidden::check(node, &mut self.checkers.violations);
             }
         }
     }
 
-    /// Into what compaction has left, once all is quiet.
-    pub fn look_at_latest(&mut self) {
+    /// Checks the result of compaction, once the cluster is idle.
+    pub fn check_compaction(&mut self) {
         let Checkers { acknowledged, violations, .. } = &mut self.checkers;
         for host in self.hosts.values() {
             let Some(node) = &host.node else { continue };
             let status = node.status();
-            compacted::look(&status, &host.disk, acknowledged, violations);
+            compacted::check(&status, &host.disk, acknowledged, violations);
         }
         if self.compactions == 0 {
-            violations.push("nobody has compacted anything".to_owned());
+            violations.push("the log cleaner never ran".to_owned());
         }
     }
 
-    /// What all nodes think of the partitions, for the trace.
+    /// Prints every node's partition states to the trace.
     pub fn print_statuses(&self) {
         let statuses = self.hosts.values().filter_map(|host| host.node.as_ref()).map(Node::status);
         for status in statuses.filter(|_| self.trace.is_printed) {
@@ -408,7 +412,7 @@ impl World {
             Event::Dial(pipe) => self.on_dial(pipe),
             Event::Deliver(pipe, side) => self.on_deliver(pipe, side),
             Event::Flushed { node, incarnation, id, work } => {
-                let host = self.hosts.get_mut(&node).expect("a host of this world");
+                let host = self.hosts.get_mut(&node).expect("a known host");
                 if host.incarnation != incarnation || host.node.is_none() {
                     return;
                 }
@@ -418,7 +422,7 @@ impl World {
                 let result = work.run();
                 self.trace.event(self.now.mono_ms, "~flushed", &[node as u8]);
                 let now = self.now;
-                self.tell(node, |node| node.flushed(id, result, now));
+                self.notify(node, |node| node.flushed(id, result, now));
                 self.touched.insert(node);
             }
             Event::Read { node, incarnation, id, work } => self.on_read(node, incarnation, id, work),
@@ -428,13 +432,13 @@ impl World {
                 let now = self.now;
                 self.clients[client].on_wake(now, &mut self.checkers);
                 self.checkers.collect();
-                self.act(client);
+                self.run_actions(client);
             }
         }
     }
 
     fn on_read(&mut self, id: i32, incarnation: u32, read: ReadId, work: ReadWork) {
-        let host = self.hosts.get_mut(&id).expect("a host of this world");
+        let host = self.hosts.get_mut(&id).expect("a known host");
         if host.incarnation != incarnation || host.node.is_none() {
             return;
         }
@@ -443,12 +447,12 @@ impl World {
         }
         let now = self.now;
         let result = work.run();
-        self.tell(id, |node| node.bytes_read(read, result, now));
+        self.notify(id, |node| node.bytes_read(read, result, now));
         self.touched.insert(id);
     }
 
     fn on_cleaned(&mut self, id: i32, incarnation: u32, clean: CleanId, mut work: Box<CleanWork>) {
-        let host = self.hosts.get_mut(&id).expect("a host of this world");
+        let host = self.hosts.get_mut(&id).expect("a known host");
         if host.incarnation != incarnation || host.node.is_none() {
             return;
         }
@@ -459,12 +463,12 @@ impl World {
         self.compactions += 1;
         self.trace.event(self.now.mono_ms, "~cleaned", &[id as u8]);
         let now = self.now;
-        self.tell(id, |node| node.cleaned(clean, work, result, now));
+        self.notify(id, |node| node.cleaned(clean, work, result, now));
         self.touched.insert(id);
     }
 
     fn on_logs_made(&mut self, id: i32, incarnation: u32, work: Box<NewLogs>) {
-        let host = self.hosts.get_mut(&id).expect("a host of this world");
+        let host = self.hosts.get_mut(&id).expect("a known host");
         if host.incarnation != incarnation || host.node.is_none() {
             return;
         }
@@ -473,7 +477,7 @@ impl World {
         }
         let now = self.now;
         let made = work.run();
-        self.tell(id, |node| node.logs_made(made, now));
+        self.notify(id, |node| node.logs_made(made, now));
         self.touched.insert(id);
     }
 
@@ -481,7 +485,7 @@ impl World {
         let Some(pipe) = self.net.pipes.get(&id) else { return };
         let ([from, target], port) = (pipe.machines, pipe.port);
         let is_cut = self.net.is_cut(from, target);
-        let host = self.hosts.get_mut(&target).expect("a host of this world");
+        let host = self.hosts.get_mut(&target).expect("a known host");
         if is_cut || !host.is_powered {
             return self.post(RETRY_MS, Event::Dial(id));
         }
@@ -490,20 +494,20 @@ impl World {
         };
         host.conn_next += 1;
         let conn = ConnId(host.conn_next);
-        // The kernel accepts, whether the process is paused or not.
-        let listener = PORTS.iter().position(|own| *own == port).expect("a port of ours");
+        // The kernel accepts connections even while the process is paused.
+        let listener = PORTS.iter().position(|own| *own == port).expect("a known port");
         node.accepted(conn, listener, IpAddr::from([10, 0, 0, from as u8]), self.now);
         let end = End::Conn { node: target, incarnation: host.incarnation, conn };
         let pipe = self.net.pipes.get_mut(&id).expect("looked up above");
         pipe.ends[1] = Some(end);
-        // What the other side has said already.
+        // Deliver what the other side has already sent.
         for _ in 0..pipe.queues[1].len() {
             self.post(0, Event::Deliver(id, 1));
         }
         self.push(id, 0, Item::Up);
     }
 
-    /// Sends something towards one end of a connection.
+    /// Sends an item to one end of a connection.
     fn push(&mut self, id: PipeId, side: usize, item: Item) {
         let delay = self.delay();
         if let Some(pipe) = self.net.pipes.get_mut(&id) {
@@ -524,7 +528,7 @@ impl World {
                 return self.post(RETRY_MS, Event::Deliver(id, side));
             }
             let Some(running) = host.node.as_ref().filter(|_| host.incarnation == incarnation) else {
-                // A machine that knows nothing of the connection resets it.
+                // A host resets a connection that it does not know.
                 return self.close(end);
             };
             if let End::Conn { conn, .. } = end {
@@ -538,7 +542,7 @@ impl World {
         let Some(item) = pipe.queues[side].pop_front() else { return };
         if matches!(item, Item::Closed | Item::Refused) {
             pipe.ends[side] = None;
-            // Of a connection that broke the other end hears by itself.
+            // The other end of a broken connection gets its own notification.
             if pipe.ends[1 - side].is_none() {
                 self.net.pipes.remove(&id);
             }
@@ -558,13 +562,13 @@ impl World {
                         self.clients[client].on_frame(&bytes, now, &mut self.checkers);
                     }
                 }
-                self.act(client);
+                self.run_actions(client);
             }
             End::Link { node: id, link, .. } => {
                 if let Item::Frame(bytes) = &item {
                     self.trace.event(now.mono_ms, "~to link", bytes);
                 }
-                self.tell(id, |node| match item {
+                self.notify(id, |node| match item {
                     Item::Up => node.link_up(link, now),
                     Item::Refused => node.link_down(link, true, now),
                     Item::Closed => node.link_down(link, false, now),
@@ -575,9 +579,9 @@ impl World {
             End::Conn { node: id, conn, .. } => {
                 match item {
                     Item::Up | Item::Refused => {}
-                    Item::Closed => drop(self.tell(id, |node| node.closed(conn, now))),
+                    Item::Closed => drop(self.notify(id, |node| node.closed(conn, now))),
                     Item::Frame(mut bytes) => {
-                        let Some(taken) = self.tell(id, |node| node.frame(conn, &mut bytes, now)) else { return };
+                        let Some(taken) = self.notify(id, |node| node.frame(conn, &mut bytes, now)) else { return };
                         if !taken {
                             if let Some(pipe) = self.net.pipes.get_mut(&at.0) {
                                 pipe.queues[at.1].push_front(Item::Frame(bytes));
@@ -592,9 +596,9 @@ impl World {
         }
     }
 
-    // What nodes and clients want.
+    // Effects of nodes and actions of clients.
 
-    fn carry_out(&mut self, id: i32, effect: Effect) {
+    fn execute(&mut self, id: i32, effect: Effect) {
         let incarnation = self.hosts[&id].incarnation;
         match effect {
             Effect::Respond { conn, frame, .. } => {
@@ -604,7 +608,7 @@ impl World {
             }
             Effect::Close { conn, .. } => self.close(End::Conn { node: id, incarnation, conn }),
             Effect::Connect { link, host, port, .. } => {
-                let target = host.trim_start_matches("host").parse().expect("a host of this world");
+                let target = host.trim_start_matches("host").parse().expect("a known host");
                 let pipe = self.net.dial(End::Link { node: id, incarnation, link }, target, port);
                 let delay = self.delay();
                 self.post(delay, Event::Dial(pipe));
@@ -615,7 +619,7 @@ impl World {
                 }
             }
             Effect::Disconnect { link } => {
-                self.given_up += 1;
+                self.disconnects += 1;
                 self.close(End::Link { node: id, incarnation, link });
             }
             Effect::Flush { id: flush, work } => {
@@ -632,7 +636,7 @@ impl World {
             }
             Effect::MakeCredential { work } => {
                 let (now, credential) = (self.now, work.run());
-                if let Some(node) = &mut self.hosts.get_mut(&id).expect("it asks").node {
+                if let Some(node) = &mut self.hosts.get_mut(&id).expect("a known host").node {
                     node.credential_made(*work, credential, now);
                 }
             }
@@ -642,27 +646,29 @@ impl World {
             }
             Effect::Answer { link, work } => {
                 let now = self.now;
-                if let Some(node) = &mut self.hosts.get_mut(&id).expect("it asks").node {
+                if let Some(node) = &mut self.hosts.get_mut(&id).expect("a known host").node {
                     node.answered(link, work.run(), now);
                 }
             }
-            Effect::Vouch { .. } | Effect::Present { .. } => unreachable!("nobody vouches for anybody in this world"),
-            // Hosts of this world have all their ports free.
+            Effect::Vouch { .. } | Effect::Present { .. } => {
+                unreachable!("the simulator uses no external identity provider")
+            }
+            // No port is ever in use on a simulated host.
             Effect::TryConfig { id: attempt, .. } => {
                 let now = self.now;
-                if let Some(node) = &mut self.hosts.get_mut(&id).expect("it asks").node {
+                if let Some(node) = &mut self.hosts.get_mut(&id).expect("a known host").node {
                     node.tried_config(attempt, Ok(()), now);
                 }
             }
             Effect::Stopped => self.kill(id),
             Effect::Fatal { message } => {
-                self.checkers.violation(format!("node {id} gives up: {message}"));
+                self.checkers.violation(format!("node {id} stopped with a fatal error: {message}"));
                 self.kill(id);
             }
         }
     }
 
-    /// One end closes: what it has sent still arrives, what comes for it does not.
+    /// Closes one end. Its sent data still arrives, and its incoming data is dropped.
     fn close(&mut self, end: End) {
         let Some((id, side)) = self.net.find(end) else { return };
         let pipe = self.net.pipes.get_mut(&id).expect("found above");
@@ -675,24 +681,25 @@ impl World {
         }
     }
 
-    fn act(&mut self, client: usize) {
-        for act in self.clients[client].take_acts() {
-            match act {
-                Act::Dial(node, port) => {
+    fn run_actions(&mut self, client: usize) {
+        for action in self.clients[client].take_actions() {
+            match action {
+                Action::Dial(node, port) => {
                     self.close(End::Client { client });
                     let pipe = self.net.dial(End::Client { client }, node, port);
                     let delay = self.delay();
                     self.post(delay, Event::Dial(pipe));
                 }
-                Act::Send(frame) => {
+                Action::Send(frame) => {
                     if let Some((pipe, side)) = self.net.find(End::Client { client }) {
-                        // Sent as soon as somebody has accepted: until then there is no other end.
+                        // The frame is queued until the connection is accepted, because it has no
+                        // other end before that.
                         self.push(pipe, 1 - side, Item::Frame(frame[4..].to_vec()));
                     }
                 }
-                Act::Close => self.close(End::Client { client }),
-                Act::Note(what) => self.note(&format!("client {client}: {what}")),
-                Act::WakeAt(at_ms) => {
+                Action::Close => self.close(End::Client { client }),
+                Action::Note(what) => self.note(&format!("client {client}: {what}")),
+                Action::WakeAt(at_ms) => {
                     let delay = (at_ms - self.now.mono_ms).max(0);
                     self.post(delay, Event::Wake(client));
                 }
@@ -700,11 +707,11 @@ impl World {
         }
     }
 
-    // What happens to machines.
+    // Host faults.
 
     pub fn start(&mut self, id: i32) {
         let (now, planted, seed) = (self.now, self.planted, self.rng.u64(..));
-        let host = self.hosts.get_mut(&id).expect("a host of this world");
+        let host = self.hosts.get_mut(&id).expect("a known host");
         if !host.is_powered || host.node.is_some() {
             return;
         }
@@ -719,19 +726,19 @@ impl World {
         self.touched.insert(id);
     }
 
-    /// The process is asked to end; it is gone once it says so.
+    /// Starts a controlled shutdown. The process ends when the node reports that it has stopped.
     pub fn stop(&mut self, id: i32) {
         let now = self.now;
-        if let Some(node) = &mut self.hosts.get_mut(&id).expect("a host of this world").node {
+        if let Some(node) = &mut self.hosts.get_mut(&id).expect("a known host").node {
             node.shutdown(now);
         }
         self.touched.insert(id);
         self.note(&format!("stop {id}"));
     }
 
-    /// The process is gone; its kernel closes its connections.
+    /// Kills the process. Its kernel closes its connections.
     pub fn kill(&mut self, id: i32) {
-        let host = self.hosts.get_mut(&id).expect("a host of this world");
+        let host = self.hosts.get_mut(&id).expect("a known host");
         host.node = None;
         host.is_paused = false;
         self.note(&format!("kill {id}"));
@@ -742,29 +749,29 @@ impl World {
         }
     }
 
-    /// The machine is gone, and with it what it had not synced. Nobody is told.
+    /// Powers a host off, which loses its unsynced writes. Its peers are not notified.
     pub fn cut_power(&mut self, id: i32) {
-        let host = self.hosts.get_mut(&id).expect("a host of this world");
+        let host = self.hosts.get_mut(&id).expect("a known host");
         host.node = None;
         host.is_paused = false;
         host.is_powered = false;
         host.disk.lose_power(&mut self.rng);
         for (pipe, side) in self.net.of_machine(id) {
             let pipe = self.net.pipes.get_mut(&pipe).expect("listed");
-            // Neither what it was to receive nor what it had still to send.
+            // The host's incoming data is dropped.
             pipe.queues[side].clear();
         }
         self.note(&format!("power off {id}"));
     }
 
     pub fn pause(&mut self, id: i32, is_paused: bool) {
-        let host = self.hosts.get_mut(&id).expect("a host of this world");
+        let host = self.hosts.get_mut(&id).expect("a known host");
         host.is_paused = is_paused && host.node.is_some();
         self.touched.insert(id);
         self.note(&format!("{} {id}", if is_paused { "pause" } else { "resume" }));
     }
 
-    /// A connection breaks; both ends hear of it.
+    /// Breaks a random connection and notifies both ends.
     pub fn break_connection(&mut self) {
         let ids: Vec<PipeId> = self.net.pipes.keys().copied().collect();
         let Some(&id) = self.rng.choice(&ids) else { return };

@@ -1,4 +1,4 @@
-//! Nodes that are connected without delay, and whose disks take no time.
+//! An in-process cluster whose network and disks have no latency.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -13,11 +13,12 @@ use storage::{CleanWork, ReadWork};
 use crate::assemble;
 use crate::vouchers::{present, vouch};
 
-/// Whoever wants to listen there is told that others do.
+/// A configuration that adds a listener on this port is rejected, because the port is in use.
 pub const PORT_TAKEN: u16 = 666;
-/// Of the brokers' listeners, which are the first of each node; controllers listen one port further.
+/// The port of each node's first listener, the broker listener. Controllers listen on the next
+/// port.
 const BROKER_PORT: u16 = 9092;
-/// A moment in which the nodes never come to rest is one that would never end.
+/// Nodes that are still busy after this many rounds at one instant are in a livelock.
 const ROUNDS_MAX: usize = 10_000;
 
 pub struct Member {
@@ -28,7 +29,7 @@ pub struct Member {
 
 type Tamper = Box<dyn FnMut(i32, &mut Vec<u8>)>;
 
-/// Members are found by their hosts: `host1` is that of member 1.
+/// Nodes address each other by host name: member 1 is `host1`.
 pub struct Cluster {
     pub members: BTreeMap<i32, Member>,
     pub now: Now,
@@ -36,24 +37,25 @@ pub struct Cluster {
     wires: Vec<((i32, LinkId), (i32, ConnId))>,
     conn_next: u64,
     queue: VecDeque<Event>,
-    /// Requests that the nodes have not taken yet.
+    /// Requests that the nodes have not read yet.
     unread: BTreeMap<(i32, ConnId), VecDeque<Vec<u8>>>,
-    /// What clients were told, without length bytes.
+    /// Responses to clients, without the length prefix.
     pub answers: BTreeMap<ConnId, VecDeque<Vec<u8>>>,
-    /// Nobody but clients reaches the brokers' listeners: connections are refused.
-    pub is_apart: bool,
-    /// Connections of nodes to those listeners.
+    /// If set, broker listeners refuse connections from nodes. Clients can still connect.
+    pub are_brokers_isolated: bool,
+    /// Connections from nodes to broker listeners.
     to_brokers: BTreeSet<ConnId>,
-    /// As SIGSTOP: connections are taken, nothing is answered.
+    /// These members accept new connections but never answer on them, as after SIGSTOP.
     pub frozen: BTreeSet<i32>,
-    /// What comes for these is kept for later: as if their processes had not been given a processor for a while.
+    /// Events for these members are deferred, as if their processes got no CPU time.
     pub paused: BTreeSet<i32>,
-    kept: Vec<Event>,
-    /// Nodes that stopped because they had to, and why. It is a failure unless a test has put a list here.
+    deferred: Vec<Event>,
+    /// Nodes that stopped with a fatal error, and the error. If this is `None`, a fatal error
+    /// panics.
     pub fatal: Option<Vec<(i32, String)>>,
-    /// Why clients' connections were closed, which is a failure likewise.
-    pub partings: Option<Vec<String>>,
-    /// Changes an answer on its way to a node.
+    /// The reasons why nodes closed client connections. If this is `None`, closing one panics.
+    pub close_reasons: Option<Vec<String>>,
+    /// Modifies a response on its way to a node.
     pub tamper: Option<Tamper>,
 }
 
@@ -68,7 +70,7 @@ enum Event {
 }
 
 impl Event {
-    /// Whom it happens to.
+    /// The member that receives the event.
     fn member(&self) -> i32 {
         match self {
             Event::Up(id, ..) | Event::Down(id, ..) | Event::Request(id, ..) | Event::Answer(id, ..) => *id,
@@ -87,13 +89,13 @@ impl Cluster {
             queue: VecDeque::new(),
             unread: BTreeMap::new(),
             answers: BTreeMap::new(),
-            is_apart: false,
+            are_brokers_isolated: false,
             to_brokers: BTreeSet::new(),
             frozen: BTreeSet::new(),
             paused: BTreeSet::new(),
-            kept: Vec::new(),
+            deferred: Vec::new(),
             fatal: None,
-            partings: None,
+            close_reasons: None,
             tamper: None,
         }
     }
@@ -113,7 +115,7 @@ impl Cluster {
         self.try_start(id).expect("the node starts");
     }
 
-    /// As SIGKILL: connections break, the page cache stays.
+    /// Kills a node like SIGKILL: its connections break, and the page cache survives.
     pub fn kill(&mut self, id: i32) {
         self.members.get_mut(&id).expect("a member").node = None;
         for ((dialler, link), (listener, conn)) in std::mem::take(&mut self.wires) {
@@ -130,23 +132,24 @@ impl Cluster {
         }
     }
 
-    /// Lets a paused member go on with what it has missed.
+    /// Resumes a paused member and delivers its deferred events.
     pub fn resume(&mut self, id: i32) {
         self.paused.remove(&id);
-        let missed = self.kept.extract_if(.., |event| event.member() == id);
+        let missed = self.deferred.extract_if(.., |event| event.member() == id);
         self.queue.extend(missed);
     }
 
-    /// The brokers' listeners are gone, for everybody but clients, and the connections to them break.
-    pub fn part(&mut self) {
-        self.is_apart = true;
+    /// Breaks all connections from nodes to broker listeners and refuses new ones. Clients are not
+    /// affected.
+    pub fn isolate_brokers(&mut self) {
+        self.are_brokers_isolated = true;
         let now = self.now;
         for ((dialler, link), (listener, conn)) in std::mem::take(&mut self.wires) {
             if !self.to_brokers.contains(&conn) {
                 self.wires.push(((dialler, link), (listener, conn)));
                 continue;
             }
-            self.node(listener).expect("it listens").closed(conn, now);
+            self.node(listener).expect("the listening node is running").closed(conn, now);
             self.queue.push_back(Event::Down(dialler, link, false));
         }
     }
@@ -155,7 +158,7 @@ impl Cluster {
         self.members.get_mut(&id)?.node.as_mut()
     }
 
-    /// Of the members that run.
+    /// The ids of the running members.
     pub fn ids(&self) -> Vec<i32> {
         self.members.iter().filter(|(_, m)| m.node.is_some()).map(|(id, _)| *id).collect()
     }
@@ -164,7 +167,7 @@ impl Cluster {
         self.members.values().filter_map(|m| m.node.as_ref()).all(|n| n.status().is_ready())
     }
 
-    /// A client's connection to the listener of that number.
+    /// Opens a client connection to the listener with this index.
     pub fn connect(&mut self, id: i32, listener: usize) -> ConnId {
         let conn = ConnId(self.conn_next);
         self.conn_next += 1;
@@ -175,7 +178,7 @@ impl Cluster {
         conn
     }
 
-    /// A request without its length bytes.
+    /// Sends a request. `frame` has no length prefix.
     pub fn send_frame(&mut self, id: i32, conn: ConnId, frame: Vec<u8>) {
         self.queue.push_back(Event::Request(id, conn, frame));
     }
@@ -194,15 +197,15 @@ impl Cluster {
         }
     }
 
-    /// Until nobody has anything to do at this moment.
+    /// Runs the nodes until all are idle, without advancing the clock.
     pub fn settle(&mut self) {
         for round in 0.. {
-            assert!(round < ROUNDS_MAX, "the nodes never come to rest");
+            assert!(round < ROUNDS_MAX, "the nodes never become idle");
             let now = self.now;
             let mut busy = false;
             while let Some(event) = self.queue.pop_front() {
                 if self.paused.contains(&event.member()) {
-                    self.kept.push(event);
+                    self.deferred.push(event);
                     continue;
                 }
                 busy = true;
@@ -215,7 +218,7 @@ impl Cluster {
                 let effects = node.take_effects();
                 busy |= !effects.is_empty();
                 for effect in effects {
-                    self.carry_out(id, effect);
+                    self.execute(id, effect);
                 }
             }
             let unread: Vec<(i32, ConnId)> = self.unread.keys().copied().collect();
@@ -226,7 +229,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the node took any.
+    /// Offers a connection's unread requests to the node, and returns whether it took any.
     fn read(&mut self, (id, conn): (i32, ConnId)) -> bool {
         let (now, mut any) = (self.now, false);
         let mut frames = self.unread.remove(&(id, conn)).unwrap_or_default();
@@ -266,7 +269,7 @@ impl Cluster {
         };
     }
 
-    fn carry_out(&mut self, id: i32, effect: Effect) {
+    fn execute(&mut self, id: i32, effect: Effect) {
         let now = self.now;
         match effect {
             Effect::Respond { conn, frame, .. } => {
@@ -276,7 +279,7 @@ impl Cluster {
                     None => self.answers.entry(conn).or_default().push_back(bytes),
                 }
             }
-            Effect::Close { conn, reason } => self.hang_up(id, conn, reason),
+            Effect::Close { conn, reason } => self.close_connection(id, conn, reason),
             Effect::Connect { link, host, port, .. } => self.dial(id, link, &host, port),
             Effect::Send { link, frame } => {
                 if let Some((_, (target, conn))) = self.wires.iter().find(|(from, _)| *from == (id, link)) {
@@ -299,7 +302,7 @@ impl Cluster {
             }
             login @ (Effect::Answer { .. } | Effect::Vouch { .. } | Effect::Present { .. }) => {
                 if let Some(node) = self.node(id) {
-                    help_with_login(node, login, now);
+                    run_login_step(node, login, now);
                 }
             }
             Effect::TryConfig { id: attempt, trial } => {
@@ -335,10 +338,10 @@ impl Cluster {
         let target = host.strip_prefix("host").and_then(|n| n.parse().ok()).unwrap_or(-1);
         let to_broker = port == BROKER_PORT;
         let conn = if self.frozen.contains(&target) {
-            // Its system takes the connection.
+            // The kernel of a frozen process still accepts the connection.
             self.conn_next += 1;
             ConnId(self.conn_next - 1)
-        } else if self.node(target).is_none() || self.is_apart && to_broker {
+        } else if self.node(target).is_none() || self.are_brokers_isolated && to_broker {
             return self.queue.push_back(Event::Down(id, link, true));
         } else {
             let conn = self.connect(target, usize::from(!to_broker));
@@ -351,7 +354,7 @@ impl Cluster {
         self.queue.push_back(Event::Up(id, link));
     }
 
-    fn hang_up(&mut self, id: i32, conn: ConnId, reason: String) {
+    fn close_connection(&mut self, id: i32, conn: ConnId, reason: String) {
         let now = self.now;
         if let Some(node) = self.node(id) {
             node.closed(conn, now);
@@ -361,19 +364,19 @@ impl Cluster {
                 let ((dialler, link), _) = self.wires.remove(at);
                 self.queue.push_back(Event::Down(dialler, link, false));
             }
-            None => match &mut self.partings {
-                Some(partings) => partings.push(reason),
+            None => match &mut self.close_reasons {
+                Some(close_reasons) => close_reasons.push(reason),
                 None => panic!("a client's connection was closed: {reason}"),
             },
         }
     }
 }
 
-fn help_with_login(node: &mut Node, effect: Effect, now: Now) {
+fn run_login_step(node: &mut Node, effect: Effect, now: Now) {
     match effect {
         Effect::Answer { link, work } => node.answered(link, work.run(), now),
         Effect::Vouch { conn, message, .. } => node.vouched(conn, vouch(&message, now), now),
         Effect::Present { link, message, .. } => node.presented(link, present(message.as_deref()), now),
-        _ => unreachable!("no part of a log-in"),
+        _ => unreachable!("the effect is not a login step"),
     }
 }

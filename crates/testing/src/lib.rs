@@ -1,5 +1,6 @@
-//! Parts of which tests make clusters within one process: nodes over disks in memory ([`storage::mem::MemDisk`]), and the
-//! driver that carries out what they want. Start at [`Cluster`]; the simulator has a driver of its own, which takes time.
+//! Building blocks for in-process test clusters: nodes on in-memory disks
+//! ([`storage::mem::MemDisk`]) and a driver that executes their effects. Start at [`Cluster`]. The
+//! simulator has its own driver, which adds latency.
 
 mod cluster;
 mod vouchers;
@@ -12,10 +13,11 @@ use storage::{Disk, MetaProperties};
 
 pub use cluster::{Cluster, Member, PORT_TAKEN};
 
-/// As `zwirn storage format` leaves directories, bootstrap records left out: the first controller writes the defaults.
+/// Formats directories like `zwirn storage format`, but without bootstrap records. The first
+/// controller writes the defaults.
 pub fn format(disk: &dyn Disk, cluster_id: &str, id: i32, dirs: &[&str]) {
     for (number, dir) in (1..).zip(dirs) {
-        disk.create_dir_all(Path::new(dir)).expect("a disk in memory takes directories");
+        disk.create_dir_all(Path::new(dir)).expect("an in-memory disk can create directories");
         let mut bytes = [id as u8; 16];
         bytes[0] = number;
         let meta = MetaProperties {
@@ -24,11 +26,11 @@ pub fn format(disk: &dyn Disk, cluster_id: &str, id: i32, dirs: &[&str]) {
             node_id: Some(id),
             directory_id: Some(Uuid::from_random(bytes)),
         };
-        meta.write(disk, Path::new(dir)).expect("a disk in memory takes files");
+        meta.write(disk, Path::new(dir)).expect("an in-memory disk can write files");
     }
 }
 
-/// The frame without its length bytes, regions of files in their places.
+/// Returns a frame's bytes without the length prefix, with its file regions copied in.
 pub fn assemble(frame: &Frame) -> Vec<u8> {
     let mut out = Vec::with_capacity(frame.bytes.len());
     let mut at = 4;
@@ -37,7 +39,7 @@ pub fn assemble(frame: &Frame) -> Vec<u8> {
         at = splice.at;
         let from = out.len();
         out.resize(from + region.len as usize, 0);
-        region.file.read_at(&mut out[from..], region.at).expect("a disk in memory can be read");
+        region.file.read_at(&mut out[from..], region.at).expect("an in-memory disk can be read");
     }
     out.extend_from_slice(&frame.bytes[at..]);
     out

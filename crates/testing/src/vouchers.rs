@@ -1,9 +1,10 @@
-//! What a cluster's nodes are told when they ask others about a client, or about themselves.
+//! A fake identity provider that verifies clients' tokens and issues the nodes' own.
 
 use protocol::time::Now;
 use security::vouched::Verdict;
 
-/// Stands for an OAuth server: it knows everybody for as long as he says.
+/// Stands in for an OAuth server. The token `USER MS` authenticates that user for that many
+/// milliseconds.
 pub fn vouch(message: &[u8], now: Now) -> Verdict {
     let text = std::str::from_utf8(message).expect("text");
     match text.split_once(' ') {

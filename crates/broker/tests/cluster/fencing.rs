@@ -42,7 +42,7 @@ fn who_speaks_to_the_next_controller_is_alive() {
     cluster.run_until_ready();
     cluster.run(500);
     let old = cluster.active_controller();
-    cluster.part();
+    cluster.isolate_brokers();
     cluster.settle();
     cluster.kill(old);
     cluster.run(4_000);
@@ -92,7 +92,7 @@ fn a_second_broker_with_the_same_id_ends_and_leaves_the_first_alone() {
 #[test]
 fn a_refused_connection_proves_nothing_where_none_was_ever_made() {
     let mut cluster = Cluster::new(3);
-    cluster.is_apart = true;
+    cluster.are_brokers_isolated = true;
     cluster.run_until_ready();
     let old = cluster.active_controller();
     cluster.kill(old);

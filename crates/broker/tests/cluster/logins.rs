@@ -50,7 +50,7 @@ pub(super) fn secured_and(size: i32, others: &str) -> Cluster {
          username=\"node\" password=\"node-secret\";\n{others}"
     );
     let mut cluster = Cluster::configured(size, &["/data"], &format, &more);
-    cluster.partings = Some(Vec::new());
+    cluster.close_reasons = Some(Vec::new());
     cluster
 }
 
@@ -100,9 +100,9 @@ impl Cluster {
     }
 
     /// Why the node closed clients' connections since it was last asked.
-    fn partings(&mut self) -> Vec<String> {
+    fn close_reasons(&mut self) -> Vec<String> {
         self.clients.clear();
-        std::mem::take(self.partings.as_mut().expect("they are noted"))
+        std::mem::take(self.close_reasons.as_mut().expect("they are noted"))
     }
 }
 
@@ -169,7 +169,7 @@ fn nodes_that_log_in_replicate_and_survive_their_leader() {
     // The nodes have to log in again every three seconds; nobody falls out.
     cluster.run(10_000);
     assert_eq!(cluster.node(leader).expect("alive").image().partition(topic, 0).expect("there").isr.len(), 3);
-    assert_eq!(cluster.partings(), Vec::<String>::new());
+    assert_eq!(cluster.close_reasons(), Vec::<String>::new());
     cluster.kill(leader);
     cluster.run(500);
     let next = cluster.leader(topic);
@@ -184,9 +184,9 @@ fn who_has_not_logged_in_gets_nothing() {
     cluster.run_until_ready();
     let refused = |cluster: &mut Cluster, mechanism: &str, user: &str, password: &str| {
         let answer = cluster.log_in(1, mechanism, user, password);
-        let partings = cluster.partings();
-        assert!(partings.len() == 1 && !partings[0].contains("secret"), "{partings:?}");
-        (answer, partings[0].clone())
+        let close_reasons = cluster.close_reasons();
+        assert!(close_reasons.len() == 1 && !close_reasons[0].contains("secret"), "{close_reasons:?}");
+        (answer, close_reasons[0].clone())
     };
     let ((code, told), noted) = refused(&mut cluster, "PLAIN", "bob", "a-secret");
     assert_eq!(
@@ -203,14 +203,14 @@ fn who_has_not_logged_in_gets_nothing() {
     assert_eq!((code, told.as_str()), (UnsupportedSaslMechanism, "[\"SCRAM-SHA-512\", \"PLAIN\"]"));
     cluster.send(1, ApiKey::Metadata, 9, &MetadataRequest::default());
     cluster.run(10);
-    assert!(cluster.partings()[0].contains("it has not logged in"));
+    assert!(cluster.close_reasons()[0].contains("it has not logged in"));
     // Whoever has begun hears that it is to go on.
     cluster.ask(1, ApiKey::SaslHandshake, 1, &SaslHandshakeRequest { mechanism: "PLAIN".into() });
     let bytes = cluster.ask(1, ApiKey::ApiVersions, 0, &ApiVersionsRequest::default());
     let (_, response) = decode_response::<ApiVersionsRequest<'_>>(&bytes, 0).expect("decodes");
     assert_eq!(ErrorCode::from_i16(response.error_code), ErrorCode::IllegalSaslState);
     cluster.run(200);
-    assert!(cluster.partings()[0].contains("ApiVersions came before the log-in had ended"));
+    assert!(cluster.close_reasons()[0].contains("ApiVersions came before the log-in had ended"));
 }
 
 #[test]
@@ -225,15 +225,15 @@ fn a_session_ends_unless_it_is_renewed_by_the_same_user() {
     cluster.run(2_000);
     cluster.send(1, ApiKey::Metadata, 9, &MetadataRequest::default());
     cluster.run(10);
-    assert!(cluster.partings()[0].contains("its session has ended"));
+    assert!(cluster.close_reasons()[0].contains("its session has ended"));
     // Another user, though a right one.
     let request = users(&["eve", "node"]);
     assert_eq!(cluster.log_in(1, "SCRAM-SHA-512", "node", "node-secret").0, ErrorCode::None);
     cluster.ask(1, ApiKey::AlterUserScramCredentials, 0, &request);
     assert_eq!(cluster.log_in(1, "SCRAM-SHA-512", "eve", "new-secret").0, SaslAuthenticationFailed);
-    assert!(cluster.partings()[0].contains("it was another user before"));
+    assert!(cluster.close_reasons()[0].contains("it was another user before"));
     assert_eq!(cluster.log_in(1, "SCRAM-SHA-512", "node", "node-secret").0, SaslAuthenticationFailed);
-    cluster.partings();
+    cluster.close_reasons();
     assert_eq!(cluster.log_in(1, "SCRAM-SHA-512", "node", "new-secret").0, ErrorCode::None);
     cluster.hang_up(1);
     let counts: Vec<_> = cluster.node(1).expect("alive").log_ins().iter().collect();
@@ -272,11 +272,11 @@ fn whom_others_vouch_for_is_in_until_then() {
     cluster.run(2_000);
     cluster.send(1, ApiKey::Metadata, 9, &MetadataRequest::default());
     cluster.run(10);
-    assert!(cluster.partings()[0].contains("its session has ended"));
+    assert!(cluster.close_reasons()[0].contains("its session has ended"));
     begin(&mut cluster);
     assert_eq!(say(&mut cluster, "nobody"), (ErrorCode::None, 0, b"no".to_vec()));
     assert_eq!(say(&mut cluster, "why").0, SaslAuthenticationFailed);
-    assert!(cluster.partings()[0].ends_with("log-in by OAUTHBEARER failed: nobody knows it"));
+    assert!(cluster.close_reasons()[0].ends_with("log-in by OAUTHBEARER failed: nobody knows it"));
     // Who comes too early has failed at nothing: it is told so by a connection that closes.
     let failures = |cluster: &mut Cluster| {
         let log_ins = cluster.node(1).expect("alive").log_ins();
@@ -287,12 +287,12 @@ fn whom_others_vouch_for_is_in_until_then() {
     let request = SaslAuthenticateRequest { auth_bytes: b"early".into(), ..Default::default() };
     let conn = cluster.send(1, ApiKey::SaslAuthenticate, 2, &request);
     cluster.run(10);
-    assert!(cluster.partings()[0].ends_with("it is not valid yet; it may try again"));
+    assert!(cluster.close_reasons()[0].ends_with("it is not valid yet; it may try again"));
     assert!(cluster.answers[&conn].is_empty() && failures(&mut cluster) == failed);
     // Nodes log in to each other again and again.
     cluster.run(10_000);
     assert_eq!(cluster.node(1).expect("alive").image().partition(topic, 0).expect("there").isr.len(), 3);
-    assert_eq!(cluster.partings(), Vec::<String>::new());
+    assert_eq!(cluster.close_reasons(), Vec::<String>::new());
 }
 
 /// Clients before Kafka 1.0 name a mechanism by version 0 and then speak without headers.
@@ -311,7 +311,7 @@ fn an_old_client_logs_in_without_headers() {
             cluster.hang_up(1);
         }
     }
-    assert!(cluster.partings()[0].contains("the password is wrong"));
+    assert!(cluster.close_reasons()[0].contains("the password is wrong"));
 }
 
 #[test]
@@ -346,7 +346,7 @@ fn a_connection_by_token_ends_with_the_token() {
     let password = password_of(&key).reveal().clone();
     cluster.run(100);
     assert_eq!(cluster.log_in_by(2, "SCRAM-SHA-512", &short, &password, false).0, SaslAuthenticationFailed);
-    assert!(cluster.partings()[0].contains("tokenauth"));
+    assert!(cluster.close_reasons()[0].contains("tokenauth"));
     let (code, left_ms) = cluster.log_in_by(2, "SCRAM-SHA-512", &short, &password, true);
     assert_eq!(code, ErrorCode::None);
     assert!((1..2_000).contains(&left_ms.parse::<i64>().expect("a number")), "{left_ms}");
@@ -356,9 +356,9 @@ fn a_connection_by_token_ends_with_the_token() {
     cluster.run(2_000);
     cluster.send(2, ApiKey::Metadata, 9, &MetadataRequest::default());
     cluster.run(10);
-    assert!(cluster.partings()[0].contains("its session has ended"));
+    assert!(cluster.close_reasons()[0].contains("its session has ended"));
     assert_eq!(cluster.log_in_by(2, "SCRAM-SHA-512", &short, &password, true).0, SaslAuthenticationFailed);
-    assert!(cluster.partings()[0].contains("the delegation token has expired"));
+    assert!(cluster.close_reasons()[0].contains("the delegation token has expired"));
     // One that is taken back.
     assert_eq!(cluster.log_in(1, "PLAIN", "bob", "b-secret").0, ErrorCode::None);
     let (leaked, key) = token(&mut cluster);
@@ -369,5 +369,5 @@ fn a_connection_by_token_ends_with_the_token() {
     cluster.run(100);
     cluster.send(3, ApiKey::Metadata, 9, &MetadataRequest::default());
     cluster.run(10);
-    assert!(cluster.partings()[0].contains("its session has ended"));
+    assert!(cluster.close_reasons()[0].contains("its session has ended"));
 }

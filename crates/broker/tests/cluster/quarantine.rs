@@ -212,10 +212,10 @@ fn the_number_of_entries_is_bounded_and_listed_in_pages() {
 #[test]
 fn the_size_limit_waits_until_the_replica_is_in_sync() {
     let (mut cluster, topic) = start(3, "zwirn.quarantine.max.bytes=0\n");
-    cluster.part();
+    cluster.isolate_brokers();
     plant(&mut cluster, &two_serious_then_two_routine(topic));
     assert_eq!(after_upkeep(&mut cluster), [0, 1]);
-    cluster.is_apart = false;
+    cluster.are_brokers_isolated = false;
     cluster.run(15_000);
     assert_eq!(after_upkeep(&mut cluster), [0; 0]);
 }

@@ -35,7 +35,7 @@ struct Producer {
 fn a_producer_that_waits_for_a_broker_that_has_left_is_woken() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
-    cluster.partings = Some(Vec::new());
+    cluster.close_reasons = Some(Vec::new());
     let producer = cluster.init("t", 60_000);
     let coordinator = cluster.coordinator(TRANSACTION, "t");
     let add = AddOffsetsToTxnRequest {
@@ -67,8 +67,8 @@ fn a_producer_that_waits_for_a_broker_that_has_left_is_woken() {
             cluster.ask(coordinator, ApiKey::EndTxn, 3, &end);
         }
         cluster.run(1_000);
-        let partings = std::mem::take(cluster.partings.as_mut().expect("they are noted"));
-        assert_eq!(partings.len(), parted, "{software}: {partings:?}");
+        let close_reasons = std::mem::take(cluster.close_reasons.as_mut().expect("they are noted"));
+        assert_eq!(close_reasons.len(), parted, "{software}: {close_reasons:?}");
     }
     // Nobody is left to replicate to: it waits for this node, not for one that has left.
     cluster.clients.remove(&coordinator);
@@ -80,7 +80,7 @@ fn a_producer_that_waits_for_a_broker_that_has_left_is_woken() {
     let conn = cluster.send(coordinator, ApiKey::AddOffsetsToTxn, 3, &add);
     cluster.run(1_500);
     assert!(cluster.answers.get(&conn).is_none_or(|answers| answers.is_empty()), "nothing can be committed");
-    assert_eq!(cluster.partings, Some(Vec::new()));
+    assert_eq!(cluster.close_reasons, Some(Vec::new()));
 }
 
 /// Clients that are told to come back take their time.

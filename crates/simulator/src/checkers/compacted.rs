@@ -20,7 +20,7 @@ pub fn key_of(value: &str) -> Option<(String, u64)> {
 }
 
 /// To be called when everything is acknowledged and every replica has it all.
-pub fn look(status: &NodeStatus, disk: &MemDisk, acknowledged: &Acknowledged, violations: &mut Vec<String>) {
+pub fn check(status: &NodeStatus, disk: &MemDisk, acknowledged: &Acknowledged, violations: &mut Vec<String>) {
     let partitions = status.broker.iter().flat_map(|broker| &broker.partitions);
     for partition in partitions.filter(|partition| partition.topic == TOPIC) {
         let found = latest(partition, disk);

@@ -17,7 +17,7 @@ impl Leaders {
         self.partitions.range(first..=last).next_back().map(|(_, leader)| *leader)
     }
 
-    pub fn look(&mut self, status: &NodeStatus, violations: &mut Vec<String>) {
+    pub fn check(&mut self, status: &NodeStatus, violations: &mut Vec<String>) {
         let id = status.node_id;
         if status.quorum.is_leader {
             let epoch = status.quorum.epoch;

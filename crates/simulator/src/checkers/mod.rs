@@ -2,6 +2,7 @@
 //! who can look into every disk.
 
 pub mod acknowledged;
+pub mod acls;
 pub mod compacted;
 pub mod groups;
 pub mod high_watermark;
@@ -9,7 +10,6 @@ pub mod leaders;
 pub mod pipeline;
 pub mod quorum;
 pub mod replicas;
-pub mod rules;
 pub mod transactions;
 
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub struct Checkers {
     pub pipeline: pipeline::Pipeline,
     pub quorum: quorum::QuorumRecords,
     pub replicas: replicas::Replicas,
-    pub rules: rules::Rules,
+    pub acls: acls::Acls,
     pub transactions: transactions::Transactions,
     pub violations: Vec<String>,
 }

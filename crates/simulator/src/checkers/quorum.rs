@@ -18,7 +18,7 @@ pub struct QuorumRecords {
 }
 
 impl QuorumRecords {
-    pub fn look(&mut self, status: &NodeStatus, disk: &MemDisk, violations: &mut Vec<String>) {
+    pub fn check(&mut self, status: &NodeStatus, disk: &MemDisk, violations: &mut Vec<String>) {
         let id = status.node_id;
         for bytes in disk.files_with(Path::new(METADATA_DIR), ".log") {
             for batch in Batches::new(&bytes).map_while(Result::ok) {

@@ -21,13 +21,13 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    pub fn look(&mut self, status: &NodeStatus, disk: &MemDisk, violations: &mut Vec<String>) {
+    pub fn check(&mut self, status: &NodeStatus, disk: &MemDisk, violations: &mut Vec<String>) {
         for partition in status.broker.iter().flat_map(|broker| &broker.partitions) {
-            self.look_at(status.node_id, partition, disk, violations);
+            self.check_partition(status.node_id, partition, disk, violations);
         }
     }
 
-    fn look_at(&mut self, id: i32, partition: &PartitionStatus, disk: &MemDisk, violations: &mut Vec<String>) {
+    fn check_partition(&mut self, id: i32, partition: &PartitionStatus, disk: &MemDisk, violations: &mut Vec<String>) {
         if !partition.isr.contains(&id) {
             return;
         }

@@ -68,7 +68,7 @@ impl Rig {
 
     fn empty(voters: &[i32], settings: &str) -> Rig {
         let mut cluster = Cluster::new(1_700_000_000_000);
-        (cluster.fatal, cluster.partings) = (Some(Vec::new()), Some(Vec::new()));
+        (cluster.fatal, cluster.close_reasons) = (Some(Vec::new()), Some(Vec::new()));
         Rig { cluster, voters: voters.to_vec(), settings: settings.to_owned() }
     }
 

@@ -55,7 +55,7 @@ struct Said {
 }
 
 #[derive(Default)]
-pub struct Rules {
+pub struct Acls {
     /// The history of each door.
     doors: Vec<Vec<Change>>,
     nodes: BTreeMap<i32, Known>,
@@ -65,8 +65,8 @@ pub struct Rules {
     pub changes: usize,
 }
 
-impl Rules {
-    pub fn look(&mut self, status: &NodeStatus, incarnation: u32, now_ms: i64) {
+impl Acls {
+    pub fn check(&mut self, status: &NodeStatus, incarnation: u32, now_ms: i64) {
         let known = self.nodes.entry(status.node_id).or_default();
         (known.incarnation, known.applied) = (incarnation, status.metadata_offset);
         if !status.is_ready() {
@@ -74,11 +74,11 @@ impl Rules {
         }
     }
 
-    pub fn on_trouble(&mut self, node: i32, now_ms: i64) {
+    pub fn on_impaired(&mut self, node: i32, now_ms: i64) {
         self.nodes.entry(node).or_default().troubled_ms = now_ms;
     }
 
-    pub fn are_there(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         !self.doors.is_empty()
     }
 
