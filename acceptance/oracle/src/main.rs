@@ -139,7 +139,8 @@ fn jvm(args: &Args) -> Result<Command, String> {
 fn subjects(kafka: &Kafka, findings: &mut Findings) -> Result<Vec<Subject>, String> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/protocol/schema");
     let mut schemas: BTreeMap<String, (Message, bool)> = BTreeMap::new();
-    for file in std::fs::read_dir(&dir).map_err(|e| format!("{}: {e}", dir.display()))?.flatten() {
+    let entries = std::fs::read_dir(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+    for file in entries.flatten().filter(|entry| entry.path().is_file()) {
         let text = std::fs::read_to_string(file.path()).map_err(|e| format!("{}: {e}", file.path().display()))?;
         let is_metadata_record = file.file_name() == "metadata-records.txt";
         let messages = schema::parse(&text).into_iter();

@@ -3,7 +3,7 @@
 
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
-use protocol::refusal::{Refusal, Told, refuse};
+use protocol::refusal::{Refusal, RefusalParams, refuse};
 use registry::ReencodeError;
 
 use crate::compare::Findings;
@@ -37,12 +37,12 @@ pub fn compare(kafka: &mut Kafka, findings: &mut Findings, subjects: &[Subject],
                     continue;
                 }
                 answered += 1;
-                let told = Told { version, correlation_id: 0, code: CODE, message: Some(REASON) };
+                let params = RefusalParams { version, correlation_id: 0, code: CODE, message: Some(REASON) };
                 let body_at = 8 + usize::from(key.response_header_version(version) > 0);
-                let ours = match refuse(key, request, told) {
-                    Ok(Refusal::Answer(frame)) => Ok(frame.get(body_at..).unwrap_or_default().to_vec()),
-                    Ok(Refusal::Silence) => Ok(Vec::new()),
-                    Ok(Refusal::Unsayable(error)) => Err(ReencodeError::Encode(error)),
+                let ours = match refuse(key, request, params) {
+                    Ok(Refusal::Response(frame)) => Ok(frame.get(body_at..).unwrap_or_default().to_vec()),
+                    Ok(Refusal::NoResponse) => Ok(Vec::new()),
+                    Ok(Refusal::Unencodable(error)) => Err(ReencodeError::Encode(error)),
                     Err(error) => Err(ReencodeError::Decode(error)),
                 };
                 findings.compare(name, &format!("v{version} refused"), request, &answer, &ours);

@@ -3,7 +3,7 @@
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
 use protocol::header::encode_response;
-use protocol::refusal::{self, Refusal, Refuse, Told};
+use protocol::refusal::{self, Refusal, RefusalParams, Refuse};
 use protocol::wire::EncodeError;
 
 use crate::api::Handled;
@@ -39,12 +39,12 @@ impl Node {
         code: ErrorCode,
         message: Option<&str>,
     ) -> Handled {
-        let told = Told { version: reply.version, correlation_id: reply.correlation_id, code, message };
-        match refusal::refuse(reply.key, body, told)? {
-            Refusal::Answer(bytes) => self.deliver(reply, Frame { bytes, ..Frame::default() }),
+        let params = RefusalParams { version: reply.version, correlation_id: reply.correlation_id, code, message };
+        match refusal::refuse(reply.key, body, params)? {
+            Refusal::Response(bytes) => self.deliver(reply, Frame { bytes, ..Frame::default() }),
             // A closed connection is all that such a client can notice.
-            Refusal::Silence => self.hang_up(reply, format!("{} was refused: {}", reply.key.name(), code.name())),
-            Refusal::Unsayable(error) => self.give_up(reply, error),
+            Refusal::NoResponse => self.hang_up(reply, format!("{} was refused: {}", reply.key.name(), code.name())),
+            Refusal::Unencodable(error) => self.give_up(reply, error),
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use protocol::codec::{Decode, decode_all};
 use protocol::error::ErrorCode;
 use protocol::header::decode_request_header;
 use protocol::messages::{EnvelopeRequest, EnvelopeResponse};
-use protocol::refusal::{self, Refusal, Told};
+use protocol::refusal::{self, Refusal, RefusalParams};
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader, Uuid};
 use replication::PartitionKey;
@@ -231,13 +231,14 @@ impl Node {
     /// Answers in the place of the controller.
     fn refuse_forward(&mut self, forward: Forward, code: ErrorCode, now: Now) {
         let (reply, mut reader) = (forward.reply, Reader::new(&forward.request));
-        let told = Told { version: reply.version, correlation_id: reply.correlation_id, code, message: None };
+        let params =
+            RefusalParams { version: reply.version, correlation_id: reply.correlation_id, code, message: None };
         let refused = decode_request_header(&mut reader).and_then(|_| {
             let body = forward.request.get(reader.position()..).unwrap_or_default();
-            refusal::refuse(reply.key, body, told)
+            refusal::refuse(reply.key, body, params)
         });
         match refused {
-            Ok(Refusal::Answer(bytes)) => self.deliver_forwarded(forward, bytes, now),
+            Ok(Refusal::Response(bytes)) => self.deliver_forwarded(forward, bytes, now),
             Ok(_) | Err(_) => self.hang_up(reply, format!("{}: {}", reply.key.name(), code.name())),
         }
     }

@@ -3,7 +3,7 @@
 use protocol::api::ApiKey;
 use protocol::codec::Decode;
 use protocol::messages::ProduceRequest;
-use protocol::records::{Inspected, Scratch, inspect};
+use protocol::records::{BatchSummary, Scratch, inspect};
 use protocol::wire::{DecodeError, Reader};
 
 use crate::gateway::Head;
@@ -18,7 +18,7 @@ struct Found {
     /// In the frame.
     start: usize,
     len: usize,
-    inspected: Inspected,
+    inspected: BatchSummary,
 }
 
 impl Inspection {
@@ -27,7 +27,7 @@ impl Inspection {
         Inspection(find(frame, scratch).unwrap_or_default())
     }
 
-    pub(crate) fn at(&self, start: usize, len: usize) -> Option<Inspected> {
+    pub(crate) fn at(&self, start: usize, len: usize) -> Option<BatchSummary> {
         let at = self.0.binary_search_by_key(&start, |found| found.start).ok()?;
         self.0.get(at).filter(|found| found.len == len).map(|found| found.inspected)
     }

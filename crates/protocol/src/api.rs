@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 pub use crate::messages::api_key::ApiKey;
 
-/// One row of the table that the schema becomes.
+/// One row of the generated API table.
 #[derive(Debug)]
 pub(crate) struct Api {
     pub name: &'static str,
@@ -17,7 +17,7 @@ pub(crate) struct Api {
     pub controller: bool,
     pub forwardable: bool,
     pub cluster_action: bool,
-    /// First version whose answer begins with its throttle time; `i16::MAX` if there is none.
+    /// First version whose response begins with the throttle time, or `i16::MAX` if none does.
     pub throttle_from: i16,
 }
 
@@ -26,18 +26,18 @@ impl ApiKey {
         self.api().name
     }
 
-    /// The stable versions, those that Kafka 4.3.1 advertises.
+    /// The stable versions, which Kafka 4.3.1 advertises.
     pub fn versions(self) -> RangeInclusive<i16> {
         self.api().min..=self.api().stable
     }
 
-    /// What ApiVersions answers as lowest version. Of Produce it is 0 although 0 to 2 are refused: librdkafka takes
-    /// the lowest version for a sign of what else the broker can do (KAFKA-18659).
+    /// The lowest version that ApiVersions reports. For Produce it is 0, although versions 0 to 2 are rejected:
+    /// librdkafka infers other broker features from this number (KAFKA-18659).
     pub fn advertised_min(self) -> i16 {
         if self == ApiKey::Produce { 0 } else { self.api().min }
     }
 
-    /// Highest version of the codec, which may still change in Kafka and is never advertised if it is not stable.
+    /// The highest version that the codec knows. If it is unstable, Kafka may still change it and it is not advertised.
     pub fn latest_unstable(self) -> i16 {
         self.api().max
     }
@@ -54,13 +54,14 @@ impl ApiKey {
         if self.is_flexible(version) { 2 } else { 1 }
     }
 
-    /// An ApiVersions response always has the old header: a client that does not know the version must still find the
-    /// error in it (KIP-511).
+    /// An ApiVersions response always uses header version 0, so that a client can read the error even if the broker
+    /// does not support its request version (KIP-511).
     pub fn response_header_version(self, version: i16) -> i16 {
         i16::from(self != ApiKey::ApiVersions && self.is_flexible(version))
     }
 
-    /// Where in the frame of an answer, its length included, the throttle time stands, if the answer begins with it.
+    /// The position of the throttle time in a response frame, counted from the length prefix. Returns `None` unless the
+    /// response begins with the throttle time.
     pub fn throttle_at(self, version: i16) -> Option<usize> {
         let header = 4 + usize::from(self.response_header_version(version) >= 1);
         (version >= self.api().throttle_from).then_some(4 + header)
@@ -74,12 +75,12 @@ impl ApiKey {
         self.api().controller
     }
 
-    /// A broker hands such a request of a client to the active controller in an Envelope (KIP-590).
+    /// A broker forwards this request to the active controller in an Envelope (KIP-590).
     pub fn is_forwardable(self) -> bool {
         self.api().forwardable
     }
 
-    /// Needs the operation CLUSTER_ACTION: nodes only, no clients.
+    /// The API requires CLUSTER_ACTION, so only nodes use it.
     pub fn is_cluster_action(self) -> bool {
         self.api().cluster_action
     }

@@ -1,4 +1,4 @@
-//! What every message of the protocol can do.
+//! The traits for encoding and decoding that every message implements.
 
 use std::ops::RangeInclusive;
 
@@ -13,10 +13,10 @@ pub trait Message {
     /// First version with compact lengths and tagged fields; `i16::MAX` if there is none.
     const FLEXIBLE_FROM: i16;
 
-    /// `encode` of a version that there is.
+    /// Encodes without checking that the version exists.
     fn write(&self, w: &mut Writer, version: i16);
 
-    /// Appends the message to the writer, which remembers the first field that does not fit this version.
+    /// Appends the message. The writer records the first field that this version cannot carry.
     fn encode(&self, w: &mut Writer, version: i16) {
         if Self::VERSIONS.contains(&version) {
             self.write(w, version);
@@ -27,7 +27,7 @@ pub trait Message {
 }
 
 pub trait Decode<'a>: Message + Sized + Default {
-    /// `decode` of a version that there is.
+    /// Decodes without checking that the version exists.
     fn read(r: &mut Fields<'a>, version: i16) -> Self;
 
     fn decode(r: &mut Reader<'a>, version: i16) -> Result<Self, DecodeError> {
@@ -38,8 +38,8 @@ pub trait Decode<'a>: Message + Sized + Default {
     }
 }
 
-/// A record of the metadata log or of a coordinator's topic. Its type stands in front of it: as api key in the frame of
-/// a metadata record, as version in the key of a coordinator's record.
+/// A record of the metadata log or of a coordinator's topic. The type precedes the record: as the API key in the frame
+/// of a metadata record, or as the version in the key of a coordinator record.
 pub trait Record: Message {
     const TYPE: i16;
 }
@@ -57,7 +57,7 @@ pub fn decode_all<'a, M: Decode<'a>>(bytes: &'a [u8], version: i16) -> Result<M,
     Ok(message)
 }
 
-/// The bytes of one message; it must not hold external records.
+/// Encodes one message, which must not contain external records.
 pub fn encode_all<M: Message>(message: &M, version: i16) -> Result<Vec<u8>, EncodeError> {
     let mut writer = Writer::new();
     message.encode(&mut writer, version);

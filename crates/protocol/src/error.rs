@@ -1,4 +1,4 @@
-//! Kafka's error codes: number, name, the exception that Java clients make of it, and whether they retry.
+//! Kafka's error codes, each with its number, name and Java exception, and whether clients retry it.
 
 macro_rules! error_codes {
     ($($variant:ident = $code:literal, $name:literal, $exception:literal, $retriable:literal;)*) => {
@@ -11,7 +11,7 @@ macro_rules! error_codes {
         impl ErrorCode {
             pub const ALL: &'static [ErrorCode] = &[$(ErrorCode::$variant,)*];
 
-            /// Codes that this version does not know are an unknown server error, as in Kafka's clients.
+            /// Maps an unknown code to `UnknownServerError`, as Kafka's clients do.
             pub fn from_i16(code: i16) -> ErrorCode {
                 match code {
                     $($code => ErrorCode::$variant,)*
@@ -19,7 +19,7 @@ macro_rules! error_codes {
                 }
             }
 
-            /// As in Kafka's documentation: `NOT_LEADER_OR_FOLLOWER`.
+            /// The name in Kafka's documentation, such as `NOT_LEADER_OR_FOLLOWER`.
             pub fn name(self) -> &'static str {
                 match self {
                     $(ErrorCode::$variant => $name,)*

@@ -1,10 +1,10 @@
-//! How a message is read, field by field, without a way out at each of them: the first field that does not fit is
-//! remembered, every later one has a value of no meaning, and whoever wanted the message gets the error. Ways out were most
-//! of what the compiler had to do for the messages of Kafka.
+//! Reads the fields of a message without an early return after each one. The first error is stored, later fields get
+//! placeholder values, and the caller receives the error at the end. Early returns would account for most of the
+//! compile time of the generated messages.
 
 use crate::wire::{Bytes, DecodeError, Reader, Records, Str, UnknownTags, Uuid};
 
-/// Once `error` is set, `reader` is empty: no later array has an element.
+/// Once `error` is set, `reader` is empty, so every later array is empty too.
 pub struct Fields<'a> {
     reader: Reader<'a>,
     error: Option<DecodeError>,
@@ -19,7 +19,7 @@ macro_rules! numbers {
 }
 
 impl<'a> Fields<'a> {
-    /// Reads what `message` reads, all or nothing.
+    /// Runs `message` and advances `r` only if every field was read.
     pub(crate) fn read<T>(r: &mut Reader<'a>, message: impl FnOnce(&mut Self) -> T) -> Result<T, DecodeError> {
         let mut fields = Fields { reader: r.clone(), error: None };
         let message = message(&mut fields);
@@ -107,7 +107,7 @@ impl<'a> Fields<'a> {
         self.nullable_bytes(flexible).map(Records::Inline)
     }
 
-    /// An array of structs, or of what reads itself like one; see [`Reader::array_len`].
+    /// Reads an array whose elements `item` decodes; see [`Reader::array_len`].
     pub fn array<T>(&mut self, flexible: bool, min_size: usize, v: i16, item: impl Fn(&mut Self, i16) -> T) -> Vec<T> {
         let len = self.reader.array_len(flexible, min_size, size_of::<T>());
         let len = len.and_then(|len| len.ok_or(DecodeError::BadLength(-1)));
@@ -135,7 +135,7 @@ impl<'a> Fields<'a> {
         items
     }
 
-    /// The tag section of a struct that knows no tags of its own.
+    /// Reads the tag section of a struct that defines no tagged fields.
     pub fn unknown_tags(&mut self, flexible: bool) -> UnknownTags {
         let mut unknown = UnknownTags::default();
         if flexible && !self.reader.skip_zero() {

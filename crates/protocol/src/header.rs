@@ -1,4 +1,4 @@
-//! Request and response headers, and whole frames: four length bytes, header, body.
+//! Request and response headers, and complete frames (a four-byte length, the header and the body).
 
 use crate::api::ApiKey;
 use crate::codec::{Decode, Message, Request};
@@ -8,7 +8,7 @@ use crate::wire::{DecodeError, EncodeError, Reader, Splice, Writer};
 /// The largest frame that the length field can announce.
 const FRAME_LEN_MAX: usize = i32::MAX as usize;
 
-/// Reads the header in the version that its own api key and version call for.
+/// Reads a request header. Its API key and API version determine the header version.
 pub fn decode_request_header<'a>(r: &mut Reader<'a>) -> Result<RequestHeader<'a>, DecodeError> {
     let mut peek = r.clone();
     let (key, version) = (peek.i16()?, peek.i16()?);
@@ -19,12 +19,12 @@ pub fn decode_request_header<'a>(r: &mut Reader<'a>) -> Result<RequestHeader<'a>
     RequestHeader::decode(r, header_version)
 }
 
-/// Reads the header of an answer and returns its correlation id.
+/// Reads a response header and returns its correlation id.
 pub fn decode_response_header(r: &mut Reader<'_>, key: ApiKey, version: i16) -> Result<i32, DecodeError> {
     Ok(ResponseHeader::decode(r, key.response_header_version(version))?.correlation_id)
 }
 
-/// Reads an answer, header and body, and nothing behind it.
+/// Reads the header and body of a response and rejects trailing bytes.
 pub fn decode_response<'a, R: Request>(frame: &'a [u8], version: i16) -> Result<(i32, R::Response<'a>), DecodeError> {
     let mut r = Reader::new(frame);
     let correlation_id = decode_response_header(&mut r, R::KEY, version)?;
@@ -33,7 +33,7 @@ pub fn decode_response<'a, R: Request>(frame: &'a [u8], version: i16) -> Result<
     Ok((correlation_id, response))
 }
 
-/// The whole frame, length included.
+/// Returns the complete frame, including the length prefix.
 pub fn encode_request(
     key: ApiKey,
     version: i16,
@@ -52,11 +52,12 @@ pub fn encode_request(
     header.encode(&mut writer, key.request_header_version(version));
     message.encode(&mut writer, version);
     let (bytes, splices) = end(writer)?;
-    assert!(splices.is_empty(), "a request holds its records itself");
+    assert!(splices.is_empty(), "a request has no external records");
     Ok(bytes)
 }
 
-/// The whole frame, and where in it bytes belong that it does not hold; its length counts them.
+/// Returns the frame and the positions at which the sender must splice in external records. The length prefix includes
+/// those records.
 pub fn encode_response(
     key: ApiKey,
     version: i16,

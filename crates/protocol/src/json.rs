@@ -1,15 +1,15 @@
-//! Stored messages as JSON, character by character what Kafka's own converters make of them: names with a small first
-//! letter, bytes in base64, tagged fields only where they were written, unknown ones not at all.
+//! Prints stored messages exactly as Kafka's JSON converters do: names in camel case, bytes in base64, and tagged
+//! fields only if they were written. Unknown tagged fields are omitted.
 
 use std::fmt::Write as _;
 
 use crate::layout::{Field, Kind, Layout};
 use crate::wire::{DecodeError, Reader, UnknownTags};
 
-/// What a caller shows in place of a field of bytes, by the field's name; `None` leaves it in base64.
+/// Formats a bytes field, given its name. `None` selects base64.
 pub type ShowBytes<'s> = &'s dyn Fn(&str, &[u8]) -> Option<String>;
 
-/// Reads one message of a version that the layout has, and nothing behind it.
+/// Reads one message and returns it as JSON. Bytes after the message stay in the reader.
 pub fn message(layout: &'static Layout, r: &mut Reader<'_>, version: i16) -> Result<String, DecodeError> {
     message_with(layout, r, version, &|_, _| None)
 }
@@ -34,7 +34,7 @@ struct Walk<'s> {
 
 impl Walk<'_> {
     fn fields(&self, fields: &'static [Field], r: &mut Reader<'_>) -> Result<String, DecodeError> {
-        // Tagged fields are read last and shown in their place.
+        // Tagged fields come last on the wire, but are printed in schema order.
         let mut shown: Vec<Option<String>> = Vec::with_capacity(fields.len());
         for field in fields {
             let is_here = field.is_in(self.version) && field.tag.is_none();
@@ -79,7 +79,7 @@ impl Walk<'_> {
         if is_null { Ok(null()) } else { self.value(field, r) }
     }
 
-    /// One value, which is not null.
+    /// Reads one value that is not null.
     fn value(&self, field: &'static Field, r: &mut Reader<'_>) -> Result<String, DecodeError> {
         Ok(match field.kind {
             Kind::Bool => r.bool()?.to_string(),
@@ -150,7 +150,8 @@ pub fn base64(bytes: &[u8]) -> String {
     out
 }
 
-/// A number as `Double.toString` writes it: always with a point, with an exponent below 10⁻³ and from 10⁷ on.
+/// Formats a number as Java's `Double.toString` does: always with a decimal point, and with an exponent below 10⁻³ and
+/// from 10⁷ upward.
 pub fn java_double(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();

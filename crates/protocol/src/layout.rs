@@ -1,19 +1,19 @@
-//! How the stored messages are built, as tables: records of the metadata log and of the coordinators' topics, control
-//! records, files. For tools, which show messages without knowing them; no server code comes here.
+//! Describes stored messages as tables: metadata records, coordinator records, control records and files. Tools use the
+//! tables to print any message generically. The server does not use them.
 
 use crate::messages::layouts::LAYOUTS;
 
-/// First and last version, both included.
+/// The first and last version, inclusive.
 type Versions = (i16, i16);
 
 #[derive(Debug)]
 pub struct Layout {
     pub name: &'static str,
-    /// The file of the schema that it is in: each coordinator numbers its records for itself.
+    /// The schema file that defines the message. Each coordinator numbers its record types separately.
     pub table: &'static str,
-    /// As in the schema: data, metadata, coordinator-key, coordinator-value.
+    /// The kind in the schema: data, metadata, coordinator-key or coordinator-value.
     pub kind: &'static str,
-    /// What stands in front of a stored record to tell its type; −1 where nothing does.
+    /// The type number that precedes a stored record, or −1 if there is none.
     pub key: i16,
     pub versions: Versions,
     pub flexible_from: i16,
@@ -22,13 +22,13 @@ pub struct Layout {
 
 #[derive(Debug)]
 pub struct Field {
-    /// As Kafka's JSON has it.
+    /// The name in Kafka's JSON output.
     pub name: &'static str,
     pub kind: Kind,
     pub is_array: bool,
     versions: Versions,
     nullable: Versions,
-    /// The field's number in the tag section; where it has one it stands nowhere else.
+    /// The tag of a tagged field. Such a field appears only in the tag section.
     pub tag: Option<u32>,
 }
 
@@ -91,7 +91,7 @@ pub fn all() -> &'static [Layout] {
     LAYOUTS
 }
 
-/// The layout of a stored record, by the number that stands in front of it.
+/// Finds the layout of a stored record by its type number.
 pub fn of_record(table: &str, kind: &str, key: i16) -> Option<&'static Layout> {
     LAYOUTS.iter().find(|layout| layout.key == key && layout.kind == kind && layout.table == table)
 }

@@ -1,4 +1,5 @@
-//! Kafka's bytes: primitive types, messages, request and response headers, record batches, error codes. No I/O.
+//! Kafka's wire format: primitive types, messages, request and response headers, record batches and error codes. This
+//! crate does no I/O.
 
 pub mod api;
 pub mod codec;
@@ -13,7 +14,15 @@ pub mod refusal;
 pub mod time;
 pub mod wire;
 
+#[rustfmt::skip]
+#[path = "generated/enums.rs"]
+pub mod enums;
+
 /// Every message of Kafka 4.3, generated from `schema/` by `cargo xtask codegen`.
+///
+/// Compare versions with the generated constants, not with numbers. `FIELD_SINCE` and `FIELD_UNTIL` are the first and the
+/// last version that carry a field, and `FIELD_NULLABLE_SINCE` is the first in which it may be null.
+/// `schema/facts/versions.txt` names the versions that change behaviour without adding a field.
 #[rustfmt::skip]
 #[allow(unused_variables, unused_mut, unused_imports, clippy::all)]
 #[path = "generated/mod.rs"]

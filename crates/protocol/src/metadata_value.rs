@@ -1,15 +1,17 @@
-//! A metadata record as the value of a log record: frame version, api key and version as unsigned varints, message.
+//! Encodes a metadata record as the value of a log record: the frame version, API key and record version as unsigned
+//! varints, then the message.
 
 use crate::messages::MetadataRecord;
 use crate::wire::{DecodeError, EncodeError, Reader, Writer};
 
-/// Kafka writes 1 and refuses 0, whatever its comments say.
+/// Kafka writes 1 and rejects 0, although its comments say otherwise.
 const FRAME_VERSION: u32 = 1;
 
 impl<'a> MetadataRecord<'a> {
-    /// Unknown frame versions, records and record versions are errors: a node that skips a decision of the cluster
-    /// diverges from it.
-    // DIFFERS: Kafka reads a record of a version that it does not know as if it were the last one that it knows.
+    /// Unknown frame versions, record types and record versions are errors, because a node that skips a record diverges
+    /// from the cluster.
+    // DIFFERS: Kafka reads a metadata record of an unknown version as the latest version that it knows. Zwirn rejects
+    // it.
     pub fn decode(value: &'a [u8]) -> Result<Self, DecodeError> {
         let mut r = Reader::new(value);
         if r.uvarint()? != FRAME_VERSION {

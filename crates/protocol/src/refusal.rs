@@ -1,5 +1,5 @@
-//! Refusing a request as a whole, whatever it asks for. What each answer says then stands in `refusals.txt`, from which
-//! `cargo xtask codegen` writes the code.
+//! Error responses that reject a whole request. `refusals.txt` describes each API's error response, and `cargo xtask
+//! codegen` generates the code from it.
 
 use crate::api::ApiKey;
 use crate::codec::{Decode, Request};
@@ -9,16 +9,16 @@ use crate::messages::{ProduceRequest, refusals};
 use crate::wire::{DecodeError, EncodeError, Reader};
 
 pub trait Refuse: Request {
-    /// The answer with the code at its top, or in each part that was asked for, as Apache Kafka has it.
+    /// Builds the response that Apache Kafka sends, with the error code at the top level or on each requested item.
     ///
-    /// DIFFERS: some answers of Kafka's have its own text of the code there, whatever the reason was. Here they have the
-    /// reason, or nothing, for which clients put their own text.
+    /// DIFFERS: some of Kafka's error responses carry the generic text of the error code, whatever the reason was.
+    /// Zwirn sends the reason or no text, in which case clients show their own.
     fn refusal<'r>(&'r self, version: i16, code: ErrorCode, message: Option<&'r str>) -> Self::Response<'r>;
 }
 
-/// What a client is told, and in which form.
+/// The error to report, and the version and correlation id of the response.
 #[derive(Clone, Copy, Debug)]
-pub struct Told<'m> {
+pub struct RefusalParams<'m> {
     pub version: i16,
     pub correlation_id: i32,
     pub code: ErrorCode,
@@ -27,25 +27,28 @@ pub struct Told<'m> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// A whole frame.
-    Answer(Vec<u8>),
-    /// Whoever sent the request does not want an answer.
-    Silence,
-    /// The version has no room for what the request named.
-    Unsayable(EncodeError),
+    /// A complete response frame.
+    Response(Vec<u8>),
+    /// The client expects no response (Produce with acks=0).
+    NoResponse,
+    /// This version of the response cannot carry the items that the request named.
+    Unencodable(EncodeError),
 }
 
-/// Refuses the request that has this body.
-pub fn refuse(key: ApiKey, body: &[u8], told: Told<'_>) -> Result<Refusal, DecodeError> {
-    if key == ApiKey::Produce && ProduceRequest::decode(&mut Reader::new(body), told.version)?.acks == 0 {
-        return Ok(Refusal::Silence);
+/// Decodes `body` and builds the error response to it.
+pub fn refuse(key: ApiKey, body: &[u8], params: RefusalParams<'_>) -> Result<Refusal, DecodeError> {
+    if key == ApiKey::Produce && ProduceRequest::decode(&mut Reader::new(body), params.version)?.acks == 0 {
+        return Ok(Refusal::NoResponse);
     }
-    refusals::refuse(key, body, told)
+    refusals::refuse(key, body, params)
 }
 
-pub(crate) fn answer<'b, Q: Refuse + Decode<'b>>(body: &'b [u8], told: Told<'_>) -> Result<Refusal, DecodeError> {
-    let request = Q::decode(&mut Reader::new(body), told.version)?;
-    let response = request.refusal(told.version, told.code, told.message);
-    let frame = encode_response(Q::KEY, told.version, told.correlation_id, &response);
-    Ok(frame.map_or_else(Refusal::Unsayable, |(bytes, _)| Refusal::Answer(bytes)))
+pub(crate) fn error_response<'b, Q: Refuse + Decode<'b>>(
+    body: &'b [u8],
+    params: RefusalParams<'_>,
+) -> Result<Refusal, DecodeError> {
+    let request = Q::decode(&mut Reader::new(body), params.version)?;
+    let response = request.refusal(params.version, params.code, params.message);
+    let frame = encode_response(Q::KEY, params.version, params.correlation_id, &response);
+    Ok(frame.map_or_else(Refusal::Unencodable, |(bytes, _)| Refusal::Response(bytes)))
 }

@@ -1,8 +1,8 @@
-//! The primitive types of Kafka's wire format, read from a borrowed frame and written to a growing one.
+//! The primitive types of Kafka's wire format, read from a borrowed frame and written to a growing buffer.
 //!
-//! A [`Reader`] never trusts a length: it is compared with what is left of the frame, and every array is charged
-//! against an allocation budget, before anything is allocated. A [`Writer`] cannot fail midway; the first value
-//! that does not fit its field is remembered and reported by [`Writer::finish`].
+//! A [`Reader`] never trusts a length. Before it allocates, it compares the length with the rest of the frame and
+//! charges every array against an allocation budget. A [`Writer`] cannot fail midway: it records the first value that
+//! does not fit its field, and [`Writer::finish`] reports it.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,8 +10,8 @@ use std::fmt;
 pub type Str<'a> = Cow<'a, str>;
 pub type Bytes<'a> = Cow<'a, [u8]>;
 
-/// Bytes of decoded arrays that one frame may ask for, whatever its size. A frame of 100 MiB of one-byte elements
-/// must not become gigabytes of structs.
+/// The most memory that the decoded arrays of one frame may use. A 100 MiB frame of one-byte elements must not become
+/// gigabytes of structs.
 pub const DECODED_BYTES_MAX: usize = 256 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub enum DecodeError {
         needed: usize,
         left: usize,
     },
-    /// A length that is negative where null is not allowed, or beyond what the frame can hold.
+    /// A length is negative where null is not allowed, or exceeds the rest of the frame.
     BadLength(i64),
     /// The decoded form would exceed [`DECODED_BYTES_MAX`].
     TooLarge,
@@ -32,11 +32,11 @@ pub enum DecodeError {
         tag: u32,
         left: usize,
     },
-    /// A tagged field ends before its value does, or the frame before the field.
+    /// A tagged field ends before its value does, or the frame ends inside the field.
     TagTooShort {
         tag: u32,
     },
-    /// A tag that the schema gives to a later version.
+    /// The schema defines this tag only for a later version.
     TagNotInVersion {
         tag: u32,
         version: i16,
@@ -45,7 +45,7 @@ pub enum DecodeError {
         message: &'static str,
         version: i16,
     },
-    /// Bytes after the end of the message.
+    /// This many bytes follow the end of the message.
     Trailing(usize),
     UnknownApiKey(i16),
     Invalid(&'static str),
@@ -54,7 +54,7 @@ pub enum DecodeError {
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Truncated { needed, left } => write!(f, "needs {needed} bytes where {left} are left"),
+            Self::Truncated { needed, left } => write!(f, "needs {needed} bytes, but only {left} are left"),
             Self::BadLength(n) => write!(f, "length {n} does not fit the frame"),
             Self::TooLarge => write!(f, "decodes to more than {DECODED_BYTES_MAX} bytes"),
             Self::BadVarint => write!(f, "varint is longer than its type"),
@@ -74,14 +74,14 @@ impl std::error::Error for DecodeError {}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EncodeError {
-    /// Longer than the length field of this version can say.
+    /// The value is too long for the length field of this version.
     TooLong {
         what: &'static str,
         len: usize,
     },
-    /// Null where this version has no null.
+    /// The field is null, but is not nullable in this version.
     UnexpectedNull(&'static str),
-    /// A field is set that this version of the message cannot carry, and that must not be dropped in silence.
+    /// A field is set that this version cannot carry and that the schema does not mark as ignorable.
     FieldNotInVersion {
         field: &'static str,
         version: i16,
@@ -105,7 +105,7 @@ impl fmt::Display for EncodeError {
 
 impl std::error::Error for EncodeError {}
 
-/// 16 bytes; shown as Kafka shows them, URL-safe base64 without padding (22 characters).
+/// A 16-byte id. It is printed as in Kafka: 22 characters of URL-safe base64 without padding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Uuid(pub [u8; 16]);
 
@@ -131,12 +131,12 @@ impl Uuid {
         *self == Self::ZERO
     }
 
-    /// The first hundred ids mean something by themselves (lost, unassigned, …) and are never given to a directory.
+    /// The first hundred ids have special meanings (lost, unassigned, …) and are never assigned to a directory.
     pub fn is_reserved(&self) -> bool {
         self.0[..15] == [0; 15] && self.0[15] < 100
     }
 
-    /// Accepts what `Uuid.fromString` of Kafka accepts: at most 24 characters that decode to 16 bytes.
+    /// Accepts the same text as Kafka's `Uuid.fromString`: at most 24 characters that decode to 16 bytes.
     pub fn parse(text: &str) -> Option<Uuid> {
         let text = text.strip_suffix("==").unwrap_or(text);
         if text.len() != 22 {
@@ -180,11 +180,11 @@ impl fmt::Debug for Uuid {
     }
 }
 
-/// A `records` field: opaque batches, either here or somewhere the sender will splice in from (a segment file).
+/// A `records` field. The opaque batches are either inline or spliced in from a segment file when the frame is sent.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Records<'a> {
     Inline(Bytes<'a>),
-    /// `len` bytes that are not in the frame's buffer; `id` is the sender's own key for where they are.
+    /// `len` bytes outside the frame's buffer. The sender uses `id` to locate them.
     External {
         len: u32,
         id: u64,
@@ -205,7 +205,7 @@ impl<'a> Records<'a> {
         self.len() == 0
     }
 
-    /// The bytes; empty for external records, which a decoder never makes.
+    /// Returns no bytes for external records. A decoder never produces those.
     pub fn bytes(&self) -> &[u8] {
         match self {
             Records::Inline(bytes) => bytes,
@@ -220,20 +220,20 @@ impl Default for Records<'_> {
     }
 }
 
-/// Tagged fields that this version of the schema does not know, kept so that they go out as they came in.
+/// Tagged fields that the schema does not define. They are kept so that re-encoding preserves them.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[allow(clippy::box_collection, reason = "one word in every generated struct, where there are hardly ever any")]
+#[allow(clippy::box_collection, reason = "it keeps this rarely used field to one word in every struct")]
 pub struct UnknownTags(Option<Box<Vec<(u32, Vec<u8>)>>>);
 
 impl UnknownTags {
-    /// A field of our own in a message of Kafka's, which others take for one of a version to come.
+    /// Creates a Zwirn-specific tagged field. Other implementations ignore it as a field of a future version.
     pub fn one(tag: u32, bytes: &[u8]) -> Self {
         let mut tags = Self::default();
         tags.push(tag, bytes);
         tags
     }
 
-    /// In the order of their numbers, none of which the struct knows: [`Writer::tag_count`] relies on both.
+    /// Tags must be pushed in increasing order and must be unknown to the struct. [`Writer::tag_count`] relies on both.
     pub(crate) fn push(&mut self, tag: u32, bytes: &[u8]) {
         self.0.get_or_insert_default().push((tag, bytes.to_vec()));
     }
@@ -253,7 +253,7 @@ impl UnknownTags {
 
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
-    /// What has not been read yet, the end of `len` bytes.
+    /// The unread end of the input, which is `len` bytes long in total.
     rest: &'a [u8],
     len: usize,
     budget: usize,
@@ -272,7 +272,7 @@ impl<'a> Reader<'a> {
         self.len - self.rest.len()
     }
 
-    /// Everything that has not been read yet, without reading it.
+    /// Returns the unread bytes without consuming them.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -295,7 +295,7 @@ impl<'a> Reader<'a> {
         Some(*bytes)
     }
 
-    /// Reads a byte if it is zero.
+    /// Consumes the next byte if it is zero.
     #[inline]
     pub(crate) fn skip_zero(&mut self) -> bool {
         match self.rest {
@@ -316,8 +316,8 @@ impl<'a> Reader<'a> {
         self.chunk().ok_or(DecodeError::Truncated { needed: N, left: self.rest.len() })
     }
 
-    // DIFFERS: Kafka does not look at what stands behind the end of a message; here bytes that mean nothing are refused,
-    // since whoever sends them means something else than what we have read.
+    // DIFFERS: Kafka ignores bytes after the end of a message. Zwirn rejects them, because they show that the sender
+    // encoded something other than what was decoded.
     pub fn finish(self) -> Result<(), DecodeError> {
         match self.left() {
             0 => Ok(()),
@@ -357,7 +357,8 @@ impl<'a> Reader<'a> {
         let mut value: u32 = 0;
         for shift in (0..35).step_by(7) {
             let byte = self.array_of::<1>()?[0];
-            // DIFFERS: Kafka drops bits of the last byte that do not fit; no encoder sets them.
+            // DIFFERS: Kafka drops the excess bits in the last byte of a varint. Zwirn rejects them; no encoder sets
+            // them.
             if shift == 28 && byte > 0x0f {
                 return Err(DecodeError::BadVarint);
             }
@@ -391,7 +392,7 @@ impl<'a> Reader<'a> {
         Err(DecodeError::BadVarint)
     }
 
-    /// One more than the length, which Kafka takes for a signed number too.
+    /// A compact length is stored as the length plus one. Kafka interprets it as a signed number.
     fn compact_len(&mut self) -> Result<i32, DecodeError> {
         Ok((self.uvarint()? as i32).wrapping_sub(1))
     }
@@ -406,7 +407,7 @@ impl<'a> Reader<'a> {
         self.checked_len(len)
     }
 
-    /// Any negative length is null, as for Kafka, although every encoder writes −1.
+    /// Any negative length means null, as in Kafka, although every encoder writes −1.
     fn checked_len(&self, len: i32) -> Result<Option<usize>, DecodeError> {
         match usize::try_from(len) {
             Err(_) => Ok(None),
@@ -415,7 +416,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Bytes that are not UTF-8 become U+FFFD: a client may call itself what it likes.
+    /// Invalid UTF-8 becomes U+FFFD instead of an error, because a client id may contain any bytes.
     pub fn nullable_string(&mut self, flexible: bool) -> Result<Option<Str<'a>>, DecodeError> {
         let Some(len) = self.string_len(flexible)? else { return Ok(None) };
         if len > i16::MAX as usize {
@@ -448,8 +449,8 @@ impl<'a> Reader<'a> {
         Ok(self.nullable_bytes(flexible)?.map(Records::Inline))
     }
 
-    /// How many elements an array has that take at least `min_size` bytes each on the wire, and `size` in memory, which is
-    /// charged.
+    /// Reads the length of an array whose elements take at least `min_size` bytes on the wire, and charges `size` bytes
+    /// per element to the allocation budget.
     pub(crate) fn array_len(
         &mut self,
         flexible: bool,
@@ -487,8 +488,8 @@ impl<'a> Reader<'a> {
         self.nullable_array(flexible, min_size, element)?.ok_or(DecodeError::BadLength(-1))
     }
 
-    /// The tagged fields of a flexible struct. `known` is handed each field as its own reader and answers whether it
-    /// read it; what nobody knows is kept in `unknown`.
+    /// Reads the tagged fields of a flexible struct. `known` receives a reader for each field and returns whether it
+    /// decoded the field. All other fields are stored in `unknown`.
     pub fn tags(
         &mut self,
         unknown: &mut UnknownTags,
@@ -504,19 +505,19 @@ impl<'a> Reader<'a> {
         let mut previous = None;
         for _ in 0..count {
             let tag = self.uvarint()?;
-            // What Kafka would decode and then refuse to encode.
+            // Kafka would decode such a tag but refuse to encode it.
             if tag >= i32::MAX as u32 {
                 return Err(DecodeError::BadVarint);
             }
-            // DIFFERS: Kafka's decoder takes tags in any order and twice; its encoder, as everybody's, writes them in
-            // increasing order, and two fields of one number have no meaning.
+            // DIFFERS: Kafka's decoder accepts tagged fields in any order and with duplicates. Zwirn rejects both:
+            // every encoder writes tags in increasing order, and a duplicate tag is ambiguous.
             if previous.is_some_and(|p| tag <= p) {
                 return Err(DecodeError::TagOrder(tag));
             }
             previous = Some(tag);
             let len = self.uvarint()? as usize;
-            // DIFFERS: Kafka does not compare the length of a tagged field that it knows with what it reads of it, and goes
-            // on wherever that leads.
+            // DIFFERS: Kafka does not check that a known tagged field is as long as its declared length, and continues
+            // at the wrong position. Zwirn rejects the message.
             let bytes = self.take(len).map_err(|_| DecodeError::TagTooShort { tag })?;
             let mut field = Reader { rest: bytes, len: bytes.len(), budget: self.budget };
             let is_known = known(tag, &mut field).map_err(|error| match error {
@@ -537,8 +538,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// U+FFFD for each longest piece of bytes that could have begun a character. Java counts a surrogate, which UTF-8 has no
-/// place for, as one piece of three bytes; Rust would make three of it, and lengths would differ from Kafka's.
+/// Replaces each maximal invalid sequence with U+FFFD. Java treats an encoded surrogate as one invalid sequence of
+/// three bytes, while Rust treats it as three sequences. String lengths would then differ from Kafka's.
 fn utf8_as_in_java(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len());
     let mut rest = bytes;
@@ -561,10 +562,10 @@ fn utf8_as_in_java(bytes: &[u8]) -> String {
     }
 }
 
-/// Where in a frame bytes go that the frame's buffer does not hold.
+/// The position in a frame at which the sender inserts external bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Splice {
-    /// Offset in the buffer before which the bytes belong.
+    /// The bytes are inserted before this offset in the buffer.
     pub at: usize,
     pub len: u32,
     pub id: u64,
@@ -582,7 +583,7 @@ impl Writer {
         Self::default()
     }
 
-    /// Writes behind what `buf` holds already, in its capacity.
+    /// Appends to the contents of `buf` and reuses its capacity.
     pub fn reuse(buf: Vec<u8>) -> Self {
         Self { buf, splices: Vec::new(), error: None }
     }
@@ -603,10 +604,10 @@ impl Writer {
         }
     }
 
-    /// For messages that cannot hold external records.
+    /// Finishes a message that has no external records.
     pub fn finish_inline(self) -> Result<Vec<u8>, EncodeError> {
         let (buf, splices) = self.finish()?;
-        assert!(splices.is_empty(), "external records in a message that must be whole");
+        assert!(splices.is_empty(), "this message must not have external records");
         Ok(buf)
     }
 
@@ -614,7 +615,7 @@ impl Writer {
         self.error.get_or_insert(error);
     }
 
-    /// Overwrites four bytes written before, for a length that is known late.
+    /// Overwrites four bytes that were written earlier, for a length that is only known afterwards.
     pub fn patch_i32(&mut self, at: usize, value: i32) {
         if let Some(slot) = self.buf.get_mut(at..at + 4) {
             slot.copy_from_slice(&value.to_be_bytes());
@@ -697,7 +698,7 @@ impl Writer {
         self.nullable_string(flexible, Some(v));
     }
 
-    /// The length of bytes or of an array: `None` is null.
+    /// Writes the length of a byte string or an array. `None` means null.
     pub fn length(&mut self, flexible: bool, len: Option<usize>) {
         match len {
             None if flexible => self.uvarint(0),
@@ -721,7 +722,7 @@ impl Writer {
         self.length(flexible, v.map(Records::len));
         match v {
             Some(Records::Inline(bytes)) => {
-                // Without room for the fields that follow, the first of them would copy the records once more.
+                // Without spare capacity, the next field would reallocate the buffer and copy the records again.
                 const FOLLOWING_BYTES: usize = 256;
                 self.buf.reserve(bytes.len() + FOLLOWING_BYTES.min(bytes.len()));
                 self.raw(bytes);
@@ -733,25 +734,25 @@ impl Writer {
         }
     }
 
-    /// A version without tag sections cannot carry what was kept from one that has them.
+    /// Fails if there are unknown tagged fields, because this version has no tag section.
     pub fn no_tags(&mut self, unknown: &UnknownTags, version: i16) {
         if !unknown.is_empty() {
             self.fail(EncodeError::FieldNotInVersion { field: "unknown tagged fields", version });
         }
     }
 
-    /// How many tagged fields follow: the known ones and those kept from a newer peer.
+    /// Writes the number of tagged fields, known and unknown.
     pub fn tag_count(&mut self, known: u32, unknown: &UnknownTags) {
         self.uvarint(known + unknown.len() as u32);
     }
 
-    /// The whole tag section of a struct that knows no tags of its own.
+    /// Writes the tag section of a struct that defines no tagged fields.
     pub fn unknown_tags(&mut self, known: u32, unknown: &UnknownTags) {
         self.tag_count(known, unknown);
         self.raw_tags(unknown, 0, u32::MAX);
     }
 
-    /// Kept tagged fields with numbers from `from` up to, not including, `end`.
+    /// Writes the unknown tagged fields whose tags lie in `from..end`.
     pub fn raw_tags(&mut self, unknown: &UnknownTags, from: u32, end: u32) {
         for (tag, bytes) in unknown.iter().filter(|(tag, _)| (from..end).contains(tag)) {
             self.uvarint(tag);
@@ -760,13 +761,13 @@ impl Writer {
         }
     }
 
-    /// One tagged field: its number, its length, and what `body` writes.
+    /// Writes one tagged field: the tag, the length and the output of `body`.
     pub fn tag(&mut self, tag: u32, body: impl FnOnce(&mut Writer)) {
         self.uvarint(tag);
         let (start, splices) = (self.buf.len(), self.splices.len());
         body(self);
         assert!(self.splices.len() == splices, "no tagged field holds records");
-        // The length stands before the body but is known after it: appended, then turned to the front.
+        // The length precedes the body but is known only afterwards, so it is appended and then rotated to the front.
         let len = self.buf.len() - start;
         self.uvarint(len as u32);
         self.buf[start..].rotate_left(len);

@@ -1,4 +1,4 @@
-//! Building frames: headers, splices, and what a version cannot carry.
+//! Tests of frame encoding: headers, splices, and fields that a version cannot carry.
 
 use protocol::api::ApiKey;
 use protocol::codec::{Request, decode_all, encode_all};
@@ -9,7 +9,7 @@ use protocol::messages::*;
 use protocol::wire::{DECODED_BYTES_MAX, DecodeError, EncodeError, Reader, Records, Splice, Uuid, Writer};
 
 #[test]
-fn a_request_comes_back_with_its_header() {
+fn a_request_round_trips_with_its_header() {
     let request = MetadataRequest { topics: None, allow_auto_topic_creation: false, ..Default::default() };
     for version in ApiKey::Metadata.versions().skip(4) {
         let frame = encode_request(MetadataRequest::KEY, version, 77, Some("me"), &request).expect("a frame");
@@ -24,7 +24,7 @@ fn a_request_comes_back_with_its_header() {
 }
 
 #[test]
-fn a_frame_counts_the_bytes_it_leaves_out() {
+fn the_frame_length_includes_spliced_records() {
     let partition = |records| PartitionData { high_watermark: 9, records: Some(records), ..Default::default() };
     let partitions = vec![
         partition(Records::External { len: 1000, id: 5 }),
@@ -53,9 +53,9 @@ fn a_frame_counts_the_bytes_it_leaves_out() {
     }
 }
 
-/// KIP-511: the error must be found by a client whose version the server does not know.
+/// KIP-511: a client must be able to read the error when the server does not support its version.
 #[test]
-fn an_answer_to_api_versions_always_has_the_old_header() {
+fn an_api_versions_response_always_has_header_version_0() {
     let row = ApiVersion { api_key: 18, min_version: 0, max_version: 4, ..Default::default() };
     let response = ApiVersionsResponse { error_code: 35, api_keys: vec![row], ..Default::default() };
     let (frame, _) = encode_response(ApiKey::ApiVersions, 0, 4242, &response).expect("a frame");
@@ -89,7 +89,7 @@ fn what_a_version_cannot_carry_is_refused_unless_ignorable() {
     assert_eq!(decode_all::<FetchRequest<'_>>(&[], 3), Err(DecodeError::UnsupportedVersion { message, version: 3 }));
 }
 
-/// What follows the tag section's count: tag, length, bytes.
+/// `tags` is what follows the count of the tag section: tag, length and bytes.
 fn producer_state(tags: &[u8]) -> Vec<u8> {
     let mut bytes = encode_all(&TransactionLogValue::default(), 1).expect("bytes");
     assert_eq!(bytes.pop(), Some(0), "no tagged field is set");
@@ -112,7 +112,7 @@ fn tagged_fields_keep_their_order_and_unknown_ones_their_bytes() {
     assert_eq!(refused(&[2, 50, 0, 4, 0]), DecodeError::TagOrder(4));
     assert_eq!(refused(&[1, 3, 3, 0, 9, 9]), DecodeError::TagLength { tag: 3, left: 1 });
     assert_eq!(refused(&[1, 3, 1, 0]), DecodeError::TagTooShort { tag: 3 });
-    // A tag of a later version is no unknown tag.
+    // A tag that a later version defines is an error, not an unknown tag.
     let mut bytes = encode_all(&FetchRequest::default(), 12).expect("bytes");
     bytes.pop();
     bytes.extend([1, 1, 1, 0]);
@@ -139,7 +139,7 @@ fn strings_have_javas_limits() {
 }
 
 #[test]
-fn variable_length_integers_reach_their_ends() {
+fn varints_round_trip_at_their_limits() {
     for value in [0, 1, -1, 63, -64, 64, i64::from(i32::MAX), i64::from(i32::MIN), i64::MAX, i64::MIN] {
         let mut writer = Writer::new();
         writer.varlong(value);
@@ -158,7 +158,7 @@ fn variable_length_integers_reach_their_ends() {
 }
 
 #[test]
-fn decoded_arrays_have_a_bound_whatever_the_frame() {
+fn decoded_arrays_are_bounded_for_any_frame_size() {
     let count = 300_000u32;
     let mut bytes = count.to_be_bytes().to_vec();
     bytes.resize(4 + count as usize, 0);

@@ -1,4 +1,4 @@
-//! Bytes recorded from Apache Kafka 4.3.1: every one decodes to the recorded values and encodes to the same bytes.
+//! Every message recorded from Apache Kafka 4.3.1 decodes to the recorded values and encodes to the same bytes.
 
 mod support;
 
@@ -24,7 +24,7 @@ fn recorded_json(name: &str) -> Value {
 }
 
 #[test]
-fn bodies_come_back_and_hold_the_recorded_values() {
+fn bodies_round_trip_and_have_the_recorded_values() {
     let (mut wrong, mut seen) = (Vec::new(), 0);
     for body in bodies() {
         seen += 1;
@@ -42,7 +42,7 @@ fn bodies_come_back_and_hold_the_recorded_values() {
     report(wrong, seen);
 }
 
-/// The tables of `layout` and the walk over them, against what Kafka's own converters wrote.
+/// Compares the JSON printed from the `layout` tables with the output of Kafka's converters.
 #[test]
 fn stored_messages_as_json() {
     let (mut wrong, mut seen) = (Vec::new(), 0);
@@ -59,7 +59,7 @@ fn stored_messages_as_json() {
     report(wrong, seen);
 }
 
-/// What a program leaves alone has the value that Kafka's classes give it.
+/// A field that is not set has the same default as in Kafka's classes.
 #[test]
 fn defaults_are_kafkas() {
     let (mut wrong, mut seen) = (Vec::new(), BTreeSet::new());
@@ -73,7 +73,7 @@ fn defaults_are_kafkas() {
     }
     for entry in registry::all() {
         for version in entry.versions.clone() {
-            // Kafka 4.3 writes this one, an entry of a transaction index, by hand.
+            // Kafka 4.3 encodes this message, a transaction index entry, without generated code.
             if entry.name != "AbortedTxn" && !seen.contains(&(entry.name, version)) {
                 wrong.push(format!("{} v{version} has no recorded default", entry.name));
             }
@@ -83,7 +83,7 @@ fn defaults_are_kafkas() {
 }
 
 #[test]
-fn frames_come_back_and_hold_the_recorded_values() {
+fn frames_round_trip_and_have_the_recorded_values() {
     let (mut wrong, mut seen) = (Vec::new(), 0);
     for frame in frames() {
         seen += 1;
@@ -123,7 +123,7 @@ fn frames_come_back_and_hold_the_recorded_values() {
     report(wrong, seen);
 }
 
-/// The first entry of a transaction index that Kafka wrote: its version stands in front.
+/// The input is the first entry of a transaction index that Kafka wrote. It begins with its version.
 #[test]
 fn aborted_transactions_are_as_in_an_index() {
     let entry = *b"\x00\x00\x00\x00\x00\x00\x00\x00\x07\xd1\x00\x00\x00\x00\x00\x00\x00\x03\x00\x00\x00\x00\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\x08";
@@ -161,7 +161,7 @@ fn apis_have_kafkas_versions_headers_and_listeners() {
     assert!(left.is_empty(), "Kafka has no {left:?}");
 }
 
-/// What real listeners advertise is what [`ApiKey`] says, apart from what `advertised_min` and telemetry change.
+/// Kafka's listeners advertise the versions in [`ApiKey`], except for `advertised_min` and the telemetry APIs.
 #[test]
 fn listeners_advertise_the_stable_versions() {
     let recorded = recorded_json("api-versions.json");

@@ -1,5 +1,5 @@
-//! Bytes that no honest peer sends: decoding them never panics, never takes much more memory than they are long, and
-//! what does decode encodes again.
+//! Malformed input: decoding never panics and uses memory in proportion to the input, and every decoded message encodes
+//! again.
 
 #![allow(unsafe_code)] // an allocator that counts
 
@@ -15,7 +15,7 @@ use protocol::wire::{EncodeError, Reader};
 use registry::{Entry, ReencodeError};
 use support::{bodies, frames};
 
-/// Live bytes of one thread, and the most they were.
+/// Counts each thread's live bytes and their peak.
 struct Counting;
 
 thread_local! {
@@ -48,8 +48,8 @@ fn peak_of<T>(work: impl FnOnce() -> T) -> (T, usize) {
     (result, PEAK.get() - before)
 }
 
-/// Decoded and encoded again, a frame may take this many times its own length: a struct of some 200 bytes can be one
-/// byte long on the wire.
+/// Decoding and re-encoding may use this multiple of the frame's length, because a struct of about 200 bytes can take
+/// one byte on the wire.
 const MEMORY_PER_BYTE: usize = 256;
 const MEMORY_ANYWAY: usize = 4096;
 
@@ -62,7 +62,7 @@ struct Sample {
 fn samples() -> Vec<Sample> {
     let from_bodies =
         bodies().into_iter().map(|body| Sample { entry: body.entry, version: body.version, bytes: body.bytes });
-    // With their headers still in front, frames are bodies whose first fields are wrong.
+    // A frame with its header serves as a body whose first fields are wrong.
     let from_frames =
         frames().into_iter().map(|frame| Sample { entry: frame.entry, version: frame.version, bytes: frame.bytes });
     from_bodies.chain(from_frames).collect()
@@ -131,7 +131,7 @@ fn mutate(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
 }
 
 #[test]
-fn mutated_messages_are_refused_or_come_back() {
+fn mutated_messages_are_rejected_or_round_trip() {
     let samples = samples();
     let mut rng = Rng::with_seed(4);
     for _ in 0..120_000 {
@@ -147,7 +147,7 @@ fn mutated_messages_are_refused_or_come_back() {
     }
 }
 
-/// A message that ends early is never taken for a shorter one.
+/// A truncated message never decodes as a shorter one.
 #[test]
 fn every_prefix_is_refused() {
     let mut rng = Rng::with_seed(5);
@@ -172,7 +172,7 @@ fn arrays_cost_no_more_than_their_bytes() {
 }
 
 #[test]
-fn headers_and_metadata_records_are_parsed_with_care() {
+fn mutated_headers_and_metadata_records_do_not_panic() {
     let samples = samples();
     let mut rng = Rng::with_seed(6);
     for _ in 0..60_000 {

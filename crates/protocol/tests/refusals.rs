@@ -1,4 +1,4 @@
-//! Requests that are refused as a whole. What Apache Kafka answers there is compared by `cargo xtask oracle`.
+//! Tests of error responses to whole requests. `cargo xtask oracle` compares them with Apache Kafka's.
 
 mod support;
 
@@ -8,7 +8,7 @@ use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
 use protocol::messages::write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
 use protocol::messages::{ProduceRequest, WriteTxnMarkersRequest};
-use protocol::refusal::{Refusal, Refuse, Told, refuse};
+use protocol::refusal::{Refusal, RefusalParams, Refuse, refuse};
 use support::bodies;
 
 const CODE: ErrorCode = ErrorCode::ClusterAuthorizationFailed;
@@ -20,10 +20,10 @@ fn every_recorded_request_can_be_refused() {
         let name = format!("{} v{} {}", body.entry.name, body.version, body.variant);
         let api = body.entry.name.strip_suffix("Request").expect("a request's name");
         let key = *ApiKey::ALL.iter().find(|key| key.name() == api).expect("a request of an API");
-        let told = Told { version: body.version, correlation_id: 7, code: CODE, message: Some("why") };
-        let frame = match refuse(key, &body.bytes, told).unwrap_or_else(|e| panic!("{name}: {e}")) {
-            Refusal::Answer(frame) => frame,
-            Refusal::Silence if key == ApiKey::Produce => continue,
+        let params = RefusalParams { version: body.version, correlation_id: 7, code: CODE, message: Some("why") };
+        let frame = match refuse(key, &body.bytes, params).unwrap_or_else(|e| panic!("{name}: {e}")) {
+            Refusal::Response(frame) => frame,
+            Refusal::NoResponse if key == ApiKey::Produce => continue,
             other => panic!("{name}: {other:?}"),
         };
         let response = registry::find(&format!("{api}Response")).expect("every request has a response");
@@ -31,13 +31,13 @@ fn every_recorded_request_can_be_refused() {
         let shown = response.debug(&frame[body_at..], body.version).unwrap_or_else(|e| panic!("{name}: {e}"));
         *told_in.entry((api, body.version)).or_default() |= shown.contains("error_code: 31");
     }
-    // Before version 3 its answer has no room for an error.
+    // Before version 3 this response has no error field.
     let never: Vec<_> = told_in.into_iter().filter(|(_, is_told)| !is_told).map(|(at, _)| at).collect();
     assert_eq!(never, [("DescribeLogDirs", 1), ("DescribeLogDirs", 2)]);
 }
 
 #[test]
-fn each_part_that_was_named_has_the_code() {
+fn each_requested_item_has_the_error_code() {
     let marker = |producer_id, topics: &[(&'static str, &[i32])]| WritableTxnMarker {
         producer_id,
         topics: topics
@@ -65,9 +65,9 @@ fn each_part_that_was_named_has_the_code() {
 }
 
 #[test]
-fn a_producer_that_wants_no_answer_gets_none() {
+fn a_produce_request_with_acks_0_gets_no_response() {
     let request = ProduceRequest { acks: 0, ..Default::default() };
     let body = protocol::codec::encode_all(&request, 9).expect("encodes");
-    let told = Told { version: 9, correlation_id: 7, code: CODE, message: None };
-    assert_eq!(refuse(ApiKey::Produce, &body, told), Ok(Refusal::Silence));
+    let params = RefusalParams { version: 9, correlation_id: 7, code: CODE, message: None };
+    assert_eq!(refuse(ApiKey::Produce, &body, params), Ok(Refusal::NoResponse));
 }

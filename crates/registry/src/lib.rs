@@ -1,4 +1,5 @@
-//! Every message by name, for tests and fuzzing. It is a crate of its own since code for each message takes long to build.
+//! Looks up every message by name, for tests and fuzzing. This is a separate crate because instantiating code for every
+//! message is slow to compile.
 
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
@@ -7,11 +8,11 @@ use protocol::codec::{Decode, Message, decode_all, encode_all};
 use protocol::messages::*;
 use protocol::wire::{DecodeError, EncodeError};
 
-/// What can be done with a message whose type is not known where the code is written.
+/// The operations on a message whose type is only known at run time.
 #[derive(Debug)]
 pub struct Entry {
     pub name: &'static str,
-    /// As in the schema: request, response, header, data, metadata, coordinator-key, coordinator-value.
+    /// The kind in the schema: request, response, header, data, metadata, coordinator-key or coordinator-value.
     pub kind: &'static str,
     pub versions: RangeInclusive<i16>,
     transcode: fn(&[u8], i16, i16) -> Result<Vec<u8>, ReencodeError>,
@@ -31,18 +32,18 @@ impl Entry {
         (self.transcode)(bytes, version, version)
     }
 
-    /// Decodes a whole message of one version and encodes it in another: what that one cannot carry is dropped where
-    /// the schema allows it, and is an error elsewhere.
+    /// Decodes a message in one version and encodes it in another. A field that the target version lacks is dropped if
+    /// it is ignorable and is an error otherwise.
     pub fn transcode(&self, bytes: &[u8], from: i16, to: i16) -> Result<Vec<u8>, ReencodeError> {
         (self.transcode)(bytes, from, to)
     }
 
-    /// The decoded message as `Debug` shows it.
+    /// Returns the `Debug` output of the decoded message.
     pub fn debug(&self, bytes: &[u8], version: i16) -> Result<String, DecodeError> {
         (self.debug)(bytes, version)
     }
 
-    /// The message with nothing set.
+    /// Encodes the message with all fields at their defaults.
     pub fn default_bytes(&self, version: i16) -> Result<Vec<u8>, EncodeError> {
         (self.default_bytes)(version)
     }

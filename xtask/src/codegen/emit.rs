@@ -1,12 +1,8 @@
-//! Writes the Rust of one message: its structs, their defaults, decoding and encoding.
+//! Generates the code of one message: its structs, their defaults, and their decoders and encoders.
 
 use std::fmt::Write as _;
 
 use acceptance::schema::{Field, Message, Versions};
-
-macro_rules! line {
-    ($out:expr, $($arg:tt)*) => { writeln!($out, $($arg)*).expect("writing to a string") };
-}
 
 /// `TopicId` → `topic_id`, `KRaftVersion` → `kraft_version`.
 pub fn snake(name: &str) -> String {
@@ -166,7 +162,7 @@ impl<'m> Emitter<'m> {
         line!(self.out, "}}");
     }
 
-    /// The condition under which `versions` holds, `None` if it always does.
+    /// Returns an expression that tests for `versions`, or `None` if they include every supported version.
     fn condition(&self, versions: Versions) -> Option<String> {
         let valid = self.message.versions;
         let v = versions.and(valid);
@@ -192,7 +188,7 @@ impl<'m> Emitter<'m> {
         }
     }
 
-    /// The fewest bytes that the struct takes in any version.
+    /// The smallest encoded size of the struct in any version.
     fn min_size(&self, name: &str) -> usize {
         let valid = self.message.versions;
         (valid.lo..=valid.hi).map(|v| self.min_size_at(name, v)).min().unwrap_or(0)
@@ -271,7 +267,7 @@ impl<'m> Emitter<'m> {
         }
     }
 
-    /// An expression of the field's type, reading from `r`.
+    /// An expression that reads the field from `r`.
     fn read(&self, f: &Field, in_tag: bool) -> String {
         let flex = if f.never_flexible { "false" } else { "flex" };
         let plain = if f.is_array {
@@ -361,7 +357,7 @@ impl<'m> Emitter<'m> {
         format!("match &self.{name} {{ Some(x) => {{ {some} }} None => {{ {none} }} }}")
     }
 
-    /// An expression that is true where the field differs from its default.
+    /// An expression that is true if the field differs from its default.
     fn is_set(&self, f: &Field) -> String {
         let name = snake(&f.name);
         match self.default_value(f).as_str() {
@@ -490,7 +486,7 @@ impl<'m> Emitter<'m> {
             None => line!(write, "        }}"),
             Some(_) => line!(write, "        }} else {{ w.no_tags(&self.unknown_tags, v); }}"),
         }
-        // Tagged fields that this version has no tag section for must not be lost in silence.
+        // A tagged field that is not ignorable must not be dropped silently in a version without a tag section.
         for f in tags.iter().filter(|f| !f.ignorable) {
             let (_, versions) = f.tag.expect("a tagged field");
             let carried = versions.and(self.message.flexible);

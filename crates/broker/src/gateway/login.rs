@@ -11,7 +11,7 @@ use protocol::api::ApiKey;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
 use protocol::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
-use protocol::refusal::{self, Told};
+use protocol::refusal::{self, RefusalParams};
 use security::Principal;
 use security::sasl::{Mechanism, Refusal, Server, Step, Users};
 use security::scram;
@@ -115,8 +115,8 @@ impl Gateway {
             return false;
         }
         let Head { key, version, correlation_id, .. } = *head;
-        let told = Told { version, correlation_id, code: ErrorCode::IllegalSaslState, message: None };
-        let Ok(refusal::Refusal::Answer(bytes)) = refusal::refuse(key, body, told) else { return false };
+        let params = RefusalParams { version, correlation_id, code: ErrorCode::IllegalSaslState, message: None };
+        let Ok(refusal::Refusal::Response(bytes)) = refusal::refuse(key, body, params) else { return false };
         let Some(slot) = self.connections.take_slot(conn, key, None, world.now) else { return false };
         let answer = Some((slot, Frame { bytes, ..Frame::default() }));
         let reason = format!("{} came before the log-in had ended", key.name());

@@ -10,7 +10,7 @@ use protocol::messages::produce_response::{
 };
 use protocol::messages::{ProduceRequest, ProduceResponse};
 use protocol::records::{
-    Batch, BatchHeader, Inspected, ValidationError, check_size, recompress, set_create_time, validate,
+    Batch, BatchHeader, BatchSummary, ValidationError, check_size, recompress, set_create_time, validate,
 };
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Uuid};
@@ -46,7 +46,7 @@ struct Piece {
     partition: i32,
     start: usize,
     len: usize,
-    inspected: Option<Inspected>,
+    inspected: Option<BatchSummary>,
 }
 
 /// What has to be asked before a transactional request is carried out.
@@ -101,13 +101,13 @@ impl Refused {
                 | ErrorCode::TopicAuthorizationFailed
                 | ErrorCode::InvalidTopicException
         );
-        is_told && self.error.as_ref().is_none_or(|error| !error.is_shape)
+        is_told && self.error.as_ref().is_none_or(|error| !error.is_request_level)
     }
 }
 
 impl Refused {
     fn before_log(code: ErrorCode) -> Self {
-        let error = ValidationError { code, message: None, faults: Vec::new(), is_shape: true };
+        let error = ValidationError { code, message: None, faults: Vec::new(), is_request_level: true };
         Refused { code, error: Some(error) }
     }
 }
@@ -366,7 +366,7 @@ impl Node {
     fn append_produced(
         &mut self,
         key: PartitionKey,
-        (bytes, inspected): (&mut [u8], Option<Inspected>),
+        (bytes, inspected): (&mut [u8], Option<BatchSummary>),
         (version, acks): (i16, i16),
         verified: &Verified,
         now: Now,

@@ -55,3 +55,8 @@ impl<'a> Decode<'a> for AddOffsetsToTxnRequest<'a> {
         Self { transactional_id, producer_id, producer_epoch, group_id, unknown_tags }
     }
 }
+
+impl AddOffsetsToTxnRequest<'_> {
+    /// The client understands PRODUCER_FENCED (KIP-588).
+    pub const PRODUCER_FENCED_SINCE: i16 = 2;
+}

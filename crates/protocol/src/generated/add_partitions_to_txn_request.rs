@@ -143,3 +143,21 @@ impl<'a> AddPartitionsToTxnTopic<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl AddPartitionsToTxnRequest<'_> {
+    pub const TRANSACTIONS_SINCE: i16 = 4;
+    pub const V3_AND_BELOW_TRANSACTIONAL_ID_UNTIL: i16 = 3;
+    pub const V3_AND_BELOW_PRODUCER_ID_UNTIL: i16 = 3;
+    pub const V3_AND_BELOW_PRODUCER_EPOCH_UNTIL: i16 = 3;
+    pub const V3_AND_BELOW_TOPICS_UNTIL: i16 = 3;
+    /// The client understands PRODUCER_FENCED (KIP-588).
+    pub const PRODUCER_FENCED_SINCE: i16 = 2;
+}
+
+impl AddPartitionsToTxnTransaction<'_> {
+    pub const TRANSACTIONAL_ID_SINCE: i16 = 4;
+    pub const PRODUCER_ID_SINCE: i16 = 4;
+    pub const PRODUCER_EPOCH_SINCE: i16 = 4;
+    pub const VERIFY_ONLY_SINCE: i16 = 4;
+    pub const TOPICS_SINCE: i16 = 4;
+}

@@ -163,3 +163,14 @@ impl AddPartitionsToTxnPartitionResult {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl AddPartitionsToTxnResponse<'_> {
+    pub const ERROR_CODE_SINCE: i16 = 4;
+    pub const RESULTS_BY_TRANSACTION_SINCE: i16 = 4;
+    pub const RESULTS_BY_TOPIC_V3_AND_BELOW_UNTIL: i16 = 3;
+}
+
+impl AddPartitionsToTxnResult<'_> {
+    pub const TRANSACTIONAL_ID_SINCE: i16 = 4;
+    pub const TOPIC_RESULTS_SINCE: i16 = 4;
+}

@@ -103,3 +103,7 @@ impl<'a> Listener<'a> {
         }
     }
 }
+
+impl AddRaftVoterRequest<'_> {
+    pub const ACK_WHEN_COMMITTED_SINCE: i16 = 1;
+}

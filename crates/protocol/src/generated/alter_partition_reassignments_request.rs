@@ -123,3 +123,7 @@ impl ReassignablePartition {
         }
     }
 }
+
+impl AlterPartitionReassignmentsRequest<'_> {
+    pub const ALLOW_REPLICATION_FACTOR_CHANGE_SINCE: i16 = 1;
+}

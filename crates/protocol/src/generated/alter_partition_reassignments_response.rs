@@ -135,3 +135,7 @@ impl<'a> ReassignablePartitionResponse<'a> {
         }
     }
 }
+
+impl AlterPartitionReassignmentsResponse<'_> {
+    pub const ALLOW_REPLICATION_FACTOR_CHANGE_SINCE: i16 = 1;
+}

@@ -175,3 +175,13 @@ impl BrokerState {
         }
     }
 }
+
+impl PartitionData {
+    pub const NEW_ISR_UNTIL: i16 = 2;
+    pub const NEW_ISR_WITH_EPOCHS_SINCE: i16 = 3;
+}
+
+impl BrokerState {
+    pub const BROKER_ID_SINCE: i16 = 3;
+    pub const BROKER_EPOCH_SINCE: i16 = 3;
+}

@@ -47,3 +47,10 @@ impl<'a> Decode<'a> for ApiVersionsRequest<'a> {
         Self { client_software_name, client_software_version, unknown_tags }
     }
 }
+
+impl ApiVersionsRequest<'_> {
+    pub const CLIENT_SOFTWARE_NAME_SINCE: i16 = 3;
+    pub const CLIENT_SOFTWARE_VERSION_SINCE: i16 = 3;
+    /// The client accepts a supported feature whose minimum level is 0 (KAFKA-17011).
+    pub const FEATURE_MIN_ZERO_SINCE: i16 = 4;
+}

@@ -213,3 +213,23 @@ impl<'a> FinalizedFeatureKey<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl ApiVersionsResponse<'_> {
+    pub const THROTTLE_TIME_MS_SINCE: i16 = 1;
+    pub const SUPPORTED_FEATURES_SINCE: i16 = 3;
+    pub const FINALIZED_FEATURES_EPOCH_SINCE: i16 = 3;
+    pub const FINALIZED_FEATURES_SINCE: i16 = 3;
+    pub const ZK_MIGRATION_READY_SINCE: i16 = 3;
+}
+
+impl SupportedFeatureKey<'_> {
+    pub const NAME_SINCE: i16 = 3;
+    pub const MIN_VERSION_SINCE: i16 = 3;
+    pub const MAX_VERSION_SINCE: i16 = 3;
+}
+
+impl FinalizedFeatureKey<'_> {
+    pub const NAME_SINCE: i16 = 3;
+    pub const MAX_VERSION_LEVEL_SINCE: i16 = 3;
+    pub const MIN_VERSION_LEVEL_SINCE: i16 = 3;
+}

@@ -175,3 +175,18 @@ impl<'a> LeaderEndpoint<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl BeginQuorumEpochRequest<'_> {
+    pub const VOTER_ID_SINCE: i16 = 1;
+    pub const LEADER_ENDPOINTS_SINCE: i16 = 1;
+}
+
+impl PartitionData {
+    pub const VOTER_DIRECTORY_ID_SINCE: i16 = 1;
+}
+
+impl LeaderEndpoint<'_> {
+    pub const NAME_SINCE: i16 = 1;
+    pub const HOST_SINCE: i16 = 1;
+    pub const PORT_SINCE: i16 = 1;
+}

@@ -186,3 +186,13 @@ impl<'a> NodeEndpoint<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl BeginQuorumEpochResponse<'_> {
+    pub const NODE_ENDPOINTS_SINCE: i16 = 1;
+}
+
+impl NodeEndpoint<'_> {
+    pub const NODE_ID_SINCE: i16 = 1;
+    pub const HOST_SINCE: i16 = 1;
+    pub const PORT_SINCE: i16 = 1;
+}

@@ -89,3 +89,8 @@ impl Decode<'_> for BrokerHeartbeatRequest {
         Self { broker_id, broker_epoch, current_metadata_offset, want_fence, want_shut_down, offline_log_dirs, cordoned_log_dirs, unknown_tags }
     }
 }
+
+impl BrokerHeartbeatRequest {
+    pub const OFFLINE_LOG_DIRS_SINCE: i16 = 1;
+    pub const CORDONED_LOG_DIRS_SINCE: i16 = 2;
+}

@@ -99,3 +99,9 @@ impl Decode<'_> for BrokerRegistrationChangeRecord {
         Self { broker_id, broker_epoch, fenced, in_controlled_shutdown, log_dirs, cordoned_log_dirs, unknown_tags }
     }
 }
+
+impl BrokerRegistrationChangeRecord {
+    pub const IN_CONTROLLED_SHUTDOWN_SINCE: i16 = 1;
+    pub const LOG_DIRS_SINCE: i16 = 2;
+    pub const CORDONED_LOG_DIRS_SINCE: i16 = 3;
+}

@@ -159,3 +159,9 @@ impl<'a> Feature<'a> {
         }
     }
 }
+
+impl BrokerRegistrationRequest<'_> {
+    pub const IS_MIGRATING_ZK_BROKER_SINCE: i16 = 1;
+    pub const LOG_DIRS_SINCE: i16 = 2;
+    pub const PREVIOUS_BROKER_EPOCH_SINCE: i16 = 3;
+}

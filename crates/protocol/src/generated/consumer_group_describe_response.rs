@@ -255,3 +255,7 @@ impl<'a> TopicPartitions<'a> {
         }
     }
 }
+
+impl Member<'_> {
+    pub const MEMBER_TYPE_SINCE: i16 = 1;
+}

@@ -115,3 +115,9 @@ impl TopicPartitions {
         }
     }
 }
+
+impl ConsumerGroupHeartbeatRequest<'_> {
+    pub const SUBSCRIBED_TOPIC_REGEX_SINCE: i16 = 1;
+    /// The member generates its own id (KIP-1082).
+    pub const CLIENT_MEMBER_ID_SINCE: i16 = 1;
+}

@@ -83,3 +83,14 @@ impl<'a> TopicPartition<'a> {
         if v >= 1 { w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); } } else if !self.partitions.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Partitions", version: v }); }
     }
 }
+
+impl ConsumerProtocolSubscription<'_> {
+    pub const OWNED_PARTITIONS_SINCE: i16 = 1;
+    pub const GENERATION_ID_SINCE: i16 = 2;
+    pub const RACK_ID_SINCE: i16 = 3;
+}
+
+impl TopicPartition<'_> {
+    pub const TOPIC_SINCE: i16 = 1;
+    pub const PARTITIONS_SINCE: i16 = 1;
+}

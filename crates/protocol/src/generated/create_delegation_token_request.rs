@@ -91,3 +91,8 @@ impl<'a> CreatableRenewers<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl CreateDelegationTokenRequest<'_> {
+    pub const OWNER_PRINCIPAL_TYPE_SINCE: i16 = 3;
+    pub const OWNER_PRINCIPAL_NAME_SINCE: i16 = 3;
+}

@@ -83,3 +83,8 @@ impl<'a> Decode<'a> for CreateDelegationTokenResponse<'a> {
         Self { error_code, principal_type, principal_name, token_requester_principal_type, token_requester_principal_name, issue_timestamp_ms, expiry_timestamp_ms, max_timestamp_ms, token_id, hmac, throttle_time_ms, unknown_tags }
     }
 }
+
+impl CreateDelegationTokenResponse<'_> {
+    pub const TOKEN_REQUESTER_PRINCIPAL_TYPE_SINCE: i16 = 3;
+    pub const TOKEN_REQUESTER_PRINCIPAL_NAME_SINCE: i16 = 3;
+}

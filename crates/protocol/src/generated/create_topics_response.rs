@@ -169,3 +169,19 @@ impl<'a> CreatableTopicConfigs<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl CreatableTopicResult<'_> {
+    pub const TOPIC_ID_SINCE: i16 = 7;
+    pub const TOPIC_CONFIG_ERROR_CODE_SINCE: i16 = 5;
+    pub const NUM_PARTITIONS_SINCE: i16 = 5;
+    pub const REPLICATION_FACTOR_SINCE: i16 = 5;
+    pub const CONFIGS_SINCE: i16 = 5;
+}
+
+impl CreatableTopicConfigs<'_> {
+    pub const NAME_SINCE: i16 = 5;
+    pub const VALUE_SINCE: i16 = 5;
+    pub const READ_ONLY_SINCE: i16 = 5;
+    pub const CONFIG_SOURCE_SINCE: i16 = 5;
+    pub const IS_SENSITIVE_SINCE: i16 = 5;
+}

@@ -87,3 +87,15 @@ impl<'a> DeleteTopicState<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl DeleteTopicsRequest<'_> {
+    pub const TOPICS_SINCE: i16 = 6;
+    pub const TOPIC_NAMES_UNTIL: i16 = 5;
+    /// The client understands TOPIC_DELETION_DISABLED (KIP-322).
+    pub const TOPIC_DELETION_DISABLED_SINCE: i16 = 3;
+}
+
+impl DeleteTopicState<'_> {
+    pub const NAME_SINCE: i16 = 6;
+    pub const TOPIC_ID_SINCE: i16 = 6;
+}

@@ -91,3 +91,9 @@ impl<'a> DeletableTopicResult<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl DeletableTopicResult<'_> {
+    pub const NAME_NULLABLE_SINCE: i16 = 6;
+    pub const TOPIC_ID_SINCE: i16 = 6;
+    pub const ERROR_MESSAGE_SINCE: i16 = 5;
+}

@@ -51,3 +51,8 @@ impl Decode<'_> for DescribeClusterRequest {
         Self { include_cluster_authorized_operations, endpoint_type, include_fenced_brokers, unknown_tags }
     }
 }
+
+impl DescribeClusterRequest {
+    pub const ENDPOINT_TYPE_SINCE: i16 = 1;
+    pub const INCLUDE_FENCED_BROKERS_SINCE: i16 = 2;
+}

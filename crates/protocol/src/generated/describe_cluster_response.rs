@@ -119,3 +119,11 @@ impl<'a> DescribeClusterBroker<'a> {
         }
     }
 }
+
+impl DescribeClusterResponse<'_> {
+    pub const ENDPOINT_TYPE_SINCE: i16 = 1;
+}
+
+impl DescribeClusterBroker<'_> {
+    pub const IS_FENCED_SINCE: i16 = 2;
+}

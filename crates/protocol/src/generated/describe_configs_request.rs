@@ -91,3 +91,7 @@ impl<'a> DescribeConfigsResource<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl DescribeConfigsRequest<'_> {
+    pub const INCLUDE_DOCUMENTATION_SINCE: i16 = 3;
+}

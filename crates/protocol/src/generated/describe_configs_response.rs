@@ -195,3 +195,8 @@ impl<'a> DescribeConfigsSynonym<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl DescribeConfigsResourceResult<'_> {
+    pub const CONFIG_TYPE_SINCE: i16 = 3;
+    pub const DOCUMENTATION_SINCE: i16 = 3;
+}

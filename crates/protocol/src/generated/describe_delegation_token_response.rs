@@ -155,3 +155,8 @@ impl<'a> DescribedDelegationTokenRenewer<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl DescribedDelegationToken<'_> {
+    pub const TOKEN_REQUESTER_PRINCIPAL_TYPE_SINCE: i16 = 3;
+    pub const TOKEN_REQUESTER_PRINCIPAL_NAME_SINCE: i16 = 3;
+}

@@ -47,3 +47,9 @@ impl<'a> Decode<'a> for DescribeGroupsRequest<'a> {
         Self { groups, include_authorized_operations, unknown_tags }
     }
 }
+
+impl DescribeGroupsRequest<'_> {
+    pub const INCLUDE_AUTHORIZED_OPERATIONS_SINCE: i16 = 3;
+    /// An unknown group is reported as GROUP_ID_NOT_FOUND instead of as a dead group (KIP-1043).
+    pub const GROUP_ID_NOT_FOUND_SINCE: i16 = 6;
+}

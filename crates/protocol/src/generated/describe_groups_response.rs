@@ -159,3 +159,16 @@ impl<'a> DescribedGroupMember<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl DescribeGroupsResponse<'_> {
+    pub const THROTTLE_TIME_MS_SINCE: i16 = 1;
+}
+
+impl DescribedGroup<'_> {
+    pub const ERROR_MESSAGE_SINCE: i16 = 6;
+    pub const AUTHORIZED_OPERATIONS_SINCE: i16 = 3;
+}
+
+impl DescribedGroupMember<'_> {
+    pub const GROUP_INSTANCE_ID_SINCE: i16 = 4;
+}

@@ -183,3 +183,13 @@ impl DescribeLogDirsPartition {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl DescribeLogDirsResponse<'_> {
+    pub const ERROR_CODE_SINCE: i16 = 3;
+}
+
+impl DescribeLogDirsResult<'_> {
+    pub const TOTAL_BYTES_SINCE: i16 = 4;
+    pub const USABLE_BYTES_SINCE: i16 = 4;
+    pub const IS_CORDONED_SINCE: i16 = 5;
+}

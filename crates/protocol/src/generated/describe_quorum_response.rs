@@ -275,3 +275,29 @@ impl<'a> Listener<'a> {
         }
     }
 }
+
+impl DescribeQuorumResponse<'_> {
+    pub const ERROR_MESSAGE_SINCE: i16 = 2;
+    pub const NODES_SINCE: i16 = 2;
+}
+
+impl PartitionData<'_> {
+    pub const ERROR_MESSAGE_SINCE: i16 = 2;
+}
+
+impl ReplicaState {
+    pub const REPLICA_DIRECTORY_ID_SINCE: i16 = 2;
+    pub const LAST_FETCH_TIMESTAMP_SINCE: i16 = 1;
+    pub const LAST_CAUGHT_UP_TIMESTAMP_SINCE: i16 = 1;
+}
+
+impl Node<'_> {
+    pub const NODE_ID_SINCE: i16 = 2;
+    pub const LISTENERS_SINCE: i16 = 2;
+}
+
+impl Listener<'_> {
+    pub const NAME_SINCE: i16 = 2;
+    pub const HOST_SINCE: i16 = 2;
+    pub const PORT_SINCE: i16 = 2;
+}

@@ -183,3 +183,7 @@ impl<'a> DescribeShareGroupOffsetsResponsePartition<'a> {
         }
     }
 }
+
+impl DescribeShareGroupOffsetsResponsePartition<'_> {
+    pub const LAG_SINCE: i16 = 1;
+}

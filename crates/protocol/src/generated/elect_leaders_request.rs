@@ -87,3 +87,7 @@ impl<'a> TopicPartitions<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl ElectLeadersRequest<'_> {
+    pub const ELECTION_TYPE_SINCE: i16 = 1;
+}

@@ -127,3 +127,7 @@ impl<'a> PartitionResult<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl ElectLeadersResponse<'_> {
+    pub const ERROR_CODE_SINCE: i16 = 1;
+}

@@ -211,3 +211,23 @@ impl<'a> LeaderEndpoint<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl EndQuorumEpochRequest<'_> {
+    pub const LEADER_ENDPOINTS_SINCE: i16 = 1;
+}
+
+impl PartitionData {
+    pub const PREFERRED_SUCCESSORS_UNTIL: i16 = 0;
+    pub const PREFERRED_CANDIDATES_SINCE: i16 = 1;
+}
+
+impl ReplicaInfo {
+    pub const CANDIDATE_ID_SINCE: i16 = 1;
+    pub const CANDIDATE_DIRECTORY_ID_SINCE: i16 = 1;
+}
+
+impl LeaderEndpoint<'_> {
+    pub const NAME_SINCE: i16 = 1;
+    pub const HOST_SINCE: i16 = 1;
+    pub const PORT_SINCE: i16 = 1;
+}

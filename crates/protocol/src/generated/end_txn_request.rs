@@ -55,3 +55,10 @@ impl<'a> Decode<'a> for EndTxnRequest<'a> {
         Self { transactional_id, producer_id, producer_epoch, committed, unknown_tags }
     }
 }
+
+impl EndTxnRequest<'_> {
+    /// The client understands PRODUCER_FENCED (KIP-588).
+    pub const PRODUCER_FENCED_SINCE: i16 = 2;
+    /// Ending a transaction bumps the producer epoch (KIP-890).
+    pub const TRANSACTION_V2_SINCE: i16 = 5;
+}

@@ -55,3 +55,8 @@ impl Decode<'_> for EndTxnResponse {
         Self { throttle_time_ms, error_code, producer_id, producer_epoch, unknown_tags }
     }
 }
+
+impl EndTxnResponse {
+    pub const PRODUCER_ID_SINCE: i16 = 5;
+    pub const PRODUCER_EPOCH_SINCE: i16 = 5;
+}

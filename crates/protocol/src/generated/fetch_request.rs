@@ -303,3 +303,42 @@ impl<'a> ForgottenTopic<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl FetchRequest<'_> {
+    pub const CLUSTER_ID_SINCE: i16 = 12;
+    pub const REPLICA_ID_UNTIL: i16 = 14;
+    pub const REPLICA_STATE_SINCE: i16 = 15;
+    pub const SESSION_ID_SINCE: i16 = 7;
+    pub const SESSION_EPOCH_SINCE: i16 = 7;
+    pub const FORGOTTEN_TOPICS_DATA_SINCE: i16 = 7;
+    pub const RACK_ID_SINCE: i16 = 11;
+    /// A consumer may fetch from any replica (KIP-392).
+    pub const FOLLOWER_FETCHING_SINCE: i16 = 11;
+    /// A fetch of the metadata log returns the quorum leader's endpoint (KIP-853).
+    pub const QUORUM_LEADER_ENDPOINT_SINCE: i16 = 17;
+}
+
+impl ReplicaState {
+    pub const REPLICA_ID_SINCE: i16 = 15;
+    pub const REPLICA_EPOCH_SINCE: i16 = 15;
+}
+
+impl FetchTopic<'_> {
+    pub const TOPIC_UNTIL: i16 = 12;
+    pub const TOPIC_ID_SINCE: i16 = 13;
+}
+
+impl FetchPartition {
+    pub const CURRENT_LEADER_EPOCH_SINCE: i16 = 9;
+    pub const LAST_FETCHED_EPOCH_SINCE: i16 = 12;
+    pub const LOG_START_OFFSET_SINCE: i16 = 5;
+    pub const REPLICA_DIRECTORY_ID_SINCE: i16 = 17;
+    pub const HIGH_WATERMARK_SINCE: i16 = 18;
+}
+
+impl ForgottenTopic<'_> {
+    pub const TOPIC_SINCE: i16 = 7;
+    pub const TOPIC_UNTIL: i16 = 12;
+    pub const TOPIC_ID_SINCE: i16 = 13;
+    pub const PARTITIONS_SINCE: i16 = 7;
+}

@@ -400,3 +400,39 @@ impl<'a> NodeEndpoint<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl FetchResponse<'_> {
+    pub const ERROR_CODE_SINCE: i16 = 7;
+    pub const SESSION_ID_SINCE: i16 = 7;
+    pub const NODE_ENDPOINTS_SINCE: i16 = 16;
+}
+
+impl FetchableTopicResponse<'_> {
+    pub const TOPIC_UNTIL: i16 = 12;
+    pub const TOPIC_ID_SINCE: i16 = 13;
+}
+
+impl PartitionData<'_> {
+    pub const LOG_START_OFFSET_SINCE: i16 = 5;
+    pub const DIVERGING_EPOCH_SINCE: i16 = 12;
+    pub const CURRENT_LEADER_SINCE: i16 = 12;
+    pub const SNAPSHOT_ID_SINCE: i16 = 12;
+    pub const PREFERRED_READ_REPLICA_SINCE: i16 = 11;
+}
+
+impl EpochEndOffset {
+    pub const EPOCH_SINCE: i16 = 12;
+    pub const END_OFFSET_SINCE: i16 = 12;
+}
+
+impl LeaderIdAndEpoch {
+    pub const LEADER_ID_SINCE: i16 = 12;
+    pub const LEADER_EPOCH_SINCE: i16 = 12;
+}
+
+impl NodeEndpoint<'_> {
+    pub const NODE_ID_SINCE: i16 = 16;
+    pub const HOST_SINCE: i16 = 16;
+    pub const PORT_SINCE: i16 = 16;
+    pub const RACK_SINCE: i16 = 16;
+}

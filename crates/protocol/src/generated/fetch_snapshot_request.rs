@@ -204,3 +204,7 @@ impl SnapshotId {
         }
     }
 }
+
+impl PartitionSnapshot {
+    pub const REPLICA_DIRECTORY_ID_SINCE: i16 = 1;
+}

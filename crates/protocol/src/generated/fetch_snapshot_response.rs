@@ -289,3 +289,13 @@ impl<'a> NodeEndpoint<'a> {
         }
     }
 }
+
+impl FetchSnapshotResponse<'_> {
+    pub const NODE_ENDPOINTS_SINCE: i16 = 1;
+}
+
+impl NodeEndpoint<'_> {
+    pub const NODE_ID_SINCE: i16 = 1;
+    pub const HOST_SINCE: i16 = 1;
+    pub const PORT_SINCE: i16 = 1;
+}

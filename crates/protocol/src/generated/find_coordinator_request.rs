@@ -51,3 +51,9 @@ impl<'a> Decode<'a> for FindCoordinatorRequest<'a> {
         Self { key, key_type, coordinator_keys, unknown_tags }
     }
 }
+
+impl FindCoordinatorRequest<'_> {
+    pub const KEY_UNTIL: i16 = 3;
+    pub const KEY_TYPE_SINCE: i16 = 1;
+    pub const COORDINATOR_KEYS_SINCE: i16 = 4;
+}

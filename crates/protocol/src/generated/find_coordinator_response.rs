@@ -119,3 +119,23 @@ impl<'a> Coordinator<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl FindCoordinatorResponse<'_> {
+    pub const THROTTLE_TIME_MS_SINCE: i16 = 1;
+    pub const ERROR_CODE_UNTIL: i16 = 3;
+    pub const ERROR_MESSAGE_SINCE: i16 = 1;
+    pub const ERROR_MESSAGE_UNTIL: i16 = 3;
+    pub const NODE_ID_UNTIL: i16 = 3;
+    pub const HOST_UNTIL: i16 = 3;
+    pub const PORT_UNTIL: i16 = 3;
+    pub const COORDINATORS_SINCE: i16 = 4;
+}
+
+impl Coordinator<'_> {
+    pub const KEY_SINCE: i16 = 4;
+    pub const NODE_ID_SINCE: i16 = 4;
+    pub const HOST_SINCE: i16 = 4;
+    pub const PORT_SINCE: i16 = 4;
+    pub const ERROR_CODE_SINCE: i16 = 4;
+    pub const ERROR_MESSAGE_SINCE: i16 = 4;
+}

@@ -127,3 +127,12 @@ impl<'a> MemberMetadata<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl GroupMetadataValue<'_> {
+    pub const CURRENT_STATE_TIMESTAMP_SINCE: i16 = 2;
+}
+
+impl MemberMetadata<'_> {
+    pub const GROUP_INSTANCE_ID_SINCE: i16 = 3;
+    pub const REBALANCE_TIMEOUT_SINCE: i16 = 1;
+}

@@ -55,3 +55,7 @@ impl<'a> Decode<'a> for HeartbeatRequest<'a> {
         Self { group_id, generation_id, member_id, group_instance_id, unknown_tags }
     }
 }
+
+impl HeartbeatRequest<'_> {
+    pub const GROUP_INSTANCE_ID_SINCE: i16 = 3;
+}

@@ -47,3 +47,7 @@ impl Decode<'_> for HeartbeatResponse {
         Self { throttle_time_ms, error_code, unknown_tags }
     }
 }
+
+impl HeartbeatResponse {
+    pub const THROTTLE_TIME_MS_SINCE: i16 = 1;
+}

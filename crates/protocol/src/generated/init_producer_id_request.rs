@@ -63,3 +63,12 @@ impl<'a> Decode<'a> for InitProducerIdRequest<'a> {
         Self { transactional_id, transaction_timeout_ms, producer_id, producer_epoch, enable2_pc, keep_prepared_txn, unknown_tags }
     }
 }
+
+impl InitProducerIdRequest<'_> {
+    pub const PRODUCER_ID_SINCE: i16 = 3;
+    pub const PRODUCER_EPOCH_SINCE: i16 = 3;
+    pub const ENABLE2_PC_SINCE: i16 = 6;
+    pub const KEEP_PREPARED_TXN_SINCE: i16 = 6;
+    /// The client understands PRODUCER_FENCED (KIP-588).
+    pub const PRODUCER_FENCED_SINCE: i16 = 4;
+}

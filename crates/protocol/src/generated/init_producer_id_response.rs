@@ -63,3 +63,8 @@ impl Decode<'_> for InitProducerIdResponse {
         Self { throttle_time_ms, error_code, producer_id, producer_epoch, ongoing_txn_producer_id, ongoing_txn_producer_epoch, unknown_tags }
     }
 }
+
+impl InitProducerIdResponse {
+    pub const ONGOING_TXN_PRODUCER_ID_SINCE: i16 = 6;
+    pub const ONGOING_TXN_PRODUCER_EPOCH_SINCE: i16 = 6;
+}

@@ -107,3 +107,11 @@ impl<'a> JoinGroupRequestProtocol<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl JoinGroupRequest<'_> {
+    pub const REBALANCE_TIMEOUT_MS_SINCE: i16 = 1;
+    pub const GROUP_INSTANCE_ID_SINCE: i16 = 5;
+    pub const REASON_SINCE: i16 = 8;
+    /// A new member receives its id first and then joins with it (KIP-394).
+    pub const MEMBER_ID_REQUIRED_SINCE: i16 = 4;
+}

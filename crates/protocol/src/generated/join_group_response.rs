@@ -115,3 +115,14 @@ impl<'a> JoinGroupResponseMember<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl JoinGroupResponse<'_> {
+    pub const THROTTLE_TIME_MS_SINCE: i16 = 2;
+    pub const PROTOCOL_TYPE_SINCE: i16 = 7;
+    pub const PROTOCOL_NAME_NULLABLE_SINCE: i16 = 7;
+    pub const SKIP_ASSIGNMENT_SINCE: i16 = 9;
+}
+
+impl JoinGroupResponseMember<'_> {
+    pub const GROUP_INSTANCE_ID_SINCE: i16 = 5;
+}

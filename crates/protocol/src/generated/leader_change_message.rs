@@ -91,3 +91,7 @@ impl Voter {
         }
     }
 }
+
+impl Voter {
+    pub const VOTER_DIRECTORY_ID_SINCE: i16 = 1;
+}

@@ -91,3 +91,14 @@ impl<'a> MemberIdentity<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl LeaveGroupRequest<'_> {
+    pub const MEMBER_ID_UNTIL: i16 = 2;
+    pub const MEMBERS_SINCE: i16 = 3;
+}
+
+impl MemberIdentity<'_> {
+    pub const MEMBER_ID_SINCE: i16 = 3;
+    pub const GROUP_INSTANCE_ID_SINCE: i16 = 3;
+    pub const REASON_SINCE: i16 = 5;
+}

@@ -91,3 +91,14 @@ impl<'a> MemberResponse<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl LeaveGroupResponse<'_> {
+    pub const THROTTLE_TIME_MS_SINCE: i16 = 1;
+    pub const MEMBERS_SINCE: i16 = 3;
+}
+
+impl MemberResponse<'_> {
+    pub const MEMBER_ID_SINCE: i16 = 3;
+    pub const GROUP_INSTANCE_ID_SINCE: i16 = 3;
+    pub const ERROR_CODE_SINCE: i16 = 3;
+}

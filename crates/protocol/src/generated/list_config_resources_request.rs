@@ -43,3 +43,7 @@ impl Decode<'_> for ListConfigResourcesRequest {
         Self { resource_types, unknown_tags }
     }
 }
+
+impl ListConfigResourcesRequest {
+    pub const RESOURCE_TYPES_SINCE: i16 = 1;
+}

@@ -87,3 +87,7 @@ impl<'a> ConfigResource<'a> {
         }
     }
 }
+
+impl ConfigResource<'_> {
+    pub const RESOURCE_TYPE_SINCE: i16 = 1;
+}

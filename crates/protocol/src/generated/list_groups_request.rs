@@ -47,3 +47,8 @@ impl<'a> Decode<'a> for ListGroupsRequest<'a> {
         Self { states_filter, types_filter, unknown_tags }
     }
 }
+
+impl ListGroupsRequest<'_> {
+    pub const STATES_FILTER_SINCE: i16 = 4;
+    pub const TYPES_FILTER_SINCE: i16 = 5;
+}

@@ -95,3 +95,12 @@ impl<'a> ListedGroup<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl ListGroupsResponse<'_> {
+    pub const THROTTLE_TIME_MS_SINCE: i16 = 1;
+}
+
+impl ListedGroup<'_> {
+    pub const GROUP_STATE_SINCE: i16 = 4;
+    pub const GROUP_TYPE_SINCE: i16 = 5;
+}

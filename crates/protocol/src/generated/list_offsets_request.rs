@@ -131,3 +131,22 @@ impl ListOffsetsPartition {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl ListOffsetsRequest<'_> {
+    pub const ISOLATION_LEVEL_SINCE: i16 = 2;
+    pub const TIMEOUT_MS_SINCE: i16 = 10;
+    /// The client understands OFFSET_NOT_AVAILABLE (KIP-207).
+    pub const OFFSET_NOT_AVAILABLE_SINCE: i16 = 5;
+    /// The client may ask for the record with the largest timestamp (KIP-734).
+    pub const MAX_TIMESTAMP_SINCE: i16 = 7;
+    /// The client may ask for the first offset on local disk (KIP-405).
+    pub const EARLIEST_LOCAL_SINCE: i16 = 8;
+    /// The client may ask for the last offset in remote storage (KIP-1005).
+    pub const LATEST_TIERED_SINCE: i16 = 9;
+    /// The client may ask for the first offset that is not in remote storage yet (KIP-1023).
+    pub const EARLIEST_PENDING_UPLOAD_SINCE: i16 = 11;
+}
+
+impl ListOffsetsPartition {
+    pub const CURRENT_LEADER_EPOCH_SINCE: i16 = 4;
+}

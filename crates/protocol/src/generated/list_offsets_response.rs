@@ -131,3 +131,11 @@ impl ListOffsetsPartitionResponse {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl ListOffsetsResponse<'_> {
+    pub const THROTTLE_TIME_MS_SINCE: i16 = 2;
+}
+
+impl ListOffsetsPartitionResponse {
+    pub const LEADER_EPOCH_SINCE: i16 = 4;
+}

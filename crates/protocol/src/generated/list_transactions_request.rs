@@ -55,3 +55,8 @@ impl<'a> Decode<'a> for ListTransactionsRequest<'a> {
         Self { state_filters, producer_id_filters, duration_filter, transactional_id_pattern, unknown_tags }
     }
 }
+
+impl ListTransactionsRequest<'_> {
+    pub const DURATION_FILTER_SINCE: i16 = 1;
+    pub const TRANSACTIONAL_ID_PATTERN_SINCE: i16 = 2;
+}

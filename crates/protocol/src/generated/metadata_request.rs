@@ -91,3 +91,22 @@ impl<'a> MetadataRequestTopic<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl MetadataRequest<'_> {
+    pub const TOPICS_NULLABLE_SINCE: i16 = 1;
+    pub const ALLOW_AUTO_TOPIC_CREATION_SINCE: i16 = 4;
+    pub const INCLUDE_CLUSTER_AUTHORIZED_OPERATIONS_SINCE: i16 = 8;
+    pub const INCLUDE_CLUSTER_AUTHORIZED_OPERATIONS_UNTIL: i16 = 10;
+    pub const INCLUDE_TOPIC_AUTHORIZED_OPERATIONS_SINCE: i16 = 8;
+    /// The response lists unreachable replicas. Version 0 clients expect every replica among the brokers.
+    pub const UNAVAILABLE_REPLICAS_SINCE: i16 = 1;
+    /// The client understands LISTENER_NOT_FOUND.
+    pub const LISTENER_NOT_FOUND_SINCE: i16 = 6;
+    /// The client may name topics by id. Versions 10 and 11 have the field, but it must be zero.
+    pub const LOOKUP_BY_TOPIC_ID_SINCE: i16 = 12;
+}
+
+impl MetadataRequestTopic<'_> {
+    pub const TOPIC_ID_SINCE: i16 = 10;
+    pub const NAME_NULLABLE_SINCE: i16 = 10;
+}

@@ -219,3 +219,28 @@ impl MetadataResponsePartition {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl MetadataResponse<'_> {
+    pub const THROTTLE_TIME_MS_SINCE: i16 = 3;
+    pub const CLUSTER_ID_SINCE: i16 = 2;
+    pub const CONTROLLER_ID_SINCE: i16 = 1;
+    pub const CLUSTER_AUTHORIZED_OPERATIONS_SINCE: i16 = 8;
+    pub const CLUSTER_AUTHORIZED_OPERATIONS_UNTIL: i16 = 10;
+    pub const ERROR_CODE_SINCE: i16 = 13;
+}
+
+impl MetadataResponseBroker<'_> {
+    pub const RACK_SINCE: i16 = 1;
+}
+
+impl MetadataResponseTopic<'_> {
+    pub const NAME_NULLABLE_SINCE: i16 = 12;
+    pub const TOPIC_ID_SINCE: i16 = 10;
+    pub const IS_INTERNAL_SINCE: i16 = 1;
+    pub const TOPIC_AUTHORIZED_OPERATIONS_SINCE: i16 = 8;
+}
+
+impl MetadataResponsePartition {
+    pub const LEADER_EPOCH_SINCE: i16 = 7;
+    pub const OFFLINE_REPLICAS_SINCE: i16 = 5;
+}

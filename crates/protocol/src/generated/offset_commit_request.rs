@@ -147,3 +147,21 @@ impl<'a> OffsetCommitRequestPartition<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl OffsetCommitRequest<'_> {
+    pub const GROUP_INSTANCE_ID_SINCE: i16 = 7;
+    pub const RETENTION_TIME_MS_UNTIL: i16 = 4;
+    /// The generation field may hold the epoch of a consumer group member (KIP-848).
+    pub const MEMBER_EPOCH_SINCE: i16 = 9;
+    /// An unknown group is reported as GROUP_ID_NOT_FOUND instead of ILLEGAL_GENERATION.
+    pub const GROUP_ID_NOT_FOUND_SINCE: i16 = 9;
+}
+
+impl OffsetCommitRequestTopic<'_> {
+    pub const NAME_UNTIL: i16 = 9;
+    pub const TOPIC_ID_SINCE: i16 = 10;
+}
+
+impl OffsetCommitRequestPartition<'_> {
+    pub const COMMITTED_LEADER_EPOCH_SINCE: i16 = 6;
+}

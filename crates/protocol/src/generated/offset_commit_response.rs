@@ -123,3 +123,12 @@ impl OffsetCommitResponsePartition {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl OffsetCommitResponse<'_> {
+    pub const THROTTLE_TIME_MS_SINCE: i16 = 3;
+}
+
+impl OffsetCommitResponseTopic<'_> {
+    pub const NAME_UNTIL: i16 = 9;
+    pub const TOPIC_ID_SINCE: i16 = 10;
+}

@@ -81,3 +81,10 @@ impl<'a> Decode<'a> for OffsetCommitValue<'a> {
         Self { offset, leader_epoch, metadata, commit_timestamp, expire_timestamp, topic_id, unknown_tags }
     }
 }
+
+impl OffsetCommitValue<'_> {
+    pub const LEADER_EPOCH_SINCE: i16 = 3;
+    pub const EXPIRE_TIMESTAMP_SINCE: i16 = 1;
+    pub const EXPIRE_TIMESTAMP_UNTIL: i16 = 1;
+    pub const TOPIC_ID_SINCE: i16 = 4;
+}

@@ -175,3 +175,30 @@ impl<'a> OffsetFetchRequestTopics<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl OffsetFetchRequest<'_> {
+    pub const GROUP_ID_UNTIL: i16 = 7;
+    pub const TOPICS_UNTIL: i16 = 7;
+    pub const TOPICS_NULLABLE_SINCE: i16 = 2;
+    pub const GROUPS_SINCE: i16 = 8;
+    pub const REQUIRE_STABLE_SINCE: i16 = 7;
+}
+
+impl OffsetFetchRequestTopic<'_> {
+    pub const NAME_UNTIL: i16 = 7;
+    pub const PARTITION_INDEXES_UNTIL: i16 = 7;
+}
+
+impl OffsetFetchRequestGroup<'_> {
+    pub const GROUP_ID_SINCE: i16 = 8;
+    pub const MEMBER_ID_SINCE: i16 = 9;
+    pub const MEMBER_EPOCH_SINCE: i16 = 9;
+    pub const TOPICS_SINCE: i16 = 8;
+}
+
+impl OffsetFetchRequestTopics<'_> {
+    pub const NAME_SINCE: i16 = 8;
+    pub const NAME_UNTIL: i16 = 9;
+    pub const TOPIC_ID_SINCE: i16 = 10;
+    pub const PARTITION_INDEXES_SINCE: i16 = 8;
+}

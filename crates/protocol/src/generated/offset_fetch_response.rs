@@ -267,3 +267,46 @@ impl<'a> OffsetFetchResponsePartitions<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl OffsetFetchResponse<'_> {
+    pub const THROTTLE_TIME_MS_SINCE: i16 = 3;
+    pub const TOPICS_UNTIL: i16 = 7;
+    pub const ERROR_CODE_SINCE: i16 = 2;
+    pub const ERROR_CODE_UNTIL: i16 = 7;
+    pub const GROUPS_SINCE: i16 = 8;
+}
+
+impl OffsetFetchResponseTopic<'_> {
+    pub const NAME_UNTIL: i16 = 7;
+    pub const PARTITIONS_UNTIL: i16 = 7;
+}
+
+impl OffsetFetchResponsePartition<'_> {
+    pub const PARTITION_INDEX_UNTIL: i16 = 7;
+    pub const COMMITTED_OFFSET_UNTIL: i16 = 7;
+    pub const COMMITTED_LEADER_EPOCH_SINCE: i16 = 5;
+    pub const COMMITTED_LEADER_EPOCH_UNTIL: i16 = 7;
+    pub const METADATA_UNTIL: i16 = 7;
+    pub const ERROR_CODE_UNTIL: i16 = 7;
+}
+
+impl OffsetFetchResponseGroup<'_> {
+    pub const GROUP_ID_SINCE: i16 = 8;
+    pub const TOPICS_SINCE: i16 = 8;
+    pub const ERROR_CODE_SINCE: i16 = 8;
+}
+
+impl OffsetFetchResponseTopics<'_> {
+    pub const NAME_SINCE: i16 = 8;
+    pub const NAME_UNTIL: i16 = 9;
+    pub const TOPIC_ID_SINCE: i16 = 10;
+    pub const PARTITIONS_SINCE: i16 = 8;
+}
+
+impl OffsetFetchResponsePartitions<'_> {
+    pub const PARTITION_INDEX_SINCE: i16 = 8;
+    pub const COMMITTED_OFFSET_SINCE: i16 = 8;
+    pub const COMMITTED_LEADER_EPOCH_SINCE: i16 = 8;
+    pub const METADATA_SINCE: i16 = 8;
+    pub const ERROR_CODE_SINCE: i16 = 8;
+}

@@ -123,3 +123,7 @@ impl OffsetForLeaderPartition {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl OffsetForLeaderEpochRequest<'_> {
+    pub const REPLICA_ID_SINCE: i16 = 3;
+}

@@ -139,3 +139,9 @@ impl Decode<'_> for PartitionChangeRecord {
         Self { partition_id, topic_id, isr, leader, replicas, removing_replicas, adding_replicas, leader_recovery_state, directories, eligible_leader_replicas, last_known_elr, unknown_tags }
     }
 }
+
+impl PartitionChangeRecord {
+    pub const DIRECTORIES_SINCE: i16 = 1;
+    pub const ELIGIBLE_LEADER_REPLICAS_SINCE: i16 = 2;
+    pub const LAST_KNOWN_ELR_SINCE: i16 = 2;
+}

@@ -121,3 +121,9 @@ impl Decode<'_> for PartitionRecord {
         Self { partition_id, topic_id, replicas, isr, removing_replicas, adding_replicas, leader, leader_recovery_state, leader_epoch, partition_epoch, directories, eligible_leader_replicas, last_known_elr, unknown_tags }
     }
 }
+
+impl PartitionRecord {
+    pub const DIRECTORIES_SINCE: i16 = 1;
+    pub const ELIGIBLE_LEADER_REPLICAS_SINCE: i16 = 2;
+    pub const LAST_KNOWN_ELR_SINCE: i16 = 2;
+}

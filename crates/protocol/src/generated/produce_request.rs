@@ -131,3 +131,17 @@ impl<'a> PartitionProduceData<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl ProduceRequest<'_> {
+    /// The client may send zstd batches (KIP-110).
+    pub const ZSTD_SINCE: i16 = 7;
+    /// The client understands TRANSACTION_ABORTABLE (KIP-890).
+    pub const TRANSACTION_ABORTABLE_SINCE: i16 = 11;
+    /// The partition leader adds the partition to the transaction (KIP-890).
+    pub const TRANSACTION_V2_SINCE: i16 = 12;
+}
+
+impl TopicProduceData<'_> {
+    pub const NAME_UNTIL: i16 = 12;
+    pub const TOPIC_ID_SINCE: i16 = 13;
+}

@@ -299,3 +299,36 @@ impl<'a> NodeEndpoint<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl ProduceResponse<'_> {
+    pub const NODE_ENDPOINTS_SINCE: i16 = 10;
+}
+
+impl TopicProduceResponse<'_> {
+    pub const NAME_UNTIL: i16 = 12;
+    pub const TOPIC_ID_SINCE: i16 = 13;
+}
+
+impl PartitionProduceResponse<'_> {
+    pub const LOG_START_OFFSET_SINCE: i16 = 5;
+    pub const RECORD_ERRORS_SINCE: i16 = 8;
+    pub const ERROR_MESSAGE_SINCE: i16 = 8;
+    pub const CURRENT_LEADER_SINCE: i16 = 10;
+}
+
+impl BatchIndexAndErrorMessage<'_> {
+    pub const BATCH_INDEX_SINCE: i16 = 8;
+    pub const BATCH_INDEX_ERROR_MESSAGE_SINCE: i16 = 8;
+}
+
+impl LeaderIdAndEpoch {
+    pub const LEADER_ID_SINCE: i16 = 10;
+    pub const LEADER_EPOCH_SINCE: i16 = 10;
+}
+
+impl NodeEndpoint<'_> {
+    pub const NODE_ID_SINCE: i16 = 10;
+    pub const HOST_SINCE: i16 = 10;
+    pub const PORT_SINCE: i16 = 10;
+    pub const RACK_SINCE: i16 = 10;
+}

@@ -99,3 +99,14 @@ impl Voter {
         }
     }
 }
+
+impl QuorumStateData<'_> {
+    pub const CLUSTER_ID_UNTIL: i16 = 0;
+    pub const VOTED_DIRECTORY_ID_SINCE: i16 = 1;
+    pub const APPLIED_OFFSET_UNTIL: i16 = 0;
+    pub const CURRENT_VOTERS_UNTIL: i16 = 0;
+}
+
+impl Voter {
+    pub const VOTER_ID_UNTIL: i16 = 0;
+}

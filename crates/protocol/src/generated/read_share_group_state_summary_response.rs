@@ -135,3 +135,7 @@ impl<'a> PartitionResult<'a> {
         }
     }
 }
+
+impl PartitionResult<'_> {
+    pub const DELIVERY_COMPLETE_COUNT_SINCE: i16 = 1;
+}

@@ -193,3 +193,10 @@ impl<'a> BrokerFeature<'a> {
         }
     }
 }
+
+impl RegisterBrokerRecord<'_> {
+    pub const IS_MIGRATING_ZK_BROKER_SINCE: i16 = 2;
+    pub const IN_CONTROLLED_SHUTDOWN_SINCE: i16 = 1;
+    pub const LOG_DIRS_SINCE: i16 = 3;
+    pub const CORDONED_LOG_DIRS_SINCE: i16 = 4;
+}

@@ -55,3 +55,7 @@ impl<'a> Decode<'a> for SaslAuthenticateResponse<'a> {
         Self { error_code, error_message, auth_bytes, session_lifetime_ms, unknown_tags }
     }
 }
+
+impl SaslAuthenticateResponse<'_> {
+    pub const SESSION_LIFETIME_MS_SINCE: i16 = 1;
+}

@@ -37,3 +37,8 @@ impl<'a> Decode<'a> for SaslHandshakeRequest<'a> {
         Self { mechanism }
     }
 }
+
+impl SaslHandshakeRequest<'_> {
+    /// SASL tokens travel in SaslAuthenticate requests instead of frames without a header (KIP-152).
+    pub const SASL_AUTHENTICATE_SINCE: i16 = 1;
+}

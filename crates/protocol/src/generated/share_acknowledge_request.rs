@@ -171,3 +171,7 @@ impl AcknowledgementBatch {
         }
     }
 }
+
+impl ShareAcknowledgeRequest<'_> {
+    pub const IS_RENEW_ACK_SINCE: i16 = 2;
+}

@@ -223,3 +223,7 @@ impl<'a> NodeEndpoint<'a> {
         }
     }
 }
+
+impl ShareAcknowledgeResponse<'_> {
+    pub const ACQUISITION_LOCK_TIMEOUT_MS_SINCE: i16 = 2;
+}

@@ -235,3 +235,8 @@ impl ForgottenTopic {
         }
     }
 }
+
+impl ShareFetchRequest<'_> {
+    pub const SHARE_ACQUIRE_MODE_SINCE: i16 = 2;
+    pub const IS_RENEW_ACK_SINCE: i16 = 2;
+}

@@ -103,3 +103,9 @@ impl<'a> SyncGroupRequestAssignment<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl SyncGroupRequest<'_> {
+    pub const GROUP_INSTANCE_ID_SINCE: i16 = 3;
+    pub const PROTOCOL_TYPE_SINCE: i16 = 5;
+    pub const PROTOCOL_NAME_SINCE: i16 = 5;
+}

@@ -59,3 +59,9 @@ impl<'a> Decode<'a> for SyncGroupResponse<'a> {
         Self { throttle_time_ms, error_code, protocol_type, protocol_name, assignment, unknown_tags }
     }
 }
+
+impl SyncGroupResponse<'_> {
+    pub const THROTTLE_TIME_MS_SINCE: i16 = 1;
+    pub const PROTOCOL_TYPE_SINCE: i16 = 5;
+    pub const PROTOCOL_NAME_SINCE: i16 = 5;
+}

@@ -151,3 +151,19 @@ impl<'a> TxnOffsetCommitRequestPartition<'a> {
         } else { w.no_tags(&self.unknown_tags, v); }
     }
 }
+
+impl TxnOffsetCommitRequest<'_> {
+    pub const GENERATION_ID_SINCE: i16 = 3;
+    pub const MEMBER_ID_SINCE: i16 = 3;
+    pub const GROUP_INSTANCE_ID_SINCE: i16 = 3;
+    /// The client retries on COORDINATOR_LOAD_IN_PROGRESS instead of failing (KAFKA-7296).
+    pub const COORDINATOR_LOAD_IN_PROGRESS_SINCE: i16 = 2;
+    /// The client understands TRANSACTION_ABORTABLE (KIP-890).
+    pub const TRANSACTION_ABORTABLE_SINCE: i16 = 4;
+    /// The group coordinator adds the offsets partition to the transaction (KIP-890).
+    pub const TRANSACTION_V2_SINCE: i16 = 5;
+}
+
+impl TxnOffsetCommitRequestPartition<'_> {
+    pub const COMMITTED_LEADER_EPOCH_SINCE: i16 = 2;
+}

@@ -95,3 +95,12 @@ impl<'a> FeatureUpdateKey<'a> {
         }
     }
 }
+
+impl UpdateFeaturesRequest<'_> {
+    pub const VALIDATE_ONLY_SINCE: i16 = 1;
+}
+
+impl FeatureUpdateKey<'_> {
+    pub const ALLOW_DOWNGRADE_UNTIL: i16 = 0;
+    pub const UPGRADE_TYPE_SINCE: i16 = 1;
+}

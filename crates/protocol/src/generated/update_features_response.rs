@@ -95,3 +95,7 @@ impl<'a> UpdatableFeatureResult<'a> {
         }
     }
 }
+
+impl UpdateFeaturesResponse<'_> {
+    pub const RESULTS_UNTIL: i16 = 1;
+}

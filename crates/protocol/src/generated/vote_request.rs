@@ -147,3 +147,13 @@ impl PartitionData {
         }
     }
 }
+
+impl VoteRequest<'_> {
+    pub const VOTER_ID_SINCE: i16 = 1;
+}
+
+impl PartitionData {
+    pub const REPLICA_DIRECTORY_ID_SINCE: i16 = 1;
+    pub const VOTER_DIRECTORY_ID_SINCE: i16 = 1;
+    pub const PRE_VOTE_SINCE: i16 = 2;
+}

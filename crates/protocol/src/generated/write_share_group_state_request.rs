@@ -179,3 +179,7 @@ impl StateBatch {
         }
     }
 }
+
+impl PartitionData {
+    pub const DELIVERY_COMPLETE_COUNT_SINCE: i16 = 1;
+}

@@ -131,3 +131,7 @@ impl<'a> WritableTxnMarkerTopic<'a> {
         }
     }
 }
+
+impl WritableTxnMarker<'_> {
+    pub const TRANSACTION_VERSION_SINCE: i16 = 2;
+}

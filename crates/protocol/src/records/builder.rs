@@ -1,16 +1,16 @@
-//! Makes a batch from records: producers of ours, control batches, the metadata log.
+//! Builds a batch from records, for Zwirn's own producers, control batches and the metadata log.
 
 use super::header::{ATTRIBUTES_AT, MAGIC, attributes};
 use super::{BatchHeader, CRC_AT, Compression, HEADER_LEN, LOG_OVERHEAD, TimestampType, compression, crc32c};
 use crate::wire::Writer;
 
-/// What a batch's header says beyond its records.
+/// The header fields that do not derive from the records.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchSpec {
     pub base_offset: i64,
     pub partition_leader_epoch: i32,
     pub compression: Compression,
-    /// Of the codec; none for its default.
+    /// The compression level. `None` selects the codec's default.
     pub level: Option<i32>,
     pub producer_id: i64,
     pub producer_epoch: i16,
@@ -71,7 +71,7 @@ impl BatchBuilder {
         self.max_timestamp = self.max_timestamp.max(timestamp);
         let mut record = Writer::new();
         record.i8(0);
-        // Times are whatever their producers say; readers add in the same way.
+        // Producers may send any timestamp, so the delta wraps. Readers wrap in the same way.
         record.varlong(timestamp.wrapping_sub(self.base_timestamp));
         record.varint(self.count);
         sized(&mut record, key);
@@ -87,7 +87,7 @@ impl BatchBuilder {
         self.count += 1;
     }
 
-    /// The batch's bytes; there must be at least one record.
+    /// Returns the encoded batch. It must contain at least one record.
     pub fn build(self) -> Vec<u8> {
         assert!(self.count > 0, "a batch holds at least one record");
         let body = self.body.finish_inline().expect("plain bytes fit");

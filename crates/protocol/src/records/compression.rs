@@ -1,4 +1,4 @@
-//! The five codecs, each bounded in what it may produce.
+//! The compression codecs. Every decoder has a limit on its output size.
 
 use std::io::{self, Read, Write};
 
@@ -48,7 +48,7 @@ impl Compression {
     }
 }
 
-/// A buffer that is used again for each batch.
+/// Buffers that are reused from batch to batch.
 #[derive(Debug, Default)]
 pub struct Scratch {
     buf: Vec<u8>,
@@ -56,7 +56,7 @@ pub struct Scratch {
     block: Vec<u8>,
 }
 
-/// Whatever `Strict` accepts, `Lenient` decodes to the same bytes.
+/// `Lenient` decodes everything that `Strict` accepts, to the same bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Strictness {
     /// A producer's batch must be readable by Kafka's Java consumer, which would otherwise never get past it.
@@ -65,7 +65,7 @@ pub(super) enum Strictness {
     Lenient,
 }
 
-/// Larger buffers are given back after use, so that one huge batch does not stay in memory for ever.
+/// A larger buffer is freed before the next use, so that one huge batch does not hold its memory forever.
 const SCRATCH_KEPT_MAX: usize = 4 << 20;
 
 /// Java's gzip and snappy decoders recurse for each empty stream, and thousands of them overflow the stack.
@@ -75,7 +75,7 @@ pub(super) fn broken(error: impl std::fmt::Display) -> RecordError {
     RecordError::Decompression(error.to_string())
 }
 
-/// `bytes` as they were before, at most `max` of them.
+/// Decompresses `bytes` and fails if the result exceeds `max` bytes.
 pub fn decompress<'s>(
     compression: Compression,
     bytes: &'s [u8],
@@ -89,7 +89,7 @@ pub fn decompress<'s>(
     }
 }
 
-/// As [`decompress`]; what comes of it lies in `scratch`.
+/// Like [`decompress`], but the result is always in `scratch`.
 pub(super) fn unpack<'s>(
     compression: Compression,
     bytes: &[u8],
@@ -121,7 +121,7 @@ pub(super) fn read_bounded(reader: impl Read, max: usize, out: &mut Vec<u8>) -> 
     check_limit(out.len(), max)
 }
 
-/// Framing of the Java library (xerial): magic, two versions, then blocks with a length before each.
+/// The Java library (xerial) frames snappy data as a magic number, two versions and length-prefixed blocks.
 const XERIAL_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
 const XERIAL_HEADER_LEN: usize = 16;
 /// Kafka's block size.
@@ -160,22 +160,23 @@ fn unsnap(bytes: &[u8], strictness: Strictness, max: usize, out: &mut Vec<u8>) -
 fn unsnap_block(block: &[u8], max: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
     let len = snap::raw::decompress_len(block).map_err(broken)?;
     let at = out.len();
-    // A block of n bytes cannot hold more than about 64 n: the announced length alone allocates nothing absurd.
+    // A block of n bytes expands to at most about 64 n bytes, so a false length cannot cause a huge allocation.
     if len > max - at.min(max) || len > block.len().saturating_mul(64) + 64 {
         return Err(RecordError::Decompression(format!("snappy block announces {len} bytes")));
     }
     out.resize(at + len, 0);
-    let room = out.get_mut(at..).unwrap_or_default();
-    snap::raw::Decoder::new().decompress(block, room).map_err(broken)?;
+    let target = out.get_mut(at..).unwrap_or_default();
+    snap::raw::Decoder::new().decompress(block, target).map_err(broken)?;
     Ok(())
 }
 
-/// `compression.lz4.level` for the fast compressor; every other level is one of the thorough one.
+/// This `compression.lz4.level` selects the fast compressor. Every other level selects the high-compression one.
 const LZ4_FAST: i32 = 9;
-/// What the thorough compressor has. Kafka's levels go on to 17, and are this one from here on.
+/// The levels of the high-compression compressor. Kafka's levels 13 to 17 behave like 12.
 const LZ4_LEVELS: (i32, i32) = (2, 12);
 
-/// Compresses as Kafka's Java code does. `level` is one that the codec's configuration key allows, or none for its default.
+/// Compresses as Kafka's Java code does. `level` must be valid for the codec's configuration key; `None` selects the
+/// default.
 pub(super) fn compress(
     compression: Compression,
     level: Option<i32>,
@@ -212,7 +213,7 @@ pub(super) fn compress(
             let level = level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL);
             let mut encoder = zstd::stream::write::Encoder::new(out, level)?;
             if level > zstd::DEFAULT_COMPRESSION_LEVEL {
-                // High levels take memory for as much as may come: at 22 some 800 MiB, whatever the batch.
+                // Without the input size, high levels allocate for the worst case: about 800 MiB at level 22.
                 encoder.set_pledged_src_size(Some(bytes.len() as u64))?;
                 encoder.include_contentsize(false)?;
             }

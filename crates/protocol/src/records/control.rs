@@ -1,4 +1,4 @@
-//! Control records: transaction markers, and what the quorum writes about itself.
+//! Control records: transaction markers and the records of the metadata quorum.
 
 use super::{BatchBuilder, BatchSpec};
 use crate::wire::Reader;
@@ -16,7 +16,7 @@ pub enum ControlRecordType {
 }
 
 impl ControlRecordType {
-    /// From the key of a control record; `None` for types that this version does not know.
+    /// Parses the key of a control record. Returns `None` for an unknown type.
     pub fn parse(key: &[u8]) -> Option<ControlRecordType> {
         let mut r = Reader::new(key);
         if r.i16().ok()? < 0 {
@@ -35,7 +35,7 @@ impl ControlRecordType {
     }
 }
 
-/// Version 0, then the type.
+/// Encodes the key of a control record: version 0, then the type.
 pub fn control_key(kind: ControlRecordType) -> [u8; 4] {
     let [hi, lo] = (kind as i16).to_be_bytes();
     [0, 0, hi, lo]

@@ -1,9 +1,9 @@
-//! The 61 bytes before the records, and the patches that a broker makes in place.
+//! The 61-byte batch header, and the fields that a broker patches in place.
 
 use super::{Compression, RecordError, crc32c, old};
 
 pub const HEADER_LEN: usize = 61;
-/// Base offset and batch length: what is not counted in the batch length.
+/// The size of the base offset and batch length fields, which the batch length does not include.
 pub const LOG_OVERHEAD: usize = 12;
 const EPOCH_AT: usize = 12;
 pub(super) const MAGIC_AT: usize = 16;
@@ -26,7 +26,7 @@ pub enum TimestampType {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// 2, or 0 and 1 for the messages of old logs.
+    /// The format version: 2, or 0 or 1 for messages in old logs.
     pub magic: i8,
     pub base_offset: i64,
     /// Bytes after this field.
@@ -34,7 +34,7 @@ pub struct BatchHeader {
     pub partition_leader_epoch: i32,
     pub crc: u32,
     pub attributes: i16,
-    /// Kept by compaction, so that the next offset does not depend on which records are left.
+    /// Compaction preserves this field, so the next offset does not depend on which records remain.
     pub last_offset_delta: i32,
     pub base_timestamp: i64,
     pub max_timestamp: i64,
@@ -49,7 +49,7 @@ pub(super) fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N
 }
 
 impl BatchHeader {
-    /// Reads the header; the batch itself need not be there. [`RecordError::Incomplete`] if even the header is cut off.
+    /// Parses the header. The records need not be present. A truncated header is [`RecordError::Incomplete`].
     pub fn parse(bytes: &[u8]) -> Result<BatchHeader, RecordError> {
         let i64_at = |at| bytes_at(bytes, at).map(i64::from_be_bytes).ok_or(RecordError::Incomplete);
         let i32_at = |at| bytes_at(bytes, at).map(i32::from_be_bytes).ok_or(RecordError::Incomplete);
@@ -79,7 +79,7 @@ impl BatchHeader {
             base_sequence: i32_at(53)?,
             records_count: i32_at(57)?,
         };
-        // Offsets are compared and added everywhere: what cannot be one ends here.
+        // Rejecting impossible offsets here lets all other code add and compare them without overflow checks.
         if header.last_offset_delta < 0
             || header.base_offset.checked_add(i64::from(header.last_offset_delta) + 1).is_none()
         {
@@ -88,7 +88,7 @@ impl BatchHeader {
         Ok(header)
     }
 
-    /// Of format 2, whatever the batch was before.
+    /// Always writes format 2, whatever the original format was.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.base_offset.to_be_bytes());
         out.extend_from_slice(&self.batch_length.to_be_bytes());
@@ -105,12 +105,12 @@ impl BatchHeader {
         out.extend_from_slice(&self.records_count.to_be_bytes());
     }
 
-    /// Bytes of the whole batch.
+    /// The size of the whole batch in bytes.
     pub fn size(&self) -> usize {
         LOG_OVERHEAD + self.batch_length.max(0) as usize
     }
 
-    /// Of a message of format 0 or 1, which a log may still hold and nobody may produce.
+    /// Whether this is a message of format 0 or 1. A log may still contain those, but clients cannot produce them.
     pub fn is_old(&self) -> bool {
         self.magic < MAGIC
     }
@@ -143,18 +143,19 @@ impl BatchHeader {
         self.producer_id >= 0
     }
 
-    /// When tombstones and markers of this batch may go; the base timestamp holds it (KIP-534).
+    /// The time after which compaction may remove this batch's tombstones and markers. It is stored in the base
+    /// timestamp (KIP-534).
     pub fn delete_horizon_ms(&self) -> Option<i64> {
         (self.attributes & DELETE_HORIZON != 0).then_some(self.base_timestamp)
     }
 
-    /// Sequence of the last record; −1 without a producer. Sequences wrap to 0 after 2³¹−1.
+    /// The sequence of the last record, or −1 without a producer. Sequences wrap to 0 after 2³¹−1.
     pub fn last_sequence(&self) -> i32 {
         if self.base_sequence < 0 { -1 } else { sequence_after(self.base_sequence, self.last_offset_delta) }
     }
 }
 
-/// `sequence + by`, wrapped as producers wrap it.
+/// Returns `sequence + by`, wrapping as producers do.
 pub fn sequence_after(sequence: i32, by: i32) -> i32 {
     let sum = i64::from(sequence) + i64::from(by);
     (if sum > i64::from(i32::MAX) { sum - i64::from(i32::MAX) - 1 } else { sum }) as i32
@@ -183,24 +184,25 @@ fn patch(batch: &mut [u8], at: usize, value: &[u8]) {
     batch.get_mut(at..at + value.len()).expect("a whole batch").copy_from_slice(value);
 }
 
-/// Not covered by the CRC.
+/// The CRC does not cover the base offset.
 pub fn set_base_offset(batch: &mut [u8], offset: i64) {
     patch(batch, 0, &offset.to_be_bytes());
 }
 
-/// Not covered by the CRC.
+/// The CRC does not cover the leader epoch.
 pub fn set_partition_leader_epoch(batch: &mut [u8], epoch: i32) {
     patch(batch, EPOCH_AT, &epoch.to_be_bytes());
 }
 
-/// `message.timestamp.type=CreateTime`, and a header that does not say so, or whose last time is not that of its records.
+/// For `message.timestamp.type=CreateTime`: corrects a header whose timestamp type or maximum timestamp is wrong, and
+/// recomputes the CRC.
 pub fn set_create_time(batch: &mut [u8], max_timestamp: i64) {
     let attributes = bytes_at(batch, ATTRIBUTES_AT).map_or(0, i16::from_be_bytes) & !LOG_APPEND_TIME;
     set_time(batch, attributes, max_timestamp);
 }
 
-/// `message.timestamp.type=LogAppendTime`: the broker's clock replaces the producer's. Covered by the CRC, which is
-/// computed again.
+/// For `message.timestamp.type=LogAppendTime`: replaces the producer's timestamp with the broker's, and recomputes the
+/// CRC.
 pub fn set_log_append_time(batch: &mut [u8], timestamp: i64) {
     let attributes = bytes_at(batch, ATTRIBUTES_AT).map_or(0, i16::from_be_bytes) | LOG_APPEND_TIME;
     set_time(batch, attributes, timestamp);

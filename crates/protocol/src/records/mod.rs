@@ -1,8 +1,8 @@
-//! Record batches, format v2: the bytes that clients produce, replicas copy, and files hold. Old files also hold messages
-//! of the formats before it (`old.rs`), each of which counts as a batch.
+//! Record batches of format v2, which clients produce, replicas copy and segment files store. Old segments may also
+//! contain messages of formats v0 and v1 (`old.rs`), each of which counts as a batch.
 //!
 //! A batch is opaque between socket and file. Only `base_offset` and `partition_leader_epoch` are patched on the way,
-//! both outside of the checksum; everything else is read where it lies.
+//! and the checksum covers neither. Everything else is read in place.
 
 mod builder;
 mod compression;
@@ -30,23 +30,23 @@ pub use old::MESSAGE_LEN_MIN;
 pub use record::{Headers, Record, RecordIter};
 pub use retain::{retain, retain_empty};
 pub use validate::{
-    Inspected, RecordFault, Rules, Validated, ValidationError, check_size, inspect, recompress, validate,
+    BatchSummary, RecordFault, Rules, ValidatedBatch, ValidationError, check_size, inspect, recompress, validate,
 };
 
 use std::fmt;
 
 use compression::Strictness;
 
-/// Largest decompressed size of one batch, whatever its compressed size: a bound on what a few hostile bytes can ask.
+/// The largest decompressed size of one batch. It bounds the memory that a decompression bomb can claim.
 pub const DECOMPRESSED_BYTES_MAX: usize = 100 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecordError {
-    /// 0 and 1 may not be produced since Kafka 4.0 (KIP-724); above 2 there is none.
+    /// Magic 0 and 1 cannot be produced since Kafka 4.0 (KIP-724). No format above 2 exists.
     UnsupportedMagic(i8),
-    /// A length that cannot be.
+    /// The batch length is impossible.
     BadSize(i32),
-    /// The batch is longer than the bytes at hand.
+    /// The batch is longer than the available bytes.
     Incomplete,
     WrongCrc {
         stored: u32,
@@ -54,14 +54,14 @@ pub enum RecordError {
     },
     UnknownCompression(i8),
     Decompression(String),
-    /// A record's fields do not fit it, or the number of records is wrong.
+    /// A record's fields do not match its length, or the record count is wrong.
     Malformed(&'static str),
 }
 
 impl fmt::Display for RecordError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::UnsupportedMagic(magic) => write!(f, "record batch has magic {magic}, which is not supported here"),
+            Self::UnsupportedMagic(magic) => write!(f, "record batch has magic {magic}, which is not supported"),
             Self::BadSize(size) => write!(f, "record batch size {size} is impossible"),
             Self::Incomplete => write!(f, "record batch is cut off"),
             Self::WrongCrc { stored, computed } => {
@@ -89,14 +89,15 @@ pub struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// The batch at the beginning of `bytes`; what follows it is left alone.
+    /// Parses the batch at the start of `bytes` and ignores what follows it.
     pub fn parse(bytes: &'a [u8]) -> Result<Batch<'a>, RecordError> {
         let header = BatchHeader::parse(bytes)?;
         let bytes = bytes.get(..header.size()).ok_or(RecordError::Incomplete)?;
         Ok(Batch { header, bytes })
     }
 
-    /// Bytes of the batch at the beginning of `bytes`, be it whole or cut off; `None` if not even its header is there.
+    /// Returns the full size of the batch at the start of `bytes`, even if it is truncated. Returns `None` without a
+    /// valid header.
     pub fn size_at(bytes: &[u8]) -> Option<usize> {
         BatchHeader::parse(bytes).ok().map(|header| header.size())
     }
@@ -113,7 +114,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// The records, decompressed into `scratch` if need be.
+    /// Iterates over the records. A compressed batch is decompressed into `scratch`.
     pub fn records<'s>(&self, scratch: &'s mut Scratch) -> Result<RecordIter<'s>, RecordError>
     where
         'a: 's,
@@ -140,7 +141,8 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// The batches of a buffer. A last batch that is cut off ends the iteration and is no error, as in a fetch response.
+/// Iterates over the batches in a buffer. A truncated last batch ends the iteration without an error, as in a fetch
+/// response.
 #[derive(Clone, Debug)]
 pub struct Batches<'a> {
     rest: &'a [u8],
@@ -151,7 +153,7 @@ impl<'a> Batches<'a> {
         Self { rest: bytes }
     }
 
-    /// What has not been handed out: empty, or a batch that is cut off.
+    /// The bytes that the iterator has not returned. After the iteration they are empty or a truncated batch.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }

@@ -1,25 +1,27 @@
-//! Messages of formats 0 and 1, as logs from before Kafka 0.11 have them, and later ones by
-//! `log.message.format.version`. They are read where they lie and never written; producers may send none (KIP-724).
+//! Messages of formats 0 and 1. They occur in logs from before Kafka 0.11 and in logs written with an old
+//! `log.message.format.version`. Zwirn reads them in place and never writes them, and producers cannot send them
+//! (KIP-724).
 //!
-//! A message is a batch of its own, or, if it is compressed, a wrapper whose value holds messages. A wrapper has the offset
-//! of the last one in it.
+//! Each message counts as a batch. A compressed message is a wrapper whose value contains messages, and its offset is
+//! that of the last inner message.
 
 use super::header::{COMPRESSION_MASK, LOG_APPEND_TIME, bytes_at};
 use super::{BatchHeader, Compression, LOG_OVERHEAD, Record, RecordError, Scratch, TimestampType, compression};
 use crate::wire::Reader;
 
-/// Smallest message of format 0, with what is before it.
+/// The size of the smallest message of format 0, including its offset and size fields.
 pub const MESSAGE_LEN_MIN: usize = LOG_OVERHEAD + OVERHEAD_0;
 const OVERHEAD_0: usize = 14;
 const OVERHEAD_1: usize = 22;
 const CRC_AT: usize = 12;
-/// What the checksum covers begins here.
+/// The checksum covers the bytes from here to the end.
 const MAGIC_AT: usize = 16;
 const ATTRIBUTES_AT: usize = 17;
 const TIMESTAMP_AT: usize = 18;
 const NO_TIMESTAMP: i64 = -1;
 
-/// A message as the header of a batch without producer and leader epoch. How many records a wrapper holds it does not say.
+/// Presents a message as a batch header without producer and leader epoch. The record count is 1 even for a wrapper,
+/// which does not store a count.
 pub(super) fn header(bytes: &[u8], magic: i8) -> Result<BatchHeader, RecordError> {
     let offset = bytes_at(bytes, 0).map(i64::from_be_bytes).ok_or(RecordError::Incomplete)?;
     let size = bytes_at(bytes, 8).map(i32::from_be_bytes).ok_or(RecordError::Incomplete)?;
@@ -55,13 +57,13 @@ pub(super) fn header(bytes: &[u8], magic: i8) -> Result<BatchHeader, RecordError
     })
 }
 
-/// The messages of a batch: itself, or what it wraps.
+/// Iterates over one plain message or the inner messages of a wrapper.
 #[derive(Clone)]
 pub(super) struct Messages<'a> {
     rest: &'a [u8],
-    /// What their offsets are counted from.
+    /// The inner offsets are relative to this offset.
     base_offset: i64,
-    /// The wrapper's time, where that counts.
+    /// The wrapper's timestamp, if its type is LogAppendTime.
     append_time: Option<i64>,
 }
 
@@ -93,7 +95,7 @@ impl<'a> Messages<'a> {
             last = Some(message.offset);
         }
         let last = last.ok_or(RecordError::Malformed("a compressed message without messages"))?;
-        // In format 1 they are numbered from 0. Some clients left the wrapper's own offset at 0.
+        // Format 1 numbers inner messages from 0. Some clients left the wrapper's own offset at 0.
         let base_offset = match (header.magic, header.base_offset) {
             (0, _) | (_, 0) => 0,
             (_, offset) => offset
@@ -115,7 +117,7 @@ impl<'a> Messages<'a> {
 pub(super) struct Message<'a> {
     offset: i64,
     is_compressed: bool,
-    /// Format 0 has none.
+    /// Format 0 has no timestamp.
     timestamp: Option<i64>,
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
@@ -132,7 +134,7 @@ pub(super) fn crc_of(message: &[u8]) -> u32 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, covered) as u32
 }
 
-/// The next of several messages. One that is cut off ends them, as clients were always told.
+/// Reads the next message. A truncated message ends the sequence, as the protocol specifies for message sets.
 fn next<'a>(rest: &mut &'a [u8]) -> Result<Option<Message<'a>>, RecordError> {
     let Some(size) = bytes_at(rest, 8).map(i32::from_be_bytes) else { return Ok(None) };
     let size = usize::try_from(size).ok().filter(|size| *size >= OVERHEAD_0).ok_or(RecordError::BadSize(size))?;
@@ -146,7 +148,7 @@ fn next<'a>(rest: &mut &'a [u8]) -> Result<Option<Message<'a>>, RecordError> {
 
 impl<'a> Message<'a> {
     fn parse(bytes: &'a [u8]) -> Result<Message<'a>, RecordError> {
-        let broken = |_| RecordError::Malformed("a message's fields do not fit it");
+        let broken = |_| RecordError::Malformed("a message's fields do not match its length");
         let mut r = Reader::new(bytes);
         let offset = r.i64().map_err(broken)?;
         let _ = r.take(MAGIC_AT - 8).map_err(broken)?;

@@ -1,4 +1,4 @@
-//! Records within a batch, read where they lie.
+//! Reads the records of a batch in place.
 
 use std::borrow::Cow;
 
@@ -17,7 +17,7 @@ pub struct Record<'a> {
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
     pub headers: Headers<'a>,
-    /// Key, value and headers as they lie there.
+    /// The encoded key, value and headers.
     tail: &'a [u8],
     /// The whole message, in formats before 2.
     message: Option<&'a [u8]>,
@@ -31,12 +31,12 @@ impl<'a> Record<'a> {
         Record { offset, timestamp, sequence: -1, offset_delta: 0, key, value, headers, tail: &[], message }
     }
 
-    /// In formats before 2 each record has a checksum of its own: that, and whether it is right.
+    /// Returns the record's own checksum and whether it is correct. Only formats 0 and 1 have one.
     pub fn checksum(&self) -> Option<(u32, bool)> {
         self.message.map(|bytes| (stored_crc(bytes), stored_crc(bytes) == crc_of(bytes)))
     }
 
-    /// Key, value and headers as format 2 has them.
+    /// Returns the key, value and headers encoded in format 2.
     pub(super) fn tail(&self) -> Cow<'a, [u8]> {
         if self.message.is_none() {
             return Cow::Borrowed(self.tail);
@@ -49,7 +49,7 @@ impl<'a> Record<'a> {
     }
 }
 
-/// The headers of a record, checked when the record was read. Keys may repeat.
+/// The headers of a record. They were validated when the record was read. Keys may repeat.
 #[derive(Clone, Debug)]
 pub struct Headers<'a> {
     count: usize,
@@ -76,7 +76,7 @@ impl<'a> Iterator for Headers<'a> {
     }
 }
 
-/// A varint length and as many bytes; −1 is null.
+/// Reads a varint length and that many bytes. A length of −1 means null.
 fn sized<'a>(r: &mut Reader<'a>) -> Result<Option<&'a [u8]>, DecodeError> {
     match r.varint()? {
         -1 => Ok(None),
@@ -87,7 +87,8 @@ fn sized<'a>(r: &mut Reader<'a>) -> Result<Option<&'a [u8]>, DecodeError> {
     }
 }
 
-/// Yields exactly as many records as the header counts, or an error and then nothing. Old messages are not counted.
+/// Yields exactly as many records as the header declares, and stops after the first error. Formats 0 and 1 declare no
+/// count.
 #[derive(Clone)]
 pub struct RecordIter<'a> {
     header: BatchHeader,
@@ -158,6 +159,6 @@ impl<'a> Iterator for RecordIter<'a> {
         if record.is_err() {
             self.left = -1;
         }
-        Some(record.map_err(|_| RecordError::Malformed("a record's fields do not fit it")))
+        Some(record.map_err(|_| RecordError::Malformed("a record's fields do not match its length")))
     }
 }

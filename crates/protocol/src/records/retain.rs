@@ -1,15 +1,15 @@
-//! What log compaction makes of a batch: the records that stay, under the offsets, times and producer fields that the
-//! batch had (`MemoryRecords.filterTo`).
+//! Rewrites a batch for log compaction, like `MemoryRecords.filterTo`. The remaining records keep their offsets,
+//! timestamps and producer fields.
 
 use super::header::{ATTRIBUTES_AT, COMPRESSION_MASK, DELETE_HORIZON, MAGIC};
 use super::record::RecordIter;
 use super::{BatchHeader, CRC_AT, HEADER_LEN, LOG_OVERHEAD, RecordError, TimestampType, compression, crc32c};
 use crate::wire::Writer;
 
-/// Appends the batch of `header` with those of its `records` for which `keep` holds, and returns its new header.
+/// Appends a batch with the `records` for which `keep` is true, and returns its header.
 ///
-/// A delete horizon takes the place of the base timestamp, from which the records' times are counted then (KIP-534).
-/// Old messages become a batch of format 2. There must be a record to keep.
+/// A delete horizon replaces the base timestamp, and the timestamp deltas become relative to it (KIP-534). Messages of
+/// formats 0 and 1 become a batch of format 2. At least one record must be kept.
 pub fn retain(
     header: &BatchHeader,
     records: RecordIter<'_>,
@@ -19,7 +19,7 @@ pub fn retain(
 ) -> Result<BatchHeader, RecordError> {
     let mut body = Writer::new();
     let mut base_timestamp = delete_horizon_ms;
-    // A batch keeps its range of offsets; messages had none.
+    // A batch keeps its offset range. Messages of the old formats have none.
     let mut base_offset = (!header.is_old()).then_some(header.base_offset);
     let (mut max_timestamp, mut last_offset_delta, mut count) = (-1, 0, 0);
     for (record, keep) in records.zip(keep) {
@@ -46,7 +46,7 @@ pub fn retain(
         body.raw(&start);
         body.raw(&tail);
     }
-    assert!(count > 0, "a batch of which nothing is kept is not rewritten");
+    assert!(count > 0, "the caller keeps at least one record");
     let body = body.finish_inline().expect("no larger than the batch was");
     let horizon_bit = if delete_horizon_ms.is_some() { DELETE_HORIZON } else { 0 };
     let kept = BatchHeader {
@@ -65,7 +65,7 @@ pub fn retain(
     finish(kept, &body, out)
 }
 
-/// Appends a batch without records, which only says who wrote up to where (KAFKA-5413).
+/// Appends a batch without records, which preserves the producer's state and the last offset (KAFKA-5413).
 pub fn retain_empty(header: &BatchHeader, out: &mut Vec<u8>) -> Result<BatchHeader, RecordError> {
     let empty = BatchHeader {
         magic: MAGIC,
@@ -77,7 +77,7 @@ pub fn retain_empty(header: &BatchHeader, out: &mut Vec<u8>) -> Result<BatchHead
     finish(empty, &[], out)
 }
 
-/// Writes header and body, with the length and the checksum that they come to.
+/// Writes the header and body and fills in the length and the checksum.
 fn finish(mut header: BatchHeader, body: &[u8], out: &mut Vec<u8>) -> Result<BatchHeader, RecordError> {
     let at = out.len();
     header.write(out);

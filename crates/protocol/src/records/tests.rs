@@ -1,7 +1,7 @@
 use super::*;
 use crate::error::ErrorCode;
 
-/// The batch that the walkthrough's producer wrote on Apache Kafka 4.3.1, as its segment file holds it.
+/// The batch that the walkthrough's producer wrote to Apache Kafka 4.3.1, taken from the segment file.
 const WALKTHROUGH: &[u8] = include_bytes!("../../tests/golden/walkthrough.log");
 /// Twenty-five records in four batches per codec, written by Kafka's producer.
 const CODECS: [(Compression, &[u8]); 4] = [
@@ -11,8 +11,8 @@ const CODECS: [(Compression, &[u8]); 4] = [
     (Compression::Zstd, include_bytes!("../../tests/golden/zstd.log")),
 ];
 
-/// Messages of format 0 and 1, from offset 100 on, five by five: plain, gzip, snappy, lz4, and for format 1 the same again
-/// with the log's time; and what Kafka's cleaner makes of them if every second one stays.
+/// Messages of formats 0 and 1 from offset 100, in groups of five: plain, gzip, snappy and lz4. Format 1 repeats the
+/// groups with LogAppendTime. The compacted files are the output of Kafka's cleaner when every second message is kept.
 const OLD: [(i8, &[u8], &[u8]); 2] = [
     (0, include_bytes!("../../tests/golden/old-0.log"), include_bytes!("../../tests/golden/old-0-compacted.log")),
     (1, include_bytes!("../../tests/golden/old-1.log"), include_bytes!("../../tests/golden/old-1-compacted.log")),
@@ -76,8 +76,8 @@ fn all_codecs_decode_and_round_trip() {
 }
 
 #[test]
-fn a_higher_level_packs_more_and_loses_nothing() {
-    // Words that come again in another order: what a thorough search finds and a fast one does not.
+fn a_higher_level_compresses_better_and_round_trips() {
+    // Words repeat in varying order, which a thorough match search finds and a fast one misses.
     let mut rng = 1u32;
     let mut word = || {
         rng = rng.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
@@ -113,7 +113,7 @@ fn plain(batch: &Batch<'_>) -> Vec<Plain> {
 }
 
 #[test]
-fn old_messages_are_read_as_kafka_reads_them_and_produced_by_nobody() {
+fn old_messages_are_read_as_in_kafka_but_cannot_be_produced() {
     for (magic, log, _) in OLD {
         let mut next = 100;
         for batch in Batches::new(log) {
@@ -141,7 +141,7 @@ fn old_messages_are_read_as_kafka_reads_them_and_produced_by_nobody() {
 }
 
 #[test]
-fn old_messages_are_compacted_to_what_kafka_makes_of_them() {
+fn old_messages_are_compacted_as_in_kafka() {
     for (_, log, compacted) in OLD {
         let mut theirs = Batches::new(compacted).map(|batch| batch.expect("a batch"));
         for batch in Batches::new(log).flatten() {
@@ -161,7 +161,7 @@ fn old_messages_are_compacted_to_what_kafka_makes_of_them() {
             if theirs.header.compression() == Ok(Compression::None) {
                 assert_eq!(ours.bytes, theirs.bytes);
             }
-            // Others compress otherwise, to another length.
+            // Kafka's compressors produce different bytes and lengths.
             let same = |header: BatchHeader| BatchHeader { crc: 0, batch_length: 0, ..header };
             assert_eq!(same(ours.header), same(theirs.header));
         }

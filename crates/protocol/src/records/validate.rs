@@ -1,17 +1,16 @@
-//! What a producer sends, checked before it is appended: Kafka's `ProduceRequest.validateRecords` and `LogValidator`.
+//! Validates a produced batch before it is appended, like Kafka's `ProduceRequest.validateRecords` and `LogValidator`.
 //!
-//! One pass over the header, one over the bytes for the CRC, one over the records' varints; nothing is allocated
-//! unless the batch is compressed.
+//! Validation reads the header once, the bytes once for the CRC, and the records' varints once. It allocates only for a
+//! compressed batch.
 
 use std::fmt;
 
 use super::{Batch, BatchHeader, Batches, Compression, RecordError, Scratch, TimestampType};
 use crate::error::ErrorCode;
+use crate::messages::ProduceRequest;
 
-/// Record faults that one answer lists; Kafka lists all, which a client never reads.
+/// A response lists at most this many record errors. Kafka lists all of them, but no client reads that many.
 const RECORD_FAULTS_MAX: usize = 100;
-/// First version of Produce whose clients may send zstd (KIP-110).
-const ZSTD_FROM_PRODUCE_VERSION: i16 = 7;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
@@ -20,24 +19,24 @@ pub struct Rules {
     pub message_bytes_max: usize,
     /// `cleanup.policy` contains compact: every record needs a key.
     pub compacted: bool,
-    /// `message.timestamp.type=CreateTime`: the producer's timestamps count and are checked.
+    /// `message.timestamp.type=CreateTime`: the producer's timestamps are kept and checked.
     pub create_time: bool,
     /// `message.timestamp.before.max.ms`, `message.timestamp.after.max.ms`.
     pub timestamp_before_max_ms: i64,
     pub timestamp_after_max_ms: i64,
     pub now_ms: i64,
-    /// The topic's own codec; `None` is `producer`: kept as it came.
+    /// The topic's `compression.type`. `None` means `producer`, which keeps the batch's codec.
     pub compression: Option<Compression>,
-    /// `compression.gzip.level` or that of the codec; none for its default.
+    /// The topic's level for that codec, such as `compression.gzip.level`. `None` selects the default.
     pub level: Option<i32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Validated {
+pub struct ValidatedBatch {
     pub header: BatchHeader,
     /// The batch must be written with this codec instead of its own.
     pub recompress: Option<Compression>,
-    /// The header says something else about the batch's last time than its records do; see [`super::set_create_time`].
+    /// The correct maximum timestamp, if the header disagrees with the records; see [`super::set_create_time`].
     pub max_timestamp: Option<i64>,
 }
 
@@ -53,17 +52,17 @@ pub struct ValidationError {
     pub code: ErrorCode,
     pub message: Option<String>,
     pub faults: Vec<RecordFault>,
-    /// Kafka sees it before it looks for the log (`ProduceRequest.validateRecords`).
-    pub is_shape: bool,
+    /// Kafka detects this error before it looks up the partition (`ProduceRequest.validateRecords`).
+    pub is_request_level: bool,
 }
 
 impl ValidationError {
     fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: Some(message.into()), faults: Vec::new(), is_shape: false }
+        Self { code, message: Some(message.into()), faults: Vec::new(), is_request_level: false }
     }
 
-    fn shape(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { is_shape: true, ..Self::new(code, message) }
+    fn request_level(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self { is_request_level: true, ..Self::new(code, message) }
     }
 }
 
@@ -77,95 +76,98 @@ impl From<RecordError> for ValidationError {
     fn from(error: RecordError) -> Self {
         let code = match error {
             RecordError::UnsupportedMagic(0 | 1) | RecordError::Malformed(_) => ErrorCode::InvalidRecord,
-            // DIFFERS: Kafka answers an unknown codec with UNKNOWN_SERVER_ERROR, which says nothing.
+            // DIFFERS: Kafka answers an unknown compression codec with UNKNOWN_SERVER_ERROR. Zwirn answers
+            // UNSUPPORTED_COMPRESSION_TYPE.
             RecordError::UnknownCompression(_) => ErrorCode::UnsupportedCompressionType,
-            // Kafka's answer to whatever its decompressor throws. Clients retry CORRUPT_MESSAGE, and sending the same
-            // bytes again helps nobody.
+            // Kafka returns this code for any decompression failure. Clients would retry CORRUPT_MESSAGE with the same
+            // bytes.
             RecordError::Decompression(_) => ErrorCode::UnknownServerError,
             _ => ErrorCode::CorruptMessage,
         };
-        let is_shape = matches!(error, RecordError::UnsupportedMagic(_));
-        ValidationError { is_shape, ..ValidationError::new(code, error.to_string()) }
+        let is_request_level = matches!(error, RecordError::UnsupportedMagic(_));
+        ValidationError { is_request_level, ..ValidationError::new(code, error.to_string()) }
     }
 }
 
-/// What can be said of a producer's batch without knowing its topic, and takes a look at every byte.
+/// The result of the checks that read every byte of a batch and do not depend on the topic's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Inspected {
-    /// The latest time of a record, or -1.
+pub struct BatchSummary {
+    /// The largest record timestamp, or -1.
     latest: i64,
-    /// The earliest that is a time.
+    /// The smallest record timestamp that is not negative.
     earliest: Option<i64>,
     has_keys: bool,
 }
 
-impl Inspected {
-    /// No record breaks a rule. If one does, [`validate`] has to say which.
-    fn pleases(&self, rules: &Rules) -> bool {
-        let is_timely = |time: i64| {
+impl BatchSummary {
+    /// Whether every record satisfies the rules. If not, [`validate`] scans the records to find the offenders.
+    fn satisfies(&self, rules: &Rules) -> bool {
+        let is_in_range = |time: i64| {
             rules.now_ms.saturating_sub(time) <= rules.timestamp_before_max_ms
                 && time.saturating_sub(rules.now_ms) <= rules.timestamp_after_max_ms
         };
-        let are_timely = self.earliest.is_none_or(|earliest| is_timely(earliest) && is_timely(self.latest));
-        (self.has_keys || !rules.compacted) && (are_timely || !rules.create_time)
+        let are_in_range = self.earliest.is_none_or(|earliest| is_in_range(earliest) && is_in_range(self.latest));
+        (self.has_keys || !rules.compacted) && (are_in_range || !rules.create_time)
     }
 }
 
-/// `bytes` as for [`validate`], which finds out by itself what is wrong with those of which this can say nothing.
-pub fn inspect(bytes: &[u8], scratch: &mut Scratch) -> Option<Inspected> {
+/// Scans the same `bytes` that [`validate`] takes. Returns `None` for an invalid batch; `validate` then finds the
+/// error.
+pub fn inspect(bytes: &[u8], scratch: &mut Scratch) -> Option<BatchSummary> {
     let batch = Batches::new(bytes).next()?.ok().filter(|batch| !batch.header.is_old())?;
     batch.verify_crc().ok()?;
-    let mut inspected = Inspected { latest: -1, earliest: None, has_keys: true };
+    let mut summary = BatchSummary { latest: -1, earliest: None, has_keys: true };
     for (expected, record) in (0..).zip(batch.produced_records(scratch).ok()?) {
         let record = record.ok().filter(|record| record.offset_delta == expected)?;
-        inspected.latest = inspected.latest.max(record.timestamp);
+        summary.latest = summary.latest.max(record.timestamp);
         if record.timestamp >= 0 {
-            inspected.earliest = Some(inspected.earliest.map_or(record.timestamp, |time| time.min(record.timestamp)));
+            summary.earliest = Some(summary.earliest.map_or(record.timestamp, |time| time.min(record.timestamp)));
         }
-        inspected.has_keys &= record.key.is_some();
+        summary.has_keys &= record.key.is_some();
     }
-    Some(inspected)
+    Some(summary)
 }
 
-/// `bytes` is the records field of one partition, `inspected` what [`inspect`] has said of it, if it was asked.
+/// `bytes` is the records field of one partition. `summary` is the result of [`inspect`], if the caller has run it.
 pub fn validate(
     bytes: &[u8],
     rules: &Rules,
-    inspected: Option<Inspected>,
+    summary: Option<BatchSummary>,
     scratch: &mut Scratch,
-) -> Result<Validated, ValidationError> {
+) -> Result<ValidatedBatch, ValidationError> {
     let invalid = |message: &str| ValidationError::new(ErrorCode::InvalidRecord, message);
     let mut batches = Batches::new(bytes);
-    let shape = |message: &str| ValidationError::shape(ErrorCode::InvalidRecord, message);
-    let batch = batches.next().ok_or_else(|| shape("the partition's records hold no whole batch"))??;
+    let request_level = |message: &str| ValidationError::request_level(ErrorCode::InvalidRecord, message);
+    let batch = batches.next().ok_or_else(|| request_level("the partition's records contain no complete batch"))??;
     let is_alone = batches.rest().is_empty();
     if !is_alone && batches.next().is_some() {
-        return Err(shape("the partition's records hold more than one batch"));
+        return Err(request_level("the partition's records contain more than one batch"));
     }
     let header = batch.header;
     if header.is_old() {
         return Err(RecordError::UnsupportedMagic(header.magic).into());
     }
     let compression = header.compression()?;
-    if compression == Compression::Zstd && rules.produce_version < ZSTD_FROM_PRODUCE_VERSION {
-        return Err(ValidationError::shape(
+    if compression == Compression::Zstd && rules.produce_version < ProduceRequest::ZSTD_SINCE {
+        return Err(ValidationError::request_level(
             ErrorCode::UnsupportedCompressionType,
             "zstd needs Produce version 7 or newer",
         ));
     }
     check_size(batch.bytes.len(), rules)?;
-    if inspected.is_none() {
+    if summary.is_none() {
         batch.verify_crc()?;
     }
     if !is_alone {
-        // DIFFERS: Kafka drops what is no whole batch; who sends such bytes has a fault worth knowing.
-        return Err(invalid("bytes that are no batch follow the batch"));
+        // DIFFERS: Kafka drops an incomplete batch at the end of a partition's records. Zwirn rejects the records,
+        // because such bytes indicate a bug in the client.
+        return Err(invalid("the batch is followed by an incomplete batch"));
     }
     if header.records_count <= 0 || header.records_count - 1 != header.last_offset_delta {
-        return Err(invalid("the number of records differs from the range of offsets"));
+        return Err(invalid("the record count does not match the offset range"));
     }
     if header.base_offset != 0 {
-        return Err(invalid("offsets of a producer's batch begin at 0"));
+        return Err(invalid("the base offset of a produced batch must be 0"));
     }
     if header.is_control() {
         return Err(invalid("clients may not write control records"));
@@ -173,19 +175,19 @@ pub fn validate(
     if header.has_producer_id() && (header.base_sequence < 0 || header.producer_epoch < 0) {
         return Err(invalid("a batch with a producer id needs an epoch and a sequence"));
     }
-    let last = match inspected.filter(|inspected| inspected.pleases(rules)) {
-        Some(inspected) => inspected.latest,
+    let last = match summary.filter(|summary| summary.satisfies(rules)) {
+        Some(summary) => summary.latest,
         None => check_records(&batch, rules, scratch)?,
     };
     let is_right = header.timestamp_type() == TimestampType::CreateTime && header.max_timestamp == last;
-    Ok(Validated {
+    Ok(ValidatedBatch {
         header,
         recompress: rules.compression.filter(|wanted| *wanted != compression),
         max_timestamp: Some(last).filter(|_| rules.create_time && !is_right),
     })
 }
 
-/// Holds for a batch as it comes and, if it is written with another codec, as it is stored.
+/// The limit applies to the batch as received and, after recompression, also as stored.
 pub fn check_size(batch_bytes: usize, rules: &Rules) -> Result<(), ValidationError> {
     if batch_bytes <= rules.message_bytes_max {
         return Ok(());
@@ -194,7 +196,7 @@ pub fn check_size(batch_bytes: usize, rules: &Rules) -> Result<(), ValidationErr
     Err(ValidationError::new(ErrorCode::MessageTooLarge, message))
 }
 
-/// Returns the latest time of a record.
+/// Returns the largest record timestamp.
 fn check_records(batch: &Batch<'_>, rules: &Rules, scratch: &mut Scratch) -> Result<i64, ValidationError> {
     let mut code = ErrorCode::InvalidRecord;
     let mut faults = Vec::new();
@@ -225,7 +227,7 @@ fn check_records(batch: &Batch<'_>, rules: &Rules, scratch: &mut Scratch) -> Res
 
 fn record_fault(record: &super::Record<'_>, rules: &Rules) -> Option<(ErrorCode, String)> {
     if rules.compacted && record.key.is_none() {
-        return Some((ErrorCode::InvalidRecord, "a compacted topic takes no record without a key".to_owned()));
+        return Some((ErrorCode::InvalidRecord, "a compacted topic does not accept a record without a key".to_owned()));
     }
     if !rules.create_time || record.timestamp < 0 {
         return None;
@@ -234,7 +236,7 @@ fn record_fault(record: &super::Record<'_>, rules: &Rules) -> Option<(ErrorCode,
     let after = record.timestamp.saturating_sub(rules.now_ms);
     if before > rules.timestamp_before_max_ms || after > rules.timestamp_after_max_ms {
         let message = format!(
-            "timestamp {} is not within {} ms before and {} ms after the broker's {}",
+            "timestamp {} is not within {} ms before and {} ms after the broker's time {}",
             record.timestamp, rules.timestamp_before_max_ms, rules.timestamp_after_max_ms, rules.now_ms
         );
         return Some((ErrorCode::InvalidTimestamp, message));
@@ -242,7 +244,7 @@ fn record_fault(record: &super::Record<'_>, rules: &Rules) -> Option<(ErrorCode,
     None
 }
 
-/// Rewrites a batch with another codec, at a level that its configuration key allows; producer fields and offsets stay.
+/// Rewrites a batch with another codec and keeps its producer fields and offsets. `level` must be valid for that codec.
 pub fn recompress(
     batch: &Batch<'_>,
     to: Compression,

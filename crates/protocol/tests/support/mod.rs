@@ -35,7 +35,7 @@ fn version(value: &Value) -> i16 {
     value.as_i64().expect("a number") as i16
 }
 
-/// A message without header that Kafka's own classes made, empty, full, with extreme or random values.
+/// A message body that Kafka's classes encoded, with default, extreme or random values.
 pub struct Body {
     pub entry: &'static Entry,
     pub version: i16,
@@ -55,10 +55,10 @@ pub fn bodies() -> Vec<Body> {
     lines("oracle.jsonl.gz").into_iter().map(body).collect()
 }
 
-/// A frame that went over a connection between real nodes and clients, without its length.
+/// A frame captured between real nodes and clients, without its length prefix.
 pub struct Frame {
     pub entry: &'static Entry,
-    /// The body's; lower than the request's where the server does not know that.
+    /// The version of the body. It is lower than the request's version if the server does not support that one.
     pub version: i16,
     pub request_version: i16,
     pub bytes: Vec<u8>,

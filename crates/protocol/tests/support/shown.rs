@@ -1,21 +1,21 @@
-//! Compares what `Debug` shows of a message with the JSON that Kafka's converter made of the same bytes. The text is
-//! generic over all messages, so every field of every message is compared and no two can be swapped.
+//! Compares a message's `Debug` output with the JSON that Kafka's converter produced from the same bytes. This works
+//! for every message and compares every field, so it detects swapped fields.
 
 use serde_json::Value;
 
-/// What `Debug` shows, as a tree.
+/// The parsed `Debug` output.
 #[derive(Debug)]
-enum Shown {
+enum DebugValue {
     Null,
     /// Numbers, booleans, ids.
     Word(String),
     Text(String),
-    List(Vec<Shown>),
-    Struct(Vec<(String, Shown)>),
+    List(Vec<DebugValue>),
+    Struct(Vec<(String, DebugValue)>),
 }
 
-/// Every value in the JSON stands in the message, under the same name. The JSON leaves out what its version does not
-/// carry and what a tag does not say.
+/// Checks that the message has every value of the JSON under the same name. The JSON omits fields that its version
+/// lacks and tagged fields that were not written.
 pub fn assert_shows(debug: &str, json: &Value) -> Result<(), String> {
     let mut parser = Parser { text: debug, at: 0 };
     let shown = parser.value()?;
@@ -25,17 +25,17 @@ pub fn assert_shows(debug: &str, json: &Value) -> Result<(), String> {
     same(&shown, json, "")
 }
 
-fn same(shown: &Shown, json: &Value, path: &str) -> Result<(), String> {
+fn same(shown: &DebugValue, json: &Value, path: &str) -> Result<(), String> {
     let equal = match (shown, json) {
-        (Shown::Null, Value::Null) => true,
-        (Shown::Word(word), Value::Bool(b)) => *word == b.to_string(),
-        (Shown::Word(word), Value::Number(n)) if n.is_f64() => nearly(word.parse().ok(), n.as_f64()),
-        (Shown::Word(word), Value::Number(n)) => *word == n.to_string() || word.parse::<f64>().ok() == n.as_f64(),
+        (DebugValue::Null, Value::Null) => true,
+        (DebugValue::Word(word), Value::Bool(b)) => *word == b.to_string(),
+        (DebugValue::Word(word), Value::Number(n)) if n.is_f64() => nearly(word.parse().ok(), n.as_f64()),
+        (DebugValue::Word(word), Value::Number(n)) => *word == n.to_string() || word.parse::<f64>().ok() == n.as_f64(),
         // Ids are shown as Kafka shows them.
-        (Shown::Word(word), Value::String(s)) => word == s,
-        (Shown::Text(text), Value::String(s)) => text == s,
-        (Shown::List(items), Value::String(s)) => base64(items)? == *s,
-        (Shown::List(items), Value::Array(values)) => {
+        (DebugValue::Word(word), Value::String(s)) => word == s,
+        (DebugValue::Text(text), Value::String(s)) => text == s,
+        (DebugValue::List(items), Value::String(s)) => base64(items)? == *s,
+        (DebugValue::List(items), Value::Array(values)) => {
             if items.len() != values.len() {
                 return Err(format!("{path}: {} elements, not {}", items.len(), values.len()));
             }
@@ -44,7 +44,7 @@ fn same(shown: &Shown, json: &Value, path: &str) -> Result<(), String> {
             }
             true
         }
-        (Shown::Struct(fields), Value::Object(object)) => {
+        (DebugValue::Struct(fields), Value::Object(object)) => {
             for (key, value) in object {
                 field(fields, key, value, path)?;
             }
@@ -55,12 +55,12 @@ fn same(shown: &Shown, json: &Value, path: &str) -> Result<(), String> {
     if equal { Ok(()) } else { Err(format!("{path}: {shown:?} is not {json}")) }
 }
 
-/// The parser of JSON may be wrong in the last bit.
+/// The JSON parser may be off in the last bit.
 fn nearly(a: Option<f64>, b: Option<f64>) -> bool {
     a.zip(b).is_some_and(|(a, b)| (a - b).abs() <= a.abs() * f64::EPSILON)
 }
 
-fn field(fields: &[(String, Shown)], key: &str, value: &Value, path: &str) -> Result<(), String> {
+fn field(fields: &[(String, DebugValue)], key: &str, value: &Value, path: &str) -> Result<(), String> {
     // The converter gives the size of records only.
     let (name, is_size) = match key.strip_suffix("SizeInBytes") {
         Some(name) if value.is_number() && !fields.iter().any(|(n, _)| plain(n) == plain(key)) => (name, true),
@@ -69,7 +69,7 @@ fn field(fields: &[(String, Shown)], key: &str, value: &Value, path: &str) -> Re
     let found = fields.iter().find(|(n, _)| plain(n) == plain(name));
     let Some((_, shown)) = found else { return Err(format!("{path}: no field {key}")) };
     match shown {
-        Shown::List(bytes) if is_size && value.as_u64() == Some(bytes.len() as u64) => Ok(()),
+        DebugValue::List(bytes) if is_size && value.as_u64() == Some(bytes.len() as u64) => Ok(()),
         _ if is_size => Err(format!("{path}.{key}: {shown:?} has not {value} bytes")),
         _ => same(shown, value, &format!("{path}.{key}")),
     }
@@ -80,10 +80,10 @@ fn plain(name: &str) -> String {
     name.chars().filter(|c| *c != '_').flat_map(char::to_lowercase).collect()
 }
 
-fn base64(bytes: &[Shown]) -> Result<String, String> {
+fn base64(bytes: &[DebugValue]) -> Result<String, String> {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let byte = |shown: &Shown| match shown {
-        Shown::Word(word) => word.parse::<u8>().map_err(|e| format!("{word}: {e}")),
+    let byte = |shown: &DebugValue| match shown {
+        DebugValue::Word(word) => word.parse::<u8>().map_err(|e| format!("{word}: {e}")),
         other => Err(format!("{other:?} is no byte")),
     };
     let bytes = bytes.iter().map(byte).collect::<Result<Vec<u8>, _>>()?;
@@ -125,12 +125,12 @@ impl<'t> Parser<'t> {
         &rest[..end]
     }
 
-    fn value(&mut self) -> Result<Shown, String> {
+    fn value(&mut self) -> Result<DebugValue, String> {
         if self.rest().starts_with('"') {
             return self.string();
         }
         if self.skip("[") {
-            return Ok(Shown::List(self.until("]", Self::value)?));
+            return Ok(DebugValue::List(self.until("]", Self::value)?));
         }
         let word = self.word();
         if self.skip(" { ") {
@@ -139,14 +139,14 @@ impl<'t> Parser<'t> {
                 p.expect(": ")?;
                 Ok((name, p.value()?))
             };
-            return Ok(Shown::Struct(self.until(" }", field)?));
+            return Ok(DebugValue::Struct(self.until(" }", field)?));
         }
-        // Some(x), Inline(bytes), UnknownTags(None) are what they hold.
+        // Some(x), Inline(bytes) and UnknownTags(None) are unwrapped.
         if self.skip("(") {
             let mut items = self.until(")", Self::value)?;
-            return Ok(if items.len() == 1 { items.remove(0) } else { Shown::List(items) });
+            return Ok(if items.len() == 1 { items.remove(0) } else { DebugValue::List(items) });
         }
-        Ok(if word == "None" { Shown::Null } else { Shown::Word(word.to_owned()) })
+        Ok(if word == "None" { DebugValue::Null } else { DebugValue::Word(word.to_owned()) })
     }
 
     fn until<T>(&mut self, end: &str, mut item: impl FnMut(&mut Self) -> Result<T, String>) -> Result<Vec<T>, String> {
@@ -160,14 +160,14 @@ impl<'t> Parser<'t> {
         Ok(items)
     }
 
-    fn string(&mut self) -> Result<Shown, String> {
+    fn string(&mut self) -> Result<DebugValue, String> {
         let mut out = String::new();
         let mut chars = self.rest().char_indices().skip(1);
         while let Some((i, c)) = chars.next() {
             match c {
                 '"' => {
                     self.at += i + 1;
-                    return Ok(Shown::Text(out));
+                    return Ok(DebugValue::Text(out));
                 }
                 '\\' => match chars.next().map(|(_, c)| c) {
                     Some('n') => out.push('\n'),
