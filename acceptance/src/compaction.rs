@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::jars::{Kafka, Missing};
-use crate::process::{self, has_program};
+use crate::jars::Kafka;
+use crate::process;
 use crate::stages::Outcome;
 
 /// Log directories in CI.
@@ -13,28 +13,25 @@ const ROUNDS: &str = "8";
 
 /// With `--rounds N` and `--seed N`.
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
-    compare(root, args).map_err(|Missing(reason)| reason)?
+    compare(root, Kafka::get(root)?.libs(), args)
 }
 
 pub fn stage(root: &Path) -> Result<Outcome, String> {
-    match compare(root, &["--rounds", ROUNDS]) {
-        Ok(result) => result.map(|()| Outcome::Note(format!("{ROUNDS} logs"))),
-        Err(Missing(reason)) => Ok(Outcome::LeftOut(reason)),
+    match Kafka::get(root) {
+        Ok(kafka) => {
+            compare(root, kafka.libs(), &["--rounds", ROUNDS]).map(|()| Outcome::Note(format!("{ROUNDS} logs")))
+        }
+        Err(missing) => Ok(Outcome::Skipped(missing)),
     }
 }
 
-fn compare(root: &Path, args: &[&str]) -> Result<Result<(), String>, Missing> {
-    if !has_program("javac") {
-        return Err(Missing("there is no JDK (javac is not on the path)".to_owned()));
-    }
-    let libs = Kafka::get(root)?.libs().to_owned();
+fn compare(root: &Path, libs: &Path, args: &[&str]) -> Result<(), String> {
     let classes = process::target_dir(root).join("compaction-classes");
     let work = process::target_dir(root).join("compaction");
-    Ok(compile(root, &libs, &classes).and_then(|()| {
-        let mut program = Command::new(process::dev_program(root, "compaction")?);
-        program.arg("--classes").arg(&classes).arg("--libs").arg(&libs).arg("--work").arg(&work).args(args);
-        process::run(program)
-    }))
+    compile(root, libs, &classes)?;
+    let mut program = Command::new(process::dev_program(root, "compaction")?);
+    program.arg("--classes").arg(&classes).arg("--libs").arg(libs).arg("--work").arg(&work).args(args);
+    process::run(program)
 }
 
 fn compile(root: &Path, libs: &Path, classes: &Path) -> Result<(), String> {

@@ -43,7 +43,7 @@ const MODES: &[Mode] = &[
 ];
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
-    let kafka = Kafka::get(root).map_err(|missing| missing.0)?;
+    let kafka = Kafka::get(root)?;
     let dir = match args {
         [] => root.join(RECORDED),
         [dir] => PathBuf::from(dir),
@@ -56,7 +56,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
 pub fn stage(root: &Path) -> Result<Outcome, String> {
     match Kafka::get(root) {
         Ok(kafka) => compare(root, &kafka, &root.join(RECORDED)).map(Outcome::Note),
-        Err(missing) => Ok(Outcome::LeftOut(missing.0)),
+        Err(missing) => Ok(Outcome::Skipped(missing)),
     }
 }
 

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use crate::jars::Kafka;
 use crate::jvm::Jvm;
+use crate::missing::Missing;
 use crate::process::{Output, cargo, finish, target_dir};
+use crate::stages::Skip;
 
 /// Whose program runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,11 +38,12 @@ impl Side {
 pub struct Env {
     /// The release binary under test.
     pub binary: PathBuf,
-    pub kafka: Result<Kafka, String>,
+    pub kafka: Result<Kafka, Missing>,
     /// Clusters have their directories here.
     pub stories: PathBuf,
     /// Runs Kafka's tools, once the first one is wanted.
     jvm: Mutex<Option<Jvm>>,
+    skips: Mutex<Vec<Skip>>,
 }
 
 /// An admin client gives up after a minute.
@@ -50,7 +53,26 @@ impl Env {
     pub fn new(root: &Path) -> Result<Env, String> {
         let binary = release_binary(root)?;
         let stories = target_dir(root).join("stories");
-        Ok(Env { binary, kafka: Kafka::get(root).map_err(|missing| missing.0), stories, jvm: Mutex::new(None) })
+        Ok(Env { binary, kafka: Kafka::get(root), stories, jvm: Mutex::new(None), skips: Mutex::default() })
+    }
+
+    /// Records that a part of the story did not run. The story's notes must not mention that part.
+    pub fn skip(&self, part: &str, missing: Missing) {
+        self.skips.lock().unwrap_or_else(PoisonError::into_inner).push(Skip::new(part, missing));
+    }
+
+    /// Records that the story checked nothing.
+    pub fn skip_story(&self, missing: Missing) {
+        self.skip("", missing);
+    }
+
+    /// Returns whether a prerequisite is present, and records `part` as skipped if it is not.
+    pub fn can_run<T>(&self, part: &str, prerequisite: &Result<T, Missing>) -> bool {
+        prerequisite.as_ref().inspect_err(|missing| self.skip(part, (*missing).clone())).is_ok()
+    }
+
+    pub fn take_skips(&self) -> Vec<Skip> {
+        std::mem::take(&mut self.skips.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The program of a node, which wants the path of its properties file.
@@ -61,7 +83,7 @@ impl Env {
                 command.arg("server");
                 Ok(command)
             }
-            Side::Kafka => self.kafka.as_ref().map(Kafka::server).map_err(String::clone),
+            Side::Kafka => self.kafka.as_ref().map(Kafka::server).map_err(String::from),
         }
     }
 
@@ -82,7 +104,7 @@ impl Env {
 
     /// A tool of Apache Kafka, by its main class.
     pub fn kafka(&self, class: &str, args: &[&str], input: &str) -> Result<Output, String> {
-        let kafka = self.kafka.as_ref().map_err(String::clone)?;
+        let kafka = self.kafka.as_ref().map_err(String::from)?;
         let mut place = self.jvm.lock().unwrap_or_else(PoisonError::into_inner);
         let mut jvm = match place.take() {
             Some(jvm) => jvm,
@@ -100,7 +122,7 @@ impl Env {
 
     /// A tool in a JVM of its own, which can be followed and killed.
     pub fn kafka_command(&self, class: &str, args: &[&str]) -> Result<Command, String> {
-        let mut command = self.kafka.as_ref().map_err(String::clone)?.tool(class);
+        let mut command = self.kafka.as_ref().map_err(String::from)?.tool(class);
         command.args(args);
         Ok(command)
     }

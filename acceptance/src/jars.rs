@@ -5,7 +5,8 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::process::{self, has_program};
+use crate::missing::{Missing, download, require};
+use crate::process;
 
 pub const KAFKA_VERSION: &str = "4.3.1";
 const LOG4J_VERSION: &str = "2.25.4";
@@ -20,9 +21,6 @@ pub struct Kafka {
     log_option: String,
 }
 
-/// Why there is none.
-pub struct Missing(pub String);
-
 impl Kafka {
     /// The jars of the version that we compare ourselves with.
     pub fn get(root: &Path) -> Result<Kafka, Missing> {
@@ -31,19 +29,14 @@ impl Kafka {
 
     /// The jars that are there, or else those of Maven Central.
     pub fn of_version(root: &Path, version: &str) -> Result<Kafka, Missing> {
-        if !has_program("java") {
-            return Err(Missing("there is no JDK (java is not on the path)".to_owned()));
-        }
         let name = if version == KAFKA_VERSION { "kafka".to_owned() } else { format!("kafka-{version}") };
         let dir = root.join("target").join(name);
         let libs = dir.join("libs");
-        let _alone = lock(&dir).map_err(|e| Missing(format!("{}: {e}", dir.display())))?;
+        require(if is_complete(&libs, version) { &["java", "javac"] } else { &["java", "javac", "mvn"] })?;
+        let _alone = lock(&dir).map_err(|e| Missing::new(format!("{}: {e}", dir.display())))?;
         if !is_complete(&libs, version) {
-            if !has_program("mvn") {
-                return Err(Missing("mvn is not on the path, and the jars of Apache Kafka are not here".to_owned()));
-            }
             println!("    fetching Apache Kafka {version} into {}", libs.display());
-            fetch(&dir, &libs, version).map_err(Missing)?;
+            download(|| fetch(&dir, &libs, version))?;
         }
         let (file, text, property) = if logs_by_log4j_1(version) {
             ("log4j.properties", LOG4J_1_CONFIG, "log4j.configuration=file:")
@@ -51,7 +44,7 @@ impl Kafka {
             ("log4j2.xml", LOG4J_CONFIG, "log4j2.configurationFile=")
         };
         let log_config = dir.join(file);
-        fs::write(&log_config, text).map_err(|e| Missing(format!("{}: {e}", log_config.display())))?;
+        fs::write(&log_config, text).map_err(|e| Missing::new(format!("{}: {e}", log_config.display())))?;
         Ok(Kafka { version: version.to_owned(), libs, log_option: format!("-D{property}{}", log_config.display()) })
     }
 
@@ -182,7 +175,7 @@ log4j.appender.stderr.layout.ConversionPattern=[%d] %p %m (%c)%n
 /// `cargo xtask jars [--version X]...`.
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     if args.is_empty() {
-        return Kafka::get(root).map(drop).map_err(|missing| missing.0);
+        return Kafka::get(root).map(drop).map_err(String::from);
     }
     for pair in args.chunks(2) {
         let ["--version", version] = *pair else {
@@ -192,7 +185,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         if !is_version {
             return Err(format!("--version {version}: versions are like {KAFKA_VERSION}"));
         }
-        Kafka::of_version(root, version).map(drop).map_err(|missing| missing.0)?;
+        Kafka::of_version(root, version)?;
     }
     Ok(())
 }

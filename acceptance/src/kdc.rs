@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::env::{expect, wait_until};
+use crate::missing::Missing;
 use crate::ports::free_ports;
 use crate::process::{Running, output};
 
@@ -19,11 +20,12 @@ pub struct Kdc {
 }
 
 impl Kdc {
-    /// What is missing for one.
-    pub fn missing() -> Option<String> {
+    /// Returns the first program that a KDC needs and this machine lacks.
+    pub fn missing() -> Option<Missing> {
         let programs = ["kdb5_util", "kadmin.local", "krb5kdc"].map(|name| Path::new(SERVERS).join(name));
         let missing = programs.into_iter().chain(["/usr/bin/kinit".into()]).find(|program| !program.is_file())?;
-        Some(format!("there is no {} (krb5-kdc, krb5-admin-server, krb5-user)", missing.display()))
+        let reason = format!("{} is not installed", missing.display());
+        Some(Missing::new(reason).in_packages("krb5-kdc krb5-admin-server krb5-user"))
     }
 
     pub fn start(dir: &Path) -> Result<Kdc, String> {

@@ -13,6 +13,7 @@ pub mod jars;
 mod jvm;
 pub mod kafka_tests;
 mod kdc;
+pub mod missing;
 mod openid;
 pub mod oracle;
 pub mod page;

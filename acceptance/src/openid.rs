@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use crate::clients::{Failure, install};
 use crate::env::{expect, wait_until};
+use crate::missing::require;
 use crate::ports::free_ports;
-use crate::process::{Follower, has_program, output, target_dir};
+use crate::process::{Follower, output, target_dir};
 
 pub const MODULE: &str = "org.apache.kafka.common.security.oauthbearer";
 /// Certificates, among them the server's own.
@@ -23,9 +24,7 @@ pub struct OpenId {
 impl OpenId {
     /// Its tokens hold for so many seconds.
     pub fn start(dir: &Path, seconds: u32) -> Result<OpenId, Failure> {
-        if !has_program("keytool") || !has_program("openssl") {
-            return Err(Failure::LeftOut("there is no keytool or no openssl".to_owned()));
-        }
+        require(&["keytool", "openssl"])?;
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
         let source = root.join("acceptance/clients/openid");
         let installed = install::node(&source, &target_dir(root).join("clients/openid"))?;

@@ -1,11 +1,11 @@
 //! `cargo xtask oracle`: compiles the program that asks Kafka's own classes, and starts the comparison with our codec.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use crate::jars::{Kafka, Missing};
-use crate::process::{self, has_program};
+use crate::jars::Kafka;
+use crate::process;
 use crate::stages::Outcome;
 
 /// Values per message and version in CI; a nightly run takes thousands.
@@ -13,24 +13,16 @@ const VALUES: &str = "24";
 
 /// With the options of the command line after the directories that only we know.
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
-    let libs = prepare(root).map_err(|missing| missing.0)?;
-    ask(root, &libs, args)
+    ask(root, Kafka::get(root)?.libs(), args)
 }
 
 pub fn stage(root: &Path) -> Result<Outcome, String> {
-    let libs = match prepare(root) {
-        Ok(libs) => libs,
-        Err(Missing(reason)) => return Ok(Outcome::LeftOut(reason)),
+    let kafka = match Kafka::get(root) {
+        Ok(kafka) => kafka,
+        Err(missing) => return Ok(Outcome::Skipped(missing)),
     };
-    ask(root, &libs, &["--values", VALUES])?;
+    ask(root, kafka.libs(), &["--values", VALUES])?;
     Ok(Outcome::Note(format!("{VALUES} values of each version")))
-}
-
-fn prepare(root: &Path) -> Result<PathBuf, Missing> {
-    if !has_program("javac") {
-        return Err(Missing("there is no JDK (javac is not on the path)".to_owned()));
-    }
-    Ok(Kafka::get(root)?.libs().to_owned())
 }
 
 fn ask(root: &Path, libs: &Path, args: &[&str]) -> Result<(), String> {

@@ -32,7 +32,12 @@ pub fn run(mut command: Command) -> Result<(), String> {
 
 /// As [`run`], with what the command wrote to its standard output.
 pub fn output(mut command: Command) -> Result<String, String> {
-    let shown = show(&command);
+    output_of(&mut command)
+}
+
+/// As [`output`], for a command that may run again.
+pub fn output_of(command: &mut Command) -> Result<String, String> {
+    let shown = show(command);
     let output = command.output().map_err(|e| format!("cannot run {shown}: {e}"))?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {

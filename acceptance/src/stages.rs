@@ -1,13 +1,41 @@
-//! Stages of `cargo xtask test`: each has a name, and passes, fails or is left out for a reason.
+//! The stages of `cargo xtask test`. A stage passes, fails, or skips some or all of its checks.
 
 use std::path::Path;
 
-/// What came of a stage that did not fail.
+use crate::missing::Missing;
+
+/// The result of a stage that did not fail.
 pub enum Outcome {
     Passed,
-    /// Passed, with something worth a place in the table.
+    /// The stage passed, and the table shows this summary.
     Note(String),
-    LeftOut(String),
+    /// The stage checked nothing.
+    Skipped(Missing),
+    /// The checks that ran have passed. `note` describes only those.
+    PartlySkipped {
+        note: String,
+        skips: Vec<Skip>,
+    },
+}
+
+/// A part of a stage that did not run.
+#[derive(Clone)]
+pub struct Skip {
+    pub part: String,
+    pub missing: Missing,
+}
+
+impl Skip {
+    pub fn new(part: &str, missing: Missing) -> Skip {
+        Skip { part: part.to_owned(), missing }
+    }
+}
+
+impl Outcome {
+    /// `note` describes the parts that passed, and is empty if no part ran.
+    pub fn of_parts(note: String, skips: Vec<Skip>) -> Outcome {
+        if skips.is_empty() { Outcome::Note(note) } else { Outcome::PartlySkipped { note, skips } }
+    }
 }
 
 impl From<()> for Outcome {
@@ -18,7 +46,7 @@ impl From<()> for Outcome {
 
 pub struct Stage {
     pub name: &'static str,
-    /// Takes long and shows little that others do not: runs with `--long`, or if it is named.
+    /// A long stage runs only with `--long` or when it is named.
     pub is_long: bool,
     run: Box<dyn Fn(&Path) -> Result<Outcome, String> + Send + Sync>,
 }

@@ -1,9 +1,8 @@
 //! What a user does, with real processes: the stories of the README, with our own tools and with Apache Kafka's. Three
 //! nodes are formatted and started, nodes are killed, garbage is thrown at them, and what was promised is checked.
 //!
-//! Every stage says in the table what it left out and why, such as the tools of Kafka where there is no JDK. Every
-//! story has its directory under `target/stories`, kept if the story fails; every wait ends; every process is stopped by
-//! its id.
+//! A story that lacks a prerequisite calls [`Env::skip`] or [`Env::skip_story`]. Each story has a directory under
+//! `target/stories`, which is kept if the story fails. Every wait has a limit, and every process is stopped by its id.
 
 mod admin;
 mod bad_input;
@@ -131,14 +130,22 @@ pub fn stages() -> impl Iterator<Item = Stage> {
 fn tell(root: &Path, needs_kafka: bool, story: Story) -> Result<Outcome, String> {
     let env = Env::new(root)?;
     if let (true, Err(why)) = (needs_kafka, &env.kafka) {
-        return Ok(Outcome::LeftOut(why.clone()));
+        return Ok(Outcome::Skipped(why.clone()));
     }
     let mut notes = Vec::new();
     let result = story(&env, &mut notes);
     for note in &notes {
         println!("    {note}");
     }
-    result.map(|()| notes.into_iter().next_back().map_or(Outcome::Passed, Outcome::Note))
+    result?;
+    let skips = env.take_skips();
+    if let Some(whole) = skips.iter().find(|skip| skip.part.is_empty()) {
+        return Ok(Outcome::Skipped(whole.missing.clone()));
+    }
+    Ok(match notes.pop() {
+        None if skips.is_empty() => Outcome::Passed,
+        note => Outcome::of_parts(note.unwrap_or_else(|| "the other checks".to_owned()), skips),
+    })
 }
 
 /// `cargo xtask swap [--steps N] [--seed N] [--version X [--release R]]`.
@@ -159,7 +166,7 @@ pub fn swap(root: &Path, args: &[&str]) -> Result<(), String> {
     let mut notes = Vec::new();
     let result = match version {
         Some(version) => {
-            let kafka = Kafka::of_version(root, version).map_err(|missing| missing.0)?;
+            let kafka = Kafka::of_version(root, version)?;
             older::story(&env, &older::Older { kafka, release }, seed, steps, &mut notes)
         }
         None => swap::wander(&env, seed, steps, &mut notes),

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::clients::{Failure, install};
-use crate::env::{Env, expect};
-use crate::process::{has_program, output, target_dir};
-use crate::stages::Outcome;
+use crate::env::Env;
+use crate::missing::require;
+use crate::process::{output, target_dir};
+use crate::stages::{Outcome, Skip};
 
 pub const KINDS: [&str; 4] = ["wheel", "npm", "maven", "crate"];
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -103,7 +104,7 @@ pub fn fresh(dir: &Path) -> Result<(), String> {
 pub fn manifests(root: &Path) -> Result<Outcome, String> {
     let bin = match install::python_packages("kubernetes-validate==1.37.0", &target_dir(root).join("manifests")) {
         Ok(bin) => bin,
-        Err(Failure::LeftOut(why)) => return Ok(Outcome::LeftOut(why)),
+        Err(Failure::Skipped(why)) => return Ok(Outcome::Skipped(why)),
         Err(Failure::Failed(why)) => return Err(why),
     };
     for (file, oldest) in [("combined.yaml", "1.28"), ("apart.yaml", "1.31")] {
@@ -129,24 +130,21 @@ pub fn stage(root: &Path) -> Result<Outcome, String> {
         ("maven", "java", &["javac"], try_java),
         ("crate", "rust", &["cargo"], try_rust),
     ];
-    let mut left_out = Vec::new();
+    let (mut passed, mut skips) = (Vec::new(), Vec::new());
     for (kind, language, programs, run) in starts {
-        if let Some(missing) = programs.iter().find(|program| !has_program(program)) {
-            left_out.push(format!("{kind} ({missing} is not there)"));
+        if let Err(missing) = require(programs) {
+            skips.push(Skip::new(kind, missing));
             continue;
         }
         let text = block(&page, language).ok_or_else(|| format!("docs/testing.md has no start in {language}"))?;
         let made = package(root, kind, &env.binary, &place)?;
         match run(&env, &place, &made, text) {
-            Ok(()) => {}
-            Err(Failure::LeftOut(why)) => left_out.push(format!("{kind} ({why})")),
+            Ok(()) => passed.push(kind),
+            Err(Failure::Skipped(why)) => skips.push(Skip::new(kind, why)),
             Err(Failure::Failed(why)) => return Err(format!("{kind}: {why}")),
         }
     }
-    let count = KINDS.len() - left_out.len();
-    expect(count > 0, || format!("nothing can be tried: {}", left_out.join(", ")))?;
-    let rest = if left_out.is_empty() { String::new() } else { format!("; left out: {}", left_out.join(", ")) };
-    Ok(Outcome::Note(format!("{count} quick starts{rest}")))
+    Ok(Outcome::of_parts(passed.join(", "), skips))
 }
 
 /// What stands between the fences of the page's first block in a language.
@@ -186,7 +184,7 @@ fn try_node(_: &Env, place: &Path, package: &Path, text: &str) -> Result<(), Fai
     npm.current_dir(&dir)
         .args(["install", "--no-audit", "--no-fund", "--ignore-scripts", "kafkajs@2.2.4"])
         .arg(package);
-    output(npm)?;
+    install::fetch(npm)?;
     put(&dir.join("orders.test.js"), text)?;
     let mut node = Command::new("node");
     node.current_dir(&dir).env("KAFKAJS_NO_PARTITIONER_WARNING", "1").args(["--test", "orders.test.js"]);
@@ -195,7 +193,7 @@ fn try_node(_: &Env, place: &Path, package: &Path, text: &str) -> Result<(), Fai
 
 fn try_java(env: &Env, place: &Path, jar: &Path, text: &str) -> Result<(), Failure> {
     // Kafka's own client is beside its tools.
-    let kafka = env.kafka.as_ref().map_err(|missing| Failure::LeftOut(missing.clone()))?;
+    let kafka = env.kafka.as_ref().map_err(|missing| Failure::Skipped(missing.clone()))?;
     let source = place.join("Orders.java");
     put(&source, text)?;
     let mut java = Command::new("java");

@@ -9,12 +9,15 @@ use acceptance::{
     takeover, testkit, tools,
 };
 
+use crate::report::{self, SkipPolicy};
 use crate::{codegen, deny, fuzz, hot_paths, lanes, package, tidy};
 
-/// Simulated lives of a cluster; a quarter of a second each.
+const USAGE: &str = "usage: cargo xtask test [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]";
+
+/// Each seed takes a quarter of a second.
 const SIMULATOR_SEEDS: &str = "100";
 
-/// What keeps processors busy, in the order in which a mistake is found soonest.
+/// The CPU-bound stages. Those that find a mistake soonest come first.
 fn computing() -> Vec<Stage> {
     vec![
         Stage::new("fmt", |root| cargo(root, &["fmt", "--all", "--check"])),
@@ -24,6 +27,8 @@ fn computing() -> Vec<Stage> {
             cargo(root, &["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"])
         }),
         Stage::new("deny", deny::stage),
+        // Its result changes without a commit, and it needs the advisory database from the internet.
+        Stage::new("advisories", deny::advisories).long(),
         Stage::new("unit tests", fuzz::stage),
         Stage::new("oracle", oracle::stage),
         Stage::new("compaction", compaction::stage),
@@ -48,7 +53,7 @@ fn simulate(root: &Path, args: &[&str]) -> Result<(), String> {
     cargo(root, &[&["run", "--quiet", "--release", "-p", "simulator", "--"], args].concat())
 }
 
-/// What waits for processes most of the time, the longest first. All of it needs the release binary.
+/// The stages that mostly wait for processes, the longest first. All of them need the release binary.
 fn waiting() -> Vec<Stage> {
     let mut stages = vec![
         Stage::new("release build", |root| {
@@ -75,16 +80,20 @@ fn waiting() -> Vec<Stage> {
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let (mut only, mut has_long) = (Vec::new(), false);
+    let mut policy = SkipPolicy::default();
     let mut rest = args.iter();
     while let Some(arg) = rest.next() {
         match *arg {
             "--long" => has_long = true,
             "--only" if rest.len() > 0 => only.extend(rest.next()),
-            _ => return Err("usage: cargo xtask test [--long] [--only STAGE]...".to_owned()),
+            "--fail-on-skip" => policy.fails = true,
+            "--allow-skip" if rest.len() > 0 => policy.allowed.extend(rest.next()),
+            _ => return Err(USAGE.to_owned()),
         }
     }
     let (mut computing, mut waiting) = (computing(), waiting());
-    if let Some(unknown) = only.iter().find(|name| computing.iter().chain(&waiting).all(|stage| stage.name != **name)) {
+    let mut named = only.iter().chain(&policy.allowed);
+    if let Some(unknown) = named.find(|name| computing.iter().chain(&waiting).all(|stage| stage.name != **name)) {
         return Err(format!("no stage is called {unknown}"));
     }
     for stages in [&mut computing, &mut waiting] {
@@ -93,8 +102,17 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
             _ => only.contains(&stage.name),
         });
     }
-    match (&computing[..], &waiting[..]) {
-        ([stage], []) | ([], [stage]) => lanes::run_one(root, stage),
+    let reports = match (&computing[..], &waiting[..]) {
+        ([stage], []) | ([], [stage]) => vec![lanes::run_here(root, stage)],
         _ => lanes::run(computing, waiting),
-    }
+    };
+    println!("{}", report::summary(&reports));
+    report::verdict(&reports, &policy)
+}
+
+/// Runs one stage for the parent process in [`lanes::run`].
+pub fn run_as_child(root: &Path, name: &str) -> Result<(), String> {
+    let stage = computing().into_iter().chain(waiting()).find(|stage| stage.name == name);
+    lanes::run_as_child(root, &stage.ok_or_else(|| format!("no stage is called {name}"))?);
+    Ok(())
 }

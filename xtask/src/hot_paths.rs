@@ -4,7 +4,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use acceptance::process::{self, cargo, has_program, target_dir};
+use acceptance::missing::require;
+use acceptance::process::{self, cargo, target_dir};
 use acceptance::stages::Outcome;
 
 const COUNTS: &str = "xtask/instructions.txt";
@@ -17,8 +18,8 @@ const TOLERANCE: f64 = 0.05;
 const NODE: [&str; 3] = ["broker::node::Node::turn", "broker::node::Node::link_frame", "broker::requests::*::frame"];
 
 pub fn stage(root: &Path) -> Result<Outcome, String> {
-    if !has_program("valgrind") {
-        return Ok(Outcome::LeftOut("valgrind is not on the path".to_owned()));
+    if let Err(missing) = require(&["valgrind"]) {
+        return Ok(Outcome::Skipped(missing));
     }
     check(root, false).map(Outcome::Note)
 }

@@ -1,5 +1,4 @@
-//! Stages side by side. Each is a process of its own, this program with `test --only NAME`: what it prints is shown as a
-//! whole once it has ended, and its last line is its line in the table.
+//! Runs stages in parallel, each in a child process. A stage's output is printed in one piece when the stage has ended.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, pipe};
@@ -8,96 +7,99 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use acceptance::stages::{Outcome, Stage};
+use acceptance::stages::Stage;
 
-/// As many stages that wait keep two processors as busy as they may be without being late for their own time limits.
-const WAITING: usize = 2;
+use crate::report::Report;
 
-/// Runs a stage in this process.
-pub fn run_one(root: &Path, stage: &Stage) -> Result<(), String> {
+/// The subcommand that runs one stage in a child process.
+pub const CHILD_COMMAND: &str = "run-stage";
+/// The child prints its [`Report`] as JSON after this prefix.
+const REPORT_PREFIX: &str = "stage-report: ";
+/// With more waiting stages at a time, they miss their own timeouts on two CPUs.
+const WAITING_LANES: usize = 2;
+
+/// Runs a stage in this process and prints its line of the table.
+pub fn run_here(root: &Path, stage: &Stage) -> Report {
+    let report = measure(root, stage);
+    println!("{}", report.line());
+    report
+}
+
+pub fn run_as_child(root: &Path, stage: &Stage) {
+    println!("\n{REPORT_PREFIX}{}", measure(root, stage).to_json());
+}
+
+fn measure(root: &Path, stage: &Stage) -> Report {
     println!("=== {}", stage.name);
     let start = Instant::now();
     let result = stage.run(root);
-    let what = match &result {
-        Ok(Outcome::Passed) => "passed".to_owned(),
-        Ok(Outcome::Note(note)) => format!("passed: {note}"),
-        Ok(Outcome::LeftOut(reason)) => format!("left out: {reason}"),
-        Err(message) => {
-            println!("{message}");
-            format!("FAILED: {message}")
-        }
-    };
-    let line = line(stage.name, start, &cpu_seconds(), what.lines().next().unwrap_or_default());
-    // The error is printed by `main`, as the last line, too.
-    result.map(|_| println!("{line}")).map_err(|_| line)
+    if let Err(message) = &result {
+        println!("{message}");
+    }
+    Report::new(stage.name, timing(start, &cpu_seconds()), result)
 }
 
-/// A failure does not stop the others: whoever reads the table wants to know all that is wrong.
-pub fn run(computing: Vec<Stage>, waiting: Vec<Stage>) -> Result<(), String> {
+/// Runs all stages and prints the table. A failure does not stop the other stages, so that one run shows every failure.
+pub fn run(computing: Vec<Stage>, waiting: Vec<Stage>) -> Vec<Report> {
     let start = Instant::now();
     let names: Vec<&str> = computing.iter().chain(&waiting).map(|stage| stage.name).collect();
     let queues = Mutex::new([VecDeque::from(computing), VecDeque::from(waiting)]);
-    let ended = Mutex::new(BTreeMap::new());
+    let reports = Mutex::new(BTreeMap::new());
     std::thread::scope(|scope| {
-        for lane in 0..=WAITING {
-            let (queues, ended) = (&queues, &ended);
+        for lane in 0..=WAITING_LANES {
+            let (queues, reports) = (&queues, &reports);
             scope.spawn(move || {
-                while let Some((stage, is_patient)) = next(queues, lane == 0) {
-                    let result = run_apart(&stage, is_patient);
-                    ended.lock().unwrap_or_else(PoisonError::into_inner).insert(stage.name, result);
+                while let Some((stage, is_low_priority)) = next(queues, lane == 0) {
+                    let report = run_in_child(stage.name, is_low_priority);
+                    reports.lock().unwrap_or_else(PoisonError::into_inner).insert(stage.name, report);
                 }
             });
         }
     });
-    let ended = ended.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut reports = reports.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let reports: Vec<Report> = names.iter().map(|name| reports.remove(name).expect("every stage has run")).collect();
     println!("\n{:<28} {:>8} {:>8}", "stage", "seconds", "of cpu");
-    names.iter().filter_map(|name| ended.get(name)).for_each(|result| println!("{}", result.line));
-    println!("{}", line("all", start, &cpu_seconds(), ""));
-    let failed: Vec<&str> = names.into_iter().filter(|name| ended.get(name).is_none_or(|r| !r.has_passed)).collect();
-    if failed.is_empty() { Ok(()) } else { Err(format!("failed: {}", failed.join(", "))) }
+    reports.iter().for_each(|report| println!("{}", report.line()));
+    println!("{:<28} {}", "all", timing(start, &cpu_seconds()));
+    reports
 }
 
-/// The next stage for a lane, and whether it leaves the processors to others: those that compute do, as long as others
-/// wait for processes that should answer in time.
-fn next(queues: &Mutex<[VecDeque<Stage>; 2]>, computes: bool) -> Option<(Stage, bool)> {
+/// Returns a lane's next stage, and whether it runs at low priority. CPU-bound stages do, because the other stages wait
+/// for processes that must answer in time.
+fn next(queues: &Mutex<[VecDeque<Stage>; 2]>, prefers_computing: bool) -> Option<(Stage, bool)> {
     let [computing, waiting] = &mut *queues.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut patient = || computing.pop_front().map(|stage| (stage, true));
-    let mut prompt = || waiting.pop_front().map(|stage| (stage, false));
-    if computes { patient().or_else(prompt) } else { prompt().or_else(patient) }
+    let mut low = || computing.pop_front().map(|stage| (stage, true));
+    let mut normal = || waiting.pop_front().map(|stage| (stage, false));
+    if prefers_computing { low().or_else(normal) } else { normal().or_else(low) }
 }
 
-struct Ended {
-    has_passed: bool,
-    line: String,
-}
-
-fn run_apart(stage: &Stage, is_patient: bool) -> Ended {
+fn run_in_child(name: &str, is_low_priority: bool) -> Report {
     let start = Instant::now();
-    let said = output_of(stage.name, is_patient);
-    let (has_passed, text) = said.unwrap_or_else(|error| (false, format!("{error}\n")));
-    let (before, last) = text.trim_end().rsplit_once('\n').unwrap_or(("", text.trim_end()));
-    // A stage that panics does not come to its last line.
-    let last = match last.starts_with(stage.name) {
-        true => last.to_owned(),
-        false => line(stage.name, start, "", &format!("FAILED: {last}")),
-    };
-    println!("{before}\n{last}\n");
-    Ended { has_passed, line: last }
+    let (has_exited_cleanly, text) = output_of(name, is_low_priority).unwrap_or_else(|error| (false, error));
+    let (output, rest) = text.rsplit_once(REPORT_PREFIX).unwrap_or((&text, ""));
+    let report = rest.lines().next().filter(|_| has_exited_cleanly).and_then(Report::from_json);
+    // A stage that panics prints no report.
+    let report = report.unwrap_or_else(|| {
+        let last = output.trim_end().lines().next_back().unwrap_or_default();
+        Report::new(name, timing(start, ""), Err(last.to_owned()))
+    });
+    println!("{}\n{}\n", output.trim_end(), report.line());
+    report
 }
 
-/// Whether it exits with 0, and all that it prints.
-fn output_of(name: &str, is_patient: bool) -> Result<(bool, String), String> {
+/// Returns whether the child exited with 0, and everything it printed.
+fn output_of(name: &str, is_low_priority: bool) -> Result<(bool, String), String> {
     let failed = |e: std::io::Error| format!("{name}: {e}");
     let program = std::env::current_exe().map_err(failed)?;
-    let mut command = if is_patient { Command::new("nice") } else { Command::new(&program) };
-    if is_patient {
+    let mut command = if is_low_priority { Command::new("nice") } else { Command::new(&program) };
+    if is_low_priority {
         command.arg(&program);
     }
     let (mut reader, writer) = pipe().map_err(failed)?;
-    command.args(["test", "--only", name]).stdin(Stdio::null());
+    command.args([CHILD_COMMAND, name]).stdin(Stdio::null());
     command.stdout(writer.try_clone().map_err(failed)?).stderr(writer);
     let mut child = command.spawn().map_err(failed)?;
-    // It has the writing ends of the pipe, which would stay open here.
+    // The command holds the write ends of the pipe, so the read below would never end.
     drop(command);
     let mut text = Vec::new();
     reader.read_to_end(&mut text).map_err(failed)?;
@@ -105,11 +107,11 @@ fn output_of(name: &str, is_patient: bool) -> Result<(bool, String), String> {
     Ok((status.success(), String::from_utf8_lossy(&text).into_owned()))
 }
 
-fn line(name: &str, start: Instant, cpu: &str, what: &str) -> String {
-    format!("{name:<28} {:>8.1} {cpu:>8}  {what}", start.elapsed().as_secs_f64())
+fn timing(start: Instant, cpu: &str) -> String {
+    format!("{:>8.1} {cpu:>8}", start.elapsed().as_secs_f64())
 }
 
-/// Of the processes that this one has started and seen ending, and of theirs.
+/// The CPU time of this process and of the descendants that have ended.
 fn cpu_seconds() -> String {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();

@@ -8,6 +8,7 @@ mod fuzz;
 mod hot_paths;
 mod lanes;
 mod package;
+mod report;
 mod tidy;
 
 use std::path::PathBuf;
@@ -20,8 +21,9 @@ use acceptance::{
 
 const USAGE: &str = "\
 usage: cargo xtask <command>
-  test [--long] [--only STAGE]...
-                          everything CI runs; --long adds the long stories, --only runs just these stages
+  test [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]
+                          everything CI runs; --long adds the long stages, --only runs just these stages,
+                          --fail-on-skip fails if a stage lacks a prerequisite
   tidy [--write]          layers, forbidden calls, lengths, differences; --write renews what is generated from the code
   codegen [--check]       the messages of crates/protocol from their schema
   jars [--version X]...   Apache Kafka's jars into target/kafka or target/kafka-X, for tests and comparisons
@@ -77,6 +79,7 @@ fn main() -> ExitCode {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let result = match args[..] {
         ["test", ref rest @ ..] => ci::run(&root, rest),
+        [lanes::CHILD_COMMAND, name] => ci::run_as_child(&root, name),
         ["tidy"] => tidy::run(&root, false),
         ["tidy", "--write"] => tidy::run(&root, true),
         ["codegen"] => codegen::run(&root, false),
@@ -93,7 +96,7 @@ fn main() -> ExitCode {
         ["kafka-tests", ref rest @ ..] => kafka_tests::run(&root, rest),
         ["package", ref rest @ ..] => package::run(&root, rest),
         ["compose", ref files @ ..] if !files.is_empty() => package::compose(&root, files),
-        ["deny"] => deny::run(&root),
+        ["deny"] => ci::run(&root, &["--only", "deny", "--only", "advisories", "--fail-on-skip"]),
         ["hot-paths"] => hot_paths::run(&root, false),
         ["hot-paths", "--write"] => hot_paths::run(&root, true),
         ["fuzz", ref rest @ ..] => fuzz::run(&root, rest),

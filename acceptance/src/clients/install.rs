@@ -1,6 +1,5 @@
-//! Clients from their registries, in the versions that the lock files beside the programs name. What is there already
-//! in these versions is taken as it is. A client that cannot be had is left out with the reason; a program of ours that
-//! cannot be built has failed.
+//! Installs clients from their registries, in the versions of the lock files beside the programs, and reuses earlier
+//! installations. A client that cannot be downloaded is skipped. A program of ours that does not build is a failure.
 
 use std::ffi::OsString;
 use std::fs;
@@ -8,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::Failure;
+use crate::missing::{Missing, download, require};
 use crate::process::{self, has_program};
 
 /// Without it the clients of Kafka complain that they cannot log.
@@ -25,7 +25,7 @@ pub struct Installed {
 
 /// Compiles the sources; the first has `main`.
 pub fn java(sources: &[PathBuf], libs: &Path, place: &Path) -> Result<Installed, Failure> {
-    need("javac", "there is no JDK")?;
+    require(&["java", "javac"])?;
     let classes = place.join("classes");
     let mut javac = Command::new("javac");
     javac.arg("-nowarn").arg("-d").arg(&classes).arg("-cp").arg(libs.join("*")).args(sources);
@@ -40,11 +40,9 @@ pub fn java(sources: &[PathBuf], libs: &Path, place: &Path) -> Result<Installed,
 
 /// Jars and what they need, from Maven Central. Coordinates are `group:artifact:version`, or with a classifier behind it.
 pub fn jars(place: &Path, coordinates: &[&str]) -> Result<(), Failure> {
-    need("java", "there is no JDK")?;
+    require(&["java"])?;
     once(place, &coordinates.join("\n"), || {
-        if !has_program("mvn") {
-            return Err("the jars are not here, and mvn is not on the path".to_owned());
-        }
+        require(&["mvn"])?;
         let pom = place.join("pom.xml");
         fs::write(&pom, pom_text(coordinates)).map_err(|e| format!("{}: {e}", pom.display()))?;
         let mut mvn = Command::new("mvn");
@@ -52,7 +50,7 @@ pub fn jars(place: &Path, coordinates: &[&str]) -> Result<(), Failure> {
         mvn.arg(format!("-DoutputDirectory={}", place.join("libs").display()));
         // An older half of a library whose newer one is there as well.
         mvn.arg("-DexcludeArtifactIds=bcprov-jdk15on");
-        process::output(mvn).map(drop)
+        fetch(mvn)
     })
 }
 
@@ -83,24 +81,29 @@ pub fn python(program: &Path, place: &Path) -> Result<Installed, Failure> {
 
 /// What a requirements file asks for, in an environment of its own. Returns where its programs are.
 pub fn python_packages(requirements: &str, place: &Path) -> Result<PathBuf, Failure> {
-    need("python3", "there is no Python")?;
+    require(&["python3"])?;
     let venv = place.join("venv");
     once(place, requirements, || {
         let file = place.join("requirements.txt");
         fs::write(&file, requirements).map_err(|e| format!("{}: {e}", file.display()))?;
         let mut make = Command::new("python3");
         make.args(["-m", "venv"]).arg(&venv);
-        process::output(make)?;
+        process::output(make).map_err(|error| Missing::new(error).in_packages("python3-venv"))?;
         let mut pip = Command::new(venv.join("bin/pip"));
         pip.args(["install", "--quiet", "--disable-pip-version-check", "-r"]).arg(&file);
-        process::output(pip).map(drop)
+        fetch(pip)
     })?;
     Ok(venv.join("bin"))
 }
 
 /// A program of the module, by its name. The go tool itself knows what has changed.
 pub fn go(source: &Path, name: &str, place: &Path) -> Result<Installed, Failure> {
-    need("go", "there is no Go")?;
+    if !has_program("go") {
+        // Debian's Go is older than the modules need.
+        return Err(Missing::new("go is not installed")
+            .installed_by("# Go 1.26 or newer: https://go.dev/doc/install")
+            .into());
+    }
     let program = place.join(name);
     let package = if name == "ledger" { "." } else { &format!("./{name}") };
     let go = || {
@@ -108,9 +111,9 @@ pub fn go(source: &Path, name: &str, place: &Path) -> Result<Installed, Failure>
         go.current_dir(source).env("GOTOOLCHAIN", "local");
         go
     };
-    let mut download = go();
-    download.args(["mod", "download"]);
-    process::output(download).map_err(Failure::LeftOut)?;
+    let mut modules = go();
+    modules.args(["mod", "download"]);
+    fetch(modules)?;
     let mut build = go();
     build.args(["build", "-mod=readonly", "-o"]).arg(&program).arg(package);
     process::output(build).map_err(Failure::Failed)?;
@@ -124,7 +127,7 @@ pub fn rust(source: &Path, place: &Path) -> Result<Installed, Failure> {
         cargo.current_dir(source).args([command, "--quiet", "--locked"]);
         cargo
     };
-    process::output(cargo("fetch")).map_err(Failure::LeftOut)?;
+    fetch(cargo("fetch"))?;
     let mut build = cargo("build");
     build.arg("--target-dir").arg(place);
     process::output(build).map_err(Failure::Failed)?;
@@ -132,26 +135,29 @@ pub fn rust(source: &Path, place: &Path) -> Result<Installed, Failure> {
 }
 
 pub fn node(source: &Path, place: &Path) -> Result<Installed, Failure> {
-    need("node", "there is no Node.js")?;
-    need("npm", "there is no npm")?;
+    let modules = node_packages(source, place)?.into_os_string();
+    let args = vec![source.join("ledger.js").into_os_string()];
+    Ok(Installed { program: "node".into(), args, envs: vec![("NODE_PATH", modules)] })
+}
+
+/// Installs the packages of the lock file in `source` and returns their `node_modules`.
+pub fn node_packages(source: &Path, place: &Path) -> Result<PathBuf, Failure> {
+    require(&["node", "npm"])?;
     once(place, &read(&source.join("package-lock.json"))?, || {
         for file in ["package.json", "package-lock.json"] {
             fs::copy(source.join(file), place.join(file)).map_err(|e| format!("{file}: {e}"))?;
         }
         let mut npm = Command::new("npm");
         npm.current_dir(place).args(["ci", "--no-audit", "--no-fund", "--ignore-scripts"]);
-        process::output(npm).map(drop)
+        fetch(npm)
     })?;
-    let args = vec![source.join("ledger.js").into_os_string()];
-    let modules = place.join("node_modules").into_os_string();
-    Ok(Installed { program: "node".into(), args, envs: vec![("NODE_PATH", modules)] })
+    Ok(place.join("node_modules"))
 }
 
-fn need(program: &str, why: &str) -> Result<(), Failure> {
-    if has_program(program) {
-        return Ok(());
-    }
-    Err(Failure::LeftOut(format!("{why} ({program} is not on the path)")))
+/// Runs a command that downloads packages.
+pub fn fetch(mut command: Command) -> Result<(), Failure> {
+    download(|| process::output_of(&mut command))?;
+    Ok(())
 }
 
 fn read(path: &Path) -> Result<String, Failure> {
@@ -160,7 +166,7 @@ fn read(path: &Path) -> Result<String, Failure> {
 
 /// Installs into an empty directory, unless what is there was installed from the same lock to its end. Stages that run at the
 /// same time need the same clients: the second waits for the first.
-pub fn once(place: &Path, lock: &str, install: impl FnOnce() -> Result<(), String>) -> Result<(), Failure> {
+pub fn once(place: &Path, lock: &str, install: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
     let failed = |e: std::io::Error| Failure::Failed(format!("{}: {e}", place.display()));
     fs::create_dir_all(place.parent().unwrap_or(place)).map_err(failed)?;
     let turn = fs::File::create(place.with_extension("lock")).map_err(failed)?;
@@ -174,6 +180,6 @@ pub fn once(place: &Path, lock: &str, install: impl FnOnce() -> Result<(), Strin
         fs::remove_dir_all(place).map_err(failed)?;
     }
     fs::create_dir_all(place).map_err(failed)?;
-    install().map_err(Failure::LeftOut)?;
+    install()?;
     fs::write(stamp, lock).map_err(failed)
 }

@@ -12,11 +12,12 @@ use super::rows::{ROWS, Row};
 use crate::cluster::{Cluster, Plan};
 use crate::env::{Env, Side, expect, wait_until};
 use crate::jars::Kafka;
+use crate::missing::Missing;
 use crate::openid::{MODULE, OpenId};
 use crate::ports::free_ports;
 use crate::process::{Output, finish};
 use crate::secured::{ADD_ADMIN, Certificates};
-use crate::stages::Outcome;
+use crate::stages::{Outcome, Skip};
 
 /// What CI runs every time: what `clients` installs there as well.
 const EVERY_TIME: [&str; 3] = ["java", "librdkafka", "franz-go"];
@@ -44,7 +45,7 @@ struct Login {
 type Line = (&'static str, Result<String, Failure>);
 
 pub fn run(root: &Path, names: &[&str]) -> Result<(), String> {
-    let lines = play(root, names)?;
+    let (lines, _) = play(root, names)?;
     match lines.iter().filter(|(_, result)| matches!(result, Err(Failure::Failed(_)))).count() {
         0 => Ok(()),
         failed => Err(format!("{failed} of {} failed", lines.len())),
@@ -52,31 +53,26 @@ pub fn run(root: &Path, names: &[&str]) -> Result<(), String> {
 }
 
 pub fn stage(root: &Path) -> Result<Outcome, String> {
-    let lines = play(root, &EVERY_TIME)?;
-    let said: Vec<String> = lines.iter().map(in_short).collect();
-    let said = said.join("; ");
-    if lines.iter().any(|(_, result)| matches!(result, Err(Failure::Failed(_)))) {
-        return Err(said);
-    }
-    Ok(if lines.iter().all(|(_, result)| result.is_err()) { Outcome::LeftOut(said) } else { Outcome::Note(said) })
+    let (lines, skips) = play(root, &EVERY_TIME)?;
+    super::outcome(lines.iter().map(|line| (line.0, in_short(line), line.1.as_ref().err())), skips)
 }
 
 fn in_short((name, result): &Line) -> String {
     match result {
         Ok(said) => format!("{name}: {said}"),
-        Err(Failure::LeftOut(why)) => format!("{name}: left out: {why}"),
+        Err(Failure::Skipped(why)) => format!("{name}: skipped: {why}"),
         Err(Failure::Failed(why)) => format!("{name}: FAILED: {why}"),
     }
 }
 
-fn play(root: &Path, names: &[&str]) -> Result<Vec<Line>, String> {
+fn play(root: &Path, names: &[&str]) -> Result<(Vec<Line>, Vec<Skip>), String> {
     let has_login = |row: &&Row| row.logs_in() && (names.is_empty() || names.contains(&row.name));
     let rows: Vec<&'static Row> = ROWS.iter().filter(has_login).collect();
     expect(rows.len() == names.len() || names.is_empty(), || {
         let known: Vec<&str> = ROWS.iter().filter(|row| row.logs_in()).map(|row| row.name).collect();
         format!("usage: cargo xtask logins [NAME]...\n  clients: {}", known.join(", "))
     })?;
-    let kafka = Kafka::get(root).map_err(|missing| missing.0);
+    let kafka = Kafka::get(root);
     let installed: Vec<_> = rows.iter().map(|row| row.install_login(root, &kafka)).collect();
     let env = Env::new(root)?;
     let locked = Locked::start(&env)?;
@@ -94,7 +90,7 @@ fn play(root: &Path, names: &[&str]) -> Result<Vec<Line>, String> {
     if lines.iter().all(|(_, result)| !matches!(result, Err(Failure::Failed(_)))) {
         locked.cluster.done();
     }
-    Ok(lines)
+    Ok((lines, env.take_skips()))
 }
 
 /// What the client can; every attempt must end as it should.
@@ -127,7 +123,7 @@ fn tail(output: &Output) -> String {
 struct Locked {
     cluster: Cluster,
     certificates: Certificates,
-    openid: Result<OpenId, String>,
+    openid: Result<OpenId, Missing>,
     /// Three of each node, in the order of the listeners.
     ports: Vec<u16>,
 }
@@ -143,7 +139,7 @@ impl Locked {
         certificates.make(env, NODES)?;
         let openid = match OpenId::start(&cluster.dir, TOKEN_SECONDS) {
             Ok(openid) => Ok(openid),
-            Err(Failure::LeftOut(why)) => Err(why),
+            Err(Failure::Skipped(why)) => Err(why),
             Err(Failure::Failed(why)) => return Err(why),
         };
         let users = ["SCRAM-SHA-256", "SCRAM-SHA-512"].map(|kind| format!("{kind}=[name=alice,password=alice-secret]"));
@@ -210,7 +206,8 @@ impl Locked {
         let openid = match &self.openid {
             Ok(openid) => openid,
             Err(why) => {
-                println!("    OAUTHBEARER with signed tokens is left out: {why}");
+                println!("    OAUTHBEARER with signed tokens is skipped: {why}");
+                env.skip("OAUTHBEARER with signed tokens", why.clone());
                 return Ok(all);
             }
         };

@@ -12,7 +12,8 @@ use std::time::Instant;
 
 use crate::env::{Env, Side};
 use crate::jars::Kafka;
-use crate::stages::Outcome;
+use crate::missing::Missing;
+use crate::stages::{Outcome, Skip};
 use install::Installed;
 use rows::{ROWS, Row};
 use run::{Run, Size};
@@ -35,14 +36,29 @@ struct Line<'a> {
 
 #[derive(Clone)]
 pub enum Failure {
-    /// It cannot be had or run here.
-    LeftOut(String),
+    /// This machine cannot install or run the client.
+    Skipped(Missing),
     Failed(String),
 }
 
 impl From<String> for Failure {
     fn from(why: String) -> Failure {
         Failure::Failed(why)
+    }
+}
+
+impl From<Missing> for Failure {
+    fn from(missing: Missing) -> Failure {
+        Failure::Skipped(missing)
+    }
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> String {
+        match failure {
+            Failure::Skipped(missing) => missing.into(),
+            Failure::Failed(why) => why,
+        }
     }
 }
 
@@ -79,13 +95,26 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
 pub fn stage(root: &Path) -> Result<Outcome, String> {
     let lines = play(root, Side::Zwirn, Size::Short, PARTS, &chosen(&EVERY_TIME)?)?;
     print_table(&lines);
-    let said: Vec<String> = lines.iter().map(Line::in_short).collect();
-    let said = said.join("; ");
-    if lines.iter().any(|line| matches!(line.result, Err(Failure::Failed(_)))) {
-        return Err(said);
+    outcome(lines.iter().map(|line| (line.row.name, line.in_short(), line.result.as_ref().err())), Vec::new())
+}
+
+/// Combines each client's name, summary and failure into the outcome of a stage.
+fn outcome<'a>(
+    clients: impl Iterator<Item = (&'a str, String, Option<&'a Failure>)>,
+    mut skips: Vec<Skip>,
+) -> Result<Outcome, String> {
+    let (mut summaries, mut has_failed) = (Vec::new(), false);
+    for (name, summary, failure) in clients {
+        match failure {
+            Some(Failure::Skipped(missing)) => skips.push(Skip::new(name, missing.clone())),
+            _ => {
+                has_failed |= failure.is_some();
+                summaries.push(summary);
+            }
+        }
     }
-    let all_left_out = lines.iter().all(|line| line.result.is_err());
-    Ok(if all_left_out { Outcome::LeftOut(said) } else { Outcome::Note(said) })
+    let note = summaries.join("; ");
+    if has_failed { Err(note) } else { Ok(Outcome::of_parts(note, skips)) }
 }
 
 /// The program of one client, ready to play any part.
@@ -104,7 +133,7 @@ fn chosen(names: &[&str]) -> Result<Vec<&'static Row>, String> {
 
 fn play<'a>(root: &Path, against: Side, size: Size, parts: &str, rows: &[&'a Row]) -> Result<Vec<Line<'a>>, String> {
     // All are installed before the cluster starts: its nodes have nothing to wait for then.
-    let kafka = Kafka::get(root).map_err(|missing| missing.0);
+    let kafka = Kafka::get(root);
     let installed: Vec<Result<Installed, Failure>> = rows.iter().map(|row| row.install(root, &kafka)).collect();
     let env = Env::new(root)?;
     let mut run = None;
@@ -138,7 +167,7 @@ impl Line<'_> {
         let name = self.row.name;
         match &self.result {
             Ok(report) => format!("{name} {}: silent for {} ms at most", report.version, report.silence.as_millis()),
-            Err(Failure::LeftOut(why)) => format!("{name}: left out: {why}"),
+            Err(Failure::Skipped(why)) => format!("{name}: skipped: {why}"),
             Err(Failure::Failed(why)) => format!("{name}: FAILED: {}", why.lines().next().unwrap_or_default()),
         }
     }
@@ -156,10 +185,10 @@ fn print_table(lines: &[Line<'_>]) {
                     report.version, line.seconds, report.records, report.checked
                 );
                 for why in &report.left_out {
-                    println!("{:<52}  left out: {why}", "");
+                    println!("{:<52}  not checked: {why}", "");
                 }
             }
-            Err(Failure::LeftOut(why)) => println!("{name:<14} {:<10} left out: {why}", ""),
+            Err(Failure::Skipped(why)) => println!("{name:<14} {:<10} skipped: {why}", ""),
             Err(Failure::Failed(why)) => {
                 println!(
                     "{name:<14} {:<10} {:>7.1} FAILED: {}",

@@ -6,6 +6,7 @@ use std::process::Command;
 use super::Failure;
 use super::install::{self, Installed};
 use crate::jars::Kafka;
+use crate::missing::Missing;
 
 pub struct Row {
     pub name: &'static str,
@@ -83,20 +84,20 @@ impl Row {
         let is_wanted = |part: &&str| wanted.split(',').any(|wanted| wanted == *part);
         let parts: Vec<&str> = self.parts.split(',').filter(is_wanted).collect();
         if parts.is_empty() {
-            return Err(Failure::LeftOut(format!("{} is not among the parts that are played ({wanted})", self.parts)));
+            return Err(Missing::new(format!("it plays {}, and the run asks for {wanted}", self.parts)).into());
         }
         Ok(parts.join(","))
     }
 
     /// Gets the client unless it is there already; `Err` says why it cannot be had.
-    pub fn install(&self, root: &Path, kafka: &Result<Kafka, String>) -> Result<Installed, Failure> {
+    pub fn install(&self, root: &Path, kafka: &Result<Kafka, Missing>) -> Result<Installed, Failure> {
         let source = root.join("acceptance/clients").join(self.dir);
         let place = crate::process::target_dir(root).join("clients").join(self.name);
         match &self.how {
             How::Java { sources, jars } => {
                 let sources: Vec<PathBuf> = sources.iter().map(|file| source.join(file)).collect();
                 if jars.is_empty() {
-                    let kafka = kafka.as_ref().map_err(|why| Failure::LeftOut(why.clone()))?;
+                    let kafka = kafka.as_ref().map_err(|why| Failure::Skipped(why.clone()))?;
                     return install::java(&sources, kafka.libs(), &place);
                 }
                 install::jars(&place, jars)?;
@@ -117,12 +118,12 @@ impl Row {
     }
 
     /// As [`Row::install`], with the program that logs in.
-    pub fn install_login(&self, root: &Path, kafka: &Result<Kafka, String>) -> Result<Installed, Failure> {
+    pub fn install_login(&self, root: &Path, kafka: &Result<Kafka, Missing>) -> Result<Installed, Failure> {
         let source = root.join("acceptance/clients").join(self.dir);
         let place = crate::process::target_dir(root).join("clients").join(self.name);
         match &self.how {
             How::Java { .. } => {
-                let kafka = kafka.as_ref().map_err(|why| Failure::LeftOut(why.clone()))?;
+                let kafka = kafka.as_ref().map_err(|why| Failure::Skipped(why.clone()))?;
                 install::java(&[source.join("Login.java")], kafka.libs(), &place)
             }
             How::Go => install::go(&source, "login", &place),

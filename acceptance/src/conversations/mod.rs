@@ -44,7 +44,7 @@ pub fn stage(root: &Path) -> Result<Outcome, String> {
     let env = Env::new(root)?;
     match &env.kafka {
         Ok(_) => hold(root, &["quick"], &env).map(Outcome::Note),
-        Err(missing) => Ok(Outcome::LeftOut(missing.clone())),
+        Err(missing) => Ok(Outcome::Skipped(missing.clone())),
     }
 }
 

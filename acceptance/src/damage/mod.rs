@@ -61,7 +61,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let seeds = (0..rounds).map(|round| seed.unwrap_or(1).wrapping_add(round)).collect();
     let env = Env::new(root)?;
     if let Err(reason) = &env.kafka {
-        println!("The comparison with Apache Kafka is left out: {reason}");
+        println!("The comparison with Apache Kafka is skipped: {reason}");
     }
     let options = Options { seeds, partitions: 144, with_kafka: env.kafka.is_ok(), patience: Duration::from_secs(8) };
     run_rounds(root, &env, &options).map(|summary| println!("{summary}"))

@@ -155,9 +155,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         }
     }
     let selection = selection(&only);
-    let jvm = Jvm::new(root, against).map_err(|failure| match failure {
-        Failure::LeftOut(why) | Failure::Failed(why) => why,
-    })?;
+    let jvm = Jvm::new(root, against)?;
     // Against Apache Kafka there is nothing that it may fail.
     let known = match against {
         Side::Zwirn => Known::read(&root.join(KNOWN))?,
@@ -179,7 +177,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
 pub fn stage(root: &Path) -> Result<stages::Outcome, String> {
     let jvm = match Jvm::new(root, Side::Zwirn) {
         Ok(jvm) => jvm,
-        Err(Failure::LeftOut(why)) => return Ok(stages::Outcome::LeftOut(why)),
+        Err(Failure::Skipped(why)) => return Ok(stages::Outcome::Skipped(why)),
         Err(Failure::Failed(why)) => return Err(why),
     };
     let known = Known::read(&root.join(KNOWN))?;
@@ -329,13 +327,11 @@ fn compile(sources: &Path, libs: &Path, classes: &Path) -> Result<(), Failure> {
     let mut files = entries.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>().map_err(failed)?;
     files.sort();
     let texts = files.iter().map(fs::read_to_string).collect::<std::io::Result<String>>().map_err(failed)?;
-    let compiled = install::once(classes, &texts, || {
+    install::once(classes, &texts, || {
         let mut scalac = Command::new("java");
         scalac.arg("-cp").arg(libs).args(["scala.tools.nsc.Main", "-usejavacp", "-release", "17", "-d"]);
         scalac.arg(classes).args(&files);
-        process::output(scalac).map(drop)
-    });
-    compiled.map_err(|failure| match failure {
-        Failure::LeftOut(why) | Failure::Failed(why) => Failure::Failed(why),
+        process::output(scalac)?;
+        Ok(())
     })
 }

@@ -29,7 +29,7 @@ const SETTINGS: &str = "\
 /// The lines of all calls, by what was called.
 fn calls(env: &Env, side: Side) -> Result<Vec<(String, String)>, String> {
     let cluster = Cluster::serving(env, side, &format!("admin-{}", side.name()), 1, &|_| SETTINGS.to_owned())?;
-    let kafka = env.kafka.as_ref().map_err(String::clone)?;
+    let kafka = env.kafka.as_ref().map_err(String::from)?;
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("java/AdminCalls.java");
     let mut command = kafka.java_source(&source, &["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx384m"]);
     command.arg(cluster.bootstrap());

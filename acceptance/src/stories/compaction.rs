@@ -120,7 +120,7 @@ impl Story<'_> {
 
 pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let cluster = Cluster::start(env, "compaction", SETTINGS)?;
-    let kafka = env.kafka.as_ref().map_err(String::clone)?;
+    let kafka = env.kafka.as_ref().map_err(String::from)?;
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("java/CompactClient.java");
     let mut command = kafka.java_source(&source, &["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx256m"]);
     command.arg(cluster.bootstrap());

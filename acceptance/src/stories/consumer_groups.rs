@@ -52,7 +52,7 @@ impl Groups<'_> {
 
 pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let begun = Instant::now();
-    let kafka = env.kafka.as_ref().map_err(String::clone)?;
+    let kafka = env.kafka.as_ref().map_err(String::from)?;
     let cluster = Cluster::start(env, "consumer-groups", SETTINGS)?;
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("java/GroupClient.java");
     let mut command = kafka.java_source(&source, &["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx384m"]);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::cluster::{CLUSTER_ID, Cluster, Plan};
 use super::{Env, Side, batches, expect, wait_until, wire};
+use crate::missing::Missing;
 use crate::ports::free_ports;
 use crate::process::Running;
 
@@ -135,7 +136,9 @@ fn second_dir(cluster: &Cluster) -> PathBuf {
     PathBuf::from(format!("{}-more", cluster.node(2).log_dir.display()))
 }
 
-pub(super) const REFUSED: &str = "left out: this system mounts nothing in a namespace of a user's own";
+pub(super) fn no_user_namespaces() -> Missing {
+    Missing::new("this system does not allow mounts in a user namespace")
+}
 
 /// A broker whose only disk fills up: it refuses records, leaves to others what they have too, and serves the rest; once
 /// something was deleted it is whole again.
@@ -153,7 +156,7 @@ fn full_among(env: &Env, notes: &mut Vec<String>, name: &str, others: Side) -> R
     let small = cluster.node(2).log_dir.clone();
     std::fs::create_dir_all(&small).map_err(|e| e.to_string())?;
     let Some(namespace) = Namespace::with_disk(&small, 48) else {
-        notes.push(REFUSED.to_owned());
+        env.skip_story(no_user_namespaces());
         cluster.done();
         return Ok(());
     };
@@ -228,7 +231,7 @@ fn gone_among(env: &Env, notes: &mut Vec<String>, name: &str, others: Side) -> R
         std::fs::create_dir_all(dir).map_err(|e| e.to_string())?;
     }
     let Some(namespace) = Namespace::with_disk(&second, 64) else {
-        notes.push(REFUSED.to_owned());
+        env.skip_story(no_user_namespaces());
         cluster.done();
         return Ok(());
     };

@@ -73,7 +73,7 @@ fn start(env: &Env, cluster: &mut Cluster) -> Result<(), String> {
 }
 
 fn client(env: &Env, cluster: &Cluster) -> Result<Dialogue, String> {
-    let kafka = env.kafka.as_ref().map_err(String::clone)?;
+    let kafka = env.kafka.as_ref().map_err(String::from)?;
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("java/TransactionClient.java");
     let mut command = kafka.java_source(&source, &["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx256m"]);
     command.arg(cluster.bootstrap());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::cluster::{Cluster, files_under};
 use super::process::finish;
 use super::{Env, expect};
+use crate::missing::require;
 
 const TOPIC: &str = "peter-test01";
 
@@ -138,8 +139,8 @@ pub fn producer_perf(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
 
 /// librdkafka's command line, if it is installed.
 pub fn kcat(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
-    if Command::new("kcat").arg("-V").output().is_err() {
-        notes.push("left out: kcat is not installed".to_owned());
+    if let Err(missing) = require(&["kcat"]) {
+        env.skip_story(missing);
         return Ok(());
     }
     let cluster = Cluster::start(env, "kcat", "")?;

@@ -12,8 +12,9 @@ use crate::cluster::Cluster;
 use crate::conversations::conversation::read_frame;
 use crate::env::{Env, Side, expect, wait_until};
 use crate::kdc::Kdc;
+use crate::missing::{Missing, require};
 use crate::ports::free_ports;
-use crate::process::{Follower, Output, finish, has_program};
+use crate::process::{Follower, Output, finish};
 use crate::wire::connect;
 
 const TOPIC: &str = "guarded";
@@ -32,7 +33,7 @@ struct Realm {
 
 pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     if let Some(missing) = Kdc::missing() {
-        notes.push(format!("left out: {missing}"));
+        env.skip_story(missing);
         return Ok(());
     }
     let mut cluster = Cluster::prepare(env, "kerberos", "")?;
@@ -56,7 +57,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
 
     let killed = realm.write_while_one_is_killed(env, &mut cluster)?;
     realm.start(env, &mut cluster, killed, Side::Kafka, &jaas)?;
-    let with_kcat = realm.ask_by_kcat()?;
+    let with_kcat = realm.ask_by_kcat(env)?;
     let offsets = format!("{TOPIC}:0:{RECORDS}\n");
     realm.ask(env, &realm.of_keytab("alice", &realm.alice)?)?.stdout_is(&offsets)?;
     let cache = realm.kdc.cache("alice", &realm.alice, "1h")?;
@@ -161,10 +162,13 @@ impl Realm {
         Ok(killed)
     }
 
-    /// What there is to say of it: it needs a module of Cyrus SASL, which logs in as librdkafka does.
-    fn ask_by_kcat(&self) -> Result<&'static str, String> {
-        if !has_program("kcat") || !Path::new("/usr/lib/x86_64-linux-gnu/sasl2/libgssapiv2.so").exists() {
-            return Ok("; left out: kcat, or libsasl2-modules-gssapi-mit");
+    /// Returns the addition to the story's note. librdkafka logs in through the GSSAPI module of Cyrus SASL.
+    fn ask_by_kcat(&self, env: &Env) -> Result<&'static str, String> {
+        let module = format!("/usr/lib/{}-linux-gnu/sasl2/libgssapiv2.so", std::env::consts::ARCH);
+        if require(&["kcat"]).is_err() || !Path::new(&module).exists() {
+            let missing = Missing::new("kcat or the GSSAPI module of Cyrus SASL is not installed");
+            env.skip("librdkafka", missing.in_packages("kcat libsasl2-modules-gssapi-mit"));
+            return Ok("");
         }
         let mut kcat = Command::new("kcat");
         kcat.args(["-b", &self.servers.join(","), "-C", "-t", TOPIC, "-o", "beginning", "-e", "-q", "-f", "%o\n"]);

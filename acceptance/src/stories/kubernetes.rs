@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use super::disks::{Namespace, REFUSED, http_get};
+use super::disks::{Namespace, http_get, no_user_namespaces};
 use super::{Env, expect, wait_until};
 use crate::cluster::CLUSTER_ID;
 use crate::ports::free_ports;
@@ -45,7 +45,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         std::fs::write(file, text).map_err(|e| e.to_string())?;
     }
     let Some(namespace) = Namespace::with_files(&files) else {
-        notes.push(REFUSED.to_owned());
+        env.skip_story(no_user_namespaces());
         return std::fs::remove_dir_all(&dir).map_err(|e| e.to_string());
     };
     let ports = free_ports(3)?;

@@ -11,8 +11,9 @@ use serde_json::Value;
 use super::disks::{Namespace, create_on, produce};
 use super::{Env, expect, wait_until};
 use crate::cluster::Cluster;
+use crate::missing::require;
 use crate::ports::free_ports;
-use crate::process::{Follower, finish, has_program};
+use crate::process::{Follower, finish};
 
 const SEEN_MAX: Duration = Duration::from_secs(40);
 
@@ -85,8 +86,8 @@ fn impatient(rules: &str) -> String {
 
 pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    if !has_program("prometheus") || !has_program("promtool") {
-        notes.push("left out: prometheus and promtool are not there".to_owned());
+    if let Err(missing) = require(&["prometheus", "promtool"]) {
+        env.skip_story(missing);
         return Ok(());
     }
     let deploy = root.join("deploy");

@@ -23,8 +23,8 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = Cluster::prepare(env, "oauth", "")?;
     let openid = match OpenId::start(&cluster.dir, HOLDS_SECONDS) {
         Ok(openid) => openid,
-        Err(Failure::LeftOut(why)) => {
-            notes.push(format!("left out: {why}"));
+        Err(Failure::Skipped(why)) => {
+            env.skip_story(why);
             cluster.done();
             return Ok(());
         }

@@ -10,7 +10,7 @@ use crate::process::Output;
 
 const SOON: Duration = Duration::from_secs(30);
 
-pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
+pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     // Node 1 is the only controller and holds no replica, so the quorum outlives all three replicas.
     let mut cluster = Cluster::lay_out(env, "quarantine", 4, &|plan| {
         let role = match plan.id {
@@ -43,9 +43,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     operator.list_warns("Broker 3 could not be asked")?;
     let properties = cluster.node(3).properties.to_string_lossy().into_owned();
     env.zwirn(&["takeover", "check", "--config", &properties])?.good()?.has("Apache Kafka ignores these files")?;
-    if let Err(why) = &env.kafka {
-        notes.push(format!("Apache Kafka was left out: {why}"));
-    } else {
+    if env.can_run("the way back to Apache Kafka", &env.kafka) {
         cluster.start_as(env, Side::Kafka, 3)?;
         cluster.wait_for_brokers(4)?;
         cluster.wait_for_isr("orders", 3, SOON)?;

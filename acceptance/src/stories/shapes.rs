@@ -179,7 +179,7 @@ pub fn segments(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     expect(read == left, || format!("{left} records are left, {read} were read"))?;
     notes.push(format!("{records} records; partition 0 keeps offsets {} to {}", earliest[0], latest[0]));
     cluster.stop_all(Duration::from_secs(20))?;
-    if env.kafka.is_ok() {
+    if env.can_run("kafka-dump-log", &env.kafka) {
         notes.push(super::kafka_tools::sanity_check(env, &cluster)?);
     }
     cluster.done();

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::{Env, batches, expect, wait_until, wire};
+use crate::missing::require;
+use crate::process::output;
 
 const SOON: Duration = Duration::from_secs(30);
 /// Calls of the C library that wait as long as a file is there.
@@ -24,16 +26,16 @@ GATED(fdatasync)
 "#;
 
 pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
+    if let Err(missing) = require(&["cc"]) {
+        env.skip_story(missing);
+        return Ok(());
+    }
     let mut cluster = Cluster::prepare(env, "slow-disk", "")?;
     let (source, library, gate) = (cluster.dir.join("gate.c"), cluster.dir.join("gate.so"), cluster.dir.join("gate"));
     fs::write(&source, GATE).map_err(|e| e.to_string())?;
     let mut cc = Command::new("cc");
     cc.args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl");
-    if !cc.output().is_ok_and(|output| output.status.success()) {
-        notes.push("left out: there is no C compiler".to_owned());
-        cluster.done();
-        return Ok(());
-    }
+    output(cc)?;
     for id in 1..=3 {
         cluster.format(env, id, &[])?;
         let mut server = Command::new(&env.binary);

@@ -53,11 +53,11 @@ pub(super) struct Swap<'a> {
 
 impl<'a> Swap<'a> {
     fn new(env: &'a Env, cluster: Cluster) -> Result<Swap<'a>, String> {
-        Swap::against(env, env.kafka.as_ref().map_err(String::clone)?, cluster)
+        Swap::against(env, env.kafka.as_ref().map_err(String::from)?, cluster)
     }
 
     pub fn against(env: &'a Env, brokers: &'a Jars, cluster: Cluster) -> Result<Swap<'a>, String> {
-        let kafka = env.kafka.as_ref().map_err(String::clone)?;
+        let kafka = env.kafka.as_ref().map_err(String::from)?;
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("java/SwapClient.java");
         let mut command = kafka.java_source(&source, &["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx384m"]);
         command.arg(cluster.bootstrap());

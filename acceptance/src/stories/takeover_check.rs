@@ -156,7 +156,7 @@ impl Node<'_> {
 
     /// Compiles it, and returns the directory to load it from.
     fn storage_class(&self) -> Result<String, String> {
-        let kafka = self.env.kafka.as_ref().map_err(String::clone)?;
+        let kafka = self.env.kafka.as_ref().map_err(String::from)?;
         let dir = self.cluster.dir.join("classes");
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("java/NowhereStorage.java");
         let mut javac = Command::new("javac");

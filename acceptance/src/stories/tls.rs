@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::cluster::Cluster;
 use super::process::finish;
 use super::{Env, expect, wait_until, wire};
+use crate::missing::require;
 use crate::ports::free_ports;
 
 const TOPIC: &str = "locked";
@@ -43,10 +44,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
 
     let servers = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",");
     java_writes(env, &cluster, &servers, "one\ntwo\n")?;
-    let has_kcat = Command::new("kcat").arg("-V").output().is_ok();
-    if !has_kcat {
-        notes.push("kcat is not installed: librdkafka was left out".to_owned());
-    }
+    let has_kcat = env.can_run("librdkafka", &require(&["kcat"]));
     let is_read = |expected: &str| if has_kcat { kcat_reads(&servers, expected) } else { Ok(()) };
     is_read("one\ntwo\n")?;
 
@@ -66,7 +64,8 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     // In the clear, at the wrong door.
     expect(wire::metadata(ports[0], TOPIC).is_err(), || "a listener with TLS answers plain text".to_owned())?;
     cluster.wait_until_said("it speaks plain text")?;
-    notes.push("Java's client and librdkafka, a killed leader, a broken and a new key store".to_owned());
+    let clients = if has_kcat { "Java's client and librdkafka" } else { "Java's client" };
+    notes.push(format!("{clients}, a killed leader, a broken and a new key store"));
     cluster.done();
     Ok(())
 }

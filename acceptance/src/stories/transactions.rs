@@ -20,7 +20,7 @@ const RECORDS: usize = 400;
 
 pub(super) fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = Cluster::start(env, "transactions", SETTINGS)?;
-    let kafka = env.kafka.as_ref().map_err(String::clone)?;
+    let kafka = env.kafka.as_ref().map_err(String::from)?;
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("java/TransactionClient.java");
     let mut command = kafka.java_source(&source, &["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx384m"]);
     command.arg(cluster.bootstrap());

@@ -27,7 +27,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     // Ours by our tool, the third by Kafka's if it is there.
     change(env, &cluster, "a second voter", &add_args(&cluster, 2), "Added controller 2 with directory id")?;
     let third = add_args(&cluster, 3);
-    if env.kafka.is_ok() {
+    if env.can_run("a voter of Apache Kafka", &env.kafka) {
         let args: Vec<&str> = third.iter().map(String::as_str).collect();
         wait_until(Duration::from_secs(30), "a third voter", || {
             let said = env.kafka("org.apache.kafka.tools.MetadataQuorumCommand", &args, "")?;

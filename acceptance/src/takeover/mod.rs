@@ -36,16 +36,16 @@ struct Ground {
 impl Ground {
     fn new(root: &Path, version: &str, is_control: bool) -> Result<Ground, String> {
         let env = Env::new(root)?;
-        let client = env.kafka.as_ref().map_err(String::clone)?;
+        let client = env.kafka.as_ref().map_err(String::from)?;
         let classes = process::target_dir(root).join("takeover-classes");
         compile(root, client.libs(), &classes)?;
-        let kafka = Kafka::of_version(root, version).map_err(|missing| missing.0)?;
+        let kafka = Kafka::of_version(root, version)?;
         Ok(Ground { env, kafka, classes, is_control })
     }
 
     /// One of our programs among Kafka's classes.
     fn program(&self, class: &str, heap: &str) -> Result<Command, String> {
-        let kafka = self.env.kafka.as_ref().map_err(String::clone)?;
+        let kafka = self.env.kafka.as_ref().map_err(String::from)?;
         let options = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto", heap];
         Ok(kafka.java_among(&self.classes, class, &options))
     }
@@ -138,11 +138,10 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
 /// One node there and back, with a kill in between. A busy virtual machine finds new words for old troubles, which are
 /// printed and do not fail it; the long rounds want them explained.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
-    let ground = match Ground::new(root, KAFKA_VERSION, false) {
-        Ok(ground) => ground,
-        Err(why) if !process::has_program("javac") => return Ok(Outcome::LeftOut(why)),
-        Err(why) => return Err(why),
-    };
+    if let Err(missing) = Kafka::get(root) {
+        return Ok(Outcome::Skipped(missing));
+    }
+    let ground = Ground::new(root, KAFKA_VERSION, false)?;
     let told = play(&ground, &Round::short(), 1);
     if let Some(first) = told.findings.first() {
         return Err(format!("{first}; {} findings", told.findings.len()));

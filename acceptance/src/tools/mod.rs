@@ -93,7 +93,7 @@ pub fn stage(root: &Path) -> Result<Outcome, String> {
     let env = Env::new(root)?;
     match &env.kafka {
         Ok(_) => compare(root, &env, None, &SHORT).map(Outcome::Note),
-        Err(missing) => Ok(Outcome::LeftOut(missing.clone())),
+        Err(missing) => Ok(Outcome::Skipped(missing.clone())),
     }
 }
 

@@ -65,9 +65,6 @@ fn without_trace(text: &str) -> String {
 fn what_was_recorded_is_said_again() {
     let mut wrong = Vec::new();
     for name in CASES {
-        if !golden(name).exists() {
-            continue;
-        }
         let recorded = recording(name);
         let tool = tools::find(&recorded.args[0]).unwrap_or_else(|| panic!("no tool {}", recorded.args[0]));
         let (mut out, mut err) = (Vec::new(), Vec::new());

@@ -55,7 +55,7 @@ fn measure(env: &Env, side: Side, program: &Path, cores: usize, seconds: u64) ->
             let java = kafka.java("kafka.Kafka", &JVM);
             node.arg(java.get_program()).args(java.get_args());
         }
-        (Side::Kafka, Err(missing)) => return Err(missing.clone()),
+        (Side::Kafka, Err(missing)) => return Err(missing.into()),
         (Side::Zwirn, _) => {
             node.arg(&env.binary).arg("server");
         }

@@ -74,7 +74,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     for client in &options.clients {
         match clients::program(root, &env, client) {
             Ok(program) => programs.push((client.clone(), program)),
-            Err(clients::Failure::LeftOut(why)) => println!("{client}: left out: {why}"),
+            Err(clients::Failure::Skipped(why)) => println!("{client}: skipped: {why}"),
             Err(clients::Failure::Failed(why)) => return Err(format!("{client}: {why}")),
         }
     }

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use acceptance::containers;
 use acceptance::env::release_binary;
-use acceptance::process::{self, cargo, has_program, output, target_dir};
-use acceptance::stages::Outcome;
+use acceptance::missing::{Missing, require};
+use acceptance::process::{self, cargo, output, target_dir};
+use acceptance::stages::{Outcome, Skip};
 use acceptance::testkit::{self, fresh, put, strip};
 
 const USAGE: &str = "\
@@ -63,22 +64,27 @@ pub fn compose(root: &Path, files: &[&str]) -> Result<(), String> {
 
 /// What is made of the binary that all stages share, as its users meet it.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
-    let (can_isolate, has_packages) = (containers::are_possible(), has_program("dpkg-deb") && has_program("apt-get"));
-    if !can_isolate || !has_packages {
-        let what = if can_isolate { "Debian's packages" } else { "namespaces, which need root" };
-        return Ok(Outcome::LeftOut(format!("needs {what}")));
+    if let Err(missing) = prerequisites() {
+        return Ok(Outcome::Skipped(missing));
     }
     let binary = release_binary(root)?;
     try_packages(root, &deb::make(root, &binary)?, &archive::make(root, &binary)?)?;
     let archive = image::debian(root, &binary)?;
     let count = containers::check(&archive, &dir(root)?.join("containers"), false)?;
-    Ok(Outcome::Note(format!("{count} compose files, an image of {}", size(&archive)?)))
+    let skips = require(&["systemd-analyze"]).err().map(|missing| Skip::new("the systemd unit", missing));
+    let note = format!("{count} compose files, an image of {}", size(&archive)?);
+    Ok(Outcome::of_parts(note, skips.into_iter().collect()))
+}
+
+fn prerequisites() -> Result<(), Missing> {
+    require(&["dpkg-deb", "apt-get", "unshare", "ip"])?;
+    if containers::are_possible() { Ok(()) } else { Err(Missing::new("network namespaces need root")) }
 }
 
 /// All published ones, of which [`stage`] tries a few.
 pub fn compose_files(root: &Path) -> Result<Outcome, String> {
-    if !containers::are_possible() {
-        return Ok(Outcome::LeftOut("needs namespaces, which need root".to_owned()));
+    if let Err(missing) = prerequisites() {
+        return Ok(Outcome::Skipped(missing));
     }
     // Beside the other stage, whose image this is not.
     let dir = dir(root)?.join("compose-files");
