@@ -10,7 +10,7 @@ use acceptance::{
 };
 
 use crate::report::{self, SkipPolicy};
-use crate::{codegen, deny, fuzz, hot_paths, lanes, package, tidy};
+use crate::{codegen, deny, fuzz, hot_paths, lanes, lint, package, tidy};
 
 const USAGE: &str = "usage: cargo xtask test [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]";
 
@@ -26,6 +26,8 @@ fn computing() -> Vec<Stage> {
         Stage::new("clippy", |root| {
             cargo(root, &["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"])
         }),
+        Stage::new("lint", lint::stage),
+        Stage::new("lint self-test", lint::self_test).long(),
         Stage::new("deny", deny::stage),
         // Its result changes without a commit, and it needs the advisory database from the internet.
         Stage::new("advisories", deny::advisories).long(),

@@ -7,6 +7,7 @@ mod deny;
 mod fuzz;
 mod hot_paths;
 mod lanes;
+mod lint;
 mod package;
 mod report;
 mod tidy;
@@ -24,6 +25,7 @@ usage: cargo xtask <command>
   test [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]
                           everything CI runs; --long adds the long stages, --only runs just these stages,
                           --fail-on-skip fails if a stage lacks a prerequisite
+  lint                    linters and type checkers on new Python, TypeScript and JavaScript files
   tidy [--write]          layers, forbidden calls, lengths, differences; --write renews what is generated from the code
   codegen [--check]       the messages of crates/protocol from their schema
   jars [--version X]...   Apache Kafka's jars into target/kafka or target/kafka-X, for tests and comparisons
@@ -80,6 +82,7 @@ fn main() -> ExitCode {
     let result = match args[..] {
         ["test", ref rest @ ..] => ci::run(&root, rest),
         [lanes::CHILD_COMMAND, name] => ci::run_as_child(&root, name),
+        ["lint"] => ci::run(&root, &["--only", "lint", "--fail-on-skip"]),
         ["tidy"] => tidy::run(&root, false),
         ["tidy", "--write"] => tidy::run(&root, true),
         ["codegen"] => codegen::run(&root, false),

@@ -81,7 +81,7 @@ pub fn run(root: &Path, write: bool) -> Result<(), String> {
 }
 
 /// The text files that git knows or would take.
-fn sources(root: &Path) -> Result<Vec<Source>, String> {
+pub fn sources(root: &Path) -> Result<Vec<Source>, String> {
     let mut git = Command::new("git");
     git.current_dir(root).args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]);
     let mut out = Vec::new();
