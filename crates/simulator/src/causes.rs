@@ -1,24 +1,26 @@
-//! One thing goes wrong in a cluster that is at work, and what its nodes remember has to name it: `zwirn why`, without the
-//! tool.
+//! Tests the logic behind `zwirn why`. Each case injects one fault into a busy cluster, and the
+//! events that the nodes have recorded must name it as the cause.
 
 use broker::{Node, NodeStatus, PlantedFaults};
 use chronicle::{About, merge, tell};
 
 use crate::client::TOPIC;
-use crate::life::{self, NODES};
 use crate::network::CLIENTS;
 use crate::plan::{GROUP, Plan};
+use crate::simulation::{self, NODES};
 use crate::world::World;
 
-/// Lives with groups; in the second every record is on the disks before it is acknowledged, in the third partitions move.
+/// Seeds whose workloads have consumer groups. The second flushes every record before it is
+/// acknowledged, and the third reassigns partitions.
 const SEED: u64 = 41;
 const SEED_FLUSHED: u64 = 73;
 const SEED_MOVES: u64 = 42;
-const CALM_MS: i64 = 3_000;
+const STEADY_MS: i64 = 3_000;
 
-/// A partition's leader, and one that follows it.
+/// The nodes that a case acts on: the partition's leader, one of its followers, and the active
+/// controller.
 #[derive(Clone, Copy)]
-struct Cast {
+struct Roles {
     leader: i32,
     follower: i32,
     controller: i32,
@@ -27,25 +29,26 @@ struct Cast {
 struct Case {
     name: &'static str,
     seed: u64,
-    fault: fn(&mut World, Cast),
-    about: fn(Cast) -> About,
-    /// Each has to stand in one sentence or another; `{leader}`, `{follower}` and `{controller}` stand for the nodes.
-    wanted: &'static [&'static str],
+    fault: fn(&mut World, Roles),
+    about: fn(Roles) -> About,
+    /// Each text must appear in some sentence. `{leader}`, `{follower}` and `{controller}` stand
+    /// for the node ids.
+    expected: &'static [&'static str],
 }
 
-fn topic(_: Cast) -> About {
+fn topic(_: Roles) -> About {
     About::Topic { topic: TOPIC.to_owned(), partition: Some(0), replicas: Vec::new() }
 }
 
-fn group(_: Cast) -> About {
+fn group(_: Roles) -> About {
     About::Group { group: GROUP.to_owned(), home: None }
 }
 
-fn slow(world: &mut World, id: i32, ms: Option<i64>) {
-    world.hosts.get_mut(&id).expect("a host of this world").slow_disk_ms = ms;
+fn set_disk_latency(world: &mut World, id: i32, ms: Option<i64>) {
+    world.hosts.get_mut(&id).expect("a known host").slow_disk_ms = ms;
 }
 
-fn pass(world: &mut World, ms: i64) {
+fn run_for(world: &mut World, ms: i64) {
     world.run_until(world.now.mono_ms + ms);
 }
 
@@ -53,9 +56,9 @@ const CASES: &[Case] = &[
     Case {
         name: "a leader is killed",
         seed: SEED,
-        fault: |world, cast| world.kill(cast.leader),
+        fault: |world, roles| world.kill(roles.leader),
         about: topic,
-        wanted: &[
+        expected: &[
             "leads journal-0 instead of broker {leader}, which was fenced",
             "{leader} was fenced: its process had ended",
         ],
@@ -63,71 +66,71 @@ const CASES: &[Case] = &[
     Case {
         name: "a follower is killed",
         seed: SEED,
-        fault: |world, cast| world.kill(cast.follower),
+        fault: |world, roles| world.kill(roles.follower),
         about: topic,
-        wanted: &["broker {follower} left the ISR of journal-0, since it was fenced", "its process had ended"],
+        expected: &["broker {follower} left the ISR of journal-0, since it was fenced", "its process had ended"],
     },
     Case {
         name: "a killed process is started again",
         seed: SEED,
-        fault: |world, cast| {
-            world.kill(cast.leader);
-            pass(world, 1_000);
-            world.start(cast.leader);
+        fault: |world, roles| {
+            world.kill(roles.leader);
+            run_for(world, 1_000);
+            world.start(roles.leader);
         },
         about: topic,
-        wanted: &["node {leader} started; its last process had been killed", "broker {leader} serves"],
+        expected: &["node {leader} started; its last process had been killed", "broker {leader} serves"],
     },
     Case {
         name: "the active controller is killed",
         seed: SEED,
-        fault: |world, cast| world.kill(cast.controller),
+        fault: |world, roles| world.kill(roles.controller),
         about: topic,
-        wanted: &["node {controller}, the active controller, was gone", "is the active controller, in epoch"],
+        expected: &["node {controller}, the active controller, was gone", "is the active controller, in epoch"],
     },
     Case {
         name: "a machine loses power",
         seed: SEED,
-        fault: |world, cast| world.cut_power(cast.leader),
+        fault: |world, roles| world.cut_power(roles.leader),
         about: topic,
-        wanted: &["{leader} was fenced: the controller had not heard of it for"],
+        expected: &["{leader} was fenced: the controller had not heard of it for"],
     },
     Case {
         name: "a machine that lost power is back",
         seed: SEED,
-        fault: |world, cast| {
-            world.cut_power(cast.leader);
-            pass(world, 500);
-            world.hosts.get_mut(&cast.leader).expect("a host of this world").is_powered = true;
-            world.start(cast.leader);
+        fault: |world, roles| {
+            world.cut_power(roles.leader);
+            run_for(world, 500);
+            world.hosts.get_mut(&roles.leader).expect("a known host").is_powered = true;
+            world.start(roles.leader);
         },
         about: topic,
-        wanted: &["node {leader} started; its machine had gone down"],
+        expected: &["node {leader} started; its machine had gone down"],
     },
     Case {
         name: "a process is frozen and goes on",
         seed: SEED,
-        fault: |world, cast| {
-            world.pause(cast.follower, true);
-            pass(world, 8_000);
-            world.pause(cast.follower, false);
+        fault: |world, roles| {
+            world.pause(roles.follower, true);
+            run_for(world, 8_000);
+            world.pause(roles.follower, false);
         },
         about: topic,
-        wanted: &["node {follower} had stood still for", "its process or its machine stood still for"],
+        expected: &["node {follower} had stood still for", "its process or its machine stood still for"],
     },
     Case {
         name: "the active controller is frozen",
         seed: SEED,
-        fault: |world, cast| world.pause(cast.controller, true),
+        fault: |world, roles| world.pause(roles.controller, true),
         about: topic,
-        wanted: &["did not hear of node {controller}, the active controller, in time"],
+        expected: &["did not hear of node {controller}, the active controller, in time"],
     },
     Case {
         name: "two brokers cannot reach each other",
         seed: SEED,
-        fault: |world, cast| world.net.cut(cast.leader, cast.follower),
+        fault: |world, roles| world.net.cut(roles.leader, roles.follower),
         about: topic,
-        wanted: &[
+        expected: &[
             "broker {follower} left the ISR of journal-0: it had not reached the log end for",
             "the network between the two",
         ],
@@ -135,56 +138,59 @@ const CASES: &[Case] = &[
     Case {
         name: "a broker is cut off from all others",
         seed: SEED,
-        fault: |world, cast| {
-            for other in (1..=NODES).filter(|id| *id != cast.follower) {
-                world.net.cut(cast.follower, other);
+        fault: |world, roles| {
+            for other in (1..=NODES).filter(|id| *id != roles.follower) {
+                world.net.cut(roles.follower, other);
             }
         },
-        about: |cast| About::Broker(cast.follower),
-        wanted: &["{follower} was fenced: the controller had not heard of it for", "could not reach"],
+        about: |roles| About::Broker(roles.follower),
+        expected: &["{follower} was fenced: the controller had not heard of it for", "could not reach"],
     },
     Case {
         name: "the disk of a follower is slow",
         seed: SEED_FLUSHED,
-        fault: |world, cast| {
-            slow(world, cast.follower, Some(4_000));
-            pass(world, 6_000);
-            slow(world, cast.follower, None);
+        fault: |world, roles| {
+            set_disk_latency(world, roles.follower, Some(4_000));
+            run_for(world, 6_000);
+            set_disk_latency(world, roles.follower, None);
         },
         about: topic,
-        wanted: &["broker {follower} left the ISR of journal-0", "its disk had needed 4.0 s for a write"],
+        expected: &["broker {follower} left the ISR of journal-0", "its disk had needed 4.0 s for a write"],
     },
     Case {
         name: "the disk of the active controller is slow",
         seed: SEED,
-        fault: |world, cast| {
-            slow(world, cast.controller, Some(2_500));
-            pass(world, 6_000);
-            slow(world, cast.controller, None);
+        fault: |world, roles| {
+            set_disk_latency(world, roles.controller, Some(2_500));
+            run_for(world, 6_000);
+            set_disk_latency(world, roles.controller, None);
         },
-        about: |cast| About::Broker(cast.controller),
-        wanted: &["node {controller}'s disk needed 2.5 s"],
+        about: |roles| About::Broker(roles.controller),
+        expected: &["node {controller}'s disk needed 2.5 s"],
     },
     Case {
         name: "a broker is stopped in order",
         seed: SEED,
-        fault: |world, cast| world.stop(cast.leader),
+        fault: |world, roles| world.stop(roles.leader),
         about: topic,
-        wanted: &["instead of broker {leader}, which is being stopped", "{leader} was fenced: it was stopped in order"],
+        expected: &[
+            "instead of broker {leader}, which is being stopped",
+            "{leader} was fenced: it was stopped in order",
+        ],
     },
     Case {
         name: "a leader that was cut off comes back with records of its own",
         seed: SEED,
-        fault: |world, cast| {
-            // It still hears its clients, and writes for those who ask nobody else.
-            for other in (1..=NODES).filter(|id| *id != cast.leader) {
-                world.net.cut(cast.leader, other);
+        fault: |world, roles| {
+            // Clients can still reach it, and it appends their records.
+            for other in (1..=NODES).filter(|id| *id != roles.leader) {
+                world.net.cut(roles.leader, other);
             }
-            pass(world, 6_000);
+            run_for(world, 6_000);
             world.net.heal();
         },
         about: topic,
-        wanted: &["broker {leader} cut its copy of journal-0 back", "has another history"],
+        expected: &["broker {leader} cut its copy of journal-0 back", "has another history"],
     },
     Case {
         name: "members lose their coordinator's ear",
@@ -195,58 +201,58 @@ const CASES: &[Case] = &[
             }
         },
         about: group,
-        wanted: &["sent no heartbeat"],
+        expected: &["sent no heartbeat"],
     },
     Case {
         name: "two brokers find each other again",
         seed: SEED,
-        fault: |world, cast| {
-            world.net.cut(cast.leader, cast.follower);
-            pass(world, 5_000);
+        fault: |world, roles| {
+            world.net.cut(roles.leader, roles.follower);
+            run_for(world, 5_000);
             world.net.heal();
         },
         about: topic,
-        wanted: &["broker {follower} left the ISR", "broker {follower} caught up and joined the ISR of journal-0"],
+        expected: &["broker {follower} left the ISR", "broker {follower} caught up and joined the ISR of journal-0"],
     },
     Case {
         name: "a leader is frozen and goes on",
         seed: SEED,
-        fault: |world, cast| {
-            world.pause(cast.leader, true);
-            pass(world, 8_000);
-            world.pause(cast.leader, false);
+        fault: |world, roles| {
+            world.pause(roles.leader, true);
+            run_for(world, 8_000);
+            world.pause(roles.leader, false);
         },
         about: topic,
-        wanted: &["instead of broker {leader}, which was fenced", "node {leader} had stood still for"],
+        expected: &["instead of broker {leader}, which was fenced", "node {leader} had stood still for"],
     },
     Case {
         name: "a broker that was stopped in order is back",
         seed: SEED,
-        fault: |world, cast| {
-            world.stop(cast.leader);
-            pass(world, 4_000);
-            world.start(cast.leader);
+        fault: |world, roles| {
+            world.stop(roles.leader);
+            run_for(world, 4_000);
+            world.start(roles.leader);
         },
         about: topic,
-        wanted: &["node {leader} started.", "broker {leader} caught up and joined the ISR of journal-0"],
+        expected: &["node {leader} started.", "broker {leader} caught up and joined the ISR of journal-0"],
     },
     Case {
         name: "the active controller is stopped in order",
         seed: SEED,
-        fault: |world, cast| world.stop(cast.controller),
-        about: |cast| About::Broker(cast.controller),
-        wanted: &["{controller} was fenced: it was stopped in order", "is the active controller, in epoch"],
+        fault: |world, roles| world.stop(roles.controller),
+        about: |roles| About::Broker(roles.controller),
+        expected: &["{controller} was fenced: it was stopped in order", "is the active controller, in epoch"],
     },
     Case {
         name: "the active controller is cut off from all others",
         seed: SEED,
-        fault: |world, cast| {
-            for other in (1..=NODES).filter(|id| *id != cast.controller) {
-                world.net.cut(cast.controller, other);
+        fault: |world, roles| {
+            for other in (1..=NODES).filter(|id| *id != roles.controller) {
+                world.net.cut(roles.controller, other);
             }
         },
-        about: |cast| About::Broker(cast.controller),
-        wanted: &["did not hear of node {controller}, the active controller, in time"],
+        about: |roles| About::Broker(roles.controller),
+        expected: &["did not hear of node {controller}, the active controller, in time"],
     },
     Case {
         name: "all processes are killed at once",
@@ -256,7 +262,7 @@ const CASES: &[Case] = &[
             (1..=NODES).for_each(|id| world.start(id));
         },
         about: topic,
-        wanted: &[
+        expected: &[
             "node {leader} started; its last process had been killed",
             "node {follower} started; its last process had been killed",
         ],
@@ -264,18 +270,18 @@ const CASES: &[Case] = &[
     Case {
         name: "a whole rack loses power",
         seed: SEED_FLUSHED,
-        fault: |world, cast| {
-            for id in [cast.leader, cast.follower] {
+        fault: |world, roles| {
+            for id in [roles.leader, roles.follower] {
                 world.cut_power(id);
             }
-            pass(world, 500);
-            for id in [cast.leader, cast.follower] {
-                world.hosts.get_mut(&id).expect("a host of this world").is_powered = true;
+            run_for(world, 500);
+            for id in [roles.leader, roles.follower] {
+                world.hosts.get_mut(&id).expect("a known host").is_powered = true;
                 world.start(id);
             }
         },
         about: topic,
-        wanted: &[
+        expected: &[
             "node {leader} started; its machine had gone down",
             "node {follower} started; its machine had gone down",
         ],
@@ -283,55 +289,56 @@ const CASES: &[Case] = &[
     Case {
         name: "the disk of a leader is slow",
         seed: SEED_FLUSHED,
-        fault: |world, cast| {
-            slow(world, cast.leader, Some(2_500));
-            pass(world, 6_000);
-            slow(world, cast.leader, None);
+        fault: |world, roles| {
+            set_disk_latency(world, roles.leader, Some(2_500));
+            run_for(world, 6_000);
+            set_disk_latency(world, roles.leader, None);
         },
-        about: |cast| About::Broker(cast.leader),
-        wanted: &["node {leader}'s disk needed 2.5 s"],
+        about: |roles| About::Broker(roles.leader),
+        expected: &["node {leader}'s disk needed 2.5 s"],
     },
     Case {
         name: "partitions are moved",
         seed: SEED_MOVES,
         fault: |_, _| {},
         about: topic,
-        wanted: &["lies on broker", "asked"],
+        expected: &["lies on broker", "asked"],
     },
 ];
 
-pub fn are_named(is_printed: bool) -> bool {
-    let missed = CASES.iter().filter(|case| !is_named(case, is_printed)).count();
-    println!("{} of {} faults were named", CASES.len() - missed, CASES.len());
+pub fn run_all(is_printed: bool) -> bool {
+    let missed = CASES.iter().filter(|case| !run_case(case, is_printed)).count();
+    println!("{} of {} faults were explained", CASES.len() - missed, CASES.len());
     missed == 0
 }
 
-fn is_named(case: &Case, is_printed: bool) -> bool {
+fn run_case(case: &Case, is_printed: bool) -> bool {
     let mut world = World::new(case.seed, NODES, PlantedFaults::default());
     world.net.delay_ms = (0, 2);
     (1..=NODES).for_each(|id| world.start(id));
     Plan::of(case.seed).populate(&mut world);
-    life::begin(&mut world);
-    pass(&mut world, CALM_MS);
-    let Some(cast) = cast(&world) else {
-        println!("{}: nobody leads: {:?}", case.name, world.checkers.violations);
+    simulation::begin(&mut world);
+    run_for(&mut world, STEADY_MS);
+    let Some(roles) = roles(&world) else {
+        println!("{}: there is no leader: {:?}", case.name, world.checkers.violations);
         return false;
     };
-    (case.fault)(&mut world, cast);
-    pass(&mut world, 2 * CALM_MS);
+    (case.fault)(&mut world, roles);
+    run_for(&mut world, 2 * STEADY_MS);
     let recordings = world.hosts.values().filter_map(|host| host.node.as_ref()).map(Node::recording);
     let seen = merge(recordings.collect());
-    let sentences = tell(&seen, &(case.about)(cast));
-    let names = [("{leader}", cast.leader), ("{follower}", cast.follower), ("{controller}", cast.controller)];
-    let said = |wanted: &&&str| {
-        let wanted = names.iter().fold((**wanted).to_owned(), |text, (name, id)| text.replace(name, &id.to_string()));
-        sentences.iter().any(|sentence| sentence.text.contains(&wanted))
+    let sentences = tell(&seen, &(case.about)(roles));
+    let names = [("{leader}", roles.leader), ("{follower}", roles.follower), ("{controller}", roles.controller)];
+    let is_present = |expected: &&&str| {
+        let expected =
+            names.iter().fold((**expected).to_owned(), |text, (name, id)| text.replace(name, &id.to_string()));
+        sentences.iter().any(|sentence| sentence.text.contains(&expected))
     };
-    let missing: Vec<_> = case.wanted.iter().filter(|wanted| !said(wanted)).collect();
+    let missing: Vec<_> = case.expected.iter().filter(|expected| !is_present(expected)).collect();
     if is_printed || !missing.is_empty() {
         println!(
             "\n{} (leader {}, follower {}, controller {})",
-            case.name, cast.leader, cast.follower, cast.controller
+            case.name, roles.leader, roles.follower, roles.controller
         );
         sentences.iter().for_each(|sentence| println!("  {} {}", sentence.at_ms % 1_000_000, sentence.text));
     }
@@ -339,12 +346,12 @@ fn is_named(case: &Case, is_printed: bool) -> bool {
         println!("  VIOLATION {violation}");
     }
     if !missing.is_empty() {
-        println!("  NOT SAID: {missing:?}");
+        println!("  MISSING: {missing:?}");
     }
     missing.is_empty() && world.checkers.violations.is_empty()
 }
 
-fn cast(world: &World) -> Option<Cast> {
+fn roles(world: &World) -> Option<Roles> {
     let statuses: Vec<NodeStatus> =
         world.hosts.values().filter_map(|host| host.node.as_ref()).map(Node::status).collect();
     let leads = |status: &&NodeStatus| {
@@ -353,8 +360,8 @@ fn cast(world: &World) -> Option<Cast> {
     };
     let leader = statuses.iter().find(leads)?.node_id;
     let controller = statuses.iter().find(|status| status.active_controller)?.node_id;
-    // Not the controller, if there is a choice.
+    // Prefer a follower that is not the controller.
     let mut others = (1..=NODES).filter(|id| *id != leader);
     let follower = others.clone().find(|id| *id != controller).or_else(|| others.next())?;
-    Some(Cast { leader, follower, controller })
+    Some(Roles { leader, follower, controller })
 }

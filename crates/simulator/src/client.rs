@@ -1,4 +1,5 @@
-//! A client of the cluster: one request at a time over one connection, retried elsewhere when it fails.
+//! A simulated client. It sends one request at a time over one connection, and retries on another
+//! node after a failure.
 
 use std::collections::BTreeMap;
 
@@ -11,70 +12,72 @@ use protocol::messages::{MetadataRequest, SaslAuthenticateRequest, SaslHandshake
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
+use crate::acl_admin::AclAdmin;
+use crate::acl_probe::AclProbe;
 use crate::checkers::Checkers;
 use crate::consumer::Consumer;
 use crate::creator::Creator;
-use crate::keeper::Keeper;
 use crate::network::{CLIENT_PORT, INTERNAL_PORT};
 use crate::producer::Producer;
 use crate::reader::Reader;
 use crate::reassigner::Reassigner;
 use crate::transactor::Transactor;
-use crate::visitor::Visitor;
 use crate::worker::Worker;
 
-/// Of the plain producers; and what a loop reads.
+/// The topic of the plain producers, and the input of the transactional loops.
 pub const TOPIC: &str = "journal";
-/// Of those who write in transactions.
+/// The topic of the transactional producers.
 pub const LEDGER: &str = "ledger";
-/// What a loop writes.
+/// The output of the transactional loops.
 pub const OUTPUT: &str = "output";
 pub const PARTITIONS: i32 = 2;
 const METADATA_VERSION: i16 = 13;
 
-/// Given up after this long; the connection with it. Kafka's clients wait for 30 s.
+/// After this time the client gives up the request and its connection. Kafka's clients wait for 30
+/// s.
 const REQUEST_TIMEOUT_MS: i64 = 1_500;
 const BACKOFF_MS: i64 = 50;
 /// Shorter than the nodes' `connections.max.reauth.ms`.
 const SESSION_MS: i64 = 2_000;
-/// The correlation id of requests that log in: if one fails, the next question does.
+/// The correlation id of login requests. Their responses are ignored: if a login fails, so does the
+/// next request.
 const LOGIN: i32 = 0;
 
-/// What a client wants of the network.
+/// What a client asks the simulator to do.
 pub enum Action {
-    /// A new connection to a port of a node; the old one goes.
+    /// Connects to a node's port, and closes the previous connection.
     Dial(i32, u16),
-    /// Over the connection that is there or about to be.
+    /// Sends a frame over the current connection, which may still be connecting.
     Send(Vec<u8>),
     Close,
     WakeAt(i64),
-    /// For the trace.
+    /// Writes a line to the trace.
     Note(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum To {
-    Anybody,
+    AnyNode,
     Node(i32),
     Leader(&'static str, i32),
 }
 
-/// What a role wants to ask next, and of whom.
-pub struct Question {
+/// A role's next request and its destination.
+pub struct ClientRequest {
     pub to: To,
     pub key: ApiKey,
     pub frame: Vec<u8>,
     pub timeout_ms: i64,
 }
 
-impl Question {
+impl ClientRequest {
     pub fn new(to: To, key: ApiKey, frame: Vec<u8>) -> Self {
-        Question { to, key, frame, timeout_ms: REQUEST_TIMEOUT_MS }
+        ClientRequest { to, key, frame, timeout_ms: REQUEST_TIMEOUT_MS }
     }
 }
 
-/// An answer, from whom, and to a question of when.
-pub struct Answer<'a> {
+/// A response, the node that sent it, and the time of its request.
+pub struct Reply<'a> {
     pub key: ApiKey,
     pub frame: &'a [u8],
     pub node: i32,
@@ -90,15 +93,15 @@ pub enum Role {
     Transactor(Box<Transactor>),
     Reader(Reader),
     Worker(Box<Worker>),
-    Keeper(Box<Keeper>),
-    Visitor(Visitor),
+    AclAdmin(Box<AclAdmin>),
+    AclProbe(AclProbe),
 }
 
 impl Role {
-    /// The topics whose places it must know.
+    /// The topics for which the role needs metadata.
     fn topics(&self) -> Vec<&'static str> {
         match self {
-            Role::Creator(_) | Role::Reassigner(_) | Role::Keeper(_) | Role::Visitor(_) => Vec::new(),
+            Role::Creator(_) | Role::Reassigner(_) | Role::AclAdmin(_) | Role::AclProbe(_) => Vec::new(),
             Role::Producer(_) | Role::Consumer(_) => vec![TOPIC],
             Role::Transactor(_) => vec![LEDGER],
             Role::Reader(reader) => vec![reader.topic],
@@ -106,44 +109,49 @@ impl Role {
         }
     }
 
-    /// What to ask, or when there will be something to ask.
-    fn next_question(&mut self, known: Option<&Directory>, now: Now, checkers: &mut Checkers) -> Result<Question, i64> {
-        let directory = match (&mut *self, known) {
-            (Role::Creator(creator), _) => return creator.next_question(now),
-            (Role::Reassigner(reassigner), _) => return reassigner.next_question(now),
-            (Role::Keeper(keeper), _) => return keeper.next_question(now, &mut checkers.acls),
-            (Role::Visitor(visitor), _) => return visitor.next_question(now, checkers),
-            (role, None) => return Ok(metadata(&role.topics())),
-            (_, Some(directory)) => directory,
+    /// Returns the next request, or the time at which there will be one.
+    fn next_request(
+        &mut self,
+        known: Option<&MetadataCache>,
+        now: Now,
+        checkers: &mut Checkers,
+    ) -> Result<ClientRequest, i64> {
+        let metadata_cache = match (&mut *self, known) {
+            (Role::Creator(creator), _) => return creator.next_request(now),
+            (Role::Reassigner(reassigner), _) => return reassigner.next_request(now),
+            (Role::AclAdmin(acl_admin), _) => return acl_admin.next_request(now, &mut checkers.acls),
+            (Role::AclProbe(acl_probe), _) => return acl_probe.next_request(now, checkers),
+            (role, None) => return Ok(metadata_request(&role.topics())),
+            (_, Some(metadata_cache)) => metadata_cache,
         };
         match self {
-            Role::Creator(_) | Role::Reassigner(_) | Role::Keeper(_) | Role::Visitor(_) => {
-                unreachable!("they know no places")
+            Role::Creator(_) | Role::Reassigner(_) | Role::AclAdmin(_) | Role::AclProbe(_) => {
+                unreachable!("these roles need no metadata")
             }
-            Role::Producer(producer) => producer.next_question(directory, now),
-            Role::Consumer(consumer) => Ok(consumer.next_question(directory)),
-            Role::Reader(reader) => Ok(reader.next_question(directory)),
-            Role::Transactor(transactor) => transactor.next_question(directory, now, checkers),
-            Role::Worker(worker) => worker.next_question(directory, now, checkers),
+            Role::Producer(producer) => producer.next_request(metadata_cache, now),
+            Role::Consumer(consumer) => Ok(consumer.next_request(metadata_cache)),
+            Role::Reader(reader) => Ok(reader.next_request(metadata_cache)),
+            Role::Transactor(transactor) => transactor.next_request(metadata_cache, now, checkers),
+            Role::Worker(worker) => worker.next_request(metadata_cache, now, checkers),
         }
     }
 
-    fn on_answer(&mut self, answer: &Answer<'_>, checkers: &mut Checkers) -> Result<(), String> {
-        let (frame, now) = (answer.frame, answer.now);
+    fn on_response(&mut self, reply: &Reply<'_>, checkers: &mut Checkers) -> Result<(), String> {
+        let (frame, now) = (reply.frame, reply.now);
         match self {
-            Role::Creator(creator) => creator.on_answer(frame, now),
-            Role::Reassigner(reassigner) => reassigner.on_answer(frame, now),
-            Role::Producer(producer) => producer.on_answer(answer.key, frame, now, checkers),
-            Role::Consumer(consumer) => consumer.on_answer(frame, checkers),
-            Role::Reader(reader) => reader.on_answer(answer, checkers),
-            Role::Transactor(transactor) => transactor.on_answer(answer, checkers),
-            Role::Worker(worker) => worker.on_answer(answer, checkers),
-            Role::Keeper(keeper) => keeper.on_answer(answer.key, frame, now, checkers),
-            Role::Visitor(visitor) => visitor.on_answer(answer, checkers),
+            Role::Creator(creator) => creator.on_response(frame, now),
+            Role::Reassigner(reassigner) => reassigner.on_response(frame, now),
+            Role::Producer(producer) => producer.on_response(reply.key, frame, now, checkers),
+            Role::Consumer(consumer) => consumer.on_response(frame, checkers),
+            Role::Reader(reader) => reader.on_response(reply, checkers),
+            Role::Transactor(transactor) => transactor.on_response(reply, checkers),
+            Role::Worker(worker) => worker.on_response(reply, checkers),
+            Role::AclAdmin(acl_admin) => acl_admin.on_response(reply.key, frame, now, checkers),
+            Role::AclProbe(acl_probe) => acl_probe.on_response(reply, checkers),
         }
     }
 
-    /// Nobody knows what became of the last question.
+    /// The last request got no response, so its outcome is unknown.
     fn on_lost(&mut self, now: Now) {
         match self {
             Role::Transactor(transactor) => transactor.on_lost(now),
@@ -153,28 +161,28 @@ impl Role {
     }
 }
 
-struct Asked {
+struct InFlight {
     key: ApiKey,
     correlation: i32,
     sent_ms: i64,
     deadline_ms: i64,
 }
 
-/// Where the partitions are, as of the last answer.
+/// The partitions' leaders as of the last Metadata response.
 #[derive(Default)]
-pub struct Directory {
-    topics: BTreeMap<String, Places>,
+pub struct MetadataCache {
+    topics: BTreeMap<String, TopicLeaders>,
 }
 
 #[derive(Default)]
-struct Places {
+struct TopicLeaders {
     id: Uuid,
     leaders: BTreeMap<i32, i32>,
 }
 
-impl Directory {
+impl MetadataCache {
     pub fn topic_id(&self, topic: &str) -> Uuid {
-        self.topics.get(topic).map_or(Uuid::ZERO, |places| places.id)
+        self.topics.get(topic).map_or(Uuid::ZERO, |entry| entry.id)
     }
 
     fn leader(&self, topic: &str, partition: i32) -> Option<i32> {
@@ -185,16 +193,17 @@ impl Directory {
 pub struct Client {
     pub role: Role,
     rng: fastrand::Rng,
-    directory: Option<Directory>,
-    /// The latest leader epoch that it has heard of, by topic and partition: a broker that was away speaks of earlier ones.
+    metadata_cache: Option<MetadataCache>,
+    /// The highest known leader epoch of each partition. A broker with stale metadata reports older
+    /// ones.
     epochs: BTreeMap<(Uuid, i32), i32>,
-    asked: Option<Asked>,
+    in_flight: Option<InFlight>,
     connected_to: Option<i32>,
-    /// Whoever logs in has to do it again before this.
+    /// When a client that logs in has to reauthenticate.
     session_end_ms: Option<i64>,
     nodes: i32,
-    /// It waits at least this long for an answer.
-    pub patience_ms: i64,
+    /// The lower bound for its request timeouts.
+    pub timeout_min_ms: i64,
     correlation: i32,
     actions: Vec<Action>,
 }
@@ -204,20 +213,20 @@ impl Client {
         Client {
             role,
             rng: fastrand::Rng::with_seed(seed),
-            directory: None,
+            metadata_cache: None,
             epochs: BTreeMap::new(),
-            asked: None,
+            in_flight: None,
             connected_to: None,
             session_end_ms: None,
             nodes,
-            patience_ms: 0,
+            timeout_min_ms: 0,
             correlation: 0,
             actions: Vec::new(),
         }
     }
 
-    /// Logs in as the nodes do, and may do everything.
-    pub fn of_super_user(role: Role, nodes: i32, seed: u64) -> Self {
+    /// A client that logs in with the nodes' credentials, and so is a super user.
+    pub fn super_user(role: Role, nodes: i32, seed: u64) -> Self {
         Client { session_end_ms: Some(0), ..Client::new(role, nodes, seed) }
     }
 
@@ -225,24 +234,24 @@ impl Client {
         std::mem::take(&mut self.actions)
     }
 
-    /// Asks what there is to ask, or gives up what has taken too long.
+    /// Sends the next request, or fails the one in flight if it has timed out.
     pub fn on_wake(&mut self, now: Now, checkers: &mut Checkers) {
-        if let Some(asked) = &self.asked {
-            if now.mono_ms >= asked.deadline_ms {
+        if let Some(in_flight) = &self.in_flight {
+            if now.mono_ms >= in_flight.deadline_ms {
                 self.fail(now);
             }
             return;
         }
         checkers.transactions.set_now(now.mono_ms);
-        let question = match self.role.next_question(self.directory.as_ref(), now, checkers) {
-            Ok(question) => question,
+        let client_request = match self.role.next_request(self.metadata_cache.as_ref(), now, checkers) {
+            Ok(client_request) => client_request,
             Err(at_ms) => return self.actions.push(Action::WakeAt(at_ms)),
         };
-        let anybody = self.rng.i32(1..=self.nodes);
-        let to = match question.to {
-            To::Anybody => Some(self.connected_to.unwrap_or(anybody)),
+        let any_node = self.rng.i32(1..=self.nodes);
+        let to = match client_request.to {
+            To::AnyNode => Some(self.connected_to.unwrap_or(any_node)),
             To::Node(node) => Some(node),
-            To::Leader(topic, partition) => self.directory.as_ref().and_then(|d| d.leader(topic, partition)),
+            To::Leader(topic, partition) => self.metadata_cache.as_ref().and_then(|d| d.leader(topic, partition)),
         };
         let Some(to) = to else {
             self.fail(now);
@@ -252,12 +261,12 @@ impl Client {
             self.dial(to, now);
         }
         self.correlation += 1;
-        let mut frame = question.frame;
-        // The header begins with key, version and correlation id, behind the length.
+        let mut frame = client_request.frame;
+        // The correlation id follows the length, the API key and the version.
         frame[8..12].copy_from_slice(&self.correlation.to_be_bytes());
-        let deadline_ms = now.mono_ms + question.timeout_ms.max(self.patience_ms);
-        let (key, correlation) = (question.key, self.correlation);
-        self.asked = Some(Asked { key, correlation, sent_ms: now.mono_ms, deadline_ms });
+        let deadline_ms = now.mono_ms + client_request.timeout_ms.max(self.timeout_min_ms);
+        let (key, correlation) = (client_request.key, self.correlation);
+        self.in_flight = Some(InFlight { key, correlation, sent_ms: now.mono_ms, deadline_ms });
         self.actions.push(Action::Send(frame));
         self.actions.push(Action::WakeAt(deadline_ms));
     }
@@ -278,25 +287,26 @@ impl Client {
         if correlation == LOGIN {
             return;
         }
-        let Some(asked) = self.asked.take() else { return };
-        if correlation != asked.correlation {
-            checkers.violation(format!("an answer to request {correlation}, {} is due", asked.correlation));
+        let Some(in_flight) = self.in_flight.take() else { return };
+        if correlation != in_flight.correlation {
+            checkers
+                .violation(format!("a response has correlation id {correlation}, expected {}", in_flight.correlation));
         }
         checkers.transactions.set_now(now.mono_ms);
         let node = self.connected_to.unwrap_or(0);
-        let answer = Answer { key: asked.key, frame, node, sent_ms: asked.sent_ms, now };
-        let result = match asked.key {
+        let reply = Reply { key: in_flight.key, frame, node, sent_ms: in_flight.sent_ms, now };
+        let result = match in_flight.key {
             ApiKey::Metadata => self.on_metadata(frame),
-            _ => self.role.on_answer(&answer, checkers),
+            _ => self.role.on_response(&reply, checkers),
         };
         checkers.collect();
         match result {
             Ok(()) => self.actions.push(Action::WakeAt(now.mono_ms)),
             Err(reason) => {
                 let of = self.connected_to.unwrap_or(0);
-                self.actions.push(Action::Note(format!("node {of} says {reason}")));
-                // The leader is another one by now, or will be.
-                self.directory = None;
+                self.actions.push(Action::Note(format!("node {of} returned {reason}")));
+                // The leader has probably changed, or is about to.
+                self.metadata_cache = None;
                 self.actions.push(Action::WakeAt(now.mono_ms + self.rng.i64(1..BACKOFF_MS)));
             }
         }
@@ -304,8 +314,8 @@ impl Client {
 
     pub fn on_closed(&mut self, now: Now) {
         self.connected_to = None;
-        self.directory = None;
-        if self.asked.take().is_some_and(|asked| asked.key != ApiKey::Metadata) {
+        self.metadata_cache = None;
+        if self.in_flight.take().is_some_and(|in_flight| in_flight.key != ApiKey::Metadata) {
             self.role.on_lost(now);
         }
         self.actions.push(Action::WakeAt(now.mono_ms + self.rng.i64(1..BACKOFF_MS)));
@@ -319,21 +329,21 @@ impl Client {
     fn on_metadata(&mut self, frame: &[u8]) -> Result<(), String> {
         let (_, response) =
             decode_response::<MetadataRequest<'_>>(frame, METADATA_VERSION).map_err(|e| e.to_string())?;
-        let mut directory = Directory::default();
+        let mut metadata_cache = MetadataCache::default();
         for topic in &response.topics {
             accept(topic.error_code)?;
-            let mut places = Places { id: topic.topic_id, leaders: BTreeMap::new() };
+            let mut entry = TopicLeaders { id: topic.topic_id, leaders: BTreeMap::new() };
             for partition in topic.partitions.iter().filter(|partition| partition.leader_id >= 0) {
                 let known = self.epochs.entry((topic.topic_id, partition.partition_index)).or_default();
                 if partition.leader_epoch >= *known {
                     *known = partition.leader_epoch;
-                    places.leaders.insert(partition.partition_index, partition.leader_id);
+                    entry.leaders.insert(partition.partition_index, partition.leader_id);
                 }
             }
             let name = topic.name.as_deref().unwrap_or_default();
-            directory.topics.insert(name.to_owned(), places);
+            metadata_cache.topics.insert(name.to_owned(), entry);
         }
-        self.directory = Some(directory);
+        self.metadata_cache = Some(metadata_cache);
         Ok(())
     }
 }
@@ -353,9 +363,9 @@ pub fn decoded<'a, R: Request>(frame: &'a [u8], version: i16) -> Result<R::Respo
     decode_response::<R>(frame, version).map(|(_, response)| response).map_err(|error| error.to_string())
 }
 
-fn metadata(topics: &[&'static str]) -> Question {
+fn metadata_request(topics: &[&'static str]) -> ClientRequest {
     let topic = |name: &&'static str| MetadataRequestTopic { name: Some((*name).into()), ..Default::default() };
     let topics = Some(topics.iter().map(topic).collect());
     let request = MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() };
-    Question::new(To::Anybody, ApiKey::Metadata, frame(ApiKey::Metadata, METADATA_VERSION, &request))
+    ClientRequest::new(To::AnyNode, ApiKey::Metadata, frame(ApiKey::Metadata, METADATA_VERSION, &request))
 }

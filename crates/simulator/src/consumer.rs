@@ -1,4 +1,4 @@
-//! A consumer of one partition: reads on from where it is, whoever leads.
+//! A consumer that reads one partition from its current leader.
 
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
@@ -7,7 +7,7 @@ use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use protocol::records::{Batches, Scratch};
 
 use crate::checkers::Checkers;
-use crate::client::{Directory, Question, TOPIC, To, decoded, frame};
+use crate::client::{ClientRequest, MetadataCache, TOPIC, To, decoded, frame};
 
 const FETCH_VERSION: i16 = 17;
 
@@ -23,7 +23,7 @@ impl Consumer {
         Consumer { partition, position: 0, high_watermark: 0, scratch: Scratch::default() }
     }
 
-    pub fn next_question(&mut self, directory: &Directory) -> Question {
+    pub fn next_request(&mut self, metadata_cache: &MetadataCache) -> ClientRequest {
         let partition = FetchPartition {
             partition: self.partition,
             fetch_offset: self.position,
@@ -32,7 +32,7 @@ impl Consumer {
             ..Default::default()
         };
         let topic =
-            FetchTopic { topic_id: directory.topic_id(TOPIC), partitions: vec![partition], ..Default::default() };
+            FetchTopic { topic_id: metadata_cache.topic_id(TOPIC), partitions: vec![partition], ..Default::default() };
         let request = FetchRequest {
             max_wait_ms: 100,
             min_bytes: 1,
@@ -42,13 +42,13 @@ impl Consumer {
             ..Default::default()
         };
         let frame = frame(ApiKey::Fetch, FETCH_VERSION, &request);
-        Question::new(To::Leader(TOPIC, self.partition), ApiKey::Fetch, frame)
+        ClientRequest::new(To::Leader(TOPIC, self.partition), ApiKey::Fetch, frame)
     }
 
-    pub fn on_answer(&mut self, frame: &[u8], checkers: &mut Checkers) -> Result<(), String> {
+    pub fn on_response(&mut self, frame: &[u8], checkers: &mut Checkers) -> Result<(), String> {
         let response = decoded::<FetchRequest<'_>>(frame, FETCH_VERSION)?;
         let part = response.responses.first().and_then(|topic| topic.partitions.first());
-        let part = part.ok_or("an answer without the partition")?;
+        let part = part.ok_or("the response lacks the partition")?;
         match ErrorCode::from_i16(part.error_code) {
             ErrorCode::None => {}
             error @ ErrorCode::OffsetOutOfRange => {
@@ -65,7 +65,7 @@ impl Consumer {
         for batch in Batches::new(bytes) {
             let batch = batch.map_err(|error| error.to_string())?;
             if let Err(error) = batch.verify_crc() {
-                violations.push(format!("a batch at {} that was read: {error}", batch.header.base_offset));
+                violations.push(format!("the fetched batch at {} is corrupt: {error}", batch.header.base_offset));
             }
             let epoch = batch.header.partition_leader_epoch;
             for record in batch.records(&mut self.scratch).map_err(|error| error.to_string())? {
@@ -83,7 +83,7 @@ impl Consumer {
                 acknowledged.on_read(self.partition, self.position, record.offset, epoch, value, violations);
                 self.position = record.offset + 1;
             }
-            // Compaction may have taken the last records of a batch, or all of them.
+            // Compaction may have removed the last records of a batch, or all of them.
             self.position = self.position.max(batch.header.next_offset());
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Whoever creates topics: one for the records, or one after the other, where the controllers are what is tried.
+//! A client that creates topics: either those of the workload, or a long series that exercises the
+//! controllers.
 
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
@@ -6,16 +7,16 @@ use protocol::messages::CreateTopicsRequest;
 use protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use protocol::time::Now;
 
-use crate::client::{PARTITIONS, Question, TOPIC, To, accept, decoded, frame};
+use crate::client::{ClientRequest, PARTITIONS, TOPIC, To, accept, decoded, frame};
 
 const VERSION: i16 = 7;
 /// Enough for a minute of faults.
 const TOPICS_MAX: usize = 60;
 
 pub struct Creator {
-    /// Those that the controller said are there.
+    /// The topics whose creation the controller has confirmed.
     pub created: Vec<String>,
-    /// Those that clients write to; otherwise there are many, and nobody does.
+    /// The topics that clients write to. If this is empty, the client creates many unused topics.
     pub named: Vec<&'static str>,
     topics_max: usize,
     next_at_ms: i64,
@@ -25,12 +26,12 @@ pub struct Creator {
 }
 
 impl Creator {
-    /// Only the topics that clients write to; the one of the plain producers may be compacted.
-    pub fn of_these(named: Vec<&'static str>, is_compacted: bool) -> Self {
+    /// Creates only the workload's topics. `is_compacted` applies to that of the plain producers.
+    pub fn for_topics(named: Vec<&'static str>, is_compacted: bool) -> Self {
         Creator { is_compacted, ..Self::new(named, 0) }
     }
 
-    pub fn of_many(seed: u64) -> Self {
+    pub fn for_many_topics(seed: u64) -> Self {
         Self { topics_max: TOPICS_MAX, ..Self::new(Vec::new(), seed) }
     }
 
@@ -49,8 +50,8 @@ impl Creator {
         self.named.get(number).map_or_else(|| format!("topic-{number}"), |name| (*name).to_owned())
     }
 
-    /// What to ask now, or when there will be something to ask.
-    pub fn next_question(&mut self, now: Now) -> Result<Question, i64> {
+    /// Returns the next request, or the time at which there will be one.
+    pub fn next_request(&mut self, now: Now) -> Result<ClientRequest, i64> {
         if self.is_done() || now.mono_ms < self.next_at_ms {
             return Err(if self.is_done() { now.mono_ms + 1_000 } else { self.next_at_ms });
         }
@@ -71,13 +72,13 @@ impl Creator {
         };
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 1_000, ..Default::default() };
         let frame = frame(ApiKey::CreateTopics, VERSION, &request);
-        Ok(Question::new(To::Anybody, ApiKey::CreateTopics, frame))
+        Ok(ClientRequest::new(To::AnyNode, ApiKey::CreateTopics, frame))
     }
 
-    pub fn on_answer(&mut self, frame: &[u8], now: Now) -> Result<(), String> {
+    pub fn on_response(&mut self, frame: &[u8], now: Now) -> Result<(), String> {
         let response = decoded::<CreateTopicsRequest<'_>>(frame, VERSION)?;
         let code = response.topics.first().map_or(-1, |topic| topic.error_code);
-        // The answer to an earlier try may have been lost.
+        // The response to an earlier attempt may have been lost.
         if ErrorCode::from_i16(code) != ErrorCode::TopicAlreadyExists {
             accept(code)?;
         }

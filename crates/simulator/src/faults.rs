@@ -1,4 +1,4 @@
-//! What goes wrong in a life: processes, machines and connections that break, one at a time or several.
+//! Fault injection: processes, hosts, disks and connections fail, alone or together.
 
 use std::collections::BTreeSet;
 
@@ -6,37 +6,42 @@ use broker::{Node, NodeStatus, PartitionStatus};
 
 use crate::client::{PARTITIONS, TOPIC};
 use crate::durability::damage::{Damage, damages_of, is_segment};
-use crate::life::NODES;
 use crate::network::CLIENTS;
 use crate::plan::Plan;
+use crate::simulation::NODES;
 use crate::world::World;
 
-/// After this long at most a node that is to stop is killed.
+/// A node whose shutdown takes longer than a random part of this time is killed.
 const STOP_MS: i64 = 5_000;
 
-/// What is wrong at the moment, and what may go wrong next.
+/// Tracks the current faults and decides which ones may follow.
 ///
-/// Records that are acknowledged by acks=all are in the page caches of all in-sync replicas and need not be on any
-/// disk: as with Kafka, one machine that loses power costs nothing, and several at once may. So no other loses power
-/// before the first one is whole again.
-/// Metadata is on the disks of a majority before anybody is told: there any machine may lose power at any time, and
-/// `spares_records` is off in lives that have no records to lose, and in those that flush each of them.
-/// Where partitions move none does: a replica that is told to go takes its copy with it, while the controller does not
-/// know yet that another one, on which it counts, has lost its own.
+/// A record that is acknowledged with acks=all is in the page cache of every in-sync replica, and
+/// may be on no disk. As with Kafka, it survives the power loss of one host but not of several at
+/// once. While `protects_records` is set, no second host loses power until the first has recovered.
+/// It is not set in runs that write no records or flush every record. Metadata is on a majority of
+/// disks before it is acknowledged, so it survives any power loss.
+///
+/// Runs with reassignments have no power loss. A removed replica deletes its copy, and the
+/// controller may not know yet that a remaining replica has lost its own.
 pub struct Faults {
-    spares_records: bool,
-    has_power: bool,
-    /// Lost unsynced writes, and may not have got them back from others yet.
+    protects_records: bool,
+    never_loses_power: bool,
+    /// A node that lost unsynced writes and may not have replicated them again yet.
     damaged: Option<i32>,
 }
 
 impl Faults {
     pub fn new(plan: &Plan) -> Self {
-        Self { spares_records: plan.has_records && !plan.is_flushed, has_power: plan.moves, damaged: None }
+        Self {
+            protects_records: plan.has_records && !plan.is_flushed,
+            never_loses_power: plan.reassignments,
+            damaged: None,
+        }
     }
 
-    pub fn inflict(&mut self, world: &mut World) {
-        if self.damaged.is_some_and(|id| is_whole(world, id)) {
+    pub fn inject(&mut self, world: &mut World) {
+        if self.damaged.is_some_and(|id| has_recovered(world, id)) {
             self.damaged = None;
         }
         let id = world.rng.i32(1..=NODES);
@@ -45,8 +50,8 @@ impl Faults {
             0..=1 => world.kill(id),
             2 => self.kill_leader(world),
             3 => self.cut_power(world, id),
-            12 if !self.spares_records => {
-                // A rack.
+            12 if !self.protects_records => {
+                // A whole rack loses power.
                 for id in 1..=NODES {
                     if world.rng.u32(0..3) > 0 {
                         self.cut_power(world, id);
@@ -59,7 +64,7 @@ impl Faults {
                 world.net.cut(id, other);
                 world.note(&format!("cut {id} {other}"));
             }
-            // A node that sees the clients and nobody else, or the other way round.
+            // The node loses a random set of its links to the clients and the other nodes.
             6 => {
                 for machine in CLIENTS..=NODES {
                     if machine != id && (machine == CLIENTS) == world.rng.bool() {
@@ -73,10 +78,10 @@ impl Faults {
             11 => self.kill_all(world),
             16 => {
                 let ms = [3, 50, 5_000][world.rng.usize(0..3)];
-                world.hosts.get_mut(&id).expect("a host of this world").slow_disk_ms = Some(ms);
+                world.hosts.get_mut(&id).expect("a known host").slow_disk_ms = Some(ms);
                 world.note(&format!("the disk of {id} takes {ms} ms"));
             }
-            15 if id != other => self.kill_with_words_under_way(world, id, other),
+            15 if id != other => self.kill_with_messages_in_flight(world, id, other),
             17 => self.stop(world, id),
             18 => damage_cache(world, id),
             19 => self.delete_segment(world, id),
@@ -84,25 +89,26 @@ impl Faults {
         }
     }
 
-    /// How much is wrong right now.
-    pub fn troubles(&self, world: &World) -> usize {
-        world.hosts.values().filter(|host| host.is_impaired()).count() + usize::from(!world.net.is_whole())
+    /// The number of current faults.
+    pub fn count(&self, world: &World) -> usize {
+        world.hosts.values().filter(|host| host.is_impaired()).count() + usize::from(!world.net.is_fully_connected())
     }
 
-    pub fn relieve(&mut self, world: &mut World) {
+    pub fn heal_some(&mut self, world: &mut World) {
         if world.rng.bool() {
             world.net.heal();
             world.note("heal");
         }
         for id in 1..=NODES {
             if world.rng.u32(0..3) > 0 {
-                self.bring_back(world, id);
+                self.restore(world, id);
             }
         }
     }
 
     fn cut_power(&mut self, world: &mut World, id: i32) {
-        if !self.has_power && world.hosts[&id].is_powered && (self.damaged.is_none() || !self.spares_records) {
+        if !self.never_loses_power && world.hosts[&id].is_powered && (self.damaged.is_none() || !self.protects_records)
+        {
             self.damaged = Some(id);
             world.cut_power(id);
         }
@@ -110,10 +116,10 @@ impl Faults {
 
     /// A cleanup job deletes a segment of a stopped node. Like a power failure, that may hit only one node at a time.
     fn delete_segment(&mut self, world: &mut World, id: i32) {
-        if self.has_power
-            || !self.spares_records
+        if self.never_loses_power
+            || !self.protects_records
             || self.damaged.is_some()
-            || !(1..=NODES).all(|id| is_whole(world, id))
+            || !(1..=NODES).all(|id| has_recovered(world, id))
         {
             return;
         }
@@ -128,8 +134,8 @@ impl Faults {
         }
     }
 
-    /// A node stops in order, or is killed because that takes too long. What was closed in order is all on the disk: its
-    /// machine may lose power whatever is wrong elsewhere.
+    /// Shuts a node down, and kills it if that takes too long. After a clean shutdown all its data
+    /// is on disk, so its host may lose power regardless of other faults.
     fn stop(&self, world: &mut World, id: i32) {
         if world.hosts[&id].node.is_none() {
             return;
@@ -147,46 +153,47 @@ impl Faults {
         }
     }
 
-    /// A leader dies, and its successor as soon as it has taken over; then the first one is back.
+    /// Kills a leader, kills its successor right after the election, and then restarts the first.
     fn kill_two_leaders(&self, world: &mut World) {
-        let Some(first) = leader_of_some(world) else { return };
+        let Some(first) = any_leader(world) else { return };
         world.kill(first);
         let until = world.now.mono_ms + 3_000;
         while world.now.mono_ms < until && world.checkers.violations.is_empty() {
             world.run_until(world.now.mono_ms + 1);
-            if let Some(second) = leader_of_some(world) {
+            if let Some(second) = any_leader(world) {
                 let wait = world.rng.i64(0..20);
                 world.run_until(world.now.mono_ms + wait);
                 world.kill(second);
-                self.bring_back(world, first);
+                self.restore(world, first);
                 return;
             }
         }
     }
 
-    /// Processes that die and are started again at once, in the middle of whatever that sets off.
+    /// Kills and restarts nodes in quick succession, while the cluster still reacts to the previous
+    /// restart.
     fn flap(&self, world: &mut World) {
         for _ in 0..8 {
             let id = world.rng.i32(1..=NODES);
             world.kill(id);
-            self.bring_back(world, id);
+            self.restore(world, id);
             let wait = world.rng.i64(0..60);
             world.run_until(world.now.mono_ms + wait);
         }
     }
 
-    /// What a process has sent arrives long after it is gone.
-    fn kill_with_words_under_way(&self, world: &mut World, id: i32, other: i32) {
+    /// Makes the messages of a process arrive long after it was killed.
+    fn kill_with_messages_in_flight(&self, world: &mut World, id: i32, other: i32) {
         world.net.cut(id, other);
         world.note(&format!("cut {id} {other}"));
         let wait = world.rng.i64(50..1_500);
         world.run_until(world.now.mono_ms + wait);
         world.kill(id);
-        self.bring_back(world, id);
+        self.restore(world, id);
     }
 
     fn kill_leader(&self, world: &mut World) {
-        if let Some(id) = leader_of_some(world) {
+        if let Some(id) = any_leader(world) {
             world.kill(id);
         }
     }
@@ -197,8 +204,8 @@ impl Faults {
         }
     }
 
-    fn bring_back(&self, world: &mut World, id: i32) {
-        let host = world.hosts.get_mut(&id).expect("a host of this world");
+    fn restore(&self, world: &mut World, id: i32) {
+        let host = world.hosts.get_mut(&id).expect("a known host");
         host.is_powered = true;
         host.slow_disk_ms = None;
         if host.is_paused {
@@ -209,14 +216,15 @@ impl Faults {
 
     pub fn heal(&mut self, world: &mut World) {
         world.net.heal();
-        world.note("peace");
+        world.note("all faults end");
         for id in 1..=NODES {
-            self.bring_back(world, id);
+            self.restore(world, id);
         }
     }
 }
 
-/// A node is killed, and one of its indexes, snapshots or checkpoints is lost. That may happen to any number of nodes.
+/// Kills a node and damages one of its indexes, snapshots or checkpoints. That may happen to any
+/// number of nodes.
 fn damage_cache(world: &mut World, id: i32) {
     world.kill(id);
     let disk = world.hosts[&id].disk.clone();
@@ -230,9 +238,9 @@ fn damage_cache(world: &mut World, id: i32) {
     damage.apply(&disk, &path);
 }
 
-/// Whether a node has everything again, is in sync in all partitions, and is known to be by those who lead them. That
-/// it still stands in an ISR proves nothing: it may stand there from before.
-fn is_whole(world: &World, id: i32) -> bool {
+/// Whether a node has all records again and the leaders of all partitions have it in their ISRs.
+/// ISR membership alone proves nothing, because it may date from before the loss.
+fn has_recovered(world: &World, id: i32) -> bool {
     let statuses: Vec<_> = world.hosts.values().filter_map(|host| host.node.as_ref()).map(Node::status).collect();
     let partitions = |status: &NodeStatus| -> Vec<PartitionStatus> {
         status.broker.iter().flat_map(|broker| broker.partitions.clone()).collect()
@@ -260,13 +268,13 @@ fn is_whole(world: &World, id: i32) -> bool {
         own.iter().find(|p| p.topic == topic && p.partition == number).map_or(-1, |p| p.log_end)
     };
     let has_all = world.checkers.high_watermark.all().all(|(topic, partition, seen)| end(topic, partition) >= seen);
-    // Where nobody leads, nobody can say what is there.
+    // Without a leader it is unknown which records a partition has.
     let are_led = own.iter().all(|p| led.contains(&(p.topic.clone(), p.partition)));
     has_all && are_led && led.len() >= usize::try_from(PARTITIONS).unwrap_or(0)
 }
 
-/// A node that leads a partition, or, where there is none, the quorum.
-fn leader_of_some(world: &World) -> Option<i32> {
+/// The leader of some partition or, if there is none, of the quorum.
+fn any_leader(world: &World) -> Option<i32> {
     let statuses: Vec<NodeStatus> =
         world.hosts.values().filter_map(|host| host.node.as_ref()).map(Node::status).collect();
     let leads = |status: &&NodeStatus| {

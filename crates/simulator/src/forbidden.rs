@@ -1,4 +1,5 @@
-//! What no client is allowed: each must be refused, by every node and at any time, and leave nothing behind.
+//! Operations that no client is authorized for. Every node must refuse them at all times, and they
+//! must have no effect.
 
 use broker::Node;
 use protocol::api::ApiKey;
@@ -14,13 +15,13 @@ use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::wire::Records;
 use security::acl::{Operation, Permission, ResourceType, WILDCARD};
 
+use crate::acl_admin::{CLIENTS, HIDDEN_TOPIC};
 use crate::checkers::Checkers;
-use crate::client::{Answer, Question, TOPIC, To, decoded, frame};
-use crate::keeper::{CLIENTS, VAULT};
+use crate::client::{ClientRequest, Reply, TOPIC, To, decoded, frame};
 
-const LOOT: &str = "loot";
-const STRANGERS: &str = "strangers";
-/// The last one in which topics are named.
+const FORBIDDEN_TOPIC: &str = "loot";
+const FORBIDDEN_GROUP: &str = "strangers";
+/// The last version that identifies topics by name.
 const PRODUCE_VERSION: i16 = 12;
 const COMMIT_VERSION: i16 = 9;
 const CREATE_VERSION: i16 = 7;
@@ -28,7 +29,7 @@ const DELETE_VERSION: i16 = 5;
 const ACLS_VERSION: i16 = 3;
 
 #[derive(Clone, Copy, Debug)]
-pub enum Deed {
+pub enum ForbiddenOperation {
     Write,
     Commit,
     Create,
@@ -36,18 +37,24 @@ pub enum Deed {
     Allow,
 }
 
-impl Deed {
-    pub fn any(rng: &mut fastrand::Rng) -> Deed {
-        [Deed::Write, Deed::Commit, Deed::Create, Deed::Delete, Deed::Allow][rng.usize(0..5)]
+impl ForbiddenOperation {
+    pub fn any(rng: &mut fastrand::Rng) -> ForbiddenOperation {
+        [
+            ForbiddenOperation::Write,
+            ForbiddenOperation::Commit,
+            ForbiddenOperation::Create,
+            ForbiddenOperation::Delete,
+            ForbiddenOperation::Allow,
+        ][rng.usize(0..5)]
     }
 
-    pub fn question(self, to: To) -> Question {
+    pub fn client_request(self, to: To) -> ClientRequest {
         let (key, frame) = match self {
-            Deed::Write => (ApiKey::Produce, write()),
-            Deed::Commit => (ApiKey::OffsetCommit, commit()),
-            Deed::Create => {
+            ForbiddenOperation::Write => (ApiKey::Produce, write()),
+            ForbiddenOperation::Commit => (ApiKey::OffsetCommit, commit()),
+            ForbiddenOperation::Create => {
                 let topic = CreatableTopic {
-                    name: LOOT.into(),
+                    name: FORBIDDEN_TOPIC.into(),
                     num_partitions: 1,
                     replication_factor: 1,
                     ..Default::default()
@@ -55,52 +62,56 @@ impl Deed {
                 let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 1_000, ..Default::default() };
                 (ApiKey::CreateTopics, frame(ApiKey::CreateTopics, CREATE_VERSION, &request))
             }
-            Deed::Delete => {
-                let request =
-                    DeleteTopicsRequest { topic_names: vec![VAULT.into()], timeout_ms: 1_000, ..Default::default() };
+            ForbiddenOperation::Delete => {
+                let request = DeleteTopicsRequest {
+                    topic_names: vec![HIDDEN_TOPIC.into()],
+                    timeout_ms: 1_000,
+                    ..Default::default()
+                };
                 (ApiKey::DeleteTopics, frame(ApiKey::DeleteTopics, DELETE_VERSION, &request))
             }
-            Deed::Allow => (ApiKey::CreateAcls, allow()),
+            ForbiddenOperation::Allow => (ApiKey::CreateAcls, allow()),
         };
-        Question::new(to, key, frame)
+        ClientRequest::new(to, key, frame)
     }
 
-    pub fn on_answer(self, answer: &Answer<'_>, checkers: &mut Checkers) -> Result<(), String> {
-        let bytes = answer.frame;
+    pub fn on_response(self, reply: &Reply<'_>, checkers: &mut Checkers) -> Result<(), String> {
+        let bytes = reply.frame;
         let code = match self {
-            Deed::Write => {
+            ForbiddenOperation::Write => {
                 let response = decoded::<ProduceRequest<'_>>(bytes, PRODUCE_VERSION)?;
                 let part = response.responses.first().and_then(|topic| topic.partition_responses.first());
                 part.map(|part| part.error_code)
             }
-            Deed::Commit => {
+            ForbiddenOperation::Commit => {
                 let response = decoded::<OffsetCommitRequest<'_>>(bytes, COMMIT_VERSION)?;
                 let part = response.topics.first().and_then(|topic| topic.partitions.first());
                 part.map(|part| part.error_code)
             }
-            Deed::Create => {
+            ForbiddenOperation::Create => {
                 let response = decoded::<CreateTopicsRequest<'_>>(bytes, CREATE_VERSION)?;
                 response.topics.first().map(|topic| topic.error_code)
             }
-            Deed::Delete => {
+            ForbiddenOperation::Delete => {
                 let response = decoded::<DeleteTopicsRequest<'_>>(bytes, DELETE_VERSION)?;
                 response.responses.first().map(|topic| topic.error_code)
             }
-            Deed::Allow => {
+            ForbiddenOperation::Allow => {
                 let response = decoded::<CreateAclsRequest<'_>>(bytes, ACLS_VERSION)?;
                 response.results.first().map(|result| result.error_code)
             }
         };
-        match ErrorCode::from_i16(code.ok_or("an answer about nothing")?) {
+        match ErrorCode::from_i16(code.ok_or("the response is empty")?) {
             ErrorCode::TopicAuthorizationFailed
             | ErrorCode::GroupAuthorizationFailed
             | ErrorCode::ClusterAuthorizationFailed => Ok(()),
-            // Whoever says so has decided nothing.
+            // These errors are not authorization decisions.
             error @ (ErrorCode::NotLeaderOrFollower | ErrorCode::NotController | ErrorCode::RequestTimedOut) => {
                 Err(error.to_string())
             }
             error => {
-                checkers.violation(format!("node {} does not refuse to {self:?}, but says {error}", answer.node));
+                checkers
+                    .violation(format!("node {} answered the forbidden operation {self:?} with {error}", reply.node));
                 Ok(())
             }
         }
@@ -112,23 +123,23 @@ fn write() -> Vec<u8> {
     builder.append(0, None, Some(b"graffiti"), &[]);
     let records = Some(Records::Inline(builder.build().into()));
     let data = PartitionProduceData { index: 0, records, ..Default::default() };
-    let topic = TopicProduceData { name: VAULT.into(), partition_data: vec![data], ..Default::default() };
+    let topic = TopicProduceData { name: HIDDEN_TOPIC.into(), partition_data: vec![data], ..Default::default() };
     let request = ProduceRequest { acks: -1, timeout_ms: 1_000, topic_data: vec![topic], ..Default::default() };
     frame(ApiKey::Produce, PRODUCE_VERSION, &request)
 }
 
-/// Of a topic that everybody may read, for a group that nobody may be in.
+/// Commits an offset of a readable topic for a group that no client may use.
 fn commit() -> Vec<u8> {
     let part = OffsetCommitRequestPartition { partition_index: 0, committed_offset: 1, ..Default::default() };
     let topic = OffsetCommitRequestTopic { name: TOPIC.into(), partitions: vec![part], ..Default::default() };
-    let request = OffsetCommitRequest { group_id: STRANGERS.into(), topics: vec![topic], ..Default::default() };
+    let request = OffsetCommitRequest { group_id: FORBIDDEN_GROUP.into(), topics: vec![topic], ..Default::default() };
     frame(ApiKey::OffsetCommit, COMMIT_VERSION, &request)
 }
 
 fn allow() -> Vec<u8> {
     let creation = AclCreation {
         resource_type: ResourceType::Topic as i8,
-        resource_name: VAULT.into(),
+        resource_name: HIDDEN_TOPIC.into(),
         principal: CLIENTS.into(),
         host: WILDCARD.into(),
         operation: Operation::All as i8,
@@ -139,18 +150,18 @@ fn allow() -> Vec<u8> {
     frame(ApiKey::CreateAcls, ACLS_VERSION, &request)
 }
 
-/// Whether something came of it after all.
+/// Checks that no forbidden operation has had an effect.
 pub fn check(node: &Node, violations: &mut Vec<String>) {
     let status = node.status();
     let (id, image) = (status.node_id, node.image());
-    if image.topic(LOOT).is_some() || (status.is_ready() && image.topic(VAULT).is_none()) {
-        violations.push(format!("node {id} has topics created or deleted by somebody who may not"));
+    if image.topic(FORBIDDEN_TOPIC).is_some() || (status.is_ready() && image.topic(HIDDEN_TOPIC).is_none()) {
+        violations.push(format!("node {id} let an unauthorized client create or delete a topic"));
     }
     let mut partitions = status.broker.iter().flat_map(|broker| &broker.partitions);
-    if partitions.any(|partition| partition.topic == VAULT && partition.log_end > 0) {
-        violations.push(format!("node {id} has records of somebody who may not write"));
+    if partitions.any(|partition| partition.topic == HIDDEN_TOPIC && partition.log_end > 0) {
+        violations.push(format!("node {id} has records from an unauthorized client"));
     }
-    if node.group_status().iter().any(|group| group.group == STRANGERS) {
-        violations.push(format!("node {id} knows a group that nobody may be in"));
+    if node.group_status().iter().any(|group| group.group == FORBIDDEN_GROUP) {
+        violations.push(format!("node {id} has a group that no client is authorized for"));
     }
 }

@@ -1,5 +1,6 @@
-//! `simulator --hot-path NAME`: the same requests in the same order through real nodes, again and again, so that their
-//! instructions can be counted. `cargo xtask test --only "hot paths"` does so, and compares them with those of the commit.
+//! `simulator --hot-path NAME` sends a fixed series of requests through real nodes, so that
+//! callgrind can count their instructions. `cargo xtask hot-paths` runs it and compares the counts
+//! with the committed ones.
 
 use std::collections::VecDeque;
 
@@ -17,22 +18,22 @@ use protocol::wire::{Records, Uuid};
 use storage::mem::MemDisk;
 use testing::Cluster;
 
-/// What is counted has to be much more than what comes from outside, such as a follower's timer.
+/// Enough requests to outweigh background work such as a follower's timer.
 const REQUESTS: usize = 400;
 const PARTITIONS: i32 = 8;
 const CLUSTER: &str = "aG90LXBhdGhzLWhvdC1wYQ";
 const PRODUCE: i16 = 13;
 const FETCH: i16 = 17;
-/// Longer than any topic takes to appear.
+/// Longer than the creation of a topic takes.
 const READY_MS: i64 = 5_000;
 
 struct Path {
     name: &'static str,
     replicas: i16,
     acks: i16,
-    /// Of 1 KB each.
+    /// Records per batch, of 1 KB each.
     records: usize,
-    /// What was written is fetched, batch by batch, and only that is counted.
+    /// If set, the records are fetched batch by batch, and only the fetches are counted.
     is_read: bool,
 }
 
@@ -46,7 +47,10 @@ const PATHS: &[Path] = &[
 /// Prints how many requests were counted.
 pub fn run(name: &str) -> Result<(), String> {
     let names = || PATHS.iter().map(|path| path.name).collect::<Vec<_>>().join(", ");
-    let path = PATHS.iter().find(|path| path.name == name).ok_or_else(|| format!("{name}: there are {}", names()))?;
+    let path = PATHS
+        .iter()
+        .find(|path| path.name == name)
+        .ok_or_else(|| format!("unknown path {name}; the paths are {}", names()))?;
     let mut client = Client::new(path)?;
     let frames = client.produce_frames(path)?;
     if path.is_read {
@@ -63,7 +67,7 @@ pub fn run(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Callgrind forgets what came before it is called.
+/// Callgrind resets its counters when this function is called.
 #[inline(never)]
 fn counted(client: &mut Client, frames: &[(i32, Vec<u8>)]) {
     client.send_all(frames);
@@ -71,7 +75,7 @@ fn counted(client: &mut Client, frames: &[(i32, Vec<u8>)]) {
 
 struct Client {
     cluster: Cluster,
-    /// To nodes 1, 2 and 3.
+    /// Connections to nodes 1, 2 and 3.
     conns: Vec<ConnId>,
     topic: Uuid,
     answers: VecDeque<Vec<u8>>,
@@ -105,19 +109,22 @@ impl Client {
         client.send(1, &encode(ApiKey::CreateTopics, 7, &request)?);
         client.cluster.run(READY_MS);
         client.collect();
-        let answer = client.answers.pop_front().ok_or("no topic was made")?;
+        let answer = client.answers.pop_front().ok_or("the topic was not created")?;
         let (_, response) = decode_response::<CreateTopicsRequest<'_>>(&answer, 7).map_err(|e| e.to_string())?;
-        client.topic = response.topics.first().ok_or("no topic was made")?.topic_id;
+        client.topic = response.topics.first().ok_or("the topic was not created")?.topic_id;
         Ok(client)
     }
 
     fn leader(&mut self, partition: i32) -> Result<i32, String> {
         let topic = self.topic;
-        let node = self.cluster.node(1).ok_or("node 1 has ended")?;
-        node.image().partition(topic, partition).map(|p| p.leader).ok_or_else(|| format!("partition {partition}?"))
+        let node = self.cluster.node(1).ok_or("node 1 has stopped")?;
+        node.image()
+            .partition(topic, partition)
+            .map(|p| p.leader)
+            .ok_or_else(|| format!("partition {partition} is unknown"))
     }
 
-    /// Each with the node that it is for.
+    /// Returns each request with the id of the node that gets it.
     fn produce_frames(&mut self, path: &Path) -> Result<Vec<(i32, Vec<u8>)>, String> {
         let mut builder = BatchBuilder::new(BatchSpec::default());
         (0..path.records).for_each(|_| builder.append(self.cluster.now.wall_ms, None, Some(&[b'z'; 1_000]), &[]));
@@ -135,7 +142,7 @@ impl Client {
         Ok(frames)
     }
 
-    /// One batch each, without sessions.
+    /// Each request fetches one batch, without a session.
     fn fetch_frames(&mut self) -> Result<Vec<(i32, Vec<u8>)>, String> {
         let mut frames = Vec::new();
         for i in 0..REQUESTS {
@@ -159,7 +166,7 @@ impl Client {
         self.cluster.send_frame(id, self.conns[id as usize - 1], frame[4..].to_vec());
     }
 
-    /// One after the other; each has its answer before the next.
+    /// Sends the requests in order, and waits for each response.
     fn send_all(&mut self, frames: &[(i32, Vec<u8>)]) {
         for (id, frame) in frames {
             self.send(*id, frame);

@@ -1,8 +1,11 @@
-//! A cluster of real nodes on a seeded network, disk and clock, in one thread.
+//! Deterministic simulation: real nodes run in one thread on a seeded network, disk and clock.
 //!
-//! `--seed N` replays one life bit for bit; `--seeds N` runs many, each in a process of its own, so that an assertion
-//! which stops a node stops only that life; `--mutation NAME` plants a fault and wants it noticed.
+//! `--seed N` replays one run exactly. `--seeds N` starts each of many runs in its own process, so
+//! that a failed assertion ends only that run. `--mutation NAME` enables a deliberate bug, which a
+//! checker must detect.
 
+mod acl_admin;
+mod acl_probe;
 mod causes;
 mod checkers;
 mod client;
@@ -13,8 +16,6 @@ mod durability;
 mod faults;
 mod forbidden;
 mod hot_paths;
-mod keeper;
-mod life;
 mod membership;
 mod mutations;
 mod network;
@@ -22,10 +23,10 @@ mod plan;
 mod producer;
 mod reader;
 mod reassigner;
+mod simulation;
 mod trace;
 mod transaction;
 mod transactor;
-mod visitor;
 mod worker;
 mod world;
 
@@ -39,17 +40,17 @@ use crate::durability::Suite;
 use crate::mutations::MUTATIONS;
 
 const USAGE: &str = "\
-usage: simulator --seed N [--print]    one life, its digest and what is wrong with it
-       simulator --seeds N [--from M]  the lives of N seeds; names those that fail
-       simulator --mutation NAME       plants a fault (with --seed N: in that life) and wants it noticed
-       simulator --mutations           all of them, one after the other
-       simulator --causes              lets one thing go wrong at a time, and wants it named by what the nodes remember
+usage: simulator --seed N [--print]    runs one seed and prints its digest and violations
+       simulator --seeds N [--from M]  runs N seeds and lists those that fail
+       simulator --mutation NAME       enables a deliberate bug and expects a violation (with --seed N: in that run)
+       simulator --mutations           does that for every mutation
+       simulator --causes              injects one fault at a time and expects the nodes' recorded events to explain it
        simulator --damage-matrix       damages every kind of file in every way, and looks for each record afterwards
        simulator --crash-points        crashes a broker after each file operation of rolls, truncations and the like
        simulator --histories N         mixes an operator's actions with crashes and damage, for N seeds
                  [--case TEXT]         only the cases of these three whose names contain TEXT (--print shows the log)
                  [--one-in N]          only a sample of them, drawn with the seed --from
-       simulator --hot-path NAME       the same requests again and again, for counting instructions";
+       simulator --hot-path NAME       sends a fixed series of requests, for counting instructions";
 
 #[derive(Default)]
 struct Options {
@@ -85,13 +86,13 @@ fn main() -> ExitCode {
     }
     let passed = match (&options.seed, &options.seeds, &options.mutation) {
         _ if let Some(suite) = options.suite => run_suite(suite, &options),
-        (Some(seed), _, mutation) => one(*seed, mutation.as_deref(), options.is_printed),
-        (None, Some(seeds), None) => many(options.from, *seeds),
-        (None, None, Some(name)) => is_noticed(name),
-        (None, None, None) if options.causes => causes::are_named(options.is_printed),
+        (Some(seed), _, mutation) => run_one(*seed, mutation.as_deref(), options.is_printed),
+        (None, Some(seeds), None) => run_many(options.from, *seeds),
+        (None, None, Some(name)) => is_detected(name),
+        (None, None, None) if options.causes => causes::run_all(options.is_printed),
         (None, None, None) if options.all_mutations => {
-            let missed = MUTATIONS.iter().filter(|mutation| !is_noticed(mutation.name)).count();
-            println!("{} of {} planted faults were noticed", MUTATIONS.len() - missed, MUTATIONS.len());
+            let missed = MUTATIONS.iter().filter(|mutation| !is_detected(mutation.name)).count();
+            println!("{} of {} mutations were detected", MUTATIONS.len() - missed, MUTATIONS.len());
             missed == 0
         }
         _ => {
@@ -106,7 +107,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
     let mut options = Options { from: 1, one_in: 1, ..Options::default() };
     while let Some(arg) = args.next() {
         let mut value = || args.next().ok_or_else(|| format!("{arg} needs a value"));
-        let number = |text: String| text.parse::<u64>().map_err(|_| format!("{text} is no number"));
+        let number = |text: String| text.parse::<u64>().map_err(|_| format!("{text} is not a number"));
         match arg.as_str() {
             "--seed" => options.seed = Some(number(value()?)?),
             "--seeds" => options.seeds = Some(number(value()?)?),
@@ -123,25 +124,26 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--mutation" => {
                 let name = value()?;
                 let known = || MUTATIONS.iter().map(|mutation| mutation.name).collect::<Vec<_>>().join(", ");
-                mutations::find(&name).ok_or_else(|| format!("there is no mutation {name}, but {}", known()))?;
+                mutations::find(&name)
+                    .ok_or_else(|| format!("unknown mutation {name}; the mutations are {}", known()))?;
                 options.mutation = Some(name);
             }
-            _ => return Err(format!("{arg} is unknown")),
+            _ => return Err(format!("unknown argument {arg}")),
         }
     }
     Ok(options)
 }
 
-fn one(seed: u64, mutation: Option<&str>, is_printed: bool) -> bool {
+fn run_one(seed: u64, mutation: Option<&str>, is_printed: bool) -> bool {
     if is_printed {
-        // The nodes' own words, between the events; the wall clock has no place there.
+        // Print the nodes' logs between the events, without the real time.
         tracing_subscriber::fmt().without_time().with_target(false).with_writer(std::io::stderr).init();
     }
     let mut planted = PlantedFaults::default();
     if let Some(mutation) = mutation.and_then(mutations::find) {
         (mutation.plant)(&mut planted);
     }
-    let outcome = life::live(seed, planted, is_printed);
+    let outcome = simulation::run(seed, planted, is_printed);
     for violation in outcome.violations.iter().take(10) {
         println!("seed {seed}: {violation}");
     }
@@ -196,14 +198,14 @@ fn run_suite(suite: Suite, options: &Options) -> bool {
     run > 0 && failed == 0
 }
 
-/// A life in a process of its own.
+/// A run in a child process.
 struct Run {
     seed: u64,
     child: Child,
 }
 
 fn spawn(seed: u64, mutation: Option<&str>) -> Run {
-    let this = std::env::current_exe().expect("the system knows what it runs");
+    let this = std::env::current_exe().expect("the path of this program is known");
     let mut command = Command::new(this);
     command.args(["--seed", &seed.to_string()]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     if let Some(name) = mutation {
@@ -212,20 +214,21 @@ fn spawn(seed: u64, mutation: Option<&str>) -> Run {
     Run { seed, child: command.spawn().expect("this program can run itself") }
 }
 
-/// Whether the life went well, and the first line about it: a violation, an assertion's message, or the summary.
+/// Returns the seed, whether the run passed, and its first line of output: a violation, a panic
+/// message or the summary.
 fn wait(run: Run) -> (u64, bool, String) {
-    let output = run.child.wait_with_output().expect("the child is ours");
+    let output = run.child.wait_with_output().expect("the child process can be awaited");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let mut line = text.lines().next().unwrap_or_default().to_owned();
     if line.is_empty() {
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
-        let said: Vec<&str> = text.lines().filter(|line| !line.is_empty()).take(3).collect();
-        line = format!("seed {}: {}", run.seed, said.join(" "));
+        let lines: Vec<&str> = text.lines().filter(|line| !line.is_empty()).take(3).collect();
+        line = format!("seed {}: {}", run.seed, lines.join(" "));
     }
     (run.seed, output.status.success(), line)
 }
 
-/// Runs seeds on all cores, in order of their numbers, until `stop` says so about one that has ended.
+/// Runs seeds in order on all cores, until `stop` returns true for a finished run.
 fn run_seeds(
     mut seeds: impl Iterator<Item = u64>,
     mutation: Option<&str>,
@@ -248,7 +251,7 @@ fn run_seeds(
     }
 }
 
-fn many(from: u64, count: u64) -> bool {
+fn run_many(from: u64, count: u64) -> bool {
     let start = Instant::now();
     let mut failed = Vec::new();
     run_seeds(from..from + count, None, |seed, passed, line| {
@@ -260,27 +263,27 @@ fn many(from: u64, count: u64) -> bool {
     });
     println!("{count} seeds in {:.1} s, {} failed {failed:?}", seconds(start.elapsed()), failed.len());
     if let Some(seed) = failed.first() {
-        println!("again: cargo run --release -p simulator -- --seed {seed}");
+        println!("to reproduce: cargo run --release -p simulator -- --seed {seed}");
     }
     failed.is_empty()
 }
 
-fn is_noticed(name: &str) -> bool {
-    let mutation = mutations::find(name).expect("checked when it was read");
-    let mut noticed = None;
+fn is_detected(name: &str) -> bool {
+    let mutation = mutations::find(name).expect("the name was checked while parsing");
+    let mut detected = None;
     let mut tried = 0;
-    run_seeds(mutation.lives(), Some(name), |seed, passed, line| {
-        tried += usize::from(noticed.is_none());
-        if !passed && noticed.is_none() {
-            noticed = Some((seed, line.to_owned()));
+    run_seeds(mutation.candidate_seeds(), Some(name), |seed, passed, line| {
+        tried += usize::from(detected.is_none());
+        if !passed && detected.is_none() {
+            detected = Some((seed, line.to_owned()));
         }
         !passed
     });
-    match &noticed {
-        Some((seed, line)) => println!("{name}: noticed by life {tried} of {}, seed {seed}: {line}", mutation.seeds),
-        None => println!("{name}: NOT noticed in {} lives", mutation.seeds),
+    match &detected {
+        Some((seed, line)) => println!("{name}: detected in run {tried} of {}, seed {seed}: {line}", mutation.seeds),
+        None => println!("{name}: NOT detected in {} runs", mutation.seeds),
     }
-    noticed.is_some()
+    detected.is_some()
 }
 
 fn seconds(duration: Duration) -> f64 {

@@ -1,4 +1,4 @@
-//! A member of a group, of either protocol: it joins, says that it lives, lets go of what it must, and goes.
+//! A group member of either protocol. It joins, sends heartbeats, revokes partitions and leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,14 +18,14 @@ use protocol::messages::{
 use protocol::time::Now;
 
 use crate::checkers::Checkers;
-use crate::client::{Answer, Directory, PARTITIONS, Question, decoded, frame};
-use crate::coordinators::{Finder, GROUP, OFFSETS_TOPIC, partition_of};
+use crate::client::{ClientRequest, MetadataCache, PARTITIONS, Reply, decoded, frame};
+use crate::coordinators::{CoordinatorFinder, GROUP, OFFSETS_TOPIC, partition_of};
 
 pub const SESSION_MS: i32 = 3_000;
 const REBALANCE_MS: i32 = 2_500;
-/// For how long a member that has been heard is sure to be waited for: the shorter of the two.
+/// How long the coordinator is sure to wait for a silent member: the shorter of the two timeouts.
 const LEASE_MS: i64 = 2_500;
-pub const BEAT_MS: i64 = 400;
+pub const HEARTBEAT_MS: i64 = 400;
 const JOIN_VERSION: i16 = 9;
 const SYNC_VERSION: i16 = 5;
 const HEARTBEAT_VERSION: i16 = 4;
@@ -33,19 +33,20 @@ const LEAVE_VERSION: i16 = 5;
 const CONSUMER_VERSION: i16 = 1;
 const LEAVE_EPOCH: i32 = -1;
 const STATIC_LEAVE_EPOCH: i32 = -2;
-/// What a client writes before a subscription or an assignment.
+/// The version that precedes an encoded subscription or assignment.
 const PROTOCOL_VERSION: i16 = 1;
 
-/// How a member takes part.
+/// The member's rebalance protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// Of the classic protocol; lets go of everything before each rebalance.
+    /// The classic protocol. The member revokes all its partitions before each rebalance.
     Eager,
-    /// Of the classic protocol; lets go only of what becomes another's, and joins once more then (KIP-429).
+    /// The classic protocol. The member revokes only the partitions that move, and then rejoins
+    /// (KIP-429).
     Cooperative,
-    /// KIP-848.
+    /// The consumer protocol (KIP-848).
     Consumer,
-    /// KIP-848, subscribed by a regular expression.
+    /// The consumer protocol with a regular expression as the subscription.
     Pattern,
 }
 
@@ -62,7 +63,8 @@ impl Protocol {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
     Out,
-    /// The generation has begun; the leader knows all its members, and what they say that they own.
+    /// The generation has begun. On the leader this lists all members and the partitions that they
+    /// claim to own.
     Joined(Vec<(String, BTreeSet<i32>)>),
     In,
     Leaving,
@@ -73,23 +75,24 @@ pub struct Membership {
     pub topic: &'static str,
     pub protocol: Protocol,
     pub instance: Option<String>,
-    /// Who it is, for the checkers: another one after each death.
+    /// The member's name for the checkers. It changes with each restart.
     pub owner: String,
     name: String,
-    lives: usize,
-    finder: Finder,
+    incarnations: usize,
+    finder: CoordinatorFinder,
     pub member_id: String,
-    /// Or generation.
+    /// The member epoch, or the generation in the classic protocol.
     pub epoch: i32,
     phase: Phase,
     pub owned: BTreeSet<i32>,
-    /// What it shall own once it has let go of the rest.
+    /// The target assignment.
     target: BTreeSet<i32>,
     must_rejoin: bool,
-    /// The coordinator may not know what it owns, or who it is.
-    says_all: bool,
-    next_beat_ms: i64,
-    asked_coordinator: bool,
+    /// The next heartbeat carries all fields, because the coordinator may not know the member's
+    /// state.
+    sends_all_fields: bool,
+    next_heartbeat_ms: i64,
+    is_finding_coordinator: bool,
 }
 
 impl Membership {
@@ -101,55 +104,55 @@ impl Membership {
             instance,
             owner: String::new(),
             name,
-            lives: 0,
-            finder: Finder::new(group, GROUP),
+            incarnations: 0,
+            finder: CoordinatorFinder::new(group, GROUP),
             member_id: String::new(),
             epoch: -1,
             phase: Phase::Out,
             owned: BTreeSet::new(),
             target: BTreeSet::new(),
             must_rejoin: false,
-            says_all: true,
-            next_beat_ms: 0,
-            asked_coordinator: false,
+            sends_all_fields: true,
+            next_heartbeat_ms: 0,
+            is_finding_coordinator: false,
         };
-        member.begin_life();
+        member.begin_incarnation();
         member
     }
 
-    fn begin_life(&mut self) {
-        self.lives += 1;
-        self.owner = format!("{}.{}", self.name, self.lives);
-        // A member of the new protocol names itself.
+    fn begin_incarnation(&mut self) {
+        self.incarnations += 1;
+        self.owner = format!("{}.{}", self.name, self.incarnations);
+        // In the consumer protocol the member generates its own id.
         self.member_id = if self.protocol.is_classic() { String::new() } else { self.owner.clone() };
         self.epoch = if self.protocol.is_classic() { -1 } else { 0 };
         self.phase = Phase::Out;
         self.must_rejoin = false;
-        self.says_all = true;
+        self.sends_all_fields = true;
     }
 
-    pub fn is_in(&self) -> bool {
+    pub fn is_stable(&self) -> bool {
         self.phase == Phase::In && !self.must_rejoin && self.owned == self.target
     }
 
-    /// Whether it should finish what it does with its partitions.
-    pub fn is_to_change(&self) -> bool {
+    /// Whether the member should finish its work, because it has to rejoin or to revoke partitions.
+    pub fn must_rebalance(&self) -> bool {
         self.phase == Phase::In && (self.must_rejoin || self.owned.difference(&self.target).next().is_some())
     }
 
-    pub fn coordinator(&self) -> &Finder {
+    pub fn coordinator(&self) -> &CoordinatorFinder {
         &self.finder
     }
 
-    pub fn heed(&mut self, code: ErrorCode) {
-        self.finder.heed(code);
+    pub fn on_error_code(&mut self, code: ErrorCode) {
+        self.finder.on_error_code(code);
     }
 
-    /// The process dies: nobody is told.
-    pub fn die(&mut self, checkers: &mut Checkers) {
+    /// Simulates a crash. The coordinator is not notified.
+    pub fn crash(&mut self, checkers: &mut Checkers) {
         self.release_all(checkers);
         self.finder.forget();
-        self.begin_life();
+        self.begin_incarnation();
     }
 
     pub fn leave(&mut self) {
@@ -165,8 +168,8 @@ impl Membership {
         self.target.clear();
     }
 
-    /// It is no member any more.
-    fn lose(&mut self, checkers: &mut Checkers) {
+    /// The coordinator has removed the member from the group.
+    fn on_removed(&mut self, checkers: &mut Checkers) {
         self.release_all(checkers);
         if self.protocol.is_classic() {
             self.epoch = -1;
@@ -176,76 +179,77 @@ impl Membership {
         }
         self.phase = Phase::Out;
         self.must_rejoin = false;
-        self.says_all = true;
+        self.sends_all_fields = true;
     }
 
-    /// The next request of the member's life, if one is due; `is_busy` while its partitions are worked with.
-    pub fn question(
+    /// Returns the member's next request, if one is due. `is_busy` means that its partitions are
+    /// being processed.
+    pub fn client_request(
         &mut self,
-        directory: &Directory,
+        metadata_cache: &MetadataCache,
         is_busy: bool,
         now: Now,
         checkers: &mut Checkers,
-    ) -> Option<Question> {
-        let is_due = now.mono_ms >= self.next_beat_ms;
-        let changes = self.is_to_change() && !is_busy;
+    ) -> Option<ClientRequest> {
+        let is_due = now.mono_ms >= self.next_heartbeat_ms;
+        let changes = self.must_rebalance() && !is_busy;
         if self.phase == Phase::In && !is_due && !changes {
             return None;
         }
         if matches!(self.phase, Phase::Out | Phase::Leaving) && is_busy {
             return None;
         }
-        self.asked_coordinator = false;
+        self.is_finding_coordinator = false;
         let Some(to) = self.finder.to() else {
-            self.asked_coordinator = true;
-            return Some(self.finder.question());
+            self.is_finding_coordinator = true;
+            return Some(self.finder.client_request());
         };
         if self.phase == Phase::Leaving {
             self.release_all(checkers);
         }
         let (key, frame) = match self.protocol.is_classic() {
             true => self.classic_request(changes, checkers),
-            false => self.consumer_heartbeat(directory, changes, checkers),
+            false => self.consumer_heartbeat(metadata_cache, changes, checkers),
         };
-        let mut question = Question::new(to, key, frame);
+        let mut client_request = ClientRequest::new(to, key, frame);
         if key == ApiKey::JoinGroup {
-            question.timeout_ms += i64::from(REBALANCE_MS);
+            client_request.timeout_ms += i64::from(REBALANCE_MS);
         }
-        Some(question)
+        Some(client_request)
     }
 
     pub fn next_at_ms(&self) -> i64 {
-        self.next_beat_ms
+        self.next_heartbeat_ms
     }
 
     pub fn on_lost(&mut self) {
-        self.says_all = true;
+        self.sends_all_fields = true;
         self.finder.forget();
     }
 
-    pub fn on_answer(&mut self, answer: &Answer<'_>, checkers: &mut Checkers) -> Result<(), String> {
-        if self.asked_coordinator {
-            return self.finder.on_answer(answer.frame);
+    pub fn on_response(&mut self, reply: &Reply<'_>, checkers: &mut Checkers) -> Result<(), String> {
+        if self.is_finding_coordinator {
+            return self.finder.on_response(reply.frame);
         }
-        self.next_beat_ms = answer.now.mono_ms + BEAT_MS;
-        match answer.key {
-            ApiKey::ConsumerGroupHeartbeat => self.on_consumer_heartbeat(answer, checkers),
-            ApiKey::JoinGroup => self.on_joined(answer, checkers),
-            ApiKey::SyncGroup => self.on_synced(answer, checkers),
+        self.next_heartbeat_ms = reply.now.mono_ms + HEARTBEAT_MS;
+        match reply.key {
+            ApiKey::ConsumerGroupHeartbeat => self.on_consumer_heartbeat(reply, checkers),
+            ApiKey::JoinGroup => self.on_joined(reply, checkers),
+            ApiKey::SyncGroup => self.on_synced(reply, checkers),
             ApiKey::Heartbeat => {
-                let code = decoded::<HeartbeatRequest<'_>>(answer.frame, HEARTBEAT_VERSION)?.error_code;
+                let code = decoded::<HeartbeatRequest<'_>>(reply.frame, HEARTBEAT_VERSION)?.error_code;
                 if code == 0 {
-                    self.confirm(answer, checkers);
+                    self.renew_leases(reply, checkers);
                     return Ok(());
                 }
                 self.on_error(ErrorCode::from_i16(code), checkers)
             }
             ApiKey::LeaveGroup => {
-                let response = decoded::<LeaveGroupRequest<'_>>(answer.frame, LEAVE_VERSION)?;
+                let response = decoded::<LeaveGroupRequest<'_>>(reply.frame, LEAVE_VERSION)?;
                 let code = response.members.first().map_or(response.error_code, |member| member.error_code);
                 self.on_left(ErrorCode::from_i16(code), checkers)
             }
-            key => Err(format!("nobody has asked for {}", key.name())),
+            key => Err(format!("unexpected {} response", key.name())),
         }
     }
 
@@ -253,59 +257,59 @@ impl Membership {
         match code {
             ErrorCode::None | ErrorCode::UnknownMemberId | ErrorCode::FencedInstanceId | ErrorCode::GroupIdNotFound => {
                 self.release_all(checkers);
-                self.begin_life();
+                self.begin_incarnation();
                 Ok(())
             }
             code => {
-                self.finder.heed(code);
+                self.finder.on_error_code(code);
                 Err(code.to_string())
             }
         }
     }
 
     fn on_error(&mut self, code: ErrorCode, checkers: &mut Checkers) -> Result<(), String> {
-        // What the request said may have been lost on whoever refused it.
-        self.says_all = true;
-        self.finder.heed(code);
+        // The node that refused the request may not have stored its contents.
+        self.sends_all_fields = true;
+        self.finder.on_error_code(code);
         match code {
             ErrorCode::RebalanceInProgress => self.must_rejoin = true,
             ErrorCode::UnknownMemberId
             | ErrorCode::FencedMemberEpoch
             | ErrorCode::FencedInstanceId
-            // Without it the group became a classic one.
+            // The group has become a classic group in the member's absence.
             | ErrorCode::GroupIdNotFound => {
-                self.lose(checkers);
+                self.on_removed(checkers);
             }
-            // Its id it keeps, its partitions not.
+            // The member keeps its id and loses its partitions.
             ErrorCode::IllegalGeneration => {
                 let id = self.member_id.clone();
-                self.lose(checkers);
+                self.on_removed(checkers);
                 self.member_id = id;
             }
             ErrorCode::CoordinatorLoadInProgress
             | ErrorCode::CoordinatorNotAvailable
             | ErrorCode::NotCoordinator
             | ErrorCode::UnreleasedInstanceId => {}
-            code => checkers.violation(format!("{} of {} is refused: {code}", self.owner, self.group)),
+            code => checkers.violation(format!("{} of {} was refused: {code}", self.owner, self.group)),
         }
         Err(code.to_string())
     }
 
-    /// The answer is one on which a lease rests: a coordinator that has been succeeded and does not know it promises
-    /// nothing.
-    fn is_from_coordinator(&self, answer: &Answer<'_>, checkers: &Checkers) -> bool {
-        checkers.leaders.latest(OFFSETS_TOPIC, partition_of(&self.group)) == Some(answer.node)
+    /// Whether a response can start a lease. A deposed coordinator that has not noticed yet
+    /// guarantees nothing.
+    fn is_from_coordinator(&self, reply: &Reply<'_>, checkers: &Checkers) -> bool {
+        checkers.leaders.latest(OFFSETS_TOPIC, partition_of(&self.group)) == Some(reply.node)
     }
 
-    /// The coordinator counts from here on anew.
-    fn confirm(&self, answer: &Answer<'_>, checkers: &mut Checkers) {
-        if !self.is_from_coordinator(answer, checkers) {
+    /// Renews the member's leases, because the coordinator has reset its timer.
+    fn renew_leases(&self, reply: &Reply<'_>, checkers: &mut Checkers) {
+        if !self.is_from_coordinator(reply, checkers) {
             return;
         }
-        let now_ms = answer.now.mono_ms;
+        let now_ms = reply.now.mono_ms;
         for partition in self.owned.intersection(&self.target) {
             let place = (self.group.clone(), *partition);
-            checkers.groups.on_owned(&place, &self.owner, answer.sent_ms + LEASE_MS, now_ms);
+            checkers.groups.on_owned(&place, &self.owner, reply.sent_ms + LEASE_MS, now_ms);
         }
     }
 
@@ -313,8 +317,8 @@ impl Membership {
 
     fn consumer_heartbeat(
         &mut self,
-        directory: &Directory,
-        lets_go: bool,
+        metadata_cache: &MetadataCache,
+        revokes: bool,
         checkers: &mut Checkers,
     ) -> (ApiKey, Vec<u8>) {
         let key = ApiKey::ConsumerGroupHeartbeat;
@@ -331,19 +335,22 @@ impl Membership {
             let frame = frame(key, CONSUMER_VERSION, &request);
             return (key, frame);
         }
-        if lets_go {
+        if revokes {
             for partition in self.owned.difference(&self.target) {
                 checkers.groups.on_released(&(self.group.clone(), *partition), &self.owner);
             }
             self.owned = self.target.clone();
         }
-        if self.says_all || lets_go || self.epoch == 0 {
+        if self.sends_all_fields || revokes || self.epoch == 0 {
             let owned: Vec<i32> = self.owned.iter().copied().collect();
-            let topic =
-                TopicPartitions { topic_id: directory.topic_id(self.topic), partitions: owned, ..Default::default() };
+            let topic = TopicPartitions {
+                topic_id: metadata_cache.topic_id(self.topic),
+                partitions: owned,
+                ..Default::default()
+            };
             request.topic_partitions = Some(if self.owned.is_empty() { Vec::new() } else { vec![topic] });
         }
-        if self.says_all || self.epoch == 0 {
+        if self.sends_all_fields || self.epoch == 0 {
             request.rebalance_timeout_ms = REBALANCE_MS;
             if self.protocol == Protocol::Pattern {
                 let (begin, _) = self.topic.split_at(self.topic.len() - 2);
@@ -355,8 +362,8 @@ impl Membership {
         (key, frame(key, CONSUMER_VERSION, &request))
     }
 
-    fn on_consumer_heartbeat(&mut self, answer: &Answer<'_>, checkers: &mut Checkers) -> Result<(), String> {
-        let response = decoded::<ConsumerGroupHeartbeatRequest<'_>>(answer.frame, CONSUMER_VERSION)?;
+    fn on_consumer_heartbeat(&mut self, reply: &Reply<'_>, checkers: &mut Checkers) -> Result<(), String> {
+        let response = decoded::<ConsumerGroupHeartbeatRequest<'_>>(reply.frame, CONSUMER_VERSION)?;
         let code = ErrorCode::from_i16(response.error_code);
         if self.phase == Phase::Leaving {
             return self.on_left(code, checkers);
@@ -365,22 +372,22 @@ impl Membership {
             return self.on_error(code, checkers);
         }
         self.epoch = response.member_epoch;
-        self.says_all = false;
+        self.sends_all_fields = false;
         if let Some(assignment) = &response.assignment {
             self.target = assignment.topic_partitions.iter().flat_map(|topic| topic.partitions.clone()).collect();
             if self.owned.is_subset(&self.target) {
                 if self.owned != self.target {
-                    // What is new must be confirmed.
-                    self.next_beat_ms = answer.now.mono_ms;
-                    self.says_all = true;
+                    // Acknowledge the new partitions immediately.
+                    self.next_heartbeat_ms = reply.now.mono_ms;
+                    self.sends_all_fields = true;
                 }
                 self.owned = self.target.clone();
             }
         }
         self.phase = Phase::In;
-        // Whoever has to let go of something is waited for only so long, however often it is heard of.
+        // Heartbeats do not extend the time that a member has to revoke partitions.
         if self.owned.is_subset(&self.target) {
-            self.confirm(answer, checkers);
+            self.renew_leases(reply, checkers);
         }
         Ok(())
     }
@@ -449,7 +456,8 @@ impl Membership {
         frame(ApiKey::JoinGroup, JOIN_VERSION, &request)
     }
 
-    /// The leader deals the partitions out in turn; what another still owns is nobody's for this generation.
+    /// The leader assigns partitions round-robin. A partition that another member still owns stays
+    /// unassigned in this generation.
     fn sync(&self, members: &[(String, BTreeSet<i32>)]) -> Vec<u8> {
         let mut shares: BTreeMap<&str, Vec<i32>> = members.iter().map(|(id, _)| (id.as_str(), Vec::new())).collect();
         for (partition, (member, _)) in (0..PARTITIONS).zip(members.iter().cycle()) {
@@ -476,16 +484,16 @@ impl Membership {
         frame(ApiKey::SyncGroup, SYNC_VERSION, &request)
     }
 
-    fn on_joined(&mut self, answer: &Answer<'_>, checkers: &mut Checkers) -> Result<(), String> {
-        let response = decoded::<JoinGroupRequest<'_>>(answer.frame, JOIN_VERSION)?;
-        self.next_beat_ms = answer.now.mono_ms;
+    fn on_joined(&mut self, reply: &Reply<'_>, checkers: &mut Checkers) -> Result<(), String> {
+        let response = decoded::<JoinGroupRequest<'_>>(reply.frame, JOIN_VERSION)?;
+        self.next_heartbeat_ms = reply.now.mono_ms;
         match ErrorCode::from_i16(response.error_code) {
             ErrorCode::None => {}
             ErrorCode::MemberIdRequired => {
                 self.member_id = response.member_id.clone().into_owned();
                 return Ok(());
             }
-            // Another instance has taken its place, or it had begun to; it comes back under no id.
+            // A member that another instance has replaced, or is replacing, rejoins without an id.
             error => return self.on_error(error, checkers),
         }
         self.must_rejoin = false;
@@ -498,8 +506,8 @@ impl Membership {
         Ok(())
     }
 
-    fn on_synced(&mut self, answer: &Answer<'_>, checkers: &mut Checkers) -> Result<(), String> {
-        let response = decoded::<SyncGroupRequest<'_>>(answer.frame, SYNC_VERSION)?;
+    fn on_synced(&mut self, reply: &Reply<'_>, checkers: &mut Checkers) -> Result<(), String> {
+        let response = decoded::<SyncGroupRequest<'_>>(reply.frame, SYNC_VERSION)?;
         match ErrorCode::from_i16(response.error_code) {
             ErrorCode::None => {}
             error => {
@@ -519,23 +527,23 @@ impl Membership {
         };
         for partition in self.owned.difference(&owned) {
             checkers.groups.on_released(&(self.group.clone(), *partition), &self.owner);
-            // Whoever it is meant for gets it when this member has said that it is free.
+            // The next owner gets the partition after this member has rejoined without it.
             self.must_rejoin = true;
         }
         self.owned = owned;
         self.target = self.owned.clone();
         self.phase = Phase::In;
-        self.confirm(answer, checkers);
+        self.renew_leases(reply, checkers);
         Ok(())
     }
 }
 
-/// What a member says in its subscription that it owns.
+/// Returns the owned partitions that a subscription lists.
 fn owned_in(metadata: &[u8]) -> Result<BTreeSet<i32>, String> {
     let Some(body) = metadata.get(2..) else { return Ok(BTreeSet::new()) };
-    let said: ConsumerProtocolSubscription<'_> =
+    let subscription: ConsumerProtocolSubscription<'_> =
         decode_all(body, PROTOCOL_VERSION).map_err(|error| error.to_string())?;
-    Ok(said.owned_partitions.iter().flat_map(|topic| topic.partitions.clone()).collect())
+    Ok(subscription.owned_partitions.iter().flat_map(|topic| topic.partitions.clone()).collect())
 }
 
 fn versioned(body: Vec<u8>) -> Vec<u8> {

@@ -1,4 +1,5 @@
-//! Faults planted on purpose: each must be noticed by some checker within its number of seeds, or the checkers sleep.
+//! Deliberate bugs that test the checkers. Some checker must detect each of them within its number
+//! of seeds.
 
 use broker::PlantedFaults;
 
@@ -6,25 +7,25 @@ use crate::plan::{Extra, Plan};
 
 pub struct Mutation {
     pub name: &'static str,
-    /// Only these are tried.
-    lives: fn(&Plan) -> bool,
-    /// Within so many lives, from seed 1 on, one must fail.
+    /// Selects the runs in which the bug is tried.
+    selects: fn(&Plan) -> bool,
+    /// One of this many selected runs, starting at seed 1, must fail.
     pub seeds: usize,
     pub plant: fn(&mut PlantedFaults),
 }
 
 impl Mutation {
     const fn new(name: &'static str, seeds: usize, plant: fn(&mut PlantedFaults)) -> Self {
-        Mutation { name, lives: |_| true, seeds, plant }
+        Mutation { name, selects: |_| true, seeds, plant }
     }
 
-    const fn of(lives: fn(&Plan) -> bool, name: &'static str, seeds: usize, plant: fn(&mut PlantedFaults)) -> Self {
-        Mutation { name, lives, seeds, plant }
+    const fn of(selects: fn(&Plan) -> bool, name: &'static str, seeds: usize, plant: fn(&mut PlantedFaults)) -> Self {
+        Mutation { name, selects, seeds, plant }
     }
 
-    /// The seeds of the lives in which somebody should notice.
-    pub fn lives(&self) -> impl Iterator<Item = u64> {
-        let is_wanted = self.lives;
+    /// The seeds of the runs that should detect the bug.
+    pub fn candidate_seeds(&self) -> impl Iterator<Item = u64> {
+        let is_wanted = self.selects;
         (1..).filter(move |seed| is_wanted(&Plan::of(*seed))).take(self.seeds)
     }
 }

@@ -1,8 +1,9 @@
-//! Connections between machines: bytes arrive in order or not at all, sooner or later.
+//! The simulated network. Connections behave like TCP: data arrives late or not at all, but never
+//! out of order.
 //!
-//! A connection behaves like TCP's. While two machines are cut off from each other everything waits, as if it were
-//! sent again and again; a process that ends closes its connections, a machine that loses power does not, and what is
-//! sent to it after it has come back is answered by a reset.
+//! During a partition between two hosts all data waits, as if it were retransmitted. A process that
+//! exits closes its connections. A host that loses power does not, and resets them when data
+//! arrives after its restart.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,13 +12,13 @@ use broker::{ConnId, LinkId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PipeId(pub u64);
 
-/// Of a machine: the nodes by their ids, and that of all clients.
+/// A node id, or [`CLIENTS`] for the host on which all clients run.
 pub type Machine = i32;
 pub const CLIENTS: Machine = 0;
 
 pub const CLIENT_PORT: u16 = 9092;
 pub const CONTROLLER_PORT: u16 = 9093;
-/// Between brokers, where they log in.
+/// The inter-broker listener in runs with SASL.
 pub const INTERNAL_PORT: u16 = 9094;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +29,7 @@ pub enum End {
         incarnation: u32,
         link: LinkId,
     },
-    /// One that a node accepted.
+    /// A connection that a node accepted.
     Conn {
         node: i32,
         incarnation: u32,
@@ -49,22 +50,22 @@ impl End {
 }
 
 pub enum Item {
-    /// The connection that was asked for is there.
+    /// The connection is established.
     Up,
-    /// Nobody listens there.
+    /// No process listens on the port.
     Refused,
-    /// A frame without its length bytes.
+    /// A frame without its length prefix.
     Frame(Vec<u8>),
     /// The other side has closed, or is gone.
     Closed,
 }
 
 pub struct Pipe {
-    /// The one that dialled, and, once it has accepted, the other.
+    /// The end that connected, and the end that accepted once it has done so.
     pub ends: [Option<End>; 2],
-    /// What is on its way to each end.
+    /// The items in transit to each end.
     pub queues: [VecDeque<Item>; 2],
-    /// Where the ends are, also of one that has closed.
+    /// The hosts of both ends. They remain known after an end has closed.
     pub machines: [Machine; 2],
     pub port: u16,
 }
@@ -86,7 +87,7 @@ impl Network {
         self.cut.clear();
     }
 
-    pub fn is_whole(&self) -> bool {
+    pub fn is_fully_connected(&self) -> bool {
         self.cut.is_empty()
     }
 
@@ -107,7 +108,7 @@ impl Network {
         id
     }
 
-    /// The connection with this end, and on which side it is.
+    /// Returns the connection that has this end, and the end's side.
     pub fn find(&self, end: End) -> Option<(PipeId, usize)> {
         self.pipes.iter().find_map(|(id, pipe)| {
             let side = pipe.ends.iter().position(|e| *e == Some(end))?;
@@ -115,7 +116,7 @@ impl Network {
         })
     }
 
-    /// All connections of a machine, by the side that it has in them.
+    /// Returns all connections of a host, each with the host's side.
     pub fn of_machine(&self, machine: Machine) -> Vec<(PipeId, usize)> {
         let side = |pipe: &Pipe| pipe.ends.iter().position(|end| end.is_some_and(|end| end.machine() == machine));
         self.pipes.iter().filter_map(|(id, pipe)| Some((*id, side(pipe)?))).collect()

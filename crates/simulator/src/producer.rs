@@ -1,5 +1,5 @@
-//! An idempotent producer, as Kafka's clients are by default: a batch is sent until it is acknowledged, always with the
-//! same sequence numbers, and the next one only then.
+//! An idempotent producer, like Kafka's clients by default. It retries a batch with the same
+//! sequence numbers until it is acknowledged, and only then sends the next.
 
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
@@ -11,8 +11,8 @@ use protocol::wire::Records;
 
 use crate::checkers::Checkers;
 use crate::checkers::compacted::key_of;
-use crate::client::{Directory, Question, TOPIC, To, accept, decoded, frame};
-use crate::life::NODES;
+use crate::client::{ClientRequest, MetadataCache, TOPIC, To, accept, decoded, frame};
+use crate::simulation::NODES;
 
 const INIT_VERSION: i16 = 5;
 const PRODUCE_VERSION: i16 = 13;
@@ -32,9 +32,9 @@ pub struct Producer {
     batch: Option<Batch>,
     next_at_ms: i64,
     rng: fastrand::Rng,
-    /// No new batches; the one that is under way is still brought to its end.
+    /// If set, the producer finishes its current batch and starts no new one.
     pub is_draining: bool,
-    /// The topic is compacted: records have keys.
+    /// Records have keys, because the topic is compacted.
     has_keys: bool,
 }
 
@@ -58,8 +58,8 @@ impl Producer {
         self.is_draining && self.batch.is_none()
     }
 
-    /// What to ask now, or when there will be something to ask.
-    pub fn next_question(&mut self, directory: &Directory, now: Now) -> Result<Question, i64> {
+    /// Returns the next request, or the time at which there will be one.
+    pub fn next_request(&mut self, metadata_cache: &MetadataCache, now: Now) -> Result<ClientRequest, i64> {
         let Some((producer_id, producer_epoch)) = self.id else {
             let request = InitProducerIdRequest {
                 transactional_id: None,
@@ -70,7 +70,7 @@ impl Producer {
             };
             let frame = frame(ApiKey::InitProducerId, INIT_VERSION, &request);
             let node = self.rng.i32(1..=NODES);
-            return Ok(Question::new(To::Node(node), ApiKey::InitProducerId, frame));
+            return Ok(ClientRequest::new(To::Node(node), ApiKey::InitProducerId, frame));
         };
         if self.batch.is_none() {
             if self.is_draining || now.mono_ms < self.next_at_ms {
@@ -91,14 +91,17 @@ impl Producer {
         }
         let records = Some(Records::Inline(builder.build().into()));
         let data = PartitionProduceData { index: self.partition, records, ..Default::default() };
-        let topic =
-            TopicProduceData { topic_id: directory.topic_id(TOPIC), partition_data: vec![data], ..Default::default() };
+        let topic = TopicProduceData {
+            topic_id: metadata_cache.topic_id(TOPIC),
+            partition_data: vec![data],
+            ..Default::default()
+        };
         let request = ProduceRequest { acks: -1, timeout_ms: 1_000, topic_data: vec![topic], ..Default::default() };
         let frame = frame(ApiKey::Produce, PRODUCE_VERSION, &request);
-        Ok(Question::new(To::Leader(TOPIC, self.partition), ApiKey::Produce, frame))
+        Ok(ClientRequest::new(To::Leader(TOPIC, self.partition), ApiKey::Produce, frame))
     }
 
-    pub fn on_answer(&mut self, key: ApiKey, frame: &[u8], now: Now, checkers: &mut Checkers) -> Result<(), String> {
+    pub fn on_response(&mut self, key: ApiKey, frame: &[u8], now: Now, checkers: &mut Checkers) -> Result<(), String> {
         if key == ApiKey::InitProducerId {
             let response = decoded::<InitProducerIdRequest<'_>>(frame, INIT_VERSION)?;
             accept(response.error_code)?;
@@ -108,10 +111,10 @@ impl Producer {
         }
         let response = decoded::<ProduceRequest<'_>>(frame, PRODUCE_VERSION)?;
         let part = response.responses.first().and_then(|topic| topic.partition_responses.first());
-        let part = part.ok_or("an answer without the partition")?;
+        let part = part.ok_or("the response lacks the partition")?;
         match ErrorCode::from_i16(part.error_code) {
             ErrorCode::None => {}
-            // Written by an earlier try, too long ago for its offset to be known.
+            // An earlier attempt was written, too long ago for the broker to know its offset.
             ErrorCode::DuplicateSequenceNumber => {}
             error @ (ErrorCode::NotLeaderOrFollower
             | ErrorCode::UnknownTopicOrPartition
@@ -123,17 +126,17 @@ impl Producer {
             | ErrorCode::FencedLeaderEpoch
             | ErrorCode::KafkaStorageError) => return Err(error.to_string()),
             error => {
-                // Everything before this batch was acknowledged: nothing can be out of order.
+                // All earlier batches were acknowledged, so this one cannot be out of order.
                 let first = self.batch.as_ref().map(|batch| batch.values[0].clone());
                 checkers
-                    .violation(format!("the batch of {first:?} for partition {} is refused: {error}", self.partition));
+                    .violation(format!("the batch of {first:?} for partition {} was refused: {error}", self.partition));
                 return Err(error.to_string());
             }
         }
         if let Some(batch) = self.batch.take() {
             let offset = (part.error_code == 0).then_some(part.base_offset);
             checkers.acknowledged.on_acknowledged(self.partition, offset, batch.values);
-            // Its process ends, and another one goes on.
+            // Simulate a restart of the producer.
             if self.rng.u8(0..20) == 0 {
                 (self.id, self.sequence_next) = (None, 0);
             }

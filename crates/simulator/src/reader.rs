@@ -1,5 +1,6 @@
-//! A reader of one partition that transactions write to. One of committed records leaves out what was aborted, as
-//! clients do: by the list that comes with the answer, and the markers. Another takes everything, at once.
+//! A consumer of one partition that transactions write to. With read_committed it filters out
+//! aborted records as real clients do, using the response's list of aborted transactions and the
+//! markers. With read_uncommitted it takes every record.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use protocol::messages::fetch_response::PartitionData;
 use protocol::records::{Batches, ControlRecordType, Scratch};
 
 use crate::checkers::Checkers;
-use crate::client::{Answer, Directory, OUTPUT, Question, To, decoded, frame};
+use crate::client::{ClientRequest, MetadataCache, OUTPUT, Reply, To, decoded, frame};
 
 pub const FETCH_VERSION: i16 = 17;
 
@@ -27,14 +28,14 @@ pub struct Reader {
     pub partition: i32,
     pub isolation: Isolation,
     pub position: i64,
-    /// What the leader said last.
+    /// The values from the leader's last response.
     pub high_watermark: i64,
     pub last_stable_offset: i64,
     scratch: Scratch,
 }
 
-/// Records of a partition, offset and value, without those of transactions that the answer calls aborted, and where to go
-/// on.
+/// Returns the offset and value of each record that the response does not list as aborted, and the
+/// next fetch offset.
 pub fn read(
     part: &PartitionData<'_>,
     position: i64,
@@ -44,8 +45,8 @@ pub fn read(
         part.aborted_transactions.iter().flatten().map(|a| (a.first_offset, a.producer_id)).collect();
     aborted.sort_unstable();
     let mut aborted = aborted.into_iter().peekable();
-    let mut passed_over = BTreeSet::new();
-    let mut seen = Vec::new();
+    let mut aborting = BTreeSet::new();
+    let mut records_read = Vec::new();
     let mut next = position;
     let bytes = part.records.as_ref().map_or(&[][..], |records| records.bytes());
     for batch in Batches::new(bytes) {
@@ -53,34 +54,34 @@ pub fn read(
         batch.verify_crc().map_err(|error| error.to_string())?;
         let (producer, last) = (batch.header.producer_id, batch.header.last_offset());
         while let Some((_, producer)) = aborted.next_if(|(first, _)| *first <= last) {
-            passed_over.insert(producer);
+            aborting.insert(producer);
         }
         if batch.header.is_control() {
             let mut records = batch.records(scratch).map_err(|error| error.to_string())?;
             let marker = records.next().and_then(Result::ok).and_then(|record| record.key);
             if marker.and_then(ControlRecordType::parse) == Some(ControlRecordType::Abort) {
-                passed_over.remove(&producer);
+                aborting.remove(&producer);
             }
-        } else if !(batch.header.is_transactional() && passed_over.contains(&producer)) {
+        } else if !(batch.header.is_transactional() && aborting.contains(&producer)) {
             for record in batch.records(scratch).map_err(|error| error.to_string())? {
                 let record = record.map_err(|error| error.to_string())?;
                 if record.offset >= position {
                     let value = String::from_utf8_lossy(record.value.unwrap_or_default()).into_owned();
-                    seen.push((record.offset, value));
+                    records_read.push((record.offset, value));
                 }
             }
         }
         next = next.max(batch.header.next_offset());
     }
-    Ok((seen, next))
+    Ok((records_read, next))
 }
 
 pub fn fetch(
-    directory: &Directory,
+    metadata_cache: &MetadataCache,
     (topic, partition): (&'static str, i32),
     position: i64,
     isolation: Isolation,
-) -> Question {
+) -> ClientRequest {
     let part = FetchPartition {
         partition,
         fetch_offset: position,
@@ -94,10 +95,14 @@ pub fn fetch(
         max_bytes: 10_000,
         isolation_level: isolation as i8,
         session_epoch: -1,
-        topics: vec![FetchTopic { topic_id: directory.topic_id(topic), partitions: vec![part], ..Default::default() }],
+        topics: vec![FetchTopic {
+            topic_id: metadata_cache.topic_id(topic),
+            partitions: vec![part],
+            ..Default::default()
+        }],
         ..Default::default()
     };
-    Question::new(To::Leader(topic, partition), ApiKey::Fetch, frame(ApiKey::Fetch, FETCH_VERSION, &request))
+    ClientRequest::new(To::Leader(topic, partition), ApiKey::Fetch, frame(ApiKey::Fetch, FETCH_VERSION, &request))
 }
 
 impl Reader {
@@ -106,14 +111,14 @@ impl Reader {
         Reader { topic, partition, isolation, position: 0, high_watermark: 0, last_stable_offset: 0, scratch }
     }
 
-    pub fn next_question(&mut self, directory: &Directory) -> Question {
-        fetch(directory, (self.topic, self.partition), self.position, self.isolation)
+    pub fn next_request(&mut self, metadata_cache: &MetadataCache) -> ClientRequest {
+        fetch(metadata_cache, (self.topic, self.partition), self.position, self.isolation)
     }
 
-    pub fn on_answer(&mut self, answer: &Answer<'_>, checkers: &mut Checkers) -> Result<(), String> {
-        let response = decoded::<FetchRequest<'_>>(answer.frame, FETCH_VERSION)?;
+    pub fn on_response(&mut self, reply: &Reply<'_>, checkers: &mut Checkers) -> Result<(), String> {
+        let response = decoded::<FetchRequest<'_>>(reply.frame, FETCH_VERSION)?;
         let part = response.responses.first().and_then(|topic| topic.partitions.first());
-        let part = part.ok_or("an answer without the partition")?;
+        let part = part.ok_or("the response lacks the partition")?;
         match ErrorCode::from_i16(part.error_code) {
             ErrorCode::None => {}
             error @ ErrorCode::OffsetOutOfRange => {
@@ -128,18 +133,18 @@ impl Reader {
         checkers.transactions.on_last_stable_offset(place, part.last_stable_offset);
         self.high_watermark = part.high_watermark;
         self.last_stable_offset = part.last_stable_offset;
-        let (seen, next) = read(part, self.position, &mut self.scratch)?;
-        for (offset, value) in seen {
+        let (records_read, next) = read(part, self.position, &mut self.scratch)?;
+        for (offset, value) in records_read {
             if self.isolation == Isolation::Uncommitted {
-                checkers.transactions.on_there(place, offset, &value);
+                checkers.transactions.on_read_uncommitted(place, offset, &value);
                 continue;
             }
             if offset >= part.last_stable_offset {
                 checkers.violation(format!("{value} at {offset} was read beyond {}", part.last_stable_offset));
             }
-            checkers.transactions.on_seen(place, offset, &value);
+            checkers.transactions.on_read_committed(place, offset, &value);
             if self.topic == OUTPUT {
-                checkers.pipeline.on_seen(self.partition, offset, &value);
+                checkers.pipeline.on_read_committed(self.partition, offset, &value);
             }
         }
         self.position = next;

@@ -1,4 +1,5 @@
-//! What happened, as a digest: two runs with the same digest did the same things in the same order at the same times.
+//! A digest of all events. Two runs with the same digest had the same events in the same order at
+//! the same times.
 
 use std::hash::Hasher;
 
@@ -8,7 +9,7 @@ use rustc_hash::FxHasher;
 pub struct Trace {
     digest: FxHasher,
     pub events: u64,
-    /// Print every event, for whoever looks for the cause of a failure.
+    /// If set, events are printed, which helps to debug a failure.
     pub is_printed: bool,
 }
 

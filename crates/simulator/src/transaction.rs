@@ -1,5 +1,6 @@
-//! A producer's transactions, one after the other, as Kafka's clients make them: in transaction version 2, where leaders
-//! add partitions and every transaction has an epoch, or as clients before it.
+//! A transactional producer that runs one transaction at a time, like Kafka's clients. It speaks
+//! either the old protocol or transaction version 2, in which leaders add partitions and every
+//! transaction has its own epoch.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,18 +18,18 @@ use protocol::time::Now;
 use protocol::wire::Records;
 
 use crate::checkers::Checkers;
-use crate::checkers::transactions::{Maker, TransactionNumber};
-use crate::client::{Answer, Directory, Question, To, decoded, frame};
-use crate::coordinators::{Finder, GROUP, TRANSACTION};
+use crate::checkers::transactions::{ProducerIncarnation, TransactionNumber};
+use crate::client::{ClientRequest, MetadataCache, Reply, To, decoded, frame};
+use crate::coordinators::{CoordinatorFinder, GROUP, TRANSACTION};
 
 pub const TIMEOUT_MS: i32 = 5_000;
-/// How long a batch is tried (`delivery.timeout.ms`).
+/// How long a batch is retried (`delivery.timeout.ms`).
 const DELIVERY_MS: i64 = 2_500;
 const INIT_VERSION: i16 = 5;
 const ADD_VERSION: i16 = 3;
 const ADD_OFFSETS_VERSION: i16 = 3;
 
-/// Which requests a client of a transaction version sends.
+/// The request versions that belong to a transaction version.
 struct Versions {
     produce: i16,
     offsets: i16,
@@ -41,7 +42,7 @@ const NEW: Versions = Versions { produce: 13, offsets: 5, end: 5 };
 /// Offsets that a member of a group commits in a transaction.
 #[derive(Clone)]
 pub struct Offsets {
-    /// Who commits, for the checkers.
+    /// The committing member's name for the checkers.
     pub owner: String,
     pub group: String,
     pub epoch: i32,
@@ -54,7 +55,7 @@ pub struct Offsets {
 
 #[derive(Clone)]
 pub enum Step {
-    /// Before transaction version 2 the producer itself names the partitions.
+    /// Before transaction version 2 the producer adds partitions itself.
     Add(Vec<(&'static str, i32)>),
     AddOffsets(String),
     Produce {
@@ -72,65 +73,65 @@ pub enum Step {
 pub enum Outcome {
     Committed,
     Aborted,
-    /// The producer was fenced: it does not know what became of the transaction.
+    /// The producer was fenced, so it does not know the transaction's outcome.
     Lost,
 }
 
-/// What is to be asked next.
+/// The kind of request that is in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asked {
+enum InFlight {
     Coordinator,
     GroupCoordinator,
     Init,
     Step,
 }
 
-struct Open {
+struct OpenTransaction {
     number: TransactionNumber,
     steps: VecDeque<Step>,
     /// When the step was first sent.
     since_ms: Option<i64>,
-    /// When the offsets were.
+    /// When the offsets were first sent.
     offsets_since_ms: i64,
     offsets: Option<Offsets>,
 }
 
 pub struct TransactionalProducer {
     pub id: String,
-    /// Which of the id's producers it is.
-    maker: Maker,
-    is_new: bool,
+    /// Distinguishes this producer from others with the same transactional id.
+    incarnation: ProducerIncarnation,
+    uses_new_protocol: bool,
     versions: &'static Versions,
-    finder: Finder,
-    group_finder: Finder,
+    finder: CoordinatorFinder,
+    group_finder: CoordinatorFinder,
     identity: Option<(i64, i16)>,
-    /// Itself, to be given a new epoch (KIP-360).
+    /// The producer id and epoch with which it requests an epoch bump (KIP-360).
     expected: Option<(i64, i16)>,
     sequences: BTreeMap<(&'static str, i32), i32>,
-    open: Option<Open>,
-    asked: Asked,
+    open: Option<OpenTransaction>,
+    in_flight: InFlight,
 }
 
 impl TransactionalProducer {
-    pub fn new(id: String, is_new: bool, group: &str) -> Self {
+    pub fn new(id: String, uses_new_protocol: bool, group: &str) -> Self {
         TransactionalProducer {
-            finder: Finder::new(&id, TRANSACTION),
-            group_finder: Finder::new(group, GROUP),
+            finder: CoordinatorFinder::new(&id, TRANSACTION),
+            group_finder: CoordinatorFinder::new(group, GROUP),
             id,
-            maker: Maker::default(),
-            is_new,
-            versions: if is_new { &NEW } else { &OLD },
+            incarnation: ProducerIncarnation::default(),
+            uses_new_protocol,
+            versions: if uses_new_protocol { &NEW } else { &OLD },
             identity: None,
             expected: None,
             sequences: BTreeMap::new(),
             open: None,
-            asked: Asked::Init,
+            in_flight: InFlight::Init,
         }
     }
 
-    /// Who makes its next transaction.
-    pub fn maker(&self) -> (&str, Maker) {
-        (&self.id, self.maker)
+    /// The transactional id and the incarnation that will run the next transaction.
+    pub fn incarnation(&self) -> (&str, ProducerIncarnation) {
+        (&self.id, self.incarnation)
     }
 
     pub fn is_open(&self) -> bool {
@@ -141,35 +142,35 @@ impl TransactionalProducer {
         self.identity.is_some() && self.open.is_none()
     }
 
-    /// Nothing is left but to commit.
+    /// Whether the commit is the only remaining step.
     pub fn is_at_end(&self) -> bool {
         matches!(self.step(), Some(Step::End { commit: true }))
     }
 
-    /// Begins a transaction of these steps, the last of which ends it.
+    /// Begins a transaction with these steps. The last step must end it.
     pub fn begin(&mut self, number: TransactionNumber, steps: Vec<Step>) {
         let mut all = VecDeque::new();
-        if !self.is_new {
-            let mut places: Vec<(&'static str, i32)> = Vec::new();
+        if !self.uses_new_protocol {
+            let mut partitions: Vec<(&'static str, i32)> = Vec::new();
             for step in &steps {
                 match step {
-                    Step::Produce { topic, partition, .. } if !places.contains(&(*topic, *partition)) => {
-                        places.push((topic, *partition));
+                    Step::Produce { topic, partition, .. } if !partitions.contains(&(*topic, *partition)) => {
+                        partitions.push((topic, *partition));
                     }
                     Step::Offsets(offsets) => all.push_back(Step::AddOffsets(offsets.group.clone())),
                     _ => {}
                 }
             }
-            all.push_front(Step::Add(places));
+            all.push_front(Step::Add(partitions));
         }
         all.extend(steps);
-        self.open = Some(Open { number, steps: all, since_ms: None, offsets_since_ms: 0, offsets: None });
+        self.open = Some(OpenTransaction { number, steps: all, since_ms: None, offsets_since_ms: 0, offsets: None });
     }
 
-    /// The process is another one: what it had begun is nobody's any more.
+    /// Simulates a restart, which abandons the open transaction.
     pub fn abandon(&mut self, checkers: &mut Checkers) {
         if let Some(open) = self.open.take() {
-            checkers.transactions.on_given_up(open.number);
+            checkers.transactions.on_abandoned(open.number);
         }
         self.identity = None;
         self.expected = None;
@@ -177,46 +178,51 @@ impl TransactionalProducer {
         self.group_finder.forget();
     }
 
-    /// `None`: there is nothing to do but to begin a transaction.
-    pub fn question(&mut self, directory: &Directory, now: Now, checkers: &mut Checkers) -> Option<Question> {
+    /// Returns the next request, or `None` if the producer is ready to begin a transaction.
+    pub fn client_request(
+        &mut self,
+        metadata_cache: &MetadataCache,
+        now: Now,
+        checkers: &mut Checkers,
+    ) -> Option<ClientRequest> {
         let Some(to) = self.finder.to() else {
-            self.asked = Asked::Coordinator;
-            return Some(self.finder.question());
+            self.in_flight = InFlight::Coordinator;
+            return Some(self.finder.client_request());
         };
         let Some(identity) = self.identity else {
-            self.asked = Asked::Init;
-            checkers.transactions.on_init_asked(&self.id);
+            self.in_flight = InFlight::Init;
+            checkers.transactions.on_init_sent(&self.id);
             return Some(self.init(to));
         };
         let open = self.open.as_mut()?;
         let step = open.steps.front().expect("the end is the last step").clone();
-        self.asked = Asked::Step;
+        self.in_flight = InFlight::Step;
         open.since_ms.get_or_insert(now.mono_ms);
         let (id, versions) = (self.id.as_str(), self.versions);
         Some(match step {
-            Step::Add(places) => add_partitions(to, id, identity, &places),
+            Step::Add(partitions) => add_partitions(to, id, identity, &partitions),
             Step::AddOffsets(group) => add_offsets(to, id, identity, &group),
             Step::Produce { topic, partition, values } => {
                 let sequence = self.sequences.get(&(topic, partition)).copied().unwrap_or(0);
-                produce(directory, id, identity, versions.produce, (topic, partition), sequence, &values)
+                produce(metadata_cache, id, identity, versions.produce, (topic, partition), sequence, &values)
             }
             Step::Offsets(offsets) => {
                 let Some(to) = self.group_finder.to() else {
-                    self.asked = Asked::GroupCoordinator;
-                    return Some(self.group_finder.question());
+                    self.in_flight = InFlight::GroupCoordinator;
+                    return Some(self.group_finder.client_request());
                 };
                 open.offsets_since_ms = open.since_ms.unwrap_or(now.mono_ms);
                 open.offsets = Some(offsets.clone());
                 commit_offsets(to, id, identity, versions.offsets, &offsets)
             }
             Step::End { commit } => {
-                checkers.transactions.on_end_asked(open.number, commit);
+                checkers.transactions.on_end_sent(open.number, commit);
                 end(to, id, identity, versions.end, commit)
             }
         })
     }
 
-    fn init(&self, to: To) -> Question {
+    fn init(&self, to: To) -> ClientRequest {
         let (producer_id, producer_epoch) = self.expected.unwrap_or((-1, -1));
         let request = InitProducerIdRequest {
             transactional_id: Some(self.id.as_str().into()),
@@ -225,21 +231,21 @@ impl TransactionalProducer {
             producer_epoch,
             ..Default::default()
         };
-        Question::new(to, ApiKey::InitProducerId, frame(ApiKey::InitProducerId, INIT_VERSION, &request))
+        ClientRequest::new(to, ApiKey::InitProducerId, frame(ApiKey::InitProducerId, INIT_VERSION, &request))
     }
 
-    /// No answer came: it is asked again, but not for ever.
+    /// The request got no response. It is retried, a batch only until its delivery timeout.
     pub fn on_lost(&mut self, now: Now) {
-        match self.asked {
-            Asked::Step if matches!(self.step(), Some(Step::Produce { .. })) => {
+        match self.in_flight {
+            InFlight::Step if matches!(self.step(), Some(Step::Produce { .. })) => {
                 let open = self.open.as_mut().expect("it has a step");
                 if open.since_ms.is_some_and(|since_ms| now.mono_ms - since_ms > DELIVERY_MS) {
                     open.steps = VecDeque::from([Step::End { commit: false }]);
                     open.since_ms = None;
-                    self.expected = self.identity.filter(|_| !self.is_new);
+                    self.expected = self.identity.filter(|_| !self.uses_new_protocol);
                 }
             }
-            Asked::Step if matches!(self.step(), Some(Step::Offsets(_))) => self.group_finder.forget(),
+            InFlight::Step if matches!(self.step(), Some(Step::Offsets(_))) => self.group_finder.forget(),
             _ => self.finder.forget(),
         }
     }
@@ -248,13 +254,13 @@ impl TransactionalProducer {
         self.open.as_ref().and_then(|open| open.steps.front())
     }
 
-    /// An error is something to wait for; `Some` is the end of the transaction.
-    pub fn on_answer(&mut self, answer: &Answer<'_>, checkers: &mut Checkers) -> Result<Option<Outcome>, String> {
-        match self.asked {
-            Asked::Coordinator => self.finder.on_answer(answer.frame).map(|()| None),
-            Asked::GroupCoordinator => self.group_finder.on_answer(answer.frame).map(|()| None),
-            Asked::Init => self.on_initialized(answer.frame, checkers).map(|()| None),
-            Asked::Step => self.on_step(answer, checkers),
+    /// Returns `Err` if the client should back off, and `Some` when the transaction has ended.
+    pub fn on_response(&mut self, reply: &Reply<'_>, checkers: &mut Checkers) -> Result<Option<Outcome>, String> {
+        match self.in_flight {
+            InFlight::Coordinator => self.finder.on_response(reply.frame).map(|()| None),
+            InFlight::GroupCoordinator => self.group_finder.on_response(reply.frame).map(|()| None),
+            InFlight::Init => self.on_initialized(reply.frame, checkers).map(|()| None),
+            InFlight::Step => self.on_step(reply, checkers),
         }
     }
 
@@ -264,14 +270,14 @@ impl TransactionalProducer {
         match ErrorCode::from_i16(response.error_code) {
             ErrorCode::None => {
                 let identity = (response.producer_id, response.producer_epoch);
-                self.maker = checkers.transactions.on_initialized(&self.id, identity);
+                self.incarnation = checkers.transactions.on_initialized(&self.id, identity);
                 self.identity = Some(identity);
                 self.expected = None;
                 self.sequences.clear();
                 Ok(())
             }
             error => {
-                self.finder.heed(error);
+                self.finder.on_error_code(error);
                 if matches!(error, ErrorCode::ProducerFenced | ErrorCode::InvalidProducerEpoch) {
                     self.expected = None;
                 }
@@ -280,10 +286,12 @@ impl TransactionalProducer {
         }
     }
 
-    fn on_step(&mut self, answer: &Answer<'_>, checkers: &mut Checkers) -> Result<Option<Outcome>, String> {
-        let Some(open) = self.open.as_mut() else { return Err("an answer to nothing".to_owned()) };
+    fn on_step(&mut self, reply: &Reply<'_>, checkers: &mut Checkers) -> Result<Option<Outcome>, String> {
+        let Some(open) = self.open.as_mut() else {
+            return Err("a response arrived without an open transaction".to_owned());
+        };
         let step = open.steps.front().expect("the end is the last step").clone();
-        let (code, told) = read(&step, answer.frame, self.versions)?;
+        let (code, result) = read(&step, reply.frame, self.versions)?;
         match code {
             ErrorCode::None => {}
             ErrorCode::DuplicateSequenceNumber if matches!(step, Step::Produce { .. }) => {}
@@ -294,7 +302,7 @@ impl TransactionalProducer {
         match step {
             Step::Produce { topic, partition, values } => {
                 *self.sequences.entry((topic, partition)).or_insert(0) += values.len() as i32;
-                checkers.transactions.on_produced(open.number, topic, partition, told.offset);
+                checkers.transactions.on_produced(open.number, topic, partition, result.offset);
                 Ok(None)
             }
             Step::End { commit } => {
@@ -304,11 +312,11 @@ impl TransactionalProducer {
                 if let Some((open, offsets)) = open.and_then(|mut o| o.offsets.take().map(|offsets| (o, offsets))) {
                     if commit {
                         let place = (offsets.group, offsets.partition);
-                        let times = (open.offsets_since_ms, answer.now.mono_ms);
+                        let times = (open.offsets_since_ms, reply.now.mono_ms);
                         checkers.groups.on_committed(place, &offsets.owner, offsets.offset, times);
                     }
                 }
-                if let Some(next) = told.producer.filter(|_| self.is_new) {
+                if let Some(next) = result.producer.filter(|_| self.uses_new_protocol) {
                     self.identity = Some(next);
                     self.sequences.clear();
                 }
@@ -318,17 +326,18 @@ impl TransactionalProducer {
         }
     }
 
-    /// Some errors pass, some ask for an abort, and some say that somebody else is the producer now.
+    /// Handles an error, which is retriable, requires an abort, or means that the producer was
+    /// fenced.
     fn on_refused(&mut self, step: &Step, code: ErrorCode, checkers: &mut Checkers) -> Result<Option<Outcome>, String> {
         match step {
-            Step::Offsets(_) => self.group_finder.heed(code),
+            Step::Offsets(_) => self.group_finder.on_error_code(code),
             Step::Produce { .. } => {}
-            _ => self.finder.heed(code),
+            _ => self.finder.on_error_code(code),
         }
-        let is_passing = code.is_retriable() || matches!(code, ErrorCode::CoordinatorLoadInProgress);
-        let open = self.open.as_mut().expect("the caller has it");
+        let is_retriable = code.is_retriable() || matches!(code, ErrorCode::CoordinatorLoadInProgress);
+        let open = self.open.as_mut().expect("the caller has checked it");
         let number = open.number;
-        if is_passing {
+        if is_retriable {
             return Err(code.to_string());
         }
         let is_end = matches!(step, Step::End { .. });
@@ -342,32 +351,32 @@ impl TransactionalProducer {
                     | ErrorCode::StaleMemberEpoch
             );
         if !is_fenced && !is_of_group && checkers.transactions.is_surely_open(number) {
-            checkers.violation(format!("{number:?} of {} is open, and is refused: {code}", self.id));
+            checkers.violation(format!("{number:?} of {} is open and was refused: {code}", self.id));
         }
         if is_fenced || is_end {
-            checkers.transactions.on_given_up(number);
+            checkers.transactions.on_abandoned(number);
             self.open = None;
             self.identity = None;
             return Ok(Some(Outcome::Lost));
         }
         open.since_ms = None;
         open.steps = VecDeque::from([Step::End { commit: false }]);
-        if !self.is_new {
-            // A batch may still be under way: it must not get into the next transaction.
+        if !self.uses_new_protocol {
+            // A batch may still be in flight, and it must not become part of the next transaction.
             self.expected = self.identity;
         }
         Err(code.to_string())
     }
 
-    /// After an abort a client of old takes a new epoch.
+    /// After an abort, a client of the old protocol bumps its epoch.
     pub fn renew(&mut self) {
         if self.expected.is_some() {
             self.identity = None;
         }
     }
 
-    /// Ends the transaction by an abort, whatever was to come.
-    pub fn give_up(&mut self) {
+    /// Replaces the remaining steps with an abort, unless a step is in progress.
+    pub fn abort(&mut self) {
         if let Some(open) = &mut self.open {
             let is_ending = matches!(open.steps.front(), Some(Step::End { .. }));
             if !is_ending && open.since_ms.is_none() {
@@ -378,19 +387,19 @@ impl TransactionalProducer {
 }
 
 #[derive(Default)]
-struct Told {
+struct StepResult {
     offset: i64,
     producer: Option<(i64, i16)>,
 }
 
-fn read(step: &Step, frame: &[u8], versions: &Versions) -> Result<(ErrorCode, Told), String> {
-    let mut told = Told::default();
+fn read(step: &Step, frame: &[u8], versions: &Versions) -> Result<(ErrorCode, StepResult), String> {
+    let mut result = StepResult::default();
     let code = match step {
         Step::Add(_) => {
             let response = decoded::<AddPartitionsToTxnRequest<'_>>(frame, ADD_VERSION)?;
             let parts = response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
             let mut codes = parts.map(|p| p.partition_error_code).filter(|code| *code != 0);
-            // Those that were not tried say so; another one says why.
+            // Partitions that were not attempted hide the real error of another partition.
             let code = codes.clone().find(|code| ErrorCode::from_i16(*code) != ErrorCode::OperationNotAttempted);
             code.or(codes.next()).unwrap_or(0)
         }
@@ -398,27 +407,27 @@ fn read(step: &Step, frame: &[u8], versions: &Versions) -> Result<(ErrorCode, To
         Step::Produce { .. } => {
             let response = decoded::<ProduceRequest<'_>>(frame, versions.produce)?;
             let part = response.responses.first().and_then(|topic| topic.partition_responses.first());
-            let part = part.ok_or("an answer without the partition")?;
-            told.offset = part.base_offset;
+            let part = part.ok_or("the response lacks the partition")?;
+            result.offset = part.base_offset;
             part.error_code
         }
         Step::Offsets(_) => {
             let response = decoded::<TxnOffsetCommitRequest<'_>>(frame, versions.offsets)?;
             let part = response.topics.first().and_then(|topic| topic.partitions.first());
-            part.ok_or("an answer without the partition")?.error_code
+            part.ok_or("the response lacks the partition")?.error_code
         }
         Step::End { .. } => {
             let response = decoded::<EndTxnRequest<'_>>(frame, versions.end)?;
-            told.producer = Some((response.producer_id, response.producer_epoch));
+            result.producer = Some((response.producer_id, response.producer_epoch));
             response.error_code
         }
     };
-    Ok((ErrorCode::from_i16(code), told))
+    Ok((ErrorCode::from_i16(code), result))
 }
 
-fn add_partitions(to: To, id: &str, (pid, epoch): (i64, i16), places: &[(&'static str, i32)]) -> Question {
+fn add_partitions(to: To, id: &str, (pid, epoch): (i64, i16), partitions: &[(&'static str, i32)]) -> ClientRequest {
     let mut topics: Vec<AddPartitionsToTxnTopic<'_>> = Vec::new();
-    for (name, partition) in places {
+    for (name, partition) in partitions {
         match topics.iter_mut().find(|topic| topic.name == *name) {
             Some(topic) => topic.partitions.push(*partition),
             None => topics.push(AddPartitionsToTxnTopic {
@@ -435,10 +444,10 @@ fn add_partitions(to: To, id: &str, (pid, epoch): (i64, i16), places: &[(&'stati
         v3_and_below_topics: topics,
         ..Default::default()
     };
-    Question::new(to, ApiKey::AddPartitionsToTxn, frame(ApiKey::AddPartitionsToTxn, ADD_VERSION, &request))
+    ClientRequest::new(to, ApiKey::AddPartitionsToTxn, frame(ApiKey::AddPartitionsToTxn, ADD_VERSION, &request))
 }
 
-fn add_offsets(to: To, id: &str, (producer_id, producer_epoch): (i64, i16), group: &str) -> Question {
+fn add_offsets(to: To, id: &str, (producer_id, producer_epoch): (i64, i16), group: &str) -> ClientRequest {
     let request = AddOffsetsToTxnRequest {
         transactional_id: id.into(),
         producer_id,
@@ -446,18 +455,18 @@ fn add_offsets(to: To, id: &str, (producer_id, producer_epoch): (i64, i16), grou
         group_id: group.into(),
         ..Default::default()
     };
-    Question::new(to, ApiKey::AddOffsetsToTxn, frame(ApiKey::AddOffsetsToTxn, ADD_OFFSETS_VERSION, &request))
+    ClientRequest::new(to, ApiKey::AddOffsetsToTxn, frame(ApiKey::AddOffsetsToTxn, ADD_OFFSETS_VERSION, &request))
 }
 
 fn produce(
-    directory: &Directory,
+    metadata_cache: &MetadataCache,
     id: &str,
     (producer_id, producer_epoch): (i64, i16),
     version: i16,
     (topic, partition): (&'static str, i32),
     base_sequence: i32,
     values: &[String],
-) -> Question {
+) -> ClientRequest {
     let spec = BatchSpec { producer_id, producer_epoch, base_sequence, transactional: true, ..Default::default() };
     let mut builder = BatchBuilder::new(spec);
     for value in values {
@@ -470,7 +479,7 @@ fn produce(
     };
     let topic_data = vec![TopicProduceData {
         name: topic.into(),
-        topic_id: directory.topic_id(topic),
+        topic_id: metadata_cache.topic_id(topic),
         partition_data: vec![data],
         ..Default::default()
     }];
@@ -481,7 +490,7 @@ fn produce(
         topic_data,
         ..Default::default()
     };
-    Question::new(To::Leader(topic, partition), ApiKey::Produce, frame(ApiKey::Produce, version, &request))
+    ClientRequest::new(To::Leader(topic, partition), ApiKey::Produce, frame(ApiKey::Produce, version, &request))
 }
 
 fn commit_offsets(
@@ -490,7 +499,7 @@ fn commit_offsets(
     (producer_id, producer_epoch): (i64, i16),
     version: i16,
     offsets: &Offsets,
-) -> Question {
+) -> ClientRequest {
     let partition = TxnOffsetCommitRequestPartition {
         partition_index: offsets.partition,
         committed_offset: offsets.offset,
@@ -512,11 +521,11 @@ fn commit_offsets(
         topics,
         ..Default::default()
     };
-    Question::new(to, ApiKey::TxnOffsetCommit, frame(ApiKey::TxnOffsetCommit, version, &request))
+    ClientRequest::new(to, ApiKey::TxnOffsetCommit, frame(ApiKey::TxnOffsetCommit, version, &request))
 }
 
-fn end(to: To, id: &str, (producer_id, producer_epoch): (i64, i16), version: i16, committed: bool) -> Question {
+fn end(to: To, id: &str, (producer_id, producer_epoch): (i64, i16), version: i16, committed: bool) -> ClientRequest {
     let request =
         EndTxnRequest { transactional_id: id.into(), producer_id, producer_epoch, committed, ..Default::default() };
-    Question::new(to, ApiKey::EndTxn, frame(ApiKey::EndTxn, version, &request))
+    ClientRequest::new(to, ApiKey::EndTxn, frame(ApiKey::EndTxn, version, &request))
 }

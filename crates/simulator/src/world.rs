@@ -15,7 +15,7 @@ use crate::checkers::{Checkers, compacted};
 use crate::client::{Action, Client};
 use crate::coordinators::COORDINATORS;
 use crate::forbidden;
-use crate::membership::{BEAT_MS, SESSION_MS};
+use crate::membership::{HEARTBEAT_MS, SESSION_MS};
 use crate::network::{CLIENT_PORT, CONTROLLER_PORT, End, INTERNAL_PORT, Item, Network, PipeId};
 use crate::plan::Plan;
 use crate::trace::Trace;
@@ -170,7 +170,7 @@ fn properties(id: i32, nodes: i32, plan: &Plan) -> String {
          transaction.abort.timed.out.transaction.cleanup.interval.ms=700\n\
          group.initial.rebalance.delay.ms=100\ngroup.min.session.timeout.ms=1000\n\
          group.consumer.session.timeout.ms={SESSION_MS}\ngroup.consumer.min.session.timeout.ms=1000\n\
-         group.consumer.heartbeat.interval.ms={BEAT_MS}\ngroup.consumer.min.heartbeat.interval.ms=100\n{}{}",
+         group.consumer.heartbeat.interval.ms={HEARTBEAT_MS}\ngroup.consumer.min.heartbeat.interval.ms=100\n{}{}",
         voters.join(","),
         if plan.has_sasl() { sasl_settings(id) } else { String::new() },
         if plan.has_authorizer() { AUTHORIZER_SETTINGS } else { "" }

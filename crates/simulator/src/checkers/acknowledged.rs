@@ -1,5 +1,5 @@
-//! Every acknowledged record is there exactly once, where it was said to be, and in the order in which its producer
-//! sent it; what has been read once is read again the same.
+//! Checks that every acknowledged record exists exactly once, at its acknowledged offset and in its
+//! producer's order, and that an offset always yields the same record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,17 +14,17 @@ struct Acknowledgement {
 #[derive(Default)]
 pub struct Acknowledged {
     batches: Vec<Acknowledgement>,
-    /// By partition and offset: the epoch and the value.
+    /// The leader epoch and value that were read at each partition and offset.
     read: BTreeMap<(i32, i64), (i32, String)>,
     producer_ids: BTreeSet<i64>,
-    /// Only the latest value of each key has to be there.
+    /// If set, only the latest value of each key must exist.
     pub is_compacted: bool,
 }
 
 impl Acknowledged {
     pub fn on_producer_id(&mut self, id: i64, violations: &mut Vec<String>) {
         if !self.producer_ids.insert(id) {
-            violations.push(format!("producer id {id} was given out twice"));
+            violations.push(format!("producer id {id} was assigned twice"));
         }
     }
 
@@ -32,7 +32,7 @@ impl Acknowledged {
         self.batches.push(Acknowledgement { partition, offset, values });
     }
 
-    /// A record that was read from `position` on.
+    /// Records a read. `position` is the offset that the consumer expected next.
     pub fn on_read(
         &mut self,
         partition: i32,
@@ -43,7 +43,7 @@ impl Acknowledged {
         violations: &mut Vec<String>,
     ) {
         if offset != position && !(self.is_compacted && offset > position) {
-            violations.push(format!("partition {partition} goes on at {offset} where {position} is due"));
+            violations.push(format!("partition {partition} continues at {offset}, expected {position}"));
         }
         match self.read.get(&(partition, offset)) {
             Some(before) if before.1 != value || before.0 != epoch => violations.push(format!(
@@ -59,7 +59,7 @@ impl Acknowledged {
         self.batches.iter().map(|batch| batch.values.len()).sum()
     }
 
-    /// The last value of each key, by its number.
+    /// The number of the latest value of each key.
     pub fn latest_by_key(&self, partition: i32) -> BTreeMap<String, u64> {
         let of_partition = self.batches.iter().filter(|batch| batch.partition == partition);
         let mut latest = BTreeMap::new();
@@ -75,13 +75,13 @@ impl Acknowledged {
         self.latest_by_key(partition).get(&key).is_some_and(|latest| *latest > number)
     }
 
-    /// The end of all that was acknowledged.
+    /// The offset after the last acknowledged record.
     pub fn end_of(&self, partition: i32) -> i64 {
         let of_partition = self.batches.iter().filter(|batch| batch.partition == partition);
         of_partition.filter_map(|b| b.offset.map(|o| o + b.values.len() as i64)).max().unwrap_or(0)
     }
 
-    /// To be called when everything has been read.
+    /// Runs the final checks. Call it after everything has been read.
     pub fn finish(&self, violations: &mut Vec<String>) {
         let mut places: BTreeMap<&str, Vec<(i32, i64)>> = BTreeMap::new();
         let mut last_of: BTreeMap<(i32, &str), u64> = BTreeMap::new();
@@ -98,17 +98,17 @@ impl Acknowledged {
             }
         }
         for (value, places) in places.iter().filter(|(_, places)| places.len() > 1) {
-            violations.push(format!("{value} is there {} times: {places:?}", places.len()));
+            violations.push(format!("{value} exists {} times: {places:?}", places.len()));
         }
         for batch in &self.batches {
             for (i, value) in batch.values.iter().enumerate() {
                 let found = places.get(value.as_str()).and_then(|places| places.first());
-                let due = batch.offset.map(|offset| (batch.partition, offset + i as i64));
-                match (found, due) {
+                let expected = batch.offset.map(|offset| (batch.partition, offset + i as i64));
+                match (found, expected) {
                     (None, _) if self.is_superseded(batch.partition, value) => {}
-                    (None, _) => violations.push(format!("{value} was acknowledged at {due:?} and is not there")),
-                    (Some(at), Some(due)) if *at != due => {
-                        violations.push(format!("{value} was acknowledged at {due:?} and is at {at:?}"));
+                    (None, _) => violations.push(format!("{value} was acknowledged at {expected:?} and is missing")),
+                    (Some(at), Some(expected)) if *at != expected => {
+                        violations.push(format!("{value} was acknowledged at {expected:?} and is at {at:?}"));
                     }
                     _ => {}
                 }

@@ -1,4 +1,5 @@
-//! What compaction leaves: on every replica the latest value of each key, whatever happened to the machines meanwhile.
+//! Checks that compaction keeps the latest value of each key on every replica, whatever faults have
+//! occurred.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,14 +13,14 @@ use crate::client::TOPIC;
 
 const KEYS_PER_PRODUCER: u64 = 5;
 
-/// A producer's values take turns in its keys.
+/// Returns the key and the number of a value. A producer cycles through its keys.
 pub fn key_of(value: &str) -> Option<(String, u64)> {
     let (producer, number) = value.split_once(':')?;
     let number: u64 = number.parse().ok()?;
     Some((format!("{producer}/{}", number % KEYS_PER_PRODUCER), number))
 }
 
-/// To be called when everything is acknowledged and every replica has it all.
+/// Call this after every record is acknowledged and fully replicated.
 pub fn check(status: &NodeStatus, disk: &MemDisk, acknowledged: &Acknowledged, violations: &mut Vec<String>) {
     let partitions = status.broker.iter().flat_map(|broker| &broker.partitions);
     for partition in partitions.filter(|partition| partition.topic == TOPIC) {
@@ -27,8 +28,8 @@ pub fn check(status: &NodeStatus, disk: &MemDisk, acknowledged: &Acknowledged, v
         let name = format!("node {} has {}-{}", status.node_id, partition.topic, partition.partition);
         for (key, number) in acknowledged.latest_by_key(partition.partition) {
             match found.get(&key) {
-                Some(there) if *there == number => {}
-                there => violations.push(format!("{name} with {there:?} for key {key}, of which {number} was written")),
+                Some(actual) if *actual == number => {}
+                actual => violations.push(format!("{name} with {actual:?} for key {key}, expected {number}")),
             }
         }
     }

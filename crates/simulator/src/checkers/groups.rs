@@ -1,30 +1,30 @@
-//! A partition has one owner at a time, as far as the coordinator promises it; offsets that were committed are never lost
-//! or overtaken by older ones; and who is not the owner any more commits nothing.
+//! Checks the guarantees of consumer groups: a partition has one owner at a time, a committed
+//! offset is never lost or replaced by an older one, and a former owner cannot commit.
 //!
-//! A member owns a partition from the answer that gives it until it says that it has let go, until it is told that it is
-//! no member any more, or until its lease ends: the coordinator waits for a silent member as long as the shorter of its
-//! time-outs, counted from a request of which the member has seen the answer.
+//! A member owns a partition from the response that assigns it until the member revokes it, learns
+//! that it was removed from the group, or loses its lease. The lease is the shorter of the session
+//! and rebalance timeouts. It starts when the member sends a request whose response it receives.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Group and partition of the topic that it reads.
-pub type Place = (String, i32);
+/// A group, and a partition of the topic that it consumes.
+pub type GroupPartition = (String, i32);
 
 #[derive(Default)]
 struct Partition {
-    /// By the owner's name: until when its lease runs.
+    /// When the lease of each owner ends.
     owners: BTreeMap<String, i64>,
-    /// In the order in which owners came.
+    /// Each owner and the time at which it acquired the partition, oldest first.
     acquired: Vec<(String, i64)>,
     /// The largest offset whose commit was acknowledged.
     committed: Option<i64>,
-    /// All that somebody tried to commit.
-    tried: BTreeSet<i64>,
+    /// Every offset that a member has tried to commit.
+    attempted: BTreeSet<i64>,
 }
 
 #[derive(Default)]
 pub struct Groups {
-    partitions: BTreeMap<Place, Partition>,
+    partitions: BTreeMap<GroupPartition, Partition>,
     pub commits: usize,
     violations: Vec<String>,
 }
@@ -34,16 +34,16 @@ impl Groups {
         std::mem::take(&mut self.violations)
     }
 
-    fn partition(&mut self, place: &Place) -> &mut Partition {
-        self.partitions.entry(place.clone()).or_default()
+    fn partition(&mut self, key: &GroupPartition) -> &mut Partition {
+        self.partitions.entry(key.clone()).or_default()
     }
 
-    /// The coordinator has given a partition, or has confirmed that the member has it.
-    pub fn on_owned(&mut self, place: &Place, owner: &str, until_ms: i64, now_ms: i64) {
+    /// The coordinator has assigned a partition to a member, or confirmed the assignment.
+    pub fn on_owned(&mut self, key: &GroupPartition, owner: &str, until_ms: i64, now_ms: i64) {
         if until_ms <= now_ms {
             return;
         }
-        let partition = self.partition(place);
+        let partition = self.partition(key);
         partition.owners.retain(|_, until_ms| *until_ms > now_ms);
         if let Some(until) = partition.owners.get_mut(owner) {
             *until = until_ms.max(*until);
@@ -53,46 +53,46 @@ impl Groups {
         partition.owners.insert(owner.to_owned(), until_ms);
         partition.acquired.push((owner.to_owned(), now_ms));
         if let Some(other) = other {
-            self.violations.push(format!("{owner} is given {place:?}, which {other} owns"));
+            self.violations.push(format!("{owner} is assigned {key:?}, which {other} owns"));
         }
     }
 
-    pub fn on_released(&mut self, place: &Place, owner: &str) {
-        self.partition(place).owners.remove(owner);
+    pub fn on_released(&mut self, key: &GroupPartition, owner: &str) {
+        self.partition(key).owners.remove(owner);
     }
 
-    pub fn on_commit_tried(&mut self, place: &Place, offset: i64) {
-        self.partition(place).tried.insert(offset);
+    pub fn on_commit_tried(&mut self, key: &GroupPartition, offset: i64) {
+        self.partition(key).attempted.insert(offset);
     }
 
-    /// A commit was acknowledged; when it was asked for, and the present.
-    pub fn on_committed(&mut self, place: Place, owner: &str, offset: i64, (asked_ms, _): (i64, i64)) {
+    /// A commit was acknowledged. The pair holds the times of the request and of the response.
+    pub fn on_committed(&mut self, key: GroupPartition, owner: &str, offset: i64, (sent_ms, _): (i64, i64)) {
         self.commits += 1;
-        let partition = self.partitions.entry(place.clone()).or_default();
+        let partition = self.partitions.entry(key.clone()).or_default();
         partition.committed = partition.committed.max(Some(offset));
         let own = partition.acquired.iter().rposition(|(of, _)| of == owner);
         let since = own.map_or(partition.acquired.len(), |own| own + 1);
-        let successor = partition.acquired.get(since..).into_iter().flatten().find(|(_, at_ms)| *at_ms < asked_ms);
+        let successor = partition.acquired.get(since..).into_iter().flatten().find(|(_, at_ms)| *at_ms < sent_ms);
         if let Some((successor, at_ms)) = successor {
             self.violations.push(format!(
-                "{owner} has committed {offset} of {place:?} at {asked_ms}, which {successor} has had since {at_ms}"
+                "{owner} has committed {offset} of {key:?} at {sent_ms}, but {successor} has owned it since {at_ms}"
             ));
         }
     }
 
-    /// What a member is sure to read from the coordinator if it asks now.
-    pub fn committed(&self, place: &Place) -> Option<i64> {
-        self.partitions.get(place).and_then(|partition| partition.committed)
+    /// The lowest offset that an OffsetFetch may return from now on.
+    pub fn committed(&self, key: &GroupPartition) -> Option<i64> {
+        self.partitions.get(key).and_then(|partition| partition.committed)
     }
 
-    /// What the coordinator said, and what was committed when it was asked.
-    pub fn on_read(&mut self, place: &Place, owner: &str, due: Option<i64>, found: Option<i64>) {
-        if found < due {
-            self.violations.push(format!("{owner} is told {found:?} of {place:?}, where {due:?} was committed"));
+    /// An OffsetFetch returned `found`. `expected` was committed when the request was sent.
+    pub fn on_read(&mut self, key: &GroupPartition, owner: &str, expected: Option<i64>, found: Option<i64>) {
+        if found < expected {
+            self.violations.push(format!("{owner} fetched {found:?} for {key:?}, but {expected:?} was committed"));
         }
-        let partition = self.partition(place);
-        if let Some(offset) = found.filter(|offset| !partition.tried.contains(offset)) {
-            self.violations.push(format!("{owner} is told {offset} of {place:?}, which nobody has committed"));
+        let partition = self.partition(key);
+        if let Some(offset) = found.filter(|offset| !partition.attempted.contains(offset)) {
+            self.violations.push(format!("{owner} fetched {offset} for {key:?}, which no member has committed"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! One leader per epoch: of the quorum, and of every partition.
+//! Checks that the quorum and every partition have at most one leader per epoch.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ pub struct Leaders {
 }
 
 impl Leaders {
-    /// Who led a partition last, as far as anybody has begun to.
+    /// The leader of the highest epoch in which any node has led the partition.
     pub fn latest(&self, topic: &str, partition: i32) -> Option<i32> {
         let (first, last) = ((topic.to_owned(), partition, i32::MIN), (topic.to_owned(), partition, i32::MAX));
         self.partitions.range(first..=last).next_back().map(|(_, leader)| *leader)

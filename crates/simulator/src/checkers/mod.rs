@@ -1,5 +1,5 @@
-//! What must be true whatever happens: one file each. They see the cluster from outside, as clients and as somebody
-//! who can look into every disk.
+//! The invariants that must hold under any fault, one checker per file. Checkers observe the
+//! cluster from outside, through the clients and the contents of the disks.
 
 pub mod acknowledged;
 pub mod acls;
@@ -31,7 +31,7 @@ impl Checkers {
         self.violations.push(what);
     }
 
-    /// What some of them have found by themselves.
+    /// Collects the violations that some checkers store themselves.
     pub fn collect(&mut self) {
         self.violations.extend(self.groups.take_violations());
         self.violations.extend(self.pipeline.take_violations());
@@ -39,7 +39,7 @@ impl Checkers {
     }
 }
 
-/// A seeded hash of bytes, for comparing them later.
+/// Hashes bytes for a later comparison. The result is the same in every run.
 pub fn hash(bytes: &[u8]) -> u64 {
     use std::hash::Hasher;
     let mut hasher = rustc_hash::FxHasher::default();

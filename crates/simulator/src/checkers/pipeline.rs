@@ -1,15 +1,16 @@
-//! What a loop reads, processes and commits in transactions is in its output once, all of it, and in the same order.
+//! Checks exactly-once processing: the output of a consume-transform-produce loop contains every
+//! input once, in order.
 
 use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct Pipeline {
-    /// By partition: the next input that is due in the output.
+    /// The next input offset that each output partition must contain.
     next: BTreeMap<i32, i64>,
     violations: Vec<String>,
 }
 
-/// The rest of an output record's value, behind the name of its transaction.
+/// The part of an output record's value that follows the name of its transaction.
 pub fn result_of(partition: i32, offset: i64) -> String {
     format!("{partition}@{offset}")
 }
@@ -25,17 +26,17 @@ impl Pipeline {
         std::mem::take(&mut self.violations)
     }
 
-    /// A reader of committed records has got a result.
-    pub fn on_seen(&mut self, partition: i32, offset: i64, value: &str) {
-        let Some((of, input)) = parse(value) else { return };
-        let due = self.next.entry(of).or_insert(0);
-        if input != *due || of != partition {
-            self.violations.push(format!("output {partition} has at {offset} the input {of}@{input}, {due} is due"));
+    /// A read_committed consumer has received an output record.
+    pub fn on_read_committed(&mut self, partition: i32, offset: i64, value: &str) {
+        let Some((source, input)) = parse(value) else { return };
+        let expected = self.next.entry(source).or_insert(0);
+        if input != *expected || source != partition {
+            self.violations.push(format!("output {partition}@{offset} is input {source}@{input}, expected {expected}"));
         }
-        *due = input + 1;
+        *expected = input + 1;
     }
 
-    /// How many inputs of a partition have their results.
+    /// The number of input records of a partition that have reached the output.
     pub fn done(&self, partition: i32) -> i64 {
         self.next.get(&partition).copied().unwrap_or(0)
     }

@@ -1,4 +1,4 @@
-//! Committed records of the quorum never change, on no disk and at no time.
+//! Checks that committed metadata records never change on any disk.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,7 +13,7 @@ pub const METADATA_DIR: &str = "/data/__cluster_metadata-0";
 
 #[derive(Default)]
 pub struct QuorumRecords {
-    /// By base offset: where the batch ends, and its hash.
+    /// The end offset and hash of each batch, by base offset.
     committed: BTreeMap<i64, (i64, u64)>,
 }
 
@@ -29,7 +29,7 @@ impl QuorumRecords {
                 let seen = (next, hash(batch.bytes));
                 let known = *self.committed.entry(base).or_insert(seen);
                 if known != seen {
-                    violations.push(format!("node {id} has other metadata at committed offset {base} than others"));
+                    violations.push(format!("node {id} has different metadata at committed offset {base}"));
                     return;
                 }
             }

@@ -1,5 +1,6 @@
-//! All replicas of a partition that are in sync are equal, byte for byte, below the high watermark. One that has lost power
-//! may have got records back that it had cut off, below the high watermark that it remembers, until its leader tells it so.
+//! Checks that all in-sync replicas of a partition are identical below the high watermark. Replicas
+//! outside the ISR are skipped: a power loss can bring back truncated records below the
+//! checkpointed high watermark, and they stay until the leader reports the divergence.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,10 +14,11 @@ use crate::client::TOPIC;
 
 #[derive(Default)]
 pub struct Replicas {
-    /// By topic, partition and base offset: where the batch ends, and its hash, as first seen below a high watermark.
+    /// The end offset and hash of each batch when it was first seen below a high watermark, by
+    /// topic, partition and base offset.
     committed: BTreeMap<(String, i32, i64), (i64, u64)>,
-    /// Each replica is compacted at its own time: they need not be equal, and have gaps.
-    /// So are the internal topics, always.
+    /// Each replica compacts on its own schedule, so replicas may differ and have gaps. The
+    /// internal topics are always compacted.
     pub is_compacted: bool,
 }
 
@@ -42,7 +44,7 @@ impl Replicas {
                     return;
                 }
                 if base < expected || (base > expected && !is_compacted) {
-                    violations.push(format!("node {id} has {topic}-{number} go on at {base} where {expected} is due"));
+                    violations.push(format!("{topic}-{number} on node {id} continues at {base}, expected {expected}"));
                     return;
                 }
                 expected = next;
@@ -52,14 +54,14 @@ impl Replicas {
                 let seen = (next, hash(batch.bytes));
                 let known = *self.committed.entry((topic.clone(), number, base)).or_insert(seen);
                 if known != seen {
-                    violations.push(format!("node {id} has other records at {base} of {topic}-{number} than others"));
+                    violations.push(format!("node {id} has different records at {base} of {topic}-{number}"));
                     return;
                 }
             }
         }
         if expected < partition.high_watermark && !is_compacted {
             let high_watermark = partition.high_watermark;
-            violations.push(format!("node {id} has {topic}-{number} only to {expected}, below {high_watermark}"));
+            violations.push(format!("{topic}-{number} on node {id} ends at {expected}, below {high_watermark}"));
         }
     }
 }

@@ -1,31 +1,33 @@
-//! A transaction is seen whole or not at all by readers of committed records, in its producer's order, and not before
-//! its producer has asked for the commit; the last stable offset does not pass it while it is open.
+//! Checks that read_committed consumers see a transaction completely or not at all, in its
+//! producer's order, and only after the producer has requested the commit. The last stable offset
+//! must not pass an open transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Names a transaction that some client has begun.
+/// Identifies a transaction that a client has begun.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TransactionNumber(pub usize);
 
-type Place = (&'static str, i32);
+type TopicPartition = (&'static str, i32);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Open,
-    /// The producer has asked for the commit, and has no answer.
-    CommitAsked,
-    AbortAsked,
+    /// The producer has sent the commit and has no response yet.
+    CommitSent,
+    AbortSent,
     Committed,
     Aborted,
-    /// The producer was fenced or died: committed if it had asked for that, perhaps; otherwise not.
-    GivenUp {
-        commit_asked: bool,
+    /// The producer was fenced or died. The transaction can only be committed if the producer had
+    /// sent the commit.
+    Abandoned {
+        commit_sent: bool,
     },
 }
 
 impl State {
     fn may_be_seen(self) -> bool {
-        matches!(self, State::CommitAsked | State::Committed | State::GivenUp { commit_asked: true })
+        matches!(self, State::CommitSent | State::Committed | State::Abandoned { commit_sent: true })
     }
 }
 
@@ -33,30 +35,31 @@ struct Transaction {
     id: String,
     owner: usize,
     state: State,
-    maker: Maker,
-    /// Another producer had taken over the id before this one asked for the commit.
+    incarnation: ProducerIncarnation,
+    /// Another producer had taken over the id before this one sent the commit.
     is_fenced: bool,
     expires_ms: i64,
-    planned: Vec<(Place, String)>,
-    /// Where acknowledged records are.
-    offsets: Vec<(Place, i64)>,
+    planned: Vec<(TopicPartition, String)>,
+    /// The offsets of the acknowledged records.
+    offsets: Vec<(TopicPartition, i64)>,
     seen: BTreeSet<String>,
 }
 
-/// Requests to take over a transactional id.
+/// The InitProducerId requests for one transactional id.
 #[derive(Clone, Copy, Default)]
 struct Inits {
-    asked: usize,
+    sent: usize,
     answered: usize,
-    /// The highest producer id and epoch that anybody was given. Answers may overtake each other.
+    /// The highest producer id and epoch in any response. Responses may arrive out of order.
     latest: (i64, i16),
 }
 
-/// Of a producer: what it was given when it took over its id, and how often somebody had asked for that by then.
+/// The producer id and epoch that InitProducerId returned, and the number of such requests for the
+/// id by then.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Maker {
+pub struct ProducerIncarnation {
     identity: (i64, i16),
-    asked: usize,
+    sent: usize,
 }
 
 #[derive(Default)]
@@ -64,31 +67,31 @@ pub struct Transactions {
     all: Vec<Transaction>,
     inits: BTreeMap<String, Inits>,
     now_ms: i64,
-    /// By place and owner: the last transaction and the last of its records that was seen there.
-    last: BTreeMap<(Place, usize), (usize, usize)>,
-    /// By place and offset: the transaction whose record readers of everything have found there.
-    there: BTreeMap<(Place, i64), usize>,
+    /// The last transaction and record that were read, by partition and owner.
+    last: BTreeMap<(TopicPartition, usize), (usize, usize)>,
+    /// The transaction whose record read_uncommitted consumers found at each partition and offset.
+    in_log: BTreeMap<(TopicPartition, i64), usize>,
     violations: Vec<String>,
 }
 
 impl Transactions {
-    /// `owner` makes its transactions one after the other. The values are made of what `make` is given: a name that
-    /// [`parse`] finds again.
+    /// Begins a transaction and returns the records to write. Each value gets a prefix that
+    /// [`parse`] reads back. An `owner` runs one transaction at a time.
     pub fn begin(
         &mut self,
-        (id, maker): (&str, Maker),
+        (id, incarnation): (&str, ProducerIncarnation),
         owner: usize,
         (now_ms, timeout_ms): (i64, i64),
-        records: &[(Place, String)],
-    ) -> (TransactionNumber, Vec<(Place, String)>) {
+        records: &[(TopicPartition, String)],
+    ) -> (TransactionNumber, Vec<(TopicPartition, String)>) {
         let number = self.all.len();
         let named = records.iter().enumerate();
-        let planned: Vec<_> = named.map(|(i, (place, rest))| (*place, format!("x{number}/{i}:{rest}"))).collect();
+        let planned: Vec<_> = named.map(|(i, (key, rest))| (*key, format!("x{number}/{i}:{rest}"))).collect();
         self.all.push(Transaction {
             id: id.to_owned(),
             owner,
             state: State::Open,
-            maker,
+            incarnation,
             is_fenced: false,
             expires_ms: now_ms + timeout_ms,
             planned: planned.clone(),
@@ -106,8 +109,8 @@ impl Transactions {
         std::mem::take(&mut self.violations)
     }
 
-    pub fn on_init_asked(&mut self, id: &str) {
-        self.inits.entry(id.to_owned()).or_default().asked += 1;
+    pub fn on_init_sent(&mut self, id: &str) {
+        self.inits.entry(id.to_owned()).or_default().sent += 1;
     }
 
     pub fn on_init_answered(&mut self, id: &str) {
@@ -115,23 +118,23 @@ impl Transactions {
     }
 
     /// A producer has taken over a transactional id.
-    pub fn on_initialized(&mut self, id: &str, identity: (i64, i16)) -> Maker {
+    pub fn on_initialized(&mut self, id: &str, identity: (i64, i16)) -> ProducerIncarnation {
         let inits = self.inits.entry(id.to_owned()).or_default();
         inits.latest = inits.latest.max(identity);
-        Maker { identity, asked: inits.asked }
+        ProducerIncarnation { identity, sent: inits.sent }
     }
 
     fn has_successor(&self, transaction: &Transaction) -> bool {
-        self.inits.get(&transaction.id).is_some_and(|inits| inits.latest > transaction.maker.identity)
+        self.inits.get(&transaction.id).is_some_and(|inits| inits.latest > transaction.incarnation.identity)
     }
 
-    /// No time-out and nobody else can have ended it.
+    /// Whether neither a timeout nor another producer can have ended the transaction.
     pub fn is_surely_open(&self, TransactionNumber(number): TransactionNumber) -> bool {
         let transaction = &self.all[number];
-        // A request that nobody has heard of since may arrive at any time, and aborts what is open.
-        let is_alone = |inits: &Inits| inits.asked == inits.answered && inits.asked == transaction.maker.asked;
-        let is_asked_to_commit = transaction.state == State::CommitAsked;
-        (transaction.state == State::Open || is_asked_to_commit)
+        // An unanswered InitProducerId may arrive at any time and abort the open transaction.
+        let is_alone = |inits: &Inits| inits.sent == inits.answered && inits.sent == transaction.incarnation.sent;
+        let is_commit_sent = transaction.state == State::CommitSent;
+        (transaction.state == State::Open || is_commit_sent)
             && self.inits.get(&transaction.id).is_some_and(is_alone)
             && self.now_ms < transaction.expires_ms
     }
@@ -148,12 +151,12 @@ impl Transactions {
         }
     }
 
-    pub fn on_end_asked(&mut self, TransactionNumber(number): TransactionNumber, commit: bool) {
+    pub fn on_end_sent(&mut self, TransactionNumber(number): TransactionNumber, commit: bool) {
         let has_successor = self.has_successor(&self.all[number]);
         let transaction = &mut self.all[number];
         if transaction.state == State::Open {
             transaction.is_fenced = has_successor;
-            transaction.state = if commit { State::CommitAsked } else { State::AbortAsked };
+            transaction.state = if commit { State::CommitSent } else { State::AbortSent };
         }
     }
 
@@ -165,21 +168,21 @@ impl Transactions {
         transaction.state = if commit { State::Committed } else { State::Aborted };
     }
 
-    pub fn on_given_up(&mut self, TransactionNumber(number): TransactionNumber) {
+    pub fn on_abandoned(&mut self, TransactionNumber(number): TransactionNumber) {
         let transaction = &mut self.all[number];
-        let commit_asked = transaction.state == State::CommitAsked;
-        transaction.state = State::GivenUp { commit_asked };
+        let commit_sent = transaction.state == State::CommitSent;
+        transaction.state = State::Abandoned { commit_sent };
     }
 
     pub fn committed(&self) -> usize {
         self.all.iter().filter(|transaction| transaction.state == State::Committed).count()
     }
 
-    /// A reader of committed records has got a record.
-    pub fn on_seen(&mut self, place: Place, offset: i64, value: &str) {
+    /// A read_committed consumer has received a record.
+    pub fn on_read_committed(&mut self, key: TopicPartition, offset: i64, value: &str) {
         let Some((number, index)) = parse(value) else { return };
         let Some(transaction) = self.all.get_mut(number) else { return };
-        let (topic, partition) = place;
+        let (topic, partition) = key;
         if !transaction.state.may_be_seen() || transaction.is_fenced {
             let state = transaction.state;
             self.violations.push(format!("{value} at {offset} of {topic}-{partition} was read and is {state:?}"));
@@ -187,24 +190,25 @@ impl Transactions {
         if !transaction.seen.insert(value.to_owned()) {
             self.violations.push(format!("{value} was read twice, the second time at {offset} of {topic}-{partition}"));
         }
-        let before = self.last.insert((place, transaction.owner), (number, index));
+        let before = self.last.insert((key, transaction.owner), (number, index));
         if before.is_some_and(|before| before >= (number, index)) {
             self.violations.push(format!("{value} at {offset} of {topic}-{partition} comes after {before:?}"));
         }
     }
 
-    /// A reader of everything has got a record.
-    pub fn on_there(&mut self, place: Place, offset: i64, value: &str) {
+    /// A read_uncommitted consumer has received a record.
+    pub fn on_read_uncommitted(&mut self, key: TopicPartition, offset: i64, value: &str) {
         let Some((number, _)) = parse(value) else { return };
-        self.there.insert((place, offset), number);
+        self.in_log.insert((key, offset), number);
     }
 
-    /// An answer to a reader, as of now: it cannot be beyond a transaction that was open before and is still.
-    pub fn on_last_stable_offset(&mut self, place: Place, last_stable_offset: i64) {
+    /// Checks the last stable offset of a fetch response. It must not be beyond a transaction that
+    /// is still open.
+    pub fn on_last_stable_offset(&mut self, key: TopicPartition, last_stable_offset: i64) {
         for number in (0..self.all.len()).rev().take(64) {
             let transaction = &self.all[number];
             let is_open = transaction.state == State::Open && self.is_surely_open(TransactionNumber(number));
-            let passed = transaction.offsets.iter().find(|(of, at)| *of == place && *at < last_stable_offset);
+            let passed = transaction.offsets.iter().find(|(of, at)| *of == key && *at < last_stable_offset);
             if let Some(((topic, partition), at)) = passed.filter(|_| is_open) {
                 self.violations.push(format!(
                     "the last stable offset of {topic}-{partition} is {last_stable_offset}, beyond the open transaction \
@@ -214,28 +218,30 @@ impl Transactions {
         }
     }
 
-    /// To be called when everything has been read.
+    /// Runs the final checks. Call it after everything has been read.
     pub fn finish(&mut self) {
         for (number, transaction) in self.all.iter().enumerate() {
-            // What was acknowledged is in the log, whatever became of its transaction.
-            let lost = transaction.offsets.iter().find(|at| self.there.get(at) != Some(&number));
+            // Acknowledged records are in the log, even if their transaction was aborted.
+            let lost = transaction.offsets.iter().find(|at| self.in_log.get(at) != Some(&number));
             if let Some(((topic, partition), at)) = lost {
-                self.violations.push(format!("{at} of {topic}-{partition} was acknowledged to transaction {number}"));
+                self.violations.push(format!(
+                    "{at} of {topic}-{partition} was acknowledged to transaction {number} and is missing"
+                ));
             }
             let missing = transaction.planned.iter().find(|(_, value)| !transaction.seen.contains(value));
-            let Some((place, value)) = missing else { continue };
+            let Some((key, value)) = missing else { continue };
             let is_partial = !transaction.seen.is_empty();
             if transaction.state == State::Committed || is_partial {
                 let (state, seen) = (transaction.state, transaction.seen.len());
                 self.violations.push(format!(
-                    "transaction {number} is {state:?}, {seen} records were read, not {value} of {place:?}"
+                    "transaction {number} is {state:?}, {seen} records were read, not {value} of {key:?}"
                 ));
             }
         }
     }
 }
 
-/// The number of a transaction, and of the record in it.
+/// Returns the number of a record's transaction and its index in that transaction.
 pub fn parse(value: &str) -> Option<(usize, usize)> {
     let (name, _) = value.strip_prefix('x')?.split_once(':')?;
     let (number, index) = name.split_once('/')?;

@@ -109,7 +109,7 @@ fn fetch(rig: &mut Rig, fetch_offset: i64, served: &mut BTreeSet<(RecordId, i64)
     let response = decoded::<FetchRequest<'_>>(&answer, 12).ok()?;
     let part = response.responses.first()?.partitions.first()?;
     if part.error_code != 0 {
-        // A consumer resets its position without a word.
+        // A consumer silently resets its position after this error.
         return (part.error_code == ErrorCode::OffsetOutOfRange as i16).then_some(());
     }
     let mut next_offset = i64::MIN;

@@ -115,7 +115,7 @@ impl Fixture {
     fn damages(&self, path: &Path) -> Vec<(String, Damage)> {
         let disk = self.rig.disk(self.victim);
         let mut damages = damages_of(&disk, path);
-        // In a compacted log nothing tells this from the cleaner's work.
+        // In a compacted log this cannot be distinguished from the cleaner's work.
         if is_segment(path) && self.workload.content == Content::Plain {
             damages.push(("missing-with-indexes".to_owned(), Damage::MissingWithIndexes));
         }
@@ -287,7 +287,7 @@ fn fill(rig: &mut Rig, kind: LogKind, replicas: &[i32]) -> (Workload, Vec<Rig>) 
     let mut write = |rig: &mut Rig, workload: &mut Workload, batches| {
         for _ in 0..batches {
             backups.push(rig.fork());
-            assert!(workload.write(rig, 1), "a healthy cluster takes records: {}", describe(rig));
+            assert!(workload.write(rig, 1), "a healthy cluster accepts records: {}", describe(rig));
         }
     };
     write(rig, &mut workload, 14);

@@ -11,14 +11,14 @@ mod matrix;
 mod rig;
 mod workload;
 
-/// Is given each case with its name, and decides whether to run it.
+/// A callback that receives each case with its name, and decides whether to run it.
 pub type Cases<'a> = dyn FnMut(&str, &dyn Fn() -> Result<(), String>) + 'a;
 
 #[derive(Clone, Copy)]
 pub enum Suite {
     DamageMatrix,
     CrashPoints,
-    /// This many seeds.
+    /// Runs this many seeds.
     Histories(u64),
 }
 

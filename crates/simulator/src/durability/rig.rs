@@ -132,7 +132,7 @@ impl Rig {
         self.cluster.members[&id].node.is_some()
     }
 
-    /// A node that refuses to start is noted like one that stops with an error.
+    /// A failure to start is recorded like a fatal error.
     pub fn start(&mut self, id: i32) {
         self.run(1);
         if let Some(Err(error)) = (!self.is_running(id)).then(|| self.cluster.try_start(id)) {
@@ -171,14 +171,14 @@ impl Rig {
     /// Whether all nodes serve, and every replica of the topic is open, undamaged and in sync.
     pub fn is_healthy(&self) -> bool {
         let Some((_, state)) = self.partition(TOPIC).filter(|_| self.leader(TOPIC).is_some()) else { return false };
-        let is_well = |id: i32| {
+        let is_node_healthy = |id: i32| {
             let status = self.cluster.members[&id].node.as_ref().map(|node| node.status()).filter(|s| s.is_ready());
             status.and_then(|status| status.broker).is_some_and(|broker| {
                 let has_log = broker.partitions.iter().any(|p| p.topic == TOPIC && p.high_watermark == p.log_end);
                 broker.damaged_replicas == 0 && has_log == state.replicas.contains(&id)
             })
         };
-        state.isr.len() == state.replicas.len() && (1..=CONTROLLER).all(is_well)
+        state.isr.len() == state.replicas.len() && (1..=CONTROLLER).all(is_node_healthy)
     }
 
     pub fn partition_dir(&self, id: i32, topic: &str) -> Option<PathBuf> {

@@ -1,4 +1,5 @@
-//! A life of a cluster: clients at work, a minute of misfortunes, and then the peace in which all must come right.
+//! One simulation run: clients start working, faults are injected for 30 s, and then the cluster
+//! must recover fully.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +12,11 @@ use crate::world::World;
 
 pub const NODES: i32 = 3;
 const FAULTS_MS: i64 = 30_000;
-/// For everything to be whole again once nothing goes wrong any more.
-pub const PEACE_MS: i64 = 60_000;
-const BEGIN_MS: i64 = 20_000;
-const CALM_MS: i64 = 5_000;
-const LOOK_MS: i64 = 500;
+/// The time that the cluster has to recover after the last fault.
+pub const RECOVERY_MS: i64 = 60_000;
+const STARTUP_MS: i64 = 20_000;
+const STEADY_MS: i64 = 5_000;
+const CHECK_INTERVAL_MS: i64 = 500;
 
 pub struct Outcome {
     pub violations: Vec<String>,
@@ -28,7 +29,7 @@ pub struct Outcome {
     pub sim_ms: i64,
 }
 
-pub fn live(seed: u64, planted: PlantedFaults, is_printed: bool) -> Outcome {
+pub fn run(seed: u64, planted: PlantedFaults, is_printed: bool) -> Outcome {
     let mut world = World::new(seed, NODES, planted);
     world.trace.is_printed = is_printed;
     world.net.delay_ms = (0, 1 + world.rng.i64(0..15));
@@ -37,35 +38,35 @@ pub fn live(seed: u64, planted: PlantedFaults, is_printed: bool) -> Outcome {
         world.start(id);
     }
     let plan = Plan::of(seed);
-    world.net.delay_ms = plan.distance_ms().unwrap_or(world.net.delay_ms);
+    world.net.delay_ms = plan.latency_ms().unwrap_or(world.net.delay_ms);
     world.checkers.acknowledged.is_compacted = plan.is_compacted;
     world.checkers.replicas.is_compacted = plan.is_compacted;
     plan.populate(&mut world);
     if !plan.has_records {
-        // Disks so slow that whoever does not wait for them is caught.
+        // Very slow disks expose code that does not wait for a flush.
         world.flush_ms = (0, 1 + world.rng.i64(0..200));
     }
     let start = world.now.mono_ms;
     begin(&mut world);
-    if plan.distance_ms().is_some() {
-        go_on(&mut world);
+    if plan.latency_ms().is_some() {
+        check_latency_is_tolerated(&mut world);
     }
     let mut faults = Faults::new(&plan);
     let until = world.now.mono_ms + FAULTS_MS;
     while world.now.mono_ms < until && world.checkers.violations.is_empty() {
-        let pause = world.rng.i64(20..LOOK_MS * 2);
+        let pause = world.rng.i64(20..CHECK_INTERVAL_MS * 2);
         world.run_until((world.now.mono_ms + pause).min(until));
         world.check_disks();
-        // Troubles add up now and then; mostly one is over before the next begins.
-        if faults.troubles(&world) > 0 && world.rng.u32(0..5) < 2 {
-            faults.relieve(&mut world);
+        // Faults overlap now and then, but mostly one ends before the next begins.
+        if faults.count(&world) > 0 && world.rng.u32(0..5) < 2 {
+            faults.heal_some(&mut world);
         } else {
-            faults.inflict(&mut world);
+            faults.inject(&mut world);
         }
     }
     if world.checkers.violations.is_empty() {
         faults.heal(&mut world);
-        come_right(&mut world);
+        recover(&mut world);
     }
     if !world.checkers.violations.is_empty() {
         world.print_statuses();
@@ -82,43 +83,43 @@ pub fn live(seed: u64, planted: PlantedFaults, is_printed: bool) -> Outcome {
     }
 }
 
-/// Whoever says who may do what has said what the others need.
-pub fn until_settled(world: &mut World) {
-    let until = world.now.mono_ms + BEGIN_MS;
-    let is_settled = |client: &Client| matches!(&client.role, Role::Keeper(keeper) if keeper.is_settled());
-    while !world.clients.iter().any(is_settled) && world.checkers.violations.is_empty() {
+/// Runs until the ACL admin has created the ACLs that the other clients need.
+pub fn wait_for_acls(world: &mut World) {
+    let until = world.now.mono_ms + STARTUP_MS;
+    let is_set_up = |client: &Client| matches!(&client.role, Role::AclAdmin(acl_admin) if acl_admin.is_set_up());
+    while !world.clients.iter().any(is_set_up) && world.checkers.violations.is_empty() {
         if world.now.mono_ms >= until {
-            return world.checkers.violation(format!("{BEGIN_MS} ms after the start nobody may do anything"));
+            return world.checkers.violation(format!("{STARTUP_MS} ms after the start the ACLs are not set up"));
         }
         world.run_until(world.now.mono_ms + 10);
     }
 }
 
-/// A cluster that nothing happens to gets its topic and takes records.
+/// Runs without faults until the cluster has created its topic and acknowledges records.
 pub fn begin(world: &mut World) {
-    let until = world.now.mono_ms + BEGIN_MS;
+    let until = world.now.mono_ms + STARTUP_MS;
     while acknowledged(world) < 10 && world.checkers.violations.is_empty() {
         if world.now.mono_ms >= until {
-            return world.checkers.violation(format!("{BEGIN_MS} ms after the start nothing is taken"));
+            return world.checkers.violation(format!("{STARTUP_MS} ms after the start no write is acknowledged"));
         }
         world.run_until(world.now.mono_ms + 100);
     }
 }
 
-/// Distance is no fault: nobody gives up a connection for it, whatever is created meanwhile.
-fn go_on(world: &mut World) {
+/// Checks that network latency alone makes no node drop a connection, even while topics are
+/// created.
+fn check_latency_is_tolerated(world: &mut World) {
     let before = world.disconnects;
-    world.run_until(world.now.mono_ms + CALM_MS);
+    world.run_until(world.now.mono_ms + STEADY_MS);
     if world.disconnects > before {
-        world
-            .checkers
-            .violation(format!("{} connections were given up, and nothing was wrong", world.disconnects - before));
+        world.checkers.violation(format!("{} connections were dropped without a fault", world.disconnects - before));
     }
 }
 
-/// No faults any more: what is under way is acknowledged, everything is read, and the replicas are whole.
-fn come_right(world: &mut World) {
-    let until = world.now.mono_ms + PEACE_MS;
+/// Runs without faults until all writes are acknowledged, all records are read and all replicas are
+/// in sync.
+fn recover(world: &mut World) {
+    let until = world.now.mono_ms + RECOVERY_MS;
     for client in &mut world.clients {
         match &mut client.role {
             Role::Producer(producer) => producer.is_draining = true,
@@ -126,17 +127,17 @@ fn come_right(world: &mut World) {
             Role::Reassigner(reassigner) => reassigner.is_draining = true,
             Role::Transactor(transactor) => transactor.is_draining = true,
             Role::Worker(worker) => worker.is_draining = true,
-            Role::Keeper(keeper) => keeper.is_draining = true,
-            Role::Consumer(_) | Role::Reader(_) | Role::Visitor(_) => {}
+            Role::AclAdmin(acl_admin) => acl_admin.is_draining = true,
+            Role::Consumer(_) | Role::Reader(_) | Role::AclProbe(_) => {}
         }
     }
     world.wake_clients();
-    while let Some(missing) = what_is_missing(world) {
+    while let Some(missing) = find_unfinished(world) {
         if world.now.mono_ms >= until {
-            world.checkers.violation(format!("{PEACE_MS} ms after the last fault: {missing}"));
+            world.checkers.violation(format!("{RECOVERY_MS} ms after the last fault: {missing}"));
             return;
         }
-        world.run_until(world.now.mono_ms + LOOK_MS);
+        world.run_until(world.now.mono_ms + CHECK_INTERVAL_MS);
         if !world.checkers.violations.is_empty() {
             return;
         }
@@ -151,54 +152,55 @@ fn come_right(world: &mut World) {
     }
 }
 
-fn what_is_missing(world: &World) -> Option<String> {
+fn find_unfinished(world: &World) -> Option<String> {
     for (i, client) in world.clients.iter().enumerate() {
         match &client.role {
             Role::Creator(creator) => {
                 let has = |topic: &String| world.hosts.values().all(|host| host.has_topic(topic));
                 if let Some(missing) = creator.created.iter().find(|topic| !has(topic)) {
-                    return Some(format!("{missing} was created and is not there"));
+                    return Some(format!("{missing} was created and is missing"));
                 }
                 if !creator.is_done() {
-                    return Some("the topic is not there".to_owned());
+                    return Some("the topic was not created".to_owned());
                 }
             }
             Role::Reassigner(reassigner) if !reassigner.is_done() => {
-                return Some("not every partition was brought back to all nodes".to_owned());
+                return Some("not every partition was reassigned to all nodes".to_owned());
             }
             Role::Producer(producer) if !producer.is_done() => {
-                return Some(format!("producer {i} has no answer for its last batch"));
+                return Some(format!("producer {i} has no response for its last batch"));
             }
             Role::Consumer(consumer) => {
                 let readable =
-                    world.checkers.high_watermark.seen(TOPIC, consumer.partition).max(consumer.high_watermark);
+                    world.checkers.high_watermark.highest(TOPIC, consumer.partition).max(consumer.high_watermark);
                 let end = world.checkers.acknowledged.end_of(consumer.partition).max(readable);
                 if consumer.position < end {
                     return Some(format!("consumer {i} is at {} of {end}", consumer.position));
                 }
             }
             Role::Transactor(transactor) if !transactor.is_done() => {
-                return Some(format!("client {i} has a transaction that is not over"));
+                return Some(format!("client {i} has an open transaction"));
             }
-            Role::Keeper(keeper) => {
-                let since_ms = keeper.done_ms.unwrap_or(i64::MAX);
-                if let Some(difference) = world.checkers.acls.what_differs(NODES, since_ms) {
+            Role::AclAdmin(acl_admin) => {
+                let since_ms = acl_admin.done_ms.unwrap_or(i64::MAX);
+                if let Some(difference) = world.checkers.acls.find_disagreement(NODES, since_ms) {
                     return Some(difference);
                 }
             }
             _ => {}
         }
     }
-    what_members_lack(world).or_else(|| what_nodes_lack(world))
+    find_unfinished_group(world).or_else(|| find_unfinished_node(world))
 }
 
-/// Every partition has one owner, and a loop has processed all of its input.
-fn what_members_lack(world: &World) -> Option<String> {
+/// Returns a problem unless every partition has one owner and the loops have processed all their
+/// input.
+fn find_unfinished_group(world: &World) -> Option<String> {
     let mut owners: BTreeMap<&str, Vec<(i32, &str)>> = BTreeMap::new();
     for client in &world.clients {
         let Role::Worker(worker) = &client.role else { continue };
         let member = &worker.membership;
-        if !member.is_in() {
+        if !member.is_stable() {
             return Some(format!("{} is not in its group", member.owner));
         }
         let owned = owners.entry(&member.group).or_default();
@@ -220,7 +222,7 @@ fn what_members_lack(world: &World) -> Option<String> {
     None
 }
 
-fn what_nodes_lack(world: &World) -> Option<String> {
+fn find_unfinished_node(world: &World) -> Option<String> {
     let mut ends = BTreeMap::new();
     for (id, host) in &world.hosts {
         let Some(node) = &host.node else { return Some(format!("node {id} is down")) };
@@ -240,11 +242,11 @@ fn what_nodes_lack(world: &World) -> Option<String> {
             }
         }
     }
-    what_readers_lack(world, &ends)
+    find_unfinished_reader(world, &ends)
 }
 
 /// `ends` has the log end of each partition, which is its high watermark.
-fn what_readers_lack(world: &World, ends: &BTreeMap<String, (i64, i64)>) -> Option<String> {
+fn find_unfinished_reader(world: &World, ends: &BTreeMap<String, (i64, i64)>) -> Option<String> {
     world.clients.iter().find_map(|client| {
         let Role::Reader(reader) = &client.role else { return None };
         let name = format!("{}-{}", reader.topic, reader.partition);
@@ -255,7 +257,7 @@ fn what_readers_lack(world: &World, ends: &BTreeMap<String, (i64, i64)>) -> Opti
     })
 }
 
-/// Records, or topics in a life without records.
+/// The number of acknowledged records or, in a run without records, of created topics.
 fn acknowledged(world: &World) -> usize {
     let topics = world.clients.iter().map(|client| match &client.role {
         Role::Creator(creator) if creator.named.is_empty() => creator.created.len(),
