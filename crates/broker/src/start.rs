@@ -180,8 +180,8 @@ fn open_dirs(config: &NodeConfig, disk: &DiskRef, rng: &mut fastrand::Rng) -> Re
         others.push(dir);
     }
     // Every directory is known to be this node's: nothing was changed before.
-    metadata.take_into_use().map_err(StartError::Dir)?;
-    others.retain(|dir| match dir.take_into_use() {
+    metadata.mark_in_use().map_err(StartError::Dir)?;
+    others.retain(|dir| match dir.mark_in_use() {
         Ok(()) => true,
         Err(error) => {
             tracing::error!(dir = %dir.path.display(), %error, "log directory is offline; mend or replace it, then restart");

@@ -866,7 +866,7 @@ fn a_full_directory_refuses_appends_until_there_is_room() {
     for _ in 0..10 {
         assert_eq!(cluster.produce_to(1, (large, large_part), &value).0, ErrorCode::None);
     }
-    cluster.members[&1].disk.leave_room("/more", 5_000);
+    cluster.members[&1].disk.limit_free_space("/more", 5_000);
     assert_eq!(cluster.produce_to(1, (topic, part), &value).0, ErrorCode::KafkaStorageError);
     assert_eq!(cluster.produce_to(1, (topic, 1 - part), &value), (ErrorCode::None, 0));
     assert_eq!(cluster.produce_to(1, (topic, part), "short"), (ErrorCode::None, 0));
@@ -892,7 +892,7 @@ fn a_node_on_a_disk_that_fills_up_can_be_helped() {
     let topic = cluster.create_topic(1, "t", 1, 1);
     let kept = cluster.create_topic(1, "kept", 1, 1);
     assert_eq!(cluster.produce(1, kept, "a"), (ErrorCode::None, 0));
-    cluster.members[&1].disk.leave_room("/", 3_000_000);
+    cluster.members[&1].disk.limit_free_space("/", 3_000_000);
     let value = "x".repeat(100_000);
     let taken = (0..100).take_while(|_| cluster.produce(1, topic, &value).0 == ErrorCode::None).count();
     assert!((20..30).contains(&taken), "{taken} of 100 kB");

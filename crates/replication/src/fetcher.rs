@@ -23,9 +23,9 @@ pub struct FetchPosition {
 }
 
 /// One partition's part of an answer, with what was asked.
-pub struct Fetched<'a> {
+pub struct FetchedPartition<'a> {
     pub key: PartitionKey,
-    pub asked: FetchPosition,
+    pub position: FetchPosition,
     pub data: &'a PartitionData<'a>,
 }
 
@@ -112,7 +112,7 @@ impl Fetcher {
     }
 
     /// Of the partitions that were put aside and whose time has come, `waits` says which are to wait for longer.
-    pub fn put_off(&mut self, waits: &dyn Fn(PartitionKey) -> bool, now: Now, until_ms: i64) {
+    pub fn extend_backoff(&mut self, waits: &dyn Fn(PartitionKey) -> bool, now: Now, until_ms: i64) {
         for (key, at) in &mut self.delayed {
             if *at <= now.mono_ms && waits(*key) {
                 *at = until_ms;
@@ -155,7 +155,7 @@ impl Fetcher {
     // under way, for up to replica.fetch.wait.max.ms, and after a fail-over so does everybody who waits for that follower.
     /// A request that asks for nothing. A leader that holds back its answer to the one before it on the same connection
     /// gives it now, and the next may name what has been added meanwhile. Apache Kafka reads this one later, to no effect.
-    pub fn call_for_answer(&mut self, broker_epoch: i64) -> Option<FetchRequest<'static>> {
+    pub fn wake_up_request(&mut self, broker_epoch: i64) -> Option<FetchRequest<'static>> {
         if !self.in_flight || !self.has_newcomers() {
             return None;
         }
@@ -248,7 +248,7 @@ impl Fetcher {
     pub fn on_response<'a>(
         &mut self,
         response: &'a FetchResponse<'a>,
-        handle: &mut dyn FnMut(Fetched<'a>) -> FetcherOutcome,
+        handle: &mut dyn FnMut(FetchedPartition<'a>) -> FetcherOutcome,
     ) -> Result<(), ErrorCode> {
         self.landed();
         let code = ErrorCode::from_i16(response.error_code);
@@ -264,8 +264,10 @@ impl Fetcher {
         for topic in &response.responses {
             for data in &topic.partitions {
                 let key = (topic.topic_id, data.partition_index);
-                let Some(asked) = self.sent.get(&key).copied().filter(|_| self.wanted.contains(&key)) else { continue };
-                match handle(Fetched { key, asked, data }) {
+                let Some(position) = self.sent.get(&key).copied().filter(|_| self.wanted.contains(&key)) else {
+                    continue;
+                };
+                match handle(FetchedPartition { key, position, data }) {
                     FetcherOutcome::Unchanged => {}
                     FetcherOutcome::Moved => {
                         self.changed.insert(key);
@@ -300,7 +302,7 @@ impl Fetcher {
     }
 
     /// The leader is back, or is another process: ask at once.
-    pub fn hurry(&mut self) {
+    pub fn reset_backoff(&mut self) {
         self.not_before_ms = i64::MIN;
     }
 

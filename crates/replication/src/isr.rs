@@ -28,12 +28,12 @@ pub struct IsrChange {
     /// Members and the broker epochs under which they fetched; −1 where unknown.
     pub isr: Vec<(i32, i64)>,
     /// Those who are to leave, if this is the first time that it is asked for.
-    pub late: Vec<Late>,
+    pub lagging: Vec<LaggingFollower>,
 }
 
 /// Why a follower is to leave the ISR.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Late {
+pub struct LaggingFollower {
     pub id: i32,
     /// `None` where it has not fetched from this leader.
     pub log_end: Option<i64>,
@@ -88,11 +88,12 @@ impl Partition {
         }
         let isr = proposal.isr.iter().copied().zip(proposal.broker_epochs.iter().copied()).collect();
         let leaving = self.state.isr.iter().filter(|id| is_new && !proposal.isr.contains(id));
-        let late = leaving.filter_map(|id| Some(leader.followers.get(id)?.late(*id, end, leader.since_ms(), now)));
-        let late = late.collect();
+        let lagging =
+            leaving.filter_map(|id| Some(leader.followers.get(id)?.lagging(*id, end, leader.since_ms(), now)));
+        let lagging = lagging.collect();
         leader.pending = Some(PendingIsr { in_flight: true, ..proposal });
         let (leader_epoch, partition_epoch) = (self.state.leader_epoch, self.state.partition_epoch);
-        Some(IsrChange { leader_epoch, partition_epoch, isr, late })
+        Some(IsrChange { leader_epoch, partition_epoch, isr, lagging })
     }
 
     fn propose(&self, end: i64, broker_epoch: &dyn Fn(i32) -> Option<i64>, now: Now) -> Option<PendingIsr> {
@@ -110,8 +111,8 @@ impl Partition {
             return Some(PendingIsr { isr, is_expand: true, in_flight: false, broker_epochs: Vec::new() });
         }
         let lag = self.settings.lag_time_max_ms;
-        let late = |id: &i32| leader.followers.get(id).is_some_and(|f| !f.is_caught_up(end, lag, now));
-        let (leaving, staying): (Vec<i32>, Vec<i32>) = self.state.isr.iter().copied().partition(|id| late(id));
+        let lagging = |id: &i32| leader.followers.get(id).is_some_and(|f| !f.is_caught_up(end, lag, now));
+        let (leaving, staying): (Vec<i32>, Vec<i32>) = self.state.isr.iter().copied().partition(|id| lagging(id));
         if leaving.is_empty() {
             return None;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use protocol::time::Now;
 
-use crate::isr::{Late, PendingIsr};
+use crate::isr::{LaggingFollower, PendingIsr};
 use crate::partition::{Partition, PartitionState, Role};
 use crate::read::ReadRequest;
 
@@ -118,9 +118,9 @@ impl Follower {
     }
 
     /// Said of one that is to leave the ISR.
-    pub(crate) fn late(&self, id: i32, leader_end: i64, since_ms: i64, now: Now) -> Late {
+    pub(crate) fn lagging(&self, id: i32, leader_end: i64, since_ms: i64, now: Now) -> LaggingFollower {
         let has_fetched = self.last_fetch_ms > i64::MIN;
-        Late {
+        LaggingFollower {
             id,
             log_end: (self.log_end >= 0).then_some(self.log_end),
             leader_end,
@@ -160,7 +160,7 @@ impl Partition {
     }
 
     /// This leader knows nothing yet of what the follower has.
-    pub fn is_unheard(&self, id: i32) -> bool {
+    pub fn is_position_unknown(&self, id: i32) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.followers.get(&id).is_some_and(|f| f.log_end < 0))
     }
 
@@ -214,7 +214,7 @@ impl Partition {
     /// nothing at all while there are fewer in-sync replicas than min.insync.replicas asks for.
     pub(crate) fn maybe_advance(&mut self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let mut to = self.log.promised_end();
+        let mut to = self.log.ackable_end();
         if !self.settings.planted.high_watermark_ignores_isr {
             if self.is_under_min_isr() {
                 return false;

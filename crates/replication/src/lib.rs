@@ -14,10 +14,10 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-pub use fetcher::{FetchPosition, Fetched, Fetcher, FetcherOutcome, Limits};
-pub use isr::{AlterOutcome, IsrChange, Late};
+pub use fetcher::{FetchPosition, FetchedPartition, Fetcher, FetcherOutcome, Limits};
+pub use isr::{AlterOutcome, IsrChange, LaggingFollower};
 pub use leader::Follower;
-pub use partition::{AppendRefused, Fed, Partition, PartitionState, PlantedFaults, Role, Settings};
+pub use partition::{AppendRefused, FollowerAppend, Partition, PartitionState, PlantedFaults, Role, Settings};
 pub use read::{Isolation, ReadFailure, ReadRequest, ReadResult, Reader, TimestampQuery};
 pub use session::{FetchSession, FetchSessions, SessionEntry, SessionId};
 

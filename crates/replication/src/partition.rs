@@ -60,7 +60,7 @@ pub enum Role {
 
 /// What feeding a follower's log brought.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fed {
+pub struct FollowerAppend {
     pub appended: bool,
     pub high_watermark_moved: bool,
     pub log_start_moved: bool,
@@ -149,7 +149,7 @@ impl Partition {
     }
 
     /// The leader that this replica is to fetch from.
-    pub fn followed(&self) -> Option<i32> {
+    pub fn followed_leader(&self) -> Option<i32> {
         match self.role {
             Role::Follower { leader } => Some(leader),
             _ => None,
@@ -282,9 +282,9 @@ impl Partition {
     }
 
     /// The same for a producer with acks=1, who waits for `flush.messages` only.
-    pub fn is_promised(&self, offset: i64) -> Option<ErrorCode> {
+    pub fn flush_outcome(&self, offset: i64) -> Option<ErrorCode> {
         match self.is_leader() {
-            true => (self.log.promised_end() >= offset).then_some(ErrorCode::None),
+            true => (self.log.ackable_end() >= offset).then_some(ErrorCode::None),
             false => Some(ErrorCode::NotLeaderOrFollower),
         }
     }
@@ -305,7 +305,7 @@ impl Partition {
         leader_log_start: i64,
         epoch_at_fetch: i32,
         now: Now,
-    ) -> Result<Fed, AppendError> {
+    ) -> Result<FollowerAppend, AppendError> {
         let end = self.log.end_offset();
         if fetch_offset != end {
             return Err(AppendError::Unexpected { expected: end, got: fetch_offset });
@@ -318,7 +318,7 @@ impl Partition {
         if log_start_moved {
             self.log.set_log_start(leader_log_start, now).map_err(AppendError::Storage)?;
         }
-        Ok(Fed { appended, high_watermark_moved: moved, log_start_moved })
+        Ok(FollowerAppend { appended, high_watermark_moved: moved, log_start_moved })
     }
 
     /// Rule 3: min(own end, leader's), and never back.

@@ -136,13 +136,13 @@ impl FetchSession {
     }
 
     /// A partition had nothing (more) to say; it is looked at again when it changes or is asked for.
-    pub fn settle(&mut self, key: PartitionKey) {
+    pub fn mark_idle(&mut self, key: PartitionKey) {
         if let Some((place, _)) = self.partitions.get(&key) {
             self.ready.remove(place);
         }
     }
 
-    pub fn told(&mut self, key: PartitionKey, high_watermark: i64, log_start: i64) {
+    pub fn record_sent(&mut self, key: PartitionKey, high_watermark: i64, log_start: i64) {
         if let Some((_, entry)) = self.partitions.get_mut(&key) {
             entry.sent_high_watermark = high_watermark;
             entry.sent_log_start = log_start;
@@ -150,7 +150,7 @@ impl FetchSession {
     }
 
     /// The partition had data: others go first next time, so that a busy one does not starve them.
-    pub fn move_back(&mut self, key: PartitionKey) {
+    pub fn move_to_back(&mut self, key: PartitionKey) {
         let to = self.next_place();
         let Some((place, _)) = self.partitions.get_mut(&key) else { return };
         let was_ready = self.ready.remove(place).is_some();
@@ -190,7 +190,7 @@ impl FetchSession {
     }
 
     /// A topic is gone: its partitions are asked for by a name that nobody has.
-    fn lose_topic(&mut self, topic: Uuid) -> Vec<PartitionKey> {
+    fn on_topic_deleted(&mut self, topic: Uuid) -> Vec<PartitionKey> {
         let Some(name) = self.names.remove(&topic) else { return Vec::new() };
         let of_topic = self.partitions.range((topic, i32::MIN)..=(topic, i32::MAX));
         let lost: Vec<(PartitionKey, SessionEntry)> = of_topic.map(|(key, (_, entry))| (*key, *entry)).collect();
@@ -318,8 +318,8 @@ impl FetchSessions {
     }
 
     /// In a session by names: a topic that was asked for has been deleted.
-    pub fn lose_topic(&mut self, id: SessionId, topic: Uuid) {
-        let lost = self.sessions.get_mut(&id).map(|session| session.lose_topic(topic)).unwrap_or_default();
+    pub fn on_topic_deleted(&mut self, id: SessionId, topic: Uuid) {
+        let lost = self.sessions.get_mut(&id).map(|session| session.on_topic_deleted(topic)).unwrap_or_default();
         for key in lost {
             self.unsubscribe(key, id);
         }

@@ -269,8 +269,8 @@ fn a_session_speaks_of_what_changed() {
     assert_eq!(sessions.resume(id, 2, true, at(1)).err(), Some(ErrorCode::InvalidFetchSessionEpoch));
     assert_eq!(sessions.resume(id, 1, false, at(1)).err(), Some(ErrorCode::FetchSessionTopicIdError));
     let session = sessions.resume(id, 1, true, at(1)).expect("the next epoch");
-    session.settle(key);
-    session.settle(other);
+    session.mark_idle(key);
+    session.mark_idle(other);
     assert!(session.ready().is_empty());
     assert_eq!(sessions.touch(other), vec![id]);
     let ready: Vec<_> = sessions.get_mut(id).expect("open").ready().into_iter().map(|(key, _)| key).collect();
@@ -295,7 +295,7 @@ fn a_follower_that_goes_back_is_told_the_high_watermark_again() {
     let mut session = FetchSession::new(true, true);
     session.put(key, entry);
     let told_after = |session: &mut FetchSession, next: SessionEntry| {
-        session.told(key, 20, 0);
+        session.record_sent(key, 20, 0);
         session.put(key, SessionEntry { sent_high_watermark: -1, sent_log_start: -1, ..next });
         session.entry(key).map(|entry| (entry.sent_high_watermark, entry.sent_log_start))
     };
@@ -412,9 +412,9 @@ fn partitions_that_come_while_the_leader_is_silent_do_not_wait_for_it() {
     assert_eq!(fetcher.next_deadline(), i64::MAX);
     fetcher.add(new);
     assert!(fetcher.next_deadline() <= 110 && ask(&mut fetcher, 110).is_none(), "one at a time");
-    let call = fetcher.call_for_answer(5).expect("the leader is to answer now");
+    let call = fetcher.wake_up_request(5).expect("the leader is to answer now");
     assert_eq!((call.session_epoch, call.topics.len(), call.max_wait_ms), (-1, 0, 0), "it leaves the session alone");
-    assert!(fetcher.call_for_answer(5).is_none() && fetcher.next_deadline() == i64::MAX, "once");
+    assert!(fetcher.wake_up_request(5).is_none() && fetcher.next_deadline() == i64::MAX, "once");
     fetcher.on_response(&answer, &mut |_| FetcherOutcome::Unchanged).expect("no error");
     let next = ask(&mut fetcher, 112).expect("nothing is wrong with the leader");
     let named: Vec<i32> = next.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.partition).collect();

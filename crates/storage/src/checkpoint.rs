@@ -81,7 +81,7 @@ pub fn has_too_many_files(error: &io::Error) -> bool {
 }
 
 /// Replaces a file that the log is as good without: on a full disk the old one stays, and recovery does more.
-pub fn replace_if_room(disk: &(impl Disk + ?Sized), path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn replace_unless_full(disk: &(impl Disk + ?Sized), path: &Path, bytes: &[u8]) -> io::Result<()> {
     match replace(disk, path, bytes) {
         Err(error) if is_full(&error) => {
             tracing::warn!(path = %path.display(), %error, "no room to replace this file: it stays as it was");

@@ -92,7 +92,7 @@ pub trait Disk: Send + Sync {
     /// A file whose directory is there. It stays as it was if the disk is full, and may do so if the process dies: for
     /// what is checked against other files.
     fn replace_later(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
-        unless_missing(crate::checkpoint::replace_if_room(self, path, &bytes))
+        unless_missing(crate::checkpoint::replace_unless_full(self, path, &bytes))
     }
 
     fn remove_file_later(&self, path: &Path, permit: Permit) -> io::Result<()> {

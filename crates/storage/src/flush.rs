@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use crate::checkpoint::replace_if_room;
+use crate::checkpoint::replace_unless_full;
 use crate::damage::DAMAGE_FILE;
 use crate::disk::{DiskRef, FileRef, OpenMode, unless_missing};
 use crate::disposal::{SideFiles, TailCut};
@@ -115,7 +115,7 @@ impl Log {
     pub(crate) fn before_roll(&mut self, next_base: i64) -> io::Result<()> {
         let sealed = self.active().base_offset;
         self.mark_unsynced(sealed);
-        if self.config.flush_messages == 1 && self.owes_flush() && next_base == self.next_offset {
+        if self.config.flush_messages == 1 && self.needs_flush() && next_base == self.next_offset {
             self.disk.create_side_file(&self.dir.join(file_name(next_base, UNFLUSHED)))?;
             self.unflushed_marks.push(next_base);
         }
@@ -176,13 +176,13 @@ impl Log {
     }
 
     /// Up to where this log may promise to have its records: all but `flush.messages` − 1 of them are on the disk then.
-    pub fn promised_end(&self) -> i64 {
+    pub fn ackable_end(&self) -> i64 {
         self.next_offset.min(self.recovery_point.saturating_add(self.config.flush_messages - 1))
     }
 
     /// A flush is due before this log may promise all that it has.
-    pub fn owes_flush(&self) -> bool {
-        self.promised_end() < self.next_offset
+    pub fn needs_flush(&self) -> bool {
+        self.ackable_end() < self.next_offset
     }
 
     /// Flushes here and now.
@@ -204,7 +204,7 @@ impl Log {
             self.flush_now()?;
             self.producers.end_offset = self.next_offset;
             let (path, bytes) = self.producers.snapshot(&self.dir);
-            replace_if_room(&*self.disk, &path, &bytes).map_err(|e| self.failed(e))?;
+            replace_unless_full(&*self.disk, &path, &bytes).map_err(|e| self.failed(e))?;
         }
         let sealed = self.active().seal();
         sealed.map_err(|e| self.failed(e))?;

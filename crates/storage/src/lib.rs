@@ -37,7 +37,7 @@ mod witness;
 mod tests;
 
 pub use backlog::Backlog;
-pub use cleaner::{CleanLimits, CleanStats, CleanStep, CleanWork, Cleanable, Rewritten};
+pub use cleaner::{CleanLimits, CleanStats, CleanStep, CleanWork, Cleanable, RewrittenGroup};
 pub use cold::{ColdRead, ReadWork};
 pub use config::{LogConfig, TimestampType};
 pub use damage::{Damage, concerns_one_file};
@@ -54,4 +54,4 @@ pub use producers::{ProducerEntry, ProducerStates};
 pub use recovery::{Evidence, OpenOptions};
 pub use txn_index::AbortedTxn;
 pub use verification::{Guard, Verification};
-pub use witness::{BootNote, LogKey, Reached};
+pub use witness::{BootNote, LogEnd, LogKey};

@@ -11,7 +11,7 @@ use crate::checkpoint;
 use crate::disk::{Disk, DiskRef, OpenMode};
 use crate::disposal::SideFiles;
 use crate::recovery::Evidence;
-use crate::witness::{BootNote, LogKey, Reached, Witness};
+use crate::witness::{BootNote, LogEnd, LogKey, Witness};
 
 const LOCK: &str = ".lock";
 pub const META_PROPERTIES: &str = "meta.properties";
@@ -93,7 +93,7 @@ pub enum DirError {
     Locked(PathBuf),
     NotFormatted(PathBuf),
     /// `meta.properties` is lost, and these logs are not.
-    Nameless(PathBuf, Vec<String>),
+    MissingMetaProperties(PathBuf, Vec<String>),
     Io(PathBuf, io::Error),
 }
 
@@ -111,7 +111,7 @@ impl fmt::Display for DirError {
                 "log.dirs: {} has no {META_PROPERTIES}; format it first: zwirn storage format -t CLUSTER_ID -c FILE",
                 dir.display()
             ),
-            Self::Nameless(dir, logs) => write!(
+            Self::MissingMetaProperties(dir, logs) => write!(
                 f,
                 "log.dirs: {} has no {META_PROPERTIES}, but data: {} logs, {} among them. The file is lost, the data is not: \
                  do not format it. Put the file back from a backup, or have it written anew: zwirn storage restore -c FILE",
@@ -233,7 +233,7 @@ impl LogDir {
     }
 
     /// Reads only: whoever finds that the directory is not his leaves it as it was, but for the lock's file.
-    /// [`LogDir::take_into_use`] comes before anything is written.
+    /// [`LogDir::mark_in_use`] comes before anything is written.
     pub fn open(disk: DiskRef, path: &Path) -> Result<LogDir, DirError> {
         let failed = |error| DirError::Io(path.to_owned(), error);
         if !disk.exists(path) {
@@ -248,7 +248,7 @@ impl LogDir {
             let logs = logs_in(&*disk, path).map_err(failed)?;
             return Err(match logs.is_empty() {
                 true => DirError::NotFormatted(path.to_owned()),
-                false => DirError::Nameless(path.to_owned(), logs),
+                false => DirError::MissingMetaProperties(path.to_owned(), logs),
             });
         };
         if meta.directory_id.is_none() {
@@ -275,7 +275,7 @@ impl LogDir {
     }
 
     /// Removes the mark of the last clean stop: from now on the directory is in use.
-    pub fn take_into_use(&self) -> Result<(), DirError> {
+    pub fn mark_in_use(&self) -> Result<(), DirError> {
         if !self.was_clean {
             return Ok(());
         }
@@ -322,7 +322,7 @@ impl LogDir {
     }
 
     /// For a start that ends before anything was written to a log: what was closed in order still is.
-    pub fn give_back(&mut self) {
+    pub fn restore_clean_mark(&mut self) {
         if let Some(Err(error)) = self.was_clean.then(|| self.write_clean_mark(self.clean_broker_epoch)) {
             tracing::warn!(dir = %self.path.display(), %error, "the mark of the last clean stop cannot be put back");
         }
@@ -388,7 +388,7 @@ impl LogDir {
 
     /// Notes by which incarnation of the broker the directory is in use, and how far its logs have come. To be called once
     /// all of it is recovered. JVM brokers neither read nor write such notes; what they wrote meanwhile is there as well.
-    pub fn note_start(&mut self, incarnation: Uuid, logs: BTreeMap<LogKey, Reached>) -> io::Result<()> {
+    pub fn note_start(&mut self, incarnation: Uuid, logs: BTreeMap<LogKey, LogEnd>) -> io::Result<()> {
         let mut incarnations = self.same_boot.as_ref().map(|note| note.incarnations.clone()).unwrap_or_default();
         incarnations.push(incarnation);
         let note = BootNote { broker_epoch: self.intact_broker_epoch(), incarnations, logs };
@@ -404,7 +404,7 @@ impl LogDir {
     }
 
     /// What was written to a log since; `None` if it is no longer here. To be called before anybody is told.
-    pub fn note_log(&mut self, key: LogKey, reached: Option<Reached>) -> io::Result<()> {
+    pub fn note_log(&mut self, key: LogKey, reached: Option<LogEnd>) -> io::Result<()> {
         self.witness.note_log(key, reached)
     }
 

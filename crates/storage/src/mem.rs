@@ -255,7 +255,7 @@ impl MemDisk {
     }
 
     /// The disk is full once all files below `path` hold so many bytes more than they do.
-    pub fn leave_room(&self, path: impl Into<PathBuf>, bytes: u64) {
+    pub fn limit_free_space(&self, path: impl Into<PathBuf>, bytes: u64) {
         let path = path.into();
         let used = self.used(&path);
         self.tree().capacity = Some((path, used + bytes));
@@ -335,7 +335,7 @@ impl MemDisk {
     }
 
     /// How many of `more` bytes still fit.
-    fn room_for(&self, path: &Path, more: usize) -> usize {
+    fn bytes_that_fit(&self, path: &Path, more: usize) -> usize {
         let capacity = self.tree().capacity.clone();
         let Some((below, capacity)) = capacity.filter(|(below, _)| path.starts_with(below)) else { return more };
         more.min(usize::try_from(capacity.saturating_sub(self.used(&below))).unwrap_or(usize::MAX))
@@ -498,7 +498,7 @@ impl DiskFile for MemFile {
         let mut at = usize::try_from(at).map_err(|_| io::ErrorKind::InvalidInput)?;
         for buf in bufs.iter() {
             let grows = (at + buf.len()).saturating_sub(self.contents().data.len());
-            let missing = grows - self.disk.room_for(&self.path, grows);
+            let missing = grows - self.disk.bytes_that_fit(&self.path, grows);
             // As a real one, a full disk takes what fits, and then says so.
             let fits = &buf[..buf.len().saturating_sub(missing)];
             let now_ms = self.disk.tree().now_ms;

@@ -445,7 +445,7 @@ fn aborted_transactions_that_power_has_taken_are_found_again() {
     let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
     let begin = |log: &mut Log, sequence| {
         let guard = log.begin_verification((7, 0), sequence, true, NOW).expect("new").expect("must be asked about");
-        let asked = AppendOrigin::Client(Verification::Asked(guard));
+        let asked = AppendOrigin::Client(Verification::Verified(guard));
         log.append_as_leader(&mut in_transaction(0, sequence), 0, asked, NOW).expect("in order");
     };
     begin(&mut log, 0);
@@ -497,7 +497,7 @@ fn a_transaction_begins_only_with_a_fresh_guard_and_ends_once() {
     let first = in_transaction(0, 0);
     assert_eq!(append(&mut log, first.clone(), Verification::Open).map(drop), refused(ErrorCode::InvalidTxnState));
     let guard = log.begin_verification((7, 0), 0, true, NOW).expect("new").expect("must be asked about");
-    append(&mut log, first, Verification::Asked(guard)).expect("asked");
+    append(&mut log, first, Verification::Verified(guard)).expect("asked");
     let second = in_transaction(0, 1);
     assert_eq!(log.begin_verification((7, 0), 1, true, NOW), Ok(None), "open");
     append(&mut log, second, Verification::Open).expect("goes on");
@@ -526,10 +526,13 @@ fn a_transaction_begins_only_with_a_fresh_guard_and_ends_once() {
 
     // What was under way when the transaction ended begins none, whatever it shows.
     let late = in_transaction(0, 2);
-    assert_eq!(append(&mut log, late, Verification::Asked(guard)).map(drop), refused(ErrorCode::InvalidProducerEpoch));
+    assert_eq!(
+        append(&mut log, late, Verification::Verified(guard)).map(drop),
+        refused(ErrorCode::InvalidProducerEpoch)
+    );
     let next = in_transaction(1, 0);
     assert_eq!(
-        append(&mut log, next.clone(), Verification::Asked(guard)).map(drop),
+        append(&mut log, next.clone(), Verification::Verified(guard)).map(drop),
         refused(ErrorCode::InvalidTxnState)
     );
     let guard = log.begin_verification((7, 1), 0, true, NOW).expect("new").expect("must be asked about");
@@ -537,10 +540,10 @@ fn a_transaction_begins_only_with_a_fresh_guard_and_ends_once() {
     end(&mut log, 1, ControlRecordType::Abort, 3, 2).expect("again");
     let skipped = in_transaction(1, 1);
     assert_eq!(
-        append(&mut log, skipped, Verification::Asked(guard)).map(drop),
+        append(&mut log, skipped, Verification::Verified(guard)).map(drop),
         refused(ErrorCode::OutOfOrderSequenceNumber)
     );
-    let at = append(&mut log, next, Verification::Asked(guard)).expect("asked").first_offset;
+    let at = append(&mut log, next, Verification::Verified(guard)).expect("asked").first_offset;
     // The same after a restart, from the batches alone.
     drop(log);
     let mut log = open(&disk, &LogConfig::default(), Evidence::SameBoot);

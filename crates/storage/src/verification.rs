@@ -21,7 +21,7 @@ pub enum Verification {
     Off,
     /// Its transaction is open in this log already, or should be.
     Open,
-    Asked(Guard),
+    Verified(Guard),
 }
 
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ impl Verifications {
         match shown {
             Verification::Off => true,
             Verification::Open => false,
-            Verification::Asked(guard) => self.asking.get(&producer_id).is_some_and(|asking| asking.guard == guard),
+            Verification::Verified(guard) => self.asking.get(&producer_id).is_some_and(|asking| asking.guard == guard),
         }
     }
 

@@ -27,20 +27,20 @@ pub type LogKey = (Uuid, i32);
 
 /// How far a log has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reached {
+pub struct LogEnd {
     pub end_offset: i64,
     /// Of the last record, −1 if it has none.
     pub epoch: i32,
 }
 
-impl Reached {
-    pub fn by(log: &Log) -> Reached {
+impl LogEnd {
+    pub fn of(log: &Log) -> LogEnd {
         let end_offset = log.end_offset();
-        Reached { end_offset, epoch: log.epochs().epoch_at(end_offset - 1).unwrap_or(-1) }
+        LogEnd { end_offset, epoch: log.epochs().epoch_at(end_offset - 1).unwrap_or(-1) }
     }
 
     /// It is the log of which `earlier` was noted, or a later state of it.
-    fn includes(&self, earlier: Reached) -> bool {
+    fn includes(&self, earlier: LogEnd) -> bool {
         self.end_offset >= earlier.end_offset && self.epoch >= earlier.epoch
     }
 }
@@ -52,12 +52,12 @@ pub struct BootNote {
     pub broker_epoch: i64,
     /// Under which it has asked for an epoch since, and those before it that died before they had an answer.
     pub incarnations: Vec<Uuid>,
-    pub logs: BTreeMap<LogKey, Reached>,
+    pub logs: BTreeMap<LogKey, LogEnd>,
 }
 
 impl BootNote {
     /// A log that is not there, or shorter than it was: the directory, or some of it, was put back from a copy.
-    pub fn missing(&self, found: &BTreeMap<LogKey, Reached>) -> Option<LogKey> {
+    pub fn missing(&self, found: &BTreeMap<LogKey, LogEnd>) -> Option<LogKey> {
         let is_there = |key, noted| found.get(key).is_some_and(|found| found.includes(noted));
         self.logs.iter().find(|(key, noted)| !is_there(key, **noted)).map(|(key, _)| *key)
     }
@@ -71,7 +71,7 @@ pub(crate) struct Witness {
     path: Option<PathBuf>,
     whereabouts: String,
     file: Option<FileRef>,
-    slots: BTreeMap<LogKey, (usize, Reached)>,
+    slots: BTreeMap<LogKey, (usize, LogEnd)>,
     free: Vec<usize>,
 }
 
@@ -114,7 +114,7 @@ impl Witness {
     }
 
     /// `None` for a log that is no longer in the directory.
-    pub fn note_log(&mut self, key: LogKey, reached: Option<Reached>) -> io::Result<()> {
+    pub fn note_log(&mut self, key: LogKey, reached: Option<LogEnd>) -> io::Result<()> {
         let known = self.slots.get(&key).copied();
         if self.file.is_none() || known.map(|(_, noted)| noted) == reached {
             return Ok(());
@@ -177,7 +177,7 @@ fn whereabouts_in(disk: &dyn Disk, path: &Path) -> Option<String> {
     String::from_utf8(whereabouts.to_vec()).ok().filter(|text| !text.is_empty())
 }
 
-fn slot((topic, partition): LogKey, reached: Reached) -> [u8; SLOT_BYTES] {
+fn slot((topic, partition): LogKey, reached: LogEnd) -> [u8; SLOT_BYTES] {
     let mut out = [0; SLOT_BYTES];
     out[..16].copy_from_slice(&topic.0);
     out[16..20].copy_from_slice(&partition.to_be_bytes());
@@ -208,7 +208,7 @@ fn read(disk: &dyn Disk, path: &Path, directory: Uuid) -> Option<BootNote> {
         let partition = i32::from_be_bytes(*slot.get(16..)?.first_chunk()?);
         let epoch = i32::from_be_bytes(*slot.get(20..)?.first_chunk()?);
         let end_offset = i64::from_be_bytes(*slot.get(24..)?.first_chunk()?);
-        logs.insert((topic, partition), Reached { end_offset, epoch });
+        logs.insert((topic, partition), LogEnd { end_offset, epoch });
     }
     Some(BootNote { broker_epoch, incarnations, logs })
 }
@@ -225,7 +225,7 @@ mod tests {
         let (mut witness, before) = Witness::of(&disk, dir, id);
         assert_eq!(before, None);
         let key = |partition| (Uuid([7; 16]), partition);
-        let at = |end_offset, epoch| Reached { end_offset, epoch };
+        let at = |end_offset, epoch| LogEnd { end_offset, epoch };
         let logs = BTreeMap::from([(key(0), at(5, 1)), (key(1), at(0, -1))]);
         witness.begin(&BootNote { broker_epoch: -1, incarnations: vec![], logs }).expect("memory");
         witness.note_log(key(0), None).expect("memory");

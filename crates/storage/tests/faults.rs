@@ -125,7 +125,7 @@ fn a_log_on_a_full_disk_goes_on_when_there_is_room() {
     for room in (0..4_000).step_by(37) {
         let disk = new_disk();
         let mut log = open(&disk, Evidence::CleanShutdown, 0).expect("empty");
-        disk.leave_room(DIR, room);
+        disk.limit_free_space(DIR, room);
         let mut sequence = 0;
         while sequence < 30 {
             match append(&mut log, sequence, 1 + sequence / 10) {

@@ -470,7 +470,7 @@ impl<S: Shard, W> Runtime<S, W> {
     fn shown(&self, proof: Proof) -> Verification {
         match proof {
             _ if !self.verifies => Verification::Off,
-            Proof(Some(guard)) => Verification::Asked(Guard(guard)),
+            Proof(Some(guard)) => Verification::Verified(Guard(guard)),
             Proof(None) => Verification::Open,
         }
     }

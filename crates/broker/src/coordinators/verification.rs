@@ -65,7 +65,7 @@ impl Verified {
     pub fn shown(&self, key: PartitionKey) -> Shown {
         match self.partitions.get(&key) {
             _ if self.is_off => Shown::Off,
-            Some(Ok(guard)) => Shown::Asked(*guard),
+            Some(Ok(guard)) => Shown::Verified(*guard),
             _ => Shown::Open,
         }
     }

@@ -111,13 +111,13 @@ impl Replicas {
             leader_epoch: state.leader_epoch,
             partition_epoch: state.partition_epoch,
         };
-        let before = replica.partition.followed();
+        let before = replica.partition.followed_leader();
         let isr = replica.partition.state().isr.len();
         let changed = replica.partition.apply(committed, world.now)?;
         if replica.partition.is_leader() && !changed {
             self.isr_changes.count(isr, replica.partition.state().isr.len());
         }
-        let followed = replica.partition.followed();
+        let followed = replica.partition.followed_leader();
         if changed && followed.is_some() {
             replica.partition.truncate_without_epochs(world.now)?;
         }
@@ -294,7 +294,7 @@ impl Replicas {
         }
         for id in &delta.brokers {
             if let Some(fetcher) = self.fetchers.get_mut(id) {
-                fetcher.hurry();
+                fetcher.reset_backoff();
             }
         }
         let leaders = self.all.iter().filter(|(_, r)| r.partition.is_leader());

@@ -7,7 +7,7 @@ use std::io;
 use metadata::config::NodeConfig;
 use protocol::time::Now;
 use replication::PartitionKey;
-use storage::{CleanLimits, CleanStep, CleanWork, Cleanable, Rewritten, StorageError};
+use storage::{CleanLimits, CleanStep, CleanWork, Cleanable, RewrittenGroup, StorageError};
 
 use super::{Outcome, Replicas, World};
 use crate::effect::{CleanId, Effect};
@@ -181,7 +181,7 @@ impl Replicas {
         &mut self,
         key: PartitionKey,
         work: &mut CleanWork,
-        new: &Rewritten,
+        new: &RewrittenGroup,
         world: &World<'_>,
     ) -> Result<bool, StorageError> {
         let Some(replica) = self.all.get_mut(&key) else {

@@ -133,7 +133,7 @@ impl Replicas {
         let is_same = |(topic, name): &(Uuid, &str)| world.image.topic_ids.get(*name) == Some(topic);
         let gone: Vec<Uuid> = session.names().filter(|named| !is_same(named)).map(|(topic, _)| topic).collect();
         for topic in gone {
-            self.sessions.lose_topic(id, topic);
+            self.sessions.on_topic_deleted(id, topic);
         }
         let Some(session) = self.sessions.get_mut(id) else { return };
         let come: Vec<(String, i32, Uuid)> = session

@@ -6,7 +6,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
 use protocol::wire::Records;
-use replication::{FetchPosition, Fetched, FetcherOutcome, Limits, PartitionKey};
+use replication::{FetchPosition, FetchedPartition, FetcherOutcome, Limits, PartitionKey};
 use storage::{AppendError, EpochEnd};
 
 use super::throttles::LOOK_AGAIN_MS;
@@ -52,17 +52,17 @@ impl Replicas {
         let replicas = &self.all;
         if self.throttles.follower_is_exceeded(world.now) {
             let waits = |key: PartitionKey| replicas.get(&key).is_some_and(|replica| replica.throttled.waits);
-            fetcher.put_off(&waits, world.now, world.now.mono_ms + LOOK_AGAIN_MS);
+            fetcher.extend_backoff(&waits, world.now, world.now.mono_ms + LOOK_AGAIN_MS);
         }
         let mut position = |key: PartitionKey| {
             let partition = &replicas.get(&key)?.partition;
-            if partition.log().owes_flush() {
+            if partition.log().needs_flush() {
                 return None;
             }
             let (offset, log_start, last_epoch) = partition.fetch_position();
             Some(FetchPosition { offset, log_start, last_epoch, leader_epoch: partition.leader_epoch() })
         };
-        if let Some(request) = fetcher.call_for_answer(broker_epoch) {
+        if let Some(request) = fetcher.wake_up_request(broker_epoch) {
             self.outcomes.push(Outcome::Ask(Ask::CallsForAnswer { peer, request }));
         } else if let Some(request) = fetcher.next_request(&limits, broker_epoch, &mut position, world.now) {
             self.outcomes.push(Outcome::Ask(Ask::Fetches { leader, peer, request }));
@@ -120,8 +120,13 @@ impl Replicas {
         self.fetch_from(leader, world);
     }
 
-    fn on_fetched(&mut self, part: Fetched<'_>, lost: &mut Vec<PartitionKey>, world: &World<'_>) -> FetcherOutcome {
-        let Fetched { key, asked, data } = part;
+    fn on_fetched(
+        &mut self,
+        part: FetchedPartition<'_>,
+        lost: &mut Vec<PartitionKey>,
+        world: &World<'_>,
+    ) -> FetcherOutcome {
+        let FetchedPartition { key, position: asked, data } = part;
         let later = |ms: i64| FetcherOutcome::Backoff { until_ms: world.now.mono_ms + ms };
         let backoff_ms = world.config.replica_fetch_backoff_ms;
         let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
@@ -173,7 +178,7 @@ impl Replicas {
                 if replica.throttled.waits {
                     return later(wait_ms);
                 }
-                if partition.log().owes_flush() {
+                if partition.log().needs_flush() {
                     // What we ask for next says what we have. The flush lets us go on.
                     return FetcherOutcome::Backoff { until_ms: i64::MAX };
                 }
@@ -265,7 +270,7 @@ impl Replicas {
         let Some(part) = part.filter(|p| p.error_code == 0 && p.partition_index == key.1 && p.offset >= 0) else {
             return self.on_offsets_failure(key);
         };
-        let Some(replica) = self.all.get_mut(&key).filter(|r| r.partition.followed() == Some(leader)) else {
+        let Some(replica) = self.all.get_mut(&key).filter(|r| r.partition.followed_leader() == Some(leader)) else {
             return;
         };
         let end = replica.partition.log().end_offset();
@@ -308,7 +313,7 @@ impl Replicas {
 
     /// The fetcher put the partition aside; it tries again by itself.
     pub fn on_offsets_failure(&mut self, key: PartitionKey) {
-        if let Some(leader) = self.get(key).and_then(|p| p.followed()) {
+        if let Some(leader) = self.get(key).and_then(|p| p.followed_leader()) {
             self.resume_fetching(leader, key);
         }
     }

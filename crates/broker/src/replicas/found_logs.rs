@@ -8,7 +8,7 @@ use protocol::wire::Uuid;
 use replication::PartitionKey;
 use storage::checkpoint::has_too_many_files;
 use storage::disposal::{Deletion, PendingDeletion};
-use storage::{DirKind, Log, LogDir, LogKey, OpenOptions, Reached, StorageError};
+use storage::{DirKind, Log, LogDir, LogEnd, LogKey, OpenOptions, StorageError};
 
 use super::future_replicas::FutureReplica;
 use super::offline_logs::OfflineLog;
@@ -41,10 +41,10 @@ impl Replicas {
     pub fn load_all_logs(&mut self, world: &World<'_>) -> Result<(), StorageError> {
         for index in 0..self.log_dirs.len() {
             let Err(error) = self.load_checked(index, world) else { continue };
-            self.log_dirs[index].give_back();
+            self.log_dirs[index].restore_clean_mark();
             let is_metadata = self.log_dirs[index].path == world.config.metadata_log_dir;
             if is_metadata || self.online_dirs(world.config).all(|other| other == index) {
-                self.log_dirs.iter_mut().for_each(LogDir::give_back);
+                self.log_dirs.iter_mut().for_each(LogDir::restore_clean_mark);
                 return Err(error);
             }
             self.directory_failed(index, &error, world);
@@ -71,18 +71,18 @@ impl Replicas {
     }
 
     /// How far the replicas' logs have come that were found in a directory.
-    fn reached_in(&self, index: usize) -> BTreeMap<LogKey, Reached> {
+    fn reached_in(&self, index: usize) -> BTreeMap<LogKey, LogEnd> {
         let found = self.unclaimed.iter().flat_map(|((_, partition), found)| {
             found.iter().filter(|found| found.dir == index && !found.is_future).map(|found| (*partition, &found.log))
         });
-        found.filter_map(|(partition, log)| Some(((log.topic_id()?, partition), Reached::by(log)))).collect()
+        found.filter_map(|(partition, log)| Some(((log.topic_id()?, partition), LogEnd::of(log)))).collect()
     }
 
     /// Before anybody hears that something was written: what is in memory when this process is killed, and where.
     pub(super) fn note_reached(&mut self, key: PartitionKey) {
         let replica = self.all.get(&key);
         for (index, dir) in self.log_dirs.iter_mut().enumerate() {
-            let reached = replica.filter(|replica| replica.dir == index).map(|r| Reached::by(r.partition.log()));
+            let reached = replica.filter(|replica| replica.dir == index).map(|r| LogEnd::of(r.partition.log()));
             if let Err(error) = dir.note_log(key, reached) {
                 tracing::warn!(dir = %dir.path.display(), %error, "writes cannot be noted; a crash counts as a loss of power");
             }

@@ -151,7 +151,7 @@ impl Replicas {
 
     /// A producer has written to a follower. The leader's answer shows which of the two has stale metadata.
     pub fn check_leader(&mut self, key: PartitionKey, world: &World<'_>) {
-        let Some(leader) = self.get(key).and_then(Partition::followed) else { return };
+        let Some(leader) = self.get(key).and_then(Partition::followed_leader) else { return };
         let Some(state) = world.image.partition(key.0, key.1).filter(|state| state.leader == leader) else { return };
         if self.is_published && self.handovers.pause_until_ms.is_none() && !self.handovers.is_checking(key) {
             self.handovers.checks.insert(key, LeaderCheck::new(state, None, world.now));

@@ -6,19 +6,19 @@ use chronicle::What;
 use metadata::image::BrokerRegistration;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AlterPartitionResponse, alter_partition_request};
-use replication::{AlterOutcome, Late, Partition, PartitionKey};
+use replication::{AlterOutcome, LaggingFollower, Partition, PartitionKey};
 
 use super::{Ask, Outcome, Replicas, World};
 
-fn fell_behind(partition: &Partition, partition_epoch: i32, late: &Late) -> What {
+fn fell_behind(partition: &Partition, partition_epoch: i32, lagging: &LaggingFollower) -> What {
     What::FellBehind {
         topic: partition.topic.clone(),
         partition: partition.key.1,
         partition_epoch,
-        follower: late.id,
-        missing_records: late.log_end.map_or(-1, |log_end| late.leader_end - log_end),
-        behind_ms: late.behind_ms,
-        last_fetch_ms: late.last_fetch_ms.unwrap_or(-1),
+        follower: lagging.id,
+        missing_records: lagging.log_end.map_or(-1, |log_end| lagging.leader_end - log_end),
+        behind_ms: lagging.behind_ms,
+        last_fetch_ms: lagging.last_fetch_ms.unwrap_or(-1),
     }
 }
 
@@ -55,8 +55,8 @@ impl Replicas {
                 continue;
             };
             asked.push((key, change.partition_epoch));
-            for late in &change.late {
-                let what = fell_behind(&replica.partition, change.partition_epoch, late);
+            for lagging in &change.lagging {
+                let what = fell_behind(&replica.partition, change.partition_epoch, lagging);
                 self.outcomes.push(Outcome::Noted(what));
             }
             let isr = change.isr.iter().map(|(broker_id, broker_epoch)| alter_partition_request::BrokerState {

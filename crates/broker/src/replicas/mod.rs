@@ -395,7 +395,7 @@ impl Replicas {
         // Retention makes it shrink; the next roll counts from there.
         replica.flushed_segments = replica.flushed_segments.min(segments);
         let log = replica.partition.log();
-        if segments > replica.flushed_segments || log.owes_flush() {
+        if segments > replica.flushed_segments || log.needs_flush() {
             self.grown.insert(key);
         }
         // DIFFERS: Kafka looks whether `flush.ms` is over only if log.flush.scheduler.interval.ms is set, too.
@@ -496,7 +496,7 @@ impl Replicas {
                 size_bytes: p.log().size_bytes(),
                 segments: p.log().segment_count(),
                 last_stable_offset: p.last_stable_offset(),
-                behind: p.followed().map(|_| replica.behind),
+                behind: p.followed_leader().map(|_| replica.behind),
             }
         };
         self.all.iter().map(status).collect()

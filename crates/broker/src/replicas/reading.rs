@@ -134,7 +134,7 @@ impl Replicas {
     /// A follower that asked before this broker knew that it leads need not ask again.
     fn hear_of_follower(&mut self, key: PartitionKey, entry: &SessionEntry, wait: &FetchWait, world: &World<'_>) {
         if let Reader::Follower { id, broker_epoch } = wait.reader
-            && self.all.get(&key).is_some_and(|replica| replica.partition.is_unheard(id))
+            && self.all.get(&key).is_some_and(|replica| replica.partition.is_position_unknown(id))
         {
             let read = read_request(entry, wait.isolation, 0, false);
             self.note_fetch(key, &read, (id, entry.log_start), broker_epoch, world);
@@ -179,12 +179,12 @@ impl Replicas {
                 || data.log_start_offset != entry.sent_log_start;
             if let FetchSource::Session(id) = wait.source {
                 if let Some(session) = self.sessions.get_mut(id) {
-                    session.told(key, data.high_watermark, data.log_start_offset);
+                    session.record_sent(key, data.high_watermark, data.log_start_offset);
                     // What was sent must be there to be sent again, until the reader moves on; errors too.
                     if has_records {
-                        session.move_back(key);
+                        session.move_to_back(key);
                     } else if data.error_code == 0 && !answer.held_back.contains(&key) {
-                        session.settle(key);
+                        session.mark_idle(key);
                     }
                 }
             }

@@ -134,7 +134,7 @@ impl Replicas {
             }
             Stage::Withdrawn if !can_withdraw => self.set_stage(key, Some(Stage::Serving), world),
             Stage::Withdrawn if is_out_of_elections(key, world) => {
-                if let Some(leader) = partition.followed() {
+                if let Some(leader) = partition.followed_leader() {
                     self.ask_offset(leader, key, false, world);
                 }
             }

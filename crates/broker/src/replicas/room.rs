@@ -226,7 +226,7 @@ impl Replicas {
 
     pub(super) fn leave_or_return(&mut self, key: PartitionKey, world: &World<'_>) {
         let is_left = !self.may_fetch(key);
-        let Some(leader) = self.get(key).and_then(Partition::followed) else { return };
+        let Some(leader) = self.get(key).and_then(Partition::followed_leader) else { return };
         match self.fetchers.get_mut(&leader) {
             Some(fetcher) if is_left => fetcher.remove(key),
             None if is_left => {}

@@ -112,13 +112,13 @@ impl Replicas {
             return;
         }
         replica.is_flushing = false;
-        let had_promised = replica.partition.log().promised_end();
+        let had_promised = replica.partition.log().ackable_end();
         replica.partition.on_flushed(upto);
-        if replica.partition.log().promised_end() == had_promised {
+        if replica.partition.log().ackable_end() == had_promised {
             return;
         }
         self.touched.insert(key);
-        if let Some(leader) = replica.partition.followed() {
+        if let Some(leader) = replica.partition.followed_leader() {
             self.resume_fetching(leader, key);
         }
     }

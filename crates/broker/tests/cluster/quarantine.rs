@@ -224,7 +224,7 @@ fn the_size_limit_waits_until_the_replica_is_in_sync() {
 fn a_nearly_full_disk_takes_only_the_space_that_it_needs() {
     let (mut cluster, topic) = start(1, "");
     plant(&mut cluster, &two_serious_then_two_routine(topic).map(|entry| Entry { bytes: 1 << 20, ..entry }));
-    cluster.members[&1].disk.leave_room("/", 20_000);
+    cluster.members[&1].disk.limit_free_space("/", 20_000);
     assert_eq!(after_upkeep(&mut cluster), [0, 1, 3]);
     for _ in 0..35 {
         assert_eq!(cluster.produce(1, topic, &"x".repeat(100_000)).0, ErrorCode::None);

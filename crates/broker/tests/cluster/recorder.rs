@@ -104,7 +104,7 @@ fn a_full_directory_is_named() {
     cluster.run_until_ready();
     let id = cluster.create_topic(1, "t", 4, 1);
     cluster.run(500);
-    cluster.members[&1].disk.leave_room("/more", 100);
+    cluster.members[&1].disk.limit_free_space("/more", 100);
     let part = in_more(&cluster, id);
     assert_eq!(cluster.produce_to(1, (id, part), &"x".repeat(5_000)).0, ErrorCode::KafkaStorageError);
     cluster.run(2_000);

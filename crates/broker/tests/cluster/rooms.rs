@@ -30,7 +30,7 @@ fn a_follower_without_room_does_not_go_on_after_a_flush() {
         let partitions = status(c, follower).broker.expect("a broker").partitions;
         partitions.iter().find(|p| p.topic_id == topic && p.partition == led[0]).expect("a replica").log_end
     };
-    cluster.members[&follower].disk.leave_room("/", 50_000);
+    cluster.members[&follower].disk.limit_free_space("/", 50_000);
     cluster.members.get_mut(&controller).expect("a member").node = None;
     cluster.frozen.insert(controller);
     // In one answer: the first finds room and is flushed, the other finds none.
@@ -47,7 +47,7 @@ fn a_follower_without_room_names_the_leader() {
     let topic = cluster.create_topic(1, "t", 1, 3);
     cluster.run(500);
     let follower = cluster.partition(topic, 0).leader % 3 + 1;
-    cluster.members[&follower].disk.leave_room("/", 5_000);
+    cluster.members[&follower].disk.limit_free_space("/", 5_000);
     cluster.run(1_500);
     assert_eq!(cluster.produce(follower, topic, &"x".repeat(10_000)).0, ErrorCode::NotLeaderOrFollower);
 }
@@ -70,7 +70,7 @@ fn a_full_broker_goes_on_with_what_nobody_else_has() {
         assert!(!beside.is_empty());
         assert_eq!(cluster.produce(full, own, "kept").0, ErrorCode::None);
         let path = dirs[usize::from(dir.0[0]) - 1];
-        cluster.members[&full].disk.leave_room(path, 50_000);
+        cluster.members[&full].disk.limit_free_space(path, 50_000);
         assert_eq!(cluster.produce(full, own, &"x".repeat(100_000)).0, ErrorCode::KafkaStorageError);
         cluster.run(3_000);
         for index in 0..6 {
@@ -81,7 +81,7 @@ fn a_full_broker_goes_on_with_what_nobody_else_has() {
         }
         assert_eq!(cluster.fetch(full, own, 0), (ErrorCode::None, vec!["kept".to_owned()]));
 
-        cluster.members[&full].disk.leave_room(path, 1 << 30);
+        cluster.members[&full].disk.limit_free_space(path, 1 << 30);
         cluster.run(5_000);
         assert_eq!(cluster.produce(full, own, &"x".repeat(100_000)).0, ErrorCode::None);
         for index in 0..6 {
@@ -102,7 +102,7 @@ fn a_partition_whose_brokers_are_all_full_keeps_a_leader() {
     assert_eq!(cluster.produce(cluster.leader(topic), topic, "kept").0, ErrorCode::None);
     cluster.run(1_000);
     for id in 1..=3 {
-        cluster.members[&id].disk.leave_room("/", 50_000);
+        cluster.members[&id].disk.limit_free_space("/", 50_000);
     }
     for _ in 0..20 {
         let leader = cluster.leader(topic);

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use protocol::time::Now;
 
 use super::filter::{LastOfProducer, Terms};
-use super::work::{CleanLimits, CleanWork, Rewritten, Source};
+use super::work::{CleanLimits, CleanWork, RewrittenGroup, Source};
 use crate::Log;
 use crate::disposal::{self, SideFiles};
 use crate::log::StorageError;
@@ -166,7 +166,7 @@ impl Log {
 
     /// Puts a group's new segment in the place of the old ones; `false` if the log has changed meanwhile, and the pass
     /// has to end.
-    pub fn swap_in(&mut self, work: &mut CleanWork, new: &Rewritten, now: Now) -> Result<bool, StorageError> {
+    pub fn swap_in(&mut self, work: &mut CleanWork, new: &RewrittenGroup, now: Now) -> Result<bool, StorageError> {
         let (Some(base), true) = (new.old.first().copied(), self.is_cleaned_by(work)) else {
             work.forget(new);
             return Ok(false);

@@ -23,4 +23,4 @@ mod work;
 mod tests;
 
 pub use log::Cleanable;
-pub use work::{CleanLimits, CleanStats, CleanStep, CleanWork, Rewritten};
+pub use work::{CleanLimits, CleanStats, CleanStep, CleanWork, RewrittenGroup};

@@ -45,7 +45,7 @@ pub struct CleanStats {
 #[derive(Debug)]
 pub enum CleanStep {
     /// A group of segments has its successor beside it.
-    Rewritten(Rewritten),
+    Rewritten(RewrittenGroup),
     /// Everything below is clean, and on disk.
     Finished { end_offset: i64 },
     /// The log has changed meanwhile; nothing is left behind.
@@ -54,7 +54,7 @@ pub enum CleanStep {
 
 /// Segments that were read, in order, and the size of the one that holds what is left of them.
 #[derive(Clone, Debug)]
-pub struct Rewritten {
+pub struct RewrittenGroup {
     pub(super) old: Vec<i64>,
     pub(super) size: u64,
     pub(super) max_timestamp: Option<Stamp>,
@@ -143,7 +143,7 @@ impl CleanWork {
         let old: Vec<i64> = group.iter().map(|source| source.base).collect();
         let (size, max_timestamp) = self.rewrite(pass, pace)?;
         pass.groups.pop_front();
-        Ok(CleanStep::Rewritten(Rewritten { old, size, max_timestamp }))
+        Ok(CleanStep::Rewritten(RewrittenGroup { old, size, max_timestamp }))
     }
 
     fn read_dirty_section(&mut self, pace: &mut dyn FnMut(u64)) -> io::Result<Pass> {
@@ -289,7 +289,7 @@ impl CleanWork {
     }
 
     /// Removes what a run has written, because its log is no more.
-    pub fn forget(&self, new: &Rewritten) {
+    pub fn forget(&self, new: &RewrittenGroup) {
         new.old.first().into_iter().for_each(|base| self.discard(*base));
     }
 

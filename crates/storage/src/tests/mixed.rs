@@ -219,7 +219,7 @@ fn mixed_life(seed: u64) {
             }
             3 | 4 => {
                 let guard = log.begin_verification((7, 0), sequence, false, NOW).expect("of this epoch");
-                let shown = guard.map_or(Verification::Open, Verification::Asked);
+                let shown = guard.map_or(Verification::Open, Verification::Verified);
                 let mut batch = in_transaction(0, sequence);
                 let written = log.append_as_leader(&mut batch, 0, AppendOrigin::Client(shown), NOW);
                 model.open_from.get_or_insert(written.expect("in order").first_offset);

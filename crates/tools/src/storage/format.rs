@@ -198,7 +198,7 @@ pub fn format(formatting: &Formatting, terminal: &mut Terminal<'_>) -> Result<()
             // DIFFERS: Apache Kafka formats over data whose meta.properties is lost, as a node of whatever cluster is named.
             None => match logs_in(&RealDisk, dir).map_err(|error| format!("{}: {error}", dir.display()))? {
                 logs if logs.is_empty() => empty.push(dir.display().to_string()),
-                logs => return Err(DirError::Nameless(dir.clone(), logs).to_string()),
+                logs => return Err(DirError::MissingMetaProperties(dir.clone(), logs).to_string()),
             },
         }
     }

@@ -23,7 +23,7 @@ pub fn run(config: &NodeConfig, terminal: &mut Terminal<'_>) -> u8 {
             Ok(Some(meta)) => meta,
             Ok(None) => {
                 problems.push(match logs_in(&RealDisk, &dir) {
-                    Ok(logs) if !logs.is_empty() => DirError::Nameless(dir, logs).to_string(),
+                    Ok(logs) if !logs.is_empty() => DirError::MissingMetaProperties(dir, logs).to_string(),
                     _ => format!("{shown} is not formatted."),
                 });
                 continue;

@@ -75,7 +75,7 @@ impl Replicas {
     ) -> Option<ProduceWait> {
         let (is_there, waits): (fn(&Partition, i64) -> _, _) = match for_followers {
             true => (Partition::is_replicated, &mut self.produces),
-            false => (Partition::is_promised, &mut self.flushed_produces),
+            false => (Partition::flush_outcome, &mut self.flushed_produces),
         };
         let all = &self.all;
         waiting
@@ -123,7 +123,7 @@ impl Replicas {
         }
         let produces = self.produces.settle(key, outcome);
         let flushed = self.flushed_produces.settle(key, |end| match partition {
-            Some(partition) => partition.is_promised(end),
+            Some(partition) => partition.flush_outcome(end),
             None => Some(absence),
         });
         for wait in produces.into_iter().chain(flushed) {
