@@ -1,4 +1,5 @@
-//! Every target: the binary's name says which. With FUZZ_SEEDS it first writes the target's seeds into that directory.
+//! The entry point of every fuzz target. The binary's name selects the target. If `FUZZ_SEEDS` is
+//! set, the target's seeds are first written to that directory.
 
 #![no_main]
 

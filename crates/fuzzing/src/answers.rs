@@ -1,18 +1,20 @@
-//! Two nodes, and what they answer each other changed on its way: `([skip u8][kind u8][at u16][len u16][bytes])*`,
-//! each for the next answer after so many that are left alone.
+//! Modifies the responses between two nodes in transit. The input is
+//! `([skip u8][kind u8][at u16][len u16][bytes])*`, and each entry modifies one response after
+//! skipping `skip` others.
 
 use crate::input::{Input, Output};
 use crate::memory::Bound;
 use crate::world::{formatted, prototype, start, world};
 
-const BOUND: Bound = Bound { anyway: 64 << 20, per_byte: 4096 };
-/// Answers that are long are records, cut anywhere; the number of the request that is answered stays right mostly.
+const BOUND: Bound = Bound { base: 64 << 20, per_byte: 4096 };
+/// Most modifications leave the correlation id intact, so that the response still matches its
+/// request.
 const CORRELATION_LEN: usize = 4;
 
 pub fn run(data: &[u8]) {
     let mut world = world();
-    start(&mut world, 1, prototype().disk.copy(), "broker,controller").expect("a directory of ours");
-    BOUND.hold(data.len(), || {
+    start(&mut world, 1, prototype().disk.copy(), "broker,controller").expect("a valid directory");
+    BOUND.enforce(data.len(), || {
         let bytes = data.to_vec();
         let mut read = 0;
         let mut left = None;
@@ -38,9 +40,10 @@ pub fn run(data: &[u8]) {
             read = (read + 5 + change.len()).min(bytes.len());
             apply(frame, kind, at, change);
         }));
-        // Answers are changed from the second node's first word on: registration, quorum, replication.
+        // Responses are modified from the second node's start on, which covers registration, the
+        // quorum and replication.
         let started = start(&mut world, 2, formatted(2), "broker");
-        started.expect("a directory of ours");
+        started.expect("a valid directory");
         world.run(3_000);
     });
 }

@@ -1,4 +1,5 @@
-//! The codec alone: `[message u16][version u8][bytes]`. What decodes must encode again, and to the same.
+//! Fuzzes the codec. The input is `[message u16][version u8][bytes]`. A message that decodes must
+//! encode again, with a stable result.
 
 use protocol::wire::EncodeError;
 use registry::ReencodeError;
@@ -8,7 +9,7 @@ use crate::input::{Input, Output};
 use crate::memory::Bound;
 
 /// A struct of some 200 bytes can be one byte long on the wire.
-const BOUND: Bound = Bound { anyway: 4096, per_byte: 256 };
+const BOUND: Bound = Bound { base: 4096, per_byte: 256 };
 
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
@@ -20,7 +21,7 @@ pub fn run(data: &[u8]) {
     }
     let version = entry.versions.start() + i16::from(input.u8()) % versions;
     let bytes = input.rest();
-    match BOUND.hold(bytes.len(), || entry.reencode(bytes, version)) {
+    match BOUND.enforce(bytes.len(), || entry.reencode(bytes, version)) {
         Ok(once) => {
             let twice = entry.reencode(&once, version);
             assert_eq!(twice.as_ref(), Ok(&once), "{} v{version}", entry.name);

@@ -1,4 +1,5 @@
-//! `dump-log` on any file: `[kind u8][options u8][decoder u8][len u16][log][file]`; the log lies beside an index.
+//! Runs `dump-log` on an arbitrary file. The input is `[kind u8][options u8][decoder u8][len
+//! u16][log][file]`, where `log` is the segment that an index refers to.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,7 +11,7 @@ use crate::input::{Input, Output};
 use crate::memory::Bound;
 
 /// Records are decompressed, and shown as text.
-const BOUND: Bound = Bound { anyway: 512 << 20, per_byte: 1024 };
+const BOUND: Bound = Bound { base: 512 << 20, per_byte: 1024 };
 
 const NAMES: [&str; 6] = [
     "00000000000000000000.log",
@@ -44,14 +45,14 @@ pub fn run(data: &[u8]) {
     std::fs::write(dir.join(NAMES[0]), input.sized()).expect("a scratch file");
     std::fs::write(dir.join(name), input.rest()).expect("a scratch file");
     args.extend(["--files".to_owned(), dir.join(name).display().to_string()]);
-    let tool = tools::find("dump-log").expect("a tool of ours");
-    BOUND.hold(data.len(), || {
+    let tool = tools::find("dump-log").expect("a known tool");
+    BOUND.enforce(data.len(), || {
         let mut terminal = Terminal { out: &mut io::sink(), err: &mut io::sink() };
         (tool.main)(&args, &mut terminal);
     });
 }
 
-/// One for each thread that runs targets, used again and again.
+/// Each thread reuses one scratch directory.
 fn scratch_dir() -> PathBuf {
     let thread = format!("{:?}", std::thread::current().id());
     let thread: String = thread.chars().filter(char::is_ascii_digit).collect();

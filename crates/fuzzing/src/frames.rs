@@ -1,5 +1,6 @@
-//! Requests to a node that serves, as clients, brokers and controllers send them:
-//! `([listener and flags u8][api u8][version u8][len u16][body])*`. With RAW the body is the whole frame, header too.
+//! Sends requests to a running node, as clients, brokers and controllers do. The input is
+//! `([listener and flags u8][api u8][version u8][len u16][body])*`. With `RAW`, the body includes
+//! the request header.
 
 use protocol::api::ApiKey;
 use protocol::codec::{Message, encode_all};
@@ -12,11 +13,11 @@ use crate::input::{Input, Output};
 use crate::memory::Bound;
 use crate::world::{prototype, run_until_ready, start, world};
 
-/// A request may name ten thousand new partitions, each of which gets its log; a batch may decompress to a hundred
-/// megabytes. What a node has for its own life, with one answer of metadata for each request, is small beside that.
-const BOUND: Bound = Bound { anyway: 512 << 20, per_byte: 1024 };
-/// Where no request can make topics or compressed batches.
-const SMALL: Bound = Bound { anyway: 16 << 20, per_byte: 1024 };
+/// A request may create ten thousand partitions with their logs, and a batch may decompress to 100
+/// MB. The node's own memory and one Metadata response per request are small in comparison.
+const BOUND: Bound = Bound { base: 512 << 20, per_byte: 1024 };
+/// The bound for inputs that cannot create topics or contain compressed batches.
+const SMALL: Bound = Bound { base: 16 << 20, per_byte: 1024 };
 
 const CONTROLLER: u8 = 1;
 const RAW: u8 = 2;
@@ -34,9 +35,9 @@ pub fn run(data: &[u8]) {
     let frames = parse(data);
     let bound = if frames.iter().any(is_large) { BOUND } else { SMALL };
     let mut world = world();
-    start(&mut world, 1, disk, "broker,controller").expect("a directory of ours");
-    assert!(run_until_ready(&mut world), "a node of ours is ready");
-    bound.hold(data.len(), || {
+    start(&mut world, 1, disk, "broker,controller").expect("a valid directory");
+    assert!(run_until_ready(&mut world), "the node becomes ready");
+    bound.enforce(data.len(), || {
         for (flags, frame) in frames {
             let conn = world.connect(1, usize::from(flags & CONTROLLER));
             world.send_frame(1, conn, frame);
@@ -92,7 +93,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     out
 }
 
-/// A group that gets its only member, so that later requests find one.
+/// A seed that creates a group with one member, for later requests to use.
 fn join_and_sync() -> Vec<u8> {
     use protocol::messages::{JoinGroupRequest, join_group_request::JoinGroupRequestProtocol};
     let join = JoinGroupRequest {

@@ -1,4 +1,5 @@
-//! What Apache Kafka and its clients wrote: the tests' recorded bytes, as seeds and as files to damage.
+//! Bytes that Apache Kafka and its clients wrote, recorded for other tests. They serve as seeds and
+//! as files to damage.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -17,7 +18,7 @@ macro_rules! files {
 
 pub type Files = &'static [(&'static str, &'static [u8])];
 
-/// The directories of partitions.
+/// Partition directories.
 pub const PARTITIONS: &[Files] = &[
     files!("storage/tests/golden/transactions":
         "00000000000000000000.index", "00000000000000000000.log", "00000000000000000000.timeindex",
@@ -41,7 +42,7 @@ pub const PARTITIONS: &[Files] = &[
     &[("00000000000000000100.log", OLD_MESSAGES[1])],
 ];
 
-/// The directory of a node of Kafka's that is broker and controller.
+/// The log directory of a combined Kafka broker and controller.
 pub const NODE: Files = files!("tools/tests/golden/storage-check/single-node":
     "bootstrap.checkpoint", "meta.properties",
     "__cluster_metadata-0/00000000000000000000.index", "__cluster_metadata-0/00000000000000000000.log",
@@ -57,7 +58,7 @@ pub const CLUSTER_ID: &str = "Z29sZGVuLWthZmthLTQzMQ";
 pub const OLD_MESSAGES: [&[u8]; 2] =
     [include_bytes!("../../protocol/tests/golden/old-0.log"), include_bytes!("../../protocol/tests/golden/old-1.log")];
 
-/// Files of batches, one for each compression.
+/// Segment files, one for each compression type.
 pub const BATCHES: &[&[u8]] = &[
     include_bytes!("../../protocol/tests/golden/walkthrough.log"),
     include_bytes!("../../protocol/tests/golden/gzip.log"),
@@ -102,8 +103,8 @@ pub fn messages() -> Vec<Recorded> {
     all
 }
 
-/// Requests as they went over a connection, without their length, each kind and version once or twice.
-/// Ids of topics that were are replaced by `topic_id`.
+/// Recorded requests without their length prefix, at most two of each kind and version. Their topic
+/// ids are replaced with `topic_id`.
 pub fn requests(topic_id: Uuid) -> Vec<Recorded> {
     let mut seen: BTreeSet<(&str, i16, usize)> = BTreeSet::new();
     let mut all = lines(WIRE, 3);
@@ -153,7 +154,7 @@ pub fn metadata_records() -> Vec<Vec<u8>> {
     out
 }
 
-/// Keys and values.
+/// The keys and values of records from `__consumer_offsets`.
 pub fn group_records() -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
     let mut out = Vec::new();
     records(CONSUMER_OFFSETS, |key, value| out.push((key.unwrap_or_default().to_vec(), value.map(<[u8]>::to_vec))));

@@ -1,4 +1,5 @@
-//! What a new coordinator finds in its partition: `([key len u16][key][has value u8][value len u16][value])*`.
+//! Loads a group coordinator from arbitrary records. The input is `([key len u16][key][has value
+//! u8][value len u16][value])*`.
 
 use coordinator::{Facts, GroupConfig, GroupSettings, GroupShard, Token};
 use protocol::time::Now;
@@ -8,10 +9,10 @@ use crate::golden;
 use crate::input::{Input, Output};
 use crate::memory::Bound;
 
-const BOUND: Bound = Bound { anyway: 64 << 10, per_byte: 1024 };
+const BOUND: Bound = Bound { base: 64 << 10, per_byte: 1024 };
 const NOW: Now = Now { mono_ms: 1_000_000, wall_ms: 1_795_409_260_000 };
 
-/// A cluster of one topic, which the recorded groups have read.
+/// A cluster with the one topic that the recorded groups have consumed.
 struct OneTopic;
 
 const TOPIC: &str = "grp-in";
@@ -48,7 +49,7 @@ impl Facts for OneTopic {
 }
 
 pub fn run(data: &[u8]) {
-    BOUND.hold(data.len(), || {
+    BOUND.enforce(data.len(), || {
         let mut input = Input::new(data);
         let mut shard = GroupShard::new(GroupConfig::default(), 1, NOW);
         while !input.is_empty() {
@@ -86,9 +87,9 @@ fn commit(shard: &mut GroupShard, now: Now) {
     for output in shard.take_outputs() {
         if let coordinator::Output::Write(ticket, records) = output {
             for record in records {
-                // What a shard writes its successor can read.
+                // The next coordinator must be able to replay whatever a shard writes.
                 let mut next = GroupShard::new(GroupConfig::default(), 1, now);
-                next.replay(&record.key, record.value.as_deref(), now).expect("a record of ours");
+                next.replay(&record.key, record.value.as_deref(), now).expect("our own record is valid");
             }
             shard.on_committed(ticket, now);
         }

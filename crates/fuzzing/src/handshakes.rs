@@ -1,10 +1,11 @@
-//! What comes at a port with TLS before anybody is known: it is refused, or answered.
+//! Fuzzes the first bytes on a TLS listener, before any authentication. They must be rejected or
+//! answered.
 
 use tls::{Client, Server, Session};
 
 use crate::memory::Bound;
 
-const BOUND: Bound = Bound { anyway: 4 << 20, per_byte: 64 };
+const BOUND: Bound = Bound { base: 4 << 20, per_byte: 64 };
 const STORES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tls/tests/data");
 
 fn key(name: &str) -> Option<String> {
@@ -18,8 +19,8 @@ fn key(name: &str) -> Option<String> {
 }
 
 pub fn run(data: &[u8]) {
-    let server = Server::load(&key).expect("stores of tests");
-    BOUND.hold(data.len(), || {
+    let server = Server::load(&key).expect("the test key stores");
+    BOUND.enforce(data.len(), || {
         let mut session = Session::server(&server).expect("a valid configuration");
         let (first, second) = data.split_at(data.len() / 2);
         let _ = session.shake(first);
@@ -29,7 +30,7 @@ pub fn run(data: &[u8]) {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
-    let client = Client::load(&key).expect("stores of tests");
+    let client = Client::load(&key).expect("the test key stores");
     let mut session = Session::client(&client, "broker.example").expect("a valid configuration");
     let mut hello = Vec::new();
     session.shake(&[]).and_then(|()| session.flush(&mut hello).map_err(|e| e.to_string())).expect("memory");

@@ -1,4 +1,5 @@
-//! Reads the bytes of an input as choices. At the end everything is zero or empty, so that any prefix is an input.
+//! Reads values from a fuzz input. Reads beyond its end return zero or nothing, so every prefix is
+//! a valid input.
 
 #[derive(Clone, Debug)]
 pub struct Input<'a>(&'a [u8]);
@@ -27,14 +28,14 @@ impl<'a> Input<'a> {
         i64::from_le_bytes(bytes)
     }
 
-    /// So many bytes, or what is left.
+    /// Takes up to `len` bytes.
     pub fn take(&mut self, len: usize) -> &'a [u8] {
         let (taken, rest) = self.0.split_at(len.min(self.0.len()));
         self.0 = rest;
         taken
     }
 
-    /// Bytes behind their length.
+    /// Takes a `u16` length and that many bytes.
     pub fn sized(&mut self) -> &'a [u8] {
         let len = usize::from(self.u16());
         self.take(len)
@@ -45,7 +46,7 @@ impl<'a> Input<'a> {
     }
 }
 
-/// The other way round, for seeds.
+/// Writes the format that [`Input`] reads, for building seeds.
 #[derive(Default)]
 pub struct Output(pub Vec<u8>);
 
@@ -65,7 +66,7 @@ impl Output {
         self
     }
 
-    /// Cut to what the length can say.
+    /// Writes a `u16` length and the bytes, truncated to fit that length.
     pub fn sized(&mut self, bytes: &[u8]) -> &mut Self {
         let bytes = &bytes[..bytes.len().min(usize::from(u16::MAX))];
         self.u16(bytes.len() as u16).raw(bytes)

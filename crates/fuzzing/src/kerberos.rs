@@ -1,15 +1,16 @@
-//! What an operator says of principals, what a ticket says of one, and what is said once both sides know each other.
+//! Fuzzes the Kerberos principal-to-local rules, principal names, and the security layer
+//! negotiation that follows authentication.
 
 use security::kerberos::{ShortNames, check_choice, check_offer};
 
 use crate::memory::Bound;
 
-/// A pattern is compiled.
-const BOUND: Bound = Bound { anyway: 16 << 20, per_byte: 4096 };
+/// Compiling a regular expression takes most of this.
+const BOUND: Bound = Bound { base: 16 << 20, per_byte: 4096 };
 
-/// Rules, a principal and a message, with a line for each.
+/// The input has one line each for the rules, a principal and a message.
 pub fn run(data: &[u8]) {
-    BOUND.hold(data.len(), || {
+    BOUND.enforce(data.len(), || {
         let mut parts = data.splitn(3, |byte| *byte == b'\n');
         let mut next = || parts.next().unwrap_or_default();
         let (rules, principal, message) = (next(), next(), next());

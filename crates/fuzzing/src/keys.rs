@@ -1,14 +1,15 @@
-//! Stores of keys and certificates: JKS, PKCS12 and PEM.
+//! Fuzzes key stores and trust stores in the JKS, PKCS12 and PEM formats.
 
 use crate::memory::Bound;
 
 /// A password may be stretched by scrypt, which takes as much as its limit allows.
-const BOUND: Bound = Bound { anyway: 64 << 20, per_byte: 64 };
+const BOUND: Bound = Bound { base: 64 << 20, per_byte: 64 };
 
 pub fn run(data: &[u8]) {
-    BOUND.hold(data.len(), || drop(tls::read_store(data, Some("changeit"), Some("secret"))));
-    // Without a password nobody asks for the digest over everything, and more of a changed file is read.
-    BOUND.hold(data.len(), || drop(tls::read_store(data, None, Some("secret"))));
+    BOUND.enforce(data.len(), || drop(tls::read_store(data, Some("changeit"), Some("secret"))));
+    // Without a store password the integrity digest is not checked, so more of a modified file is
+    // parsed.
+    BOUND.enforce(data.len(), || drop(tls::read_store(data, None, Some("secret"))));
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {

@@ -1,9 +1,9 @@
-//! Fuzz targets: whatever comes from a socket or a disk, handed to the code that reads it. None of it may panic, go on
-//! for ever, or take more memory than a stated bound allows.
+//! Fuzz targets for all code that reads from a socket or a disk. No input may cause a panic or an
+//! endless loop, or take more memory than its target's bound.
 //!
-//! A target is a function of bytes. libFuzzer calls it (`cargo xtask fuzz`, the crate in `fuzz/`), and so does a test
-//! that any toolchain runs: on the inputs that once found something, kept in `fuzz/regressions`, and on mutations of
-//! the seeds.
+//! A target is a function of bytes. libFuzzer calls it (`cargo xtask fuzz`, the crate in `fuzz/`).
+//! A test that runs on any toolchain also calls it, with the earlier findings in `fuzz/regressions`
+//! and with mutations of the seeds.
 
 mod answers;
 mod codec;
@@ -31,9 +31,9 @@ pub use memory::Bound;
 pub struct Target {
     pub name: &'static str,
     pub about: &'static str,
-    /// Panics if something is wrong.
+    /// Panics on a failure.
     pub run: fn(&[u8]),
-    /// Valid or nearly valid inputs to begin with.
+    /// Valid or nearly valid inputs to start from.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
@@ -43,26 +43,26 @@ const fn target(name: &'static str, about: &'static str, run: fn(&[u8]), seeds: 
 
 pub const TARGETS: &[Target] = &[
     target("codec", "one message of any kind and version", codec::run, codec::seeds),
-    target("records", "record batches, of producers and of files", records::run, records::seeds),
+    target("records", "record batches from producers and from files", records::run, records::seeds),
     target("metadata", "records of the metadata log", metadata_records::run, metadata_records::seeds),
     target("frames", "requests to a node, on both listeners", frames::run, frames::seeds),
-    target("answers", "what other nodes answer", answers::run, answers::seeds),
+    target("answers", "responses from other nodes", answers::run, answers::seeds),
     target(
         "partition-files",
         "the files of a partition, opened and used",
         partition_files::run,
         partition_files::seeds,
     ),
-    target("node-files", "the files of a whole node, started on", node_files::run, node_files::seeds),
+    target("node-files", "the files that a node starts from", node_files::run, node_files::seeds),
     target("groups", "the records of a partition of __consumer_offsets", groups::run, groups::seeds),
-    target("patterns", "the patterns of subscriptions", patterns::run, patterns::seeds),
+    target("patterns", "subscription patterns", patterns::run, patterns::seeds),
     target("properties", "server.properties", properties::run, properties::seeds),
-    target("handshakes", "what comes first at a port with TLS", handshakes::run, handshakes::seeds),
-    target("keys", "stores of keys and certificates", keys::run, keys::seeds),
-    target("tokens", "log-ins by OAUTHBEARER", tokens::run, tokens::seeds),
+    target("handshakes", "the first bytes on a TLS listener", handshakes::run, handshakes::seeds),
+    target("keys", "key stores and trust stores", keys::run, keys::seeds),
+    target("tokens", "OAUTHBEARER logins", tokens::run, tokens::seeds),
     target(
         "kerberos",
-        "names of principals, rules for them, and what is said after a log-in",
+        "Kerberos principals, their mapping rules and the security layer negotiation",
         kerberos::run,
         kerberos::seeds,
     ),

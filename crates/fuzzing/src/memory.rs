@@ -1,11 +1,11 @@
-//! An allocator that counts, so that every target can say how much memory its input may cost.
+//! A counting allocator, with which each target bounds the memory that an input may take.
 
-#![allow(unsafe_code)] // an allocator cannot be written without
+#![allow(unsafe_code)] // `GlobalAlloc` is an unsafe trait
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-/// Live bytes of one thread, and the most they were.
+/// Tracks the live and peak bytes of each thread.
 struct Counting;
 
 thread_local! {
@@ -20,7 +20,7 @@ unsafe impl GlobalAlloc for Counting {
         unsafe { System.alloc(layout) }
     }
 
-    /// Zeros that nobody touches cost no memory, but what asks for them by the gigabyte is wrong all the same.
+    /// Untouched zero pages take no memory, but requesting gigabytes of them is still a bug.
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         note(layout.size());
         unsafe { System.alloc_zeroed(layout) }
@@ -41,21 +41,21 @@ fn note(size: usize) {
 #[global_allocator]
 static COUNTING: Counting = Counting;
 
-/// How much memory an input may cost: so much anyway, and so much for each of its bytes.
+/// The memory that an input may take: a base amount, plus an amount for each of its bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Bound {
-    pub anyway: usize,
+    pub base: usize,
     pub per_byte: usize,
 }
 
 impl Bound {
-    /// Does the work and panics if it took more than an input of `len` bytes may.
-    pub fn hold<T>(self, len: usize, work: impl FnOnce() -> T) -> T {
+    /// Runs `work`, and panics if its peak memory exceeds the bound for an input of `len` bytes.
+    pub fn enforce<T>(self, len: usize, work: impl FnOnce() -> T) -> T {
         let before = LIVE.get();
         PEAK.set(before);
         let result = work();
         let peak = PEAK.get() - before;
-        let allowed = self.anyway + len * self.per_byte;
+        let allowed = self.base + len * self.per_byte;
         assert!(peak <= allowed, "{peak} bytes of memory for an input of {len}; {allowed} are allowed");
         result
     }

@@ -1,5 +1,5 @@
-//! Records of the metadata log, replayed one after the other: `([len u16][record])*`. An image that they make must
-//! survive its snapshot.
+//! Replays metadata records in order. The input is `([len u16][record])*`. The resulting image must
+//! survive a round trip through a snapshot.
 
 use metadata::{MetadataDelta, MetadataImage};
 use protocol::messages::MetadataRecord;
@@ -8,16 +8,16 @@ use crate::golden;
 use crate::input::{Input, Output};
 use crate::memory::Bound;
 
-const BOUND: Bound = Bound { anyway: 64 << 10, per_byte: 1024 };
+const BOUND: Bound = Bound { base: 64 << 10, per_byte: 1024 };
 
 pub fn run(data: &[u8]) {
-    BOUND.hold(data.len(), || {
+    BOUND.enforce(data.len(), || {
         let mut input = Input::new(data);
         let mut image = MetadataImage::default();
         let mut delta = MetadataDelta::default();
         while !input.is_empty() {
             if let Ok(record) = MetadataRecord::decode(input.sized()) {
-                // Refused or not: a node stops at the first that it cannot apply.
+                // A node stops at the first record that it cannot apply.
                 if image.apply(&record, &mut delta).is_err() {
                     break;
                 }
@@ -29,10 +29,10 @@ pub fn run(data: &[u8]) {
         let Ok(records) = image.to_records() else { return };
         let mut again = MetadataImage::default();
         for value in &records {
-            let record = MetadataRecord::decode(value).expect("records of ours decode");
-            again.apply(&record, &mut MetadataDelta::default()).expect("records of ours apply");
+            let record = MetadataRecord::decode(value).expect("our own records decode");
+            again.apply(&record, &mut MetadataDelta::default()).expect("our own records apply");
         }
-        // A snapshot holds each thing once: what it is made into must make the same snapshot.
+        // An image that is loaded from a snapshot must produce the same snapshot.
         assert_eq!(again.to_records().as_ref(), Ok(&records));
     });
 }

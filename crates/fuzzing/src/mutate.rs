@@ -1,9 +1,9 @@
-//! A plain fuzzer without a view into the code: seeds, changed at random. It finds less than libFuzzer, on any
-//! toolchain.
+//! A simple fuzzer without coverage feedback, which mutates seeds at random. It finds less than
+//! libFuzzer, but runs on any toolchain.
 
 use fastrand::Rng;
 
-/// Values at the edges of lengths, counts and variable-length integers.
+/// Boundary values of lengths, counts and varints.
 const EDGES: &[&[u8]] = &[
     &[0x00],
     &[0x01],
@@ -20,7 +20,7 @@ const EDGES: &[&[u8]] = &[
     &[0x80, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00],
 ];
 
-/// One input made of two seeds.
+/// Returns a mutation of `seed`, which may include parts of `other`.
 pub fn mutated(rng: &mut Rng, seed: &[u8], other: &[u8]) -> Vec<u8> {
     let mut bytes = seed.to_vec();
     for _ in 0..rng.usize(1..6) {
@@ -40,7 +40,7 @@ fn change(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
             bytes.splice(at..end, edge.iter().copied());
         }
         4 if at < bytes.len() => bytes[at] ^= 1 << rng.u8(0..8),
-        // Both, one behind the other: most inputs are lists.
+        // Concatenation is useful because most inputs are lists.
         5 => bytes.extend_from_slice(other),
         6 => {
             let end = rng.usize(at..=bytes.len()).min(at + 16);

@@ -1,5 +1,5 @@
-//! The files of a whole node, damaged, and the node started on them: meta.properties, checkpoints, quorum-state, the
-//! metadata log and its snapshots. `[directory u8]`, then changes as in `partition_files`.
+//! Starts a node on damaged files: `meta.properties`, checkpoints, `quorum-state`, the metadata log
+//! and its snapshots. The input is `[directory u8]`, followed by changes as in `partition_files`.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::memory::Bound;
 use crate::partition_files::damage;
 use crate::world::{prototype, start, world};
 
-const BOUND: Bound = Bound { anyway: 64 << 20, per_byte: 1024 };
+const BOUND: Bound = Bound { base: 64 << 20, per_byte: 1024 };
 
 fn directory(choice: u8) -> MemDisk {
     if choice.is_multiple_of(2) {
@@ -32,10 +32,10 @@ pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let disk = directory(input.u8());
     damage(&disk, &mut input);
-    BOUND.hold(data.len(), || {
+    BOUND.enforce(data.len(), || {
         let mut world = world();
         match start(&mut world, 1, disk, "broker,controller") {
-            // It may well find that it cannot go on: metadata that makes no sense stops a node, with a message.
+            // The node may stop with an error message, for example because of invalid metadata.
             Ok(()) => world.run(3_000),
             Err(error) => assert!(!error.to_string().is_empty()),
         }

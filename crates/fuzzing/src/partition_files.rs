@@ -1,5 +1,5 @@
-//! The files of a partition, damaged, opened, and used: `[directory u8][evidence u8][recovery point i64][log start i64]`,
-//! then changes (see [`damage`]).
+//! Opens and uses a partition whose files are damaged. The input is `[directory u8][evidence
+//! u8][recovery point i64][log start i64]`, followed by changes (see [`damage`]).
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -17,13 +17,13 @@ use crate::input::{Input, Output};
 use crate::memory::Bound;
 
 /// The largest directory has some 40 kB, which are read and copied a few times.
-const BOUND: Bound = Bound { anyway: 4 << 20, per_byte: 256 };
+const BOUND: Bound = Bound { base: 4 << 20, per_byte: 256 };
 const DIR: &str = "/logs/t-0";
 const NOW: Now = Now { mono_ms: 1_000, wall_ms: 1_795_409_260_000 };
 const LEFTOVERS: [&str; 6] = [".deleted", ".cleaned", ".swap", ".tmp", "", ".log"];
 
-/// `([file u8][kind u8][at u16][len u16][bytes])*`: overwrites, cuts, grows, removes, replaces or renames one of the
-/// files each.
+/// Applies the changes `([file u8][kind u8][at u16][len u16][bytes])*`. Each overwrites, truncates,
+/// extends, removes, replaces or copies one file.
 pub fn damage(disk: &MemDisk, input: &mut Input<'_>) {
     while !input.is_empty() {
         let paths = disk.paths();
@@ -80,9 +80,9 @@ pub fn run(data: &[u8]) {
     }
     damage(&disk, &mut input);
     let options = OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset, now: NOW };
-    BOUND.hold(data.len(), || {
+    BOUND.enforce(data.len(), || {
         let Some(end) = open_and_use(&disk, &options) else { return };
-        // After a clean stop everything is there again.
+        // After a clean shutdown the log must reopen with the same end.
         let options = OpenOptions { evidence: Evidence::CleanShutdown, recovery_point: end, ..options };
         let again =
             Log::open(Arc::new(disk.clone()), Path::new(DIR), config(), &options).expect("a log that we closed");
@@ -94,7 +94,8 @@ fn config() -> LogConfig {
     LogConfig { index_bytes: 600, index_interval_bytes: 150, segment_bytes: 1 << 16, ..LogConfig::default() }
 }
 
-/// What a broker does with a log in its life; its end when it was closed, or nothing if it could not be opened.
+/// Uses a log as a broker does. Returns its end offset at the close, or `None` if it could not be
+/// opened or appended to.
 fn open_and_use(disk: &MemDisk, options: &OpenOptions) -> Option<i64> {
     let mut log = Log::open(Arc::new(disk.clone()), Path::new(DIR), config(), options).ok()?;
     log.check();
@@ -112,7 +113,7 @@ fn open_and_use(disk: &MemDisk, options: &OpenOptions) -> Option<i64> {
         builder.append(NOW.wall_ms, None, Some(b"v"), &[]);
         match log.append_as_leader(&mut builder.build(), i32::MAX - 1, AppendOrigin::Client(Verification::Off), NOW) {
             Ok(_) | Err(storage::AppendError::Refused(_)) => {}
-            // An offset so large that there is no next one: the log takes nothing more, and says so.
+            // The log end is so large that no next offset exists, so the log rejects appends.
             Err(_) => return None,
         }
         log.check();
@@ -131,7 +132,7 @@ fn open_and_use(disk: &MemDisk, options: &OpenOptions) -> Option<i64> {
     Some(log.end_offset())
 }
 
-/// As consumers read: from one batch to the next, never the same twice.
+/// Reads the log as a consumer does, and stops when it makes no progress.
 fn read_through(log: &mut Log) {
     let mut offset = log.log_start_offset();
     while let Ok(plan) = log.read(offset, 4096, true, None) {

@@ -1,17 +1,18 @@
-//! A subscription's pattern, which any client may send: it is refused, or matches topics, in bounded time and memory.
+//! Fuzzes subscription patterns, which any client may send. A pattern must be rejected or matched
+//! in bounded time and memory.
 
 use coordinator::Pattern;
 
 use crate::memory::Bound;
 
-/// Its automaton may have 4 MB, and the steps that are remembered as much again.
-const BOUND: Bound = Bound { anyway: 24 << 20, per_byte: 1024 };
+/// The automaton may take 4 MB, and its cache of transitions as much again.
+const BOUND: Bound = Bound { base: 24 << 20, per_byte: 1024 };
 const TOPICS: [&str; 6] =
     ["orders.eu", "K9", "a", "__consumer_offsets", "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaab", "a-b_c"];
 
 pub fn run(data: &[u8]) {
     let pattern = String::from_utf8_lossy(data);
-    BOUND.hold(pattern.len(), || {
+    BOUND.enforce(pattern.len(), || {
         if let Ok(pattern) = Pattern::compile(&pattern) {
             pattern.matching(TOPICS.into_iter());
         }

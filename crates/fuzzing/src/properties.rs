@@ -1,4 +1,4 @@
-//! A configuration file: any text is read, or refused with words.
+//! Fuzzes the configuration file. Any text must be accepted or rejected with a message.
 
 use std::fmt::Write;
 
@@ -6,12 +6,12 @@ use metadata::config::{NodeConfig, TopicConfig};
 
 use crate::memory::Bound;
 
-/// Every key has its descriptions and its place among the settings, whatever the file says.
-const BOUND: Bound = Bound { anyway: 4 << 20, per_byte: 4096 };
+/// The descriptions and values of all keys take memory regardless of the input.
+const BOUND: Bound = Bound { base: 4 << 20, per_byte: 4096 };
 
 pub fn run(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    BOUND.hold(text.len(), || match NodeConfig::from_text(&text, "server.properties", &[]) {
+    BOUND.enforce(text.len(), || match NodeConfig::from_text(&text, "server.properties", &[]) {
         Ok((config, warnings)) => {
             TopicConfig::effective(None, None, &config);
             show(warnings.iter());

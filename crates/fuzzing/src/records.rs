@@ -1,5 +1,5 @@
-//! Record batches: read as a consumer or a recovery does, validated as a producer's, packed anew in every compression.
-//! `[flags u8][rules u8][bytes]`.
+//! Fuzzes record batches. They are read as by a consumer or by recovery, validated as in a produce
+//! request, and recompressed with every codec. The input is `[flags u8][rules u8][bytes]`.
 
 use protocol::records::{
     Batch, BatchBuilder, BatchSpec, Batches, CRC_AT, Compression, DECOMPRESSED_BYTES_MAX, HEADER_LEN, LOG_OVERHEAD,
@@ -10,13 +10,13 @@ use crate::golden;
 use crate::input::{Input, Output};
 use crate::memory::Bound;
 
-/// Whatever a batch decompresses to counts twice while its buffer grows, and once more where it is packed anew.
-const BOUND: Bound = Bound { anyway: 4 * DECOMPRESSED_BYTES_MAX, per_byte: 64 };
-/// Without compression nothing is ever much larger than what came in.
-const PLAIN: Bound = Bound { anyway: 1 << 20, per_byte: 64 };
+/// The decompressed data counts twice while its buffer grows, and once more during recompression.
+const BOUND: Bound = Bound { base: 4 * DECOMPRESSED_BYTES_MAX, per_byte: 64 };
+/// Without compression nothing gets much larger than the input.
+const PLAIN: Bound = Bound { base: 1 << 20, per_byte: 64 };
 
-const MEND: u8 = 1;
-const MEND_OLD: u8 = 2;
+const FIX_FRAMING: u8 = 1;
+const FIX_OLD_FRAMING: u8 = 2;
 const COMPRESSIONS: [Compression; 5] =
     [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
 
@@ -24,14 +24,14 @@ pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
     let (flags, choice) = (input.u8(), input.u8());
     let mut bytes = input.rest().to_vec();
-    if flags & MEND != 0 {
-        mend(&mut bytes);
-    } else if flags & MEND_OLD != 0 {
-        mend_old(&mut bytes);
+    if flags & FIX_FRAMING != 0 {
+        fix_framing(&mut bytes);
+    } else if flags & FIX_OLD_FRAMING != 0 {
+        fix_old_framing(&mut bytes);
     }
     let is_plain = Batches::new(&bytes).flatten().all(|b| b.header.compression() == Ok(Compression::None));
     let bound = if is_plain && choice % 5 == 0 { PLAIN } else { BOUND };
-    bound.hold(bytes.len(), || use_all(&bytes, choice));
+    bound.enforce(bytes.len(), || use_all(&bytes, choice));
 }
 
 fn use_all(bytes: &[u8], choice: u8) {
@@ -65,28 +65,28 @@ fn use_all(bytes: &[u8], choice: u8) {
     let Ok(validated) = validated else { return };
     let batch = Batch::parse(bytes).expect("validated");
     let Some(to) = validated.recompress else { return };
-    let again = recompress(&batch, to, rules.level, &mut scratch).expect("validated records can be packed again");
-    let again = Batch::parse(&again).expect("a batch of ours");
-    again.verify_crc().expect("a batch of ours");
-    let records: Result<Vec<_>, _> = again.records(&mut scratch).expect("a batch of ours").collect();
-    let count = records.expect("records of ours").len();
+    let again = recompress(&batch, to, rules.level, &mut scratch).expect("validated records can be recompressed");
+    let again = Batch::parse(&again).expect("our own batch is valid");
+    again.verify_crc().expect("our own batch is valid");
+    let records: Result<Vec<_>, _> = again.records(&mut scratch).expect("our own batch is valid").collect();
+    let count = records.expect("our own records are valid").len();
     assert_eq!(count as i32, batch.header.records_count);
 }
 
-/// Old messages become a batch of today's format.
+/// Converts old messages to a batch of format 2, as compaction does.
 fn compact(batch: &Batch<'_>, records: RecordIter<'_>, count: usize) {
     let mut out = Vec::new();
     let Ok(header) = retain(&batch.header, records, &vec![true; count], None, &mut out) else { return };
     assert!(header.last_offset() <= batch.header.last_offset());
-    let again = Batch::parse(&out).expect("a batch of ours");
-    again.verify_crc().expect("a batch of ours");
+    let again = Batch::parse(&out).expect("our own batch is valid");
+    again.verify_crc().expect("our own batch is valid");
     let mut scratch = Scratch::default();
-    let records: Result<Vec<_>, _> = again.records(&mut scratch).expect("a batch of ours").collect();
-    assert_eq!(records.expect("records of ours").len(), count);
+    let records: Result<Vec<_>, _> = again.records(&mut scratch).expect("our own batch is valid").collect();
+    assert_eq!(records.expect("our own records are valid").len(), count);
 }
 
-/// As [`mend`], of a message of format 0 or 1.
-fn mend_old(bytes: &mut [u8]) {
+/// Like [`fix_framing`], for a message of format 0 or 1.
+fn fix_old_framing(bytes: &mut [u8]) {
     if bytes.len() < MESSAGE_LEN_MIN {
         return;
     }
@@ -98,8 +98,8 @@ fn mend_old(bytes: &mut [u8]) {
     bytes[12..16].copy_from_slice(&crc.sum().to_be_bytes());
 }
 
-/// Length and checksum made right: nothing much is read of a batch where they are wrong.
-pub fn mend(bytes: &mut [u8]) {
+/// Corrects the length, magic byte and checksum, without which little of a batch is parsed.
+pub fn fix_framing(bytes: &mut [u8]) {
     if bytes.len() < HEADER_LEN {
         return;
     }
@@ -124,12 +124,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
         }
         batches.push(builder.build());
     }
-    let old =
-        golden::OLD_MESSAGES.iter().flat_map(|log| Batches::new(log).flatten()).map(|m| (MEND_OLD, m.bytes.to_vec()));
+    let old = golden::OLD_MESSAGES
+        .iter()
+        .flat_map(|log| Batches::new(log).flatten())
+        .map(|m| (FIX_OLD_FRAMING, m.bytes.to_vec()));
     let seed = |(i, (flags, bytes)): (usize, (u8, Vec<u8>))| {
         let mut seed = Output::default();
         seed.u8(flags).u8(i as u8).raw(&bytes);
         seed.0
     };
-    batches.into_iter().map(|batch| (MEND, batch)).chain(old).enumerate().map(seed).collect()
+    batches.into_iter().map(|batch| (FIX_FRAMING, batch)).chain(old).enumerate().map(seed).collect()
 }

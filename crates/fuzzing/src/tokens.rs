@@ -1,17 +1,17 @@
-//! What a client says that logs in by OAUTHBEARER, and the keys that its token is checked by.
+//! Fuzzes a client's OAUTHBEARER message and the key set that verifies its token.
 
 use credentials::oauth::{KeySet, Token};
 use security::bearer::Message;
 
 use crate::memory::Bound;
 
-/// JSON of many small parts takes most.
-const BOUND: Bound = Bound { anyway: 1 << 20, per_byte: 256 };
+/// JSON with many small values takes the most memory.
+const BOUND: Bound = Bound { base: 1 << 20, per_byte: 256 };
 const KEYS: &str = r#"{"keys":[{"kty":"EC","crv":"P-256","x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU",
     "y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0"}]}"#;
 
 pub fn run(data: &[u8]) {
-    BOUND.hold(data.len(), || {
+    BOUND.enforce(data.len(), || {
         let text = String::from_utf8_lossy(data);
         let keys = KeySet::read(&text).or_else(|_| KeySet::read(KEYS)).expect("the second set is valid");
         let Ok(message) = Message::read(data) else { return };
@@ -20,7 +20,7 @@ pub fn run(data: &[u8]) {
             Ok(message.token.clone())
         );
         if let Ok(token) = Token::read(message.token.reveal()) {
-            assert!(keys.verify(&token).is_err(), "nobody has signed it");
+            assert!(keys.verify(&token).is_err(), "the token has no valid signature");
             let _ = (token.text("sub"), token.texts("scope"), token.time_ms("exp"));
         }
     });

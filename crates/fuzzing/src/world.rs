@@ -1,4 +1,4 @@
-//! Clusters in one process that are handed bytes of no one: on their disks, by clients, and by each other.
+//! In-process clusters for the targets that feed nodes arbitrary files, requests and responses.
 
 use std::collections::VecDeque;
 use std::sync::OnceLock;
@@ -18,7 +18,7 @@ use crate::golden::CLUSTER_ID;
 
 const START_MS: i64 = 1_795_409_260_000;
 
-/// What a small node with two topics leaves on its disk when it stops.
+/// The disk of a small node with two topics after a clean shutdown.
 pub struct Prototype {
     pub disk: MemDisk,
     pub topic_id: Uuid,
@@ -75,7 +75,8 @@ pub fn prototype() -> &'static Prototype {
     })
 }
 
-/// A cluster without nodes. What is wrong with those that come does not end the test by itself.
+/// An empty cluster in which fatal errors and closed connections do not fail the test by
+/// themselves.
 pub fn world() -> Cluster {
     let mut world = Cluster::new(START_MS);
     world.fatal = Some(Vec::new());

@@ -1,18 +1,20 @@
-//! The targets on inputs that once found something, on their seeds, and on mutations of these; with any toolchain.
+//! Runs the targets on earlier findings, on their seeds and on mutations of the seeds. This works
+//! on any toolchain.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use fuzzing::{TARGETS, Target, mutate};
 
-/// Mutated inputs for each target, unless `FUZZ_INPUTS` says how many.
+/// The number of mutated inputs per target, unless `FUZZ_INPUTS` is set.
 const INPUTS: usize = 150;
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Runs one input. One that fails is kept where nothing cleans up, and named.
+/// Runs one input. A failing input is saved in `target/fuzz-failures`, and the panic names the
+/// file.
 fn try_one(target: &Target, input: &[u8], what: &str) {
     let result = catch_unwind(AssertUnwindSafe(|| (target.run)(input)));
     if result.is_err() {
@@ -25,7 +27,7 @@ fn try_one(target: &Target, input: &[u8], what: &str) {
 }
 
 #[test]
-fn what_once_failed_does_not_fail_again() {
+fn earlier_findings_do_not_fail_again() {
     for target in TARGETS {
         let Ok(entries) = std::fs::read_dir(repository().join("fuzz/regressions").join(target.name)) else { continue };
         let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
@@ -59,16 +61,16 @@ fn seeds_and_their_mutations_are_harmless() {
     }
 }
 
-/// A bound that nothing can break would prove nothing.
+/// This proves that the memory bound can fail.
 #[test]
-fn memory_beyond_its_bound_is_noticed() {
-    let hog = fuzzing::Bound { anyway: 1000, per_byte: 1 };
-    let kept = catch_unwind(|| hog.hold(10, || vec![0u8; 1000].len()));
+fn memory_beyond_its_bound_is_detected() {
+    let hog = fuzzing::Bound { base: 1000, per_byte: 1 };
+    let kept = catch_unwind(|| hog.enforce(10, || vec![0u8; 1000].len()));
     assert_eq!(kept.ok(), Some(1000));
-    assert!(catch_unwind(|| hog.hold(10, || vec![0u8; 1011].len())).is_err());
+    assert!(catch_unwind(|| hog.enforce(10, || vec![0u8; 1011].len())).is_err());
 }
 
-/// `cargo xtask fuzz` knows those that have a binary.
+/// `cargo xtask fuzz` knows only the targets that have a binary.
 #[test]
 fn every_target_can_be_fuzzed() {
     let manifest = std::fs::read_to_string(repository().join("fuzz/Cargo.toml")).expect("a manifest");

@@ -1,7 +1,8 @@
-//! What a follower asks of one leader, and what it makes of the answers (KIP-227 from the reader's side).
+//! The follower's side of a fetch session (KIP-227): it builds the requests to one leader and
+//! tracks the responses.
 //!
-//! A request names only partitions whose position changed since the leader last heard of them, so that a thousand idle
-//! partitions cost nothing. Sending, reading and writing are the node's.
+//! A request lists only the partitions whose position has changed since it was last sent, so idle
+//! partitions cost nothing. The node sends the requests and writes the logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use protocol::time::Now;
 
 use crate::PartitionKey;
 
-/// Where a follower goes on, and under which leader epoch it believes to.
+/// A follower's next fetch offset, and the leader epoch that it believes to be current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchPosition {
     pub offset: i64,
@@ -22,21 +23,21 @@ pub struct FetchPosition {
     pub leader_epoch: i32,
 }
 
-/// One partition's part of an answer, with what was asked.
+/// One partition of a fetch response, with the position that was requested.
 pub struct FetchedPartition<'a> {
     pub key: PartitionKey,
     pub position: FetchPosition,
     pub data: &'a PartitionData<'a>,
 }
 
-/// What the node made of one partition's part.
+/// The result of processing one partition of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FetcherOutcome {
-    /// Log and position are as asked: the leader need not be told anything.
+    /// The position has not changed, so the next request can omit the partition.
     Unchanged,
-    /// Appended or truncated: the next request says where we are.
+    /// The log was appended to or truncated, so the next request sends the new position.
     Moved,
-    /// Ask again after this time.
+    /// The partition is not fetched again before this time.
     Backoff { until_ms: i64 },
 }
 
@@ -47,8 +48,9 @@ pub struct Limits {
     pub response_max_bytes: i32,
 }
 
-/// Invariants: `sent` and `leaving` together are what the leader's session holds; `changed` and `delayed` name only
-/// `wanted` partitions; an answer is called for only while a request is in flight.
+/// Invariants: `sent` and `leaving` together are the partitions of the leader's session; `changed`
+/// and `delayed` are subsets of `wanted`; `has_sent_wake_up` is set only while a request is in
+/// flight.
 pub struct Fetcher {
     local: i32,
     session_id: i32,
@@ -56,12 +58,12 @@ pub struct Fetcher {
     wanted: BTreeSet<PartitionKey>,
     sent: BTreeMap<PartitionKey, FetchPosition>,
     changed: BTreeSet<PartitionKey>,
-    /// In the leader's session, and not to stay there.
+    /// Partitions that the next request removes from the leader's session.
     leaving: BTreeSet<PartitionKey>,
     delayed: BTreeMap<PartitionKey, i64>,
     in_flight: bool,
-    /// The leader has been asked to answer now.
-    is_called_for: bool,
+    /// A [`Fetcher::wake_up_request`] was sent for the request in flight.
+    has_sent_wake_up: bool,
     not_before_ms: i64,
 }
 
@@ -77,7 +79,7 @@ impl Fetcher {
             leaving: BTreeSet::new(),
             delayed: BTreeMap::new(),
             in_flight: false,
-            is_called_for: false,
+            has_sent_wake_up: false,
             not_before_ms: i64::MIN,
         }
     }
@@ -85,12 +87,12 @@ impl Fetcher {
     pub fn add(&mut self, key: PartitionKey) {
         self.wanted.insert(key);
         self.delayed.remove(&key);
-        self.name_again(key);
+        self.resend(key);
     }
 
-    /// The next request names the partition even if nothing about it has changed since it was sent: a leader that
-    /// refused it did not take it as word of what this follower has.
-    fn name_again(&mut self, key: PartitionKey) {
+    /// Lists the partition in the next request even if its position is unchanged. A leader that
+    /// returned an error for it has not recorded the position.
+    fn resend(&mut self, key: PartitionKey) {
         self.changed.insert(key);
         if self.leaving.remove(&key) {
             self.sent.remove(&key);
@@ -104,14 +106,15 @@ impl Fetcher {
         self.delayed.remove(&key);
     }
 
-    /// The leader is to forget the partition, unless it is asked for again first.
+    /// Removes the partition from the leader's session, unless it is added again first.
     fn leave(&mut self, key: PartitionKey) {
         if self.sent.remove(&key).is_some() {
             self.leaving.insert(key);
         }
     }
 
-    /// Of the partitions that were put aside and whose time has come, `waits` says which are to wait for longer.
+    /// Extends the backoff of each partition whose backoff has ended and for which `waits` returns
+    /// true.
     pub fn extend_backoff(&mut self, waits: &dyn Fn(PartitionKey) -> bool, now: Now, until_ms: i64) {
         for (key, at) in &mut self.delayed {
             if *at <= now.mono_ms && waits(*key) {
@@ -132,10 +135,10 @@ impl Fetcher {
         self.wanted.iter().copied()
     }
 
-    /// When a partition that was put aside, or the leader itself, is to be asked again.
+    /// When the next request is due.
     pub fn next_deadline(&self) -> i64 {
         if self.in_flight {
-            return if self.has_newcomers() { i64::MIN } else { i64::MAX };
+            return if self.has_new_partitions() { i64::MIN } else { i64::MAX };
         }
         if self.wanted.is_empty() {
             return i64::MAX;
@@ -146,20 +149,22 @@ impl Fetcher {
         due.max(self.not_before_ms)
     }
 
-    /// The request under way does not name them.
-    fn has_newcomers(&self) -> bool {
-        !self.is_called_for && !self.changed.is_empty()
+    /// Whether partitions were added that the request in flight does not list.
+    fn has_new_partitions(&self) -> bool {
+        !self.has_sent_wake_up && !self.changed.is_empty()
     }
 
-    // DIFFERS: with Kafka a partition that is assigned to a follower waits until the leader has answered the fetch that is
-    // under way, for up to replica.fetch.wait.max.ms, and after a fail-over so does everybody who waits for that follower.
-    /// A request that asks for nothing. A leader that holds back its answer to the one before it on the same connection
-    /// gives it now, and the next may name what has been added meanwhile. Apache Kafka reads this one later, to no effect.
+    // DIFFERS: In Kafka a follower starts to fetch a new partition only after the leader has
+    // answered the fetch in flight, which takes up to `replica.fetch.wait.max.ms`. After a
+    // failover, acks=all producers wait that long too. Here the follower ends the wait at once.
+    /// Returns an empty fetch request if partitions were added while a fetch is in flight. It makes
+    /// a Zwirn leader complete the delayed fetch on the same connection, so that the next fetch can
+    /// list them. Apache Kafka reads it only afterwards, and it has no effect there.
     pub fn wake_up_request(&mut self, broker_epoch: i64) -> Option<FetchRequest<'static>> {
-        if !self.in_flight || !self.has_newcomers() {
+        if !self.in_flight || !self.has_new_partitions() {
             return None;
         }
-        self.is_called_for = true;
+        self.has_sent_wake_up = true;
         let replica_state = self.replica_state(broker_epoch);
         Some(FetchRequest { replica_id: -1, replica_state, session_epoch: -1, ..Default::default() })
     }
@@ -168,8 +173,8 @@ impl Fetcher {
         ReplicaState { replica_id: self.local, replica_epoch, ..Default::default() }
     }
 
-    /// The next request, if one is to go out now. `position` gives where a partition stands, `None` if it is not ours
-    /// to fetch, or not now: then it is to be added again.
+    /// Returns the next request if one is due. `position` returns `None` for a partition that must
+    /// not be fetched now; the caller has to add that partition again later.
     pub fn next_request(
         &mut self,
         limits: &Limits,
@@ -184,7 +189,7 @@ impl Fetcher {
             self.delayed.iter().filter(|(_, at)| **at <= now.mono_ms).map(|(k, _)| *k).collect();
         for key in due {
             self.delayed.remove(&key);
-            self.name_again(key);
+            self.resend(key);
         }
         if self.wanted.len() == self.delayed.len() {
             return None;
@@ -216,7 +221,7 @@ impl Fetcher {
             }
         }
         self.in_flight = true;
-        // Nor do those that were put aside wait for longer than they have to.
+        // The fetch must not outlast the earliest backoff.
         let delayed_ms = self.delayed.values().min().map_or(i64::MAX, |at| at - now.mono_ms);
         Some(FetchRequest {
             replica_id: -1,
@@ -232,7 +237,7 @@ impl Fetcher {
         })
     }
 
-    /// What the leader's session holds and need not any more.
+    /// Takes the partitions that are to be removed from the leader's session.
     fn take_forgotten(&mut self) -> Vec<ForgottenTopic<'static>> {
         let mut topics: Vec<ForgottenTopic<'static>> = Vec::new();
         for key in std::mem::take(&mut self.leaving) {
@@ -244,13 +249,13 @@ impl Fetcher {
         topics
     }
 
-    /// Takes an answer; `handle` is called for each partition in it that is still wanted.
+    /// Processes a response, and calls `handle` for each of its partitions that is still wanted.
     pub fn on_response<'a>(
         &mut self,
         response: &'a FetchResponse<'a>,
         handle: &mut dyn FnMut(FetchedPartition<'a>) -> FetcherOutcome,
     ) -> Result<(), ErrorCode> {
-        self.landed();
+        self.on_request_ended();
         let code = ErrorCode::from_i16(response.error_code);
         if code != ErrorCode::None {
             self.forget_session();
@@ -259,7 +264,8 @@ impl Fetcher {
         if self.session_epoch == 0 {
             self.session_id = response.session_id;
         }
-        // Without an id the leader keeps no session: every request is a full one.
+        // A session id of 0 means that the leader has created no session, so every request is a
+        // full one.
         self.session_epoch = if self.session_id == 0 { 0 } else { next_epoch(self.session_epoch) };
         for topic in &response.responses {
             for data in &topic.partitions {
@@ -274,8 +280,8 @@ impl Fetcher {
                     }
                     FetcherOutcome::Backoff { until_ms } => {
                         self.delayed.insert(key, until_ms);
-                        // It was not counted as a fetch: when its time comes, the position must be said again, though it
-                        // may be the same.
+                        // The leader has not recorded this fetch, so the position must be sent
+                        // again after the backoff, even if it is unchanged.
                         self.leave(key);
                         self.changed.remove(&key);
                     }
@@ -283,25 +289,26 @@ impl Fetcher {
             }
         }
         if response.session_id != self.session_id {
-            // The leader ended the session, as it does when nothing is left in it.
+            // The leader has closed the session, which it does when the session is empty.
             self.forget_session();
         }
         Ok(())
     }
 
-    fn landed(&mut self) {
+    fn on_request_ended(&mut self) {
         self.in_flight = false;
-        self.is_called_for = false;
+        self.has_sent_wake_up = false;
     }
 
-    /// No answer came: the session may or may not have moved on, so it begins anew, after `until_ms`.
+    /// The request got no response, so the session's state is unknown. A new session starts after
+    /// `until_ms`.
     pub fn on_failure(&mut self, until_ms: i64) {
-        self.landed();
+        self.on_request_ended();
         self.forget_session();
         self.not_before_ms = until_ms;
     }
 
-    /// The leader is back, or is another process: ask at once.
+    /// Ends the backoff, because the leader is reachable again or has restarted.
     pub fn reset_backoff(&mut self) {
         self.not_before_ms = i64::MIN;
     }
@@ -315,7 +322,7 @@ impl Fetcher {
     }
 }
 
-/// Epoch 0 asks for a new session, so that the count goes on at 1.
+/// The epoch wraps around to 1, because 0 requests a new session.
 pub(crate) fn next_epoch(epoch: i32) -> i32 {
     if epoch == i32::MAX { 1 } else { epoch + 1 }
 }

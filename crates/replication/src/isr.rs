@@ -1,18 +1,21 @@
-//! Growing and shrinking the ISR: only through AlterPartition, one change in flight (rules 6 to 9; KIP-497, 841, 903).
+//! Expands and shrinks the ISR. Every change goes through AlterPartition, with at most one in
+//! flight (rules 6 to 9; KIP-497, 841, 903).
 
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
 use crate::partition::{Partition, Role};
 
-/// After a failure that says nothing about the partition (no controller, a lost answer).
+/// The backoff after a failure that is unrelated to the partition, such as a missing controller or
+/// a lost response.
 const RETRY_MS: i64 = 50;
 
 /// A change that the controller has not confirmed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PendingIsr {
     pub isr: Vec<i32>,
-    /// Joining members hold the high watermark back from the moment they are proposed; leaving ones until confirmed.
+    /// A joining replica holds back the high watermark as soon as it is proposed. A leaving one
+    /// does so until the change is confirmed.
     pub is_expand: bool,
     pub in_flight: bool,
     /// The members' broker epochs at the first attempt. A retry repeats them, so that the controller refuses a broker that
@@ -20,30 +23,30 @@ pub(crate) struct PendingIsr {
     pub broker_epochs: Vec<i64>,
 }
 
-/// What to ask the controller for.
+/// An ISR change to request from the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrChange {
     pub leader_epoch: i32,
     pub partition_epoch: i32,
-    /// Members and the broker epochs under which they fetched; −1 where unknown.
+    /// The members and their broker epochs, or −1 where the epoch is unknown.
     pub isr: Vec<(i32, i64)>,
-    /// Those who are to leave, if this is the first time that it is asked for.
+    /// The followers that the change removes. This is empty in a retry.
     pub lagging: Vec<LaggingFollower>,
 }
 
-/// Why a follower is to leave the ISR.
+/// A follower that is removed from the ISR, with the figures that explain why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LaggingFollower {
     pub id: i32,
-    /// `None` where it has not fetched from this leader.
+    /// `None` if it has not fetched from this leader.
     pub log_end: Option<i64>,
     pub leader_end: i64,
-    /// How long ago it had everything for the last time, and how long ago it last fetched.
+    /// The time since it was last caught up, and the time since its last fetch.
     pub behind_ms: i64,
     pub last_fetch_ms: Option<i64>,
 }
 
-/// The controller's answer for one partition.
+/// The controller's response for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AlterOutcome {
     Altered {
@@ -53,13 +56,13 @@ pub enum AlterOutcome {
         partition_epoch: i32,
     },
     Refused(ErrorCode),
-    /// No answer: perhaps done, perhaps not.
+    /// No response arrived. The change may or may not have been made.
     Lost,
 }
 
 impl Partition {
-    /// The change to ask for now, if any. `broker_epoch` gives the epoch of a broker that may be in an ISR: registered,
-    /// not fenced, not shutting down.
+    /// Returns the change to request now, if any. `broker_epoch` returns the epoch of a broker that
+    /// is eligible for an ISR: registered, not fenced and not shutting down.
     pub fn poll_isr(&mut self, broker_epoch: &dyn Fn(i32) -> Option<i64>, now: Now) -> Option<IsrChange> {
         let end = self.log.end_offset();
         let retry_ms = match &self.role {
@@ -107,7 +110,7 @@ impl Partition {
         if !joining.is_empty() {
             let mut isr = self.state.isr.clone();
             isr.extend(&joining);
-            tracing::info!(topic = %self.topic, partition = self.key.1, from = ?self.state.isr, to = ?isr, "ISR is to grow: caught up");
+            tracing::info!(topic = %self.topic, partition = self.key.1, from = ?self.state.isr, to = ?isr, "expanding the ISR: a follower has caught up");
             return Some(PendingIsr { isr, is_expand: true, in_flight: false, broker_epochs: Vec::new() });
         }
         let lag = self.settings.lag_time_max_ms;
@@ -118,13 +121,13 @@ impl Partition {
         }
         for id in &leaving {
             let follower = leader.followers.get(id).copied().unwrap_or_default();
-            tracing::warn!(topic = %self.topic, partition = self.key.1, follower = id, follower_end = follower.log_end, leader_end = end, silent_ms = now.mono_ms.saturating_sub(follower.last_caught_up_ms), lag_time_max_ms = lag, "ISR is to shrink: fell behind");
+            tracing::warn!(topic = %self.topic, partition = self.key.1, follower = id, follower_end = follower.log_end, leader_end = end, silent_ms = now.mono_ms.saturating_sub(follower.last_caught_up_ms), lag_time_max_ms = lag, "shrinking the ISR: a follower has fallen behind");
         }
         Some(PendingIsr { isr: staying, is_expand: false, in_flight: false, broker_epochs: Vec::new() })
     }
 
-    /// Rule 7. The broker must be alive in the metadata and fetch under the epoch it is registered with: a fetch of
-    /// its former life proves nothing about its disk.
+    /// Rule 7. The broker must be active in the metadata and must have fetched with its current
+    /// broker epoch. A fetch from before a restart proves nothing about its disk.
     fn may_join(&self, id: i32, end: i64, broker_epoch: &dyn Fn(i32) -> Option<i64>) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let Some(follower) = leader.followers.get(&id) else { return false };
@@ -137,19 +140,22 @@ impl Partition {
         let registered = broker_epoch(id);
         let eligible = registered.is_some_and(|epoch| follower.broker_epoch == -1 || follower.broker_epoch == epoch);
         let reached = follower.log_end >= self.high_watermark && follower.log_end >= leader.epoch_start;
-        // DIFFERS: KAFKA-19996. While the ISR is under min.insync.replicas the high watermark stands still, and a
-        // follower that has merely reached it may be far behind; it would hold the next write back and drop out again.
+        // DIFFERS: KAFKA-19996. While the ISR is below `min.insync.replicas` the high watermark
+        // does not advance, so a follower that has only reached it may be far behind. Kafka admits
+        // such a follower, which then delays the next write and drops out again. Here it must also
+        // keep up with the log end.
         let near = !self.is_under_min_isr() || follower.log_end >= end || follower.keeps_up();
         eligible && reached && near
     }
 
-    /// Whether a follower outside the ISR could be proposed: cheap, asked after each of its fetches.
+    /// Whether this replica leads and the follower is outside the ISR. This cheap check runs after
+    /// each fetch.
     pub fn might_expand(&self, id: i32) -> bool {
         self.is_leader() && !self.state.isr.contains(&id)
     }
 
-    /// Rule 9. Returns whether waiting requests should be looked at again.
-    pub fn on_altered(&mut self, asked_partition_epoch: i32, outcome: AlterOutcome, now: Now) -> bool {
+    /// Rule 9. Returns whether delayed requests should be checked again.
+    pub fn on_altered(&mut self, request_partition_epoch: i32, outcome: AlterOutcome, now: Now) -> bool {
         let before = self.state.isr.clone();
         let state_epoch = self.state.partition_epoch;
         let Role::Leader(leader) = &mut self.role else { return false };
@@ -165,8 +171,8 @@ impl Partition {
                     self.state.partition_epoch = partition_epoch;
                 }
             }
-            // Metadata has moved on since: its pending change was dropped then.
-            _ if asked_partition_epoch != state_epoch => return false,
+            // Newer metadata has arrived since the request, and has dropped the pending change.
+            _ if request_partition_epoch != state_epoch => return false,
             AlterOutcome::Refused(ErrorCode::IneligibleReplica | ErrorCode::OperationNotAttempted) => {
                 leader.pending = None;
                 leader.retry_ms = now.mono_ms + RETRY_MS;
@@ -179,7 +185,8 @@ impl Partition {
                 | ErrorCode::InvalidRequest
                 | ErrorCode::NewLeaderElected),
             ) => {
-                // The change stays pending, in flight for ever, until metadata tells what has happened meanwhile.
+                // The change stays in flight until a metadata update shows the partition's real
+                // state.
                 tracing::info!(topic = %self.topic, partition = self.key.1, error = code.name(), "the controller refused an ISR change");
             }
             AlterOutcome::Refused(_) | AlterOutcome::Lost => {
@@ -194,7 +201,7 @@ impl Partition {
         moved || before != self.state.isr
     }
 
-    /// When a change that failed may be asked for again.
+    /// When a failed change may be retried.
     pub fn isr_retry_ms(&self) -> i64 {
         match &self.role {
             Role::Leader(leader) if leader.pending.as_ref().is_some_and(|p| !p.in_flight) => leader.retry_ms,

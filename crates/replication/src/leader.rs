@@ -1,4 +1,5 @@
-//! The leader's view: what each follower has, and the high watermark that follows from it.
+//! The leader's state: the position of each follower, and the high watermark that follows from
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -8,24 +9,25 @@ use crate::isr::{LaggingFollower, PendingIsr};
 use crate::partition::{Partition, PartitionState, Role};
 use crate::read::ReadRequest;
 
-/// What the leader knows of one follower. Its data is what its next fetch asks from: a fetch acknowledges (rule 3).
+/// The leader's record of one follower. A fetch acknowledges everything below its fetch offset
+/// (rule 3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Follower {
     /// −1 until it has fetched in this epoch, and again once the leader has discarded its position.
     pub log_end: i64,
     pub log_start: i64,
-    /// The last time at which it had everything there was.
+    /// The last time at which it had caught up with the leader's log end.
     pub last_caught_up_ms: i64,
     last_fetch_leader_end: i64,
     last_fetch_ms: i64,
-    /// From the fetch, −1 if the version does not carry it (KIP-903).
+    /// The broker epoch in its last fetch, or −1 if the request version has none (KIP-903).
     pub broker_epoch: i64,
-    /// It fetched from the leader's very end, or from where that was at the fetch before.
+    /// Its last fetch started at the leader's log end, or at the log end as of the fetch before.
     keeps_up: bool,
 }
 
 pub struct Leader {
-    /// Where this leader's epoch begins.
+    /// The start offset of this leader's epoch.
     pub(crate) epoch_start: i64,
     pub(crate) followers: BTreeMap<i32, Follower>,
     pub(crate) pending: Option<PendingIsr>,
@@ -38,7 +40,8 @@ impl Leader {
         Self { epoch_start, followers: BTreeMap::new(), pending: None, retry_ms: i64::MIN, since_ms: now.mono_ms }
     }
 
-    /// A new epoch: ISR members count as caught up now, so that none is dropped before it could fetch.
+    /// Starts a new epoch. ISR members count as caught up now, so that none is removed before it
+    /// could fetch.
     pub(crate) fn reset_followers(&mut self, state: &PartitionState, local: i32, end: i64, now: Now) {
         self.followers.clear();
         self.set_replicas(state, local, now);
@@ -109,15 +112,15 @@ impl Follower {
         self.log_end == leader_end || now.mono_ms.saturating_sub(self.last_caught_up_ms) <= lag_time_max_ms
     }
 
-    /// The leader's log is about to grow: whoever has all of it until now is not late yet, however long ago it last had
-    /// a reason to fetch.
+    /// The leader is about to append. A follower that has the whole log is caught up now, however
+    /// long ago it last fetched.
     fn on_leader_append(&mut self, leader_end: i64, now: Now) {
         if self.log_end == leader_end {
             self.last_caught_up_ms = self.last_caught_up_ms.max(now.mono_ms);
         }
     }
 
-    /// Said of one that is to leave the ISR.
+    /// Describes a follower that is about to leave the ISR.
     pub(crate) fn lagging(&self, id: i32, leader_end: i64, since_ms: i64, now: Now) -> LaggingFollower {
         let has_fetched = self.last_fetch_ms > i64::MIN;
         LaggingFollower {
@@ -135,8 +138,9 @@ impl Follower {
 }
 
 impl Partition {
-    /// A follower fetched: it has everything below the offset, if its history is ours. Returns whether the high
-    /// watermark moved. Unknown replicas, other epochs and diverging histories change nothing.
+    /// Records that a follower has everything below its fetch offset, and returns whether the high
+    /// watermark moved. A fetch from an unknown replica, with another leader epoch or from a
+    /// diverging log is ignored.
     pub fn on_follower_fetch(
         &mut self,
         request: &ReadRequest,
@@ -159,7 +163,7 @@ impl Partition {
         before != request.offset && self.maybe_advance()
     }
 
-    /// This leader knows nothing yet of what the follower has.
+    /// Whether this replica leads and does not know the follower's log end.
     pub fn is_position_unknown(&self, id: i32) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.followers.get(&id).is_some_and(|f| f.log_end < 0))
     }
@@ -189,20 +193,21 @@ impl Partition {
         }
     }
 
-    /// The smallest log start of the replicas that are alive, −1 while one of them has not said (KIP-107); `None`
-    /// unless this replica leads.
+    /// The lowest log start offset of the live replicas, or −1 while one of them is unknown
+    /// (KIP-107). Returns `None` unless this replica leads.
     pub fn low_watermark(&self, is_alive: impl Fn(i32) -> bool) -> Option<i64> {
         let Role::Leader(leader) = &self.role else { return None };
         let others = leader.followers.iter().filter(|(id, _)| is_alive(**id)).map(|(_, f)| f.log_start);
         Some(others.fold(self.log.log_start_offset(), i64::min))
     }
 
-    /// KIP-392: of the followers near a consumer the one that has the most, if it has what the consumer asks for. One that
-    /// is not in sync may lag for ever, and the consumer with it.
+    /// KIP-392: selects the most advanced follower that is near the consumer and has the offset.
+    /// Followers outside the ISR are skipped, because they may lag indefinitely.
     pub fn nearest_follower(&self, offset: i64, is_near: impl Fn(i32) -> bool) -> Option<i32> {
         let Role::Leader(leader) = &self.role else { return None };
-        let has_it = |f: &Follower| f.log_end >= offset && (0..=offset).contains(&f.log_start);
-        let near = leader.followers.iter().filter(|(id, f)| self.state.isr.contains(id) && has_it(f) && is_near(**id));
+        let has_offset = |f: &Follower| f.log_end >= offset && (0..=offset).contains(&f.log_start);
+        let near =
+            leader.followers.iter().filter(|(id, f)| self.state.isr.contains(id) && has_offset(f) && is_near(**id));
         near.max_by_key(|(id, f)| (f.log_end, f.last_caught_up_ms, **id)).map(|(id, _)| *id)
     }
 
@@ -210,8 +215,9 @@ impl Partition {
         self.state.replicas.contains(&id)
     }
 
-    /// Rules 1 and 2 (KIP-497, KIP-966): the smallest log end among the maximal ISR, and of those about to join, and
-    /// nothing at all while there are fewer in-sync replicas than min.insync.replicas asks for.
+    /// Rules 1 and 2 (KIP-497, KIP-966): advances the high watermark to the lowest log end in the
+    /// maximal ISR, which includes the replicas that are proposed to join. It does not advance
+    /// while the ISR is below `min.insync.replicas`.
     pub(crate) fn maybe_advance(&mut self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let mut to = self.log.ackable_end();

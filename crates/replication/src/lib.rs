@@ -1,8 +1,10 @@
-//! One partition's replication: who leads, what is in sync, what is committed, what a follower must cut off.
+//! The replication of one partition: its leader, ISR and high watermark, and the truncation of
+//! followers.
 //!
-//! [`Partition`] owns a replica's log and decides everything about it; [`Fetcher`] says what a follower asks of a
-//! leader; [`FetchSession`] is the leader's memory of what a reader has been told. Nothing here sends anything: a
-//! request is a value that the node puts on a connection. Rules are numbered as in the KIPs named beside them.
+//! [`Partition`] owns a replica's log and makes all decisions about it. [`Fetcher`] builds a
+//! follower's requests to one leader. [`FetchSession`] is the leader's state of an incremental
+//! fetch session. Nothing here sends anything: requests are values that the node sends. The
+//! numbered rules are those of `docs/replication.md`.
 
 mod fetcher;
 mod isr;
@@ -23,5 +25,5 @@ pub use session::{FetchSession, FetchSessions, SessionEntry, SessionId};
 
 use protocol::wire::Uuid;
 
-/// A partition by topic id and number.
+/// A topic id and a partition index.
 pub type PartitionKey = (Uuid, i32);

@@ -1,4 +1,4 @@
-//! A replica of a partition: its log, its role, and how metadata changes the role.
+//! A replica of a partition: its log, its role, and the role changes that metadata updates cause.
 
 use protocol::error::ErrorCode;
 use protocol::time::Now;
@@ -10,26 +10,26 @@ use crate::PartitionKey;
 use crate::isr::PendingIsr;
 use crate::leader::Leader;
 
-/// Test-only: each breaks one rule on purpose, to prove that a checker notices. All off in any real node.
+/// Deliberate bugs with which the simulator tests its checkers. All are off in a real node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedFaults {
     /// The high watermark is the leader's own log end.
     pub high_watermark_ignores_isr: bool,
     /// acks=all is answered after the leader's append.
     pub acknowledge_before_replication: bool,
-    /// A diverging follower cuts back to its high watermark instead of asking by epoch, and keeps the rest.
+    /// A follower truncates to its high watermark instead of to the divergence point.
     pub truncate_to_high_watermark: bool,
     /// A follower joins the ISR with its first fetch, however far behind.
     pub join_isr_without_catching_up: bool,
-    /// A follower never cuts off what its leader does not have.
+    /// A follower never truncates records that its leader lacks.
     pub ignore_divergence: bool,
     /// Sequence numbers of idempotent producers are not checked.
     pub accept_duplicates: bool,
-    /// Readers of committed records get everything below the high watermark.
+    /// read_committed consumers get everything below the high watermark.
     pub read_open_transactions: bool,
 }
 
-/// What the node's configuration and the topic's say about replication.
+/// The replication settings from the broker's and the topic's configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// `min.insync.replicas`
@@ -50,7 +50,7 @@ pub struct PartitionState {
 }
 
 pub enum Role {
-    /// Nothing is known yet of who leads, or nobody does.
+    /// The partition has no leader, or its leader is not known yet.
     Idle,
     Leader(Leader),
     Follower {
@@ -58,7 +58,7 @@ pub enum Role {
     },
 }
 
-/// What feeding a follower's log brought.
+/// What a follower's append has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FollowerAppend {
     pub appended: bool,
@@ -72,8 +72,9 @@ pub enum AppendRefused {
     Storage(StorageError),
 }
 
-/// Invariants, see [`Partition::check`]: the high watermark never goes back while the role lasts and is never beyond
-/// the log's end; a leader's ISR contains itself; the leader epoch and the partition epoch never go back.
+/// Invariants, see [`Partition::check`]: the high watermark never exceeds the log end, and never
+/// decreases within one role; a leader is in its own ISR; the leader epoch and the partition epoch
+/// never decrease.
 pub struct Partition {
     pub key: PartitionKey,
     pub topic: String,
@@ -86,7 +87,7 @@ pub struct Partition {
 }
 
 impl Partition {
-    /// `high_watermark` is the one of the last checkpoint.
+    /// `high_watermark` comes from the last checkpoint.
     pub fn new(
         key: PartitionKey,
         topic: String,
@@ -112,7 +113,8 @@ impl Partition {
         &self.log
     }
 
-    /// For flushes, retention and configuration; appends and truncation go through the partition.
+    /// Use this for flushes, retention and configuration. Appends and truncations must go through
+    /// the partition.
     pub fn log_mut(&mut self) -> &mut Log {
         &mut self.log
     }
@@ -148,7 +150,7 @@ impl Partition {
         self.state.leader_epoch
     }
 
-    /// The leader that this replica is to fetch from.
+    /// The leader that this replica fetches from, if it is a follower.
     pub fn followed_leader(&self) -> Option<i32> {
         match self.role {
             Role::Follower { leader } => Some(leader),
@@ -162,7 +164,8 @@ impl Partition {
         self.maybe_advance();
     }
 
-    /// min(min.insync.replicas, replicas): a topic of one replica is not unwritable for a broker-wide 2 (KAFKA-15583).
+    /// `min.insync.replicas`, capped at the replica count, so that a broker-wide value of 2 does
+    /// not make a topic with one replica unwritable (KAFKA-15583).
     pub fn effective_min_isr(&self) -> usize {
         let configured = usize::try_from(self.settings.min_insync_replicas).unwrap_or(1).max(1);
         configured.min(self.state.replicas.len().max(1))
@@ -172,20 +175,20 @@ impl Partition {
         self.state.isr.len() < self.effective_min_isr()
     }
 
-    /// Rule 10 (KIP-101, KIP-497): takes what the controller committed. Older news than what is known changes nothing.
-    /// Returns whether role or leader epoch changed.
+    /// Rule 10 (KIP-101, KIP-497): applies the state that the controller has committed, unless it
+    /// is older than the current one. Returns whether the role or the leader epoch changed.
     pub fn apply(&mut self, new: PartitionState, now: Now) -> Result<bool, StorageError> {
         if new.partition_epoch < self.state.partition_epoch || new.leader_epoch < self.state.leader_epoch {
             return Ok(false);
         }
         let same_epoch = new.leader_epoch == self.state.leader_epoch;
         let was_leader = self.is_leader();
-        let is_news = new.partition_epoch > self.state.partition_epoch;
+        let is_newer = new.partition_epoch > self.state.partition_epoch;
         let before = std::mem::replace(&mut self.state, new);
         if self.state.leader == Some(self.local) {
             match &mut self.role {
                 Role::Leader(leader) if same_epoch => {
-                    if is_news {
+                    if is_newer {
                         leader.pending = None;
                     }
                     leader.set_replicas(&self.state, self.local, now);
@@ -208,14 +211,15 @@ impl Partition {
         let epoch = self.state.leader_epoch;
         let start = self.log.end_offset();
         self.log.assign_epoch_start(epoch)?;
-        tracing::info!(topic = %self.topic, partition = self.key.1, epoch, start, high_watermark = self.high_watermark, isr = ?self.state.isr, "leads");
+        tracing::info!(topic = %self.topic, partition = self.key.1, epoch, start, high_watermark = self.high_watermark, isr = ?self.state.isr, "became the leader");
         let mut leader = Leader::new(start, now);
         leader.reset_followers(&self.state, self.local, start, now);
         self.role = Role::Leader(leader);
         Ok(())
     }
 
-    /// Rule 11: the codes that a request gets whose idea of the leader epoch differs; −1 asks for no check.
+    /// Rule 11: checks a request's leader epoch against the current one. An epoch of −1 skips the
+    /// check.
     pub fn check_epoch(&self, claimed: i32) -> Result<(), ErrorCode> {
         match claimed {
             -1 => Ok(()),
@@ -225,8 +229,8 @@ impl Partition {
         }
     }
 
-    /// Rule 5: a batch that is valid in itself goes to the leader's log. `acks_all` asks for enough in-sync replicas
-    /// before anything is written.
+    /// Rule 5: appends a validated batch to the leader's log. With `acks_all`, nothing is written
+    /// unless enough replicas are in sync.
     pub fn append_as_leader(
         &mut self,
         batch: &mut [u8],
@@ -255,7 +259,8 @@ impl Partition {
         Ok(info)
     }
 
-    /// KIP-890, see [`Log::begin_verification`]: whether a transactional batch must be asked about before it is appended.
+    /// KIP-890: returns a guard if a transactional batch must be verified with its coordinator
+    /// first. See [`Log::begin_verification`].
     pub fn begin_verification(
         &mut self,
         producer: (i64, i16),
@@ -269,7 +274,8 @@ impl Partition {
         self.log.begin_verification(producer, sequence, has_own_epoch, now)
     }
 
-    /// Whether everything below `offset` counts as replicated for a producer with acks=all, and how its answer ends.
+    /// The result of an acks=all write that ends at `offset`, or `None` while it has to wait for
+    /// replication.
     pub fn is_replicated(&self, offset: i64) -> Option<ErrorCode> {
         if !self.is_leader() {
             return Some(ErrorCode::NotLeaderOrFollower);
@@ -281,7 +287,8 @@ impl Partition {
         None
     }
 
-    /// The same for a producer with acks=1, who waits for `flush.messages` only.
+    /// The result of an acks=1 write that ends at `offset`, or `None` while `flush.messages` makes
+    /// it wait for a flush.
     pub fn flush_outcome(&self, offset: i64) -> Option<ErrorCode> {
         match self.is_leader() {
             true => (self.log.ackable_end() >= offset).then_some(ErrorCode::None),
@@ -289,14 +296,14 @@ impl Partition {
         }
     }
 
-    /// A flush of the log that covered everything below `upto` has ended well.
+    /// A flush of everything below `upto` has succeeded.
     pub fn on_flushed(&mut self, upto: i64) {
         self.log.on_flushed(upto);
         self.maybe_advance();
     }
 
-    /// Rule 14: what a leader sent in answer to a fetch made under `epoch_at_fetch`. `Err(Unexpected)` means that the
-    /// data does not follow this log.
+    /// Rule 14: appends the records of a fetch that was sent in `epoch_at_fetch`. `Err(Unexpected)`
+    /// means that they do not continue this log.
     pub fn append_as_follower(
         &mut self,
         fetch_offset: i64,
@@ -311,7 +318,8 @@ impl Partition {
             return Err(AppendError::Unexpected { expected: end, got: fetch_offset });
         }
         let appended = self.log.append_as_follower(records, epoch_at_fetch, now);
-        // What came before a bad batch is in the log; the watermark follows it in any case.
+        // The batches before a bad one are in the log, so the high watermark is updated even after
+        // an error.
         let moved = self.follow_high_watermark(leader_high_watermark);
         let appended = appended?.is_some();
         let log_start_moved = leader_log_start > self.log.log_start_offset() && leader_log_start <= self.high_watermark;
@@ -321,7 +329,8 @@ impl Partition {
         Ok(FollowerAppend { appended, high_watermark_moved: moved, log_start_moved })
     }
 
-    /// Rule 3: min(own end, leader's), and never back.
+    /// Rule 3: a follower's high watermark is the lower of the leader's and its own log end, and
+    /// never decreases.
     fn follow_high_watermark(&mut self, leader_high_watermark: i64) -> bool {
         let to = leader_high_watermark.min(self.log.end_offset());
         let moved = to > self.high_watermark;
@@ -332,32 +341,34 @@ impl Partition {
         moved
     }
 
-    /// Rule 12 (KIP-279, KIP-595): the leader says where our last epoch ends in its history. Returns the offset to which
-    /// this log must be truncated.
-    pub fn divergence_point(&self, leaders: EpochEnd) -> i64 {
+    /// Rule 12 (KIP-279, KIP-595): returns the offset to which this log must be truncated, given
+    /// where its last epoch ends in the leader's log.
+    pub fn divergence_point(&self, leader_end: EpochEnd) -> i64 {
         let end = self.log.end_offset();
         if self.settings.planted.ignore_divergence {
             return i64::MAX;
         }
-        let ours = self.log.epochs().end_offset_for(leaders.epoch, end);
+        let ours = self.log.epochs().end_offset_for(leader_end.epoch, end);
         let to = match ours {
-            // We know that epoch: neither side has more of it than the shorter one.
-            Some(ours) if ours.epoch == leaders.epoch => ours.end_offset.min(leaders.end_offset),
-            // We do not: go back to before it, and ask again with an older epoch.
+            // Both logs have the epoch, so they agree up to the earlier of its two ends.
+            Some(ours) if ours.epoch == leader_end.epoch => ours.end_offset.min(leader_end.end_offset),
+            // This log lacks the epoch. Truncate to the end of an earlier one, and fetch again with
+            // that.
             Some(ours) => ours.end_offset.min(end),
-            None => leaders.end_offset,
+            None => leader_end.end_offset,
         };
         if self.settings.planted.truncate_to_high_watermark { self.high_watermark } else { to.min(end) }
     }
 
-    /// Why the records from an offset on go to the quarantine if the leader does not have them.
+    /// The quarantine reason for records from `offset` on that the leader does not have.
     pub fn divergence_reason(&self, offset: i64) -> Reason {
         if offset < self.high_watermark { Reason::LostByLeader } else { Reason::Diverged }
     }
 
-    /// Rule 13: a log without any epoch cannot ask by epoch; only what is committed is known to be shared.
+    /// Rule 13: a log without leader epochs cannot be reconciled by epoch, so it keeps only its
+    /// committed records.
     pub fn truncate_without_epochs(&mut self, now: Now) -> Result<(), StorageError> {
-        // KIP-101: what every follower did once, and what lost records.
+        // The planted fault is the behaviour before KIP-101, which lost records.
         let planted = self.settings.planted.truncate_to_high_watermark;
         let has_no_epochs = self.log.latest_epoch().is_none() && self.log.damage().is_none();
         if (planted || has_no_epochs) && self.log.end_offset() > self.high_watermark {
@@ -369,7 +380,7 @@ impl Partition {
     pub fn truncate_to(&mut self, offset: i64, reason: Reason, now: Now) -> Result<(), StorageError> {
         let from = self.log.end_offset();
         if reason == Reason::LostByLeader {
-            tracing::warn!(topic = %self.topic, partition = self.key.1, from, to = offset, high_watermark = self.high_watermark, "truncates below the high watermark");
+            tracing::warn!(topic = %self.topic, partition = self.key.1, from, to = offset, high_watermark = self.high_watermark, "truncating below the high watermark");
         }
         self.log.truncate_to(offset, reason, now)?;
         self.high_watermark = self.high_watermark.min(self.log.end_offset());
@@ -383,7 +394,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Rule 15: nothing that this log holds is part of the leader's.
+    /// Rule 15: empties the log and restarts it at `offset`, because it has nothing in common with
+    /// the leader's.
     pub fn start_over_at(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
         self.log.truncate_fully_and_start_at(offset, now)?;
         self.high_watermark = offset;
@@ -392,13 +404,13 @@ impl Partition {
 
     pub fn check(&self) {
         let end = self.log.end_offset();
-        assert!(self.high_watermark <= end, "{}-{}: high watermark beyond the end", self.topic, self.key.1);
+        assert!(self.high_watermark <= end, "{}-{}: the high watermark is beyond the log end", self.topic, self.key.1);
         if let Role::Leader(leader) = &self.role {
             assert_eq!(self.state.leader, Some(self.local));
             let contains = |isr: &[i32]| isr.contains(&self.local);
-            assert!(contains(&self.state.isr), "{}-{}: a leader outside its ISR", self.topic, self.key.1);
+            assert!(contains(&self.state.isr), "{}-{}: the leader is not in its ISR", self.topic, self.key.1);
             if let Some(PendingIsr { isr, .. }) = &leader.pending {
-                assert!(contains(isr), "{}-{}: a leader that shrinks itself away", self.topic, self.key.1);
+                assert!(contains(isr), "{}-{}: the pending ISR lacks the leader", self.topic, self.key.1);
             }
         }
     }

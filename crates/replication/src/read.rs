@@ -1,4 +1,5 @@
-//! Reading a replica: bounded by the high watermark or the last stable offset for clients, by the end for followers.
+//! Reads from a replica. Consumers read up to the high watermark or the last stable offset, and
+//! followers up to the log end.
 
 use protocol::error::ErrorCode;
 use protocol::time::Now;
@@ -8,10 +9,10 @@ use crate::partition::{Partition, Role};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
-    /// Followers.
+    /// Followers read to the log end.
     LogEnd,
     HighWatermark,
-    /// read_committed
+    /// `isolation.level=read_committed`
     Committed,
 }
 
@@ -21,7 +22,7 @@ pub enum Reader {
         id: i32,
         broker_epoch: i64,
     },
-    /// `from_any_replica`: the client knows KIP-392 and may read a follower.
+    /// With `from_any_replica` the client supports KIP-392 and may read from a follower.
     Consumer {
         from_any_replica: bool,
     },
@@ -31,10 +32,11 @@ pub enum Reader {
 pub struct ReadRequest {
     pub offset: i64,
     pub bytes_max: u32,
-    /// A batch larger than `bytes_max` is given whole, or the reader would never get on (KIP-74).
+    /// If set, the first batch is returned even if it exceeds `bytes_max`, so that the reader makes
+    /// progress (KIP-74).
     pub whole_first: bool,
     pub isolation: Isolation,
-    /// −1: not given.
+    /// Both epochs are −1 if the request has none.
     pub leader_epoch: i32,
     pub last_fetched_epoch: i32,
 }
@@ -43,7 +45,8 @@ pub struct ReadResult {
     pub high_watermark: i64,
     pub last_stable_offset: i64,
     pub log_start: i64,
-    /// Set instead of data (rule 12): the reader's history is not ours.
+    /// If the reader's log diverges from this one, this is set and no records are returned (rule
+    /// 12).
     pub diverging: Option<EpochEnd>,
     pub plan: Option<ReadPlan>,
     pub aborted: Vec<AbortedTxn>,
@@ -71,14 +74,14 @@ impl From<OutOfRange> for ReadFailure {
     }
 }
 
-/// ListOffsets' question, its negative codes spelt out.
+/// A ListOffsets timestamp, with variants for its special negative values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimestampQuery {
     Latest,
     Earliest,
-    /// KIP-734
+    /// The record with the largest timestamp (KIP-734).
     MaxTimestamp,
-    /// KIP-405: without tiered storage the same as earliest.
+    /// KIP-405. Without tiered storage this equals `Earliest`.
     EarliestLocal,
     At(i64),
 }
@@ -95,7 +98,8 @@ impl Partition {
     fn check_reader(&self, reader: Reader, claimed_epoch: i32) -> Result<(), ErrorCode> {
         self.check_epoch(claimed_epoch)?;
         match (&self.role, reader) {
-            // It may be a replica that this leader has not yet heard of; who claims no epoch is told to look again.
+            // The replica may be so new that this leader's metadata lacks it. One that sends no
+            // epoch is told to refresh its own metadata.
             (Role::Leader(_), Reader::Follower { id, .. }) if !self.is_replica(id) => match claimed_epoch {
                 ..0 => Err(ErrorCode::NotLeaderOrFollower),
                 _ => Err(ErrorCode::UnknownLeaderEpoch),
@@ -105,13 +109,15 @@ impl Partition {
         }
     }
 
-    /// What a fetch gets; it does not yet count as a follower's acknowledgement.
+    /// Plans the read for a fetch. This does not update a follower's position;
+    /// [`Partition::on_follower_fetch`] does.
     pub fn read(&mut self, request: &ReadRequest, reader: Reader) -> Result<ReadResult, ReadFailure> {
         self.check_reader(reader, request.leader_epoch)?;
         let in_log = (self.log.log_start_offset()..=self.log.end_offset()).contains(&request.offset);
         if !in_log && !self.is_leader() {
-            // DIFFERS: Kafka answers OFFSET_OUT_OF_RANGE, which makes a consumer with stale metadata give up its position
-            // because of a replica that is merely behind.
+            // DIFFERS: For an offset outside a follower's log Kafka returns OFFSET_OUT_OF_RANGE, so
+            // a consumer with stale metadata resets its position only because a replica lags. Here
+            // the follower returns NOT_LEADER_OR_FOLLOWER.
             return Err(ErrorCode::NotLeaderOrFollower.into());
         }
         let mut result = ReadResult {
@@ -130,7 +136,7 @@ impl Partition {
         let upto = self.readable_end(request.isolation);
         let plan = self.log.read(request.offset, request.bytes_max, request.whole_first, Some(upto))?;
         if request.isolation == Isolation::Committed && plan.len > 0 {
-            // A read does not go beyond its segment.
+            // A read ends with its segment.
             let upto = upto.min(self.log.segment_end(plan.base_offset));
             result.aborted = self.log.aborted_transactions(request.offset, upto).map_err(ReadFailure::Storage)?;
         }
@@ -138,7 +144,7 @@ impl Partition {
         Ok(result)
     }
 
-    /// Whether the reader's last epoch ends elsewhere in our history.
+    /// Whether the reader's log diverges from this one in its last fetched epoch.
     pub(crate) fn diverges(&self, request: &ReadRequest) -> bool {
         if request.last_fetched_epoch < 0 {
             return false;
@@ -147,7 +153,8 @@ impl Partition {
         ends.is_none_or(|ends| ends.epoch < request.last_fetched_epoch || ends.end_offset < request.offset)
     }
 
-    /// Bytes that a waiting fetch would get, up to `enough`; an error counts as enough, for the reader must hear of it.
+    /// The bytes that a delayed fetch would return, counted up to `enough`. An error counts as
+    /// enough, so that the fetch completes and reports it.
     pub fn readable_bytes(&mut self, request: &ReadRequest, reader: Reader, enough: u64) -> u64 {
         if self.check_reader(reader, request.leader_epoch).is_err() {
             return u64::MAX;
@@ -160,7 +167,8 @@ impl Partition {
         if request.offset >= upto { 0 } else { self.log.bytes_from(request.offset, upto, enough) }
     }
 
-    /// Rule 4 and KIP-79, 207, 734: offset by time. Only leaders answer, unless the asker wants to see this replica.
+    /// Rule 4 and KIP-79, 207, 734: looks up an offset by timestamp. A follower answers only with
+    /// `from_any_replica`.
     pub fn offset_for(
         &mut self,
         query: TimestampQuery,
@@ -170,9 +178,9 @@ impl Partition {
     ) -> Result<Option<TimestampOffset>, ReadFailure> {
         self.check_epoch(leader_epoch)?;
         let upto = self.readable_end(isolation);
-        let unsettled = match &self.role {
-            // KIP-207: a new leader does not know yet how far its predecessor had come; answering with its old high
-            // watermark would let a consumer's position go back.
+        let is_high_watermark_stale = match &self.role {
+            // KIP-207: a new leader's high watermark may still be below its predecessor's, and
+            // returning it could move a consumer's position backwards.
             Role::Leader(leader) => isolation != Isolation::LogEnd && self.high_watermark < leader.epoch_start,
             Role::Follower { .. } if from_any_replica => false,
             _ => return Err(ErrorCode::NotLeaderOrFollower.into()),
@@ -183,7 +191,7 @@ impl Partition {
                 let offset = self.log.log_start_offset();
                 Ok(Some(TimestampOffset { timestamp: -1, offset, leader_epoch: epoch_at(offset) }))
             }
-            TimestampQuery::Latest if unsettled => Err(ErrorCode::OffsetNotAvailable.into()),
+            TimestampQuery::Latest if is_high_watermark_stale => Err(ErrorCode::OffsetNotAvailable.into()),
             TimestampQuery::Latest => {
                 let leader_epoch = Some(self.state.leader_epoch).filter(|e| *e >= 0);
                 Ok(Some(TimestampOffset { timestamp: -1, offset: upto, leader_epoch }))
@@ -191,7 +199,7 @@ impl Partition {
             TimestampQuery::MaxTimestamp => self.log.offset_of_max_timestamp(upto).map_err(ReadFailure::Storage),
             TimestampQuery::At(timestamp) => {
                 let found = self.log.offset_for_timestamp(timestamp, upto).map_err(ReadFailure::Storage)?;
-                if found.is_none() && unsettled {
+                if found.is_none() && is_high_watermark_stale {
                     return Err(ErrorCode::OffsetNotAvailable.into());
                 }
                 Ok(found)
@@ -199,7 +207,8 @@ impl Partition {
         }
     }
 
-    /// OffsetForLeaderEpoch (rule 12): `None` if the epoch is beyond what this leader knows.
+    /// Answers OffsetForLeaderEpoch (rule 12). Returns `None` if the epoch is newer than any that
+    /// this leader knows.
     pub fn end_offset_for_epoch(&self, claimed: i32, epoch: i32) -> Result<Option<EpochEnd>, ErrorCode> {
         self.check_epoch(claimed)?;
         if !self.is_leader() {
@@ -208,7 +217,8 @@ impl Partition {
         Ok(self.log.epochs().end_offset_for(epoch, self.log.end_offset()))
     }
 
-    /// Where this follower goes on, for its next fetch: (offset, log start, last epoch, −1 without one).
+    /// This follower's fetch offset, log start offset and last epoch. The epoch is −1 if the log
+    /// has none.
     pub fn fetch_position(&self) -> (i64, i64, i32) {
         let end = self.log.end_offset();
         (end, self.log.log_start_offset(), self.log.latest_epoch().unwrap_or(-1))

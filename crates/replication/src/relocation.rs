@@ -1,5 +1,5 @@
-//! A replica's log in two log directories of one broker at once: the copy that is being made follows the original, and
-//! takes its place (KIP-113).
+//! Moves a replica between two log directories of a broker (KIP-113). The future log copies the
+//! current log and then replaces it.
 
 use protocol::time::Now;
 use storage::quarantine::Reason;
@@ -8,11 +8,11 @@ use storage::{Log, StorageError};
 use crate::partition::Partition;
 
 impl Partition {
-    /// Brings a copy into line with what became of the log since it was copied: begun anew, cut off, deleted at its
-    /// beginning. What is left of the copy is a part of the log; whether it is all of it is the answer.
+    /// Applies the log's resets, truncations and start offset to its copy, so that the copy is a
+    /// prefix of the log. Returns whether the copy is complete.
     ///
-    /// As between a follower and its leader, a common offset with the same epoch proves that everything before it is
-    /// common (KIP-101), so that nobody has to tell the copy of a truncation.
+    /// As between a follower and its leader, an offset with the same epoch in both logs proves that
+    /// they agree up to it (KIP-101). The copy therefore needs no notification of truncations.
     pub fn align_copy(&self, copy: &mut Log, now: Now) -> Result<bool, StorageError> {
         let (start, end) = (self.log.log_start_offset(), self.log.end_offset());
         if copy.end_offset() < start || copy.log_start_offset() > start {
@@ -41,7 +41,7 @@ impl Partition {
         Ok(copy.end_offset() == end)
     }
 
-    /// A copy that holds everything takes the log's place; returns the log that was.
+    /// Replaces the log with a complete copy, and returns the old log.
     pub fn replace_log(&mut self, mut copy: Log) -> Result<Log, StorageError> {
         copy.take_over(&mut self.log)?;
         copy.on_high_watermark(self.high_watermark);

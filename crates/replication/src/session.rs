@@ -1,7 +1,8 @@
-//! Fetch sessions on the leader's side (KIP-227): what a reader asked for once need not be asked, nor answered, again.
+//! The leader's side of fetch sessions (KIP-227), in which requests and responses list only the
+//! partitions that have changed.
 //!
-//! A session knows which of its partitions may have something to say (`ready`), so that a fetch costs what has
-//! changed, not what is watched.
+//! A session tracks which of its partitions may have changed (`ready`), so the cost of a fetch
+//! depends on those and not on the session's size.
 
 use std::collections::BTreeMap;
 
@@ -12,16 +13,17 @@ use protocol::wire::Uuid;
 use crate::PartitionKey;
 use crate::fetcher::next_epoch;
 
-/// A session not used for this long may make room for another (`min.incremental.fetch.session.eviction.ms`).
+/// A session that is idle for this long may be evicted
+/// (`min.incremental.fetch.session.eviction.ms`).
 const EVICTION_MS: i64 = 120_000;
 
-/// Partitions of topics that do not exist, in one session.
+/// The maximum number of partitions of unknown topics in one session.
 const MISSING_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SessionId(pub i32);
 
-/// One partition as its reader last asked for it.
+/// The fetch parameters that the reader last sent for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionEntry {
     pub offset: i64,
@@ -29,14 +31,14 @@ pub struct SessionEntry {
     pub bytes_max: u32,
     pub leader_epoch: i32,
     pub last_fetched_epoch: i32,
-    /// What the reader was told last; −1 before it was told anything.
+    /// The values in the last response, or −1 before the first one.
     pub sent_high_watermark: i64,
     pub sent_log_start: i64,
 }
 
 impl SessionEntry {
-    /// The same question as before; what was answered does not count.
-    fn asks_like(&self, other: &SessionEntry) -> bool {
+    /// Compares the fetch parameters, and ignores the `sent_*` fields.
+    fn has_same_parameters(&self, other: &SessionEntry) -> bool {
         (self.offset, self.log_start, self.bytes_max, self.leader_epoch, self.last_fetched_epoch)
             == (other.offset, other.log_start, other.bytes_max, other.leader_epoch, other.last_fetched_epoch)
     }
@@ -48,15 +50,15 @@ pub struct FetchSession {
     pub uses_topic_ids: bool,
     epoch_next: i32,
     last_used_ms: i64,
-    /// Each with its place in the order in which answers look at them.
+    /// Each partition with its rank. Fetches read partitions in the order of their ranks.
     partitions: BTreeMap<PartitionKey, (u64, SessionEntry)>,
-    /// Partitions that may have something to say, by their places. Those asked for by a topic id that is not (yet)
-    /// known here are among them: they are answered with an error each time.
+    /// The partitions that may have changed, by rank. Those with an unknown topic id stay here,
+    /// because every response reports their error.
     ready: BTreeMap<u64, PartitionKey>,
-    place_next: u64,
-    /// In a session by names: what the topics were called when they were asked for.
+    rank_next: u64,
+    /// In a session without topic ids, the name by which each topic was requested.
     names: BTreeMap<Uuid, String>,
-    /// In a session by names: partitions of topics that do not exist.
+    /// In a session without topic ids, the partitions of topics that do not exist.
     missing: BTreeMap<(String, i32), SessionEntry>,
 }
 
@@ -69,41 +71,42 @@ impl FetchSession {
             last_used_ms: 0,
             partitions: BTreeMap::new(),
             ready: BTreeMap::new(),
-            place_next: 0,
+            rank_next: 0,
             names: BTreeMap::new(),
             missing: BTreeMap::new(),
         }
     }
 
-    /// Adds or updates a partition; returns whether it is new here.
+    /// Adds or updates a partition, and returns whether it is new.
     pub fn put(&mut self, key: PartitionKey, entry: SessionEntry) -> bool {
         match self.partitions.get_mut(&key) {
-            Some((place, known)) => {
-                if !known.asks_like(&entry) {
-                    // Whoever goes back, or follows in another epoch, has not taken in what the last answer said.
-                    let took_in = entry.offset >= known.offset && entry.leader_epoch == known.leader_epoch;
-                    let told = if took_in { (known.sent_high_watermark, known.sent_log_start) } else { (-1, -1) };
-                    *known = SessionEntry { sent_high_watermark: told.0, sent_log_start: told.1, ..entry };
+            Some((rank, known)) => {
+                if !known.has_same_parameters(&entry) {
+                    // A reader that has moved back or changed its leader epoch has discarded the
+                    // last response.
+                    let was_processed = entry.offset >= known.offset && entry.leader_epoch == known.leader_epoch;
+                    let sent = if was_processed { (known.sent_high_watermark, known.sent_log_start) } else { (-1, -1) };
+                    *known = SessionEntry { sent_high_watermark: sent.0, sent_log_start: sent.1, ..entry };
                 }
-                self.ready.insert(*place, key);
+                self.ready.insert(*rank, key);
                 false
             }
             None => {
-                let place = self.next_place();
-                self.ready.insert(place, key);
-                self.partitions.insert(key, (place, entry)).is_none()
+                let rank = self.next_rank();
+                self.ready.insert(rank, key);
+                self.partitions.insert(key, (rank, entry)).is_none()
             }
         }
     }
 
-    fn next_place(&mut self) -> u64 {
-        self.place_next += 1;
-        self.place_next
+    fn next_rank(&mut self) -> u64 {
+        self.rank_next += 1;
+        self.rank_next
     }
 
     pub fn forget(&mut self, key: PartitionKey) {
-        if let Some((place, _)) = self.partitions.remove(&key) {
-            self.ready.remove(&place);
+        if let Some((rank, _)) = self.partitions.remove(&key) {
+            self.ready.remove(&rank);
         }
     }
 
@@ -123,22 +126,22 @@ impl FetchSession {
         self.partitions.is_empty() && self.missing.is_empty()
     }
 
-    /// The partition changed: the next answer looks at it.
+    /// Marks a partition as changed, so that the next fetch reads it.
     pub fn touch(&mut self, key: PartitionKey) {
-        if let Some((place, _)) = self.partitions.get(&key) {
-            self.ready.insert(*place, key);
+        if let Some((rank, _)) = self.partitions.get(&key) {
+            self.ready.insert(*rank, key);
         }
     }
 
-    /// Partitions that may have something to say, in the order in which to look at them.
+    /// The partitions that may have changed, in the order in which to read them.
     pub fn ready(&self) -> Vec<(PartitionKey, SessionEntry)> {
         self.ready.values().filter_map(|key| Some((*key, self.partitions.get(key)?.1))).collect()
     }
 
-    /// A partition had nothing (more) to say; it is looked at again when it changes or is asked for.
+    /// Marks a partition as having nothing to report until it changes or is requested again.
     pub fn mark_idle(&mut self, key: PartitionKey) {
-        if let Some((place, _)) = self.partitions.get(&key) {
-            self.ready.remove(place);
+        if let Some((rank, _)) = self.partitions.get(&key) {
+            self.ready.remove(rank);
         }
     }
 
@@ -149,18 +152,19 @@ impl FetchSession {
         }
     }
 
-    /// The partition had data: others go first next time, so that a busy one does not starve them.
+    /// Moves a partition that returned data to the back of the order, so that it does not starve
+    /// the others.
     pub fn move_to_back(&mut self, key: PartitionKey) {
-        let to = self.next_place();
-        let Some((place, _)) = self.partitions.get_mut(&key) else { return };
-        let was_ready = self.ready.remove(place).is_some();
-        *place = to;
+        let to = self.next_rank();
+        let Some((rank, _)) = self.partitions.get_mut(&key) else { return };
+        let was_ready = self.ready.remove(rank).is_some();
+        *rank = to;
         if was_ready {
             self.ready.insert(to, key);
         }
     }
 
-    /// What a topic is called in this session, whatever becomes of it.
+    /// Records the name by which a topic was requested. The name outlives the topic's deletion.
     pub fn name(&mut self, topic: Uuid, name: &str) {
         self.names.entry(topic).or_insert_with(|| name.to_owned());
     }
@@ -169,12 +173,13 @@ impl FetchSession {
         self.names.get(&topic).map(String::as_str)
     }
 
-    /// Topics of this session by the names under which they were asked for.
+    /// The session's topics and the names by which they were requested.
     pub fn names(&self) -> impl Iterator<Item = (Uuid, &str)> {
         self.names.iter().map(|(id, name)| (*id, name.as_str()))
     }
 
-    /// A partition of a topic that does not exist; at most [`MISSING_MAX`] are remembered.
+    /// Adds a partition of an unknown topic, unless the session already has [`MISSING_MAX`] of
+    /// them.
     pub fn put_missing(&mut self, name: &str, partition: i32, entry: SessionEntry) {
         if self.missing.len() < MISSING_MAX {
             self.missing.insert((name.to_owned(), partition), entry);
@@ -189,7 +194,7 @@ impl FetchSession {
         self.missing.keys().map(|(name, partition)| (name.as_str(), *partition))
     }
 
-    /// A topic is gone: its partitions are asked for by a name that nobody has.
+    /// Moves the partitions of a deleted topic to `missing`, and returns their keys.
     fn on_topic_deleted(&mut self, topic: Uuid) -> Vec<PartitionKey> {
         let Some(name) = self.names.remove(&topic) else { return Vec::new() };
         let of_topic = self.partitions.range((topic, i32::MIN)..=(topic, i32::MAX));
@@ -202,7 +207,7 @@ impl FetchSession {
     }
 }
 
-/// All sessions of a broker, at most `max.incremental.fetch.session.cache.slots`.
+/// All sessions of a broker. There are at most `max.incremental.fetch.session.cache.slots`.
 pub struct FetchSessions {
     slots_max: usize,
     sessions: BTreeMap<SessionId, FetchSession>,
@@ -222,13 +227,13 @@ impl FetchSessions {
         self.sessions.is_empty()
     }
 
-    /// Partitions of all sessions, each as often as it is asked for.
+    /// The sum of the partition counts of all sessions.
     pub fn partitions(&self) -> usize {
         self.sessions.values().map(FetchSession::len).sum()
     }
 
-    /// Gives a session a slot and a name; `None` (and the session back) if all slots are taken by sessions in use.
-    /// `random` is drawn until a free id comes.
+    /// Stores a session and returns its id, or returns the session if all slots are in use.
+    /// `random` is called until it yields a free id.
     pub fn open(
         &mut self,
         mut session: FetchSession,
@@ -252,7 +257,7 @@ impl FetchSessions {
         Ok(id)
     }
 
-    /// Rule 24: an idle session goes, or a consumer's for a follower's.
+    /// Rule 24: evicts an idle session or, in favour of a follower, a consumer's session.
     fn evict(&mut self, for_session: &FetchSession, now: Now) -> bool {
         let oldest = self.sessions.iter().min_by_key(|(_, s)| s.last_used_ms);
         let idle = oldest.filter(|(_, s)| now.mono_ms - s.last_used_ms > EVICTION_MS).map(|(id, _)| *id);
@@ -290,7 +295,7 @@ impl FetchSessions {
         self.sessions.get_mut(&id)
     }
 
-    /// The session that an incremental request means, its count moved on.
+    /// Finds the session of an incremental fetch and advances its epoch.
     pub fn resume(
         &mut self,
         id: SessionId,
@@ -317,7 +322,7 @@ impl FetchSessions {
         }
     }
 
-    /// In a session by names: a topic that was asked for has been deleted.
+    /// Handles the deletion of a topic in a session without topic ids.
     pub fn on_topic_deleted(&mut self, id: SessionId, topic: Uuid) {
         let lost = self.sessions.get_mut(&id).map(|session| session.on_topic_deleted(topic)).unwrap_or_default();
         for key in lost {
@@ -332,7 +337,7 @@ impl FetchSessions {
         }
     }
 
-    /// A partition changed; returns the sessions that watch it.
+    /// Marks a partition as changed, and returns the sessions that contain it.
     pub fn touch(&mut self, key: PartitionKey) -> Vec<SessionId> {
         let ids = self.by_partition.get(&key).cloned().unwrap_or_default();
         for id in &ids {

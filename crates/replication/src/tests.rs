@@ -1,4 +1,4 @@
-//! A leader and its followers, fetch by fetch.
+//! Tests of a leader and its followers, one fetch at a time.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -57,7 +57,8 @@ fn request(follower: &Partition) -> ReadRequest {
     }
 }
 
-/// One fetch of a follower, answered and taken in; what the leader said of its history, if it differs.
+/// Runs one follower fetch and applies the response. Returns the diverging epoch if the logs
+/// diverge.
 fn fetch(leader: &mut Partition, follower: &mut Partition, id: i32, broker_epoch: i64, now: Now) -> Option<EpochEnd> {
     let ask = request(follower);
     leader.on_follower_fetch(&ask, id, 0, broker_epoch, now);
@@ -86,12 +87,12 @@ fn the_high_watermark_waits_for_the_whole_isr() {
     assert_eq!(one.is_replicated(1), None);
     fetch(&mut one, &mut two, 2, -1, at(2));
     fetch(&mut one, &mut two, 2, -1, at(3));
-    assert_eq!(one.high_watermark(), 0, "the third has not said that it has the record");
+    assert_eq!(one.high_watermark(), 0, "broker 3 has not acknowledged the record");
     fetch(&mut one, &mut three, 3, -1, at(4));
     fetch(&mut one, &mut three, 3, -1, at(5));
     assert_eq!(one.high_watermark(), 1);
     assert_eq!(one.is_replicated(1), Some(ErrorCode::None));
-    assert_eq!(two.high_watermark(), 0, "a follower hears of it with its next fetch");
+    assert_eq!(two.high_watermark(), 0, "a follower learns it from its next fetch");
     fetch(&mut one, &mut two, 2, -1, at(6));
     assert_eq!(two.high_watermark(), 1);
 }
@@ -107,7 +108,7 @@ fn nothing_is_committed_under_min_isr() {
 }
 
 #[test]
-fn a_follower_tells_its_offsets_to_who_wants_to_see_it() {
+fn a_follower_lists_offsets_only_if_any_replica_may_answer() {
     let mut two = replica(2, 1);
     two.apply(state(1, 0, 0, &[1, 2]), at(0)).expect("a memory disk");
     let mut ask = |from_any_replica| {
@@ -118,10 +119,10 @@ fn a_follower_tells_its_offsets_to_who_wants_to_see_it() {
     assert!(matches!(ask(false), Err(ReadFailure::Code(ErrorCode::NotLeaderOrFollower))));
 }
 
-/// The new leader knows nothing of it but its first fetch, from below the log's end, and another replica's fetch has
-/// the ISR looked at again.
+/// The new leader has seen only one fetch from the follower, from below the log end, when another
+/// replica's fetch triggers an ISR check.
 #[test]
-fn who_has_just_joined_the_isr_is_not_late() {
+fn a_follower_that_has_just_joined_the_isr_is_not_lagging() {
     let (mut one, mut three) = (replica(1, 2), replica(3, 2));
     for p in [&mut one, &mut three] {
         p.apply(state(1, 0, 0, &[1, 2, 3]), at(0)).expect("a memory disk");
@@ -131,7 +132,7 @@ fn who_has_just_joined_the_isr_is_not_late() {
     for p in [&mut one, &mut three] {
         p.apply(state(1, 1, 1, &[1, 2]), at(60_000)).expect("a memory disk");
     }
-    // It was the follower of another for a while.
+    // Broker 1 follows another leader for a while.
     one.apply(state(2, 2, 2, &[1, 2]), at(60_001)).expect("a memory disk");
     for p in [&mut one, &mut three] {
         p.apply(state(1, 3, 3, &[1, 2]), at(60_002)).expect("a memory disk");
@@ -146,7 +147,7 @@ fn who_has_just_joined_the_isr_is_not_late() {
 }
 
 #[test]
-fn a_deposed_leader_cuts_off_what_nobody_has() {
+fn a_deposed_leader_truncates_its_unreplicated_records() {
     let (mut one, mut two) = (replica(1, 1), replica(2, 1));
     for p in [&mut one, &mut two] {
         p.apply(state(1, 0, 0, &[1, 2]), at(0)).expect("a memory disk");
@@ -155,7 +156,8 @@ fn a_deposed_leader_cuts_off_what_nobody_has() {
     fetch(&mut one, &mut two, 2, -1, at(2));
     append(&mut one, "lost", at(3)).expect("leads");
     append(&mut one, "lost too", at(4)).expect("leads");
-    // Broker 1 dies unheard; 2 leads epoch 1 and writes where 1 had written.
+    // Broker 1 dies before these are replicated. Broker 2 leads epoch 1 and writes to the same
+    // offsets.
     two.apply(state(2, 1, 1, &[2]), at(5)).expect("a memory disk");
     append(&mut two, "kept", at(6)).expect("leads");
     one.apply(state(2, 1, 1, &[2]), at(7)).expect("a memory disk");
@@ -177,20 +179,20 @@ fn a_follower_joins_under_its_registered_epoch_only() {
     let alive = |id: i32| (id != 3).then_some(7);
     fetch(&mut one, &mut two, 2, 6, at(2));
     fetch(&mut one, &mut two, 2, 6, at(3));
-    assert_eq!(one.poll_isr(&alive, at(4)), None, "it fetches under the epoch of an earlier life");
+    assert_eq!(one.poll_isr(&alive, at(4)), None, "it fetches under the broker epoch from before its restart");
     fetch(&mut one, &mut two, 2, 7, at(5));
     let change = one.poll_isr(&alive, at(6)).expect("caught up and alive");
     assert_eq!(change.isr, vec![(1, 7), (2, 7)]);
     assert_eq!(one.poll_isr(&alive, at(7)), None, "one change at a time");
     append(&mut one, "b", at(8)).expect("leads");
-    assert_eq!(one.high_watermark(), 1, "who is about to join counts at once");
+    assert_eq!(one.high_watermark(), 1, "a proposed member counts at once");
     let done = AlterOutcome::Altered { leader: 1, leader_epoch: 0, isr: vec![1, 2], partition_epoch: 1 };
     one.on_altered(0, done, at(9));
     assert_eq!(one.state().isr, vec![1, 2]);
 }
 
 #[test]
-fn an_idle_follower_is_not_late_when_records_come() {
+fn an_idle_follower_is_not_lagging_when_records_arrive() {
     let (mut one, mut two) = (replica(1, 1), replica(2, 1));
     for p in [&mut one, &mut two] {
         p.apply(state(1, 0, 0, &[1, 2]), at(0)).expect("a memory disk");
@@ -202,7 +204,7 @@ fn an_idle_follower_is_not_late_when_records_come() {
     let later = 100 * LAG_MS;
     append(&mut one, "b", at(later)).expect("leads");
     assert_eq!(one.poll_isr(&alive, at(later + 1)), None, "it had everything until a moment ago");
-    let change = one.poll_isr(&alive, at(later + LAG_MS + 1)).expect("now it is late");
+    let change = one.poll_isr(&alive, at(later + LAG_MS + 1)).expect("now it lags");
     assert_eq!(change.isr, vec![(1, 1)]);
 }
 
@@ -223,7 +225,7 @@ fn a_follower_that_left_the_isr_must_fetch_before_it_rejoins() {
     let (mut one, mut two) = leader_and_follower(&[1, 2]);
     append(&mut one, "b", at(4)).expect("leads");
     let later = at(2 * LAG_MS);
-    assert_eq!(one.poll_isr(&|_| Some(7), later).expect("the follower is late").isr, [(1, 7)]);
+    assert_eq!(one.poll_isr(&|_| Some(7), later).expect("the follower lags").isr, [(1, 7)]);
     one.on_altered(0, AlterOutcome::Altered { leader: 1, leader_epoch: 0, isr: vec![1], partition_epoch: 1 }, later);
     assert_eq!(one.poll_isr(&|_| Some(7), later), None);
     fetch(&mut one, &mut two, 2, 7, later);
@@ -249,7 +251,7 @@ fn a_retried_expansion_does_not_vouch_for_a_restarted_broker() {
 }
 
 #[test]
-fn a_session_speaks_of_what_changed() {
+fn a_session_reports_only_changed_partitions() {
     let mut sessions = FetchSessions::new(1);
     let key = (Uuid::from_random([1; 16]), 0);
     let other = (Uuid::from_random([2; 16]), 0);
@@ -278,10 +280,10 @@ fn a_session_speaks_of_what_changed() {
     assert!(sessions.open(FetchSession::new(false, true), || 6, at(2)).is_err(), "no consumer evicts a follower");
 }
 
-/// An answer that a follower throws away, because its history or its epoch is another, may have been the only one to say
-/// where the high watermark is: on an idle partition it would stay behind for ever.
+/// A follower discards a response if its log or epoch has changed. If that response was the only
+/// one with the current high watermark, the follower of an idle partition would never learn it.
 #[test]
-fn a_follower_that_goes_back_is_told_the_high_watermark_again() {
+fn a_follower_that_truncates_gets_the_high_watermark_again() {
     let key = (Uuid::from_random([1; 16]), 0);
     let entry = SessionEntry {
         offset: 20,
@@ -294,23 +296,24 @@ fn a_follower_that_goes_back_is_told_the_high_watermark_again() {
     };
     let mut session = FetchSession::new(true, true);
     session.put(key, entry);
-    let told_after = |session: &mut FetchSession, next: SessionEntry| {
+    let sent_after = |session: &mut FetchSession, next: SessionEntry| {
         session.record_sent(key, 20, 0);
         session.put(key, SessionEntry { sent_high_watermark: -1, sent_log_start: -1, ..next });
         session.entry(key).map(|entry| (entry.sent_high_watermark, entry.sent_log_start))
     };
     let on = SessionEntry { offset: 25, ..entry };
-    assert_eq!(told_after(&mut session, on), Some((20, 0)), "it goes on");
+    assert_eq!(sent_after(&mut session, on), Some((20, 0)), "the follower has advanced");
     let back = SessionEntry { offset: 18, last_fetched_epoch: 1, ..entry };
-    assert_eq!(told_after(&mut session, back), Some((-1, -1)), "it was cut");
+    assert_eq!(sent_after(&mut session, back), Some((-1, -1)), "the follower has truncated");
     let later = SessionEntry { leader_epoch: 4, ..back };
-    assert_eq!(told_after(&mut session, later), Some((-1, -1)), "it follows in another epoch");
+    assert_eq!(sent_after(&mut session, later), Some((-1, -1)), "it follows in another epoch");
 }
 
-/// A leader that has not yet heard of its leadership answers with an error. Nothing changes at the follower meanwhile,
-/// and still its next request must name the partition, or the leader never learns that it has caught up.
+/// A broker that does not know yet that it leads returns an error. The follower's next request must
+/// list the partition although its position is unchanged, or the leader never learns that it has
+/// caught up.
 #[test]
-fn partition_is_named_again_after_an_error() {
+fn a_partition_is_sent_again_after_an_error() {
     use crate::fetcher::{FetchPosition, Fetcher, FetcherOutcome, Limits};
     use protocol::messages::FetchResponse;
     use protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
@@ -328,7 +331,7 @@ fn partition_is_named_again_after_an_error() {
     let data = PartitionData { error_code: 6, ..Default::default() };
     let topic = FetchableTopicResponse { topic_id: key.0, partitions: vec![data], ..Default::default() };
     let response = FetchResponse { session_id: 77, responses: vec![topic], ..Default::default() };
-    fetcher.on_response(&response, &mut |_| FetcherOutcome::Backoff { until_ms: 120 }).expect("no error of the whole");
+    fetcher.on_response(&response, &mut |_| FetcherOutcome::Backoff { until_ms: 120 }).expect("no top-level error");
     assert!(ask(&mut fetcher, 110).is_none(), "its only partition waits");
     let again = ask(&mut fetcher, 120).expect("the wait is over");
     assert_eq!((again.session_id, again.topics.len()), (77, 1));
@@ -342,8 +345,8 @@ fn copy_of(p: &Partition) -> Log {
     copy
 }
 
-/// A batch or two more.
-fn copy_on(p: &mut Partition, copy: &mut Log, bytes_max: u32) -> bool {
+/// Copies up to `bytes_max` more bytes, and returns whether the copy was already complete.
+fn copy_more(p: &mut Partition, copy: &mut Log, bytes_max: u32) -> bool {
     if p.align_copy(copy, at(0)).expect("a memory disk") {
         return true;
     }
@@ -356,9 +359,9 @@ fn bytes(log: &mut Log) -> Vec<u8> {
     log.read(log.log_start_offset(), 1 << 30, true, None).expect("in range").bytes().expect("a memory disk")
 }
 
-/// A follower's life: leaders come and go, and with them what was not committed.
+/// The original goes through leader changes, which truncate its uncommitted records.
 #[test]
-fn a_copy_becomes_what_its_original_is_whatever_happens_to_it() {
+fn a_future_log_converges_with_its_original_through_truncations_and_deletions() {
     for seed in 0..200 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut p = replica(1, 1);
@@ -375,15 +378,15 @@ fn a_copy_becomes_what_its_original_is_whatever_happens_to_it() {
                     .expect("a memory disk"),
                 6 => p.log_mut().set_log_start(rng.i64(0..=end), at(0)).expect("a memory disk"),
                 7 if rng.u32(0..8) == 0 => p.start_over_at(rng.i64(0..=end + 5), at(0)).expect("a memory disk"),
-                _ => drop(copy_on(&mut p, &mut copy, rng.u32(1..400))),
+                _ => drop(copy_more(&mut p, &mut copy, rng.u32(1..400))),
             }
-            // No leader writes something else where it has written.
+            // A leader never rewrites an offset within one epoch.
             if matches!(what, 4 | 5 | 7) {
                 epoch += rng.i32(1..3);
                 p.apply(state(1, epoch, epoch, &[1]), at(0)).expect("a memory disk");
             }
         }
-        while !copy_on(&mut p, &mut copy, 1_000) {}
+        while !copy_more(&mut p, &mut copy, 1_000) {}
         let mut original = p.replace_log(copy).expect("a memory disk");
         assert_eq!(p.log().end_offset(), original.end_offset(), "seed {seed}");
         assert_eq!(p.log().log_start_offset(), original.log_start_offset(), "seed {seed}");
@@ -392,10 +395,10 @@ fn a_copy_becomes_what_its_original_is_whatever_happens_to_it() {
     }
 }
 
-/// A leader without news holds its answer back for half a second. After a fail-over that is how long everybody would wait
-/// who waits for this follower.
+/// An idle leader delays its response by half a second. After a failover, every write that needs
+/// this follower would wait that long.
 #[test]
-fn partitions_that_come_while_the_leader_is_silent_do_not_wait_for_it() {
+fn a_new_partition_does_not_wait_for_a_delayed_fetch() {
     use crate::fetcher::{FetchPosition, Fetcher, FetcherOutcome, Limits};
     use protocol::messages::FetchResponse;
     let (old, new) = ((protocol::wire::Uuid([7; 16]), 0), (protocol::wire::Uuid([7; 16]), 1));
@@ -412,7 +415,7 @@ fn partitions_that_come_while_the_leader_is_silent_do_not_wait_for_it() {
     assert_eq!(fetcher.next_deadline(), i64::MAX);
     fetcher.add(new);
     assert!(fetcher.next_deadline() <= 110 && ask(&mut fetcher, 110).is_none(), "one at a time");
-    let call = fetcher.wake_up_request(5).expect("the leader is to answer now");
+    let call = fetcher.wake_up_request(5).expect("a wake-up request is due");
     assert_eq!((call.session_epoch, call.topics.len(), call.max_wait_ms), (-1, 0, 0), "it leaves the session alone");
     assert!(fetcher.wake_up_request(5).is_none() && fetcher.next_deadline() == i64::MAX, "once");
     fetcher.on_response(&answer, &mut |_| FetcherOutcome::Unchanged).expect("no error");

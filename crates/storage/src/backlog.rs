@@ -1,8 +1,10 @@
-//! Changes of directories that nobody has to wait for: a disk that notes them, and a worker that carries them out.
+//! Directory changes that no caller waits for. [`Backlog`] is a [`Disk`] that queues them for a
+//! worker.
 //!
-//! A rename, a listing and above all the fsync of a directory may take as long as the disk likes. What retires a log or
-//! deletes segments asks for them with the `*_later` methods of [`Disk`]; they happen in the order in which they were
-//! asked for. Whoever uses a name that waits to be changed first carries out what comes before.
+//! A rename, a listing and above all the fsync of a directory can take arbitrarily long. Code that
+//! retires a log or deletes segments therefore uses the `*_later` methods of [`Disk`]. The changes
+//! run in the order in which they were queued. A caller that uses a path with a pending change
+//! first runs the queue up to that change.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,7 +18,7 @@ use crate::disk::{DirEntry, Disk, DiskRef, FileRef, NameFilter, OpenMode};
 use crate::disposal::Permit;
 use crate::log::StorageError;
 
-/// Changes that one run of a worker carries out: other work waits behind it.
+/// The limit of changes for one run of a worker, because other work waits for that worker.
 const CHANGES_PER_RUN: usize = 256;
 
 enum Change {
@@ -30,8 +32,8 @@ enum Change {
 }
 
 impl Change {
-    /// Whether a path means something else before and after the change.
-    fn concerns(&self, path: &Path) -> bool {
+    /// Whether the change affects what a path refers to.
+    fn affects(&self, path: &Path) -> bool {
         let is_related = |changed: &Path| path.starts_with(changed) || changed.starts_with(path);
         match self {
             Change::Rename { from, to, .. } => is_related(from) || is_related(to),
@@ -45,7 +47,7 @@ impl Change {
         }
     }
 
-    /// Whether a sync of a directory is to cover it.
+    /// Whether a sync of `dir` must cover the change.
     fn is_within(&self, dir: &Path) -> bool {
         match self {
             Change::Rename { from, to, .. } => from.parent() == Some(dir) || to.parent() == Some(dir),
@@ -69,7 +71,7 @@ impl Change {
         }
     }
 
-    fn carry_out(&self, disk: &dyn Disk) -> io::Result<()> {
+    fn execute(&self, disk: &dyn Disk) -> io::Result<()> {
         match self {
             // The log already uses the new name, so even a full disk is a failure here.
             Change::Rename { from, to, permit } => {
@@ -92,7 +94,8 @@ impl Change {
         }
     }
 
-    /// The originals of a compaction must stay if their replacement did not get its name.
+    /// Whether this change must be dropped after `failed`. The original segments of a compaction
+    /// must stay if their replacement could not be renamed.
     fn depends_on(&self, failed: &Change) -> bool {
         matches!(failed, Change::Rename { .. })
             && matches!(self, Change::Rename { .. } | Change::RemoveFile(..))
@@ -103,9 +106,10 @@ impl Change {
 #[derive(Default)]
 struct State {
     waiting: VecDeque<Change>,
-    /// Taken off `waiting`, not yet done.
+    /// The change that is being executed. It is no longer in `waiting`.
     running: Option<Arc<Change>>,
-    /// The first failure that nobody has heard of: the change was made on behalf of somebody whom it does not concern.
+    /// The first unreported failure. It happened in a caller that was running the queue for an
+    /// unrelated path.
     failure: Option<io::Error>,
 }
 
@@ -134,10 +138,10 @@ impl Backlog {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nobody panics with the lock")
+        self.state.lock().expect("not poisoned")
     }
 
-    /// The next changes, for a worker; `None` if there are none.
+    /// Returns work that runs the next changes, or `None` if there are none.
     pub fn work(self: &Arc<Self>) -> Option<FlushWork> {
         let has_any = self.has_changes.load(Ordering::Acquire) && {
             let state = self.state();
@@ -146,7 +150,8 @@ impl Backlog {
         has_any.then(|| FlushWork::of_backlog(self.disk.clone(), self.clone()))
     }
 
-    /// Returns once every change was tried: what is not named as it should be would be found by the next start.
+    /// Attempts every remaining change. Otherwise the next start would find files under their old
+    /// names.
     pub fn finish(&self) -> io::Result<()> {
         let mut result = Ok(());
         while self.has_changes.load(Ordering::Acquire) {
@@ -168,7 +173,7 @@ impl Backlog {
         failure.map_or(Ok(()), Err)
     }
 
-    /// For the next run to tell.
+    /// Stores a failure for the next run to report.
     fn note_failure(&self, done: io::Result<()>) {
         let Err(error) = done else { return };
         let mut state = self.state();
@@ -176,16 +181,16 @@ impl Backlog {
         self.has_changes.store(true, Ordering::Release);
     }
 
-    /// Waits for the change that is under way, if there is one, or carries out the next.
+    /// Waits for the running change if there is one, and otherwise executes the next.
     fn run_next(&self, mut state: MutexGuard<'_, State>) -> Option<(Arc<Change>, io::Result<()>)> {
         if let Some(running) = state.running.clone() {
-            drop(self.done.wait(state).expect("nobody panics with the lock"));
+            drop(self.done.wait(state).expect("not poisoned"));
             return Some((running, Ok(())));
         }
         let change = Arc::new(next_change(&mut state.waiting)?);
         state.running = Some(change.clone());
         drop(state);
-        let result = change.carry_out(&*self.disk);
+        let result = change.execute(&*self.disk);
         let mut state = self.state();
         state.running = None;
         if result.is_err() {
@@ -204,23 +209,24 @@ impl Backlog {
         self.has_changes.store(true, Ordering::Release);
     }
 
-    /// Uses a file that is there: whoever reads a segment that was just compacted does not wait for its names.
-    fn by_present_name<T>(&self, path: &Path, use_it: impl Fn(&Path) -> io::Result<T>) -> io::Result<T> {
+    /// Uses an existing file under its current name, so that the reader of a newly compacted
+    /// segment does not wait for its renames.
+    fn with_current_name<T>(&self, path: &Path, operation: impl Fn(&Path) -> io::Result<T>) -> io::Result<T> {
         if self.has_changes.load(Ordering::Acquire) {
             let state = self.state();
-            if let Some(name) = name_until_then(&state, path)
-                && let Ok(used) = use_it(&name)
+            if let Some(name) = current_name(&state, path)
+                && let Ok(used) = operation(&name)
             {
                 return Ok(used);
             }
         }
         self.settle(path)?;
-        use_it(path)
+        operation(path)
     }
 
-    /// Returns once no change waits that concerns a path.
+    /// Runs the queue until no pending change affects a path.
     fn settle(&self, path: &Path) -> io::Result<()> {
-        self.settle_all(&|change| change.concerns(path))
+        self.settle_all(&|change| change.affects(path))
     }
 
     fn settle_all(&self, is_due: &dyn Fn(&Change) -> bool) -> io::Result<()> {
@@ -232,7 +238,7 @@ impl Backlog {
             }
             match self.run_next(state) {
                 Some((change, done)) if is_due(&change) => done?,
-                // It may lie on another disk, which is not the caller's matter.
+                // The failed change may be on another disk, so it must not fail this caller.
                 Some((_, done)) => self.note_failure(done),
                 None => {}
             }
@@ -241,7 +247,8 @@ impl Backlog {
     }
 }
 
-/// Of several syncs of one directory the last one does, if only its own entries change in between.
+/// Pops the next change. A directory sync is skipped if only renames in that directory separate it
+/// from another one.
 fn next_change(waiting: &mut VecDeque<Change>) -> Option<Change> {
     loop {
         let change = waiting.pop_front()?;
@@ -254,26 +261,27 @@ fn next_change(waiting: &mut VecDeque<Change>) -> Option<Change> {
     }
 }
 
-/// The name that a file still has which is to be found as `path` after all changes, if only renames have to do with it.
-fn name_until_then(state: &State, path: &Path) -> Option<PathBuf> {
+/// The current name of the file that will be at `path` after all changes, or `None` if anything but
+/// renames affects it.
+fn current_name(state: &State, path: &Path) -> Option<PathBuf> {
     let mut name = path.to_owned();
     for change in state.waiting.iter().rev() {
         match change {
             Change::Rename { from, to, .. } if name.starts_with(to) => {
-                let below = name.strip_prefix(to).ok()?;
-                name = if below.as_os_str().is_empty() { from.clone() } else { from.join(below) };
+                let inner = name.strip_prefix(to).ok()?;
+                name = if inner.as_os_str().is_empty() { from.clone() } else { from.join(inner) };
             }
-            change if change.concerns(&name) => return None,
+            change if change.affects(&name) => return None,
             _ => {}
         }
     }
-    state.running.as_ref().is_none_or(|change| !change.concerns(&name)).then_some(name)
+    state.running.as_ref().is_none_or(|change| !change.affects(&name)).then_some(name)
 }
 
 impl Disk for Backlog {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<FileRef> {
         match mode {
-            OpenMode::Read | OpenMode::ReadWrite => self.by_present_name(path, |name| self.disk.open(name, mode)),
+            OpenMode::Read | OpenMode::ReadWrite => self.with_current_name(path, |name| self.disk.open(name, mode)),
             OpenMode::Create | OpenMode::Truncate(_) => {
                 self.settle(path)?;
                 self.disk.open(path, mode)
@@ -292,7 +300,7 @@ impl Disk for Backlog {
     }
 
     fn exists(&self, path: &Path) -> bool {
-        // A change that failed has left the name as it was.
+        // A failed change has left the path as it was.
         let _ = self.settle(path);
         self.disk.exists(path)
     }
@@ -318,7 +326,7 @@ impl Disk for Backlog {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        // It may still have to get its name.
+        // The directory itself may still have a pending rename.
         let names = |change: &Change| matches!(change, Change::Rename { to, .. } if path.starts_with(to));
         self.settle_all(&|change| change.is_within(path) || names(change))?;
         self.disk.sync_dir(path)
@@ -330,7 +338,7 @@ impl Disk for Backlog {
     }
 
     fn set_modified(&self, path: &Path, modified_ms: i64) -> io::Result<()> {
-        self.by_present_name(path, |name| self.disk.set_modified(name, modified_ms))
+        self.with_current_name(path, |name| self.disk.set_modified(name, modified_ms))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
@@ -396,106 +404,106 @@ mod tests {
     use crate::mem::{MemDisk, Op};
 
     fn file(disk: &dyn Disk, path: &str, content: &[u8]) {
-        disk.create_dir_all(Path::new(path).parent().expect("a directory")).expect("room");
-        disk.write_atomically(Path::new(path), content).expect("room");
+        disk.create_dir_all(Path::new(path).parent().expect("a directory")).expect("free space");
+        disk.write_atomically(Path::new(path), content).expect("free space");
     }
 
     #[test]
     fn changes_wait_for_a_worker_and_keep_their_order() {
-        let below = MemDisk::new();
-        let backlog = Backlog::new(Arc::new(below.clone()));
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()));
         file(&*backlog, "/d/t-0/a", b"old");
-        backlog.rename_later(Path::new("/d/t-0"), Path::new("/d/t-0-delete"), TEST_PERMIT).expect("noted");
-        backlog.sync_dir_later(Path::new("/d")).expect("noted");
-        backlog.remove_dir_later(Path::new("/d/t-0-delete"), TEST_PERMIT).expect("noted");
-        assert_eq!(below.paths(), [PathBuf::from("/d/t-0/a")]);
+        backlog.rename_later(Path::new("/d/t-0"), Path::new("/d/t-0-delete"), TEST_PERMIT).expect("queued");
+        backlog.sync_dir_later(Path::new("/d")).expect("queued");
+        backlog.remove_dir_later(Path::new("/d/t-0-delete"), TEST_PERMIT).expect("queued");
+        assert_eq!(inner.paths(), [PathBuf::from("/d/t-0/a")]);
         backlog.work().expect("changes").run().expect("a healthy disk");
-        assert!(below.paths().is_empty() && backlog.work().is_none());
+        assert!(inner.paths().is_empty() && backlog.work().is_none());
     }
 
     #[test]
-    fn a_file_is_as_old_as_its_records_under_its_next_name() {
-        let below = MemDisk::new();
-        let backlog = Backlog::new(Arc::new(below.clone()));
+    fn a_modification_time_can_be_set_before_a_pending_rename() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()));
         file(&*backlog, "/d/a.swap", b"compacted");
-        backlog.rename_later(Path::new("/d/a.swap"), Path::new("/d/a"), TEST_PERMIT).expect("noted");
-        backlog.set_modified(Path::new("/d/a"), 1_234).expect("there");
+        backlog.rename_later(Path::new("/d/a.swap"), Path::new("/d/a"), TEST_PERMIT).expect("queued");
+        backlog.set_modified(Path::new("/d/a"), 1_234).expect("it exists");
         backlog.work().expect("changes").run().expect("a healthy disk");
-        let found = below.read_dir(Path::new("/d")).expect("there");
+        let found = inner.read_dir(Path::new("/d")).expect("it exists");
         assert_eq!(found.iter().map(|f| (f.name.as_str(), f.modified_ms)).collect::<Vec<_>>(), [("a", 1_234)]);
     }
 
     #[test]
-    fn a_directory_is_synced_under_its_next_name() {
-        let below = MemDisk::new();
-        let backlog = Backlog::new(Arc::new(below.clone()));
+    fn syncing_a_directory_runs_its_pending_rename() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()));
         file(&*backlog, "/d/t-0.future/a", b"copied");
-        backlog.rename_later(Path::new("/d/t-0.future"), Path::new("/d/t-0"), TEST_PERMIT).expect("noted");
-        backlog.sync_dir(Path::new("/d/t-0")).expect("there");
-        assert_eq!(below.paths(), [PathBuf::from("/d/t-0/a")]);
+        backlog.rename_later(Path::new("/d/t-0.future"), Path::new("/d/t-0"), TEST_PERMIT).expect("queued");
+        backlog.sync_dir(Path::new("/d/t-0")).expect("it exists");
+        assert_eq!(inner.paths(), [PathBuf::from("/d/t-0/a")]);
     }
 
     #[test]
-    fn a_name_that_is_used_again_is_free_first() {
-        let below = MemDisk::new();
-        let backlog = Backlog::new(Arc::new(below.clone()));
+    fn reusing_a_name_runs_its_pending_changes_first() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()));
         file(&*backlog, "/d/t-0/a", b"old");
         file(&*backlog, "/d/u-0/a", b"another");
-        backlog.rename_later(Path::new("/d/t-0"), Path::new("/d/t-0-delete"), TEST_PERMIT).expect("noted");
-        backlog.remove_dir_later(Path::new("/d/u-0"), TEST_PERMIT).expect("noted");
+        backlog.rename_later(Path::new("/d/t-0"), Path::new("/d/t-0-delete"), TEST_PERMIT).expect("queued");
+        backlog.remove_dir_later(Path::new("/d/u-0"), TEST_PERMIT).expect("queued");
         file(&*backlog, "/d/t-0/a", b"new");
-        assert_eq!(below.read(Path::new("/d/t-0/a")).expect("there"), b"new");
-        assert_eq!(below.read(Path::new("/d/t-0-delete/a")).expect("there"), b"old");
-        assert!(below.exists(Path::new("/d/u-0/a")), "what nobody asked for again still waits");
+        assert_eq!(inner.read(Path::new("/d/t-0/a")).expect("it exists"), b"new");
+        assert_eq!(inner.read(Path::new("/d/t-0-delete/a")).expect("it exists"), b"old");
+        assert!(inner.exists(Path::new("/d/u-0/a")), "the unrelated change is still pending");
         backlog.finish().expect("a healthy disk");
-        assert!(!below.exists(Path::new("/d/u-0/a")));
+        assert!(!inner.exists(Path::new("/d/u-0/a")));
     }
 
     #[test]
-    fn who_opens_a_file_does_not_wait_for_its_name() {
-        let below = MemDisk::new();
-        let backlog = Backlog::new(Arc::new(below.clone()));
+    fn opening_a_file_does_not_wait_for_its_renames() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()));
         file(&*backlog, "/d/a", b"old");
         file(&*backlog, "/d/a.new", b"new");
         for (from, to) in [("/d/a.new", "/d/a.swap"), ("/d/a", "/d/a.old"), ("/d/a.swap", "/d/a"), ("/d", "/e")] {
-            backlog.rename_later(Path::new(from), Path::new(to), TEST_PERMIT).expect("noted");
+            backlog.rename_later(Path::new(from), Path::new(to), TEST_PERMIT).expect("queued");
         }
         let read = |path: &str| backlog.read(Path::new(path)).map_err(|error| error.kind());
         assert_eq!((read("/e/a"), read("/e/a.old")), (Ok(b"new".to_vec()), Ok(b"old".to_vec())));
-        assert_eq!(below.paths(), [PathBuf::from("/d/a"), PathBuf::from("/d/a.new")], "nothing was renamed for that");
+        assert_eq!(inner.paths(), [PathBuf::from("/d/a"), PathBuf::from("/d/a.new")], "nothing was renamed for that");
         assert_eq!(read("/d/a"), Err(io::ErrorKind::NotFound));
         assert_eq!((read("/e/a"), backlog.work().is_none()), (Ok(b"new".to_vec()), true));
     }
 
     #[test]
-    fn a_failure_names_its_path_and_holds_nothing_up() {
-        let below = MemDisk::new();
-        let backlog = Backlog::new(Arc::new(below.clone()));
+    fn a_failure_names_its_path_and_does_not_block_later_changes() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()));
         file(&*backlog, "/d/a", b"");
         file(&*backlog, "/e/a", b"");
-        below.plant("/d", Op::Write, io::ErrorKind::Other);
-        backlog.remove_file_later(Path::new("/d/a"), TEST_PERMIT).expect("noted");
-        backlog.remove_file_later(Path::new("/e/a"), TEST_PERMIT).expect("noted");
+        inner.plant("/d", Op::Write, io::ErrorKind::Other);
+        backlog.remove_file_later(Path::new("/d/a"), TEST_PERMIT).expect("queued");
+        backlog.remove_file_later(Path::new("/e/a"), TEST_PERMIT).expect("queued");
         let error = backlog.work().expect("changes").run().expect_err("a disk that fails");
         assert_eq!(error.downcast::<StorageError>().expect("a path").path, Path::new("/d/a"));
-        assert_eq!(below.paths(), [PathBuf::from("/d/a")]);
+        assert_eq!(inner.paths(), [PathBuf::from("/d/a")]);
     }
 
     #[test]
-    fn a_failure_on_one_disk_is_not_told_to_who_uses_another() {
-        let below = MemDisk::new();
-        let backlog = Backlog::new(Arc::new(below.clone()));
+    fn a_failure_on_one_disk_does_not_fail_a_caller_on_another() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()));
         file(&*backlog, "/d/a", b"");
         file(&*backlog, "/e/a", b"");
-        below.plant("/d", Op::Write, io::ErrorKind::Other);
-        backlog.remove_file_later(Path::new("/d/a"), TEST_PERMIT).expect("noted");
-        backlog.rename_later(Path::new("/e/a"), Path::new("/e/b"), TEST_PERMIT).expect("noted");
+        inner.plant("/d", Op::Write, io::ErrorKind::Other);
+        backlog.remove_file_later(Path::new("/d/a"), TEST_PERMIT).expect("queued");
+        backlog.rename_later(Path::new("/e/a"), Path::new("/e/b"), TEST_PERMIT).expect("queued");
         assert!(backlog.open(Path::new("/e/b"), OpenMode::Read).is_ok());
-        let error = backlog.work().expect("a failure to tell").run().expect_err("a disk that fails");
+        let error = backlog.work().expect("a failure to report").run().expect_err("a disk that fails");
         assert_eq!(error.downcast::<StorageError>().expect("a path").path, Path::new("/d/a"));
         assert!(backlog.work().is_none());
-        backlog.remove_file_later(Path::new("/d/a"), TEST_PERMIT).expect("noted");
-        backlog.remove_file_later(Path::new("/e/b"), TEST_PERMIT).expect("noted");
-        assert!(backlog.finish().is_err() && !below.exists(Path::new("/e/b")), "the rest is done");
+        backlog.remove_file_later(Path::new("/d/a"), TEST_PERMIT).expect("queued");
+        backlog.remove_file_later(Path::new("/e/b"), TEST_PERMIT).expect("queued");
+        assert!(backlog.finish().is_err() && !inner.exists(Path::new("/e/b")), "the rest is done");
     }
 }

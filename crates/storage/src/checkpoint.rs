@@ -8,11 +8,11 @@ use crate::disk::Disk;
 use crate::disposal::SideFiles;
 
 const VERSION: &str = "0";
-/// Entries that a file may announce; far beyond the partitions of any broker.
+/// The maximum number of entries in a file. It is far above any broker's partition count.
 const ENTRIES_MAX: usize = 10_000_000;
 const BYTES_MAX: usize = 256 << 20;
 
-/// The entry lines of a checkpoint; a missing or empty file has none.
+/// Reads the entry lines of a checkpoint. A missing or empty file has none.
 pub fn read_lines(disk: &dyn Disk, path: &Path) -> io::Result<Vec<String>> {
     if !disk.exists(path) {
         return Ok(Vec::new());
@@ -30,10 +30,11 @@ pub fn read_lines(disk: &dyn Disk, path: &Path) -> io::Result<Vec<String>> {
     if lines.next() != Some(VERSION) {
         return Err(bad("the first line is not version 0"));
     }
-    let count: usize = lines.next().and_then(|n| n.trim().parse().ok()).ok_or_else(|| bad("no count in line 2"))?;
+    let count: usize =
+        lines.next().and_then(|n| n.trim().parse().ok()).ok_or_else(|| bad("line 2 is not an entry count"))?;
     let entries: Vec<String> = lines.map(str::to_owned).take(ENTRIES_MAX).collect();
     if entries.len() != count {
-        return Err(bad(&format!("announces {count} entries and has {}", entries.len())));
+        return Err(bad(&format!("the header says {count} entries, but there are {}", entries.len())));
     }
     Ok(entries)
 }
@@ -47,7 +48,7 @@ pub fn format_lines(lines: impl ExactSizeIterator<Item = String>) -> String {
     text
 }
 
-/// `topic partition offset` lines, as the three offset checkpoints of a log directory hold them.
+/// Reads the `topic partition offset` lines of a log directory's offset checkpoint.
 pub fn read_offsets(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(String, i32, i64)>> {
     let bad =
         |line: &str| io::Error::new(io::ErrorKind::InvalidData, format!("{}: malformed line {line:?}", path.display()));
@@ -67,12 +68,13 @@ pub fn format_offsets(entries: &[(String, i32, i64)]) -> Vec<u8> {
     format_lines(lines).into_bytes()
 }
 
-/// There is no room, which is no damage.
+/// Whether an operation failed for lack of free space or file descriptors. That is not a disk
+/// failure.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) || has_too_many_files(error)
 }
 
-/// The process, or the machine, may open no more files until it closes some.
+/// Whether the process or the system has reached its limit of open files.
 pub fn has_too_many_files(error: &io::Error) -> bool {
     let error =
         error.get_ref().and_then(|inner| inner.downcast_ref::<StorageError>()).map_or(error, |inner| &inner.error);
@@ -80,11 +82,12 @@ pub fn has_too_many_files(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| limits.iter().any(|limit| limit.raw_os_error() == code))
 }
 
-/// Replaces a file that the log is as good without: on a full disk the old one stays, and recovery does more.
+/// Replaces a file that recovery can rebuild. On a full disk the old file stays, and recovery has
+/// more work.
 pub fn replace_unless_full(disk: &(impl Disk + ?Sized), path: &Path, bytes: &[u8]) -> io::Result<()> {
     match replace(disk, path, bytes) {
         Err(error) if is_full(&error) => {
-            tracing::warn!(path = %path.display(), %error, "no room to replace this file: it stays as it was");
+            tracing::warn!(path = %path.display(), %error, "cannot replace the file for lack of free space or file descriptors; the old one stays");
             let mut tmp = path.as_os_str().to_owned();
             tmp.push(".tmp");
             disk.remove_side_file(tmp.as_ref())
@@ -93,7 +96,7 @@ pub fn replace_unless_full(disk: &(impl Disk + ?Sized), path: &Path, bytes: &[u8
     }
 }
 
-/// Replaces a file that can be rebuilt: atomic, but not forced to disk.
+/// Replaces a file that can be rebuilt. The replacement is atomic, but not synced.
 pub fn replace(disk: &(impl Disk + ?Sized), path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut tmp = path.as_os_str().to_owned();
     tmp.push(".tmp");

@@ -1,5 +1,5 @@
-//! Reads of what is not in the machine's memory, as values: who must not wait for a disk has them run elsewhere first, and
-//! then finds the same bytes in the page cache.
+//! Reads of data that is not in the page cache. A thread that must not block has a worker run them
+//! first, and then finds the same bytes in the cache.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,13 +14,13 @@ use crate::log::ReadPlan;
 use crate::retention::AgeCheck;
 use crate::segment::{Segment, file_name};
 
-/// Written so recently that it is in memory, whatever is asked for.
+/// Data this close to the end of a segment is assumed to be cached if its first byte is.
 const RECENT_BYTES: u32 = 4 << 20;
 const STEP_BYTES: usize = 256 << 10;
-/// Behind an index entry, up to the batch that is looked for.
+/// The distance that a read may have to scan from an index entry to its batch.
 const SEARCH_BYTES: u32 = 64 << 10;
 
-/// Something to read where that may wait for a disk.
+/// A read for a thread that may block.
 pub enum ReadWork {
     Bytes(ReadPlan),
     /// A range of a file that is not open yet.
@@ -30,7 +30,8 @@ pub enum ReadWork {
         at: u64,
         len: usize,
     },
-    /// Nothing is given back; errors are met again by whoever reads afterwards.
+    /// Loads data into the page cache and returns no bytes. Errors are ignored, because the real
+    /// read meets them again.
     Warm(Vec<ColdRead>),
 }
 
@@ -54,10 +55,10 @@ impl ReadWork {
     }
 }
 
-/// What one read needs that may not be in memory.
+/// The data that one read needs and that may not be cached.
 pub struct ColdRead {
     disk: DiskRef,
-    /// Small files, read whole.
+    /// Small files that are read completely.
     files: Vec<PathBuf>,
     records: Vec<ColdRecords>,
     age: Option<Arc<AgeCheck>>,
@@ -65,7 +66,7 @@ pub struct ColdRead {
 
 struct ColdRecords {
     path: PathBuf,
-    /// Where to begin, or the index that says it.
+    /// The start position, or the index in which to look it up.
     from: Result<u32, Index<Position>>,
     offset: i64,
     len: u32,
@@ -117,7 +118,7 @@ impl ColdRecords {
 impl Segment {
     fn cold_records(&self, offset: i64, bytes_max: u32) -> Option<ColdRecords> {
         let from = match self.known_position(offset) {
-            // After a restart of the machine even the end may have to be read.
+            // After a reboot even the end of the log may be uncached.
             Some(at) if self.size.saturating_sub(at) <= RECENT_BYTES && self.has_in_memory(at) => return None,
             Some(at) => Ok(at),
             None if self.index.is_loaded() => Ok(self.index.floor(offset)),
@@ -137,7 +138,7 @@ impl Segment {
         self.opened().is_some_and(|file| file.is_in_memory(u64::from(at), 1))
     }
 
-    /// Whether a batch at or above an offset may have to be looked for in the next segment.
+    /// Whether the search for an offset may have to continue in the next segment.
     fn may_end_below(&self, offset: i64) -> bool {
         match self.known_position(offset) {
             Some(at) => at == self.size,
@@ -147,7 +148,8 @@ impl Segment {
 }
 
 impl Log {
-    /// What [`Log::read`] from an offset would have to wait for; `with_aborted` also [`Log::aborted_transactions`].
+    /// The uncached data that [`Log::read`] needs for an offset and, with `with_aborted`, that
+    /// [`Log::aborted_transactions`] needs.
     pub fn cold_read(&self, offset: i64, bytes_max: u32, with_aborted: bool) -> Option<ColdRead> {
         if offset < self.log_start || offset >= self.next_offset {
             return None;
@@ -165,25 +167,26 @@ impl Log {
         (!records.is_empty()).then(|| ColdRead { disk: self.disk.clone(), files, records, age: None })
     }
 
-    /// Time indexes that have not been read since the log was opened, and that a search for this time may need.
+    /// The time indexes that a search for this timestamp may need and that are not loaded yet.
     pub fn cold_times(&self, timestamp: Option<i64>) -> Option<ColdRead> {
-        let is_young = |s: &&Segment| s.max_timestamp.zip(timestamp).is_some_and(|(max, at)| max.timestamp >= at);
-        let target = self.segments.values().find(is_young).filter(|segment| !segment.time_index.is_loaded());
+        let reaches_timestamp =
+            |s: &&Segment| s.max_timestamp.zip(timestamp).is_some_and(|(max, at)| max.timestamp >= at);
+        let target = self.segments.values().find(reaches_timestamp).filter(|segment| !segment.time_index.is_loaded());
         let unread = self.segments.values().filter(|segment| !segment.knows_largest_timestamp()).chain(target);
         let files: Vec<PathBuf> = unread.map(|s| self.dir.join(file_name(s.base_offset, "timeindex"))).collect();
         (!files.is_empty()).then(|| ColdRead { disk: self.disk.clone(), files, records: Vec::new(), age: None })
     }
 
-    /// What [`Log::offset_for_timestamp`] would have to wait for once it knows the time indexes; without a time, what
-    /// [`Log::offset_of_max_timestamp`] would.
+    /// The uncached data that [`Log::offset_for_timestamp`] needs once the time indexes are loaded
+    /// or, without a timestamp, that [`Log::offset_of_max_timestamp`] needs.
     pub fn cold_at_timestamp(&mut self, timestamp: Option<i64>) -> Option<ColdRead> {
         let Some(timestamp) = timestamp else {
             let latest = self.latest_stamp()?;
             return self.cold_read(latest.offset, 0, false);
         };
-        let is_young =
+        let reaches_timestamp =
             |segment: &mut Segment| segment.largest_timestamp().is_some_and(|max| max.timestamp >= timestamp);
-        let segment = self.segments.values_mut().find_map(|segment| is_young(segment).then_some(segment))?;
+        let segment = self.segments.values_mut().find_map(|segment| reaches_timestamp(segment).then_some(segment))?;
         segment.load_time_index().ok()?;
         let from = segment.time_index.floor(timestamp).unwrap_or(segment.base_offset);
         self.cold_read(from, SEARCH_BYTES, false)

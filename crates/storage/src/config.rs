@@ -1,4 +1,5 @@
-//! The settings of one log, resolved: the caller has merged topic overrides, broker values and defaults.
+//! The effective settings of one log. The caller has merged topic overrides, broker values and
+//! defaults.
 
 pub use protocol::records::TimestampType;
 
@@ -6,14 +7,15 @@ pub use protocol::records::TimestampType;
 pub struct LogConfig {
     /// `segment.bytes`
     pub segment_bytes: u64,
-    /// `segment.ms`, from which up to `segment.jitter.ms` is taken off, drawn once per segment.
+    /// `segment.ms`. Each segment subtracts its own jitter of up to `segment.jitter.ms`.
     pub segment_ms: i64,
     pub segment_jitter_ms: i64,
     /// `segment.index.bytes`
     pub index_bytes: u64,
     /// `index.interval.bytes`
     pub index_interval_bytes: u32,
-    /// `retention.ms`, `retention.bytes`; negative: no limit. Only with `cleanup.policy` delete.
+    /// `retention.ms` and `retention.bytes`. They apply only if `cleanup.policy` contains delete,
+    /// and a negative value means no limit.
     pub retention_ms: i64,
     pub retention_bytes: i64,
     pub delete: bool,
@@ -28,13 +30,14 @@ pub struct LogConfig {
     pub delete_retention_ms: i64,
     /// `file.delete.delay.ms`
     pub file_delete_delay_ms: i64,
-    /// `flush.messages`: so many records are never promised before they are on the disk.
+    /// `flush.messages`. Fewer than this many acknowledged records are ever unflushed.
     pub flush_messages: i64,
     /// `message.timestamp.type`
     pub timestamp_type: TimestampType,
     /// `producer.id.expiration.ms`
     pub producer_expiration_ms: i64,
-    /// Reserve file blocks ahead of the tail; only worth it for logs that are written a lot.
+    /// Whether to preallocate blocks beyond the end of the active segment. That pays off only for
+    /// busy logs.
     pub reserve: bool,
 }
 
@@ -65,7 +68,8 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
-    /// The age at which a segment ends: where compaction may not wait longer, it ends in time for that.
+    /// The age at which a segment is rolled. In a compacted log, `max.compaction.lag.ms` can
+    /// shorten it.
     pub fn segment_ms_max(&self) -> i64 {
         let lag_ms = self.max_compaction_lag_ms;
         if self.compact && lag_ms > 0 { self.segment_ms.min(lag_ms) } else { self.segment_ms }

@@ -82,7 +82,8 @@ impl Log {
         self.damage = known.or(Some(Damage { from: 0, until: i64::MAX, problem }));
     }
 
-    /// Takes the log as it is from now on: it has been repaired, or no other replica exists to repair it from.
+    /// Accepts the log as it is, because it has been repaired or no other replica exists to repair
+    /// it from.
     pub fn clear_damage(&mut self) -> Result<(), StorageError> {
         if self.damage.take().is_none() {
             return Ok(());
@@ -124,8 +125,8 @@ impl Log {
         Ok(end)
     }
 
-    /// Continues without sealed segments that were deleted behind the broker's back, and returns whether there were any.
-    /// A link whose target is missing is not given up: its volume may come back.
+    /// Continues without sealed segments that were deleted externally, and returns whether there
+    /// were any. A link whose target is missing is kept, because its volume may come back.
     pub fn forget_missing_segments(&mut self) -> bool {
         let is_gone = |path| !self.disk.exists(path) && !self.disk.is_link(path);
         let missing: Vec<i64> = self.segments.values().filter(|s| is_gone(s.path())).map(|s| s.base_offset).collect();

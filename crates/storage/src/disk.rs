@@ -1,11 +1,12 @@
-//! The file system as this project needs it: a trait with two implementations, the real disk (`real.rs`) and the
-//! simulator's, which loses what was not synced.
+//! The file system interface. It has a real implementation (`real.rs`) and one in memory
+//! (`mem.rs`), which can lose unsynced data.
 //!
-//! Every call is synchronous. What may be slow, an fsync of log data or a cold read, is handed out as a value
-//! ([`crate::FlushWork`]) that the owner of the threads runs where it likes; what changes a directory and is not waited
-//! for is asked for with the `*_later` methods, which [`crate::Backlog`] collects into such a value.
+//! Every call is synchronous. Slow operations, such as an fsync of log data or a cold read, are
+//! returned as values ([`crate::FlushWork`]) that the driver runs on a worker. Directory changes
+//! that no caller waits for use the `*_later` methods, and [`crate::Backlog`] collects them into
+//! such a value.
 //!
-//! Whatever can destroy bytes takes a [`Permit`]; see [`crate::disposal`].
+//! Every method that can destroy data takes a [`Permit`]; see [`crate::disposal`].
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -18,13 +19,13 @@ pub type FileRef = Arc<dyn DiskFile>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
-    /// Must exist; reads only.
+    /// Opens an existing file for reading.
     Read,
-    /// Must exist.
+    /// Opens an existing file for reading and writing.
     ReadWrite,
-    /// Created empty if missing, kept as it is otherwise.
+    /// Creates the file if it is missing, and keeps existing contents.
     Create,
-    /// Created, or emptied.
+    /// Creates the file or empties it.
     Truncate(Permit),
 }
 
@@ -36,61 +37,62 @@ pub struct DirEntry {
     /// Only the name is known, as for a link to a volume that is not mounted.
     pub is_unreachable: bool,
     pub len: u64,
-    /// When a file's contents last changed, by the machine's clock.
+    /// The file's modification time.
     pub modified_ms: i64,
 }
 
-/// Chooses files by their names.
+/// Selects files by name.
 pub type NameFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 pub trait Disk: Send + Sync {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<FileRef>;
-    /// Entries in name order, so that what follows from them is the same everywhere.
+    /// Lists the entries sorted by name, so that results do not depend on the file system.
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     fn exists(&self, path: &Path) -> bool;
     fn is_link(&self, _path: &Path) -> bool {
         false
     }
-    /// Atomic within a file system; durable after [`Disk::sync_dir`].
+    /// The rename is atomic within a file system, and durable after [`Disk::sync_dir`].
     fn rename(&self, from: &Path, to: &Path, permit: Permit) -> io::Result<()>;
     fn remove_file(&self, path: &Path, permit: Permit) -> io::Result<()>;
     fn remove_dir_all(&self, path: &Path, permit: Permit) -> io::Result<()>;
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Makes a frozen snapshot read-only (mode 0400), as Kafka does.
     fn set_read_only(&self, path: &Path) -> io::Result<()>;
-    /// Says when a file's contents last changed: a copy of old records is as old as they are. Free to do nothing.
+    /// Sets a file's modification time, so that a copy of old records keeps their age. It may do
+    /// nothing.
     fn set_modified(&self, _path: &Path, _modified_ms: i64) -> io::Result<()> {
         Ok(())
     }
-    /// Takes the advisory lock that Kafka takes on `.lock`; held until the value is dropped. `WouldBlock` if another
-    /// process holds it.
+    /// Takes the advisory lock that Kafka takes on `.lock`, and holds it until the value is
+    /// dropped. Fails with `WouldBlock` if another process holds it.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
-    /// Bytes free and total in the file system of `path`.
+    /// The free and total bytes of the file system of `path`.
     fn space(&self, path: &Path) -> io::Result<(u64, u64)>;
 
-    /// Where the machine's memory keeps what is said about a directory. That file is opened as any other; it outlives
-    /// processes, as completed writes do, flushed or not, and goes with them when the machine goes down. Another
-    /// directory, a copy among them, has another. `None` where there is no such memory.
+    /// The path of a directory's witness file, which lives in shared memory. Like unflushed writes,
+    /// it survives the process but not a reboot. Each directory has its own, even a copy. Returns
+    /// `None` if the machine has no such memory.
     fn memory_of(&self, dir: &Path) -> Option<PathBuf>;
-    /// A line that says where a directory is and who uses it, for [`Disk::is_gone`].
+    /// A line that identifies a directory and the process that uses it, for [`Disk::is_gone`].
     fn whereabouts(&self, _dir: &Path) -> Option<String> {
         None
     }
-    /// Whether the directory that a file of the machine's memory is about is gone for certain, and its user as well.
+    /// Whether both the directory and the process that a witness file describes are certainly gone.
     fn is_gone(&self, _memory: &Path, _whereabouts: &str) -> bool {
         false
     }
 
-    // Changes that nobody waits for. A disk by itself makes them at once.
+    // Deferred changes. Without a `Backlog` they run immediately.
 
-    /// Nothing happens where there is no such file.
+    /// A missing file is not an error.
     fn rename_later(&self, from: &Path, to: &Path, permit: Permit) -> io::Result<()> {
         unless_missing(self.rename(from, to, permit))
     }
 
-    /// A file whose directory is there. It stays as it was if the disk is full, and may do so if the process dies: for
-    /// what is checked against other files.
+    /// Replaces a file in an existing directory. The old contents stay if the disk is full, and may
+    /// stay after a crash, so use this only for files that recovery validates.
     fn replace_later(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
         unless_missing(crate::checkpoint::replace_unless_full(self, path, &bytes))
     }
@@ -103,7 +105,7 @@ pub trait Disk: Send + Sync {
         unless_missing(self.remove_dir_all(path, permit))
     }
 
-    /// Those files of a directory whose names are chosen.
+    /// Removes the files of a directory that `which` selects.
     fn remove_files_later(&self, dir: &Path, which: NameFilter, permit: Permit) -> io::Result<()> {
         for entry in self.read_dir(dir)?.iter().filter(|entry| which(&entry.name)) {
             self.remove_file_later(&dir.join(&entry.name), permit)?;
@@ -115,7 +117,7 @@ pub trait Disk: Send + Sync {
         self.sync_dir(path)
     }
 
-    /// Nothing happens where there is no such file.
+    /// A missing file is not an error.
     fn sync_file_later(&self, path: &Path) -> io::Result<()> {
         unless_missing(self.open(path, OpenMode::Read).and_then(|file| file.sync()))
     }
@@ -132,7 +134,8 @@ pub trait Disk: Send + Sync {
         Ok(out)
     }
 
-    /// Kafka's way to replace a small file: `<path>.tmp`, fsync, rename, fsync of the directory.
+    /// Replaces a small file as Kafka does: it writes and syncs `<path>.tmp`, renames it, and syncs
+    /// the directory.
     fn write_atomically(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let mut tmp = path.as_os_str().to_owned();
         tmp.push(".tmp");
@@ -152,22 +155,22 @@ pub(crate) fn unless_missing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-#[allow(clippy::len_without_is_empty, reason = "a file's length, asked of the kernel")]
+#[allow(clippy::len_without_is_empty, reason = "the length needs a system call")]
 pub trait DiskFile: Send + Sync {
-    /// Reads until `buf` is full or the file ends; returns the bytes read.
+    /// Reads until `buf` is full or the file ends, and returns the number of bytes read.
     fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize>;
-    /// Writes all of `bufs`, one behind the other. Leaves the slices advanced.
+    /// Writes all of `bufs` in order, and leaves the slices advanced.
     fn write_at(&self, bufs: &mut [IoSlice<'_>], at: u64) -> io::Result<()>;
     fn len(&self) -> io::Result<u64>;
     fn set_len(&self, len: u64, permit: Permit) -> io::Result<()>;
-    /// Data and what is needed to read it back (fdatasync).
+    /// Syncs the data and the metadata needed to read it (fdatasync).
     fn sync(&self) -> io::Result<()>;
-    /// Reserves blocks up to `end` without changing the length; a hint, and free to do nothing.
+    /// Reserves blocks up to `end` without changing the length. This is a hint and may do nothing.
     fn preallocate(&self, end: u64) -> io::Result<()>;
-    /// Whether a read there would find everything in memory, as far as can be told at little cost.
+    /// A cheap estimate of whether a range is in the page cache.
     fn is_in_memory(&self, _at: u64, _len: u64) -> bool {
         true
     }
-    /// For sendfile; `None` where there is no such thing.
+    /// The descriptor for sendfile, if the file has one.
     fn raw_fd(&self) -> Option<i32>;
 }

@@ -1,4 +1,5 @@
-//! Which leader epoch wrote from which offset (KIP-101): the cache in memory and its file `leader-epoch-checkpoint`.
+//! The leader epoch cache (KIP-101), which holds the start offset of each epoch, and its file
+//! `leader-epoch-checkpoint`.
 
 use std::io;
 use std::path::PathBuf;
@@ -15,19 +16,20 @@ pub struct EpochEntry {
     pub start_offset: i64,
 }
 
-/// Where an epoch ends, as a leader answers it; `epoch` is the largest known one not above the one asked for.
+/// The end offset of an epoch. `epoch` is the largest known epoch that is not above the requested
+/// one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochEnd {
     pub epoch: i32,
     pub end_offset: i64,
 }
 
-/// Entries rise strictly in both fields.
+/// Invariant: epochs and start offsets both increase strictly.
 pub struct LeaderEpochs {
     disk: DiskRef,
     path: PathBuf,
     entries: Vec<EpochEntry>,
-    /// The file was replaced since it was last part of a flush.
+    /// The file was replaced since the last flush.
     is_dirty: bool,
 }
 
@@ -60,7 +62,7 @@ impl LeaderEpochs {
         Ok(())
     }
 
-    /// An epoch that wrote nothing is superseded by one that starts at the same offset.
+    /// An epoch without records is replaced by the next one, which starts at the same offset.
     fn push(&mut self, entry: EpochEntry) {
         while self.entries.last().is_some_and(|last| last.start_offset >= entry.start_offset) {
             self.entries.pop();
@@ -82,7 +84,7 @@ impl LeaderEpochs {
         self.entries.last().copied()
     }
 
-    /// Notes that `epoch` writes from `start_offset` on; known or older epochs change nothing.
+    /// Records that `epoch` starts at `start_offset`. A known or older epoch is ignored.
     pub fn assign(&mut self, epoch: i32, start_offset: i64) -> io::Result<()> {
         if epoch < 0 || self.latest().is_some_and(|last| last.epoch >= epoch) {
             return Ok(());
@@ -91,7 +93,7 @@ impl LeaderEpochs {
         self.save()
     }
 
-    /// In memory only, for rebuilding: follow with [`LeaderEpochs::save`].
+    /// Adds an entry in memory only, during a rebuild. Call [`LeaderEpochs::save`] afterwards.
     pub(crate) fn note(&mut self, epoch: i32, start_offset: i64) {
         if epoch >= 0 && self.latest().is_none_or(|last| last.epoch < epoch) {
             self.push(EpochEntry { epoch, start_offset });
@@ -103,7 +105,7 @@ impl LeaderEpochs {
         self.entries.retain(|e| e.start_offset < offset);
     }
 
-    /// The file, if the next flush of the log has to cover it too.
+    /// The file's path, if the log's next flush must sync it.
     pub(crate) fn unsynced(&self) -> Option<&std::path::Path> {
         self.is_dirty.then_some(&self.path)
     }
@@ -112,8 +114,9 @@ impl LeaderEpochs {
         self.is_dirty = false;
     }
 
-    /// Rule of `LeaderEpochFileCache.endOffsetFor`: the latest epoch ends at the log's end; another one where the next
-    /// one starts; below all known ones, it ends where the first known one starts. `None` if nothing can be said.
+    /// As `LeaderEpochFileCache.endOffsetFor`: the latest epoch ends at the log end, and any other
+    /// where the next known one starts. Returns `None` for a negative epoch or one above all known
+    /// epochs.
     pub fn end_offset_for(&self, epoch: i32, log_end: i64) -> Option<EpochEnd> {
         let latest = self.latest()?;
         if epoch < 0 || epoch > latest.epoch {
@@ -146,7 +149,8 @@ impl LeaderEpochs {
         if self.forget_before(start_offset) { self.save() } else { Ok(()) }
     }
 
-    /// The same in memory only; returns whether anything changed.
+    /// Like [`LeaderEpochs::truncate_from_start`], but in memory only. Returns whether anything
+    /// changed.
     pub(crate) fn forget_before(&mut self, start_offset: i64) -> bool {
         let after = self.entries.partition_point(|e| e.start_offset <= start_offset);
         if after == 0 || (after == 1 && self.entries[0].start_offset == start_offset) {
@@ -157,7 +161,7 @@ impl LeaderEpochs {
         true
     }
 
-    /// The entries of a log with the same records.
+    /// Copies the entries of a log that has the same records.
     pub(crate) fn copy_from(&mut self, other: &LeaderEpochs) -> io::Result<()> {
         if self.entries == other.entries {
             return Ok(());
@@ -166,7 +170,7 @@ impl LeaderEpochs {
         self.save()
     }
 
-    /// The log's directory has another name now.
+    /// The log's directory was renamed.
     pub(crate) fn moved_to(&mut self, dir: &std::path::Path) {
         self.path = dir.join(FILE);
     }

@@ -1,4 +1,4 @@
-//! An fsync as a value: what must reach the disk, to be run wherever blocking is allowed.
+//! Flushes. A [`FlushWork`] lists what must reach the disk, and runs on a thread that may block.
 
 use std::fmt;
 use std::io;
@@ -20,9 +20,9 @@ pub(crate) const UNFLUSHED: &str = "unflushed";
 pub struct FlushWork {
     pub(crate) disk: DiskRef,
     pub(crate) files: Vec<FileRef>,
-    /// More of them, if they are there.
+    /// Further files to sync, if they exist.
     pub(crate) names: Vec<PathBuf>,
-    /// A file that gets its name once its content is there.
+    /// A file to rename once its content is synced.
     pub(crate) rename: Option<(PathBuf, PathBuf)>,
     /// Directories that got new entries.
     pub(crate) dirs: Vec<PathBuf>,
@@ -31,7 +31,7 @@ pub struct FlushWork {
     /// Small files to replace, each with its new content.
     pub(crate) replacements: Vec<(PathBuf, Vec<u8>)>,
     pub(crate) backlog: Option<Arc<Backlog>>,
-    /// Logs that nobody uses any more.
+    /// Logs to close.
     pub(crate) closing: Mutex<Vec<Log>>,
     /// After the run, everything below this offset is on disk.
     pub upto: i64,
@@ -44,7 +44,7 @@ impl fmt::Debug for FlushWork {
 }
 
 impl FlushWork {
-    /// Files to be replaced atomically and durably.
+    /// Work that replaces files atomically and durably.
     pub fn replace(disk: DiskRef, replacements: Vec<(PathBuf, Vec<u8>)>) -> Self {
         Self {
             disk,
@@ -65,7 +65,7 @@ impl FlushWork {
         Self { closing: Mutex::new(logs), ..Self::replace(disk, Vec::new()) }
     }
 
-    /// A file that is written and not yet to be found: it gets its name, and is durable under it.
+    /// Work that syncs a temporary file and durably renames it to its final name.
     pub fn publish(disk: DiskRef, file: FileRef, from: PathBuf, to: PathBuf) -> Self {
         let dirs = to.parent().map(Path::to_owned).into_iter().collect();
         Self { files: vec![file], rename: Some((from, to)), dirs, ..Self::replace(disk, Vec::new()) }
@@ -83,7 +83,7 @@ impl FlushWork {
         if let Some(cut) = &self.cut {
             return cut.prepare(true);
         }
-        let mut closing = self.closing.lock().expect("nobody panics with the lock");
+        let mut closing = self.closing.lock().expect("not poisoned");
         while let Some(log) = closing.last_mut() {
             log.close()?;
             closing.pop();
@@ -164,9 +164,9 @@ impl Log {
         Some(work)
     }
 
-    /// A flush that covered everything below `upto` has ended well.
+    /// A flush of everything below `upto` has succeeded.
     pub fn on_flushed(&mut self, upto: i64) {
-        // What was cut off meanwhile is not there any more, and what has taken its place was not covered.
+        // The flush does not cover records that were appended after a truncation during it.
         self.recovery_point = self.recovery_point.max(upto.min(self.flushing_upto));
         let unflushed = self.recovery_point.saturating_add(1)..=self.next_offset;
         for base in self.unflushed_marks.extract_if(.., |base| !unflushed.contains(base)) {
@@ -175,17 +175,18 @@ impl Log {
         }
     }
 
-    /// Up to where this log may promise to have its records: all but `flush.messages` − 1 of them are on the disk then.
+    /// The offset up to which records may be acknowledged. At most `flush.messages` − 1 records
+    /// below it are unflushed.
     pub fn ackable_end(&self) -> i64 {
         self.next_offset.min(self.recovery_point.saturating_add(self.config.flush_messages - 1))
     }
 
-    /// A flush is due before this log may promise all that it has.
+    /// Whether the log needs a flush before all its records can be acknowledged.
     pub fn needs_flush(&self) -> bool {
         self.ackable_end() < self.next_offset
     }
 
-    /// Flushes here and now.
+    /// Flushes on the calling thread.
     pub fn flush_now(&mut self) -> Result<(), StorageError> {
         if let Some(work) = self.flush_work() {
             work.run().map_err(|e| self.failed(e))?;
@@ -195,8 +196,10 @@ impl Log {
         Ok(())
     }
 
-    /// A clean stop: every record is on disk, the next start scans nothing.
-    // DIFFERS: Kafka syncs the last segment of each log here, written to or not.
+    /// Closes the log for a clean shutdown. Every record is then on disk, and the next start needs
+    /// no scan.
+    // DIFFERS: At shutdown Kafka syncs the active segment of every log. Here a log without changes
+    // is not synced.
     pub fn close(&mut self) -> Result<(), StorageError> {
         self.cancel_cleaning();
         if !self.is_blank {

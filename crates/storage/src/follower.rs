@@ -6,9 +6,9 @@ use protocol::time::Now;
 use crate::{AppendError, AppendInfo, Log, StorageError};
 
 impl Log {
-    /// Appends what a leader sent, as it is: whole batches whose offsets go on where this log ends. A batch of an
-    /// epoch above `epoch_max` ends the append (KAFKA-18723), as does one that is cut off. Returns the offsets
-    /// appended, if any.
+    /// Appends a leader's batches unchanged, and returns their offsets, if any. They must continue
+    /// at the log end. An incomplete batch ends the append, as does one with an epoch above
+    /// `epoch_max` (KAFKA-18723).
     pub fn append_as_follower(
         &mut self,
         bytes: &[u8],
@@ -70,8 +70,9 @@ impl Log {
         }
     }
 
-    /// Where records have been deleted up to the middle of a batch, the leader has the whole of it, and sends that to a log
-    /// that starts over at the offset. Readers begin at the offset all the same.
+    /// If the leader's log starts in the middle of a batch, it sends the whole batch to a follower
+    /// that starts over there. This moves the empty log's segment to the batch's base offset. The
+    /// log start offset stays.
     fn begin_within(&mut self, bytes: &[u8], now: Now) -> Result<Option<i64>, StorageError> {
         if self.size > 0 {
             return Ok(None);

@@ -1,8 +1,9 @@
-//! Sparse indexes of a segment, offset → position and timestamp → offset: entries in memory, written behind.
+//! The sparse offset and time indexes of a segment. Entries are kept in memory and written in
+//! batches.
 //!
-//! An active index file has the length of `segment.index.bytes` with zeros behind its entries, as Kafka's mapped files
-//! have; a sealed one has just its entries. An index is never trusted beyond a plausibility check: it is rebuilt from
-//! the segment when in doubt.
+//! As with Kafka's mapped files, an active index file is padded with zeros to
+//! `segment.index.bytes`, and a sealed one holds only its entries. An index that fails a
+//! plausibility check is rebuilt from the segment.
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -11,22 +12,23 @@ use crate::checkpoint::is_full;
 use crate::disk::{Disk, OpenMode};
 use crate::disposal::SideFiles;
 
-/// Entries that may wait in memory before they are written; a crash costs a scan of what they cover.
+/// The number of unwritten entries that triggers a write. After a crash, recovery scans the range
+/// that they cover.
 const PENDING_MAX: usize = 256;
 
-/// Entries read at a time: most files end within the first read.
+/// The number of entries per read. Most files fit into the first read.
 const ENTRIES_PER_READ: usize = 512;
 
-/// What an index stores, and how it looks on disk.
+/// An index entry and its format on disk.
 pub trait IndexEntry: Copy {
     const SIZE: usize;
     fn encode(&self, base_offset: i64, out: &mut Vec<u8>);
     fn decode(bytes: &[u8], base_offset: i64) -> Option<Self>;
-    /// May `next` follow `self`?
+    /// Whether `next` may follow `self`.
     fn precedes(&self, next: &Self) -> bool;
 }
 
-/// The last offset of a batch, and where the batch begins.
+/// The last offset of a batch, and the batch's position in the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     pub offset: i64,
@@ -84,7 +86,7 @@ pub struct Index<E> {
     entries: Vec<E>,
     written: usize,
     entries_max: usize,
-    /// Not read from disk yet: sealed segments are opened when asked for.
+    /// False until the file has been read. Sealed segments load their indexes on demand.
     is_loaded: bool,
 }
 
@@ -95,13 +97,13 @@ impl<E: IndexEntry> Index<E> {
         Ok(Self { path, base_offset, entries: Vec::new(), written: 0, entries_max, is_loaded: true })
     }
 
-    /// For a sealed segment, or before recovery: nothing is read yet.
+    /// Creates an index for an existing file without reading it.
     pub fn unloaded(path: PathBuf, base_offset: i64, bytes_max: u64) -> Self {
         let entries_max = (bytes_max as usize / E::SIZE).max(1);
         Self { path, base_offset, entries: Vec::new(), written: 0, entries_max, is_loaded: false }
     }
 
-    /// The same file, to be read by another.
+    /// An unloaded index of the same file, for another thread.
     pub fn unread(&self) -> Self {
         Self { path: self.path.clone(), entries: Vec::new(), written: 0, is_loaded: false, ..*self }
     }
@@ -110,9 +112,9 @@ impl<E: IndexEntry> Index<E> {
         self.is_loaded
     }
 
-    /// Reads the file up to the end of its entries; false if it is missing or cannot be right, and then must be
-    /// rebuilt. Never more than that: ten megabytes of zeros stand behind the entries of an active file, twice in each
-    /// of perhaps thousands of partitions.
+    /// Reads the entries. Returns false if the file is missing or implausible, and must be rebuilt.
+    /// It stops at the padding, which is 10 MB in each of the two active indexes of perhaps
+    /// thousands of partitions.
     pub fn load(&mut self, disk: &dyn Disk) -> bool {
         let Some(entries) = self.read_entries(disk) else { return false };
         self.written = entries.len();
@@ -143,8 +145,8 @@ impl<E: IndexEntry> Index<E> {
             let n = file.read_at(&mut chunk, at).ok()?;
             at += n as u64;
             for bytes in chunk[..n].chunks_exact(E::SIZE) {
-                // Zeros are what follows the entries of an active file; only a first entry could be all zero, and says
-                // nothing that the segment's beginning does not say.
+                // Zeros are the padding of an active file. Only the first entry could be all zeros,
+                // and it would merely point to the segment's start.
                 if bytes.iter().all(|b| *b == 0) {
                     return Some(entries);
                 }
@@ -160,7 +162,7 @@ impl<E: IndexEntry> Index<E> {
         }
     }
 
-    /// The file has another directory now.
+    /// The log's directory was renamed.
     pub fn moved_to(&mut self, dir: &std::path::Path) {
         self.path = dir.join(self.path.file_name().unwrap_or_default());
     }
@@ -181,17 +183,18 @@ impl<E: IndexEntry> Index<E> {
         self.entries.len() >= self.entries_max
     }
 
-    /// One entry short of full: the time index keeps room for the one that sealing adds.
+    /// Whether at most one slot is free. The time index reserves it for the entry that sealing
+    /// adds.
     pub fn is_nearly_full(&self) -> bool {
         self.entries.len() + 1 >= self.entries_max
     }
 
-    /// The next entry will be written at once, with those that wait.
+    /// Whether the next entry triggers a write of all pending ones.
     pub fn is_due(&self) -> bool {
         self.entries.len() + 1 - self.written >= PENDING_MAX
     }
 
-    /// Appends unless the entry says nothing new.
+    /// Appends an entry unless the index is full or the entry does not advance it.
     pub fn maybe_append(&mut self, disk: &dyn Disk, entry: E) -> io::Result<()> {
         if !self.entries.last().is_none_or(|last| last.precedes(&entry)) || self.is_full() {
             return Ok(());
@@ -200,7 +203,7 @@ impl<E: IndexEntry> Index<E> {
         if self.entries.len() - self.written >= PENDING_MAX { self.write(disk) } else { Ok(()) }
     }
 
-    /// Writes what is pending.
+    /// Writes the pending entries.
     pub fn write(&mut self, disk: &dyn Disk) -> io::Result<()> {
         if self.written == self.entries.len() {
             return Ok(());
@@ -211,7 +214,8 @@ impl<E: IndexEntry> Index<E> {
         }
         let file = disk.open(&self.path, OpenMode::Create);
         match file.and_then(|file| file.write_at(&mut [IoSlice::new(&bytes)], (self.written * E::SIZE) as u64)) {
-            // The entries wait on. The batch is in the segment already, so its append must not fail.
+            // The entries stay pending. The batch is already in the segment, so its append must not
+            // fail.
             Err(error) if is_full(&error) => return Ok(()),
             written => written?,
         }
@@ -219,7 +223,7 @@ impl<E: IndexEntry> Index<E> {
         Ok(())
     }
 
-    /// Writes everything and cuts the file to its entries, as for a sealed segment or a clean stop.
+    /// Writes the pending entries and trims the padding, at a roll or a clean shutdown.
     pub fn seal(&mut self, disk: &dyn Disk) -> io::Result<()> {
         if !self.is_loaded {
             return Ok(());
@@ -229,7 +233,7 @@ impl<E: IndexEntry> Index<E> {
         disk.resize_side_file(&self.path, len, len)
     }
 
-    /// Gives the file its active length back.
+    /// Pads the file to its active length again.
     pub fn unseal(&mut self, disk: &dyn Disk) -> io::Result<()> {
         let len = self.entries_max.max(self.written) * E::SIZE;
         disk.resize_side_file(&self.path, (self.written * E::SIZE) as u64, len as u64)
@@ -243,7 +247,7 @@ impl<E: IndexEntry> Index<E> {
 }
 
 impl Index<Position> {
-    /// The last batch that is known to begin at or before a position, or the segment's first.
+    /// The position of the last indexed batch that begins at or before `at`, or 0.
     pub fn floor_at(&self, at: u32) -> u32 {
         let after = self.entries.partition_point(|e| e.at <= at);
         after.checked_sub(1).map_or(0, |i| self.entries[i].at)
@@ -254,14 +258,14 @@ impl Index<Position> {
         self.entries[..self.entries.partition_point(|e| e.offset <= offset)].last().copied()
     }
 
-    /// Where to begin looking for `offset`: the position of an earlier batch, or of the segment's first.
+    /// The position from which to scan for `offset`.
     pub fn floor(&self, offset: i64) -> u32 {
         self.floor_entry(offset).map_or(0, |entry| entry.at)
     }
 }
 
 impl Index<Stamp> {
-    /// The offset from which to look for a record at or after `timestamp`; `None` for the segment's beginning.
+    /// The offset from which to scan for `timestamp`, or `None` for the segment's start.
     pub fn floor(&self, timestamp: i64) -> Option<i64> {
         let after = self.entries.partition_point(|e| e.timestamp < timestamp);
         after.checked_sub(1).map(|i| self.entries[i].offset)

@@ -1,4 +1,4 @@
-//! A replica's log: segments one behind the other, the last one written to.
+//! A replica's log: a sequence of segments, of which the last takes appends.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,10 +28,11 @@ use crate::segment::{Segment, file_name};
 use crate::txn_index::{self, AbortedTxn};
 use crate::verification::{Guard, Verification, Verifications};
 
-/// Appended bytes after which the producers' state is written between two rolls: what a restart after a crash replays.
-const PROGRESS_BYTES: u64 = 16 << 20;
+/// An interim producer snapshot is written after this many appended bytes. That bounds the replay
+/// after a crash.
+const INTERIM_SNAPSHOT_BYTES: u64 = 16 << 20;
 
-/// A disk that failed, or files that cannot be used as they are: for an operator.
+/// A disk failure or an unusable file, which needs an operator's attention.
 #[derive(Debug)]
 pub struct StorageError {
     pub path: PathBuf,
@@ -55,11 +56,13 @@ impl From<StorageError> for io::Error {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendOrigin {
-    /// A producer: sequences are checked, and a transaction begins only if its coordinator was asked.
+    /// A producer's batch. Its sequence is checked, and it can open a transaction only after
+    /// verification.
     Client(Verification),
-    /// Offsets that a transaction commits: like a producer's, without sequences.
+    /// A transactional offset commit. It is checked like a producer's batch, except for the
+    /// sequence.
     Offsets(Verification),
-    /// A transaction's end, by a coordinator that speaks this transaction version.
+    /// A transaction marker from a coordinator that uses this transaction version.
     Marker { transaction_version: i16 },
     /// A coordinator's or the quorum's own records.
     Internal,
@@ -69,18 +72,18 @@ pub enum AppendOrigin {
 pub struct AppendInfo {
     pub first_offset: i64,
     pub last_offset: i64,
-    /// With `LogAppendTime` and for duplicates, else −1.
+    /// This is set with `LogAppendTime` and for duplicates, and is −1 otherwise.
     pub log_append_time: i64,
     pub max_timestamp: i64,
-    /// The batch was in the log before; the offsets are those of the first time.
+    /// The batch was already in the log. The offsets are those of the original.
     pub is_duplicate: bool,
 }
 
 #[derive(Debug)]
 pub enum AppendError {
-    /// The producer is told.
+    /// The batch is rejected, and the producer gets this error.
     Refused(ErrorCode),
-    /// What a leader sent does not follow what this log holds.
+    /// A leader's batch does not continue this log.
     Unexpected {
         expected: i64,
         got: i64,
@@ -100,13 +103,13 @@ impl fmt::Display for AppendError {
     }
 }
 
-/// Bytes of a segment file; `len` 0 and no file if there is nothing to read yet.
+/// A byte range of a segment file. If there is nothing to read, `len` is 0.
 #[derive(Clone)]
 pub struct ReadPlan {
     pub file: Option<FileRef>,
     pub at: u64,
     pub len: u32,
-    /// Of the first batch.
+    /// The base offset of the first batch.
     pub base_offset: i64,
 }
 
@@ -122,9 +125,10 @@ impl ReadPlan {
 
 #[derive(Debug)]
 pub enum OutOfRange {
-    /// Below the log's start or beyond its end.
+    /// The offset is below the log start or beyond the log end.
     OffsetOutOfRange,
-    /// What should be a batch is none. The disk works, so that other offsets and partitions can be read.
+    /// The segment has no valid batch at this place. The disk works, so other offsets and
+    /// partitions can be read.
     Damaged,
     Storage(StorageError),
 }
@@ -150,12 +154,13 @@ pub struct Log {
     pub(crate) log_start: i64,
     pub(crate) next_offset: i64,
     pub(crate) recovery_point: i64,
-    /// The directory has entries that were never synced.
+    /// The directory has unsynced entries.
     pub(crate) dir_is_dirty: bool,
-    /// There has never been a record in it: should power take its files, an empty log is made again.
+    /// The log has never had a record. If a power loss takes its files, an empty log is created
+    /// again.
     pub(crate) is_blank: bool,
-    /// Files renamed `.deleted`, and when to remove them.
-    pub(crate) doomed: Vec<(i64, PendingDeletion)>,
+    /// The files that were renamed to `.deleted`, each with the time at which to remove it.
+    pub(crate) pending_deletions: Vec<(i64, PendingDeletion)>,
     /// The parent directory has been synced since this log added an entry to it.
     pub(crate) is_parent_synced: bool,
     /// The first segment that was cut or sealed since the last flush. The recovery point says nothing about its length and
@@ -167,7 +172,7 @@ pub struct Log {
     pub(crate) unflushed_bytes: u64,
     /// The active segment's indexes have changed since the log was opened.
     pub(crate) was_written: bool,
-    /// Aborted transactions for which their index had no room yet.
+    /// Aborted transactions that a full disk has kept out of their index so far.
     pub(crate) unwritten_aborts: Vec<AbortedTxn>,
     pub(crate) damage: Option<Damage>,
     pub(crate) has_lost_records: bool,
@@ -179,18 +184,18 @@ pub struct Log {
     /// Quarantine files that the next flush covers.
     pub(crate) unsynced_copies: Vec<PathBuf>,
     pub(crate) quarantined: Vec<Entry>,
-    /// What the last flush that was begun covers and has not been cut off since.
+    /// The offset up to which the latest flush covers the log. A truncation lowers it.
     pub(crate) flushing_upto: i64,
     pub(crate) size: u64,
-    /// Size of the log when the producers' state was last written, and the offset it was written for if no segment
-    /// begins there.
+    /// The log's size at the last producer snapshot, and the offset of the last interim snapshot,
+    /// which belongs to no segment.
     pub(crate) snapshot_bytes: u64,
     pub(crate) interim_snapshot: Option<i64>,
-    /// The producers' state at the last such step.
+    /// The producer state as of the previous interim snapshot step.
     pub(crate) earlier_producers: Option<ProducerStates>,
-    /// Everything below was compacted by the last pass of the cleaner.
+    /// The cleaner's last pass has compacted everything below this offset.
     pub(crate) cleaned_upto: Option<i64>,
-    /// Cancels the pass that is under way.
+    /// The cancellation flag of the running cleaner pass.
     pub(crate) cleaning: Option<Arc<AtomicBool>>,
     pub(crate) scratch: Scratch,
 }
@@ -229,7 +234,7 @@ impl Log {
         self.size
     }
 
-    /// Base offset of the oldest segment.
+    /// The base offset of the oldest segment.
     pub fn first_segment_base(&self) -> i64 {
         self.segments.keys().next().copied().unwrap_or(self.log_start)
     }
@@ -242,7 +247,7 @@ impl Log {
         &self.epochs
     }
 
-    /// Epoch of the last record or of the leader that has begun to write; `None` in an empty log without one.
+    /// The latest leader epoch, even if it has no records yet, or `None` if the log has none.
     pub fn latest_epoch(&self) -> Option<i32> {
         self.epochs.latest().map(|e| e.epoch)
     }
@@ -251,9 +256,9 @@ impl Log {
         &self.producers
     }
 
-    /// Everything below is decided: the smaller of the first unstable offset and the high watermark.
+    /// The lower of the first unstable offset and the high watermark.
     pub fn last_stable_offset(&self, high_watermark: i64) -> i64 {
-        // What a transaction has written may be deleted before it ends.
+        // The first records of an open transaction may already be deleted.
         let first = self.producers.first_unstable_offset().map(|first| first.max(self.log_start));
         first.map_or(high_watermark, |first| first.min(high_watermark))
     }
@@ -270,15 +275,15 @@ impl Log {
         self.segments.last_entry().expect("a log has a segment").into_mut()
     }
 
-    /// A new leader notes where its epoch begins, even if it will write nothing.
+    /// Records the start of a new leader's epoch, even if the leader will write nothing.
     pub fn assign_epoch_start(&mut self, epoch: i32) -> Result<(), StorageError> {
         self.abandon_cut();
         let next = self.next_offset;
         self.epochs.assign(epoch, next).map_err(|e| self.failed(e))
     }
 
-    /// Appends one batch that is valid in itself: offsets and epoch are set in place, the producer's sequence is
-    /// checked, and the bytes go to the file as they are.
+    /// Appends one validated batch. This checks the producer's sequence, sets the offset and epoch
+    /// in place, and writes the bytes without re-encoding them.
     pub fn append_as_leader(
         &mut self,
         batch: &mut [u8],
@@ -298,7 +303,8 @@ impl Log {
                     return Ok(AppendInfo {
                         first_offset: original.first_offset(),
                         last_offset: original.last_offset,
-                        // Kafka tells the batch's own time whatever the topic's kind of time.
+                        // Kafka returns the original batch's timestamp regardless of
+                        // `message.timestamp.type`.
                         log_append_time: original.timestamp,
                         max_timestamp: original.timestamp,
                         is_duplicate: true,
@@ -324,29 +330,29 @@ impl Log {
         })
     }
 
-    /// What this log knows of a batch's producer decides whether it may be appended.
+    /// Checks a batch against the state of its producer.
     fn check_producer(
         &mut self,
         header: &BatchHeader,
         batch: &[u8],
         origin: AppendOrigin,
     ) -> Result<Sequenced, ErrorCode> {
-        let (shown, has_sequence) = match origin {
+        let (verification, has_sequence) = match origin {
             AppendOrigin::Internal => return Ok(Sequenced::Next),
             AppendOrigin::Marker { transaction_version } => {
                 let (_, coordinator_epoch) = self.marker_of(batch).ok_or(ErrorCode::CorruptMessage)?;
                 self.producers.check_marker(header, coordinator_epoch, transaction_version)?;
                 return Ok(Sequenced::Next);
             }
-            AppendOrigin::Client(shown) => (shown, true),
-            AppendOrigin::Offsets(shown) => (shown, false),
+            AppendOrigin::Client(verification) => (verification, true),
+            AppendOrigin::Offsets(verification) => (verification, false),
         };
         if let Some(original) = self.producers.find_duplicate(header).filter(|_| has_sequence) {
             return Ok(Sequenced::Duplicate(original));
         }
         self.producers.check_epoch((header.producer_id, header.producer_epoch))?;
         let is_open = self.producers.has_open_transaction((header.producer_id, header.producer_epoch));
-        if header.is_transactional() && !is_open && !self.verifications.allows(header.producer_id, shown) {
+        if header.is_transactional() && !is_open && !self.verifications.allows(header.producer_id, verification) {
             return Err(ErrorCode::InvalidTxnState);
         }
         if has_sequence {
@@ -357,8 +363,9 @@ impl Log {
         Ok(Sequenced::Next)
     }
 
-    /// A transactional batch is about to be appended. `None` if its transaction is open here; otherwise its coordinator
-    /// must be asked, and the guard shown with the append. `has_own_epoch`: see [`Verifications`].
+    /// Prepares the append of a transactional batch. Returns `None` if its transaction is already
+    /// open in this log. Otherwise the caller must verify it with the coordinator and pass the
+    /// guard to the append. `has_own_epoch` means transaction version 2.
     pub fn begin_verification(
         &mut self,
         producer: (i64, i16),
@@ -373,7 +380,7 @@ impl Log {
         Ok(Some(self.verifications.begin(producer, sequence, has_own_epoch, now.wall_ms)))
     }
 
-    /// Writes batches whose offsets and epochs are final, rolling where a segment is full.
+    /// Writes batches whose offsets and epochs are final, and rolls segments as needed.
     pub(crate) fn append_run(&mut self, bytes: &[u8], batches: &[BatchHeader], now: Now) -> Result<(), StorageError> {
         let mut first = 0;
         let mut from = 0;
@@ -383,8 +390,9 @@ impl Log {
             if self.needs_roll(header, pending, now) {
                 self.write_run(bytes.get(from..at).unwrap_or_default(), &batches[first..i], now)?;
                 (first, from, pending) = (i, at, 0);
-                // A leader's cleaner leaves gaps. The segment begins where the log ends, not behind the gap, which after a
-                // loss of power would pass for a lost segment's.
+                // The leader's cleaner leaves gaps. The new segment begins at the log end and not
+                // after the gap, because after a power loss a gap between segments looks like lost
+                // data.
                 let is_addressable = header.last_offset() - self.next_offset <= i64::from(i32::MAX);
                 self.roll(if is_addressable { self.next_offset } else { header.base_offset }, now)?;
             }
@@ -411,7 +419,8 @@ impl Log {
             let epoch = header.partition_leader_epoch;
             let noted = match header.is_old() {
                 false => self.epochs.assign(epoch, header.base_offset.max(self.log_start)),
-                // Messages without an epoch behind batches that have one: only the high watermark can be relied on.
+                // After a message without a leader epoch, only the high watermark is a reliable
+                // truncation point.
                 true => self.epochs.truncate_all(),
             };
             noted.map_err(|e| self.failed(e))?;
@@ -423,7 +432,7 @@ impl Log {
         Ok(())
     }
 
-    /// Producer state and, for an aborted transaction, the index of its segment.
+    /// Updates the producer state and, for an abort marker, the segment's transaction index.
     pub(crate) fn note_producer(&mut self, header: &BatchHeader, batch: &[u8]) -> io::Result<()> {
         if !header.has_producer_id() {
             return Ok(());
@@ -438,7 +447,8 @@ impl Log {
         self.write_aborts().or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) })
     }
 
-    /// This comes before any snapshot of the producers: recovery finds only the aborts behind the snapshot again.
+    /// This must precede every producer snapshot, because recovery rediscovers only the aborts
+    /// after the snapshot.
     pub(crate) fn write_aborts(&mut self) -> io::Result<()> {
         while let Some(aborted) = self.unwritten_aborts.first() {
             let base = self.segments.range(..=aborted.last_offset).next_back().map_or(self.log_start, |(b, _)| *b);
@@ -485,7 +495,7 @@ impl Log {
         let sealed = self.active().seal();
         sealed.map_err(|e| self.failed(e))?;
         self.active().retire();
-        // Who is a little behind still reads the last one.
+        // The previous segment stays open for readers that lag a little.
         self.segments.values_mut().rev().skip(1).for_each(Segment::close);
         let segment = Segment::create(&self.disk, &self.dir, base_offset, &self.config, now.wall_ms);
         let segment = segment.map_err(|e| self.failed(e))?;
@@ -495,12 +505,12 @@ impl Log {
         self.remove_interim_snapshot()
     }
 
-    /// Writes down what recovery would otherwise have to find out again, if enough has been appended since: the
-    /// producers' state, and the index entries that wait in memory.
-    pub(crate) fn maybe_note_progress(&mut self) -> Result<(), StorageError> {
-        // Retention makes the log smaller; progress counts from there.
+    /// If enough was appended, writes an interim producer snapshot and the pending index entries,
+    /// which shortens recovery.
+    pub(crate) fn maybe_write_interim_snapshot(&mut self) -> Result<(), StorageError> {
+        // Retention shrinks the log, so progress counts from the smaller size.
         self.snapshot_bytes = self.snapshot_bytes.min(self.size);
-        if self.size - self.snapshot_bytes < PROGRESS_BYTES {
+        if self.size - self.snapshot_bytes < INTERIM_SNAPSHOT_BYTES {
             return Ok(());
         }
         self.write_aborts().map_err(|e| self.failed(e))?;
@@ -510,8 +520,9 @@ impl Log {
         written.map_err(|e| self.failed(e))?;
         self.snapshot_bytes = self.size;
         self.producers.end_offset = self.next_offset;
-        // A snapshot keeps one batch of each producer, a replay five. Writing the state of one step ago makes recovery
-        // replay what a producer that is still there may send again.
+        // A snapshot keeps one batch per producer, and a replay keeps five. Writing the state of
+        // the previous step makes recovery replay the batches that an active producer may still
+        // retry.
         let Some(earlier) = self.earlier_producers.replace(self.producers.clone()) else { return Ok(()) };
         earlier.write_snapshot(&*self.disk, &self.dir).map_err(|e| self.failed(e))?;
         self.remove_interim_snapshot()?;
@@ -528,7 +539,8 @@ impl Log {
         self.disk.remove_side_file_later(&path).map_err(|e| self.failed(e))
     }
 
-    /// Where to read from. A reader at the end of a sealed segment goes on in the next one; nothing is skipped.
+    /// Plans a read from one segment. A read at the end of a sealed segment continues in the next
+    /// one.
     pub fn read(
         &mut self,
         offset: i64,
@@ -545,7 +557,8 @@ impl Log {
                 let mut rest = self.segments.range_mut(from..);
                 let Some((&base, segment)) = rest.next() else { break };
                 let next = rest.next().map_or(i64::MAX, |(base, _)| *base);
-                // Where a whole segment may be read, its end need not be looked for. A damaged one may overlap the next.
+                // No bound needs to be located if the whole segment is readable. A damaged segment
+                // may overlap the next one, though.
                 let upto = upto.filter(|upto| *upto < next).or(self.has_lost_records.then_some(next));
                 match segment.read(offset, bytes_max, whole_first, upto, next) {
                     Ok(Some(plan)) => return Ok(plan),
@@ -562,7 +575,8 @@ impl Log {
         Ok(ReadPlan { file: None, at, len: 0, base_offset: self.next_offset })
     }
 
-    /// Bytes between an offset and a bound, as a fetch weighs them; cheap at the tail. An error is `enough`.
+    /// Counts the bytes between `offset` and `upto` for a delayed fetch, until there are `enough`.
+    /// This is cheap near the log end. An error counts as `enough`.
     pub fn bytes_from(&mut self, offset: i64, upto: i64, enough: u64) -> u64 {
         let mut total = 0;
         let mut from = offset;
@@ -582,12 +596,12 @@ impl Log {
         total
     }
 
-    /// Where the segment behind the one that holds an offset begins.
+    /// The base offset of the segment after the one that contains `offset`, or `i64::MAX`.
     pub fn segment_end(&self, offset: i64) -> i64 {
         self.segments.range(offset.saturating_add(1)..).next().map_or(i64::MAX, |(base, _)| *base)
     }
 
-    /// Transactions aborted within a range, for a read_committed fetch.
+    /// The aborted transactions that overlap a range, for a read_committed fetch.
     pub fn aborted_transactions(&mut self, from: i64, upto: i64) -> Result<Vec<AbortedTxn>, StorageError> {
         let first = self.segments.range(..=from).next_back().map_or(from, |(base, _)| *base);
         let mut found = Vec::new();
@@ -604,8 +618,12 @@ impl Log {
     }
 
     pub fn check(&self) {
-        assert!(self.log_start <= self.next_offset, "{}: start beyond end", self.dir.display());
-        assert!(self.recovery_point <= self.next_offset, "{}: recovery point beyond end", self.dir.display());
+        assert!(self.log_start <= self.next_offset, "{}: the log start is beyond the log end", self.dir.display());
+        assert!(
+            self.recovery_point <= self.next_offset,
+            "{}: the recovery point is beyond the log end",
+            self.dir.display()
+        );
         let last = self.segments.keys().next_back().copied().unwrap_or(i64::MAX);
         assert!(last <= self.next_offset, "{}: a segment begins beyond the end", self.dir.display());
     }
@@ -625,7 +643,7 @@ impl Log {
             recovery_point: 0,
             dir_is_dirty: true,
             is_blank: false,
-            doomed: Vec::new(),
+            pending_deletions: Vec::new(),
             is_parent_synced: false,
             unsynced_from: None,
             unflushed_marks: Vec::new(),

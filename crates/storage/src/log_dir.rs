@@ -1,4 +1,5 @@
-//! An entry of `log.dirs`: its lock, its identity (`meta.properties`), its checkpoints, and how it was left.
+//! An entry of `log.dirs`: its lock, its identity (`meta.properties`), its checkpoints and its
+//! clean shutdown mark.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,8 +26,8 @@ const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
 const LOG_STARTS: &str = "log-start-offset-checkpoint";
 const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
 
-/// Who a log directory belongs to. Version 0 (before KRaft) has `broker.id`, version 1 `node.id`; `directory.id` came
-/// with KIP-858.
+/// The owner of a log directory. Version 0 (before KRaft) has `broker.id`, and version 1 has
+/// `node.id`. KIP-858 added `directory.id`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetaProperties {
     pub version: i32,
@@ -51,11 +52,11 @@ impl MetaProperties {
             .map(|(key, value)| (key.trim(), value.trim()))
             .collect();
         let number =
-            |key: &str| entries.get(key).map(|v| v.parse::<i32>().map_err(|_| bad(&format!("{key} is no number"))));
+            |key: &str| entries.get(key).map(|v| v.parse::<i32>().map_err(|_| bad(&format!("{key} is not a number"))));
         let version = number("version").transpose()?.ok_or_else(|| bad("has no version"))?;
         let node_key = if version == 0 { "broker.id" } else { "node.id" };
         let directory_id = match entries.get("directory.id") {
-            Some(id) => Some(Uuid::parse(id).ok_or_else(|| bad("directory.id is no id"))?),
+            Some(id) => Some(Uuid::parse(id).ok_or_else(|| bad("directory.id is not a valid UUID"))?),
             None => None,
         };
         Ok(Some(MetaProperties {
@@ -66,7 +67,7 @@ impl MetaProperties {
         }))
     }
 
-    /// As Kafka writes version 1; keys in alphabetical order, the date line of Java's properties left out.
+    /// Formats version 1 as Kafka does, with sorted keys but without Java's date comment.
     pub fn format(&self) -> String {
         let mut out = String::from("#\n");
         if let Some(id) = &self.cluster_id {
@@ -92,7 +93,7 @@ impl MetaProperties {
 pub enum DirError {
     Locked(PathBuf),
     NotFormatted(PathBuf),
-    /// `meta.properties` is lost, and these logs are not.
+    /// `meta.properties` is missing, but these logs exist.
     MissingMetaProperties(PathBuf, Vec<String>),
     Io(PathBuf, io::Error),
 }
@@ -113,8 +114,8 @@ impl fmt::Display for DirError {
             ),
             Self::MissingMetaProperties(dir, logs) => write!(
                 f,
-                "log.dirs: {} has no {META_PROPERTIES}, but data: {} logs, {} among them. The file is lost, the data is not: \
-                 do not format it. Put the file back from a backup, or have it written anew: zwirn storage restore -c FILE",
+                "log.dirs: {} has no {META_PROPERTIES}, but it contains {} logs, including {}. \
+                 Do not format it. Restore the file from a backup, or recreate it with: zwirn storage restore -c FILE",
                 dir.display(),
                 logs.len(),
                 logs.first().map_or("none", String::as_str)
@@ -126,19 +127,20 @@ impl fmt::Display for DirError {
 
 impl std::error::Error for DirError {}
 
-/// What a directory within a log directory is.
+/// The kind of a subdirectory of a log directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DirKind {
     Replica,
-    /// To be removed.
+    /// A replica that is waiting to be removed.
     Deleted,
-    /// Target of a move between directories.
+    /// The target of a move between log directories.
     Future,
-    /// Not in the metadata when it was last looked at; never loaded.
+    /// A replica that the metadata did not have. It is never loaded.
     Stray,
 }
 
-/// `topic-0` → the topic and its partition. Names that no replica can have give `None`.
+/// Parses a name such as `topic-0` into topic, partition and kind. Returns `None` for any other
+/// name.
 pub fn parse_partition_dir(name: &str) -> Option<(String, i32, DirKind)> {
     let (base, kind) = match name.rsplit_once('.') {
         Some((base, tail)) => match tail.split_once('-') {
@@ -158,8 +160,8 @@ pub fn partition_dir(topic: &str, partition: i32) -> String {
     format!("{topic}-{partition}")
 }
 
-/// Of a replica that is being copied into another log directory (KIP-113); never cut, so that its topic can be read
-/// from it.
+/// The directory name of a future replica (KIP-113). It is never shortened, so that the topic can
+/// be parsed from it.
 pub fn future_dir(topic: &str, partition: i32, id: Uuid) -> String {
     format!("{topic}-{partition}.{}-future", hex(id))
 }
@@ -168,7 +170,8 @@ pub(crate) fn hex(id: Uuid) -> String {
     id.0.iter().map(|b| format!("{b:02x}")).collect()
 }
 
-/// Names of what lies in a directory and has segments: data, whoever it belongs to.
+/// The names of the partition directories in `dir` that contain segments, regardless of their
+/// owner.
 pub fn logs_in(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
     let mut logs = Vec::new();
     let entries = if disk.exists(dir) { disk.read_dir(dir)? } else { Vec::new() };
@@ -186,12 +189,12 @@ pub struct LogDir {
     pub path: PathBuf,
     pub id: Uuid,
     pub meta: MetaProperties,
-    /// It was closed in order. The mark is removed when the directory is taken into use.
+    /// The directory had a clean shutdown mark. [`LogDir::mark_in_use`] removes the mark.
     pub was_clean: bool,
-    /// The broker's epoch at that clean stop, −1 if unknown.
+    /// The broker epoch at that clean shutdown, or −1 if it is unknown.
     pub clean_broker_epoch: i64,
-    /// Who used the directory before in this boot of the machine, if anybody did. Everything that they had written is
-    /// there, flushed or not.
+    /// The record of the previous process, if one has used the directory since the machine booted.
+    /// All its writes are then intact, flushed or not.
     pub same_boot: Option<BootNote>,
     witness: Witness,
     _lock: Box<dyn Send + Sync>,
@@ -200,18 +203,18 @@ pub struct LogDir {
 /// Offsets by topic and partition.
 pub type Offsets = BTreeMap<(String, i32), i64>;
 
-/// What a log directory's four offset checkpoints hold.
+/// The contents of a log directory's four offset checkpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checkpoints {
     pub high_watermarks: Offsets,
     pub log_starts: Offsets,
     pub recovery_points: Offsets,
-    /// Up to where logs were compacted.
+    /// The offsets up to which logs are compacted.
     pub cleaned: Offsets,
 }
 
 impl LogDir {
-    /// What is known of the time since the directory was last in use.
+    /// How the last process that used the directory ended.
     pub fn evidence(&self) -> Evidence {
         match (self.was_clean, &self.same_boot) {
             (true, _) => Evidence::CleanShutdown,
@@ -232,8 +235,8 @@ impl LogDir {
         Some(self.path.join(UNCONFIRMED)).filter(|mark| self.disk.exists(mark))
     }
 
-    /// Reads only: whoever finds that the directory is not his leaves it as it was, but for the lock's file.
-    /// [`LogDir::mark_in_use`] comes before anything is written.
+    /// Locks the directory and reads its identity. Only the lock file is written, so a broker that
+    /// rejects the directory leaves it unchanged. Call [`LogDir::mark_in_use`] before any write.
     pub fn open(disk: DiskRef, path: &Path) -> Result<LogDir, DirError> {
         let failed = |error| DirError::Io(path.to_owned(), error);
         if !disk.exists(path) {
@@ -274,7 +277,7 @@ impl LogDir {
         Ok(LogDir { disk, path, id, meta, was_clean, clean_broker_epoch, same_boot, witness, _lock: lock })
     }
 
-    /// Removes the mark of the last clean stop: from now on the directory is in use.
+    /// Removes the clean shutdown mark.
     pub fn mark_in_use(&self) -> Result<(), DirError> {
         if !self.was_clean {
             return Ok(());
@@ -283,8 +286,8 @@ impl LogDir {
         removed.and_then(|()| self.disk.sync_dir(&self.path)).map_err(|error| DirError::Io(self.path.clone(), error))
     }
 
-    /// The broker epoch under which the directory was last written to, if nothing of that can have been lost since;
-    /// else −1. Kafka knows it only after a clean stop.
+    /// The broker epoch of the last writes to the directory if none of them can have been lost, and
+    /// −1 otherwise. Kafka knows it only after a clean shutdown.
     pub fn intact_broker_epoch(&self) -> i64 {
         match (&self.same_boot, self.was_clean) {
             (_, true) => self.clean_broker_epoch,
@@ -293,21 +296,24 @@ impl LogDir {
         }
     }
 
-    /// Who used the directory last, and nothing of what they wrote can have been lost since.
+    /// The incarnation ids of the last processes that used the directory, if none of their writes
+    /// can have been lost.
     pub fn intact_incarnations(&self) -> &[Uuid] {
         self.same_boot.as_ref().map_or(&[], |note| &note.incarnations)
     }
 
-    /// Replica directories and the like, in name order.
+    /// The partition directories of all kinds, sorted by name.
     pub fn partitions(&self) -> io::Result<Vec<(String, (String, i32, DirKind))>> {
         let entries = self.disk.read_dir(&self.path)?;
         let dirs = entries.into_iter().filter(|e| e.is_dir || e.is_unreachable);
         Ok(dirs.filter_map(|e| parse_partition_dir(&e.name).map(|parsed| (e.name, parsed))).collect())
     }
 
-    /// The file that says that everything here was closed in order, and its content. A broker that no controller has given
-    /// an epoch (−1) has added nothing to what was there under its last one.
-    // DIFFERS: Kafka writes −1 then, and its replicas are taken for such that may have lost records.
+    /// The path and content of the clean shutdown mark. A broker that never got an epoch (−1) has
+    /// written nothing since its previous epoch, so the mark keeps that one.
+    // DIFFERS: A Kafka broker that stops before it has registered writes epoch −1 to its clean
+    // shutdown mark, and its replicas then count as having possibly lost records. Here the mark
+    // keeps the previous epoch.
     pub fn clean_mark(&self, broker_epoch: i64) -> (PathBuf, Vec<u8>) {
         let broker_epoch = if broker_epoch < 0 { self.intact_broker_epoch() } else { broker_epoch };
         let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}}}");
@@ -321,10 +327,10 @@ impl LogDir {
         Ok(())
     }
 
-    /// For a start that ends before anything was written to a log: what was closed in order still is.
+    /// Restores the clean shutdown mark after a start that failed before any log was written.
     pub fn restore_clean_mark(&mut self) {
         if let Some(Err(error)) = self.was_clean.then(|| self.write_clean_mark(self.clean_broker_epoch)) {
-            tracing::warn!(dir = %self.path.display(), %error, "the mark of the last clean stop cannot be put back");
+            tracing::warn!(dir = %self.path.display(), %error, "cannot restore the clean shutdown mark");
         }
     }
 
@@ -332,7 +338,7 @@ impl LogDir {
     fn read_offsets(&self, name: &str) -> Option<Offsets> {
         let path = self.path.join(name);
         let entries = checkpoint::read_offsets(&*self.disk, &path).inspect_err(|error| {
-            tracing::warn!(path = %path.display(), %error, "checkpoint is damaged; nothing in it is used");
+            tracing::warn!(path = %path.display(), %error, "the checkpoint is damaged and is ignored");
         });
         let has_content = self.disk.read_head(&path, 1).is_ok_and(|head| !head.is_empty());
         Some(
@@ -372,7 +378,7 @@ impl LogDir {
         self.witness.forget();
     }
 
-    /// The files that say this, each with its content.
+    /// The paths and contents of the checkpoint files for these offsets.
     pub fn checkpoints(&self, offsets: &Checkpoints) -> Vec<(PathBuf, Vec<u8>)> {
         let file = |name: &str, offsets: &Offsets| {
             let entries: Vec<_> = offsets.iter().map(|((topic, p), offset)| (topic.clone(), *p, *offset)).collect();
@@ -386,35 +392,39 @@ impl LogDir {
         ]
     }
 
-    /// Notes by which incarnation of the broker the directory is in use, and how far its logs have come. To be called once
-    /// all of it is recovered. JVM brokers neither read nor write such notes; what they wrote meanwhile is there as well.
+    /// Writes the broker's incarnation id and the log ends to the witness. Call it after all logs
+    /// are recovered. Apache Kafka ignores the witness, but whatever it has written in between is
+    /// in the page cache too.
     pub fn note_start(&mut self, incarnation: Uuid, logs: BTreeMap<LogKey, LogEnd>) -> io::Result<()> {
         let mut incarnations = self.same_boot.as_ref().map(|note| note.incarnations.clone()).unwrap_or_default();
         incarnations.push(incarnation);
         let note = BootNote { broker_epoch: self.intact_broker_epoch(), incarnations, logs };
         self.witness.begin(&note)?;
-        // Earlier versions had a note in the directory, which its copies had as well.
+        // Earlier versions kept this record inside the directory, where a copy of the directory
+        // inherited it.
         let outdated = self.path.join(BOOT_ID);
         if self.disk.exists(&outdated) { self.disk.remove_side_file(&outdated) } else { Ok(()) }
     }
 
-    /// The broker has its epoch.
+    /// Writes the broker's new epoch to the witness.
     pub fn note_registered(&mut self, incarnation: Uuid, broker_epoch: i64) -> io::Result<()> {
         self.witness.note_broker(broker_epoch, &[incarnation])
     }
 
-    /// What was written to a log since; `None` if it is no longer here. To be called before anybody is told.
+    /// Writes a log's end to the witness, or `None` if the log has left the directory. Call it
+    /// before the records are acknowledged.
     pub fn note_log(&mut self, key: LogKey, reached: Option<LogEnd>) -> io::Result<()> {
         self.witness.note_log(key, reached)
     }
 
-    /// What was written may be lost even if the machine stays up.
+    /// Invalidates the witness, because writes may be lost even if the machine stays up.
     pub fn forget_notes(&mut self) {
         self.witness.forget();
     }
 }
 
-/// From `{"version":0,"brokerEpoch":N}`; other content means that the epoch is unknown, not that the stop was unclean.
+/// Parses `{"version":0,"brokerEpoch":N}`. Any other content means that the epoch is unknown, but
+/// the shutdown was still clean.
 fn parse_broker_epoch(text: &str) -> Option<i64> {
     let after = text.split("\"brokerEpoch\"").nth(1)?.trim_start().strip_prefix(':')?.trim_start();
     let end = after.find(|c: char| c != '-' && !c.is_ascii_digit()).unwrap_or(after.len());

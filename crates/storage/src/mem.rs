@@ -1,6 +1,6 @@
-//! A machine's disk in memory, for the tests of everything above. What a process wrote outlives the process, and only
-//! what was synced is sure to outlive the machine: a file has its contents and what of them was synced, a directory has
-//! its names and those that were synced. It fails, fills up and loses power only where a test asks for it.
+//! An in-memory disk for tests. Written data survives the process, but only synced data is sure to
+//! survive a power loss: files track their synced contents, and directories their synced entries.
+//! The disk fails, fills up or loses power only when a test asks for it.
 
 mod contents;
 
@@ -16,19 +16,19 @@ use contents::Contents;
 
 type File = Arc<Mutex<Contents>>;
 
-/// Files of the machine's memory, not of a disk: they go when it does.
+/// The directory that stands for shared memory. A power loss empties it.
 const MEMORY: &str = "/memory";
 
-/// What takes longest, in the words of what was waited for.
+/// The prefix of the entries for fsyncs in the result of [`MemDisk::serve`].
 pub const FSYNC: &str = "fsync of";
 
-/// What a planted fault strikes.
+/// The kind of operation that a planted fault fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
     /// Opening a file or listing a directory, as wrong permissions do.
     Open,
     Read,
-    /// Also whatever changes a directory: files made, renamed, removed.
+    /// Writing, or creating, renaming or removing a file.
     Write,
     Sync,
 }
@@ -43,20 +43,21 @@ struct Tree {
     links: BTreeMap<PathBuf, bool>,
     dirs: BTreeSet<PathBuf>,
     locks: BTreeSet<PathBuf>,
-    /// Operations on paths that begin so fail so.
+    /// Each fault fails one kind of operation below a path with this error.
     faults: Vec<(PathBuf, Op, io::ErrorKind)>,
-    /// So many more writes and syncs succeed, and then every one fails so.
+    /// After this many more writes and syncs, all of them fail with this error.
     writes_left: Option<(u64, io::ErrorKind)>,
-    /// Below this path all files together may hold so many bytes.
+    /// The files below this path may hold this many bytes in total.
     capacity: Option<(PathBuf, u64)>,
-    /// What the machine's clock says.
+    /// The machine's wall clock.
     now_ms: i64,
-    /// What took long while [`MemDisk::serve`] was at work.
-    waited: Option<Vec<String>>,
+    /// The blocking operations during [`MemDisk::serve`].
+    blocking: Option<Vec<String>>,
 }
 
 impl Tree {
-    /// Right in a directory. The map is ordered as paths are: what is below a directory lies together.
+    /// The files directly in a directory. The map is sorted by path, so a directory's contents are
+    /// adjacent.
     fn files_in<'a>(
         files: &'a BTreeMap<PathBuf, File>,
         dir: &'a Path,
@@ -69,7 +70,7 @@ impl Tree {
         self.links.iter().any(|(link, is_reachable)| !is_reachable && path.starts_with(link))
     }
 
-    /// A fault or link that was planted on a file goes with it.
+    /// A fault or link that was planted on a file disappears with the file.
     fn forget_name(&mut self, path: &Path) {
         self.links.remove(path);
         self.faults.retain(|(of, op, _)| *op != Op::Open || of != path);
@@ -89,9 +90,9 @@ impl Tree {
         self.synced_names.extend(now);
     }
 
-    fn may_take_long(&mut self, what: &str, path: &Path) {
-        if let Some(waited) = &mut self.waited {
-            waited.push(format!("{what} {}", path.display()));
+    fn record_blocking(&mut self, what: &str, path: &Path) {
+        if let Some(blocking) = &mut self.blocking {
+            blocking.push(format!("{what} {}", path.display()));
         }
     }
 }
@@ -131,7 +132,7 @@ impl MemDisk {
         self.tree.lock().expect("not poisoned")
     }
 
-    /// Another machine's disk with the same files, without locks and faults.
+    /// A disk of another machine with the same files, but without locks and faults.
     pub fn copy(&self) -> MemDisk {
         let tree = self.tree();
         let copied = |(path, contents): (&PathBuf, &File)| {
@@ -144,7 +145,8 @@ impl MemDisk {
         MemDisk { tree: Arc::new(Mutex::new(tree)) }
     }
 
-    /// The same machine once more, with its memory and its unsynced changes, but without locks and faults.
+    /// A clone of the machine with its shared memory and unsynced changes, but without locks and
+    /// faults.
     pub fn fork(&self) -> MemDisk {
         let tree = self.tree();
         let mut copies = BTreeMap::new();
@@ -163,7 +165,7 @@ impl MemDisk {
         MemDisk { tree: Arc::new(Mutex::new(tree)) }
     }
 
-    /// A file with its directory, both synced.
+    /// Creates a file and its directory, and syncs both.
     pub fn put(&self, path: impl Into<PathBuf>, data: &[u8]) {
         let path = path.into();
         let mut contents = Contents::default();
@@ -178,19 +180,20 @@ impl MemDisk {
         tree.files.insert(path, file);
     }
 
-    /// A new disk in the machine.
+    /// Replaces the disk with an empty one.
     pub fn wipe(&self) {
         *self.tree() = Tree::default();
     }
 
-    /// Runs what a node's thread does while clients wait; the other answer is what it has waited for.
+    /// Runs `work` as a node's request thread, and also returns the blocking operations that it
+    /// performed.
     pub fn serve<T>(&self, work: impl FnOnce() -> T) -> (T, Vec<String>) {
-        self.tree().waited = Some(Vec::new());
+        self.tree().blocking = Some(Vec::new());
         let done = work();
-        (done, self.tree().waited.take().unwrap_or_default())
+        (done, self.tree().blocking.take().unwrap_or_default())
     }
 
-    /// The machine goes down and will come up with what is left.
+    /// Simulates a power loss, which drops a random part of the unsynced changes.
     pub fn lose_power(&self, rng: &mut fastrand::Rng) {
         let mut tree = self.tree();
         tree.locks.clear();
@@ -208,20 +211,20 @@ impl MemDisk {
         }
     }
 
-    /// What was written to files with this ending in a directory, in name order.
+    /// The contents of the files in `dir` whose names have this ending, sorted by name.
     pub fn files_with(&self, dir: &Path, ending: &str) -> Vec<Vec<u8>> {
         let tree = self.tree();
-        let ends_so = |path: &Path| path.as_os_str().to_string_lossy().ends_with(ending);
-        let files = Tree::files_in(&tree.files, dir).filter(|(path, _)| ends_so(path));
+        let has_ending = |path: &Path| path.as_os_str().to_string_lossy().ends_with(ending);
+        let files = Tree::files_in(&tree.files, dir).filter(|(path, _)| has_ending(path));
         files.map(|(_, file)| file.lock().expect("not poisoned").data.clone()).collect()
     }
 
-    /// The machine's clock; it moves no further by itself.
+    /// Sets the machine's clock, which does not advance by itself.
     pub fn set_time(&self, now_ms: i64) {
         self.tree().now_ms = now_ms;
     }
 
-    /// Every file.
+    /// The paths of all files.
     pub fn paths(&self) -> Vec<PathBuf> {
         self.tree().files.keys().cloned().collect()
     }
@@ -236,7 +239,7 @@ impl MemDisk {
         self.tree().links.insert(path.into(), is_mounted);
     }
 
-    /// So many more writes and syncs succeed, whatever they change; all after them fail.
+    /// Lets this many more writes and syncs succeed, and fails all later ones.
     pub fn fail_after(&self, writes: u64, error: io::ErrorKind) {
         self.tree().writes_left = Some((writes, error));
     }
@@ -254,7 +257,7 @@ impl MemDisk {
         tree.capacity = None;
     }
 
-    /// The disk is full once all files below `path` hold so many bytes more than they do.
+    /// Lets the files below `path` grow by only this many bytes in total.
     pub fn limit_free_space(&self, path: impl Into<PathBuf>, bytes: u64) {
         let path = path.into();
         let used = self.used(&path);
@@ -264,7 +267,7 @@ impl MemDisk {
     pub fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.check(from, Op::Write)?;
         let mut tree = self.tree();
-        tree.may_take_long("renaming of", from);
+        tree.record_blocking("renaming of", from);
         if let Some(contents) = tree.files.remove(from) {
             if from.parent() != to.parent() {
                 tree.moves.push((from.to_owned(), to.to_owned(), contents.clone()));
@@ -277,7 +280,7 @@ impl MemDisk {
         if !tree.dirs.contains(from) {
             return Err(not_found(from));
         }
-        // A directory: renamed with all that is in it, and that is durable at once.
+        // A directory is renamed with all its contents, and that is durable at once.
         let moved = |path: PathBuf| match path.strip_prefix(from) {
             Ok(rest) if rest.as_os_str().is_empty() => to.to_owned(),
             Ok(rest) => to.join(rest),
@@ -376,7 +379,7 @@ impl Disk for MemDisk {
         self.check(path, Op::Read)?;
         self.check(path, Op::Open)?;
         let mut tree = self.tree();
-        tree.may_take_long("listing of", path);
+        tree.record_blocking("listing of", path);
         if !tree.dirs.contains(path) {
             return Err(not_found(path));
         }
@@ -439,7 +442,7 @@ impl Disk for MemDisk {
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.check(path, Op::Sync)?;
         let mut tree = self.tree();
-        tree.may_take_long(FSYNC, path);
+        tree.record_blocking(FSYNC, path);
         tree.sync_names(path);
         Ok(())
     }
@@ -488,7 +491,7 @@ impl DiskFile for MemFile {
     fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
         self.disk.check(&self.path, Op::Read)?;
         if std::mem::take(&mut self.contents().is_cold) {
-            self.disk.tree().may_take_long("read of", Path::new("a file"));
+            self.disk.tree().record_blocking("read of", Path::new("a file"));
         }
         Ok(self.contents().read(buf, at))
     }
@@ -499,7 +502,7 @@ impl DiskFile for MemFile {
         for buf in bufs.iter() {
             let grows = (at + buf.len()).saturating_sub(self.contents().data.len());
             let missing = grows - self.disk.bytes_that_fit(&self.path, grows);
-            // As a real one, a full disk takes what fits, and then says so.
+            // Like a real disk, a full one writes what fits and then fails.
             let fits = &buf[..buf.len().saturating_sub(missing)];
             let now_ms = self.disk.tree().now_ms;
             let mut contents = self.contents();
@@ -529,7 +532,7 @@ impl DiskFile for MemFile {
 
     fn sync(&self) -> io::Result<()> {
         self.disk.check(&self.path, Op::Sync)?;
-        self.disk.tree().may_take_long(FSYNC, Path::new("a file"));
+        self.disk.tree().record_blocking(FSYNC, Path::new("a file"));
         self.contents().sync();
         Ok(())
     }

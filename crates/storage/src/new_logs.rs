@@ -1,4 +1,4 @@
-//! Logs that are about to exist: a dozen calls to the file system each, and a topic may have thousands.
+//! Creates logs on a worker. Each takes a dozen file system calls, and a topic may have thousands.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -10,9 +10,9 @@ use crate::disk::DiskRef;
 use crate::log::StorageError;
 use crate::{Log, LogConfig, partition_dir};
 
-/// One log, for a replica that has none.
+/// A log to create for a new replica.
 pub struct NewLog {
-    /// The log directory that it goes to.
+    /// The log directory in which to create it.
     pub parent: PathBuf,
     pub topic: String,
     pub partition: i32,
@@ -20,7 +20,7 @@ pub struct NewLog {
     pub config: LogConfig,
 }
 
-/// To be run wherever blocking is allowed.
+/// Work that creates logs, for a thread that may block.
 pub struct NewLogs {
     disk: DiskRef,
     now: Now,

@@ -1,5 +1,5 @@
-//! A log on its way to another log directory (KIP-113): what a copy takes over from its original besides the batches,
-//! and the name that it gets in the end.
+//! The last step of a move to another log directory (KIP-113): the copy takes over the original's
+//! state and name.
 
 use std::path::Path;
 
@@ -8,11 +8,11 @@ use crate::disposal;
 use crate::log::StorageError;
 
 impl Log {
-    /// For a copy that holds the same batches as `original` and is to take its place: what does not follow from batches
-    /// that are still there. An epoch may have written nothing; what a producer wrote last may be deleted or compacted
-    /// away; a transaction's coordinator may be being asked.
+    /// Takes over the state that a complete copy cannot derive from its batches: epochs without
+    /// records, producers whose last batches were deleted or compacted, and transaction
+    /// verifications in progress.
     pub fn take_over(&mut self, original: &mut Log) -> Result<(), StorageError> {
-        assert_eq!(self.next_offset, original.next_offset, "{}: a copy ends elsewhere", self.dir.display());
+        assert_eq!(self.next_offset, original.next_offset, "{}: the copy has a different log end", self.dir.display());
         self.epochs.copy_from(&original.epochs).map_err(|e| self.failed(e))?;
         self.producers = original.producers.clone();
         self.producers.end_offset = self.next_offset;
@@ -31,7 +31,7 @@ impl Log {
         self.sync_in_background().map_err(|e| self.failed(e))
     }
 
-    /// Gives the log's directory another name, within the same parent, and makes that durable.
+    /// Durably renames the log's directory within its parent.
     pub fn rename_to(&mut self, to: &Path) -> Result<(), StorageError> {
         self.cancel_cleaning();
         disposal::rename_log(&*self.disk, &self.dir, to).map_err(|e| self.failed(e))?;
@@ -40,13 +40,13 @@ impl Log {
         for segment in self.segments.values_mut() {
             segment.moved_to(to);
         }
-        self.doomed.iter_mut().for_each(|(_, pending)| pending.moved_to(to));
+        self.pending_deletions.iter_mut().for_each(|(_, pending)| pending.moved_to(to));
         // The next flush waits for the new name.
         self.dir_is_dirty = true;
         Ok(())
     }
 
-    /// Syncs what was copied since the last flush, ahead of the rename that gives up the original.
+    /// Syncs what was copied since the last flush, before the rename that retires the original.
     fn sync_in_background(&self) -> std::io::Result<()> {
         let mut unflushed = self.segments.values().filter(|s| self.segment_end(s.base_offset) > self.recovery_point);
         unflushed.try_for_each(|segment| self.disk.sync_file_later(segment.path()))?;

@@ -105,7 +105,7 @@ impl Log {
         let cutoff_ms = self.retention_cutoff_ms(now);
         let limit = u64::try_from(self.config.retention_bytes).ok().filter(|_| self.config.delete);
         let (end, oldest) = (self.next_offset, self.first_segment_base());
-        // An active segment of which nothing is to be kept is rolled, so that it can go too.
+        // If the whole active segment has expired, it is rolled so that it can be deleted too.
         let active = self.active();
         let keeps_nothing = limit == Some(0) || cutoff_ms.is_some_and(|cutoff_ms| active.latest_ms() < cutoff_ms);
         if end <= high_watermark && active.size > 0 && keeps_nothing {
@@ -144,7 +144,7 @@ impl Log {
             let (base, segment) = self.segments.pop_first().expect("two segments");
             self.size -= u64::from(segment.size);
             let pending = disposal::delete_segment(&*self.disk, &self.dir, base, reason).map_err(|e| self.failed(e))?;
-            self.doomed.extend(pending.map(|file| (now.mono_ms + self.config.file_delete_delay_ms, file)));
+            self.pending_deletions.extend(pending.map(|file| (now.mono_ms + self.config.file_delete_delay_ms, file)));
         }
         if self.first_segment_base() > oldest {
             self.cancel_cleaning();
@@ -159,18 +159,19 @@ impl Log {
         self.disk.remove_side_files_later(&self.dir, Box::new(is_below))
     }
 
-    /// Removes files whose delay is over. Cheap if there is nothing to do.
+    /// Removes the files whose deletion delay has passed. This is cheap if there is nothing to do.
     pub fn poll(&mut self, now: Now) -> Result<(), StorageError> {
-        let due: Vec<_> = self.doomed.extract_if(.., |(due_ms, _)| *due_ms <= now.mono_ms).collect();
+        let due: Vec<_> = self.pending_deletions.extract_if(.., |(due_ms, _)| *due_ms <= now.mono_ms).collect();
         due.iter().try_for_each(|(_, pending)| pending.finish(&*self.disk)).map_err(|e| self.failed(e))?;
         if !due.is_empty() {
             // A full disk may have refused the file when these segments were deleted.
             self.epochs.save().map_err(|e| self.failed(e))?;
         }
-        self.maybe_note_progress()
+        self.maybe_write_interim_snapshot()
     }
 
-    /// Forgets producers that are long gone, every `producer.id.expiration.check.interval.ms`: it looks at all of them.
+    /// Removes expired producers. This visits all producers, so call it only every
+    /// `producer.id.expiration.check.interval.ms`.
     pub fn expire_producers(&mut self, now: Now) {
         self.producers.expire(now.wall_ms, self.config.producer_expiration_ms);
         self.verifications.expire(now.wall_ms, self.config.producer_expiration_ms);

@@ -46,7 +46,7 @@ pub(crate) enum Checksums {
 
 /// The result of following batches until the file ends or a batch is bad.
 pub(crate) struct Walk {
-    /// The position behind the last good batch.
+    /// The position after the last good batch.
     pub position: u64,
     pub is_complete: bool,
     pub next_offset: i64,
@@ -107,7 +107,8 @@ impl Scanner {
             let end = walk.position + header.size() as u64;
             // A compressed message of format 0 or 1 carries only its last offset.
             if header.base_offset > walk.next_offset && !header.is_old() {
-                // A jump that the next batch takes back is a damaged base offset.
+                // If the next batch goes back into the skipped range, the jump is a damaged base
+                // offset.
                 let skipped = walk.next_offset + 1..header.next_offset();
                 if self.header_at(end)?.is_some_and(|next| skipped.contains(&next.base_offset)) {
                     break;

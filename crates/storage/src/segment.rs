@@ -1,4 +1,4 @@
-//! One segment: a file of batches, its two indexes, and what is remembered of its tail.
+//! One segment: its file of batches, its two indexes, and a cache of its latest batches' positions.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -15,16 +15,19 @@ use crate::retention::AgeCheck;
 use crate::scan::Scanner;
 use crate::{LogConfig, ReadPlan};
 
-/// Batches at the tail whose positions are known without a look at the disk: what followers and tailing consumers ask.
+/// The number of latest batches whose positions are cached, for followers and for consumers near
+/// the log end.
 const TAIL_MAX: usize = 4096;
-/// Blocks are reserved ahead of the tail in steps of this, which saves a fifth of the cost of an append.
-/// DIFFERS: Kafka's `preallocate` makes a new segment's file as long as it may become, which reserves nothing on Linux. If
-/// whole segments were reserved here, topics that are hardly written to would fill a disk that Kafka had room on.
+/// Blocks are preallocated beyond the end in steps of this size, which saves a fifth of the cost of
+/// an append.
+/// DIFFERS: Kafka's `preallocate` extends a new segment's file to its full size, which reserves no
+/// blocks on Linux. Here blocks are reserved in steps, because whole segments would let idle topics
+/// fill a disk that was large enough for Kafka.
 const RESERVE_BYTES: u64 = 16 << 20;
-/// Below this a log is too small for reserving to matter.
+/// Preallocation starts once a segment has reached this size.
 const RESERVE_FROM: u64 = 1 << 20;
 
-/// Of a batch whose records have none.
+/// The largest timestamp of a batch whose records have no timestamps.
 const NO_TIMESTAMP: i64 = -1;
 
 #[derive(Clone, Copy, Debug)]
@@ -48,30 +51,34 @@ pub struct Segment {
     disk: DiskRef,
     pub base_offset: i64,
     path: PathBuf,
-    /// Opened when somebody reads or writes here.
+    /// The file is opened on demand.
     file: Option<FileRef>,
     pub size: u32,
     pub index: Index<Position>,
     pub time_index: Index<Stamp>,
     bytes_since_index: u32,
-    /// Of the first batch, for rolling by time.
+    /// The largest timestamp of the first batch, for time-based rolling.
     pub first_timestamp: Option<i64>,
-    /// Largest timestamp, and the last offset of the batch that holds it; `None` as long as no record has a time.
+    /// The largest timestamp and the last offset of its batch, or `None` while no record has a
+    /// timestamp.
     pub max_timestamp: Option<Stamp>,
     pub time_source: TimeSource,
     /// A worker reads the batches before retention deletes the segment.
     pub age_check: Option<Arc<AgeCheck>>,
-    /// When the segment was made or opened: rolling counts from there where its first batch has no time.
+    /// When the segment was created or opened. Time-based rolling uses this if the first batch has
+    /// no timestamp.
     pub created_ms: i64,
-    /// When it was last written to: as old are records without a time.
+    /// The time of the last write. It serves as the age of records without a timestamp.
     pub modified_ms: i64,
     tail: VecDeque<TailBatch>,
     reserved: u64,
 }
 
-/// The files of a segment, in the order in which Kafka renames them; the last one is often not there.
+/// The files of a segment, in the order in which Kafka renames them. The last one often does not
+/// exist.
 pub(crate) const FILE_SUFFIXES: [&str; 4] = ["log", "index", "timeindex", "txnindex"];
-/// Behind the name of what a cleaner is still writing, and of what it has written but not yet put in its place.
+/// The suffix of files that the cleaner is still writing. Complete ones have `SWAP` until they
+/// replace their originals.
 pub(crate) const CLEANED: &str = ".cleaned";
 pub(crate) const SWAP: &str = ".swap";
 pub(crate) const DELETED: &str = ".deleted";
@@ -98,23 +105,23 @@ impl Segment {
         Segment::create_as(disk, dir, base_offset, "", config, now_ms)
     }
 
-    /// With something behind the names of its files.
+    /// Creates a segment whose file names end with `extra_suffix`.
     pub fn create_as(
         disk: &DiskRef,
         dir: &Path,
         base_offset: i64,
-        behind: &str,
+        extra_suffix: &str,
         config: &LogConfig,
         now_ms: i64,
     ) -> io::Result<Segment> {
-        let path = dir.join(file_name(base_offset, "log") + behind);
+        let path = dir.join(file_name(base_offset, "log") + extra_suffix);
         let file = disk.open(&path, OpenMode::Create)?;
         if file.len()? > 0 {
             let message = format!("{} has records that are not part of the open log", path.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
         }
-        let index_path = dir.join(file_name(base_offset, "index") + behind);
-        let time_path = dir.join(file_name(base_offset, "timeindex") + behind);
+        let index_path = dir.join(file_name(base_offset, "index") + extra_suffix);
+        let time_path = dir.join(file_name(base_offset, "timeindex") + extra_suffix);
         Ok(Segment {
             disk: disk.clone(),
             base_offset,
@@ -135,7 +142,7 @@ impl Segment {
         })
     }
 
-    /// An existing segment; indexes are read when needed.
+    /// Opens an existing segment. Its indexes are read on demand.
     pub fn open(
         disk: &DiskRef,
         dir: &Path,
@@ -194,20 +201,21 @@ impl Segment {
         &self.path
     }
 
-    /// Writes a run of whole batches and notes them in the indexes.
+    /// Writes a run of whole batches and indexes them.
     pub fn append(&mut self, run: &[u8], batches: &[BatchHeader], config: &LogConfig) -> io::Result<()> {
         let file = self.file()?;
         let end = u64::from(self.size) + run.len() as u64;
         if config.reserve && end > self.reserved && end > RESERVE_FROM {
             self.reserved = (end + RESERVE_BYTES).min(config.segment_bytes.max(end));
             match file.preallocate(self.reserved) {
-                // Not so much ahead, but perhaps what is to be written now.
+                // The disk may still have enough free space for this append.
                 Err(error) if is_full(&error) => {}
                 reserved => reserved?,
             }
         }
         if let Err(error) = file.write_at(&mut [IoSlice::new(run)], u64::from(self.size)) {
-            // A part may have been written. Nobody may take it for a batch, whatever comes to lie before it.
+            // A partial write must be removed, or it could be mistaken for a batch after later
+            // appends.
             let _ = disposal::trim_to_appended(&*file, self.size);
             self.reserved = 0;
             return Err(error);
@@ -218,7 +226,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Takes a batch into account that is, or is about to be, at the current end.
+    /// Adds a batch at the current end to the segment's size, indexes and cache.
     pub fn note(&mut self, header: &BatchHeader, config: &LogConfig) -> io::Result<()> {
         let last = header.last_offset();
         if self.first_timestamp.is_none() {
@@ -229,7 +237,8 @@ impl Segment {
             if let Some(max) = self.max_timestamp {
                 self.time_index.maybe_append(&*self.disk, max)?;
             }
-            // Recovery goes on from the last position on disk: the times of what is before it have to be there too.
+            // Recovery resumes at the last offset index entry on disk, so the time index must be
+            // written up to there first.
             if self.index.is_due() {
                 self.time_index.write(&*self.disk)?;
             }
@@ -256,12 +265,14 @@ impl Segment {
         }
     }
 
-    /// The last entry of the time index. Earlier versions noted −1 as well.
+    /// The last entry of the time index. Earlier versions also wrote entries of −1, which are
+    /// ignored.
     fn last_stamp(&self) -> Option<Stamp> {
         self.time_index.last().copied().filter(|stamp| stamp.timestamp > NO_TIMESTAMP)
     }
 
-    /// No more appends: the largest timestamp goes to the time index, files shrink to what they hold.
+    /// Ends appends: adds the largest timestamp to the time index and trims the files to their
+    /// contents.
     pub fn seal(&mut self) -> io::Result<()> {
         if let Some(max) = self.max_timestamp {
             self.time_index.maybe_append(&*self.disk, max)?;
@@ -269,7 +280,7 @@ impl Segment {
         self.index.seal(&*self.disk)?;
         self.time_index.seal(&*self.disk)?;
         if self.reserved > u64::from(self.size) {
-            // Gives back the blocks that were reserved beyond the end; the records are as old as before.
+            // Release the preallocated blocks, and keep the modification time.
             disposal::trim_to_appended(&*self.file()?, self.size)?;
             self.disk.set_modified(&self.path, self.modified_ms)?;
             self.reserved = 0;
@@ -277,7 +288,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Forgets the tail: the segment is not the active one any more.
+    /// Drops the position cache, because the segment is no longer active.
     pub fn retire(&mut self) {
         self.tail = VecDeque::new();
     }
@@ -294,24 +305,24 @@ impl Segment {
         self.index.write(&*self.disk)
     }
 
-    /// Until somebody reads or writes here again. A node may have more segments than it may have open files.
+    /// Closes the file until its next use. A node may have more segments than file descriptors.
     pub fn close(&mut self) {
         self.file = None;
     }
 
-    /// The header of the batch at a position; `None` at the end, or where no whole batch fits.
+    /// The header of the batch at a position, or `None` if no whole batch is there.
     pub fn header_at(&mut self, at: u32) -> io::Result<Option<BatchHeader>> {
         let left = self.size.saturating_sub(at) as usize;
         if left < MESSAGE_LEN_MIN {
             return Ok(None);
         }
         let mut buf = [0u8; HEADER_LEN];
-        // Behind the end may be what was cut off.
+        // The file may still hold truncated data beyond `size`.
         let n = self.file()?.read_at(&mut buf[..left.min(HEADER_LEN)], u64::from(at))?;
         Ok(buf.get(..n).and_then(|bytes| BatchHeader::parse(bytes).ok()).filter(|header| header.size() <= left))
     }
 
-    /// The position of the batch with an offset that lies so near the end that no look at the disk is needed.
+    /// The position of an offset's batch, if the position cache covers the offset.
     pub(crate) fn known_position(&self, offset: i64) -> Option<u32> {
         let is_known = self.tail.front().is_some_and(|first| first.base_offset <= offset);
         is_known.then(|| {
@@ -320,8 +331,8 @@ impl Segment {
         })
     }
 
-    /// Position and header-known bounds of the first batch whose last offset is at or above `offset`; without one, where
-    /// the search ended: at the segment's end, or at damage.
+    /// Finds the first batch whose last offset is at or above `offset`. If there is none, `Err`
+    /// holds the position where the search ended, which is the segment's end or a damaged place.
     fn locate(&mut self, offset: i64) -> io::Result<Result<TailBatch, u32>> {
         if self.tail.front().is_some_and(|first| first.base_offset <= offset) {
             let i = self.tail.partition_point(|b| b.next_offset <= offset);
@@ -357,7 +368,8 @@ impl Segment {
         Ok(Err(disorder_at.unwrap_or(at)))
     }
 
-    /// The nearest position before an offset that the index names and the batch there confirms, and that batch.
+    /// The nearest index position before an offset that the batch there confirms, and the header of
+    /// that batch.
     fn search_start(&mut self, offset: i64) -> io::Result<(u32, Option<BatchHeader>)> {
         let mut candidate = self.index.floor_entry(offset);
         while let Some(entry) = candidate {
@@ -385,19 +397,19 @@ impl Segment {
         (self.index.read_last(&*self.disk), self.time_index.read_last(&*self.disk))
     }
 
-    /// Reads the index of a segment that was opened from disk, if it is not there yet.
+    /// Loads the offset index if necessary, and rebuilds it if it is unusable.
     pub fn load_index(&mut self) -> io::Result<()> {
-        let is_there = self.index.is_loaded() || self.index.load(&*self.disk);
-        let is_usable = is_there && self.index.last().is_none_or(|last| last.at < self.size.max(1));
+        let is_loaded = self.index.is_loaded() || self.index.load(&*self.disk);
+        let is_usable = is_loaded && self.index.last().is_none_or(|last| last.at < self.size.max(1));
         if is_usable { Ok(()) } else { self.rebuild_indexes() }
     }
 
     pub fn load_time_index(&mut self) -> io::Result<()> {
-        let is_there = self.time_index.is_loaded() || self.time_index.load(&*self.disk);
-        if is_there { Ok(()) } else { self.rebuild_indexes() }
+        let is_loaded = self.time_index.is_loaded() || self.time_index.load(&*self.disk);
+        if is_loaded { Ok(()) } else { self.rebuild_indexes() }
     }
 
-    /// Writes both indexes again from the batch headers.
+    /// Rebuilds both indexes from the batch headers.
     pub fn rebuild_indexes(&mut self) -> io::Result<()> {
         tracing::warn!(segment = %self.path.display(), "the indexes are missing or do not match the segment, and are rebuilt");
         let (size, config, mut scanner) = (self.size, LogConfig::default(), self.scanner()?);
@@ -422,9 +434,11 @@ impl Segment {
         Ok(self.locate(offset)?.map_or(self.size, |batch| batch.at))
     }
 
-    /// The bytes from the batch that holds `offset`, at most `bytes_max` of them unless the first batch alone is
-    /// larger, and none of a batch that begins at or beyond `upto`. `None` if the segment has nothing at or above
-    /// `offset`; [`io::ErrorKind::InvalidData`] if damage hides whether it has. The next segment begins at `next_base`.
+    /// Plans a read of up to `bytes_max` bytes from the batch that contains `offset`. With
+    /// `whole_first`, the first batch may exceed that. Batches that begin at or beyond `upto` are
+    /// excluded, and `next_base` is the next segment's base offset. Returns `None` if the segment
+    /// has nothing at or above `offset`, and [`io::ErrorKind::InvalidData`] if damage makes that
+    /// unknown.
     pub fn read(
         &mut self,
         offset: i64,
@@ -449,7 +463,8 @@ impl Segment {
         if len < available {
             len = self.whole_batches(first.at, len);
         }
-        // What is available ends with a whole batch.
+        // The available range ends with a whole batch, so only a shorter read can split the first
+        // one.
         if whole_first && len < available {
             let size = match self.header_at(first.at)? {
                 Some(header) if len < header.size() as u32 => header.size() as u32,
@@ -461,8 +476,10 @@ impl Segment {
         Ok(Some(ReadPlan { file: Some(file), at: u64::from(first.at), len, base_offset: first.base_offset }))
     }
 
-    /// Cuts a length back to whole batches where the tail knows them; elsewhere the reader skips a cut-off batch.
-    // DIFFERS: Kafka fills up to the limit with a piece of the next batch, which the reader throws away.
+    /// Shortens a length to whole batches if the position cache covers them. Otherwise the reader
+    /// skips the partial batch.
+    // DIFFERS: Kafka fills a fetch response up to its limit with a part of the next batch, which
+    // the reader discards. Near the log end, Zwirn sends only whole batches.
     fn whole_batches(&self, at: u32, len: u32) -> u32 {
         let end = at.saturating_add(len);
         match self.tail.front() {
@@ -474,7 +491,8 @@ impl Segment {
         }
     }
 
-    /// The first batch whose largest timestamp is at or above `timestamp`, from the time index on.
+    /// Finds the first batch whose largest timestamp is at or above `timestamp`, using the time
+    /// index.
     pub fn batch_at_timestamp(&mut self, timestamp: i64) -> io::Result<Option<(u32, BatchHeader)>> {
         self.load_time_index()?;
         let at = match self.time_index.floor(timestamp) {
@@ -484,7 +502,7 @@ impl Segment {
         self.batch_at_timestamp_from(at, timestamp)
     }
 
-    /// As [`Segment::batch_at_timestamp`], from the batch at a position on.
+    /// Like [`Segment::batch_at_timestamp`], but starts at a position.
     pub fn batch_at_timestamp_from(&mut self, mut at: u32, timestamp: i64) -> io::Result<Option<(u32, BatchHeader)>> {
         while let Some(header) = self.header_at(at)? {
             if header.max_timestamp >= timestamp {
@@ -499,7 +517,8 @@ impl Segment {
         self.max_timestamp.is_some() || self.size == 0 || self.time_index.is_loaded()
     }
 
-    /// The largest timestamp of the segment; read from the time index for segments opened from disk.
+    /// The segment's largest timestamp. For a segment that was opened from disk, it comes from the
+    /// time index.
     pub fn largest_timestamp(&mut self) -> Option<Stamp> {
         if self.max_timestamp.is_none() && self.size > 0 {
             if let Err(error) = self.load_time_index() {
@@ -510,7 +529,8 @@ impl Segment {
         self.max_timestamp
     }
 
-    /// How old the segment is for retention and compaction: as its latest record, or where none has a time, as its file.
+    /// The time that retention and compaction use: the largest timestamp or, if there is none, the
+    /// file's modification time.
     pub fn latest_ms(&mut self) -> i64 {
         self.largest_timestamp().map_or(self.modified_ms, |stamp| stamp.timestamp)
     }
@@ -523,8 +543,8 @@ impl Segment {
         Ok(self.first_timestamp)
     }
 
-    /// How much earlier than `segment.ms` the segment ends: up to `segment.jitter.ms`, another time for each segment of
-    /// each log, and always the same for one.
+    /// How much earlier than `segment.ms` the segment is rolled, up to `segment.jitter.ms`. It is
+    /// derived from the path, so it differs between segments and is stable for each.
     pub fn roll_jitter_ms(&self, config: &LogConfig) -> i64 {
         let most = config.segment_jitter_ms.min(config.segment_ms);
         if most <= 0 {
@@ -534,8 +554,8 @@ impl Segment {
         i64::from(drawn) % most
     }
 
-    /// Makes this the active segment after a truncation to `end_offset` has left `size` bytes of it. Returns the offset behind
-    /// its last batch.
+    /// Makes this the active segment after a truncation to `end_offset` has left `size` bytes of
+    /// it. Returns the offset after its last batch.
     pub fn reopen(&mut self, size: u32, end_offset: i64) -> io::Result<i64> {
         self.load_index().and_then(|()| self.load_time_index())?;
         (self.size, self.reserved, self.age_check) = (size, 0, None);
@@ -543,7 +563,7 @@ impl Segment {
         self.index.truncate(|e| e.offset < end_offset && e.at < size);
         self.time_index.truncate(|e| e.offset < end_offset);
         (self.max_timestamp, self.time_source) = (self.last_stamp(), TimeSource::Index);
-        // The batches behind the last index entry may hold the largest timestamp.
+        // The batches after the last index entry may hold the largest timestamp.
         let (from, _) = self.search_start(end_offset)?;
         let (mut at, mut next_offset) = (from, self.base_offset);
         while let Some(header) = self.header_at(at)? {
@@ -565,7 +585,7 @@ impl Segment {
         self.index.truncate(|e| e.at <= at);
         self.time_index.truncate(|e| e.offset <= header.last_offset());
         let is_named = self.index.last().is_some_and(|entry| entry.offset == header.last_offset());
-        // A time index that has lost entries is behind the batch.
+        // A time index that has lost entries ends below the batch's timestamp.
         if !is_named || self.last_stamp().map_or(NO_TIMESTAMP, |stamp| stamp.timestamp) < header.max_timestamp {
             return Ok(None);
         }
@@ -577,14 +597,14 @@ impl Segment {
         Ok(Some(header.base_offset))
     }
 
-    /// The segment's files have another directory now; open ones stay open.
+    /// The log's directory was renamed. Open files stay open.
     pub fn moved_to(&mut self, dir: &Path) {
         self.path = dir.join(self.path.file_name().unwrap_or_default());
         self.index.moved_to(dir);
         self.time_index.moved_to(dir);
     }
 
-    /// Starts over with empty indexes and no memory of batches: they are noted again, one by one.
+    /// Clears the indexes and the position cache, so that the caller can add the batches again.
     pub fn forget(&mut self) -> io::Result<()> {
         self.index.reset(&*self.disk)?;
         self.time_index.reset(&*self.disk)?;

@@ -1,4 +1,5 @@
-//! Logs that Kafka wrote, damage of every kind, and a long random life against a simple model.
+//! Tests with logs that Kafka wrote, with damaged logs, and with random operations that are
+//! compared to a model.
 
 mod mixed;
 
@@ -74,12 +75,13 @@ fn read_all(log: &mut Log) -> Vec<u8> {
 }
 
 #[test]
-fn what_kafka_derived_is_derived_again_to_the_byte() {
+fn rebuilt_indexes_and_snapshots_equal_those_of_kafka() {
     for name in ["segments", "transactions", "idempotent", "epochs"] {
         let config = if name == "segments" { small_segments() } else { LogConfig::default() };
         let (disk, files) = golden(name);
         let last_snapshot = files.iter().filter(|(n, _)| n.ends_with(".snapshot")).map(|(n, _)| n).max();
-        // The log `epochs` was loaded from its earlier snapshot when all who are in that had long expired.
+        // Kafka loaded the log `epochs` from its earlier snapshot, long after all producers in it
+        // had expired.
         let (kept, evidence, now) = match name {
             "epochs" => {
                 let late = Now { mono_ms: 0, wall_ms: NOW.wall_ms + 7 * 86_400_000 };
@@ -160,9 +162,9 @@ fn a_torn_tail_is_cut_at_the_last_whole_batch() {
     }
 }
 
-/// Records were deleted up to the middle of a batch, and a replica that is behind starts over there.
+/// Records were deleted up to the middle of a batch, and a lagging replica starts over there.
 #[test]
-fn a_log_that_starts_over_within_a_batch_takes_the_whole_of_it() {
+fn a_log_that_starts_over_within_a_batch_accepts_the_whole_batch() {
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
@@ -180,7 +182,7 @@ fn a_log_that_starts_over_within_a_batch_takes_the_whole_of_it() {
     assert_eq!((log.log_start_offset(), log.end_offset()), (3, 5));
 }
 
-/// Behind it other records follow, which a reader must not take for the next ones.
+/// Other records follow the damaged batch, and a reader must not get them in its place.
 #[test]
 fn a_damaged_batch_is_not_skipped() {
     let disk = MemDisk::new();
@@ -192,7 +194,7 @@ fn a_damaged_batch_is_not_skipped() {
     }
     put(&disk, "00000000000000000000.log", &[0; 100]);
     assert!(matches!(log.read(0, 1 << 20, true, None), Err(OutOfRange::Damaged)));
-    assert_eq!(log.bytes_from(0, 2, 1), 1, "a waiting reader hears of it at once");
+    assert_eq!(log.bytes_from(0, 2, 1), 1, "a delayed fetch completes at once");
     assert_eq!(log.read(1, 1 << 20, true, None).expect("in range").base_offset, 1);
 }
 
@@ -219,7 +221,7 @@ fn retries_are_recognised_and_gaps_refused() {
     assert_eq!((again.first_offset, again.last_offset, again.is_duplicate), (8, 9, true));
     assert!(append(&mut log, 4).is_err(), "older than the last five");
     assert!(append(&mut log, 18).is_err(), "a gap");
-    // The state comes back from the batches, a snapshot or not; that has the last of them only.
+    // A snapshot holds only the last batch, so recovery must restore the others from the log.
     drop(log);
     let mut log = open(&disk, &LogConfig::default(), Evidence::SameBoot);
     log.close().expect("memory");
@@ -230,19 +232,19 @@ fn retries_are_recognised_and_gaps_refused() {
         assert!(append(&mut log, 4).is_err(), "older than the last five");
         assert!(append(&mut log, 18).is_err());
     }
-    assert!(!append(&mut log, 16).expect("goes on").is_duplicate);
+    assert!(!append(&mut log, 16).expect("the append succeeds").is_duplicate);
 }
 
 #[test]
-fn a_long_random_life_matches_a_model() {
+fn random_operations_match_a_model() {
     for seed in 0..20 {
-        random_life(seed);
+        run_random_operations(seed);
     }
 }
 
-/// The model is the list of batches that should be there. What nobody waits for waits for a worker, and is lost where the
-/// process dies.
-fn random_life(seed: u64) {
+/// The model is the list of batches that the log should have. Deferred changes wait for a worker,
+/// and are lost if the process dies.
+fn run_random_operations(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("memory");
@@ -339,7 +341,7 @@ fn a_follower_takes_only_jumps_that_the_next_batch_or_compaction_explains() {
 }
 
 #[test]
-fn a_batch_beyond_the_reach_of_an_empty_segment_begins_its_own() {
+fn a_batch_beyond_the_offset_range_of_an_empty_segment_starts_a_new_one() {
     let disk = MemDisk::new();
     let mut log = create(&disk, LogConfig { compact: true, ..LogConfig::default() });
     log.append_as_follower(&batch_at(5_000_000_000), 0, NOW).expect("a gap of compaction");
@@ -383,9 +385,10 @@ fn the_empty_segment_of_a_failed_roll_does_not_end_the_log() {
     assert_eq!(open(&disk, &LogConfig::default(), Evidence::SameBoot).end_offset(), 6);
 }
 
-/// It was cut off because the leader's history differed, and power took that back while what came later stayed.
+/// The segment was truncated because it diverged from the leader. A power loss then undid the
+/// truncation and kept the later appends.
 #[test]
-fn a_segment_that_is_there_again_is_older_than_what_is_before_it() {
+fn a_truncated_segment_that_reappears_after_a_power_loss_is_removed() {
     for compact in [false, true] {
         let disk = MemDisk::new();
         disk.create_dir_all(Path::new(DIR)).expect("memory");
@@ -395,7 +398,7 @@ fn a_segment_that_is_there_again_is_older_than_what_is_before_it() {
             let mut bytes = batch(7, sequence, 2, 10);
             protocol::records::set_base_offset(&mut bytes, log.end_offset());
             protocol::records::set_partition_leader_epoch(&mut bytes, epoch);
-            log.append_as_follower(&bytes, epoch, NOW).expect("goes on");
+            log.append_as_follower(&bytes, epoch, NOW).expect("the append succeeds");
         };
         append(&mut log, 0, 1);
         log.roll(2, NOW).expect("memory");
@@ -417,7 +420,7 @@ fn a_segment_that_is_there_again_is_older_than_what_is_before_it() {
     }
 }
 
-/// What a follower copies from a leader that has compacted its log is whole, wherever its own segments end.
+/// A follower's copy of a compacted log is complete, wherever its own segments end.
 #[test]
 fn a_copied_gap_is_no_damage() {
     let disk = MemDisk::new();
@@ -427,7 +430,7 @@ fn a_copied_gap_is_no_damage() {
     for base_offset in [0, 10, 20] {
         let mut bytes = batch(7, 2 * (base_offset / 10) as i32, 2, 10);
         protocol::records::set_base_offset(&mut bytes, base_offset);
-        log.append_as_follower(&bytes, 0, NOW).expect("goes on");
+        log.append_as_follower(&bytes, 0, NOW).expect("the append succeeds");
     }
     let written = read_all(&mut log);
     assert!(log.segment_count() > 1, "a segment for each batch");
@@ -439,20 +442,20 @@ fn a_copied_gap_is_no_damage() {
 }
 
 #[test]
-fn aborted_transactions_that_power_has_taken_are_found_again() {
+fn a_transaction_index_that_a_power_loss_emptied_is_rebuilt() {
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
     let begin = |log: &mut Log, sequence| {
-        let guard = log.begin_verification((7, 0), sequence, true, NOW).expect("new").expect("must be asked about");
-        let asked = AppendOrigin::Client(Verification::Verified(guard));
-        log.append_as_leader(&mut in_transaction(0, sequence), 0, asked, NOW).expect("in order");
+        let guard = log.begin_verification((7, 0), sequence, true, NOW).expect("new").expect("it needs verification");
+        let origin = AppendOrigin::Client(Verification::Verified(guard));
+        log.append_as_leader(&mut in_transaction(0, sequence), 0, origin, NOW).expect("in order");
     };
     begin(&mut log, 0);
     end(&mut log, 0, ControlRecordType::Abort, 0, 0).expect("it is open");
     let aborted = log.aborted_transactions(0, 2).expect("memory");
     assert_eq!(aborted.len(), 1);
-    // The snapshot at the next segment's beginning knows nothing of it any more.
+    // The snapshot at the next segment's start no longer has the transaction.
     log.roll(2, NOW).expect("memory");
     begin(&mut log, 1);
     put(&disk, "00000000000000000000.txnindex", b"");
@@ -490,17 +493,17 @@ fn a_transaction_begins_only_with_a_fresh_guard_and_ends_once() {
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
-    let append = |log: &mut Log, mut batch: Vec<u8>, shown| {
-        log.append_as_leader(&mut batch, 0, AppendOrigin::Client(shown), NOW).map_err(|e| e.to_string())
+    let append = |log: &mut Log, mut batch: Vec<u8>, verification| {
+        log.append_as_leader(&mut batch, 0, AppendOrigin::Client(verification), NOW).map_err(|e| e.to_string())
     };
     let refused = |code: ErrorCode| Err(code.to_string());
     let first = in_transaction(0, 0);
     assert_eq!(append(&mut log, first.clone(), Verification::Open).map(drop), refused(ErrorCode::InvalidTxnState));
-    let guard = log.begin_verification((7, 0), 0, true, NOW).expect("new").expect("must be asked about");
-    append(&mut log, first, Verification::Verified(guard)).expect("asked");
+    let guard = log.begin_verification((7, 0), 0, true, NOW).expect("new").expect("it needs verification");
+    append(&mut log, first, Verification::Verified(guard)).expect("verified");
     let second = in_transaction(0, 1);
     assert_eq!(log.begin_verification((7, 0), 1, true, NOW), Ok(None), "open");
-    append(&mut log, second, Verification::Open).expect("goes on");
+    append(&mut log, second, Verification::Open).expect("the append succeeds");
     let mut plain = in_transaction(0, 2);
     plain[22] = 0;
     let crc = crc32c(&plain[21..]);
@@ -524,7 +527,8 @@ fn a_transaction_begins_only_with_a_fresh_guard_and_ends_once() {
         Err(ErrorCode::TransactionCoordinatorFenced.to_string())
     );
 
-    // What was under way when the transaction ended begins none, whatever it shows.
+    // A batch that was in flight when its transaction ended cannot open a new one, even with a
+    // guard.
     let late = in_transaction(0, 2);
     assert_eq!(
         append(&mut log, late, Verification::Verified(guard)).map(drop),
@@ -535,32 +539,32 @@ fn a_transaction_begins_only_with_a_fresh_guard_and_ends_once() {
         append(&mut log, next.clone(), Verification::Verified(guard)).map(drop),
         refused(ErrorCode::InvalidTxnState)
     );
-    let guard = log.begin_verification((7, 1), 0, true, NOW).expect("new").expect("must be asked about");
-    // The last transaction's marker comes once more, and is no end of the one being asked about.
+    let guard = log.begin_verification((7, 1), 0, true, NOW).expect("new").expect("it needs verification");
+    // A repeated marker of the previous transaction does not end the one that is being verified.
     end(&mut log, 1, ControlRecordType::Abort, 3, 2).expect("again");
     let skipped = in_transaction(1, 1);
     assert_eq!(
         append(&mut log, skipped, Verification::Verified(guard)).map(drop),
         refused(ErrorCode::OutOfOrderSequenceNumber)
     );
-    let at = append(&mut log, next, Verification::Verified(guard)).expect("asked").first_offset;
-    // The same after a restart, from the batches alone.
+    let at = append(&mut log, next, Verification::Verified(guard)).expect("verified").first_offset;
+    // After a restart the state is rebuilt from the batches alone.
     drop(log);
     let mut log = open(&disk, &LogConfig::default(), Evidence::SameBoot);
     log.on_high_watermark(at);
     assert_eq!(log.last_stable_offset(i64::MAX), at);
-    append(&mut log, in_transaction(1, 1), Verification::Open).expect("goes on");
+    append(&mut log, in_transaction(1, 1), Verification::Open).expect("the append succeeds");
     end(&mut log, 2, ControlRecordType::Commit, 3, 2).expect("ends");
     log.on_high_watermark(log.end_offset());
     assert_eq!(log.last_stable_offset(log.end_offset()), log.end_offset());
 }
 
-/// A node has thousands of logs, and most of them have nothing new when it stops.
+/// A node has thousands of logs, and most of them are unchanged when it stops.
 #[test]
-fn only_what_is_not_on_the_disk_is_synced_when_a_log_is_closed() {
+fn closing_a_log_syncs_only_unflushed_changes() {
     let disk = MemDisk::new();
     let config = LogConfig::default();
-    // Whoever syncs something while this is there fails.
+    // With this fault planted, any sync fails the close.
     let close = |mut log: Log| {
         disk.plant(DIR, Op::Sync, std::io::ErrorKind::Other);
         let closed = log.close();
@@ -575,14 +579,14 @@ fn only_what_is_not_on_the_disk_is_synced_when_a_log_is_closed() {
     };
     let mut log = open(&disk, &config, Evidence::CleanShutdown);
     append(&mut log);
-    assert_eq!(close(log), Err(()), "records would be lost with the power");
+    assert_eq!(close(log), Err(()), "a power loss would lose records");
     let mut log = open(&disk, &config, Evidence::SameBoot);
     log.close().expect("a disk that works");
     drop(log);
     let mut log = open(&disk, &config, Evidence::CleanShutdown);
     assert_eq!(read_all(&mut log).len(), log.size_bytes() as usize);
-    assert_eq!(close(log), Ok(2), "closed in order before, and not written to");
+    assert_eq!(close(log), Ok(2), "unchanged since a clean shutdown");
     let mut log = open(&disk, &config, Evidence::CleanShutdown);
     log.truncate_fully_and_start_at(0, NOW).expect("memory");
-    assert_eq!(close(log), Err(()), "the old records would come back with the power");
+    assert_eq!(close(log), Err(()), "a power loss would bring the old records back");
 }

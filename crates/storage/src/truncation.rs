@@ -41,13 +41,14 @@ impl Log {
         Ok((!is_ready).then(|| FlushWork { cut: Some(cut), ..FlushWork::replace(self.disk.clone(), Vec::new()) }))
     }
 
-    /// Moves every batch with an offset at or beyond `offset` to the quarantine. The log then ends behind its last batch.
+    /// Moves every batch with an offset at or beyond `offset` to the quarantine. The log then ends
+    /// after its last remaining batch.
     pub fn truncate_to(&mut self, offset: i64, reason: Reason, now: Now) -> Result<(), StorageError> {
         if offset >= self.next_offset {
             // A leader that wrote nothing left an epoch at the very end, which its successor does not know.
             return self.epochs.truncate_from_end(offset).map_err(|e| self.failed(e));
         }
-        tracing::info!(dir = %self.dir.display(), from = self.next_offset, to = offset, "log is truncated");
+        tracing::info!(dir = %self.dir.display(), from = self.next_offset, to = offset, "truncating the log");
         let ((base, at), cut) = self.cut_from(offset, reason, now).map_err(|e| self.failed(e))?;
         if !cut.is_prepared() {
             cut.prepare(false).map_err(|e| self.failed(e))?;
@@ -77,7 +78,7 @@ impl Log {
         Ok(((base, at), prepared.unwrap_or_else(|| Arc::new(self.tail_cut(pieces, reason, now)))))
     }
 
-    /// The copies of a cut that will not be committed still belong into the ledger.
+    /// The copies of a cut that will not be committed must still be reported as quarantine entries.
     pub(crate) fn abandon_cut(&mut self) {
         if let Some(cut) = self.prepared_cut.take() {
             self.quarantined.extend(cut.copies());
@@ -123,8 +124,8 @@ impl Log {
         self.mark_unsynced(last);
         self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
         self.epochs.truncate_from_end(end)?;
-        // This lists the directory, which carries out the changes that wait in it. If the process dies now, the file of
-        // leader epochs must not be older than the cut.
+        // This lists the directory, which first runs its pending changes. If the process dies now,
+        // the leader epoch file must not be older than the cut.
         self.recover_producers(i64::MAX, now)?;
         self.check();
         Ok(())
@@ -133,7 +134,7 @@ impl Log {
     /// Empties the log and continues at an offset. If the log ends at or below it, its records lie below the new log start
     /// and are deleted. Otherwise they go to the quarantine.
     pub fn truncate_fully_and_start_at(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
-        tracing::info!(dir = %self.dir.display(), from = self.next_offset, to = offset, "log starts over");
+        tracing::info!(dir = %self.dir.display(), from = self.next_offset, to = offset, "emptying the log and restarting it at a new offset");
         if offset < self.next_offset {
             self.truncate_to(self.log_start.min(offset), Reason::Diverged, now)?;
         }

@@ -1,4 +1,5 @@
-//! Aborted transactions of a segment (`.txnindex`): what a read_committed consumer must skip.
+//! The index of a segment's aborted transactions (`.txnindex`), which read_committed consumers must
+//! skip.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -49,14 +50,14 @@ pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<AbortedTxn>> {
         .collect())
 }
 
-/// The file is made at the first aborted transaction.
+/// The first aborted transaction creates the file.
 pub fn append(disk: &dyn Disk, path: &Path, txn: &AbortedTxn) -> io::Result<()> {
     let file = disk.open(path, OpenMode::Create)?;
     let end = file.len()? / ENTRY_LEN as u64 * ENTRY_LEN as u64;
     file.write_at(&mut [IoSlice::new(&txn.encode())], end)
 }
 
-/// Drops what was aborted at or beyond an offset.
+/// Drops the entries whose markers are at or beyond an offset.
 pub fn truncate(disk: &dyn Disk, path: &Path, end_offset: i64) -> io::Result<()> {
     if !disk.exists(path) {
         return Ok(());

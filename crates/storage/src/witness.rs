@@ -1,9 +1,12 @@
-//! What the machine's memory says of a log directory: who used it last, and how far each of its logs had come.
+//! The witness of a log directory: a file in shared memory that records which process used the
+//! directory last, and where each of its logs ended.
 //!
-//! It outlives a process that is killed, whose writes are all in the page cache, and is gone when the machine has been
-//! down. A copy of the directory does not have it, and an older state of the directory does not reach what it says.
+//! The witness survives a killed process, whose writes are all in the page cache, but not a reboot.
+//! A copy of the directory has no witness, and a restored older state falls short of the recorded
+//! log ends.
 //!
-//! A page for who and, behind a zero, where; then a slot of [`SLOT_BYTES`] for each log.
+//! The first page holds the directory id, the broker epoch and the incarnation ids, then a zero
+//! byte and the directory's location. A slot of [`SLOT_BYTES`] for each log follows.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -17,19 +20,19 @@ use crate::disposal::SideFiles;
 
 const HEAD_BYTES: usize = 4096;
 const SLOT_BYTES: usize = 32;
-/// More logs than a node can have.
+/// This is enough for more logs than a node can have.
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// More restarts than this without ever being registered are forgotten.
+/// Only this many consecutive restarts without a registration are remembered.
 const INCARNATIONS_MAX: usize = 16;
 
 /// A topic's id and a partition.
 pub type LogKey = (Uuid, i32);
 
-/// How far a log has come.
+/// The end of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEnd {
     pub end_offset: i64,
-    /// Of the last record, −1 if it has none.
+    /// The leader epoch of the last record, or −1 if it has none.
     pub epoch: i32,
 }
 
@@ -39,35 +42,38 @@ impl LogEnd {
         LogEnd { end_offset, epoch: log.epochs().epoch_at(end_offset - 1).unwrap_or(-1) }
     }
 
-    /// It is the log of which `earlier` was noted, or a later state of it.
+    /// Whether this is the same state of the log as `earlier`, or a later one.
     fn includes(&self, earlier: LogEnd) -> bool {
         self.end_offset >= earlier.end_offset && self.epoch >= earlier.epoch
     }
 }
 
-/// What the last process that used a log directory in this boot of the machine knew of itself, and of its logs.
+/// What the last process that used a log directory since the machine booted has recorded about
+/// itself and its logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootNote {
-    /// −1 before the broker was registered.
+    /// This is −1 if the broker had not registered.
     pub broker_epoch: i64,
-    /// Under which it has asked for an epoch since, and those before it that died before they had an answer.
+    /// The incarnation id with which the process registered, and those of earlier processes that
+    /// died before their registration was answered.
     pub incarnations: Vec<Uuid>,
     pub logs: BTreeMap<LogKey, LogEnd>,
 }
 
 impl BootNote {
-    /// A log that is not there, or shorter than it was: the directory, or some of it, was put back from a copy.
+    /// Returns a log that is missing or shorter than recorded, which means that some of the
+    /// directory was restored from a copy.
     pub fn missing(&self, found: &BTreeMap<LogKey, LogEnd>) -> Option<LogKey> {
-        let is_there = |key, noted| found.get(key).is_some_and(|found| found.includes(noted));
-        self.logs.iter().find(|(key, noted)| !is_there(key, **noted)).map(|(key, _)| *key)
+        let is_intact = |key, recorded| found.get(key).is_some_and(|found| found.includes(recorded));
+        self.logs.iter().find(|(key, recorded)| !is_intact(key, **recorded)).map(|(key, _)| *key)
     }
 }
 
-/// Invariant: the file says of each log what `slots` has, or there is no file.
+/// Invariant: either the file matches `slots`, or it does not exist.
 pub(crate) struct Witness {
     disk: DiskRef,
     directory: Uuid,
-    /// `None` where memory cannot be had.
+    /// `None` if the machine has no shared memory.
     path: Option<PathBuf>,
     whereabouts: String,
     file: Option<FileRef>,
@@ -76,7 +82,7 @@ pub(crate) struct Witness {
 }
 
 impl Witness {
-    /// Only looks.
+    /// Reads a directory's witness without changing it.
     pub fn of(disk: &DiskRef, dir: &Path, directory: Uuid) -> (Witness, Option<BootNote>) {
         let path = disk.memory_of(dir);
         let note = path.as_ref().and_then(|path| read(&**disk, path, directory));
@@ -85,17 +91,17 @@ impl Witness {
         (Witness { disk: disk.clone(), directory, path, whereabouts, file: None, slots, free }, note)
     }
 
-    /// From now on this process uses the directory. Until all is written it says nothing.
+    /// Writes a new witness for this process. The file is invalid until it is completely written.
     pub fn begin(&mut self, note: &BootNote) -> io::Result<()> {
         self.forget();
         let Some(path) = self.path.clone() else { return Ok(()) };
         let file = self.disk.create_side_file(&path)?;
-        self.slots = note.logs.iter().enumerate().map(|(at, (key, reached))| (*key, (at, *reached))).collect();
-        let slots: Vec<u8> = note.logs.iter().flat_map(|(key, reached)| slot(*key, *reached)).collect();
+        self.slots = note.logs.iter().enumerate().map(|(at, (key, log_end))| (*key, (at, *log_end))).collect();
+        let slots: Vec<u8> = note.logs.iter().flat_map(|(key, log_end)| slot(*key, *log_end)).collect();
         file.write_at(&mut [IoSlice::new(&slots)], HEAD_BYTES as u64)?;
         self.file = Some(file);
         self.note_broker(note.broker_epoch, &note.incarnations)?;
-        forget_gone(&*self.disk, path.parent().unwrap_or(&path));
+        remove_orphans(&*self.disk, path.parent().unwrap_or(&path));
         Ok(())
     }
 
@@ -114,16 +120,16 @@ impl Witness {
     }
 
     /// `None` for a log that is no longer in the directory.
-    pub fn note_log(&mut self, key: LogKey, reached: Option<LogEnd>) -> io::Result<()> {
+    pub fn note_log(&mut self, key: LogKey, log_end: Option<LogEnd>) -> io::Result<()> {
         let known = self.slots.get(&key).copied();
-        if self.file.is_none() || known.map(|(_, noted)| noted) == reached {
+        if self.file.is_none() || known.map(|(_, recorded)| recorded) == log_end {
             return Ok(());
         }
         let at = known.map(|(at, _)| at).or_else(|| self.free.pop()).unwrap_or(self.slots.len());
-        let bytes = match reached {
-            Some(reached) => {
-                self.slots.insert(key, (at, reached));
-                slot(key, reached)
+        let bytes = match log_end {
+            Some(log_end) => {
+                self.slots.insert(key, (at, log_end));
+                slot(key, log_end)
             }
             None => {
                 self.slots.remove(&key);
@@ -143,7 +149,7 @@ impl Witness {
         written
     }
 
-    /// Nothing is vouched for any more.
+    /// Invalidates and removes the witness.
     pub fn forget(&mut self) {
         self.slots.clear();
         self.free.clear();
@@ -152,19 +158,19 @@ impl Witness {
         }
         if let Some(path) = self.path.as_ref().filter(|path| self.disk.exists(path)) {
             if let Err(error) = self.disk.remove_side_file(path) {
-                tracing::warn!(path = %path.display(), %error, "cannot be removed");
+                tracing::warn!(path = %path.display(), %error, "cannot remove the witness file");
             }
         }
     }
 }
 
-/// Nobody is left who would ask for what the memory says of directories that are gone. What names none, or is none of
-/// these files, stays.
-fn forget_gone(disk: &dyn Disk, memory: &Path) {
+/// Removes the witnesses of directories that no longer exist. Other files, and witnesses without a
+/// location, stay.
+fn remove_orphans(disk: &dyn Disk, memory: &Path) {
     for entry in disk.read_dir(memory).unwrap_or_default() {
         let path = memory.join(&entry.name);
         if !entry.is_dir && whereabouts_in(disk, &path).is_some_and(|whereabouts| disk.is_gone(&path, &whereabouts)) {
-            tracing::info!(path = %path.display(), "its log directory is gone");
+            tracing::info!(path = %path.display(), "removing the witness file of a log directory that no longer exists");
             let _ = disk.remove_side_file(&path);
         }
     }
@@ -177,16 +183,16 @@ fn whereabouts_in(disk: &dyn Disk, path: &Path) -> Option<String> {
     String::from_utf8(whereabouts.to_vec()).ok().filter(|text| !text.is_empty())
 }
 
-fn slot((topic, partition): LogKey, reached: LogEnd) -> [u8; SLOT_BYTES] {
+fn slot((topic, partition): LogKey, log_end: LogEnd) -> [u8; SLOT_BYTES] {
     let mut out = [0; SLOT_BYTES];
     out[..16].copy_from_slice(&topic.0);
     out[16..20].copy_from_slice(&partition.to_be_bytes());
-    out[20..24].copy_from_slice(&reached.epoch.to_be_bytes());
-    out[24..].copy_from_slice(&reached.end_offset.to_be_bytes());
+    out[20..24].copy_from_slice(&log_end.epoch.to_be_bytes());
+    out[24..].copy_from_slice(&log_end.end_offset.to_be_bytes());
     out
 }
 
-/// `None` unless everything in it makes sense.
+/// Returns `None` unless the whole file is valid.
 fn read(disk: &dyn Disk, path: &Path, directory: Uuid) -> Option<BootNote> {
     let len = disk.open(path, OpenMode::Read).and_then(|file| file.len()).ok()?;
     if len > FILE_BYTES_MAX {
@@ -219,7 +225,7 @@ mod tests {
     use crate::mem::MemDisk;
 
     #[test]
-    fn only_what_was_noted_in_full_and_of_this_directory_counts() {
+    fn only_a_complete_witness_of_this_directory_counts() {
         let (disk, dir, id) = (MemDisk::new(), Path::new("/data"), Uuid([1; 16]));
         let disk: DiskRef = std::sync::Arc::new(disk);
         let (mut witness, before) = Witness::of(&disk, dir, id);
@@ -235,11 +241,12 @@ mod tests {
         assert_eq!((note.broker_epoch, &note.incarnations[..]), (44, &[Uuid([3; 16]), Uuid([4; 16])][..]));
         let found = |epoch, end| BTreeMap::from([(key(1), at(0, -1)), (key(2), at(end, epoch))]);
         assert_eq!(note.logs, found(3, 9));
-        // The process may have died before it noted its last write; another history may be longer.
+        // The process may have died before it recorded its last write. A log with an older epoch is
+        // missing records even if it is longer.
         let missing = [found(3, 9), found(4, 12), found(3, 8), found(2, 12)].map(|found| note.missing(&found));
         assert_eq!(missing, [None, None, Some(key(2)), Some(key(2))]);
 
-        assert_eq!(Witness::of(&disk, dir, Uuid([2; 16])).1, None, "a directory that was formatted anew");
+        assert_eq!(Witness::of(&disk, dir, Uuid([2; 16])).1, None, "a directory that was reformatted");
         let path = disk.memory_of(dir).expect("memory");
         disk.resize_side_file(&path, HEAD_BYTES as u64 - 1, HEAD_BYTES as u64 - 1).expect("memory");
         assert_eq!(Witness::of(&disk, dir, id).1, None);

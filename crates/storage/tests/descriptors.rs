@@ -26,7 +26,7 @@ fn appends_go_on_and_a_flush_can_be_repeated() {
     append();
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: Some(0), ..limit }).expect("a lower limit");
-    // The index wants to be written several times meanwhile.
+    // The index is due for several writes during these appends.
     (1..1_000).for_each(|offset| assert_eq!(append(), offset));
     let work = log.begin_flush().expect("unflushed records");
     assert!(has_too_many_files(&work.run().expect_err("the directory cannot be opened")));

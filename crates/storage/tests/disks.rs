@@ -1,5 +1,5 @@
-//! What every [`Disk`] does alike: the real one, the one in memory, and both behind a [`Backlog`]. What is tested over one
-//! of them holds for the others as far as this goes.
+//! A conformance suite for [`Disk`]. It runs on the real disk, the in-memory disk, and both behind
+//! a [`Backlog`], so that tests on one of them also hold for the others.
 
 use std::io::{ErrorKind, IoSlice};
 use std::path::Path;
@@ -10,21 +10,21 @@ use storage::mem::MemDisk;
 use storage::real::RealDisk;
 use storage::{Backlog, Disk, DiskRef, OpenMode};
 
-/// Each has the disk and an empty directory.
-type Rule = fn(&dyn Disk, &Path);
+/// Each test gets the disk and an empty directory.
+type Test = fn(&dyn Disk, &Path);
 
-const SUITE: &[(&str, Rule)] = &[
+const SUITE: &[(&str, Test)] = &[
     ("opening", opening),
     ("reading and writing", reading_and_writing),
     ("lengths", lengths),
     ("listing", listing),
     ("renaming", renaming),
     ("removing", removing),
-    ("open files without a name", nameless),
+    ("unlinked open files", unlinked),
     ("times", times),
     ("locking", locking),
-    ("the machine's memory", memory),
-    ("changes for later", later),
+    ("shared memory", memory),
+    ("deferred changes", later),
 ];
 
 fn conforms(disk: &dyn Disk, root: &Path) {
@@ -37,7 +37,7 @@ fn conforms(disk: &dyn Disk, root: &Path) {
 }
 
 #[test]
-fn disks_are_alike() {
+fn all_disks_behave_alike() {
     let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("disks");
     let _ = std::fs::remove_dir_all(&root);
     conforms(&RealDisk, &root.join("real"));
@@ -56,7 +56,7 @@ fn kind<T>(result: std::io::Result<T>) -> ErrorKind {
 
 fn put(disk: &dyn Disk, path: &Path, bytes: &[u8]) {
     let file = disk.open(path, OpenMode::Truncate(TEST_PERMIT)).expect("a new file");
-    file.write_at(&mut [IoSlice::new(bytes)], 0).expect("room");
+    file.write_at(&mut [IoSlice::new(bytes)], 0).expect("free space");
 }
 
 fn names(disk: &dyn Disk, dir: &Path) -> Vec<String> {
@@ -78,16 +78,16 @@ fn opening(disk: &dyn Disk, dir: &Path) {
 
 fn reading_and_writing(disk: &dyn Disk, dir: &Path) {
     let file = disk.open(&dir.join("file"), OpenMode::Create).expect("a new file");
-    file.write_at(&mut [IoSlice::new(b"cd"), IoSlice::new(b""), IoSlice::new(b"ef")], 2).expect("room");
+    file.write_at(&mut [IoSlice::new(b"cd"), IoSlice::new(b""), IoSlice::new(b"ef")], 2).expect("free space");
     let mut all = [9; 8];
     assert_eq!(file.read_at(&mut all, 0).expect("a file"), 6, "no more than there is");
-    assert_eq!(all, *b"\0\0cdef\x09\x09", "what nobody wrote is zero");
+    assert_eq!(all, *b"\0\0cdef\x09\x09", "unwritten bytes are zero");
     assert_eq!(file.read_at(&mut all, 6).expect("a file"), 0);
     assert_eq!(file.read_at(&mut all, 100).expect("a file"), 0);
     file.sync().expect("a file");
     file.preallocate(1 << 16).expect("a file");
     assert_eq!(file.len().expect("a file"), 6);
-    disk.write_atomically(&dir.join("file"), b"new").expect("room");
+    disk.write_atomically(&dir.join("file"), b"new").expect("free space");
     assert_eq!(disk.read(&dir.join("file")).expect("a file"), b"new");
 }
 
@@ -97,7 +97,7 @@ fn lengths(disk: &dyn Disk, dir: &Path) {
     let file = disk.open(&path, OpenMode::ReadWrite).expect("a file");
     file.set_len(2, TEST_PERMIT).expect("a file");
     file.set_len(4, TEST_PERMIT).expect("a file");
-    assert_eq!(disk.read(&path).expect("a file"), b"ab\0\0", "what was cut off does not come back");
+    assert_eq!(disk.read(&path).expect("a file"), b"ab\0\0", "truncated bytes do not come back");
 }
 
 fn listing(disk: &dyn Disk, dir: &Path) {
@@ -125,7 +125,7 @@ fn renaming(disk: &dyn Disk, dir: &Path) {
     disk.rename(&dir.join("log"), &dir.join("log-delete"), TEST_PERMIT).expect("a directory");
     disk.sync_dir(dir).expect("a directory");
     assert!(!disk.exists(&dir.join("log")));
-    assert_eq!(disk.read(&dir.join("log-delete/deep/file")).expect("it went along"), b"abc");
+    assert_eq!(disk.read(&dir.join("log-delete/deep/file")).expect("it moved with its directory"), b"abc");
 }
 
 fn removing(disk: &dyn Disk, dir: &Path) {
@@ -140,11 +140,11 @@ fn removing(disk: &dyn Disk, dir: &Path) {
     assert_eq!(kind(disk.remove_dir_all(&dir.join("log"), TEST_PERMIT)), ErrorKind::NotFound);
 }
 
-fn nameless(disk: &dyn Disk, dir: &Path) {
+fn unlinked(disk: &dyn Disk, dir: &Path) {
     put(disk, &dir.join("file"), b"abc");
     let file = disk.open(&dir.join("file"), OpenMode::ReadWrite).expect("a file");
     disk.rename(&dir.join("file"), &dir.join("renamed"), TEST_PERMIT).expect("a file");
-    file.write_at(&mut [IoSlice::new(b"x")], 0).expect("room");
+    file.write_at(&mut [IoSlice::new(b"x")], 0).expect("free space");
     assert_eq!(disk.read(&dir.join("renamed")).expect("a file"), b"xbc");
     disk.remove_file(&dir.join("renamed"), TEST_PERMIT).expect("a file");
     let mut all = [0; 3];
@@ -163,9 +163,9 @@ fn times(disk: &dyn Disk, dir: &Path) {
 }
 
 fn locking(disk: &dyn Disk, dir: &Path) {
-    let lock = disk.lock(&dir.join(".lock")).expect("nobody has it");
+    let lock = disk.lock(&dir.join(".lock")).expect("the lock is free");
     drop(lock);
-    disk.lock(&dir.join(".lock")).map(drop).expect("it was given back");
+    disk.lock(&dir.join(".lock")).map(drop).expect("the lock was released");
 }
 
 fn memory(disk: &dyn Disk, dir: &Path) {
@@ -174,7 +174,7 @@ fn memory(disk: &dyn Disk, dir: &Path) {
         disk.create_dir_all(&dir).expect("a directory");
         disk.memory_of(&dir)
     };
-    // Not every machine has such a memory.
+    // Not every machine has shared memory.
     if let (Some(a), Some(b)) = (of("a"), of("b")) {
         assert_ne!(a, b);
         put(disk, &a, b"said");
@@ -183,13 +183,13 @@ fn memory(disk: &dyn Disk, dir: &Path) {
     }
 }
 
-/// Whoever asks finds what was asked for.
+/// Later calls see the effects of deferred changes.
 fn later(disk: &dyn Disk, dir: &Path) {
     put(disk, &dir.join("a"), b"a");
     put(disk, &dir.join("b"), b"b");
     disk.rename_later(&dir.join("a"), &dir.join("c"), TEST_PERMIT).expect("a file");
     disk.rename_later(&dir.join("none"), &dir.join("d"), TEST_PERMIT).expect("nothing happens");
-    disk.replace_later(&dir.join("e"), b"e".to_vec()).expect("room");
+    disk.replace_later(&dir.join("e"), b"e".to_vec()).expect("free space");
     assert_eq!(disk.read(&dir.join("c")).expect("a file"), b"a");
     assert_eq!(names(disk, dir), ["b", "c", "e"]);
     disk.remove_files_later(dir, Box::new(|name| name != "b"), TEST_PERMIT).expect("a directory");

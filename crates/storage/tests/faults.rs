@@ -1,5 +1,5 @@
-//! Logs on disks that fail, are full, or give back something else than was written. What was acknowledged is there
-//! afterwards, or the log says that it is not; what can be made again is made again.
+//! Tests of logs on disks that fail, fill up or return wrong data. Acknowledged records must
+//! survive or be reported as lost, and derived files must be rebuilt.
 
 use std::io::{ErrorKind, IoSlice};
 use std::path::Path;
@@ -33,7 +33,7 @@ fn new_disk() -> MemDisk {
     disk
 }
 
-/// One batch of an idempotent producer, of one record.
+/// Appends a batch with one record from an idempotent producer.
 fn append(log: &mut Log, sequence: i32, epoch: i32) -> Result<AppendInfo, AppendError> {
     let spec = BatchSpec { producer_id: PRODUCER, producer_epoch: 0, base_sequence: sequence, ..BatchSpec::default() };
     let mut builder = BatchBuilder::new(spec);
@@ -45,7 +45,7 @@ fn value(sequence: i32) -> Vec<u8> {
     format!("{sequence:0>40}").into_bytes()
 }
 
-/// Sequences in the log from its start to its end, each batch checked.
+/// Verifies every batch of the log and returns their sequences.
 fn sequences(log: &mut Log) -> Vec<i32> {
     let mut out = Vec::new();
     let mut offset = log.log_start_offset();
@@ -67,8 +67,8 @@ fn overwrite(disk: &MemDisk, name: &str, at: u64, bytes: &[u8]) {
     file.write_at(&mut [IoSlice::new(bytes)], at).expect("memory");
 }
 
-/// A log of 40 batches in several segments, two epochs, closed in order or not at all.
-fn forty(is_closed: bool) -> MemDisk {
+/// A log with 40 batches in several segments and two epochs, which is closed cleanly or not at all.
+fn forty_batches(is_closed: bool) -> MemDisk {
     let disk = new_disk();
     let mut log = open(&disk, Evidence::CleanShutdown, 0).expect("empty");
     for sequence in 0..40 {
@@ -81,10 +81,10 @@ fn forty(is_closed: bool) -> MemDisk {
     disk
 }
 
-/// Every write of a life with rolls may be the first that fails: what was acknowledged before is there afterwards, in
-/// order and once, whatever is known of the machine, and the log goes on.
+/// The disk fails at each write in turn, including those of rolls. After either kind of recovery,
+/// every acknowledged record exists once and in order, and the log accepts appends.
 #[test]
-fn wherever_a_disk_fails_nothing_acknowledged_is_lost() {
+fn a_disk_failure_at_any_write_loses_nothing_acknowledged() {
     for writes in 0.. {
         let disk = new_disk();
         let mut log = open(&disk, Evidence::CleanShutdown, 0).expect("empty");
@@ -94,16 +94,16 @@ fn wherever_a_disk_fails_nothing_acknowledged_is_lost() {
         disk.heal();
         for evidence in [Evidence::SameBoot, Evidence::Unknown] {
             let disk = disk.copy();
-            let mut log = open(&disk, evidence, 0).expect("mended");
+            let mut log = open(&disk, evidence, 0).expect("the disk works again");
             log.check();
-            // The one that failed may be there all the same: nobody was told that it is not.
+            // The failed batch may exist too, because its outcome was unknown.
             let found = sequences(&mut log);
             let expected: Vec<i32> = (0..found.len() as i32).collect();
             assert_eq!(found, expected, "write {writes}");
             assert!(found.len() as i32 >= acknowledged, "write {writes}: {acknowledged} of {found:?}");
-            // Its producer sends it again, and is recognised if it was.
+            // The producer retries it, and gets a duplicate if it was written.
             for sequence in acknowledged..25 {
-                let info = append(&mut log, sequence, 3).expect("mended");
+                let info = append(&mut log, sequence, 3).expect("the disk works again");
                 assert_eq!(
                     (info.first_offset, info.is_duplicate),
                     (i64::from(sequence), (sequence as usize) < found.len())
@@ -112,20 +112,21 @@ fn wherever_a_disk_fails_nothing_acknowledged_is_lost() {
             assert_eq!(sequences(&mut log), (0..25).collect::<Vec<_>>());
         }
         if acknowledged == 25 {
-            assert!(writes > 60, "the life is long enough to be interesting: {writes} writes");
+            assert!(writes > 60, "the test covers too few writes: {writes} writes");
             return;
         }
     }
 }
 
-/// Where a disk fills up, the same log goes on as soon as there is room, without having been opened again.
+/// A log on a full disk accepts appends again as soon as there is free space, without being
+/// reopened.
 #[test]
-fn a_log_on_a_full_disk_goes_on_when_there_is_room() {
+fn a_log_on_a_full_disk_continues_once_there_is_free_space() {
     let mut refused = 0;
-    for room in (0..4_000).step_by(37) {
+    for free_bytes in (0..4_000).step_by(37) {
         let disk = new_disk();
         let mut log = open(&disk, Evidence::CleanShutdown, 0).expect("empty");
-        disk.limit_free_space(DIR, room);
+        disk.limit_free_space(DIR, free_bytes);
         let mut sequence = 0;
         while sequence < 30 {
             match append(&mut log, sequence, 1 + sequence / 10) {
@@ -143,7 +144,7 @@ fn a_log_on_a_full_disk_goes_on_when_there_is_room() {
             log.check();
         }
         assert_eq!(sequences(&mut log), (0..30).collect::<Vec<_>>());
-        log.close().expect("there is room");
+        log.close().expect("free space");
         let mut again = open(&disk, Evidence::CleanShutdown, 30).expect("closed");
         assert_eq!(sequences(&mut again), (0..30).collect::<Vec<_>>());
         assert_eq!(again.epochs().entries().len(), 3);
@@ -151,11 +152,11 @@ fn a_log_on_a_full_disk_goes_on_when_there_is_room() {
     assert!(refused > 50);
 }
 
-/// A bit that flipped above the recovery point ends the log there after a loss of power; below it the batch goes out as
-/// it is, and whoever reads it sees that its checksum is wrong.
+/// After a power loss, a flipped bit above the recovery point ends the log there. Below the
+/// recovery point the batch is served unchanged, and the reader detects the wrong checksum.
 #[test]
 fn a_flipped_bit_is_never_taken_for_data() {
-    let disk = forty(false);
+    let disk = forty_batches(false);
     let names: Vec<_> = disk.paths().into_iter().filter(|p| p.extension().is_some_and(|e| e == "log")).collect();
     for path in names {
         let name = path.file_name().expect("a file").to_string_lossy().into_owned();
@@ -169,7 +170,7 @@ fn a_flipped_bit_is_never_taken_for_data() {
             let mut log = open(&disk, Evidence::Unknown, 0).expect("it can be cut");
             assert_eq!(log.end_offset(), damaged, "{name} at {at}");
             assert_eq!(sequences(&mut log), (0..damaged as i32).collect::<Vec<_>>());
-            // Nobody looks below the recovery point.
+            // Recovery does not verify batches below the recovery point.
             let disk = disk.copy();
             overwrite(&disk, &name, 0, &bytes);
             overwrite(&disk, &name, at, &[byte ^ 4]);
@@ -186,10 +187,10 @@ fn a_flipped_bit_is_never_taken_for_data() {
 }
 
 #[test]
-fn a_short_file_and_a_zeroed_tail_end_the_log_where_it_is_whole() {
+fn a_short_file_or_a_zeroed_tail_ends_the_log_at_its_last_whole_batch() {
     for evidence in [Evidence::SameBoot, Evidence::Unknown] {
         for zeroed in [false, true] {
-            let disk = forty(false);
+            let disk = forty_batches(false);
             let last = disk.paths().into_iter().rfind(|p| p.extension().is_some_and(|e| e == "log")).expect("a log");
             let len = disk.read(&last).expect("memory").len() as u64;
             let base: i64 = last.file_stem().expect("a name").to_string_lossy().parse().expect("a number");
@@ -201,17 +202,17 @@ fn a_short_file_and_a_zeroed_tail_end_the_log_where_it_is_whole() {
             let mut log = open(&disk, evidence, 0).expect("it can be cut");
             assert_eq!(log.end_offset(), 39, "only the last batch is gone; {base}");
             assert_eq!(sequences(&mut log), (0..39).collect::<Vec<_>>());
-            assert_eq!(append(&mut log, 39, 3).expect("goes on").first_offset, 39);
+            assert_eq!(append(&mut log, 39, 3).expect("the append succeeds").first_offset, 39);
         }
     }
 }
 
-/// Everything but the batches themselves is made again from them.
+/// Every file but the segments can be rebuilt from the batches.
 #[test]
-fn what_is_missing_or_nonsense_is_made_again() {
+fn missing_or_corrupt_side_files_are_rebuilt() {
     for is_closed in [true, false] {
         for damage in ["missing", "empty", "nonsense"] {
-            let disk = forty(is_closed);
+            let disk = forty_batches(is_closed);
             for path in disk.paths().into_iter().filter(|p| p.extension().is_none_or(|e| e != "log")) {
                 let one = disk.copy();
                 let file = one.open(&path, OpenMode::ReadWrite).expect("memory");
@@ -235,8 +236,8 @@ fn what_is_missing_or_nonsense_is_made_again() {
 }
 
 #[test]
-fn leftovers_are_cleared_away() {
-    let disk = forty(true);
+fn leftover_files_are_removed() {
+    let disk = forty_batches(true);
     for name in ["00000000000000000000.log.deleted", "00000000000000000000.log.cleaned", "leader-epoch-checkpoint.tmp"]
     {
         disk.open(&Path::new(DIR).join(name), OpenMode::Create)
@@ -250,11 +251,11 @@ fn leftovers_are_cleared_away() {
     assert!(![".deleted", ".cleaned", ".tmp"].into_iter().any(left));
 }
 
-/// A reader hears of a disk that cannot be read; it is not told that there is nothing.
+/// An unreadable disk must give the reader an error, not an empty result.
 #[test]
 fn an_unreadable_log_is_an_error() {
     use storage::mem::Op;
-    let disk = forty(true);
+    let disk = forty_batches(true);
     let mut log = open(&disk, Evidence::CleanShutdown, 40).expect("closed");
     disk.plant(DIR, Op::Read, ErrorKind::Other);
     let read = log.read(3, 1000, true, None);
@@ -264,5 +265,5 @@ fn an_unreadable_log_is_an_error() {
     disk.plant(DIR, Op::Sync, ErrorKind::Other);
     let mut log = open(&disk, Evidence::CleanShutdown, 40).expect("closed");
     append(&mut log, 40, 3).expect("the page cache takes it");
-    assert!(log.close().is_err(), "a stop that did not reach the disk is none in order");
+    assert!(log.close().is_err(), "a shutdown whose sync fails is not clean");
 }

@@ -1,4 +1,4 @@
-//! What the machine's memory says of log directories, on the real disk: it goes with the directory, and not before.
+//! On the real disk, a witness file is removed once its log directory is gone, and not before.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,21 +9,21 @@ use storage::disposal::TEST_PERMIT;
 use storage::real::RealDisk;
 use storage::{DiskRef, LogDir, MetaProperties, OpenMode};
 
-/// Above the largest id that a process can have.
+/// This is above the largest possible process id.
 const NO_PROCESS: &str = "4194305";
 
-/// A log directory that is in use; the file in memory that says so.
+/// Starts using a log directory, and returns the path of its witness.
 fn begin(disk: &DiskRef, dir: &Path) -> Option<PathBuf> {
     disk.create_dir_all(dir).expect("a writable target directory");
     let directory_id = Some(Uuid::from_random([7; 16]));
     let meta = MetaProperties { version: 1, cluster_id: Some("c".into()), node_id: Some(1), directory_id };
     meta.write(&**disk, dir).expect("a writable target directory");
-    let mut log_dir = LogDir::open(disk.clone(), dir).expect("nobody else uses it");
+    let mut log_dir = LogDir::open(disk.clone(), dir).expect("the directory is not locked");
     log_dir.note_start(Uuid::from_random([8; 16]), BTreeMap::new()).expect("memory");
     disk.memory_of(dir)
 }
 
-/// As if another process had written the file, and was killed.
+/// Makes the witness look as if a process that no longer exists had written it.
 fn kill(disk: &DiskRef, file: &Path) {
     let bytes = disk.read(file).expect("it is there");
     let at = bytes.iter().position(|byte| *byte == 0).expect("an end of the text") + 1;
@@ -35,14 +35,14 @@ fn kill(disk: &DiskRef, file: &Path) {
 }
 
 #[test]
-fn only_what_is_said_of_directories_that_are_gone_is_forgotten() {
+fn only_the_witnesses_of_removed_directories_are_deleted() {
     let disk: DiskRef = Arc::new(RealDisk);
     let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("gone");
     let _ = disk.remove_dir_all(&root, TEST_PERMIT);
     let dir = |name: &str| root.join(name).join("data");
     let mut files = BTreeMap::new();
     for name in ["kept", "renamed", "removed", "in use"] {
-        // A machine without such memory has nothing to forget.
+        // A machine without shared memory has no witnesses.
         let Some(file) = begin(&disk, &dir(name)) else { return };
         if name != "in use" {
             kill(&disk, &file);
@@ -50,7 +50,8 @@ fn only_what_is_said_of_directories_that_are_gone_is_forgotten() {
         files.insert(name, file);
     }
     disk.rename(&dir("renamed"), &root.join("renamed/old"), TEST_PERMIT).expect("a writable target directory");
-    // One that takes another's place must not be taken for it. Of those that are gone none gives its number to a new one.
+    // A directory that takes another's path must not be mistaken for it. New directories are
+    // created first, so that none reuses the inode number of a removed one.
     for name in ["renamed", "next"] {
         disk.create_dir_all(&dir(name)).expect("a writable target directory");
     }

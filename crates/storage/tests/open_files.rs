@@ -1,4 +1,4 @@
-//! A node has more logs than it may have open files.
+//! A node may have more logs than file descriptors.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ fn open(dir: &Path, config: &LogConfig, evidence: Evidence) -> Log {
     Log::open(Arc::new(RealDisk), dir, config.clone(), &options).expect("opens")
 }
 
-/// Files below `dir` that this process has open.
+/// Counts the files below `dir` that this process has open.
 fn open_below(dir: &Path) -> usize {
     let own = std::fs::read_dir("/proc/self/fd").expect("Linux has it").flatten();
     own.filter_map(|entry| std::fs::read_link(entry.path()).ok()).filter(|path| path.starts_with(dir)).count()
@@ -49,11 +49,11 @@ fn a_log_of_many_segments_has_the_last_two_open() {
         let mut builder = BatchBuilder::new(BatchSpec::default());
         builder.append(n, None, Some(&[b'x'; 100]), &[]);
         let origin = AppendOrigin::Client(Verification::Open);
-        log.append_as_leader(&mut builder.build(), 0, origin, NOW).expect("there is room");
+        log.append_as_leader(&mut builder.build(), 0, origin, NOW).expect("free space");
     }
     assert!(log.segment_count() > 20);
     assert_eq!(open_below(&dir), 2);
-    // What is closed can still be read.
+    // A closed segment can still be read.
     let first = log.read(0, 1 << 20, true, None).expect("in range").bytes().expect("there");
     assert!(!first.is_empty());
     std::fs::remove_dir_all(dir).expect("ours");

@@ -17,19 +17,22 @@ use crate::segment::file_name;
 use crate::txn_index::{self, AbortedTxn};
 
 /// The transactions that have data in the segments to be cleaned and were not committed.
-pub(super) struct Uncommitted {
+pub(super) struct UncommittedTransactions {
     pub aborted: Vec<AbortedTxn>,
     /// The first offsets, by producer id, of transactions whose marker was lost. Their values stay, but replace no others.
     pub undecided: BTreeMap<i64, i64>,
 }
 
 impl CleanWork {
-    pub(super) fn uncommitted_transactions(&self, pace: &mut dyn FnMut(u64)) -> io::Result<Uncommitted> {
+    pub(super) fn uncommitted_transactions(
+        &self,
+        throttle: &mut dyn FnMut(u64),
+    ) -> io::Result<UncommittedTransactions> {
         // Both maps are keyed by producer id.
         let (mut first_offsets, mut last_markers) = (BTreeMap::new(), BTreeMap::new());
         let mut aborted = Vec::new();
         for source in self.sources.iter().chain(&self.later) {
-            let is_cleaned = source.base < self.terms.upper_bound;
+            let is_cleaned = source.base < self.params.upper_bound;
             if !is_cleaned && first_offsets.is_empty() {
                 break;
             }
@@ -54,7 +57,8 @@ impl CleanWork {
                     if let (Some(first_offset), Some(ControlRecordType::Abort)) =
                         (first_offsets.remove(&producer_id), kind)
                     {
-                        // The index also knows where the transaction began before earlier passes thinned it out.
+                        // The index also knows where the transaction began before earlier passes
+                        // removed some of its batches.
                         let entry =
                             index.binary_search_by_key(&last_offset, |txn| txn.last_offset).ok().map(|i| index[i]);
                         let fits = |txn: &AbortedTxn| {
@@ -69,9 +73,9 @@ impl CleanWork {
                 }
                 at += header.size() as u64;
             }
-            pace(at);
+            throttle(at);
         }
-        Ok(Uncommitted { aborted, undecided: first_offsets })
+        Ok(UncommittedTransactions { aborted, undecided: first_offsets })
     }
 }
 

@@ -1,4 +1,5 @@
-//! Which records of a batch stay, and which batches stay without any (`Cleaner.cleanInto`).
+//! Decides which records of a batch are retained, and which batches are retained even when empty
+//! (`Cleaner.cleanInto`).
 
 use std::collections::BTreeMap;
 
@@ -10,36 +11,39 @@ use super::map::OffsetMap;
 use super::transactions::Transactions;
 use crate::txn_index::AbortedTxn;
 
-/// The end of what a producer wrote: a batch that must not go, or the producer's next one would be out of sequence.
+/// A producer's last batch. It must be retained, or the producer's next batch would be out of
+/// sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LastOfProducer {
-    /// `None` if only markers are left of it.
+pub struct ProducerLastBatch {
+    /// `None` if only markers of the producer remain.
     pub data_offset: Option<i64>,
     pub epoch: i16,
 }
 
-/// What a pass does not change.
+/// The parameters that stay constant during a pass.
 #[derive(Default)]
-pub(super) struct Terms {
-    pub producers: BTreeMap<i64, LastOfProducer>,
-    /// The end of what this pass may touch; the batch before it keeps its last offset, whatever becomes of its records.
+pub(super) struct PassParams {
+    pub producers: BTreeMap<i64, ProducerLastBatch>,
+    /// The end of the range that this pass may clean. The batch that ends there is retained, even
+    /// if it is empty, so that its last offset survives.
     pub upper_bound: i64,
     pub now_ms: i64,
     pub delete_retention_ms: i64,
 }
 
-/// What became of one batch.
+/// The result of filtering one batch.
 #[derive(Default)]
-pub(super) struct Kept {
-    /// Of the batch that was written.
+pub(super) struct FilterResult {
+    /// The header of the batch that was written, if any.
     pub header: Option<BatchHeader>,
     pub aborted: Option<AbortedTxn>,
-    /// Records without a key: no producer may write them, but a topic may have become compacted later.
+    /// The number of records without a key. Producers cannot write them to a compacted topic, but
+    /// they may predate its policy.
     pub keyless: u64,
 }
 
-impl Terms {
-    /// Appends to `out` what stays of a batch.
+impl PassParams {
+    /// Appends the retained part of a batch to `out`.
     pub fn filter(
         &self,
         batch: &Batch<'_>,
@@ -47,60 +51,62 @@ impl Terms {
         transactions: &mut Transactions,
         scratch: &mut Scratch,
         out: &mut Vec<u8>,
-    ) -> Result<Kept, RecordError> {
+    ) -> Result<FilterResult, RecordError> {
         let header = &batch.header;
-        let mut kept = Kept::default();
+        let mut result = FilterResult::default();
         let records = batch.records(scratch)?;
-        let (discards, is_spare_marker) = if header.is_control() {
+        let (discards, is_orphan_marker) = if header.is_control() {
             let marker = transactions.on_marker(header, control_type(records.clone())?);
-            kept.aborted = marker.aborted;
-            let is_over = header.delete_horizon_ms().is_some_and(|horizon| horizon <= self.now_ms);
-            (marker.is_spare && is_over, marker.is_spare)
+            result.aborted = marker.aborted;
+            let is_expired = header.delete_horizon_ms().is_some_and(|horizon| horizon <= self.now_ms);
+            (marker.is_orphan && is_expired, marker.is_orphan)
         } else {
             (transactions.on_data(header), false)
         };
-        let must_stay = self.is_last_of_producer(header) || header.next_offset() == self.upper_bound;
-        if discards && !must_stay {
-            return Ok(kept);
+        let must_retain = self.is_last_of_producer(header) || header.next_offset() == self.upper_bound;
+        if discards && !must_retain {
+            return Ok(result);
         }
         let mut keep = Vec::with_capacity(header.records_count.clamp(0, 1 << 16) as usize);
         let (mut count, mut has_tombstone) = (0, false);
         for record in records.clone() {
             let record = record?;
-            kept.keyless += u64::from(record.key.is_none());
-            let stays = !discards && (header.is_control() || self.stays(header, &record, map));
-            keep.push(stays);
-            count += u64::from(stays);
-            has_tombstone |= stays && record.value.is_none();
+            result.keyless += u64::from(record.key.is_none());
+            let is_retained = !discards && (header.is_control() || self.is_retained(header, &record, map));
+            keep.push(is_retained);
+            count += u64::from(is_retained);
+            has_tombstone |= is_retained && record.value.is_none();
         }
         if count == 0 {
-            kept.header = if must_stay { Some(retain_empty(header, out)?) } else { None };
-            return Ok(kept);
+            result.header = if must_retain { Some(retain_empty(header, out)?) } else { None };
+            return Ok(result);
         }
         let horizon = header.delete_horizon_ms();
-        let begins_horizon = (has_tombstone || is_spare_marker) && horizon.is_none();
-        // Old messages are written anew in any case, as batches of format 2.
-        if count == keep.len() as u64 && !begins_horizon && !header.is_old() {
+        let sets_horizon = (has_tombstone || is_orphan_marker) && horizon.is_none();
+        // Messages of formats 0 and 1 are always rewritten as batches of format 2.
+        if count == keep.len() as u64 && !sets_horizon && !header.is_old() {
             out.extend_from_slice(batch.bytes);
-            kept.header = Some(*header);
-            return Ok(kept);
+            result.header = Some(*header);
+            return Ok(result);
         }
-        // DIFFERS: now + delete.retention.ms overflows in Kafka for very long retentions, and the horizon is never set.
-        // That tombstones then stay for ever is what was asked for, and is what comes of it here too.
-        let horizon = horizon.or(begins_horizon.then(|| self.now_ms.saturating_add(self.delete_retention_ms)));
-        kept.header = Some(retain(header, records, &keep, horizon, out)?);
-        Ok(kept)
+        // DIFFERS: In Kafka, now + `delete.retention.ms` overflows for very long retentions, and
+        // the delete horizon is never set. Here the sum saturates. In both cases tombstones stay
+        // forever, as the user intended.
+        let horizon = horizon.or(sets_horizon.then(|| self.now_ms.saturating_add(self.delete_retention_ms)));
+        result.header = Some(retain(header, records, &keep, horizon, out)?);
+        Ok(result)
     }
 
-    fn stays(&self, header: &BatchHeader, record: &Record<'_>, map: &OffsetMap) -> bool {
+    fn is_retained(&self, header: &BatchHeader, record: &Record<'_>, map: &OffsetMap) -> bool {
         if record.offset > map.latest_offset {
             return true;
         }
         let Some(key) = record.key else { return false };
         let is_latest = map.get(key).is_none_or(|latest| record.offset >= latest);
-        // A tombstone outlives the pass that found it by delete.retention.ms, so that every reader has seen it.
-        let is_in_time = || header.delete_horizon_ms().is_none_or(|horizon| self.now_ms < horizon);
-        is_latest && (record.value.is_some() || is_in_time())
+        // A tombstone stays for `delete.retention.ms` after the first pass over it, so that every
+        // consumer sees it.
+        let is_unexpired = || header.delete_horizon_ms().is_none_or(|horizon| self.now_ms < horizon);
+        is_latest && (record.value.is_some() || is_unexpired())
     }
 
     fn is_last_of_producer(&self, header: &BatchHeader) -> bool {
@@ -116,7 +122,7 @@ impl Terms {
 
 pub(super) fn control_type(mut records: RecordIter<'_>) -> Result<Option<ControlRecordType>, RecordError> {
     match records.next().transpose()? {
-        // A kind of a later version says nothing of transactions.
+        // An unknown control record type of a later version does not affect transactions.
         Some(record) => {
             let kind = record.key.and_then(ControlRecordType::parse);
             Ok(Some(kind.unwrap_or(ControlRecordType::LeaderChange)))
@@ -125,7 +131,7 @@ pub(super) fn control_type(mut records: RecordIter<'_>) -> Result<Option<Control
     }
 }
 
-/// Takes a batch of the dirty section into the map; `true` if the map is full, and ends here.
+/// Adds a batch of the dirty section to the offset map. Returns true if the map is full.
 pub(super) fn index(
     batch: &Batch<'_>,
     from: i64,

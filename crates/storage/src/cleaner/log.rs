@@ -1,5 +1,5 @@
-//! A log's side of compaction: how dirty it is, what a pass may touch, and new segments in the place of old ones
-//! (`LogCleanerManager`, `LogToClean`, `LocalLog.replaceSegments`).
+//! The log's part of compaction: it computes the dirty ratio and the cleanable range, and swaps in
+//! cleaned segments (`LogCleanerManager`, `LogToClean`, `LocalLog.replaceSegments`).
 
 use std::ops::RangeBounds;
 use std::sync::Arc;
@@ -7,47 +7,48 @@ use std::sync::atomic::Ordering;
 
 use protocol::time::Now;
 
-use super::filter::{LastOfProducer, Terms};
+use super::filter::{PassParams, ProducerLastBatch};
 use super::work::{CleanLimits, CleanWork, RewrittenGroup, Source};
 use crate::Log;
 use crate::disposal::{self, SideFiles};
 use crate::log::StorageError;
 use crate::segment::{Segment, TimeSource, file_name};
 
-/// What of a log could be compacted now.
+/// The range of a log that can be compacted now.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Cleanable {
     pub(super) first_dirty: i64,
-    /// Always where a segment begins.
+    /// This is always the base offset of a segment.
     pub(super) first_uncleanable: i64,
     pub clean_bytes: u64,
     pub dirty_bytes: u64,
-    /// The share of what is dirty, from 0 to 1.
+    /// The dirty ratio, from 0 to 1.
     pub ratio: f64,
-    /// Something has waited for `max.compaction.lag.ms`, or more than `min.cleanable.dirty.ratio` is dirty.
+    /// A record has waited for `max.compaction.lag.ms`, or the ratio exceeds
+    /// `min.cleanable.dirty.ratio`.
     pub is_due: bool,
 }
 
 impl Log {
-    /// Everything below was compacted by the last pass; `None` if there has been none.
+    /// The offset below which the last pass has compacted the log, or `None` if there was no pass.
     pub fn cleaned_upto(&self) -> Option<i64> {
         self.cleaned_upto
     }
 
-    /// From `cleaner-offset-checkpoint`.
+    /// Restores the value from `cleaner-offset-checkpoint`.
     pub fn set_cleaned_upto(&mut self, offset: Option<i64>) {
         self.cleaned_upto = offset;
     }
 
-    /// Nothing of the active segment, of what is not decided yet, or of what `min.compaction.lag.ms` protects is
-    /// cleaned. `None` if there is nothing that could be.
+    /// Returns the cleanable range, or `None` if it is empty. It excludes the active segment,
+    /// everything from the last stable offset on, and whatever `min.compaction.lag.ms` protects.
     pub fn cleanable(&mut self, last_stable_offset: i64, now: Now) -> Result<Option<Cleanable>, StorageError> {
         // Compaction would erase the signs of the damage, and may rely on records that are wrong.
         if self.damage.is_some() {
             return Ok(None);
         }
         let end = self.next_offset;
-        // A checkpoint that is older than a truncation or newer than the log says nothing.
+        // A checkpoint outside the log's range is stale and is ignored.
         let known = self.cleaned_upto.filter(|offset| (self.log_start..=end).contains(offset));
         let first_dirty = known.unwrap_or(self.log_start);
         let active = *self.segments.keys().next_back().expect("a log has a segment");
@@ -74,7 +75,7 @@ impl Log {
         Ok(Some(Cleanable { first_dirty, first_uncleanable, clean_bytes, dirty_bytes, ratio, is_due }))
     }
 
-    /// Segments from the one that holds `from`, as far as they begin below `to`.
+    /// The segment that contains `from`, and the later ones that begin below `to`.
     fn overlapping(&self, from: i64, to: i64) -> impl Iterator<Item = (&i64, &Segment)> {
         self.segments.range(self.range_of(from, to))
     }
@@ -115,32 +116,32 @@ impl Log {
         Ok(false)
     }
 
-    /// A pass over what [`Log::cleanable`] found. A pass that is under way already ends.
-    pub fn begin_cleaning(&mut self, what: &Cleanable, limits: CleanLimits, now: Now) -> CleanWork {
+    /// Starts a pass over the range that [`Log::cleanable`] returned, and cancels any running pass.
+    pub fn begin_cleaning(&mut self, range: &Cleanable, limits: CleanLimits, now: Now) -> CleanWork {
         self.cancel_cleaning();
-        self.cleaned_upto = Some(what.first_dirty);
+        self.cleaned_upto = Some(range.first_dirty);
         let last = |(id, entry): (&i64, &crate::ProducerEntry)| {
             let data_offset = entry.batches.back().map(|batch| batch.last_offset).filter(|offset| *offset >= 0);
-            (*id, LastOfProducer { data_offset, epoch: entry.epoch })
+            (*id, ProducerLastBatch { data_offset, epoch: entry.epoch })
         };
         let cancelled = Arc::default();
         self.cleaning = Some(Arc::clone(&cancelled));
         let source = |(base, segment): (&i64, &Segment)| Source { base: *base, size: segment.size };
-        let sources = self.segments.range(..what.first_uncleanable);
+        let sources = self.segments.range(..range.first_uncleanable);
         CleanWork {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
             config: self.config.clone(),
             limits,
-            terms: Terms {
+            params: PassParams {
                 producers: self.producers.entries().iter().map(last).collect(),
-                upper_bound: what.first_uncleanable,
+                upper_bound: range.first_uncleanable,
                 now_ms: now.wall_ms,
                 delete_retention_ms: self.config.delete_retention_ms,
             },
-            first_dirty: what.first_dirty,
+            first_dirty: range.first_dirty,
             sources: sources.map(source).collect(),
-            later: self.segments.range(what.first_uncleanable..).map(source).collect(),
+            later: self.segments.range(range.first_uncleanable..).map(source).collect(),
             cancelled,
             has_swapped: false,
             stats: super::CleanStats::default(),
@@ -153,7 +154,7 @@ impl Log {
         self.cleaning.is_some()
     }
 
-    /// Files were cut off or taken away: what a pass has read of them is not what the log holds.
+    /// Cancels the running pass, because segments that it may have read were truncated or removed.
     pub fn cancel_cleaning(&mut self) {
         if let Some(cancelled) = self.cleaning.take() {
             cancelled.store(true, Ordering::Relaxed);
@@ -164,8 +165,8 @@ impl Log {
         self.cleaning.as_ref().is_some_and(|mark| Arc::ptr_eq(mark, &work.cancelled))
     }
 
-    /// Puts a group's new segment in the place of the old ones; `false` if the log has changed meanwhile, and the pass
-    /// has to end.
+    /// Replaces a group's segments with their cleaned segment. Returns false if the log has changed
+    /// meanwhile, in which case the pass must end.
     pub fn swap_in(&mut self, work: &mut CleanWork, new: &RewrittenGroup, now: Now) -> Result<bool, StorageError> {
         let (Some(base), true) = (new.old.first().copied(), self.is_cleaned_by(work)) else {
             work.forget(new);
@@ -175,20 +176,21 @@ impl Log {
         let failed = |error| StorageError { path: dir.clone(), error };
         let pending = disposal::replace_segments(&*self.disk, &dir, &new.old).map_err(failed)?;
         let due_ms = now.mono_ms + self.config.file_delete_delay_ms;
-        self.doomed.extend(pending.into_iter().map(|file| (due_ms, file)));
+        self.pending_deletions.extend(pending.into_iter().map(|file| (due_ms, file)));
         let (mut created_ms, mut modified_ms) = (now.wall_ms, now.wall_ms);
         for old in &new.old {
             let Some(segment) = self.segments.remove(old) else { continue };
             (created_ms, modified_ms) = (segment.created_ms, segment.modified_ms);
             self.size -= u64::from(segment.size);
-            // What such a snapshot says is in a later one, or follows from the batches.
+            // The state in this snapshot is also in a later one, or can be replayed from the
+            // batches.
             let snapshot = dir.join(file_name(*old, "snapshot"));
             if *old != base {
                 self.disk.remove_side_file_later(&snapshot).map_err(failed)?;
             }
         }
         let mut segment = Segment::open(&self.disk, &dir, base, new.size, &self.config, created_ms).map_err(failed)?;
-        // What is left is as old as it was.
+        // The cleaned segment keeps the modification time of the originals.
         segment.modified_ms = modified_ms;
         (segment.max_timestamp, segment.time_source) = (new.max_timestamp, TimeSource::Batches);
         self.disk.set_modified(&dir.join(file_name(base, "log")), modified_ms).map_err(failed)?;
@@ -200,7 +202,7 @@ impl Log {
         Ok(true)
     }
 
-    /// A pass has finished; `false` if the log has changed meanwhile.
+    /// Records the end of a pass. Returns false if the log has changed meanwhile.
     pub fn on_cleaned(&mut self, work: &CleanWork, end_offset: i64) -> bool {
         let is_ours = self.is_cleaned_by(work);
         if is_ours {

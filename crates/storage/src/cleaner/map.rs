@@ -1,31 +1,33 @@
-//! The offset map: for each key of the dirty section, the offset of its latest record. Open addressing over entries of
-//! 24 bytes, hash and offset (`SkimpyOffsetMap`); keys themselves are not kept.
+//! The offset map holds the latest offset of each key in the dirty section. Like Kafka's
+//! `SkimpyOffsetMap`, it uses open addressing and stores a hash instead of the key, in 24 bytes per
+//! entry.
 
 use super::md5::md5;
 
-/// Hash and offset.
+/// The size of a hash and an offset.
 pub const ENTRY_BYTES: u64 = 24;
-/// Kafka's most memory for the map of one thread.
+/// Kafka's limit for the map of one cleaner thread.
 const MAP_BYTES_MAX: u64 = i32::MAX as u64;
 
 #[derive(Clone, Copy)]
 struct Entry {
     hash: [u8; 16],
-    /// −1 in an empty slot.
+    /// This is −1 in an empty slot.
     offset: i64,
 }
 
 pub struct OffsetMap {
     slots: Vec<Entry>,
     used: usize,
-    /// Keys that fit, so that looking for one stays short.
+    /// The maximum number of keys. It keeps probe sequences short.
     keys_max: usize,
-    /// The last offset that the map speaks of: what comes after it stays as it is.
+    /// The last offset that the map covers. Later records are retained unchanged.
     pub latest_offset: i64,
 }
 
 impl OffsetMap {
-    /// A map that takes as many keys as Kafka's of `bytes`, but only with the memory that `keys` of them need.
+    /// Creates a map that holds as many keys as Kafka's map of `bytes`, but allocates only what
+    /// `keys` keys need.
     pub fn new(bytes: i64, load_factor: f64, keys: u64) -> OffsetMap {
         let slots_max = (bytes.max(0) as u64).min(MAP_BYTES_MAX) / ENTRY_BYTES;
         let keys_max = (slots_max as f64 * load_factor) as u64;
@@ -34,7 +36,7 @@ impl OffsetMap {
         OffsetMap { slots: vec![empty; slots as usize], used: 0, keys_max: keys_max as usize, latest_offset: -1 }
     }
 
-    /// Whether no key fits any more, be it one that is in the map already.
+    /// Whether the map is full. The caller then adds no more keys, not even known ones.
     pub fn is_full(&self) -> bool {
         self.used >= self.keys_max.min(self.slots.len() - 1)
     }
@@ -59,7 +61,7 @@ impl OffsetMap {
         (offset >= 0).then_some(offset)
     }
 
-    /// The slot of a hash, or the empty one that it would take: there is always an empty one.
+    /// Returns the slot of a hash, or the empty slot for it. The map always has an empty slot.
     fn find(&self, hash: &[u8; 16]) -> usize {
         let [start, step] = [0, 8].map(|at| {
             let half: [u8; 8] = hash[at..at + 8].try_into().expect("eight bytes");
@@ -67,7 +69,8 @@ impl OffsetMap {
         });
         let count = self.slots.len() as u64;
         let mut at = (start % count) as usize;
-        // First with a stride of the key's own, so that keys that met once part again; then slot by slot.
+        // The first probes use strides derived from the hash, which separates colliding keys.
+        // Linear probing follows.
         for attempt in 0..self.slots.len() + 8 {
             let slot = &self.slots[at];
             if slot.offset < 0 || slot.hash == *hash {
@@ -85,7 +88,7 @@ mod tests {
     use super::{ENTRY_BYTES, OffsetMap};
 
     #[test]
-    fn every_key_has_its_latest_offset_up_to_the_last_one_that_fits() {
+    fn every_key_has_its_latest_offset_in_a_full_map() {
         let mut map = OffsetMap::new(1000 * ENTRY_BYTES as i64, 0.9, 1 << 40);
         for round in 0..2 {
             for key in 0..900i64 {

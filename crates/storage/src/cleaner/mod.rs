@@ -1,14 +1,15 @@
-//! Log compaction: of records with the same key only the latest stays (`LogCleaner`, `Cleaner`).
+//! Log compaction, which keeps only the latest record of each key (`LogCleaner`, `Cleaner`).
 //!
-//! A pass over a log reads its dirty section into an [`OffsetMap`](map::OffsetMap), and then writes the segments from
-//! the log's beginning anew, group by group, without the records that the map has a later offset for. [`Log::cleanable`]
-//! says whether that is worth it, [`Log::begin_cleaning`] makes a [`CleanWork`]. That is a value which runs where it may
-//! block; it reads only sealed segments, by name, and shares nothing with the log but the mark that cancels it. After
-//! each group the log's owner puts the new segment in the place of the old ones ([`Log::swap_in`]) and runs the work
-//! again, until it has finished.
+//! A pass reads the log's dirty section into an [`OffsetMap`](map::OffsetMap). It then rewrites the
+//! segments from the log's start, group by group, without the records that have a later offset in
+//! the map. [`Log::cleanable`] decides whether a pass is due, and [`Log::begin_cleaning`] creates a
+//! [`CleanWork`], which runs on a thread that may block. It opens only sealed segments, by name,
+//! and shares nothing with the log but a cancellation flag. After each group the log's owner swaps
+//! in the new segment ([`Log::swap_in`]) and runs the work again, until it has finished.
 //!
-//! Names of files are Kafka's, so that either of us finishes what the other was killed at: `.cleaned` is half made and
-//! goes, `.swap` is whole and takes the place of what it was made from.
+//! The file names are Kafka's, so either broker can finish a pass in which the other was killed. A
+//! `.cleaned` file is incomplete and is deleted. A `.swap` file is complete and replaces its
+//! originals.
 
 mod aborts;
 mod filter;

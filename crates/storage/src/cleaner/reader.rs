@@ -1,4 +1,4 @@
-//! A sealed segment, read from its beginning in pieces of whole batches.
+//! Reads a sealed segment from its start, in pieces of whole batches.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use protocol::records::{Batch, Batches, HEADER_LEN, RecordError};
 
 use crate::disk::{DiskRef, FileRef, OpenMode};
 
-/// Smallest piece, whatever the configuration says.
+/// The smallest piece, regardless of the configuration.
 const PIECE_BYTES_MIN: usize = 4096;
 
 pub(super) struct SegmentReader {
@@ -26,7 +26,7 @@ impl SegmentReader {
         Ok(SegmentReader { file, path, size: u64::from(size), at: 0, piece_bytes, buf: Vec::new() })
     }
 
-    /// The next whole batches, and at least one of them; `None` at the end of the segment.
+    /// Returns one or more whole batches, or `None` at the end of the segment.
     pub fn next_piece(&mut self) -> io::Result<Option<&[u8]>> {
         let left = self.size - self.at;
         if left == 0 {
@@ -55,7 +55,7 @@ impl SegmentReader {
         Ok(self.buf.get(..whole))
     }
 
-    /// Data as it is on disk is copied, but nothing is made of data that is damaged.
+    /// The error for a damaged batch, which ends the pass.
     pub fn damaged(&self, error: &RecordError) -> io::Error {
         let message = format!("{} at {}: {error}", self.path.display(), self.at);
         io::Error::new(io::ErrorKind::InvalidData, message)

@@ -1,4 +1,4 @@
-//! Passes over small logs: what stays, what goes, and a process that dies at every step of it.
+//! Tests of compaction on small logs, including a crash at every step of a pass.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -48,7 +48,7 @@ struct Producer {
     transactional: bool,
 }
 
-/// Appends one batch; a value that is `None` is a tombstone.
+/// Appends one batch. A value of `None` is a tombstone.
 fn put(log: &mut Log, producer: Producer, compression: Compression, records: &[(&str, Option<&str>)]) -> i64 {
     let mut batch = BatchBuilder::new(BatchSpec {
         compression,
@@ -62,13 +62,13 @@ fn put(log: &mut Log, producer: Producer, compression: Compression, records: &[(
         let header: (&[u8], Option<&[u8]>) = (b"h", Some(b"x"));
         batch.append(BEGIN_MS + i as i64, Some(key.as_bytes()), value.map(str::as_bytes), &[header]);
     }
-    log.append_as_leader(&mut batch.build(), 0, AppendOrigin::Internal, at(0)).expect("taken").first_offset
+    log.append_as_leader(&mut batch.build(), 0, AppendOrigin::Internal, at(0)).expect("accepted").first_offset
 }
 
-const NOBODY: Producer = Producer { id: -1, sequence: -1, transactional: false };
+const NO_PRODUCER: Producer = Producer { id: -1, sequence: -1, transactional: false };
 
 fn put_one(log: &mut Log, key: &str, value: Option<&str>) {
-    put(log, NOBODY, Compression::None, &[(key, value)]);
+    put(log, NO_PRODUCER, Compression::None, &[(key, value)]);
 }
 
 fn end_transaction(log: &mut Log, id: i64, kind: ControlRecordType) {
@@ -80,14 +80,14 @@ fn end_transaction(log: &mut Log, id: i64, kind: ControlRecordType) {
         ..Default::default()
     });
     batch.append(BEGIN_MS, Some(&control_key(kind)), Some(&[0; 6]), &[]);
-    log.append_as_leader(&mut batch.build(), 0, AppendOrigin::Internal, at(0)).expect("taken");
+    log.append_as_leader(&mut batch.build(), 0, AppendOrigin::Internal, at(0)).expect("accepted");
 }
 
 fn roll(log: &mut Log) {
     log.roll(log.end_offset(), at(0)).expect("rolls");
 }
 
-/// One pass; whether there was anything to do.
+/// Runs one pass if it is due, and returns whether it was.
 fn clean(log: &mut Log, now: Now) -> io::Result<bool> {
     let end = log.end_offset();
     let stable = log.last_stable_offset(end);
@@ -100,19 +100,19 @@ fn clean(log: &mut Log, now: Now) -> io::Result<bool> {
                 assert!(log.on_cleaned(&work, end_offset));
                 return Ok(true);
             }
-            CleanStep::Cancelled => panic!("nobody cancelled"),
+            CleanStep::Cancelled => panic!("the pass was cancelled"),
         }
     }
 }
 
-type Found = Vec<(i64, String, Option<String>)>;
+type Records = Vec<(i64, String, Option<String>)>;
 
-/// Every data record, in order.
-fn records(log: &mut Log) -> Found {
+/// Returns every data record, in order.
+fn records(log: &mut Log) -> Records {
     let mut found = Vec::new();
     for batch in batches(log) {
         let batch = protocol::records::Batch::parse(&batch).expect("whole");
-        batch.verify_crc().expect("sound");
+        batch.verify_crc().expect("a valid checksum");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         if batch.header.is_control() {
             continue;
@@ -143,7 +143,7 @@ fn batches(log: &mut Log) -> Vec<Vec<u8>> {
     out
 }
 
-fn latest(found: &Found) -> BTreeMap<String, (i64, Option<String>)> {
+fn latest(found: &Records) -> BTreeMap<String, (i64, Option<String>)> {
     found.iter().map(|(offset, key, value)| (key.clone(), (*offset, value.clone()))).collect()
 }
 
@@ -166,7 +166,7 @@ fn fill(log: &mut Log) {
 }
 
 #[test]
-fn the_latest_record_of_each_key_stays_under_its_offset() {
+fn the_latest_record_of_each_key_keeps_its_offset() {
     let disk: DiskRef = Arc::new(memory());
     let mut log = open(disk.clone(), Evidence::CleanShutdown);
     fill(&mut log);
@@ -175,11 +175,12 @@ fn the_latest_record_of_each_key_stays_under_its_offset() {
     assert!(clean(&mut log, at(0)).expect("clean"));
     let after = records(&mut log);
     assert_eq!(latest(&after), latest(&before));
-    // Sixteen values and the tombstone; nothing else. The batch that holds the producer's last sequence stays anyway.
+    // Only sixteen values and the tombstone remain. The batch with the producer's last sequence is
+    // always retained.
     assert_eq!(after.len(), 17);
     assert_eq!(log.cleaned_upto(), Some(log.end_offset()));
     assert!(!clean(&mut log, at(0)).expect("clean"), "nothing is dirty any more");
-    // What has become small is merged by the next pass.
+    // The next pass merges the segments that have become small.
     put_one(&mut log, "k0", Some("last"));
     roll(&mut log);
     assert!(clean(&mut log, at(0)).expect("clean"));
@@ -193,7 +194,7 @@ fn the_latest_record_of_each_key_stays_under_its_offset() {
 }
 
 #[test]
-fn a_tombstone_goes_a_retention_after_the_pass_that_saw_it() {
+fn a_tombstone_is_removed_delete_retention_ms_after_its_first_pass() {
     let mut log = open(Arc::new(memory()), Evidence::CleanShutdown);
     put_one(&mut log, "a", Some("1"));
     put_one(&mut log, "a", None);
@@ -216,7 +217,7 @@ fn a_tombstone_goes_a_retention_after_the_pass_that_saw_it() {
 }
 
 #[test]
-fn aborted_data_goes_and_markers_stay_until_it_is_gone() {
+fn aborted_records_are_removed_before_their_markers() {
     let mut log = open(Arc::new(memory()), Evidence::CleanShutdown);
     let txn = |id, sequence| Producer { id, sequence, transactional: true };
     put(&mut log, txn(1, 0), Compression::None, &[("a", Some("committed"))]);
@@ -244,7 +245,8 @@ fn aborted_data_goes_and_markers_stay_until_it_is_gone() {
     };
     assert_eq!(control(&mut log), [3, 4, 7]);
     assert_eq!(log.aborted_transactions(0, 100).expect("memory").len(), 1);
-    // While producer 2 is remembered, an empty batch keeps its sequence, and the marker its transaction.
+    // Until producer 2 expires, an empty batch preserves its sequence and the marker preserves its
+    // transaction.
     let day = 86_400_000;
     let (all, rest) = ([3, 4, 7], [3, 7]);
     for (now, markers, indexed) in
@@ -260,7 +262,7 @@ fn aborted_data_goes_and_markers_stay_until_it_is_gone() {
 }
 
 #[test]
-fn a_map_that_is_full_cleans_a_part_and_the_next_pass_goes_on() {
+fn a_full_offset_map_cleans_a_part_and_the_next_pass_continues() {
     let mut log = open(Arc::new(memory()), Evidence::CleanShutdown);
     fill(&mut log);
     let before = latest(&records(&mut log));
@@ -280,7 +282,7 @@ fn a_map_that_is_full_cleans_a_part_and_the_next_pass_goes_on() {
 }
 
 #[test]
-fn a_log_that_is_cut_meanwhile_keeps_what_it_has() {
+fn a_truncation_cancels_a_running_pass() {
     let disk = memory();
     let mut log = open(Arc::new(disk.clone()), Evidence::CleanShutdown);
     fill(&mut log);
@@ -297,25 +299,26 @@ fn a_log_that_is_cut_meanwhile_keeps_what_it_has() {
     assert!(left.iter().all(|entry| !entry.name.ends_with(".cleaned")), "{left:?}");
 }
 
-/// A disk on which a number of changes still succeed, and then none: a process that is killed.
+/// A disk that accepts a number of changes and fails all later ones, which simulates a killed
+/// process.
 #[derive(Clone)]
-struct Fuse {
+struct DyingDisk {
     disk: MemDisk,
     left: Arc<AtomicI64>,
 }
 
-struct FuseFile(FileRef, Arc<AtomicI64>);
+struct DyingFile(FileRef, Arc<AtomicI64>);
 
 fn spend(left: &AtomicI64) -> io::Result<()> {
     if left.fetch_sub(1, Ordering::Relaxed) > 0 { Ok(()) } else { Err(io::Error::other("killed")) }
 }
 
-impl Disk for Fuse {
+impl Disk for DyingDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<FileRef> {
         if matches!(mode, OpenMode::Create | OpenMode::Truncate(_)) {
             spend(&self.left)?;
         }
-        Ok(Arc::new(FuseFile(self.disk.open(path, mode)?, self.left.clone())))
+        Ok(Arc::new(DyingFile(self.disk.open(path, mode)?, self.left.clone())))
     }
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
         self.disk.read_dir(path)
@@ -357,7 +360,7 @@ impl Disk for Fuse {
     }
 }
 
-impl DiskFile for FuseFile {
+impl DiskFile for DyingFile {
     fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
         self.0.read_at(buf, at)
     }
@@ -384,12 +387,12 @@ impl DiskFile for FuseFile {
 }
 
 #[test]
-fn a_process_that_dies_at_any_step_leaves_a_log_that_is_whole() {
+fn a_crash_at_any_step_leaves_a_complete_log() {
     let mut steps = 0;
     for step in 0.. {
         let disk = memory();
         let left = Arc::new(AtomicI64::new(i64::MAX));
-        let mut log = open(Arc::new(Fuse { disk: disk.clone(), left: left.clone() }), Evidence::CleanShutdown);
+        let mut log = open(Arc::new(DyingDisk { disk: disk.clone(), left: left.clone() }), Evidence::CleanShutdown);
         fill(&mut log);
         let before = latest(&records(&mut log));
         log.flush_now().expect("memory");
@@ -405,7 +408,7 @@ fn a_process_that_dies_at_any_step_leaves_a_log_that_is_whole() {
             disk.read_dir(Path::new(DIR)).expect("memory").into_iter().map(|entry| entry.name).collect();
         let is_temporary = |name: &String| [".cleaned", ".swap", ".deleted"].iter().any(|s| name.ends_with(s));
         assert!(!names.iter().any(is_temporary), "killed at step {step}: {names:?}");
-        // Without a recovery point, the gaps could also be the work of the power failure.
+        // Without a recovery point, a power failure could also have caused the gaps.
         assert!(log.damage().is_none() || evidence == Evidence::Unknown, "killed at step {step}");
         log.clear_damage().expect("memory");
         while clean(&mut log, at(0)).expect("clean") {}

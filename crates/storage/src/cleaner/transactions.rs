@@ -1,4 +1,4 @@
-//! Which transactions a cleaner is in the middle of while it reads a log from its beginning
+//! Tracks the ongoing transactions while the cleaner reads a log from its start
 //! (`CleanedTransactionMetadata`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,18 +13,18 @@ struct Ongoing {
     has_data: bool,
 }
 
-/// What a marker says of its transaction.
+/// The state of the transaction that a marker ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Marker {
-    /// Nothing of the transaction is left: the marker may go, once its horizon has passed.
-    pub is_spare: bool,
-    /// An aborted transaction whose data was seen: the index of the new segment has to name it.
+    /// No data of the transaction remains, so the marker can be removed after its delete horizon.
+    pub is_orphan: bool,
+    /// An aborted transaction that still had data. The new segment's index must list it.
     pub aborted: Option<AbortedTxn>,
 }
 
 #[derive(Default)]
 pub struct Transactions {
-    /// By first offset, the last one first.
+    /// Sorted by first offset, in descending order.
     aborted: Vec<AbortedTxn>,
     ongoing_aborted: BTreeMap<i64, Ongoing>,
     ongoing_committed: BTreeSet<i64>,
@@ -42,7 +42,7 @@ impl Transactions {
         }
     }
 
-    /// Whether the batch, one of data, is part of an aborted transaction.
+    /// Whether a data batch belongs to an aborted transaction.
     pub fn on_data(&mut self, header: &BatchHeader) -> bool {
         self.begin_up_to(header.last_offset());
         if !header.is_transactional() {
@@ -60,10 +60,10 @@ impl Transactions {
         }
     }
 
-    /// A control batch; `kind` is `None` if its record is gone already.
+    /// Processes a control batch. `kind` is `None` if an earlier pass has removed its record.
     pub fn on_marker(&mut self, header: &BatchHeader, kind: Option<ControlRecordType>) -> Marker {
         self.begin_up_to(header.last_offset());
-        let (is_spare, aborted) = match kind {
+        let (is_orphan, aborted) = match kind {
             Some(ControlRecordType::Abort) => {
                 let ended = self.ongoing_aborted.remove(&header.producer_id).filter(|ongoing| ongoing.has_data);
                 (ended.is_none(), ended.map(|ongoing| ongoing.txn))
@@ -72,6 +72,6 @@ impl Transactions {
             Some(_) => (false, None),
             None => (true, None),
         };
-        Marker { is_spare, aborted }
+        Marker { is_orphan, aborted }
     }
 }

@@ -1,4 +1,4 @@
-//! One pass over a log as a value: what must be read and written anew, to be run wherever blocking is allowed.
+//! One compaction pass over a log, as work for a thread that may block.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use protocol::records::{Batch, BatchHeader, Batches, Scratch};
 
-use super::aborts::Uncommitted;
-use super::filter::{self, Terms};
+use super::aborts::UncommittedTransactions;
+use super::filter::{self, PassParams};
 use super::map::OffsetMap;
 use super::reader::SegmentReader;
 use super::transactions::Transactions;
@@ -21,38 +21,39 @@ use crate::index::Stamp;
 use crate::segment::{CLEANED, FILE_SUFFIXES, Segment, file_name};
 use crate::txn_index::{self, AbortedTxn};
 
-/// What the broker's configuration grants a cleaner.
+/// The cleaner's memory limits from the broker's configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct CleanLimits {
-    /// `log.cleaner.dedupe.buffer.size`, the share of one thread.
+    /// One thread's share of `log.cleaner.dedupe.buffer.size`.
     pub map_bytes: i64,
     /// `log.cleaner.io.buffer.load.factor`
     pub load_factor: f64,
-    /// `log.cleaner.io.buffer.size`, the share of one of a thread's two buffers.
+    /// The size of each of a thread's two buffers, from `log.cleaner.io.buffer.size`.
     pub io_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CleanStats {
-    /// Of the segments that were written anew.
+    /// The size of the segments that were rewritten.
     pub bytes_read: u64,
     pub bytes_written: u64,
     /// Records without a key, which compaction drops.
     pub keyless: u64,
 }
 
-/// What a run of the work came to.
+/// The result of one run of the work.
 #[derive(Debug)]
 pub enum CleanStep {
-    /// A group of segments has its successor beside it.
+    /// A group of segments has been rewritten and can be swapped in.
     Rewritten(RewrittenGroup),
-    /// Everything below is clean, and on disk.
+    /// Everything below `end_offset` is clean and on disk.
     Finished { end_offset: i64 },
-    /// The log has changed meanwhile; nothing is left behind.
+    /// The log has changed meanwhile. The pass has removed its files.
     Cancelled,
 }
 
-/// Segments that were read, in order, and the size of the one that holds what is left of them.
+/// The base offsets of a group's segments in order, and the size of the cleaned segment that
+/// replaces them.
 #[derive(Clone, Debug)]
 pub struct RewrittenGroup {
     pub(super) old: Vec<i64>,
@@ -71,20 +72,20 @@ pub struct CleanWork {
     pub(super) dir: PathBuf,
     pub(super) config: LogConfig,
     pub(super) limits: CleanLimits,
-    pub(super) terms: Terms,
+    pub(super) params: PassParams,
     pub(super) first_dirty: i64,
     /// The segments that may be cleaned.
     pub(super) sources: Vec<Source>,
-    /// The segments behind them, in which transactions may end that began before.
+    /// The later segments, which may hold the markers of transactions that began earlier.
     pub(super) later: Vec<Source>,
     pub(super) cancelled: Arc<AtomicBool>,
-    /// Names in the directory changed since it was last synced.
+    /// Files were renamed since the directory was last synced.
     pub(super) has_swapped: bool,
     pub(super) stats: CleanStats,
     pub(super) pass: Option<Pass>,
 }
 
-/// What is known once the dirty section has been read.
+/// The state of a pass once the dirty section has been read.
 pub(super) struct Pass {
     map: OffsetMap,
     transactions: Transactions,
@@ -106,12 +107,12 @@ impl CleanWork {
         self.stats
     }
 
-    /// Reads the dirty section in the first run, writes one group's successor in each. `pace` is told of bytes that
-    /// were read or written, and may take its time.
-    pub fn run(&mut self, pace: &mut dyn FnMut(u64)) -> io::Result<CleanStep> {
+    /// Rewrites the next group. The first run also builds the offset map. `throttle` gets the
+    /// number of bytes read or written, and may sleep.
+    pub fn run(&mut self, throttle: &mut dyn FnMut(u64)) -> io::Result<CleanStep> {
         let mut pass = self.pass.take();
         let group = pass.as_ref().and_then(|pass| pass.groups.front()).and_then(|group| group.first()).copied();
-        let step = self.step(&mut pass, pace);
+        let step = self.step(&mut pass, throttle);
         self.pass = pass;
         let is_cancelled = self.cancelled.load(Ordering::Relaxed);
         if is_cancelled || step.is_err() {
@@ -124,34 +125,35 @@ impl CleanWork {
         if is_cancelled { Ok(CleanStep::Cancelled) } else { step }
     }
 
-    /// Set once nobody wants the pass any more.
+    /// The flag that is set when the pass is cancelled.
     pub fn cancelled(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.cancelled)
     }
 
-    fn step(&mut self, pass: &mut Option<Pass>, pace: &mut dyn FnMut(u64)) -> io::Result<CleanStep> {
+    fn step(&mut self, pass: &mut Option<Pass>, throttle: &mut dyn FnMut(u64)) -> io::Result<CleanStep> {
         if std::mem::take(&mut self.has_swapped) {
             self.disk.sync_dir(&self.dir)?;
         }
         let pass = match pass {
             Some(pass) => pass,
-            None => pass.insert(self.read_dirty_section(pace)?),
+            None => pass.insert(self.read_dirty_section(throttle)?),
         };
         let Some(group) = pass.groups.front() else {
             return Ok(CleanStep::Finished { end_offset: pass.map.latest_offset + 1 });
         };
         let old: Vec<i64> = group.iter().map(|source| source.base).collect();
-        let (size, max_timestamp) = self.rewrite(pass, pace)?;
+        let (size, max_timestamp) = self.rewrite(pass, throttle)?;
         pass.groups.pop_front();
         Ok(CleanStep::Rewritten(RewrittenGroup { old, size, max_timestamp }))
     }
 
-    fn read_dirty_section(&mut self, pace: &mut dyn FnMut(u64)) -> io::Result<Pass> {
-        let Uncommitted { aborted, undecided } = self.uncommitted_transactions(pace)?;
-        let (from, end) = (self.first_dirty, self.terms.upper_bound);
-        // DIFFERS: when the map was full in the middle of a segment, Kafka's next pass takes producers for aborted whose
-        // transaction had ended before that place, and does not index what they have written since: earlier records of
-        // the same keys stay until the keys are written again.
+    fn read_dirty_section(&mut self, throttle: &mut dyn FnMut(u64)) -> io::Result<Pass> {
+        let UncommittedTransactions { aborted, undecided } = self.uncommitted_transactions(throttle)?;
+        let (from, end) = (self.first_dirty, self.params.upper_bound);
+        // DIFFERS: If the offset map fills up in the middle of a segment, Kafka's next pass treats
+        // aborted transactions that ended before that point as still open, and does not index the
+        // later records of their producers. Older records of the same keys then stay until the keys
+        // are written again. Here such transactions are ignored.
         let is_dirty = |txn: &&AbortedTxn| txn.last_offset >= from;
         let mut transactions = Transactions::new(aborted.iter().filter(is_dirty).copied().collect());
         let keys = end.abs_diff(from);
@@ -161,9 +163,9 @@ impl CleanWork {
         let mut scratch = Scratch::default();
         let mut is_full = false;
         let lag_ms = self.config.min_compaction_lag_ms;
-        let young_after_ms = if lag_ms > 0 { self.terms.now_ms.saturating_sub(lag_ms) } else { i64::MAX };
+        let young_after_ms = if lag_ms > 0 { self.params.now_ms.saturating_sub(lag_ms) } else { i64::MAX };
         for (i, source) in dirty.iter().enumerate() {
-            self.each_batch(source, pace, &mut |batch| {
+            self.each_batch(source, throttle, &mut |batch| {
                 if batch.header.max_timestamp > young_after_ms {
                     return Err(io::Error::other("a time index hides records that min.compaction.lag.ms protects"));
                 }
@@ -177,26 +179,26 @@ impl CleanWork {
             if is_full {
                 break;
             }
-            // Offsets that nothing is left of are clean as well.
+            // Offsets whose records are already gone count as clean too.
             map.latest_offset = dirty.get(i + 1).map_or(end, |next| next.base) - 1;
         }
         if map.latest_offset < from {
-            let what = "not one key fits into log.cleaner.dedupe.buffer.size";
+            let what = "log.cleaner.dedupe.buffer.size is too small for a single key";
             return Err(io::Error::new(io::ErrorKind::OutOfMemory, what));
         }
         let groups = self.groups(map.latest_offset + 1)?;
-        // Counted again when it is copied.
+        // The rewrite counts these bytes again.
         self.stats.bytes_read = 0;
-        tracing::debug!(dir = %self.dir.display(), from, end = map.latest_offset + 1, keys = map.len(), groups = groups.len(), "dirty section is read");
+        tracing::debug!(dir = %self.dir.display(), from, end = map.latest_offset + 1, keys = map.len(), groups = groups.len(), "built the offset map");
         Ok(Pass { map, transactions: Transactions::new(aborted), groups })
     }
 
-    /// Calls `each` for the batches of a segment until it says `false`. One that is damaged is an error: nothing is
-    /// made of it, and nothing is thrown away for it.
+    /// Calls `each` for the batches of a segment until it returns false. A damaged batch fails the
+    /// pass, so that no record is dropped because of it.
     fn each_batch(
         &mut self,
         source: &Source,
-        pace: &mut dyn FnMut(u64),
+        throttle: &mut dyn FnMut(u64),
         each: &mut dyn FnMut(&Batch<'_>) -> io::Result<bool>,
     ) -> io::Result<()> {
         let path = self.dir.join(file_name(source.base, "log"));
@@ -208,7 +210,7 @@ impl CleanWork {
                 return Err(io::ErrorKind::Interrupted.into());
             }
             self.stats.bytes_read += piece.len() as u64;
-            pace(piece.len() as u64);
+            throttle(piece.len() as u64);
             for batch in Batches::new(piece) {
                 let batch = batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(io::Error::other)?;
                 // With a damaged base offset an old value would pass for the latest of its key.
@@ -228,7 +230,7 @@ impl CleanWork {
         Ok(())
     }
 
-    /// Small neighbours become one segment, as far as its bounds allow (`Cleaner.groupSegmentsBySize`).
+    /// Groups adjacent segments that fit into one segment (`Cleaner.groupSegmentsBySize`).
     fn groups(&self, end: i64) -> io::Result<VecDeque<Vec<Source>>> {
         let index_len = |base: i64, suffix: &str| -> io::Result<u64> {
             let path = self.dir.join(file_name(base, suffix));
@@ -241,7 +243,7 @@ impl CleanWork {
         for (i, source) in sources.iter().enumerate() {
             let sizes =
                 [u64::from(source.size), index_len(source.base, "index")?, index_len(source.base, "timeindex")?];
-            let last = sources.get(i + 1).map_or(self.terms.upper_bound, |next| next.base) - 1;
+            let last = sources.get(i + 1).map_or(self.params.upper_bound, |next| next.base) - 1;
             let fits = (0..3).all(|i| total[i] + sizes[i] <= limits[i]);
             let is_near = |first: &Source| source.size == 0 || last - first.base <= i64::from(i32::MAX);
             match groups.back_mut().filter(|group| fits && group.first().is_some_and(is_near)) {
@@ -258,8 +260,9 @@ impl CleanWork {
         Ok(groups)
     }
 
-    /// Writes what stays of the first group as `.cleaned`, all of it on disk, and returns its size and largest timestamp.
-    fn rewrite(&mut self, pass: &mut Pass, pace: &mut dyn FnMut(u64)) -> io::Result<(u64, Option<Stamp>)> {
+    /// Writes the retained records of the first group to a `.cleaned` segment and syncs it. Returns
+    /// its size and largest timestamp.
+    fn rewrite(&mut self, pass: &mut Pass, throttle: &mut dyn FnMut(u64)) -> io::Result<(u64, Option<Stamp>)> {
         let Pass { map, transactions, groups } = pass;
         let Some((group, base)) = groups.front().and_then(|group| Some((group, group.first()?.base))) else {
             return Ok((0, None));
@@ -269,18 +272,19 @@ impl CleanWork {
         let mut scratch = Scratch::default();
         let mut keyless = 0;
         for source in group {
-            // Lent to the closure below, and back.
-            let terms = std::mem::take(&mut self.terms);
-            let result = self.each_batch(source, pace, &mut |batch| {
-                let kept = terms.filter(batch, map, transactions, &mut scratch, &mut output.bytes);
+            // The closure cannot borrow the parameters from `self`, so they are moved out for the
+            // call.
+            let params = std::mem::take(&mut self.params);
+            let result = self.each_batch(source, throttle, &mut |batch| {
+                let kept = params.filter(batch, map, transactions, &mut scratch, &mut output.bytes);
                 let kept = kept.map_err(io::Error::other)?;
                 keyless += kept.keyless;
                 output.note(kept.header, kept.aborted.as_ref())?;
                 Ok(true)
             });
-            self.terms = terms;
+            self.params = params;
             result?;
-            pace(std::mem::take(&mut output.unpaced));
+            throttle(std::mem::take(&mut output.unthrottled_bytes));
         }
         let written = output.finish()?;
         self.stats.bytes_written += written;
@@ -288,12 +292,12 @@ impl CleanWork {
         Ok((written, output.segment.max_timestamp))
     }
 
-    /// Removes what a run has written, because its log is no more.
+    /// Removes a cleaned segment that will not be swapped in.
     pub fn forget(&self, new: &RewrittenGroup) {
         new.old.first().into_iter().for_each(|base| self.discard(*base));
     }
 
-    /// Removes the half-made or unwanted successor of a group. Files that cannot be removed go at the next start.
+    /// Removes the `.cleaned` files of a group. The next start removes any that remain.
     pub(super) fn discard(&self, base: i64) {
         for suffix in FILE_SUFFIXES {
             let path = self.dir.join(file_name(base, suffix) + CLEANED);
@@ -304,22 +308,22 @@ impl CleanWork {
     }
 }
 
-/// The new segment while it is written.
+/// The cleaned segment while it is being written.
 struct Output {
     disk: DiskRef,
     dir: PathBuf,
     config: LogConfig,
     segment: Segment,
     io_bytes: usize,
-    /// Batches that wait to be written, and their headers.
+    /// The buffered batches and their headers.
     bytes: Vec<u8>,
     headers: Vec<BatchHeader>,
-    unpaced: u64,
+    unthrottled_bytes: u64,
 }
 
 impl Output {
     fn create(work: &CleanWork, base: i64) -> io::Result<Output> {
-        // An index that is full would lose its last entry, which tells the segment's largest timestamp.
+        // A full time index would lose its last entry, which holds the segment's largest timestamp.
         let index_bytes = work.config.index_bytes.saturating_mul(2).saturating_add(64);
         let config = LogConfig { reserve: false, index_bytes, ..work.config.clone() };
         let segment = Segment::create_as(&work.disk, &work.dir, base, CLEANED, &config, 0)?;
@@ -331,7 +335,7 @@ impl Output {
             io_bytes: work.limits.io_bytes,
             bytes: Vec::new(),
             headers: Vec::new(),
-            unpaced: 0,
+            unthrottled_bytes: 0,
         })
     }
 
@@ -339,7 +343,8 @@ impl Output {
         self.dir.join(file_name(self.segment.base_offset, suffix) + CLEANED)
     }
 
-    /// A batch went into `bytes`, or did not; and a transaction of which something was there is named in the index.
+    /// Records the result of filtering a batch into `bytes`, and adds an aborted transaction that
+    /// still had data to the index.
     fn note(&mut self, header: Option<BatchHeader>, aborted: Option<&AbortedTxn>) -> io::Result<()> {
         self.headers.extend(header);
         if let Some(aborted) = aborted {
@@ -350,10 +355,10 @@ impl Output {
 
     fn write(&mut self) -> io::Result<()> {
         if self.headers.iter().any(|h| h.last_offset() - self.segment.base_offset > i64::from(i32::MAX)) {
-            return Err(io::Error::other("a segment's offsets span more than its index can tell"));
+            return Err(io::Error::other("the segment's offsets exceed the range of its index"));
         }
         self.segment.append(&self.bytes, &self.headers, &self.config)?;
-        self.unpaced += self.bytes.len() as u64;
+        self.unthrottled_bytes += self.bytes.len() as u64;
         self.bytes.clear();
         self.headers.clear();
         Ok(())

@@ -101,8 +101,11 @@ impl TailCut {
 
     fn copy(&self, piece: &Piece, entry: &Entry, is_durable: bool) -> io::Result<()> {
         if self.disk.space(&entry.log_dir).is_ok_and(|(free, _)| free <= entry.bytes) {
-            let message =
-                format!("the disk has no room to quarantine {} bytes of {}", entry.bytes, piece.path.display());
+            let message = format!(
+                "the disk has too little free space to quarantine {} bytes of {}",
+                entry.bytes,
+                piece.path.display()
+            );
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
         let (mut scanner, path) = (self.scanner(piece)?, entry.path());

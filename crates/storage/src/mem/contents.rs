@@ -1,16 +1,16 @@
-//! What a file in memory holds, and what of it is sure to outlive the machine.
+//! The contents of an in-memory file, and the part of them that is synced.
 
-/// Zeros at the end that nobody wrote take no memory: an index file has megabytes of them.
+/// Trailing zeros that were never written take no memory. An index file has megabytes of them.
 #[derive(Clone, Default)]
 pub struct Contents {
     pub data: Vec<u8>,
     pub len: u64,
     synced: Vec<u8>,
     synced_len: u64,
-    /// Where `data` may begin to differ from `synced`.
+    /// The first position at which `data` may differ from `synced`.
     dirty_from: Option<usize>,
     pub modified_ms: i64,
-    /// The machine's memory has nothing of it: reading takes a while.
+    /// The file is not in the simulated page cache, so the next read blocks.
     pub is_cold: bool,
 }
 
@@ -57,13 +57,13 @@ impl Contents {
         self.synced_len = self.len;
     }
 
-    /// What the machine finds when it comes back.
+    /// Reduces the contents to what survives a power loss.
     pub fn lose_power(&mut self, rng: &mut fastrand::Rng) {
         let appended = self.data.len() > self.synced.len() && self.data.starts_with(&self.synced);
         match rng.u32(0..3) {
             // The kernel had written everything back by itself.
             0 => {}
-            // Any part of an appended tail.
+            // A random prefix of the appended data survives.
             1 if appended => {
                 let len = rng.usize(self.synced.len()..=self.data.len());
                 self.data.truncate(len);

@@ -1,4 +1,5 @@
-//! Brings the leader epochs into line with the batches. Their file may be older than the last appends and truncations.
+//! Reconciles the leader epochs with the batches. The epoch file may be older than the last appends
+//! and truncations.
 
 use std::io;
 
@@ -7,7 +8,8 @@ use protocol::records::BatchHeader;
 use crate::Log;
 use crate::epochs::EpochEntry;
 
-/// Followers that return ask about the latest epochs. Each older entry could cost the start another index to read.
+/// Returning followers ask only about the latest epochs. Checking an older one could make the start
+/// read another index.
 const CHECKED_EPOCHS: usize = 2;
 
 impl Log {

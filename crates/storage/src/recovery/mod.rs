@@ -40,7 +40,7 @@ pub enum Evidence {
 /// The offsets come from the log directory's checkpoints. Those are keyed by name and may describe an earlier topic.
 #[derive(Clone, Debug)]
 pub struct OpenOptions {
-    /// `None`: whatever `partition.metadata` says.
+    /// If this is `None`, the id in `partition.metadata` is used.
     pub topic_id: Option<Uuid>,
     pub evidence: Evidence,
     /// Everything below was flushed. It is −1 if the checkpoint file is missing or damaged.
@@ -64,7 +64,7 @@ impl Log {
         Log::open(disk, dir, config, &OpenOptions { topic_id, evidence, recovery_point: -1, log_start_offset: 0, now })
     }
 
-    /// Opens a log as it was left; a directory without segments becomes an empty one.
+    /// Opens and recovers a log. A directory without segments becomes an empty log.
     pub fn open(disk: DiskRef, dir: &Path, config: LogConfig, options: &OpenOptions) -> Result<Log, StorageError> {
         let epochs = LeaderEpochs::open(disk.clone(), dir);
         let mut log = Log::new(disk, dir.to_owned(), config, epochs);
@@ -182,13 +182,19 @@ impl Log {
         Ok(())
     }
 
-    /// Both brokers move the first entry of `leader-epoch-checkpoint` along with the log start offset. That file lives and
-    /// dies with the topic id, so it is a second witness of where the log starts.
+    /// Kafka and Zwirn both move the first entry of `leader-epoch-checkpoint` along with the log
+    /// start offset. That file is deleted with its topic, so it independently confirms where the
+    /// log starts.
     // DIFFERS: Kafka applies a line of `log-start-offset-checkpoint` by the topic's name alone. Here the partition's own
     // leader epochs must confirm it. If they do not, deleted records may reappear, but no record is hidden or deleted.
-    fn recover_log_start(&mut self, options: &OpenOptions, witness: Option<i64>, was_deleting: bool) -> io::Result<()> {
+    fn recover_log_start(
+        &mut self,
+        options: &OpenOptions,
+        epochs_start: Option<i64>,
+        was_deleting: bool,
+    ) -> io::Result<()> {
         let (first, checkpoint) = (self.first_segment_base(), options.log_start_offset);
-        let confirmed = match witness {
+        let confirmed = match epochs_start {
             Some(start) => checkpoint.min(start),
             None if checkpoint <= first || checkpoint > self.next_offset => 0,
             None if options.evidence == Evidence::CleanShutdown => checkpoint,
@@ -200,7 +206,9 @@ impl Log {
         if self.log_start < checkpoint {
             tracing::warn!(dir = %self.dir.display(), checkpoint, log_start = self.log_start, "the log does not confirm its line in log-start-offset-checkpoint; the line is ignored");
         }
-        if let Some(start) = witness.filter(|start| (0..first).contains(start) && checkpoint < first && !was_deleting) {
+        if let Some(start) =
+            epochs_start.filter(|start| (0..first).contains(start) && checkpoint < first && !was_deleting)
+        {
             // The log keeps its start. Followers would otherwise delete their own copies of these records.
             self.log_start = start;
             self.has_lost_records = true;

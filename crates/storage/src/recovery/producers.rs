@@ -1,4 +1,4 @@
-//! Rebuilds the state of producers from a snapshot and the batches behind it.
+//! Rebuilds the producer state from a snapshot and the batches after it.
 
 use std::io;
 
@@ -9,12 +9,14 @@ use crate::producers::ProducerStates;
 use crate::segment::{base_of, file_name};
 use crate::{Log, txn_index};
 
-/// How far back batches are looked for that a client may send again: five of the usual 16 KiB, of a few producers.
-const RECALLED_BYTES: u32 = 256 * 1024;
+/// How far back to look for batches that a client may retry. This covers five batches of the usual
+/// 16 KiB from each of a few producers.
+const RECENT_BATCHES_BYTES: u32 = 256 * 1024;
 
 impl Log {
-    /// Loads the newest usable snapshot of at most `upto`, without those who have not been heard of for long, and replays
-    /// the batches after it; of what is replayed nobody is left out (`ProducerStateManager.loadFromSnapshot`).
+    /// Loads the newest usable snapshot at or below `upto`, drops its expired producers, and
+    /// replays the batches after it. Producers from the replay are not expired
+    /// (`ProducerStateManager.loadFromSnapshot`).
     pub(crate) fn recover_producers(&mut self, upto: i64, now: Now) -> io::Result<()> {
         let dir = self.dir.clone();
         let files = self.disk.read_dir(&dir)?;
@@ -32,7 +34,8 @@ impl Log {
                     states.expire(now.wall_ms, self.config.producer_expiration_ms);
                     break;
                 }
-                // Beyond the log's end or damaged: it would be believed after the next append.
+                // A snapshot that is damaged or beyond the log end must go, because later appends
+                // could make it look valid.
                 None if offset > self.next_offset || usable => self.disk.remove_side_file(&path)?,
                 None => {}
             }
@@ -40,23 +43,24 @@ impl Log {
         self.snapshot_bytes = self.size;
         self.earlier_producers = None;
         self.producers = states;
-        self.recall_batches()?;
+        self.restore_recent_batches()?;
         self.replay_producers()
     }
 
-    // DIFFERS: after a restart Kafka knows only the last batch of each producer, which is all that a snapshot has. Of several
-    // that a client sends again, because their answers were lost with the broker, it refuses the first, and the client writes
-    // them all a second time under its next epoch. Here the log's tail says what was before.
-    fn recall_batches(&mut self) -> io::Result<()> {
+    // DIFFERS: After a restart Kafka knows only the last batch of each producer, because a snapshot
+    // holds no more. If a client retries several batches whose responses were lost, Kafka refuses
+    // the first, and the client writes all of them again with its next epoch. Here the earlier
+    // batches are restored from the log's tail.
+    fn restore_recent_batches(&mut self) -> io::Result<()> {
         let end = self.producers.end_offset;
         let last = self.producers.entries().values().filter_map(|e| e.batches.back()).map(|b| b.last_offset).max();
         let Some((_, segment)) = self.segments.range_mut(..end).next_back() else { return Ok(()) };
         let until = segment.position_of(end)?;
         segment.load_index()?;
-        let mut at = segment.index.floor_at(until.saturating_sub(RECALLED_BYTES));
+        let mut at = segment.index.floor_at(until.saturating_sub(RECENT_BATCHES_BYTES));
         let mut headers = Vec::new();
         while let Some(header) = segment.header_at(at)?.filter(|_| at < until) {
-            // Producers that have been silent for long have no answers to wait for.
+            // Producers that have not written recently are not waiting for responses.
             if headers.is_empty() && last.is_none_or(|last| last < header.base_offset) {
                 return Ok(());
             }
@@ -77,7 +81,7 @@ impl Log {
             if self.segment_end(base) <= from {
                 continue;
             }
-            // What was aborted from here on is found again by the replay.
+            // The replay finds the aborts from here on again.
             let path = dir.join(file_name(base, "txnindex"));
             txn_index::truncate(&*self.disk, &path, from.max(base))?;
             let segment = self.segments.get_mut(&base).expect("listed above");

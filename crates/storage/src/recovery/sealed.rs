@@ -30,7 +30,7 @@ impl Log {
             if walk.is_complete && walk.next_offset <= next_base {
                 segment.rebuild_indexes()?;
             } else if !walk.is_complete && scanner.next_intact(walk.position)?.is_none() {
-                // Readers can pass the hole once the unreadable rest is out of their way.
+                // Readers can skip the hole once the unreadable rest is removed.
                 self.cut_segment(base, walk.position, Reason::Damaged, now)?.rebuild_indexes()?;
                 walk.is_complete = walk.next_offset == next_base;
             }

@@ -1,5 +1,5 @@
-//! Logs as old clusters left them: messages of formats 0 and 1, records without a time, and deletions in the middle of
-//! batches and transactions.
+//! Tests with logs from old clusters: messages of formats 0 and 1, records without timestamps, and
+//! deletions in the middle of batches and transactions.
 
 use super::*;
 
@@ -28,7 +28,7 @@ fn empty(config: &LogConfig) -> (MemDisk, Log) {
 }
 
 #[test]
-fn a_log_of_old_messages_is_opened_whole_and_goes_on() {
+fn a_log_of_old_messages_opens_completely_and_accepts_appends() {
     for (magic, old) in OLD.iter().enumerate() {
         for evidence in [Evidence::CleanShutdown, Evidence::SameBoot, Evidence::Unknown] {
             let (disk, log) = empty(&LogConfig::default());
@@ -43,7 +43,7 @@ fn a_log_of_old_messages_is_opened_whole_and_goes_on() {
             assert_eq!(
                 Batch::parse(&plan).expect("a whole message").header.last_offset(),
                 109,
-                "that wraps the record"
+                "the wrapper message that contains the record"
             );
             let by_time =
                 |log: &mut Log, t| log.offset_for_timestamp(t, end).expect("memory").map(|found| found.offset);
@@ -56,7 +56,7 @@ fn a_log_of_old_messages_is_opened_whole_and_goes_on() {
                     assert_eq!(log.offset_of_max_timestamp(end).expect("memory").map(|found| found.offset), Some(120));
                 }
             }
-            log.append_as_leader(&mut timed(&[NOW.wall_ms]), 3, CLIENT, NOW).expect("goes on");
+            log.append_as_leader(&mut timed(&[NOW.wall_ms]), 3, CLIENT, NOW).expect("the append succeeds");
             assert_eq!(log.epochs().epoch_at(end), Some(3));
             let (written, mut copy) = (read_all(&mut log), empty(&LogConfig::default()).1);
             copy.truncate_fully_and_start_at(100, NOW).expect("memory");
@@ -67,18 +67,18 @@ fn a_log_of_old_messages_is_opened_whole_and_goes_on() {
             let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
             assert_eq!(read_all(&mut log), written);
             log.truncate_to(109, Reason::Diverged, NOW).expect("memory");
-            assert!(log.end_offset() <= 109, "a message goes as a whole");
+            assert!(log.end_offset() <= 109, "a message is truncated as a whole");
         }
     }
     let mut damaged = OLD[1].to_vec();
     damaged[60] ^= 1;
     let mut copy = empty(&LogConfig::default()).1;
-    assert!(copy.append_as_follower(&damaged, 3, NOW).is_err(), "followers look at the checksum");
+    assert!(copy.append_as_follower(&damaged, 3, NOW).is_err(), "followers verify the checksum");
 }
 
-/// It may be of a later version: only who knows it may say that it is damaged.
+/// The unreadable batch may be of a later format, so its bytes must be kept.
 #[test]
-fn a_clean_stop_keeps_what_cannot_be_read() {
+fn an_unreadable_batch_after_a_clean_shutdown_is_quarantined() {
     let (disk, mut log) = empty(&LogConfig::default());
     log.append_as_leader(&mut timed(&[1]), 0, CLIENT, NOW).expect("memory");
     log.close().expect("memory");
@@ -120,7 +120,7 @@ fn retention_reads_the_batches_before_it_believes_a_time_index() {
 }
 
 #[test]
-fn records_without_a_time_are_as_old_as_their_file() {
+fn records_without_a_timestamp_are_as_old_as_their_file() {
     let config = LogConfig { retention_ms: DAY_MS, min_compaction_lag_ms: DAY_MS, ..LogConfig::default() };
     let (disk, mut log) = empty(&config);
     log.append_as_leader(&mut timed(&[-1, -1]), 0, CLIENT, NOW).expect("memory");
@@ -129,7 +129,7 @@ fn records_without_a_time_are_as_old_as_their_file() {
     assert!(!log.apply_retention(end, None, later(DAY_MS)).expect("memory"));
     assert_eq!(log.offset_of_max_timestamp(end).expect("memory"), None);
     assert!(disk.read(&Path::new(DIR).join("00000000000000000000.timeindex")).expect("memory").is_empty());
-    // A restart much later makes them neither younger nor older.
+    // A much later restart does not change their age.
     for evidence in [Evidence::SameBoot, Evidence::Unknown] {
         let mut log = open_at(&disk, &config, evidence, later(10 * DAY_MS));
         assert!(!log.apply_retention(end, None, later(DAY_MS)).expect("memory"));
@@ -142,23 +142,24 @@ fn records_without_a_time_are_as_old_as_their_file() {
     assert_eq!(log.log_start_offset(), end);
 }
 
-/// Whatever is deleted: the last stable offset is in the log, and times are those of its records.
+/// After any deletion, the last stable offset is within the log, and timestamp lookups match its
+/// records.
 #[test]
-fn a_random_life_with_deletions_old_messages_and_transactions_matches_a_model() {
+fn random_deletions_old_messages_and_transactions_match_a_model() {
     for seed in 0..40 {
-        mixed_life(seed);
+        run_mixed_operations(seed);
     }
 }
 
 struct Model {
-    /// Offset and time of every record that was ever written; markers have none that counts.
+    /// The offset and timestamp of every record that was ever written, except for markers.
     records: Vec<(i64, i64)>,
     open_from: Option<i64>,
-    /// What the open transaction has written.
+    /// The offsets that the open transaction has written.
     unstable: Vec<i64>,
 }
 
-fn mixed_life(seed: u64) {
+fn run_mixed_operations(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let config = LogConfig {
         segment_bytes: 3000,
@@ -196,7 +197,8 @@ fn mixed_life(seed: u64) {
                     OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: start, now: NOW };
                 log = Log::open(disk, Path::new(DIR), config.clone(), &options).expect("opens");
                 assert_eq!((log.log_start_offset(), log.end_offset()), (start, end), "seed {seed} step {step}");
-                // What a transaction wrote before the log's start may be forgotten, and nothing else.
+                // Recovery may forget only those records of a transaction that are below the log
+                // start.
                 log.on_high_watermark(end);
                 let stable = log.last_stable_offset(end);
                 let first = model.unstable.iter().find(|offset| **offset >= start).copied().unwrap_or(end);
@@ -205,7 +207,7 @@ fn mixed_life(seed: u64) {
                 model.unstable.retain(|offset| *offset >= start);
                 match log.producers.entries().get(&7).map(|entry| entry.last_sequence()) {
                     None => {}
-                    // Of its batches only the marker behind them is left.
+                    // Only the producer's marker remains.
                     Some(-1) => sequence = 0,
                     Some(last) => assert_eq!(last + 1, sequence, "seed {seed} step {step}"),
                 }
@@ -219,9 +221,9 @@ fn mixed_life(seed: u64) {
             }
             3 | 4 => {
                 let guard = log.begin_verification((7, 0), sequence, false, NOW).expect("of this epoch");
-                let shown = guard.map_or(Verification::Open, Verification::Verified);
+                let verification = guard.map_or(Verification::Open, Verification::Verified);
                 let mut batch = in_transaction(0, sequence);
-                let written = log.append_as_leader(&mut batch, 0, AppendOrigin::Client(shown), NOW);
+                let written = log.append_as_leader(&mut batch, 0, AppendOrigin::Client(verification), NOW);
                 model.open_from.get_or_insert(written.expect("in order").first_offset);
                 model.records.push((end, NOW.wall_ms));
                 model.unstable.push(end);
@@ -240,21 +242,23 @@ fn mixed_life(seed: u64) {
     }
 }
 
-fn check_against(log: &mut Log, model: &Model, rng: &mut fastrand::Rng, place: &str) {
+fn check_against(log: &mut Log, model: &Model, rng: &mut fastrand::Rng, context: &str) {
     let (start, end) = (log.log_start_offset(), log.end_offset());
     let stable = model.open_from.map_or(end, |first| first.max(start));
-    assert_eq!(log.last_stable_offset(end), stable, "{place}");
-    let asked = rng.i64(0..1 << 40);
-    let expected = model.records.iter().find(|(offset, time)| *offset >= start && *time >= asked);
-    let found = log.offset_for_timestamp(asked, end).expect("memory").map(|found| (found.offset, found.timestamp));
-    // Markers have a time as well, later than all that is asked for here.
+    assert_eq!(log.last_stable_offset(end), stable, "{context}");
+    let target = rng.i64(0..1 << 40);
+    let expected = model.records.iter().find(|(offset, time)| *offset >= start && *time >= target);
+    let found = log.offset_for_timestamp(target, end).expect("memory").map(|found| (found.offset, found.timestamp));
+    // Markers have timestamps too, which are later than any that this test looks up.
     let is_marker = |(offset, _): (i64, i64)| !model.records.iter().any(|(known, _)| *known == offset);
     match found {
-        Some(marker) if is_marker(marker) => assert!(expected.is_none_or(|(offset, _)| *offset > marker.0), "{place}"),
-        _ => assert_eq!(found, expected.copied(), "{place}"),
+        Some(marker) if is_marker(marker) => {
+            assert!(expected.is_none_or(|(offset, _)| *offset > marker.0), "{context}")
+        }
+        _ => assert_eq!(found, expected.copied(), "{context}"),
     }
     let first = log.first_segment_base();
     let latest = model.records.iter().filter(|(offset, _)| *offset >= first).map(|(_, time)| *time).max();
     let found = log.offset_of_max_timestamp(end).expect("memory").map(|found| found.timestamp);
-    assert!(found.unwrap_or(-1) >= latest.unwrap_or(-1), "{place}: {found:?} {latest:?}");
+    assert!(found.unwrap_or(-1) >= latest.unwrap_or(-1), "{context}: {found:?} {latest:?}");
 }
