@@ -1,4 +1,4 @@
-//! Who may do what. Each row of `api` says what a request needs; where that depends on the names in it, the handler asks
+//! Who may do what. Each row of `apis` says what a request needs; where that depends on the names in it, the handler asks
 //! here for each. What a caller may not even describe is answered as if it were not looked for.
 
 use std::cell::Cell;
@@ -9,10 +9,8 @@ use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
 use security::acl::{CLUSTER_NAME, Caller, Judge, Operation, PatternType, Reason, ResourceType};
 
-use crate::effect::ListenerKind;
 use crate::gateway::Context;
 use crate::loggers::AUTHORIZER_LOGGER;
-use crate::node::Node;
 
 /// What tools print beside the error.
 pub(crate) const NOT_AUTHORIZED: &str = "Authorization failed.";
@@ -20,17 +18,6 @@ pub(crate) const NOT_AUTHORIZED: &str = "Authorization failed.";
 /// Denials that one request may write into the log.
 const DENIALS_LOGGED_MAX: u32 = 10;
 const AFTER_LOGGED: u32 = DENIALS_LOGGED_MAX + 1;
-
-/// What a request needs before its handler sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Access {
-    /// Whoever has reached the listener may ask.
-    Anybody,
-    /// One of these rights on the cluster.
-    Cluster(&'static [Operation]),
-    /// It depends on what the request names: the handler asks for it.
-    Named,
-}
 
 /// Who asks, and by which request; kept by whoever answers later.
 #[derive(Clone, Debug)]
@@ -148,39 +135,6 @@ impl Asker {
             tracing::debug!(target: AUTHORIZER_LOGGER, %principal, %host, operation, %resource, request, %rule, "allowed");
         } else {
             tracing::info!(target: AUTHORIZER_LOGGER, %principal, %host, operation, %resource, request, %rule, "denied");
-        }
-    }
-}
-
-impl Node {
-    /// For a request that names many things.
-    pub(crate) fn rights(&self, cx: &Context) -> Rights<'_> {
-        Rights::new(self.knows_acls(cx.kind).then_some(&self.image), &self.config, cx.asker())
-    }
-
-    pub(crate) fn authorize(&self, cx: &Context, operation: Operation, kind: ResourceType, name: &str) -> bool {
-        self.rights(cx).may(operation, kind, name)
-    }
-
-    pub(crate) fn authorize_cluster(&self, cx: &Context, operation: Operation) -> bool {
-        self.authorize(cx, operation, ResourceType::Cluster, CLUSTER_NAME)
-    }
-
-    /// Of several rights on the cluster any will do; it is the last one whose lack is told.
-    pub(crate) fn has_access(&self, cx: &Context, access: Access) -> bool {
-        let Access::Cluster(operations) = access else { return true };
-        let rights = self.rights(cx);
-        let Some((last, others)) = operations.split_last() else { return true };
-        others.iter().any(|operation| rights.may_quietly(*operation, ResourceType::Cluster, CLUSTER_NAME))
-            || rights.may(*last, ResourceType::Cluster, CLUSTER_NAME)
-    }
-
-    /// What a node remembers from before its start may have been taken back since. A controller has to answer the others
-    /// before it can hear of more than the quorum has.
-    pub(crate) fn knows_acls(&self, kind: ListenerKind) -> bool {
-        match kind {
-            ListenerKind::Broker => self.replicas.was_published(),
-            ListenerKind::Controller => self.quorum.raft().high_watermark().is_some(),
         }
     }
 }

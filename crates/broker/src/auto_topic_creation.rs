@@ -26,6 +26,7 @@ const CREATE_TIMEOUT_MS: i32 = 30_000;
 pub(crate) struct AutoTopicCreation {
     under_way: BTreeSet<String>,
     refused: BTreeMap<String, Refusal>,
+    unsent: Vec<CreateTopicsRequest<'static>>,
 }
 
 #[derive(Debug)]
@@ -36,8 +37,8 @@ struct Refusal {
 }
 
 impl AutoTopicCreation {
-    /// What to ask the controller for, if anything of it is not under way.
-    pub fn begin(&mut self, names: Vec<String>, config: &NodeConfig) -> Option<CreateTopicsRequest<'static>> {
+    /// Queues a CreateTopics request for the topics that are not under way yet. The client gets an error meanwhile and retries.
+    pub fn request(&mut self, names: Vec<String>, config: &NodeConfig) {
         let mut topics = Vec::new();
         for name in names {
             let has_room = is_internal(&name) || self.under_way.len() < UNDER_WAY_MAX;
@@ -45,8 +46,13 @@ impl AutoTopicCreation {
                 topics.push(creatable(name, config));
             }
         }
-        let request = CreateTopicsRequest { topics, timeout_ms: CREATE_TIMEOUT_MS, ..Default::default() };
-        (!request.topics.is_empty()).then_some(request)
+        if !topics.is_empty() {
+            self.unsent.push(CreateTopicsRequest { topics, timeout_ms: CREATE_TIMEOUT_MS, ..Default::default() });
+        }
+    }
+
+    pub fn take_requests(&mut self) -> Vec<CreateTopicsRequest<'static>> {
+        std::mem::take(&mut self.unsent)
     }
 
     /// The controller has answered, or will not.

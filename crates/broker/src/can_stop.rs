@@ -5,10 +5,8 @@ use chronicle::stop::{Facts, Held, Verdict, judge};
 use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, describe_quorum_request as request};
 use protocol::time::Now;
 
-use crate::control::ControlOp;
-use crate::links::Outgoing;
-use crate::node::Node;
 use crate::settings;
+use crate::world::World;
 
 /// An answer of the quorum's leader is good for so long.
 const FRESH_MS: i64 = 1_000;
@@ -19,7 +17,7 @@ const IN_TOUCH_MS: i64 = 5_000;
 
 /// Voters, those of them that follow closely, and when that was known.
 #[derive(Debug, Default)]
-pub(crate) struct QuorumSeen {
+pub(crate) struct StopCheck {
     voters: Vec<i32>,
     in_touch: Vec<i32>,
     at_ms: Option<i64>,
@@ -27,36 +25,37 @@ pub(crate) struct QuorumSeen {
     asked_ms: Option<i64>,
 }
 
-impl Node {
-    /// `None` as long as the quorum's leader has not answered: ask again after the next turn.
-    pub fn can_stop(&mut self, now: Now) -> Option<Verdict> {
-        let seen = &self.observed.quorum;
-        if seen.at_ms.is_some_and(|at_ms| now.mono_ms - at_ms <= FRESH_MS) {
-            return Some(judge(&self.facts()));
+pub(crate) enum Progress {
+    Done(Verdict),
+    /// The node has to send this request to the quorum's leader.
+    Ask(DescribeQuorumRequest<'static>),
+    Pending,
+}
+
+impl StopCheck {
+    pub fn poll(&mut self, world: &World<'_>) -> Progress {
+        let now_ms = world.now.mono_ms;
+        if self.at_ms.is_some_and(|at_ms| now_ms - at_ms <= FRESH_MS) {
+            return Progress::Done(judge(&self.facts(world)));
         }
-        match seen.asked_ms {
-            Some(asked_ms) if now.mono_ms - asked_ms >= PATIENCE_MS => {
-                self.observed.quorum.asked_ms = None;
-                let line = "no: no controller answers, and it cannot be said who is needed".to_owned();
-                Some(Verdict { node: self.config.node_id, lines: vec![line], ..Verdict::default() })
+        match self.asked_ms {
+            Some(asked_ms) if now_ms - asked_ms >= PATIENCE_MS => {
+                self.asked_ms = None;
+                let line = "no: no controller answers, so it is unknown whether this node is needed".to_owned();
+                Progress::Done(Verdict { node: world.config.node_id, lines: vec![line], ..Verdict::default() })
             }
-            Some(_) => None,
+            Some(_) => Progress::Pending,
             None => {
-                self.observed.quorum.asked_ms = Some(now.mono_ms);
-                self.ask_for_quorum(now);
-                None
+                self.asked_ms = Some(now_ms);
+                let partitions = vec![request::PartitionData::default()];
+                let topic =
+                    request::TopicData { topic_name: raft::METADATA_TOPIC.into(), partitions, ..Default::default() };
+                Progress::Ask(DescribeQuorumRequest { topics: vec![topic], ..Default::default() })
             }
         }
     }
 
-    fn ask_for_quorum(&mut self, now: Now) {
-        let partitions = vec![request::PartitionData::default()];
-        let topic = request::TopicData { topic_name: raft::METADATA_TOPIC.into(), partitions, ..Default::default() };
-        let request = DescribeQuorumRequest { topics: vec![topic], ..Default::default() };
-        self.ask_controller(ControlOp::DescribeQuorum, Outgoing::new(request), now);
-    }
-
-    pub(crate) fn on_quorum_described(&mut self, response: &DescribeQuorumResponse<'_>, now: Now) {
+    pub fn on_quorum_described(&mut self, response: &DescribeQuorumResponse<'_>, now: Now) {
         let partition = response.topics.first().and_then(|topic| topic.partitions.first());
         let Some(partition) = partition.filter(|partition| partition.error_code == 0) else { return };
         let voters = &partition.current_voters;
@@ -66,7 +65,7 @@ impl Node {
             voter.replica_id == partition.leader_id
                 || (follows && latest_ms - voter.last_fetch_timestamp <= IN_TOUCH_MS)
         });
-        self.observed.quorum = QuorumSeen {
+        *self = StopCheck {
             in_touch: in_touch.map(|voter| voter.replica_id).collect(),
             voters: voters.iter().map(|voter| voter.replica_id).collect(),
             at_ms: Some(now.mono_ms),
@@ -74,16 +73,16 @@ impl Node {
         };
     }
 
-    fn facts(&self) -> Facts {
-        let node = self.config.node_id;
+    fn facts(&self, world: &World<'_>) -> Facts {
+        let node = world.config.node_id;
         let mut held = Vec::new();
-        for topic in self.image.topics.values() {
+        for topic in world.image.topics.values() {
             let mine = topic.partitions.iter().filter(|(_, partition)| partition.replicas.contains(&node));
             let mut mine = mine.peekable();
             if mine.peek().is_none() {
                 continue;
             }
-            let min_isr = settings::topic_config(&self.image, &self.config, &topic.name).min_insync_replicas;
+            let min_isr = settings::topic_config(world.image, world.config, &topic.name).min_insync_replicas;
             held.extend(mine.map(|(number, partition)| Held {
                 topic: topic.name.clone(),
                 partition: *number,
@@ -92,7 +91,6 @@ impl Node {
                 min_isr: usize::try_from(min_isr).unwrap_or(1),
             }));
         }
-        let quorum = &self.observed.quorum;
-        Facts { node, is_known: true, held, voters: quorum.voters.clone(), voters_in_touch: quorum.in_touch.clone() }
+        Facts { node, is_known: true, held, voters: self.voters.clone(), voters_in_touch: self.in_touch.clone() }
     }
 }

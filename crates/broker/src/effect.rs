@@ -1,14 +1,11 @@
-//! What a [`Node`] asks its driver to do. The server does it with sockets and threads, the simulator with seeded delays.
+//! What a [`Node`](crate::Node) asks its driver to do. The server does it with sockets and threads, the simulator with seeded delays.
 
 use metadata::config::Trial;
 use protocol::api::ApiKey;
-use protocol::time::Now;
 use protocol::wire::Splice;
 use security::sasl::{Answering, Mechanism};
 use security::tokens::CredentialWork;
 use storage::FileRef;
-
-use crate::node::{FlushOf, Node};
 
 /// A connection that a client, broker or controller opened to us.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -153,23 +150,4 @@ pub enum Effect {
     Fatal {
         message: String,
     },
-}
-
-impl Node {
-    pub(crate) fn flush(&mut self, of: FlushOf, work: storage::FlushWork, now: Now) {
-        let id = FlushId(self.flush_next);
-        self.flush_next += 1;
-        self.flushes.insert(id, (of, now.mono_ms));
-        self.effects.push(Effect::Flush { id, work });
-    }
-
-    /// An invariant or the disk failed: nothing that this node says from here on can be trusted.
-    pub(crate) fn fail(&mut self, message: String) {
-        if !self.has_failed {
-            tracing::error!(node = self.config.node_id, error = message, "the node stops");
-            self.has_failed = true;
-            self.replicas.on_node_failed();
-            self.effects.push(Effect::Fatal { message });
-        }
-    }
 }

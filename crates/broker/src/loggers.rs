@@ -1,13 +1,11 @@
 //! The levels of this node's log, under the names of Apache Kafka's loggers (KIP-412): what run-books set to DEBUG for an
 //! hour speaks of the same part of the node here. They last until the node ends. The log itself is the driver's, who asks
-//! for [`Node::take_log_levels`] after each turn.
+//! for [`crate::Node::take_log_levels`] after each turn.
 
 use std::collections::BTreeMap;
 
 use protocol::error::ErrorCode;
 use protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-
-use crate::node::Node;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogLevel {
@@ -158,26 +156,25 @@ impl Loggers {
             (operation, _) => invalid(format!("Operation {operation} is not allowed for a BROKER_LOGGER")),
         }
     }
-}
 
-impl Node {
-    /// What the log was started with.
-    pub fn set_log_levels(&mut self, start: Vec<PartLevel>) {
-        self.observed.loggers = Loggers { start, ..Loggers::default() };
+    /// `start` holds the levels that the log was started with.
+    pub fn new(start: Vec<PartLevel>) -> Loggers {
+        Loggers { start, ..Loggers::default() }
     }
 
-    /// What the log should let through from now on, if that has changed.
-    pub fn take_log_levels(&mut self) -> Option<Vec<PartLevel>> {
-        std::mem::take(&mut self.observed.loggers.is_changed).then(|| self.observed.loggers.parts())
+    /// Returns the levels for the log's filter if they have changed.
+    pub fn take_changed(&mut self) -> Option<Vec<PartLevel>> {
+        std::mem::take(&mut self.is_changed).then(|| self.parts())
     }
 
     /// All changes of a resource, or none.
-    pub(crate) fn alter_loggers(
+    pub fn alter(
         &mut self,
+        node_id: i32,
         resource: &AlterConfigsResource<'_>,
         validate_only: bool,
     ) -> Result<(), (ErrorCode, String)> {
-        let (name, own) = (resource.resource_name.as_ref(), self.config.node_id);
+        let (name, own) = (resource.resource_name.as_ref(), node_id);
         if name.parse() != Ok(own) {
             return Err((
                 ErrorCode::InvalidRequest,
@@ -187,11 +184,11 @@ impl Node {
         let changes = resource.configs.iter().map(Loggers::check).collect::<Result<Vec<_>, _>>()?;
         for (logger, level) in changes.into_iter().filter(|_| !validate_only) {
             match level {
-                Some(level) => drop(self.observed.loggers.set.insert(logger, level)),
-                None => drop(self.observed.loggers.set.remove(logger)),
+                Some(level) => drop(self.set.insert(logger, level)),
+                None => drop(self.set.remove(logger)),
             }
             tracing::warn!(logger, set_to = level.map(LogLevel::name), "log level is changed");
-            self.observed.loggers.is_changed = true;
+            self.is_changed = true;
         }
         Ok(())
     }

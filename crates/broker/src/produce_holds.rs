@@ -10,9 +10,8 @@ use replication::PartitionKey;
 
 use crate::effect::ConnId;
 use crate::gateway::{Context, HeldRequest};
-use crate::node::Node;
-use crate::replicas::HoldReason;
-use crate::world::world;
+use crate::replicas::{HoldReason, Replicas};
+use crate::world::World;
 
 const HOLD_MS: i64 = 2_000;
 /// The wait is shorter when only the client's request suggests that newer metadata exist.
@@ -75,100 +74,104 @@ impl ProduceHolds {
             self.exemptions.remove(&exemption);
         }
     }
-}
 
-impl Node {
-    /// Holds the request, and the requests behind it, if one of `partitions` is worth waiting for. Returns whether it did.
+    /// Holds the request if one of `partitions` is worth waiting for. Returns whether it did.
     #[cold]
-    pub(crate) fn hold_for_leader(
+    pub fn hold(
         &mut self,
         cx: &Context,
-        (frame, body_at): (&[u8], usize),
-        (acks, timeout_ms): (i16, i32),
+        ((frame, body_at), (acks, timeout_ms)): ((&[u8], usize), (i16, i32)),
         partitions: impl Iterator<Item = PartitionRef>,
-        now: Now,
+        replicas: &mut Replicas,
+        world: &World<'_>,
     ) -> bool {
-        let has_room = self.produce_holds.bytes + frame.len() <= HELD_BYTES_MAX;
+        let now = world.now;
+        let has_room = self.bytes + frame.len() <= HELD_BYTES_MAX;
         let Some(conn) = cx.reply.to.conn().filter(|_| has_room && !cx.has_waited) else { return false };
-        self.produce_holds.expire_exemptions(now);
+        self.expire_exemptions(now);
         // The timeout has no meaning with acks=0, and some clients leave it at 0.
         let timeout_ms = if acks == 0 { HOLD_MS } else { i64::from(timeout_ms) };
         let mut hold = Hold { conn, partitions: Vec::new(), acks, since_ms: now.mono_ms, timeout_ms };
         for partition in partitions {
-            let key = self.known_key(&partition);
-            if self.produce_holds.exemptions.contains(&(conn, key)) {
+            let key = known_key(&partition, world);
+            if self.exemptions.contains(&(conn, key)) {
                 continue;
             }
             if let Some(key) = key {
-                self.replicas.check_leader(key, &world!(self, now));
+                replicas.check_leader(key, world);
             }
-            if self.hold_limit_ms(&partition, acks, now) > 0 {
+            if hold_limit_ms(&partition, acks, replicas, world) > 0 {
                 hold.partitions.push(partition);
             }
             if hold.partitions.len() == PARTITIONS_MAX {
                 break;
             }
         }
-        let Some(until_ms) = self.hold_deadline(&hold, now) else { return false };
-        self.gateway.hold_back(conn, true);
+        let Some(until_ms) = hold_deadline(&hold, replicas, world) else { return false };
         let request = HeldRequest::new(&Context { has_waited: true, ..cx.clone() }, (frame, body_at));
-        self.produce_holds.push(hold, request, until_ms);
+        self.push(hold, request, until_ms);
         true
     }
 
-    fn known_key(&self, partition: &PartitionRef) -> Option<PartitionKey> {
-        let key = match partition {
-            PartitionRef::ById(key) => *key,
-            PartitionRef::ByName(topic, number) => self.topic_key(topic, *number)?,
-        };
-        self.exists(key.0, key.1).then_some(key)
+    pub fn is_empty(&self) -> bool {
+        self.held.is_empty()
     }
 
-    fn hold_limit_ms(&self, partition: &PartitionRef, acks: i16, now: Now) -> i64 {
-        let reason = match self.known_key(partition) {
-            Some(key) => self.replicas.hold_reason(key, &world!(self, now)),
-            None => self.replicas.is_published().then_some(HoldReason::StaleMetadata),
-        };
-        match reason {
-            Some(HoldReason::Takeover) => HOLD_MS,
-            // A producer with acks=0 does not retry, so every request that queues up before a refusal would be lost.
-            Some(HoldReason::Handover) if acks != 0 => HOLD_MS,
-            // No client has newer metadata than the active controller.
-            Some(HoldReason::StaleMetadata) if self.active.is_none() => STALE_METADATA_HOLD_MS,
-            _ => 0,
-        }
-    }
-
-    /// Returns `None` if the request has no reason or no time left to wait.
-    fn hold_deadline(&self, hold: &Hold, now: Now) -> Option<i64> {
-        let limits = hold.partitions.iter().map(|partition| self.hold_limit_ms(partition, hold.acks, now));
-        limits.map(|limit_ms| hold.since_ms + limit_ms.min(hold.timeout_ms)).find(|until_ms| *until_ms > now.mono_ms)
-    }
-
-    /// Handles the requests whose wait is over. Returns whether there were any.
-    #[inline]
-    pub(crate) fn poll_produce_holds(&mut self, now: Now) -> bool {
-        !self.produce_holds.held.is_empty() && self.release_produce_holds(now)
-    }
-
+    /// Returns the requests whose wait is over.
     #[cold]
-    fn release_produce_holds(&mut self, now: Now) -> bool {
+    pub fn release(&mut self, replicas: &mut Replicas, world: &World<'_>) -> Vec<HeldRequest> {
+        let now = world.now;
         let mut released = Vec::new();
-        (self.produce_holds.bytes, self.produce_holds.deadline_ms) = (0, None);
-        for (hold, request) in std::mem::take(&mut self.produce_holds.held) {
-            if let Some(until_ms) = self.hold_deadline(&hold, now) {
-                self.produce_holds.push(hold, request, until_ms);
+        (self.bytes, self.deadline_ms) = (0, None);
+        for (hold, request) in std::mem::take(&mut self.held) {
+            if let Some(until_ms) = hold_deadline(&hold, replicas, world) {
+                self.push(hold, request, until_ms);
                 continue;
             }
             for partition in &hold.partitions {
-                let key = self.known_key(partition);
-                if key.is_none_or(|key| self.replicas.led(key).is_none()) {
-                    self.produce_holds.exempt((hold.conn, key), now);
+                let key = known_key(partition, world);
+                if key.is_none_or(|key| replicas.led(key).is_none()) {
+                    self.exempt((hold.conn, key), now);
                 }
             }
-            self.gateway.hold_back(hold.conn, false);
             released.push(request);
         }
-        self.handle_held(released, now)
+        released
     }
+
+    pub fn check(&self) {
+        let connections: BTreeSet<ConnId> = self.held.iter().map(|(hold, _)| hold.conn).collect();
+        assert_eq!(connections.len(), self.held.len(), "a connection has at most one held request");
+        assert_eq!(self.bytes, self.held.iter().map(|(_, request)| request.frame.len()).sum::<usize>());
+        assert_eq!(self.exemptions.len(), self.exemption_ends.len(), "each exemption has its end");
+    }
+}
+
+fn known_key(partition: &PartitionRef, world: &World<'_>) -> Option<PartitionKey> {
+    let key = match partition {
+        PartitionRef::ById(key) => *key,
+        PartitionRef::ByName(topic, number) => world.image.partition_key(topic, *number)?,
+    };
+    world.image.partition(key.0, key.1).map(|_| key)
+}
+
+fn hold_limit_ms(partition: &PartitionRef, acks: i16, replicas: &Replicas, world: &World<'_>) -> i64 {
+    let reason = match known_key(partition, world) {
+        Some(key) => replicas.hold_reason(key, world),
+        None => replicas.is_published().then_some(HoldReason::StaleMetadata),
+    };
+    match reason {
+        Some(HoldReason::Takeover) => HOLD_MS,
+        // A producer with acks=0 does not retry, so every request that queues up before a refusal would be lost.
+        Some(HoldReason::Handover) if acks != 0 => HOLD_MS,
+        // No client has newer metadata than the active controller.
+        Some(HoldReason::StaleMetadata) if !world.is_active_controller => STALE_METADATA_HOLD_MS,
+        _ => 0,
+    }
+}
+
+/// Returns `None` if the request has no reason or no time left to wait.
+fn hold_deadline(hold: &Hold, replicas: &Replicas, world: &World<'_>) -> Option<i64> {
+    let limits = hold.partitions.iter().map(|partition| hold_limit_ms(partition, hold.acks, replicas, world));
+    limits.map(|limit_ms| hold.since_ms + limit_ms.min(hold.timeout_ms)).find(|until_ms| *until_ms > world.now.mono_ms)
 }

@@ -2,24 +2,10 @@
 
 use std::path::PathBuf;
 
-use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use crate::can_stop::QuorumSeen;
-use crate::gateway::{ClientSeries, LogIns, Traffic};
 use crate::links::QuorumChannel;
-use crate::loggers::Loggers;
-use crate::node::Node;
-use crate::registration::lifecycle;
-
-/// What decides nothing, and is kept for those who watch the node.
-#[derive(Debug, Default)]
-pub(crate) struct Observed {
-    /// Leaders that were chosen outside of the ISR, as far back as the metadata log goes.
-    pub unclean_elections: u64,
-    pub loggers: Loggers,
-    pub quorum: QuorumSeen,
-}
+use crate::world::State;
 
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
@@ -36,7 +22,7 @@ pub struct NodeStatus {
 
 #[derive(Clone, Debug)]
 pub struct BrokerStatus {
-    pub state: lifecycle::State,
+    pub state: State,
     pub epoch: i64,
     pub partitions: Vec<PartitionStatus>,
     pub cleaner: CleanerStatus,
@@ -204,93 +190,8 @@ impl NodeStatus {
     /// The node answers its clients in full: a broker is unfenced, a controller knows its quorum's leader.
     pub fn is_ready(&self) -> bool {
         match &self.broker {
-            Some(broker) => broker.state == lifecycle::State::Running,
+            Some(broker) => broker.state == State::Running,
             None => self.quorum.leader.is_some() && self.quorum.high_watermark >= 0,
         }
-    }
-}
-
-impl Node {
-    pub fn quorum_status(&self) -> QuorumStatus {
-        let raft = self.quorum.raft();
-        let leader = raft.leader_and_epoch();
-        let end = raft.log_end();
-        QuorumStatus {
-            leader: leader.leader,
-            epoch: leader.epoch,
-            high_watermark: raft.high_watermark().unwrap_or(-1),
-            log_end: end.offset,
-            log_end_epoch: end.epoch,
-            is_leader: raft.is_leader(),
-            role: if raft.is_voter() { raft.role_name() } else { "Observer" },
-            vote: raft.voted_for(),
-            voters: raft.voters().len(),
-            channel: self.links.quorum_channel,
-        }
-    }
-
-    /// Somebody looks at the metrics: to be told each time.
-    pub fn watch_lag(&mut self, now: Now) {
-        self.coordinators.watch_lag(now);
-    }
-
-    /// The groups whose coordinator this broker is; those of partitions that are still being read are left out.
-    pub fn group_status(&self) -> Vec<GroupStatus> {
-        let mut groups = Vec::new();
-        for shard in self.coordinators.serving_groups() {
-            for one in shard.survey() {
-                let mut topics: Vec<TopicOffsets> = Vec::new();
-                let mut id = None;
-                for (topic, partition, offset) in one.offsets() {
-                    if topics.last().is_none_or(|last| last.topic != topic) {
-                        id = self.image.topic_ids.get(topic).copied();
-                        topics.push(TopicOffsets { topic: topic.to_owned(), partitions: Vec::new() });
-                    }
-                    let end = id.and_then(|id| {
-                        let key = (id, partition);
-                        self.replicas.end_of(key).or_else(|| self.coordinators.far_end(key))
-                    });
-                    topics.last_mut().expect("pushed above").partitions.push((partition, offset, end));
-                }
-                groups.push(GroupStatus {
-                    group: one.group.to_owned(),
-                    state: one.state,
-                    members: one.members,
-                    topics,
-                });
-            }
-        }
-        groups
-    }
-
-    pub fn traffic(&self) -> &Traffic {
-        self.gateway.traffic()
-    }
-
-    /// By SASL.
-    pub fn log_ins(&self) -> &LogIns {
-        self.gateway.log_ins()
-    }
-
-    /// The last values that clients have pushed.
-    pub fn client_series(&self) -> impl Iterator<Item = ClientSeries<'_>> {
-        self.gateway.client_series()
-    }
-
-    /// Counted anew with each call.
-    pub fn cluster_status(&self) -> ClusterStatus {
-        let mut status = ClusterStatus {
-            topics: self.image.topics.len(),
-            unclean_elections: self.observed.unclean_elections,
-            ..ClusterStatus::default()
-        };
-        for partition in self.image.topics.values().flat_map(|topic| topic.partitions.values()) {
-            status.partitions += 1;
-            status.offline_partitions += usize::from(!partition.has_leader());
-            status.imbalanced_partitions += usize::from(partition.replicas.first() != Some(&partition.leader));
-        }
-        status.fenced_brokers = self.image.brokers.values().filter(|broker| broker.fenced).count();
-        status.active_brokers = self.image.brokers.len() - status.fenced_brokers;
-        status
     }
 }

@@ -1,10 +1,32 @@
-//! What a room is given with each call.
+//! The read-only view of the cluster that a component receives with each call.
 
 use metadata::MetadataImage;
 use metadata::config::NodeConfig;
 use protocol::time::Now;
 
-use crate::registration::BrokerState;
+/// The stages of a broker's life cycle (KIP-631).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// No broker epoch yet.
+    Registering,
+    /// Registered; the controller keeps us fenced until we have replayed our own registration.
+    Recovery,
+    Running,
+    /// Leaderships move away; the controller says when we may go.
+    ShuttingDown,
+    /// The controller let us go.
+    Released,
+}
+
+/// This broker towards the controller.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BrokerState {
+    pub state: State,
+    /// −1 before it has registered.
+    pub epoch: i64,
+    /// When the controller last answered.
+    pub heard_ms: i64,
+}
 
 /// The cluster as far as this node knows it, its own configuration and registration, and the time.
 #[derive(Clone, Copy)]
@@ -15,6 +37,7 @@ pub(crate) struct World<'a> {
     pub config: &'a NodeConfig,
     /// `None` on a node that is only a controller.
     pub broker: Option<BrokerState>,
+    pub is_active_controller: bool,
     pub now: Now,
 }
 
@@ -24,17 +47,3 @@ impl World<'_> {
         self.broker.map_or(-1, |broker| broker.epoch)
     }
 }
-
-/// Borrows what a [`World`] needs of a node, and leaves the rest of it free.
-macro_rules! world {
-    ($node:expr, $now:expr) => {
-        $crate::world::World {
-            image: &$node.image,
-            offset: $node.quorum.applied(),
-            config: &$node.config,
-            broker: $node.registration.broker(),
-            now: $now,
-        }
-    };
-}
-pub(crate) use world;

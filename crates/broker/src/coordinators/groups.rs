@@ -13,9 +13,10 @@ use protocol::messages::{DeleteGroupsResponse, TxnOffsetCommitResponse};
 use protocol::records::Compression;
 use protocol::wire::Uuid;
 
-use super::runtime::{Ended, PlantedRuntimeFaults, Runtime};
+use super::runtime::{Ended, Runtime};
 use super::{Coordinators, Outcome};
 use crate::gateway::ReplyTo;
+use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
 

@@ -28,7 +28,7 @@ use replication::{AppendRefused, PartitionKey};
 use crate::effect::ConnId;
 use crate::gateway::ReplyTo;
 use crate::links::Outgoing;
-use crate::node::PlantedFaults;
+use crate::planted::PlantedFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
 use far_ends::FarEnds;
@@ -43,7 +43,7 @@ use verification::Verification;
 pub(crate) use facts::FactsFor;
 pub(crate) use groups::for_version as txn_offset_commit_for_version;
 pub(crate) use outcome::Outcome;
-pub(crate) use runtime::{EndMarker, PlantedRuntimeFaults};
+pub(crate) use runtime::EndMarker;
 pub(crate) use transactions::{CoordinatorOp, END_TELLS_PRODUCER_FROM, MANY_TRANSACTIONS_FROM, Waiting};
 pub(crate) use verification::{Asker, HeldFrame, HeldProduce, Support, VerificationRequest, Verified};
 

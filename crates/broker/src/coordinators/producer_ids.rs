@@ -10,8 +10,7 @@ use protocol::messages::{
 
 use super::{Coordinators, Outcome};
 use crate::gateway::ReplyTo;
-use crate::registration::lifecycle::State;
-use crate::world::World;
+use crate::world::{State, World};
 
 /// Requests that may wait for a block; beyond it clients are told to come back.
 const WAITING_MAX: usize = 10_000;

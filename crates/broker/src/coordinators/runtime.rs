@@ -14,6 +14,7 @@ use protocol::wire::Uuid;
 use replication::{AppendRefused, PartitionKey};
 use storage::{AppendOrigin, Guard, StorageError, Verification};
 
+use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::{Reader, Replicas};
 
 /// Bytes of a shard's log replayed per turn: a large one must not keep the node from everything else.
@@ -49,13 +50,6 @@ impl EndMarker {
     pub fn origin(&self) -> AppendOrigin {
         AppendOrigin::Marker { transaction_version: self.transaction_version }
     }
-}
-
-/// Test-only: each breaks one rule on purpose, to prove that a checker notices. All off in any real node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PlantedRuntimeFaults {
-    /// A shard serves when it has read what a new leader knows to be committed, and not all that may be.
-    pub load_to_high_watermark: bool,
 }
 
 /// Where the records that are to be replayed next come from.

@@ -15,9 +15,10 @@ use protocol::messages::{AddPartitionsToTxnResponse, EndTxnResponse, InitProduce
 use super::Coordinators;
 use super::hanging_transactions::HangingQuestion;
 use super::markers::SentMarkers;
-use super::runtime::{Ended, PlantedRuntimeFaults, Runtime};
+use super::runtime::{Ended, Runtime};
 use crate::gateway::ReplyTo;
 use crate::links::Failure;
+use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
 

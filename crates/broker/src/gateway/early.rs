@@ -8,7 +8,7 @@ use metadata::MetadataImage;
 use protocol::api::ApiKey;
 
 use super::{Context, Gateway, HeldRequest, PutAside};
-use crate::api::{is_for_controller, shows_cluster};
+use crate::apis::{is_forwarded, needs_metadata};
 use crate::effect::ListenerKind;
 use crate::world::World;
 
@@ -34,7 +34,7 @@ impl EarlyRequests {
         if self.needs_acls && image.is_none() && cx.reply.key != ApiKey::ApiVersions {
             return true;
         }
-        if shows_cluster(cx.reply.key) {
+        if needs_metadata(cx.reply.key) {
             // Clients can do nothing with a list without brokers, and a node that does not know of the topic of offsets
             // yet would have it created.
             return image.is_none_or(|image| image.brokers.values().all(|broker| broker.fenced));
@@ -44,7 +44,7 @@ impl EarlyRequests {
             return image.is_none();
         }
         // The controller would place nothing on a broker that is fenced.
-        is_for_controller(cx.reply.key)
+        is_forwarded(cx.reply.key)
     }
 }
 

@@ -7,6 +7,7 @@
 mod client;
 mod connections;
 mod early;
+mod inspection;
 mod log_ins;
 mod login;
 mod otlp;
@@ -39,10 +40,12 @@ use token_logins::TokenLogins;
 
 pub(crate) use client::Client;
 pub use connections::IN_FLIGHT_MAX;
+pub use inspection::Inspection;
+pub(crate) use inspection::place_in;
 pub use log_ins::{LogInCounts, LogIns};
 pub(crate) use put_aside::{HeldRequest, PutAside};
 pub(crate) use quotas::{Kind, QuotaClient};
-pub(crate) use reply::{Destination, LocalId, ReplyTo};
+pub(crate) use reply::{Destination, LocalId, Reply, ReplyTo, applied_offset_of};
 pub(crate) use request::{Context, Head};
 pub use telemetry::ClientSeries;
 pub use traffic::{TopicTraffic, Traffic};
@@ -141,6 +144,11 @@ impl Gateway {
     /// The name of a request's listener; `None` for requests that came by none.
     pub fn listener(&self, listener: Option<usize>) -> Option<&str> {
         self.connections.listener(listener)
+    }
+
+    /// The listener whose addresses a response names. Requests without a listener get the inter-broker one.
+    pub fn listener_name<'a>(&'a self, listener: Option<usize>, config: &'a NodeConfig) -> &'a str {
+        self.listener(listener).unwrap_or(&config.inter_broker_listener_name)
     }
 
     /// The metadata have changed.

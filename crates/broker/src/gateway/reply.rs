@@ -1,15 +1,38 @@
-//! Where an answer goes, and how it gets there: to a connection, through an envelope, or back into this node.
+//! Responses: what a handler replies, and how the reply reaches a connection, an envelope or this node itself.
 
 use protocol::api::ApiKey;
 use protocol::codec::Message;
+use protocol::error::ErrorCode;
 use protocol::header::encode_response;
 use protocol::messages::EnvelopeResponse;
-use protocol::wire::EncodeError;
+use protocol::refusal::{self, Refusal, RefusalParams};
+use protocol::wire::{DecodeError, EncodeError, UnknownTags};
 
 use super::Gateway;
 use super::connections::Slot;
-use crate::applied_offset;
-use crate::effect::{ConnId, Effect, Frame};
+use crate::effect::{ConnId, Effect, Frame, Region};
+
+/// Zwirn's tagged field in EnvelopeResponse. It holds the last metadata offset that the controller had applied, as an int64.
+const APPLIED_OFFSET_TAG: u32 = 0x5a57;
+
+/// The result of handling a request.
+#[must_use]
+pub(crate) enum Reply {
+    Send(Frame),
+    /// The request has no response (acks=0).
+    Nothing,
+    /// No response that the client would understand exists, so its connection closes for this reason.
+    Close(String),
+    /// A component has kept the request's [`ReplyTo`] and replies later.
+    Later,
+}
+
+impl Reply {
+    /// `bytes` is a whole frame with its header.
+    pub fn frame(bytes: Vec<u8>) -> Reply {
+        Reply::Send(Frame { bytes, ..Frame::default() })
+    }
+}
 
 /// The address of one answer. Copied into whatever must wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +47,44 @@ impl ReplyTo {
     /// The frame of an answer that has no regions.
     pub fn encode(&self, message: &impl Message) -> Result<Vec<u8>, EncodeError> {
         encode_response(self.key, self.version, self.correlation_id, message).map(|(bytes, _)| bytes)
+    }
+
+    /// Wraps the result of [`ReplyTo::encode`].
+    pub fn encoded(&self, frame: Result<Vec<u8>, EncodeError>) -> Reply {
+        frame.map_or_else(|error| self.unencodable(error), Reply::frame)
+    }
+
+    pub fn respond(&self, message: &impl Message) -> Reply {
+        self.respond_with_regions(message, Vec::new())
+    }
+
+    /// `regions[i]` holds the bytes of the message's i-th external records field.
+    pub fn respond_with_regions(&self, message: &impl Message, regions: Vec<Region>) -> Reply {
+        match encode_response(self.key, self.version, self.correlation_id, message) {
+            Ok((bytes, splices)) => {
+                assert_eq!(splices.len(), regions.len(), "every external records field has its region");
+                Reply::Send(Frame { bytes, splices, regions })
+            }
+            Err(error) => self.unencodable(error),
+        }
+    }
+
+    /// Builds the error response of any API from the request's undecoded body.
+    pub fn refuse_raw(&self, body: &[u8], code: ErrorCode, message: Option<&str>) -> Result<Reply, DecodeError> {
+        let params = RefusalParams { version: self.version, correlation_id: self.correlation_id, code, message };
+        Ok(match refusal::refuse(self.key, body, params)? {
+            Refusal::Response(bytes) => Reply::frame(bytes),
+            // A client that expects no response can only notice a closed connection.
+            Refusal::NoResponse => Reply::Close(format!("{} was refused: {}", self.key.name(), code.name())),
+            Refusal::Unencodable(error) => self.unencodable(error),
+        })
+    }
+
+    /// A value does not fit the client's version. That is a defect of this node, and the client must not wait for it.
+    #[cold]
+    fn unencodable(&self, error: EncodeError) -> Reply {
+        tracing::error!(api = self.key.name(), version = self.version, %error, "the response cannot be encoded");
+        Reply::Close(format!("{} response: {error}", self.key.name()))
     }
 }
 
@@ -61,15 +122,30 @@ impl Destination {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LocalId(pub u64);
 
+/// Returns `None` for a controller of Apache Kafka, which does not send the field.
+pub(crate) fn applied_offset_of(envelope: &EnvelopeResponse<'_>) -> Option<i64> {
+    let (_, bytes) = envelope.unknown_tags.iter().find(|(tag, _)| *tag == APPLIED_OFFSET_TAG)?;
+    bytes.try_into().ok().map(i64::from_be_bytes)
+}
+
 impl Gateway {
-    /// `frame` is a whole one with its header. `applied` is the last metadata offset that this node has applied.
-    pub fn answer(&mut self, to: Destination, frame: Frame, applied: i64, effects: &mut Vec<Effect>) {
+    /// `applied` is the last metadata offset that this node has applied.
+    pub fn send(&mut self, to: ReplyTo, reply: Reply, applied: i64, effects: &mut Vec<Effect>) {
+        match (reply, to.to) {
+            (Reply::Send(frame), to) => self.send_frame(to, frame, applied, effects),
+            (Reply::Nothing, Destination::Client { conn, slot }) => self.connections.answer(conn, slot, None, effects),
+            (Reply::Close(reason), to) if let Some(conn) = to.conn() => self.close(conn, reason, effects),
+            (Reply::Nothing | Reply::Close(_) | Reply::Later, _) => {}
+        }
+    }
+
+    fn send_frame(&mut self, to: Destination, frame: Frame, applied: i64, effects: &mut Vec<Effect>) {
         match to {
             Destination::Client { conn, slot } => self.connections.answer(conn, slot, Some(frame), effects),
             Destination::Envelope { conn, slot, correlation_id } => {
                 assert!(frame.regions.is_empty(), "no forwarded request is answered with file regions");
                 let inner = frame.bytes.get(4..).unwrap_or_default();
-                let unknown_tags = applied_offset::tag(applied);
+                let unknown_tags = UnknownTags::one(APPLIED_OFFSET_TAG, &applied.to_be_bytes());
                 let envelope =
                     EnvelopeResponse { response_data: Some(inner.into()), unknown_tags, ..Default::default() };
                 let (bytes, _) = encode_response(ApiKey::Envelope, 0, correlation_id, &envelope)
@@ -77,13 +153,6 @@ impl Gateway {
                 self.connections.answer(conn, slot, Some(Frame { bytes, ..Frame::default() }), effects);
             }
             Destination::Local(id) => self.local_answers.push_back((id, frame.bytes)),
-        }
-    }
-
-    /// The request has no answer (acks=0).
-    pub fn answer_nothing(&mut self, to: Destination, effects: &mut Vec<Effect>) {
-        if let Destination::Client { conn, slot } = to {
-            self.connections.answer(conn, slot, None, effects);
         }
     }
 

@@ -9,11 +9,11 @@ use protocol::header::decode_request_header;
 use protocol::wire::{DecodeError, Reader};
 use security::Principal;
 
+use super::Inspection;
 use super::connections::Connection;
 use super::{Client, Destination, Gateway, QuotaClient, ReplyTo};
-use crate::api::{self, is_for_controller};
+use crate::apis::{self, is_forwarded};
 use crate::effect::{ConnId, ListenerKind};
-use crate::inspection::Inspection;
 use crate::world::World;
 
 /// What a handler knows of a request beside its body.
@@ -80,7 +80,7 @@ fn may_pipeline(head: &Head, connection: &Connection) -> bool {
         // Older ones are clients'.
         ApiKey::AddPartitionsToTxn => head.version >= 4,
         // An administrator may speak with a controller directly (KIP-919).
-        key => connection.kind == ListenerKind::Controller && (connection.broker.is_some() || !is_for_controller(key)),
+        key => connection.kind == ListenerKind::Controller && (connection.broker.is_some() || !is_forwarded(key)),
     }
 }
 
@@ -167,7 +167,7 @@ impl Gateway {
     }
 
     pub fn serves(&self, head: &Head, kind: ListenerKind) -> bool {
-        let served = api::served(head.key, kind, self.offers_telemetry());
+        let served = apis::served(head.key, kind, self.offers_telemetry());
         served.is_some_and(|(min, max)| (min..=max).contains(&head.version))
     }
 }

@@ -7,49 +7,38 @@ use protocol::messages::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
 };
 use protocol::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
-use protocol::time::Now;
-use protocol::wire::DecodeError;
 
-use crate::gateway::Context;
-use crate::node::Node;
-use crate::world::world;
+use super::{Call, Handled};
+use crate::replicas::Replicas;
 
-impl Node {
-    pub(crate) fn handle_alter_replica_log_dirs(
-        &mut self,
-        cx: &Context,
-        body: &[u8],
-        now: Now,
-    ) -> Result<(), DecodeError> {
-        let request: AlterReplicaLogDirsRequest<'_> = cx.decode(body)?;
-        // Of a replica that is named twice the last directory counts.
-        let mut wanted: BTreeMap<(&str, i32), &str> = BTreeMap::new();
-        for dir in &request.dirs {
-            for topic in &dir.topics {
-                wanted.extend(topic.partitions.iter().map(|partition| ((&*topic.name, *partition), &*dir.path)));
-            }
+pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas) -> Handled {
+    let request: AlterReplicaLogDirsRequest<'_> = call.decode(body)?;
+    // Of a replica that is named twice the last directory counts.
+    let mut wanted: BTreeMap<(&str, i32), &str> = BTreeMap::new();
+    for dir in &request.dirs {
+        for topic in &dir.topics {
+            wanted.extend(topic.partitions.iter().map(|partition| ((&*topic.name, *partition), &*dir.path)));
         }
-        let mut results: Vec<AlterReplicaLogDirTopicResult> = Vec::new();
-        for ((topic, partition), path) in wanted {
-            let code = self.replicas.alter_log_dir(topic, partition, path, &world!(self, now));
-            if code != ErrorCode::None {
-                tracing::info!(topic, partition, path, error = code.name(), "the replica does not move");
-            }
-            let result = AlterReplicaLogDirPartitionResult {
-                partition_index: partition,
-                error_code: code.into(),
-                ..Default::default()
-            };
-            match results.last_mut().filter(|last| last.topic_name == topic) {
-                Some(last) => last.partitions.push(result),
-                None => results.push(AlterReplicaLogDirTopicResult {
-                    topic_name: topic.to_owned().into(),
-                    partitions: vec![result],
-                    ..Default::default()
-                }),
-            }
-        }
-        self.respond(cx.reply, &AlterReplicaLogDirsResponse { results, ..Default::default() });
-        Ok(())
     }
+    let mut results: Vec<AlterReplicaLogDirTopicResult> = Vec::new();
+    for ((topic, partition), path) in wanted {
+        let code = replicas.alter_log_dir(topic, partition, path, &call.world);
+        if code != ErrorCode::None {
+            tracing::info!(topic, partition, path, error = code.name(), "the replica does not move");
+        }
+        let result = AlterReplicaLogDirPartitionResult {
+            partition_index: partition,
+            error_code: code.into(),
+            ..Default::default()
+        };
+        match results.last_mut().filter(|last| last.topic_name == topic) {
+            Some(last) => last.partitions.push(result),
+            None => results.push(AlterReplicaLogDirTopicResult {
+                topic_name: topic.to_owned().into(),
+                partitions: vec![result],
+                ..Default::default()
+            }),
+        }
+    }
+    Ok(call.respond(&AlterReplicaLogDirsResponse { results, ..Default::default() }))
 }

@@ -17,14 +17,12 @@ use protocol::messages::{
     DescribeConfigsRequest, DescribeConfigsResponse, ListConfigResourcesRequest, ListConfigResourcesResponse,
     list_config_resources_response,
 };
-use protocol::wire::DecodeError;
 use security::acl::Operation;
 
-use super::metadata::is_valid_topic_name;
+use super::{Call, Handled};
 use crate::authorization::{NOT_AUTHORIZED, config_resource, denial, is_denial};
-use crate::gateway::Context;
-use crate::loggers::LogLevel;
-use crate::node::Node;
+use crate::loggers::{LogLevel, Loggers};
+use crate::topics::is_valid_topic_name;
 
 const TOPIC: i8 = ConfigResource::TOPIC;
 const BROKER: i8 = ConfigResource::BROKER;
@@ -32,111 +30,108 @@ pub(super) const BROKER_LOGGER: i8 = 8;
 const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
 
-impl Node {
-    pub(crate) fn handle_describe_configs(&mut self, cx: &Context, body: &[u8]) -> Result<(), DecodeError> {
-        let request: DescribeConfigsRequest<'_> = cx.decode(body)?;
-        let rights = self.rights(cx);
-        let mut results = Vec::with_capacity(request.resources.len());
-        for resource in &request.resources {
-            let mut result = DescribeConfigsResult {
-                resource_type: resource.resource_type,
-                resource_name: resource.resource_name.clone().into_owned().into(),
-                ..Default::default()
-            };
-            let needed = config_resource(resource.resource_type, &resource.resource_name);
-            let denied = needed.filter(|(kind, name)| !rights.may(Operation::DescribeConfigs, *kind, name));
-            let found = match denied {
-                Some((kind, _)) => Err((denial(kind), NOT_AUTHORIZED.to_owned())),
-                None => self.configs_of(resource),
-            };
-            match found {
-                Ok(entries) => {
-                    let wanted = |e: &ConfigEntry| {
-                        let named = resource.configuration_keys.as_ref().filter(|keys| !keys.is_empty());
-                        named.is_none_or(|keys| keys.iter().any(|k| *k == e.name))
-                    };
-                    let shown = entries.into_iter().filter(wanted);
-                    result.configs = shown.map(|e| config_result(e, &request)).collect();
-                }
-                Err((code, message)) => {
-                    result.error_code = code.into();
-                    result.error_message = Some(message.into());
-                }
-            }
-            results.push(result);
-        }
-        // What is refused to the client comes last.
-        results.sort_by_key(|result| is_denial(result.error_code));
-        self.respond(cx.reply, &DescribeConfigsResponse { results, ..Default::default() });
-        Ok(())
-    }
-
-    pub(crate) fn handle_list_config_resources(&mut self, cx: &Context, body: &[u8]) -> Result<(), DecodeError> {
-        let request: ListConfigResourcesRequest = cx.decode(body)?;
-        // The first version knew of client metrics only, and asked for them without saying so.
-        let wanted: &[i8] = match (cx.reply.version, request.resource_types.as_slice()) {
-            (0, _) => &[CLIENT_METRICS],
-            (_, []) => &[TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP],
-            (_, kinds) => kinds,
-        };
-        let known = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
-        if wanted.iter().any(|kind| !known.contains(kind)) {
-            let error_code = ErrorCode::UnsupportedVersion.into();
-            self.respond(cx.reply, &ListConfigResourcesResponse { error_code, ..Default::default() });
-            return Ok(());
-        }
-        let mut found: Vec<(i8, String)> = Vec::new();
-        if wanted.contains(&TOPIC) {
-            found.extend(self.image.topics.values().map(|topic| (TOPIC, topic.name.clone())));
-        }
-        for kind in [BROKER, BROKER_LOGGER].into_iter().filter(|kind| wanted.contains(kind)) {
-            found.extend(self.image.brokers.keys().map(|id| (kind, id.to_string())));
-        }
-        let set = self.image.configs.keys().filter(|r| [CLIENT_METRICS, GROUP].contains(&r.kind));
-        found.extend(set.filter(|r| wanted.contains(&r.kind)).map(|r| (r.kind, r.name.clone())));
-        let resource = |(kind, name): (i8, String)| list_config_resources_response::ConfigResource {
-            resource_name: name.into(),
-            resource_type: kind,
+pub(crate) fn describe_configs(call: &Call<'_>, body: &[u8], loggers: &Loggers) -> Handled {
+    let request: DescribeConfigsRequest<'_> = call.decode(body)?;
+    let rights = call.rights();
+    let mut results = Vec::with_capacity(request.resources.len());
+    for resource in &request.resources {
+        let mut result = DescribeConfigsResult {
+            resource_type: resource.resource_type,
+            resource_name: resource.resource_name.clone().into_owned().into(),
             ..Default::default()
         };
-        let config_resources = found.into_iter().map(resource).collect();
-        self.respond(cx.reply, &ListConfigResourcesResponse { config_resources, ..Default::default() });
-        Ok(())
-    }
-
-    fn configs_of(&self, resource: &DescribeConfigsResource<'_>) -> Result<Vec<ConfigEntry>, (ErrorCode, String)> {
-        let name = resource.resource_name.as_ref();
-        let own = |kind: i8, name: &str| self.image.configs.get(&ConfigResource { kind, name: name.to_owned() });
-        let cluster = self.image.configs.get(&ConfigResource::all_brokers());
-        let own_id = self.config.node_id.to_string();
-        let dynamic = DynamicConfigs { broker: own(BROKER, &own_id), cluster };
-        match resource.resource_type {
-            TOPIC if !is_valid_topic_name(name) => {
-                Err((ErrorCode::InvalidTopicException, format!("{name:?} is no legal topic name")))
+        let needed = config_resource(resource.resource_type, &resource.resource_name);
+        let denied = needed.filter(|(kind, name)| !rights.may(Operation::DescribeConfigs, *kind, name));
+        let found = match denied {
+            Some((kind, _)) => Err((denial(kind), NOT_AUTHORIZED.to_owned())),
+            None => configs_of(call, resource, loggers),
+        };
+        match found {
+            Ok(entries) => {
+                let wanted = |e: &ConfigEntry| {
+                    let named = resource.configuration_keys.as_ref().filter(|keys| !keys.is_empty());
+                    named.is_none_or(|keys| keys.iter().any(|k| *k == e.name))
+                };
+                let shown = entries.into_iter().filter(wanted);
+                result.configs = shown.map(|e| config_result(e, &request)).collect();
             }
-            TOPIC if self.image.topic(name).is_none() => Err((ErrorCode::UnknownTopicOrPartition, String::new())),
-            TOPIC => Ok(describe_topic_configs(self.image.topic_configs(name), dynamic, &self.config)),
-            BROKER if name.is_empty() => Ok(describe_broker_defaults(cluster.unwrap_or(&BTreeMap::new()))),
-            BROKER if name == own_id => Ok(describe_broker_configs(dynamic, &self.config)),
-            BROKER => Err((
-                ErrorCode::InvalidRequest,
-                format!("Unexpected broker id, expected {own_id} or empty string, but received {name}"),
-            )),
-            BROKER_LOGGER if name == own_id => Ok(self.observed.loggers.levels().map(logger).collect()),
-            BROKER_LOGGER if name.is_empty() => {
-                Err((ErrorCode::InvalidRequest, "Broker id must not be empty".to_owned()))
+            Err((code, message)) => {
+                result.error_code = code.into();
+                result.error_message = Some(message.into());
             }
-            BROKER_LOGGER => {
-                let why = format!("Unexpected broker id, expected {own_id} but received {name}");
-                Err((ErrorCode::InvalidRequest, why))
-            }
-            CLIENT_METRICS | GROUP if name.is_empty() => {
-                Err((ErrorCode::InvalidRequest, "groups and subscriptions to metrics have names".to_owned()))
-            }
-            CLIENT_METRICS => Ok(describe_client_metrics_configs(own(CLIENT_METRICS, name))),
-            GROUP => Ok(describe_group_configs(own(GROUP, name), dynamic, &self.config)),
-            kind => Err((ErrorCode::InvalidRequest, format!("Unsupported resource type: {kind}"))),
         }
+        results.push(result);
+    }
+    // What is refused to the client comes last.
+    results.sort_by_key(|result| is_denial(result.error_code));
+    Ok(call.respond(&DescribeConfigsResponse { results, ..Default::default() }))
+}
+
+pub(crate) fn list_config_resources(call: &Call<'_>, body: &[u8]) -> Handled {
+    let request: ListConfigResourcesRequest = call.decode(body)?;
+    // The first version knew of client metrics only, and asked for them without saying so.
+    let wanted: &[i8] = match (call.version(), request.resource_types.as_slice()) {
+        (0, _) => &[CLIENT_METRICS],
+        (_, []) => &[TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP],
+        (_, kinds) => kinds,
+    };
+    let known = [TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP];
+    if wanted.iter().any(|kind| !known.contains(kind)) {
+        let error_code = ErrorCode::UnsupportedVersion.into();
+        return Ok(call.respond(&ListConfigResourcesResponse { error_code, ..Default::default() }));
+    }
+    let mut found: Vec<(i8, String)> = Vec::new();
+    if wanted.contains(&TOPIC) {
+        found.extend(call.world.image.topics.values().map(|topic| (TOPIC, topic.name.clone())));
+    }
+    for kind in [BROKER, BROKER_LOGGER].into_iter().filter(|kind| wanted.contains(kind)) {
+        found.extend(call.world.image.brokers.keys().map(|id| (kind, id.to_string())));
+    }
+    let set = call.world.image.configs.keys().filter(|r| [CLIENT_METRICS, GROUP].contains(&r.kind));
+    found.extend(set.filter(|r| wanted.contains(&r.kind)).map(|r| (r.kind, r.name.clone())));
+    let resource = |(kind, name): (i8, String)| list_config_resources_response::ConfigResource {
+        resource_name: name.into(),
+        resource_type: kind,
+        ..Default::default()
+    };
+    let config_resources = found.into_iter().map(resource).collect();
+    Ok(call.respond(&ListConfigResourcesResponse { config_resources, ..Default::default() }))
+}
+
+fn configs_of(
+    call: &Call<'_>,
+    resource: &DescribeConfigsResource<'_>,
+    loggers: &Loggers,
+) -> Result<Vec<ConfigEntry>, (ErrorCode, String)> {
+    let name = resource.resource_name.as_ref();
+    let own = |kind: i8, name: &str| call.world.image.configs.get(&ConfigResource { kind, name: name.to_owned() });
+    let cluster = call.world.image.configs.get(&ConfigResource::all_brokers());
+    let own_id = call.world.config.node_id.to_string();
+    let dynamic = DynamicConfigs { broker: own(BROKER, &own_id), cluster };
+    match resource.resource_type {
+        TOPIC if !is_valid_topic_name(name) => {
+            Err((ErrorCode::InvalidTopicException, format!("{name:?} is no legal topic name")))
+        }
+        TOPIC if call.world.image.topic(name).is_none() => Err((ErrorCode::UnknownTopicOrPartition, String::new())),
+        TOPIC => Ok(describe_topic_configs(call.world.image.topic_configs(name), dynamic, call.world.config)),
+        BROKER if name.is_empty() => Ok(describe_broker_defaults(cluster.unwrap_or(&BTreeMap::new()))),
+        BROKER if name == own_id => Ok(describe_broker_configs(dynamic, call.world.config)),
+        BROKER => Err((
+            ErrorCode::InvalidRequest,
+            format!("Unexpected broker id, expected {own_id} or empty string, but received {name}"),
+        )),
+        BROKER_LOGGER if name == own_id => Ok(loggers.levels().map(logger).collect()),
+        BROKER_LOGGER if name.is_empty() => Err((ErrorCode::InvalidRequest, "Broker id must not be empty".to_owned())),
+        BROKER_LOGGER => {
+            let why = format!("Unexpected broker id, expected {own_id} but received {name}");
+            Err((ErrorCode::InvalidRequest, why))
+        }
+        CLIENT_METRICS | GROUP if name.is_empty() => {
+            Err((ErrorCode::InvalidRequest, "groups and subscriptions to metrics have names".to_owned()))
+        }
+        CLIENT_METRICS => Ok(describe_client_metrics_configs(own(CLIENT_METRICS, name))),
+        GROUP => Ok(describe_group_configs(own(GROUP, name), dynamic, call.world.config)),
+        kind => Err((ErrorCode::InvalidRequest, format!("Unsupported resource type: {kind}"))),
     }
 }
 

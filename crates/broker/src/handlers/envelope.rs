@@ -1,56 +1,41 @@
-//! Envelope (KIP-590): a broker hands over what its client asked of the controller.
+//! Envelope (KIP-590): a broker forwards its client's request to the controller.
 
 use protocol::error::ErrorCode;
 use protocol::messages::EnvelopeRequest;
-use protocol::time::Now;
 use protocol::wire::DecodeError;
 
-use crate::api::{Handled, is_for_controller};
+use super::{Call, Handled};
+use crate::apis::is_forwarded;
 use crate::effect::ListenerKind;
-use crate::gateway::{Client, Context, Destination, Head};
-use crate::node::Node;
+use crate::gateway::{Client, Context, Destination, Gateway, Head, HeldRequest, Reply};
 
-impl Node {
-    pub(crate) fn handle_envelope(&mut self, cx: &Context, body: &[u8], now: Now) -> Handled {
-        let Destination::Client { conn, slot } = cx.reply.to else {
-            return Err(DecodeError::Invalid("an envelope inside an envelope"));
-        };
-        let envelope: EnvelopeRequest<'_> = cx.decode(body)?;
-        let Some(client) = Client::read(&envelope) else {
-            tracing::warn!(peer = %cx.peer, "an envelope does not say whose request it holds");
-            self.refuse(cx.reply, &envelope, ErrorCode::PrincipalDeserializationFailure);
-            return Ok(());
-        };
-        let mut inner = envelope.request_data.to_vec();
-        let to = Destination::Envelope { conn, slot, correlation_id: cx.reply.correlation_id };
-        match self.open_envelope(to, &client, &mut inner, now) {
-            Ok(true) => {}
-            Ok(false) => self.refuse(cx.reply, &envelope, ErrorCode::UnsupportedVersion),
-            Err(error) => {
-                tracing::warn!(%error, peer = %cx.peer, "envelope cannot be opened");
-                self.refuse(cx.reply, &envelope, ErrorCode::InvalidRequest);
-            }
+/// Returns the request inside the envelope, or the envelope's refusal.
+pub(crate) fn open(call: &Call<'_>, body: &[u8], gateway: &Gateway) -> Result<Result<HeldRequest, Reply>, DecodeError> {
+    let Destination::Client { conn, slot } = call.cx.reply.to else {
+        return Err(DecodeError::Invalid("an envelope inside an envelope"));
+    };
+    let envelope: EnvelopeRequest<'_> = call.decode(body)?;
+    let Some(client) = Client::read(&envelope) else {
+        tracing::warn!(peer = %call.cx.peer, "an envelope does not name the client of its request");
+        return Ok(Err(call.refuse(&envelope, ErrorCode::PrincipalDeserializationFailure)));
+    };
+    let frame = &*envelope.request_data;
+    let head = match Head::parse(frame) {
+        Ok(head) if is_forwarded(head.key) => head,
+        head => {
+            let error = head.err().unwrap_or(DecodeError::Invalid("this API is not forwarded"));
+            return refuse_malformed(call.cx, body, error).map(Err);
         }
-        Ok(())
+    };
+    if !gateway.serves(&head, ListenerKind::Controller) {
+        return Ok(Err(call.refuse(&envelope, ErrorCode::UnsupportedVersion)));
     }
+    let to = Destination::Envelope { conn, slot, correlation_id: call.cx.reply.correlation_id };
+    Ok(Ok(HeldRequest::new(&gateway.for_controller(to, Some(&client), &head, frame), (frame, head.body_at))))
+}
 
-    /// Whether the request's version is served.
-    fn open_envelope(
-        &mut self,
-        to: Destination,
-        client: &Client,
-        inner: &mut [u8],
-        now: Now,
-    ) -> Result<bool, DecodeError> {
-        let head = Head::parse(inner)?;
-        if !is_for_controller(head.key) {
-            return Err(DecodeError::Invalid("this API is not forwarded"));
-        }
-        if !self.gateway.serves(&head, ListenerKind::Controller) {
-            return Ok(false);
-        }
-        let cx = self.gateway.for_controller(to, Some(client), &head, inner);
-        self.dispatch(&cx, inner, head.body_at, now)?;
-        Ok(true)
-    }
+/// A malformed inner request is the client's fault, so the broker's connection stays open.
+pub(crate) fn refuse_malformed(cx: &Context, body: &[u8], error: DecodeError) -> Handled {
+    tracing::warn!(%error, peer = %cx.peer, "the request inside an envelope is malformed");
+    cx.reply.refuse_raw(body, ErrorCode::InvalidRequest, None)
 }

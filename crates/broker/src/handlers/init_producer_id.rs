@@ -1,47 +1,53 @@
 //! InitProducerId for idempotent producers (KIP-98): an id from this broker's block, epoch 0. With a transactional id
 //! it is the transaction coordinator's.
 
+use coordinator::Producer;
 use protocol::error::ErrorCode;
 use protocol::messages::InitProducerIdRequest;
-use protocol::time::Now;
-use protocol::wire::DecodeError;
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
-use crate::gateway::Context;
-use crate::node::Node;
-use crate::world::world;
+use super::{Call, Handled};
+use crate::coordinators::{Coordinators, Waiting};
+use crate::gateway::Reply;
 
-impl Node {
-    pub(crate) fn handle_init_producer_id(&mut self, cx: &Context, body: &[u8], now: Now) -> Result<(), DecodeError> {
-        let request: InitProducerIdRequest<'_> = cx.decode(body)?;
-        let rights = self.rights(cx);
-        let may_write = |id: &str| rights.may(Operation::Write, ResourceType::TransactionalId, id);
-        let may_prepare = |id: &str| rights.may(Operation::TwoPhaseCommit, ResourceType::TransactionalId, id);
-        let denied = match request.transactional_id.as_deref() {
-            Some(id) if !may_write(id) || (request.enable2_pc && !may_prepare(id)) => {
-                Some(ErrorCode::TransactionalIdAuthorizationFailed)
-            }
-            None if !rights.may_somewhere(Operation::Write, ResourceType::Topic)
-                && !rights.may(Operation::IdempotentWrite, ResourceType::Cluster, CLUSTER_NAME) =>
-            {
-                Some(ErrorCode::ClusterAuthorizationFailed)
-            }
-            _ => None,
-        };
-        if let Some(code) = denied {
-            self.refuse(cx.reply, &request, code);
-            return Ok(());
+pub(crate) fn handle(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
+    let request: InitProducerIdRequest<'_> = call.decode(body)?;
+    let rights = call.rights();
+    let may_write = |id: &str| rights.may(Operation::Write, ResourceType::TransactionalId, id);
+    let may_prepare = |id: &str| rights.may(Operation::TwoPhaseCommit, ResourceType::TransactionalId, id);
+    let denied = match request.transactional_id.as_deref() {
+        Some(id) if !may_write(id) || (request.enable2_pc && !may_prepare(id)) => {
+            Some(ErrorCode::TransactionalIdAuthorizationFailed)
         }
-        let is_half = (request.producer_id == -1) != (request.producer_epoch == -1);
-        if is_half || request.transactional_id.as_deref() == Some("") {
-            self.refuse(cx.reply, &request, ErrorCode::InvalidRequest);
-            return Ok(());
+        None if !rights.may_somewhere(Operation::Write, ResourceType::Topic)
+            && !rights.may(Operation::IdempotentWrite, ResourceType::Cluster, CLUSTER_NAME) =>
+        {
+            Some(ErrorCode::ClusterAuthorizationFailed)
         }
-        if request.transactional_id.is_some() {
-            self.init_transactional_producer(cx.reply, &request, now);
-            return Ok(());
-        }
-        self.coordinators.init_idempotent_producer(cx.reply, &world!(self, now));
-        Ok(())
+        _ => None,
+    };
+    if let Some(code) = denied {
+        return Ok(call.refuse(&request, code));
     }
+    let is_half = (request.producer_id == -1) != (request.producer_epoch == -1);
+    if is_half || request.transactional_id.as_deref() == Some("") {
+        return Ok(call.refuse(&request, ErrorCode::InvalidRequest));
+    }
+    if request.transactional_id.is_some() {
+        init_transactional_producer(call, &request, coordinators);
+        return Ok(Reply::Later);
+    }
+    coordinators.init_idempotent_producer(call.cx.reply, &call.world);
+    Ok(Reply::Later)
+}
+
+fn init_transactional_producer(call: &Call<'_>, request: &InitProducerIdRequest<'_>, coordinators: &mut Coordinators) {
+    let id = request.transactional_id.as_deref().unwrap_or_default();
+    let expected = Producer { id: request.producer_id, epoch: request.producer_epoch };
+    let expected = (expected.id >= 0).then_some(expected);
+    match coordinators.transaction_call(id, Waiting::Init(call.cx.reply), &call.world) {
+        Ok((shard, token)) => shard.init(id, request.transaction_timeout_ms, expected, token, call.world.now),
+        Err(code) => coordinators.refuse_transaction_request(Waiting::Init(call.cx.reply), code),
+    }
+    coordinators.poll_producer_ids(&call.world);
 }

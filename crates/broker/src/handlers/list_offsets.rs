@@ -3,14 +3,13 @@
 use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
 use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
-use protocol::wire::DecodeError;
 use replication::{Isolation, ReadFailure, TimestampQuery};
 use security::acl::{Operation, ResourceType};
 use storage::TimestampOffset;
 
-use crate::gateway::Context;
-use crate::node::Node;
-use crate::replicas::Reader;
+use super::{Call, Handled};
+use crate::gateway::Reply;
+use crate::replicas::{Reader, Replicas};
 
 /// From here on a client knows OFFSET_NOT_AVAILABLE (KIP-207).
 const OFFSET_NOT_AVAILABLE_FROM: i16 = 5;
@@ -21,111 +20,112 @@ const MAX_TIMESTAMP: i64 = -3;
 /// After so many steps a request is answered, whatever has left memory again meanwhile.
 const STEPS_MAX: u8 = 2;
 
-impl Node {
-    pub(crate) fn handle_list_offsets(&mut self, cx: &Context, body: &[u8]) -> Result<(), DecodeError> {
-        self.list_offsets(cx, body, 0)
+/// `step` counts how often it has waited for the disk.
+pub(crate) fn handle(call: &Call<'_>, body: &[u8], step: u8, replicas: &mut Replicas) -> Handled {
+    let mut request: ListOffsetsRequest<'_> = call.decode(body)?;
+    let denied = call.rights().take_denied(Operation::Describe, ResourceType::Topic, &mut request.topics, |t| &t.name);
+    if reads_times_first(call, body, &request, step, replicas) {
+        return Ok(Reply::Later);
     }
-
-    /// `step` counts how often it has waited for the disk.
-    pub(crate) fn list_offsets(&mut self, cx: &Context, body: &[u8], step: u8) -> Result<(), DecodeError> {
-        let mut request: ListOffsetsRequest<'_> = cx.decode(body)?;
-        let denied =
-            self.rights(cx).take_denied(Operation::Describe, ResourceType::Topic, &mut request.topics, |t| &t.name);
-        if self.reads_times_first(cx, body, &request, step) {
-            return Ok(());
+    let isolation = match (request.replica_id, request.isolation_level) {
+        (0.. | DEBUGGING, _) => Isolation::LogEnd,
+        (_, 1) => Isolation::Committed,
+        _ => Isolation::HighWatermark,
+    };
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for topic in &request.topics {
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        let repeated = repeated(topic.partitions.iter().map(|p| p.partition_index).collect());
+        partitions.extend(repeated.iter().map(|p| part(*p, call.version(), Err(ErrorCode::InvalidRequest))));
+        for p in topic.partitions.iter().filter(|p| repeated.binary_search(&p.partition_index).is_err()) {
+            let (id, epoch) = (p.partition_index, p.current_leader_epoch);
+            let outcome = match call.version() {
+                version if version < knows_timestamp_from(p.timestamp) => Err(ErrorCode::UnsupportedVersion),
+                _ => offset_for(
+                    call,
+                    &topic.name,
+                    id,
+                    p.timestamp,
+                    (isolation, epoch),
+                    request.replica_id == DEBUGGING,
+                    replicas,
+                ),
+            };
+            partitions.push(part(id, call.version(), outcome));
         }
-        let isolation = match (request.replica_id, request.isolation_level) {
-            (0.. | DEBUGGING, _) => Isolation::LogEnd,
-            (_, 1) => Isolation::Committed,
-            _ => Isolation::HighWatermark,
-        };
-        let mut topics = Vec::with_capacity(request.topics.len());
+        topics.push(ListOffsetsTopicResponse {
+            name: topic.name.clone().into_owned().into(),
+            partitions,
+            ..Default::default()
+        });
+    }
+    topics.extend(denied.iter().map(|topic| {
+        ListOffsetsTopicResponse {
+            name: topic.name.clone().into_owned().into(),
+            partitions: (topic.partitions.iter())
+                .map(|p| part(p.partition_index, call.version(), Err(ErrorCode::TopicAuthorizationFailed)))
+                .collect(),
+            ..Default::default()
+        }
+    }));
+    Ok(call.respond(&ListOffsetsResponse { topics, ..Default::default() }))
+}
+
+/// Whether a look-up by time has to wait for the disk; it comes again by itself.
+fn reads_times_first(
+    call: &Call<'_>,
+    body: &[u8],
+    request: &ListOffsetsRequest<'_>,
+    step: u8,
+    replicas: &mut Replicas,
+) -> bool {
+    for step in step..STEPS_MAX {
+        let mut reads = Vec::new();
         for topic in &request.topics {
-            let mut partitions = Vec::with_capacity(topic.partitions.len());
-            let repeated = repeated(topic.partitions.iter().map(|p| p.partition_index).collect());
-            partitions.extend(repeated.iter().map(|p| part(*p, cx.reply.version, Err(ErrorCode::InvalidRequest))));
-            for p in topic.partitions.iter().filter(|p| repeated.binary_search(&p.partition_index).is_err()) {
-                let (id, epoch) = (p.partition_index, p.current_leader_epoch);
-                let outcome = match cx.reply.version {
-                    version if version < knows_timestamp_from(p.timestamp) => Err(ErrorCode::UnsupportedVersion),
-                    _ => self.offset_for(
-                        &topic.name,
-                        id,
-                        p.timestamp,
-                        (isolation, epoch),
-                        request.replica_id == DEBUGGING,
-                    ),
-                };
-                partitions.push(part(id, cx.reply.version, outcome));
-            }
-            topics.push(ListOffsetsTopicResponse {
-                name: topic.name.clone().into_owned().into(),
-                partitions,
-                ..Default::default()
-            });
-        }
-        topics.extend(denied.iter().map(|topic| {
-            ListOffsetsTopicResponse {
-                name: topic.name.clone().into_owned().into(),
-                partitions: (topic.partitions.iter())
-                    .map(|p| part(p.partition_index, cx.reply.version, Err(ErrorCode::TopicAuthorizationFailed)))
-                    .collect(),
-                ..Default::default()
-            }
-        }));
-        self.respond(cx.reply, &ListOffsetsResponse { topics, ..Default::default() });
-        Ok(())
-    }
-
-    /// Whether a look-up by time has to wait for the disk; it comes again by itself.
-    fn reads_times_first(&mut self, cx: &Context, body: &[u8], request: &ListOffsetsRequest<'_>, step: u8) -> bool {
-        for step in step..STEPS_MAX {
-            let mut reads = Vec::new();
-            for topic in &request.topics {
-                for p in topic.partitions.iter().filter(|p| p.timestamp >= 0 || p.timestamp == MAX_TIMESTAMP) {
-                    let timestamp = (p.timestamp >= 0).then_some(p.timestamp);
-                    let key = self.topic_key(&topic.name, p.partition_index);
-                    reads.extend(key.and_then(|key| self.replicas.cold_times(key, timestamp, step)));
-                }
-            }
-            if !reads.is_empty() {
-                let reader = Reader::Offsets { cx: cx.clone(), body: body.to_vec(), step: step + 1 };
-                self.replicas.read_for(reads, reader);
-                return true;
+            for p in topic.partitions.iter().filter(|p| p.timestamp >= 0 || p.timestamp == MAX_TIMESTAMP) {
+                let timestamp = (p.timestamp >= 0).then_some(p.timestamp);
+                let key = call.world.image.partition_key(&topic.name, p.partition_index);
+                reads.extend(key.and_then(|key| replicas.cold_times(key, timestamp, step)));
             }
         }
-        false
+        if !reads.is_empty() {
+            let reader = Reader::Offsets { cx: call.cx.clone(), body: body.to_vec(), step: step + 1 };
+            replicas.read_for(reads, reader);
+            return true;
+        }
     }
+    false
+}
 
-    fn offset_for(
-        &mut self,
-        topic: &str,
-        partition: i32,
-        timestamp: i64,
-        (isolation, leader_epoch): (Isolation, i32),
-        from_any_replica: bool,
-    ) -> Result<Option<TimestampOffset>, ErrorCode> {
-        let query = match timestamp {
-            -1 => TimestampQuery::Latest,
-            -2 => TimestampQuery::Earliest,
-            MAX_TIMESTAMP => TimestampQuery::MaxTimestamp,
-            -4 => TimestampQuery::EarliestLocal,
-            // KIP-1005 and KIP-1023: no tiered storage, so that nothing is there.
-            -5 | -6 => return Ok(None),
-            ..0 => return Err(ErrorCode::UnsupportedVersion),
-            at => TimestampQuery::At(at),
-        };
-        let key = self.topic_key(topic, partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-        let missing = self.missing(key, false);
-        let partition = self.replicas.get_mut(key).ok_or(missing)?;
-        partition.offset_for(query, isolation, leader_epoch, from_any_replica).map_err(|error| match error {
-            ReadFailure::Code(code) => code,
-            ReadFailure::Storage(error) => {
-                self.replicas.note_failure(error);
-                ErrorCode::KafkaStorageError
-            }
-        })
-    }
+fn offset_for(
+    call: &Call<'_>,
+    topic: &str,
+    partition: i32,
+    timestamp: i64,
+    (isolation, leader_epoch): (Isolation, i32),
+    from_any_replica: bool,
+    replicas: &mut Replicas,
+) -> Result<Option<TimestampOffset>, ErrorCode> {
+    let query = match timestamp {
+        -1 => TimestampQuery::Latest,
+        -2 => TimestampQuery::Earliest,
+        MAX_TIMESTAMP => TimestampQuery::MaxTimestamp,
+        -4 => TimestampQuery::EarliestLocal,
+        // KIP-1005 and KIP-1023: no tiered storage, so that nothing is there.
+        -5 | -6 => return Ok(None),
+        ..0 => return Err(ErrorCode::UnsupportedVersion),
+        at => TimestampQuery::At(at),
+    };
+    let key = call.world.image.partition_key(topic, partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let missing = replicas.missing(key, false, call.world.image);
+    let partition = replicas.get_mut(key).ok_or(missing)?;
+    partition.offset_for(query, isolation, leader_epoch, from_any_replica).map_err(|error| match error {
+        ReadFailure::Code(code) => code,
+        ReadFailure::Storage(error) => {
+            replicas.note_failure(error);
+            ErrorCode::KafkaStorageError
+        }
+    })
 }
 
 /// The version that brought a negative timestamp's meaning.

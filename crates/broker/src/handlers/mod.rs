@@ -1,93 +1,101 @@
-//! One file per API, or per family of them. Each turns a request into calls of the machines and their outcome into an
-//! answer; none decides anything that two APIs would have to agree on.
+//! The API handlers, one file for each API or family of APIs. A handler is a function of the request and of the components that it
+//! uses, and returns a [`Reply`]. It keeps no state and does not know the node.
 
-mod alter_configs;
-mod alter_log_dirs;
-mod api_versions;
-mod controller;
-mod delete_records;
-mod describe_client_quotas;
-mod describe_cluster;
-mod describe_configs;
-mod describe_log_dirs;
-mod envelope;
-mod fetch;
-mod groups;
-mod init_producer_id;
-mod list_offsets;
-mod metadata;
-mod offset_fetch;
-mod offset_for_leader_epoch;
+pub(crate) mod alter_configs;
+pub(crate) mod alter_log_dirs;
+pub(crate) mod api_versions;
+pub(crate) mod controller;
+pub(crate) mod delete_records;
+pub(crate) mod describe_client_quotas;
+pub(crate) mod describe_cluster;
+pub(crate) mod describe_configs;
+pub(crate) mod describe_log_dirs;
+pub(crate) mod envelope;
+pub(crate) mod fetch;
+pub(crate) mod groups;
+pub(crate) mod init_producer_id;
+pub(crate) mod list_offsets;
+pub(crate) mod metadata;
+pub(crate) mod offset_fetch;
+pub(crate) mod offset_for_leader_epoch;
 pub(crate) mod produce;
-mod quarantine;
-mod quorum;
-mod sasl;
-mod security;
-mod telemetry;
-mod tokens;
-mod topic_changes;
-mod topic_partitions;
-mod transactions;
-mod txn_markers;
-mod txn_offsets;
-
-pub(crate) use alter_configs::{Openings, SettledConfigs};
+pub(crate) mod quarantine;
+pub(crate) mod quorum;
+mod recording;
+pub(crate) mod sasl;
+pub(crate) mod security;
+pub(crate) mod telemetry;
+pub(crate) mod tokens;
+pub(crate) mod topic_changes;
+pub(crate) mod topic_partitions;
+pub(crate) mod transactions;
+pub(crate) mod txn_markers;
+pub(crate) mod txn_offsets;
 
 use ::metadata::MetadataImage;
+use ::security::acl::{CLUSTER_NAME, Operation, ResourceType};
+use protocol::codec::{Decode, Message};
 use protocol::error::ErrorCode;
-use protocol::wire::Uuid;
-use replication::PartitionKey;
+use protocol::refusal::Refuse;
+use protocol::wire::DecodeError;
 
-use crate::node::Node;
+use crate::authorization::Rights;
+use crate::gateway::{Context, Reply};
+use crate::world::World;
 
-/// Topics that only the broker itself writes.
-pub(crate) const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];
+/// An error means that the request is malformed, and closes its connection.
+pub(crate) type Handled = Result<Reply, DecodeError>;
 
-/// Where a leader can be found, for the hint in an error (KIP-951).
-pub(crate) struct LeaderHint {
-    pub leader: i32,
-    pub epoch: i32,
-    pub host: String,
-    pub port: i32,
-    pub rack: Option<String>,
+/// The value of a field of authorized operations that the client has not asked for (KIP-430).
+const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
+
+/// What every handler receives.
+pub(crate) struct Call<'a> {
+    pub cx: &'a Context,
+    pub world: World<'a>,
+    pub cluster_id: &'a str,
+    /// The image whose ACLs count. It is `None` while they may be older than this node's start, and so revoked.
+    pub acls: Option<&'a MetadataImage>,
 }
 
-pub(crate) fn leader_hint(image: &MetadataImage, key: PartitionKey, listener: &str) -> Option<LeaderHint> {
-    let partition = image.partition(key.0, key.1)?;
-    let broker = image.brokers.get(&partition.leader)?;
-    let endpoint = broker.endpoint(listener)?;
-    Some(LeaderHint {
-        leader: partition.leader,
-        epoch: partition.leader_epoch,
-        host: endpoint.host.clone(),
-        port: i32::from(endpoint.port),
-        rack: broker.rack.clone(),
-    })
+impl<'a> Call<'a> {
+    fn version(&self) -> i16 {
+        self.cx.reply.version
+    }
+
+    fn decode<'b, M: Decode<'b>>(&self, body: &'b [u8]) -> Result<M, DecodeError> {
+        self.cx.decode(body)
+    }
+
+    fn respond(&self, message: &impl Message) -> Reply {
+        self.cx.reply.respond(message)
+    }
+
+    fn refuse(&self, request: &impl Refuse, code: ErrorCode) -> Reply {
+        self.respond(&request.refusal(self.version(), code, None))
+    }
+
+    fn refuse_raw(&self, body: &[u8], code: ErrorCode, message: Option<&str>) -> Handled {
+        self.cx.reply.refuse_raw(body, code, message)
+    }
+
+    fn rights(&self) -> Rights<'a> {
+        Rights::new(self.acls, self.world.config, self.cx.asker())
+    }
+
+    fn authorize(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        self.rights().may(operation, kind, name)
+    }
+
+    fn authorize_cluster(&self, operation: Operation) -> bool {
+        self.authorize(operation, ResourceType::Cluster, CLUSTER_NAME)
+    }
+
+    /// Any one of the operations suffices. The audit log names only the last one as denied.
+    pub fn has_any(&self, operations: &[Operation]) -> bool {
+        let rights = self.rights();
+        let Some((last, others)) = operations.split_last() else { return true };
+        others.iter().any(|operation| rights.may_quietly(*operation, ResourceType::Cluster, CLUSTER_NAME))
+            || rights.may(*last, ResourceType::Cluster, CLUSTER_NAME)
+    }
 }
-
-impl Node {
-    pub(crate) fn topic_key(&self, topic: &str, partition: i32) -> Option<PartitionKey> {
-        self.image.partition_key(topic, partition)
-    }
-
-    /// Whether the cluster, not only this broker, has such a partition.
-    pub(crate) fn exists(&self, topic: Uuid, partition: i32) -> bool {
-        self.image.partition(topic, partition).is_some()
-    }
-
-    pub(crate) fn listener_name(&self, listener: Option<usize>) -> &str {
-        self.gateway.listener(listener).unwrap_or(&self.config.inter_broker_listener_name)
-    }
-
-    /// Why a partition is not served here: it leads elsewhere, or it does not exist.
-    pub(crate) fn missing(&self, key: PartitionKey, by_id: bool) -> ErrorCode {
-        self.replicas.missing(key, by_id, &self.image)
-    }
-
-    pub(crate) fn leader_hint(&self, key: PartitionKey, listener: Option<usize>) -> Option<LeaderHint> {
-        leader_hint(&self.image, key, self.listener_name(listener))
-    }
-}
-
-/// Stands for the operations that a client may do if it has not asked for them (KIP-430).
-pub(crate) const OPERATIONS_NOT_ASKED: i32 = i32::MIN;

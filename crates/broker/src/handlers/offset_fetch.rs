@@ -8,13 +8,11 @@ use protocol::messages::offset_fetch_response::{
     OffsetFetchResponseTopics,
 };
 use protocol::messages::{OffsetFetchRequest, OffsetFetchResponse};
-use protocol::time::Now;
-use protocol::wire::{DecodeError, Uuid};
+use protocol::wire::Uuid;
 use security::acl::{Operation, ResourceType};
 
-use crate::gateway::Context;
-use crate::node::Node;
-use crate::world::world;
+use super::{Call, Handled};
+use crate::coordinators::Coordinators;
 
 /// From here on many groups are asked about at a time.
 const MANY_GROUPS_FROM: i16 = 8;
@@ -25,163 +23,152 @@ const TOPIC_IDS_FROM: i16 = 10;
 /// From here on the whole answer can fail.
 const TOP_LEVEL_ERROR_FROM: i16 = 2;
 
-impl Node {
-    pub(crate) fn handle_offset_fetch(&mut self, cx: &Context, body: &[u8], now: Now) -> Result<(), DecodeError> {
-        let request: OffsetFetchRequest<'_> = cx.decode(body)?;
-        let version = cx.reply.version;
-        if version >= MANY_GROUPS_FROM {
-            let stable = request.require_stable;
-            let groups = request.groups.iter().map(|group| self.fetch_group(cx, group, stable, now)).collect();
-            self.respond(cx.reply, &OffsetFetchResponse { groups, ..Default::default() });
-            return Ok(());
-        }
-        let topics = request.topics.as_ref().map(|topics| {
-            let topic =
-                |t: &protocol::messages::offset_fetch_request::OffsetFetchRequestTopic<'_>| OffsetFetchRequestTopics {
-                    name: t.name.clone().into_owned().into(),
-                    partition_indexes: t.partition_indexes.clone(),
-                    ..Default::default()
-                };
-            topics.iter().map(topic).collect()
-        });
-        let asked = OffsetFetchRequestGroup {
-            group_id: request.group_id.clone(),
-            topics,
-            member_epoch: -1,
-            ..Default::default()
-        };
-        let found = self.fetch_group(cx, &asked, request.require_stable, now);
-        let partition = |p: OffsetFetchResponsePartitions<'static>| OffsetFetchResponsePartition {
-            partition_index: p.partition_index,
-            committed_offset: p.committed_offset,
-            committed_leader_epoch: if version >= 5 { p.committed_leader_epoch } else { -1 },
-            metadata: p.metadata,
-            error_code: p.error_code,
-            ..Default::default()
-        };
-        let topic = |t: OffsetFetchResponseTopics<'static>| OffsetFetchResponseTopic {
-            name: t.name,
-            partitions: t.partitions.into_iter().map(partition).collect(),
-            ..Default::default()
-        };
-        let response = OffsetFetchResponse {
-            error_code: if version >= TOP_LEVEL_ERROR_FROM { found.error_code } else { 0 },
-            topics: found.topics.into_iter().map(topic).collect(),
-            ..Default::default()
-        };
-        self.respond(cx.reply, &response);
-        Ok(())
+pub(crate) fn handle(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
+    let request: OffsetFetchRequest<'_> = call.decode(body)?;
+    let version = call.version();
+    if version >= MANY_GROUPS_FROM {
+        let stable = request.require_stable;
+        let groups = request.groups.iter().map(|group| fetch_group(call, group, stable, coordinators)).collect();
+        return Ok(call.respond(&OffsetFetchResponse { groups, ..Default::default() }));
     }
-
-    /// `require_stable`: an offset that the end of a transaction may still change is an error (KIP-447).
-    fn fetch_group(
-        &mut self,
-        cx: &Context,
-        asked: &OffsetFetchRequestGroup<'_>,
-        require_stable: bool,
-        now: Now,
-    ) -> OffsetFetchResponseGroup<'static> {
-        let version = cx.reply.version;
-        let is_denied = !self.authorize(cx, Operation::Describe, ResourceType::Group, &asked.group_id);
-        let group = asked.group_id.clone().into_owned();
-        let checked = self.coordinators.group_shard(&group, &world!(self, now)).and_then(|shard| {
-            let member = asked.member_id.as_deref().filter(|_| version >= MEMBER_EPOCH_FROM);
-            let epoch = if version >= MEMBER_EPOCH_FROM { asked.member_epoch } else { -1 };
-            shard.check_fetch(&group, member, epoch)
-        });
-        let checked = if is_denied { Err(ErrorCode::GroupAuthorizationFailed) } else { checked };
-        let (error, topics) = match checked {
-            Err(code) if version >= TOP_LEVEL_ERROR_FROM => (code, Vec::new()),
-            Err(code) => (code, asked.topics.as_ref().map(|t| failed_topics(t, code)).unwrap_or_default()),
-            Ok(_) => {
-                let topics = match &asked.topics {
-                    Some(topics) => {
-                        let found = topics.iter().map(|t| self.fetch_topic(cx, &group, t, require_stable, now));
-                        let (known, unknown): (Vec<_>, Vec<_>) = found.partition(|t| t.0);
-                        known.into_iter().chain(unknown).map(|t| t.1).collect()
-                    }
-                    None => self.fetch_all(cx, &group, require_stable, now),
-                };
-                (ErrorCode::None, topics)
-            }
-        };
-        OffsetFetchResponseGroup { group_id: group.into(), topics, error_code: error.into(), ..Default::default() }
-    }
-
-    /// Whether the topic is known, which come first in the answer, and what was committed there.
-    fn fetch_topic(
-        &mut self,
-        cx: &Context,
-        group: &str,
-        asked: &OffsetFetchRequestTopics<'_>,
-        require_stable: bool,
-        now: Now,
-    ) -> (bool, OffsetFetchResponseTopics<'static>) {
-        let version = cx.reply.version;
-        let name = match version {
-            TOPIC_IDS_FROM.. => self.image.topics.get(&asked.topic_id).map(|t| t.name.clone()),
-            _ => Some(asked.name.clone().into_owned()),
-        };
-        let Some(name) = name else {
-            return (false, failed_topic(asked, ErrorCode::UnknownTopicId));
-        };
-        if !self.authorize(cx, Operation::Describe, ResourceType::Topic, &name) {
-            return (false, failed_topic(asked, ErrorCode::TopicAuthorizationFailed));
-        }
-        let Ok(shard) = self.coordinators.group_shard(group, &world!(self, now)) else {
-            return (true, failed_topic(asked, ErrorCode::NotCoordinator));
-        };
-        let of_topic = |p: &i32| match require_stable && shard.is_unstable(group, &name, *p) {
-            true => unstable(*p),
-            false => found(*p, shard.offset(group, &name, *p).filter(|offset| offset.is_of(asked.topic_id))),
-        };
-        let partitions = asked.partition_indexes.iter().map(of_topic).collect();
-        let topic = OffsetFetchResponseTopics {
-            name: if version >= TOPIC_IDS_FROM { "".into() } else { name.into() },
-            topic_id: asked.topic_id,
-            partitions,
-            ..Default::default()
-        };
-        (true, topic)
-    }
-
-    /// Everything that the group has committed; with ids, as far as the topics still exist.
-    fn fetch_all(
-        &mut self,
-        cx: &Context,
-        group: &str,
-        require_stable: bool,
-        now: Now,
-    ) -> Vec<OffsetFetchResponseTopics<'static>> {
-        let version = cx.reply.version;
-        let Ok(shard) = self.coordinators.group_shard(group, &world!(self, now)) else { return Vec::new() };
-        let offsets = shard.offsets_of(group).into_iter().map(|(topic, partition, offset)| {
-            let is_unstable = require_stable && shard.is_unstable(group, &topic, partition);
-            (topic, offset.topic_id, if is_unstable { unstable(partition) } else { found(partition, Some(&offset)) })
-        });
-        let mut offsets: Vec<_> = offsets.collect();
-        self.rights(cx).take_denied(Operation::Describe, ResourceType::Topic, &mut offsets, |(topic, ..)| topic);
-        let mut topics: Vec<(String, OffsetFetchResponseTopics<'static>)> = Vec::new();
-        for (name, topic_id, part) in offsets {
-            let id = self.image.topic_ids.get(&name).copied();
-            let is_of = |id: Uuid| topic_id.is_zero() || topic_id == id;
-            if version >= TOPIC_IDS_FROM && !id.is_some_and(is_of) {
-                continue;
-            }
-            if let Some((_, topic)) = topics.last_mut().filter(|(known, _)| *known == name) {
-                topic.partitions.push(part);
-                continue;
-            }
-            let topic = OffsetFetchResponseTopics {
-                name: if version >= TOPIC_IDS_FROM { "".into() } else { name.clone().into() },
-                topic_id: if version >= TOPIC_IDS_FROM { id.unwrap_or_default() } else { Uuid::ZERO },
-                partitions: vec![part],
+    let topics = request.topics.as_ref().map(|topics| {
+        let topic =
+            |t: &protocol::messages::offset_fetch_request::OffsetFetchRequestTopic<'_>| OffsetFetchRequestTopics {
+                name: t.name.clone().into_owned().into(),
+                partition_indexes: t.partition_indexes.clone(),
                 ..Default::default()
             };
-            topics.push((name, topic));
+        topics.iter().map(topic).collect()
+    });
+    let asked =
+        OffsetFetchRequestGroup { group_id: request.group_id.clone(), topics, member_epoch: -1, ..Default::default() };
+    let found = fetch_group(call, &asked, request.require_stable, coordinators);
+    let partition = |p: OffsetFetchResponsePartitions<'static>| OffsetFetchResponsePartition {
+        partition_index: p.partition_index,
+        committed_offset: p.committed_offset,
+        committed_leader_epoch: if version >= 5 { p.committed_leader_epoch } else { -1 },
+        metadata: p.metadata,
+        error_code: p.error_code,
+        ..Default::default()
+    };
+    let topic = |t: OffsetFetchResponseTopics<'static>| OffsetFetchResponseTopic {
+        name: t.name,
+        partitions: t.partitions.into_iter().map(partition).collect(),
+        ..Default::default()
+    };
+    let response = OffsetFetchResponse {
+        error_code: if version >= TOP_LEVEL_ERROR_FROM { found.error_code } else { 0 },
+        topics: found.topics.into_iter().map(topic).collect(),
+        ..Default::default()
+    };
+    Ok(call.respond(&response))
+}
+
+/// `require_stable`: an offset that the end of a transaction may still change is an error (KIP-447).
+fn fetch_group(
+    call: &Call<'_>,
+    asked: &OffsetFetchRequestGroup<'_>,
+    require_stable: bool,
+    coordinators: &mut Coordinators,
+) -> OffsetFetchResponseGroup<'static> {
+    let version = call.version();
+    let is_denied = !call.authorize(Operation::Describe, ResourceType::Group, &asked.group_id);
+    let group = asked.group_id.clone().into_owned();
+    let checked = coordinators.group_shard(&group, &call.world).and_then(|shard| {
+        let member = asked.member_id.as_deref().filter(|_| version >= MEMBER_EPOCH_FROM);
+        let epoch = if version >= MEMBER_EPOCH_FROM { asked.member_epoch } else { -1 };
+        shard.check_fetch(&group, member, epoch)
+    });
+    let checked = if is_denied { Err(ErrorCode::GroupAuthorizationFailed) } else { checked };
+    let (error, topics) = match checked {
+        Err(code) if version >= TOP_LEVEL_ERROR_FROM => (code, Vec::new()),
+        Err(code) => (code, asked.topics.as_ref().map(|t| failed_topics(t, code)).unwrap_or_default()),
+        Ok(_) => {
+            let topics = match &asked.topics {
+                Some(topics) => {
+                    let found = topics.iter().map(|t| fetch_topic(call, &group, t, require_stable, coordinators));
+                    let (known, unknown): (Vec<_>, Vec<_>) = found.partition(|t| t.0);
+                    known.into_iter().chain(unknown).map(|t| t.1).collect()
+                }
+                None => fetch_all(call, &group, require_stable, coordinators),
+            };
+            (ErrorCode::None, topics)
         }
-        topics.into_iter().map(|(_, topic)| topic).collect()
+    };
+    OffsetFetchResponseGroup { group_id: group.into(), topics, error_code: error.into(), ..Default::default() }
+}
+
+/// Whether the topic is known, which come first in the answer, and what was committed there.
+fn fetch_topic(
+    call: &Call<'_>,
+    group: &str,
+    asked: &OffsetFetchRequestTopics<'_>,
+    require_stable: bool,
+    coordinators: &mut Coordinators,
+) -> (bool, OffsetFetchResponseTopics<'static>) {
+    let version = call.version();
+    let name = match version {
+        TOPIC_IDS_FROM.. => call.world.image.topics.get(&asked.topic_id).map(|t| t.name.clone()),
+        _ => Some(asked.name.clone().into_owned()),
+    };
+    let Some(name) = name else {
+        return (false, failed_topic(asked, ErrorCode::UnknownTopicId));
+    };
+    if !call.authorize(Operation::Describe, ResourceType::Topic, &name) {
+        return (false, failed_topic(asked, ErrorCode::TopicAuthorizationFailed));
     }
+    let Ok(shard) = coordinators.group_shard(group, &call.world) else {
+        return (true, failed_topic(asked, ErrorCode::NotCoordinator));
+    };
+    let of_topic = |p: &i32| match require_stable && shard.is_unstable(group, &name, *p) {
+        true => unstable(*p),
+        false => found(*p, shard.offset(group, &name, *p).filter(|offset| offset.is_of(asked.topic_id))),
+    };
+    let partitions = asked.partition_indexes.iter().map(of_topic).collect();
+    let topic = OffsetFetchResponseTopics {
+        name: if version >= TOPIC_IDS_FROM { "".into() } else { name.into() },
+        topic_id: asked.topic_id,
+        partitions,
+        ..Default::default()
+    };
+    (true, topic)
+}
+
+/// Everything that the group has committed; with ids, as far as the topics still exist.
+fn fetch_all(
+    call: &Call<'_>,
+    group: &str,
+    require_stable: bool,
+    coordinators: &mut Coordinators,
+) -> Vec<OffsetFetchResponseTopics<'static>> {
+    let version = call.version();
+    let Ok(shard) = coordinators.group_shard(group, &call.world) else { return Vec::new() };
+    let offsets = shard.offsets_of(group).into_iter().map(|(topic, partition, offset)| {
+        let is_unstable = require_stable && shard.is_unstable(group, &topic, partition);
+        (topic, offset.topic_id, if is_unstable { unstable(partition) } else { found(partition, Some(&offset)) })
+    });
+    let mut offsets: Vec<_> = offsets.collect();
+    call.rights().take_denied(Operation::Describe, ResourceType::Topic, &mut offsets, |(topic, ..)| topic);
+    let mut topics: Vec<(String, OffsetFetchResponseTopics<'static>)> = Vec::new();
+    for (name, topic_id, part) in offsets {
+        let id = call.world.image.topic_ids.get(&name).copied();
+        let is_of = |id: Uuid| topic_id.is_zero() || topic_id == id;
+        if version >= TOPIC_IDS_FROM && !id.is_some_and(is_of) {
+            continue;
+        }
+        if let Some((_, topic)) = topics.last_mut().filter(|(known, _)| *known == name) {
+            topic.partitions.push(part);
+            continue;
+        }
+        let topic = OffsetFetchResponseTopics {
+            name: if version >= TOPIC_IDS_FROM { "".into() } else { name.clone().into() },
+            topic_id: if version >= TOPIC_IDS_FROM { id.unwrap_or_default() } else { Uuid::ZERO },
+            partitions: vec![part],
+            ..Default::default()
+        };
+        topics.push((name, topic));
+    }
+    topics.into_iter().map(|(_, topic)| topic).collect()
 }
 
 fn found(partition_index: i32, offset: Option<&CommittedOffset>) -> OffsetFetchResponsePartitions<'static> {

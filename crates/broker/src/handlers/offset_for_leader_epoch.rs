@@ -3,63 +3,59 @@
 use protocol::error::ErrorCode;
 use protocol::messages::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};
 use protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
-use protocol::wire::DecodeError;
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
-use crate::gateway::Context;
-use crate::node::Node;
+use super::{Call, Handled};
+use crate::replicas::Replicas;
 
-impl Node {
-    pub(crate) fn handle_offset_for_leader_epoch(&mut self, cx: &Context, body: &[u8]) -> Result<(), DecodeError> {
-        let mut request: OffsetForLeaderEpochRequest<'_> = cx.decode(body)?;
-        let rights = self.rights(cx);
-        let denied = match rights.may_quietly(Operation::ClusterAction, ResourceType::Cluster, CLUSTER_NAME) {
-            true => Vec::new(),
-            false => rights.take_denied(Operation::Describe, ResourceType::Topic, &mut request.topics, |t| &t.topic),
-        };
-        let mut topics = Vec::with_capacity(request.topics.len());
-        for topic in &request.topics {
-            let answer = |p: &protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition| {
-                let mut out =
-                    EpochEndOffset { partition: p.partition, leader_epoch: -1, end_offset: -1, ..Default::default() };
-                let key = self.topic_key(&topic.topic, p.partition);
-                let found = match key {
-                    None => Err(ErrorCode::UnknownTopicOrPartition),
-                    Some(key) => match self.replicas.get(key) {
-                        None => Err(self.missing(key, false)),
-                        Some(partition) => partition.end_offset_for_epoch(p.current_leader_epoch, p.leader_epoch),
-                    },
-                };
-                match found {
-                    Ok(Some(end)) => (out.leader_epoch, out.end_offset) = (end.epoch, end.end_offset),
-                    Ok(None) => {}
-                    Err(code) => out.error_code = code.into(),
-                }
-                out
+pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &Replicas) -> Handled {
+    let mut request: OffsetForLeaderEpochRequest<'_> = call.decode(body)?;
+    let rights = call.rights();
+    let denied = match rights.may_quietly(Operation::ClusterAction, ResourceType::Cluster, CLUSTER_NAME) {
+        true => Vec::new(),
+        false => rights.take_denied(Operation::Describe, ResourceType::Topic, &mut request.topics, |t| &t.topic),
+    };
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for topic in &request.topics {
+        let answer = |p: &protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition| {
+            let mut out =
+                EpochEndOffset { partition: p.partition, leader_epoch: -1, end_offset: -1, ..Default::default() };
+            let key = call.world.image.partition_key(&topic.topic, p.partition);
+            let found = match key {
+                None => Err(ErrorCode::UnknownTopicOrPartition),
+                Some(key) => match replicas.get(key) {
+                    None => Err(replicas.missing(key, false, call.world.image)),
+                    Some(partition) => partition.end_offset_for_epoch(p.current_leader_epoch, p.leader_epoch),
+                },
             };
-            let partitions = topic.partitions.iter().map(answer).collect();
-            topics.push(OffsetForLeaderTopicResult {
-                topic: topic.topic.clone().into_owned().into(),
-                partitions,
-                ..Default::default()
-            });
-        }
-        topics.extend(denied.iter().map(|topic| {
-            OffsetForLeaderTopicResult {
-                topic: topic.topic.clone().into_owned().into(),
-                partitions: (topic.partitions.iter())
-                    .map(|p| EpochEndOffset {
-                        partition: p.partition,
-                        error_code: ErrorCode::TopicAuthorizationFailed.into(),
-                        leader_epoch: -1,
-                        end_offset: -1,
-                        ..Default::default()
-                    })
-                    .collect(),
-                ..Default::default()
+            match found {
+                Ok(Some(end)) => (out.leader_epoch, out.end_offset) = (end.epoch, end.end_offset),
+                Ok(None) => {}
+                Err(code) => out.error_code = code.into(),
             }
-        }));
-        self.respond(cx.reply, &OffsetForLeaderEpochResponse { topics, ..Default::default() });
-        Ok(())
+            out
+        };
+        let partitions = topic.partitions.iter().map(answer).collect();
+        topics.push(OffsetForLeaderTopicResult {
+            topic: topic.topic.clone().into_owned().into(),
+            partitions,
+            ..Default::default()
+        });
     }
+    topics.extend(denied.iter().map(|topic| {
+        OffsetForLeaderTopicResult {
+            topic: topic.topic.clone().into_owned().into(),
+            partitions: (topic.partitions.iter())
+                .map(|p| EpochEndOffset {
+                    partition: p.partition,
+                    error_code: ErrorCode::TopicAuthorizationFailed.into(),
+                    leader_epoch: -1,
+                    end_offset: -1,
+                    ..Default::default()
+                })
+                .collect(),
+            ..Default::default()
+        }
+    }));
+    Ok(call.respond(&OffsetForLeaderEpochResponse { topics, ..Default::default() }))
 }

@@ -2,48 +2,22 @@
 
 use protocol::error::ErrorCode;
 use protocol::messages::*;
-use protocol::time::Now;
-use protocol::wire::DecodeError;
 
-use crate::api::Handled;
-use crate::gateway::Context;
-use crate::node::Node;
+use super::{Call, Handled};
 
-const NO_AUTHORIZER: &str = "No Authorizer is configured.";
+pub(super) const NO_AUTHORIZER: &str = "No Authorizer is configured.";
 
-impl Node {
-    pub(crate) fn handle_describe_acls(&mut self, cx: &Context, body: &[u8]) -> Handled {
-        if self.config.authorizer.is_none() {
-            return self.refuse_any(cx.reply, body, ErrorCode::SecurityDisabled, Some(NO_AUTHORIZER));
-        }
-        let request: DescribeAclsRequest<'_> = cx.decode(body)?;
-        let response = self.image.acls.describe(&request);
-        self.respond(cx.reply, &response);
-        Ok(())
+pub(crate) fn describe_acls(call: &Call<'_>, body: &[u8]) -> Handled {
+    if call.world.config.authorizer.is_none() {
+        return call.refuse_raw(body, ErrorCode::SecurityDisabled, Some(NO_AUTHORIZER));
     }
+    let request: DescribeAclsRequest<'_> = call.decode(body)?;
+    let response = call.world.image.acls.describe(&request);
+    Ok(call.respond(&response))
+}
 
-    pub(crate) fn handle_create_acls(&mut self, cx: &Context, body: &[u8], now: Now) -> Handled {
-        if self.config.authorizer.is_none() {
-            return self.refuse_any(cx.reply, body, ErrorCode::SecurityDisabled, Some(NO_AUTHORIZER));
-        }
-        self.decide(cx, body, now, |controller, request: CreateAclsRequest<'_>, _| controller.create_acls(&request))
-    }
-
-    pub(crate) fn handle_delete_acls(&mut self, cx: &Context, body: &[u8], now: Now) -> Handled {
-        if self.config.authorizer.is_none() {
-            return self.refuse_any(cx.reply, body, ErrorCode::SecurityDisabled, Some(NO_AUTHORIZER));
-        }
-        self.decide(cx, body, now, |controller, request: DeleteAclsRequest<'_>, _| controller.delete_acls(&request))
-    }
-
-    pub(crate) fn handle_describe_user_scram_credentials(
-        &mut self,
-        cx: &Context,
-        body: &[u8],
-    ) -> Result<(), DecodeError> {
-        let request: DescribeUserScramCredentialsRequest<'_> = cx.decode(body)?;
-        let response = self.image.describe_user_scram_credentials(&request);
-        self.respond(cx.reply, &response);
-        Ok(())
-    }
+pub(crate) fn describe_user_scram_credentials(call: &Call<'_>, body: &[u8]) -> Handled {
+    let request: DescribeUserScramCredentialsRequest<'_> = call.decode(body)?;
+    let response = call.world.image.describe_user_scram_credentials(&request);
+    Ok(call.respond(&response))
 }

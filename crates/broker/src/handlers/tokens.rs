@@ -5,14 +5,14 @@ use ::metadata::config::SecurityProtocol;
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
-use protocol::time::Now;
 use security::Principal;
 use security::acl::{Operation, ResourceType};
 
-use crate::api::Handled;
+use super::controller::ControllerAccess;
+use super::{Call, Handled};
 use crate::effect::ListenerKind;
-use crate::gateway::Context;
-use crate::node::Node;
+use crate::forwarding::Forwarder;
+use crate::gateway::{Context, Gateway, Reply};
 
 const NOT_ALLOWED: ErrorCode = ErrorCode::DelegationTokenRequestNotAllowed;
 /// In the place of a time, where there is none.
@@ -30,113 +30,119 @@ fn people(cx: &Context, request: &CreateDelegationTokenRequest<'_>) -> (Principa
     (asker, owner)
 }
 
-impl Node {
-    /// A token is a password: it is for those who have shown who they are, and not by another token.
-    fn may_have_tokens(&self, cx: &Context) -> bool {
-        let Some(principal) = &cx.principal else { return true };
-        // A broker that passes a request on has looked at the connection.
-        let Some(listener) = self.gateway.listener(cx.listener) else { return !principal.by_token };
-        let is_known = match self.config.protocols.get(listener) {
-            Some(SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl) => true,
-            Some(SecurityProtocol::Ssl) => **principal != Principal::anonymous(),
-            Some(SecurityProtocol::Plaintext) | None => false,
-        };
-        is_known && !principal.by_token
-    }
+/// A token is a password: it is for those who have shown who they are, and not by another token.
+fn may_have_tokens(call: &Call<'_>, gateway: &Gateway) -> bool {
+    let Some(principal) = &call.cx.principal else { return true };
+    // A broker that passes a request on has looked at the connection.
+    let Some(listener) = gateway.listener(call.cx.listener) else { return !principal.by_token };
+    let is_known = match call.world.config.protocols.get(listener) {
+        Some(SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl) => true,
+        Some(SecurityProtocol::Ssl) => **principal != Principal::anonymous(),
+        Some(SecurityProtocol::Plaintext) | None => false,
+    };
+    is_known && !principal.by_token
+}
 
-    /// Why nobody gets such a token over this connection.
-    fn objection_to_token(&self, cx: &Context, request: &CreateDelegationTokenRequest<'_>) -> Option<ErrorCode> {
-        let (asker, owner) = people(cx, request);
-        let owner = owner.to_string();
-        if !self.may_have_tokens(cx) {
-            return Some(NOT_ALLOWED);
+/// Why nobody gets such a token over this connection.
+fn objection_to_token(
+    call: &Call<'_>,
+    request: &CreateDelegationTokenRequest<'_>,
+    gateway: &Gateway,
+) -> Option<ErrorCode> {
+    let (asker, owner) = people(call.cx, request);
+    let owner = owner.to_string();
+    if !may_have_tokens(call, gateway) {
+        return Some(NOT_ALLOWED);
+    }
+    if owner != asker.to_string() && !call.authorize(Operation::CreateTokens, ResourceType::User, &owner) {
+        return Some(ErrorCode::DelegationTokenAuthorizationFailed);
+    }
+    let is_no_user = request.renewers.iter().any(|renewer| renewer.principal_type != "User");
+    (call.cx.kind == ListenerKind::Broker && is_no_user).then_some(ErrorCode::InvalidPrincipalType)
+}
+
+fn refuse_token(call: &Call<'_>, request: &CreateDelegationTokenRequest<'_>, error: ErrorCode) -> Reply {
+    let (asker, owner) = people(call.cx, request);
+    let asker = if call.version() > 2 { (asker.kind, asker.name) } else { Default::default() };
+    let response = CreateDelegationTokenResponse {
+        error_code: error.into(),
+        principal_type: owner.kind.into(),
+        principal_name: owner.name.into(),
+        token_requester_principal_type: asker.0.into(),
+        token_requester_principal_name: asker.1.into(),
+        issue_timestamp_ms: NEVER,
+        expiry_timestamp_ms: NEVER,
+        max_timestamp_ms: NEVER,
+        ..Default::default()
+    };
+    call.respond(&response)
+}
+
+/// What of a request for a token, or for a change of one, the controller does not hear.
+pub(crate) fn check_and_forward(
+    call: &Call<'_>,
+    frame: &[u8],
+    body_at: usize,
+    forwarder: &mut Forwarder,
+    gateway: &Gateway,
+) -> Handled {
+    let body = frame.get(body_at..).unwrap_or_default();
+    if call.cx.reply.key == ApiKey::CreateDelegationToken {
+        let request: CreateDelegationTokenRequest<'_> = call.decode(body)?;
+        if let Some(error) = objection_to_token(call, &request, gateway) {
+            return Ok(refuse_token(call, &request, error));
         }
-        if owner != asker.to_string() && !self.authorize(cx, Operation::CreateTokens, ResourceType::User, &owner) {
-            return Some(ErrorCode::DelegationTokenAuthorizationFailed);
-        }
-        let is_no_user = request.renewers.iter().any(|renewer| renewer.principal_type != "User");
-        (cx.kind == ListenerKind::Broker && is_no_user).then_some(ErrorCode::InvalidPrincipalType)
+    } else if !may_have_tokens(call, gateway) {
+        return call.refuse_raw(body, NOT_ALLOWED, None);
     }
+    forwarder.forward(call.cx, frame, Vec::new(), call.world.now);
+    Ok(Reply::Later)
+}
 
-    fn refuse_token(&mut self, cx: &Context, request: &CreateDelegationTokenRequest<'_>, error: ErrorCode) {
-        let (asker, owner) = people(cx, request);
-        let asker = if cx.reply.version > 2 { (asker.kind, asker.name) } else { Default::default() };
-        let response = CreateDelegationTokenResponse {
-            error_code: error.into(),
-            principal_type: owner.kind.into(),
-            principal_name: owner.name.into(),
-            token_requester_principal_type: asker.0.into(),
-            token_requester_principal_name: asker.1.into(),
-            issue_timestamp_ms: NEVER,
-            expiry_timestamp_ms: NEVER,
-            max_timestamp_ms: NEVER,
-            ..Default::default()
-        };
-        self.respond(cx.reply, &response);
+pub(crate) fn create(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {
+    let request: CreateDelegationTokenRequest<'_> = call.decode(body)?;
+    if let Some(error) = objection_to_token(call, &request, controller.gateway) {
+        return Ok(refuse_token(call, &request, error));
     }
+    let (asker, owner) = people(call.cx, &request);
+    controller.decide(call, body, |controller, request, _| {
+        controller.create_token(&request, (&asker, &owner), call.version(), call.world.now)
+    })
+}
 
-    /// What of a request for a token, or for a change of one, the controller does not hear.
-    pub(crate) fn check_token_request(&mut self, cx: &Context, frame: &mut [u8], body_at: usize, now: Now) -> Handled {
-        let body = frame.get(body_at..).unwrap_or_default();
-        if cx.reply.key == ApiKey::CreateDelegationToken {
-            let request: CreateDelegationTokenRequest<'_> = cx.decode(body)?;
-            if let Some(error) = self.objection_to_token(cx, &request) {
-                self.refuse_token(cx, &request, error);
-                return Ok(());
-            }
-        } else if !self.may_have_tokens(cx) {
-            return self.refuse_any(cx.reply, body, NOT_ALLOWED, None);
-        }
-        self.hand_over(cx, frame, body_at, now)
-    }
+pub(crate) fn renew(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {
+    let Some(asker) = call.cx.principal.clone().filter(|_| may_have_tokens(call, controller.gateway)) else {
+        return call.refuse_raw(body, NOT_ALLOWED, None);
+    };
+    controller.decide(call, body, |controller, request: RenewDelegationTokenRequest<'_>, _| {
+        controller.renew_token(&request, &asker, call.world.now)
+    })
+}
 
-    pub(crate) fn handle_create_delegation_token(&mut self, cx: &Context, body: &[u8], now: Now) -> Handled {
-        let request: CreateDelegationTokenRequest<'_> = cx.decode(body)?;
-        if let Some(error) = self.objection_to_token(cx, &request) {
-            self.refuse_token(cx, &request, error);
-            return Ok(());
-        }
-        let (asker, owner) = people(cx, &request);
-        self.decide(cx, body, now, |controller, request, _| {
-            controller.create_token(&request, (&asker, &owner), cx.reply.version, now)
-        })
-    }
+pub(crate) fn expire(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {
+    let Some(asker) = call.cx.principal.clone().filter(|_| may_have_tokens(call, controller.gateway)) else {
+        return call.refuse_raw(body, NOT_ALLOWED, None);
+    };
+    controller.decide(call, body, |controller, request: ExpireDelegationTokenRequest<'_>, _| {
+        controller.expire_token(&request, &asker, call.world.now)
+    })
+}
 
-    pub(crate) fn handle_renew_delegation_token(&mut self, cx: &Context, body: &[u8], now: Now) -> Handled {
-        let Some(asker) = cx.principal.clone().filter(|_| self.may_have_tokens(cx)) else {
-            return self.refuse_any(cx.reply, body, NOT_ALLOWED, None);
-        };
-        self.decide(cx, body, now, |controller, request: RenewDelegationTokenRequest<'_>, _| {
-            controller.renew_token(&request, &asker, now)
-        })
+/// DIFFERS: controllers of Apache Kafka offer DescribeDelegationToken, and fail.
+pub(crate) fn describe(call: &Call<'_>, body: &[u8], gateway: &Gateway) -> Handled {
+    if !may_have_tokens(call, gateway) {
+        return call.refuse_raw(body, NOT_ALLOWED, None);
     }
-
-    pub(crate) fn handle_expire_delegation_token(&mut self, cx: &Context, body: &[u8], now: Now) -> Handled {
-        let Some(asker) = cx.principal.clone().filter(|_| self.may_have_tokens(cx)) else {
-            return self.refuse_any(cx.reply, body, NOT_ALLOWED, None);
-        };
-        self.decide(cx, body, now, |controller, request: ExpireDelegationTokenRequest<'_>, _| {
-            controller.expire_token(&request, &asker, now)
-        })
-    }
-
-    /// DIFFERS: controllers of Apache Kafka offer DescribeDelegationToken, and fail.
-    pub(crate) fn handle_describe_delegation_token(&mut self, cx: &Context, body: &[u8]) -> Handled {
-        if !self.may_have_tokens(cx) {
-            return self.refuse_any(cx.reply, body, NOT_ALLOWED, None);
-        }
-        let Some(secret) = &self.config.token_secret else {
-            return self.refuse_any(cx.reply, body, ErrorCode::DelegationTokenAuthDisabled, None);
-        };
-        let request: DescribeDelegationTokenRequest<'_> = cx.decode(body)?;
-        let rights = self.rights(cx);
-        let may_see = |token: &str, owner: &str| {
-            rights.may_quietly(Operation::Describe, ResourceType::DelegationToken, token)
-                || rights.may_quietly(Operation::DescribeTokens, ResourceType::User, owner)
-        };
-        let how = (cx.reply.version, secret);
-        let tokens = self.image.describe_tokens(&request, how, cx.principal.as_deref(), may_see);
-        self.respond(cx.reply, &DescribeDelegationTokenResponse { tokens, ..Default::default() });
-        Ok(())
-    }
+    let Some(secret) = &call.world.config.token_secret else {
+        return call.refuse_raw(body, ErrorCode::DelegationTokenAuthDisabled, None);
+    };
+    let request: DescribeDelegationTokenRequest<'_> = call.decode(body)?;
+    let rights = call.rights();
+    let may_see = |token: &str, owner: &str| {
+        rights.may_quietly(Operation::Describe, ResourceType::DelegationToken, token)
+            || rights.may_quietly(Operation::DescribeTokens, ResourceType::User, owner)
+    };
+    let how = (call.version(), secret);
+    let tokens = call.world.image.describe_tokens(&request, how, call.cx.principal.as_deref(), may_see);
+    Ok(call.respond(&DescribeDelegationTokenResponse { tokens, ..Default::default() }))
 }

@@ -9,97 +9,120 @@ use protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use protocol::messages::create_topics_response::CreatableTopicResult;
 use protocol::messages::delete_topics_response::DeletableTopicResult;
 use protocol::messages::*;
-use protocol::time::Now;
 use protocol::wire::{Str, Uuid};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
-use super::controller::{Asked, is_checked};
-use crate::api::Handled;
+use super::controller::{Caller, ControllerAccess, is_checked};
+use super::{Call, Handled};
 use crate::authorization::{NOT_AUTHORIZED, Rights, config_resource, denial};
-use crate::gateway::Context;
-use crate::node::Node;
 
 const DENIED: ErrorCode = ErrorCode::TopicAuthorizationFailed;
 /// Nobody may create it, and everybody is told so.
 const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
 
-impl Node {
-    pub(crate) fn handle_create_topics(&mut self, cx: &Context, body: &[u8], now: Now) -> Handled {
-        self.decide(cx, body, now, |controller, mut request: CreateTopicsRequest<'_>, Asked { rights, quota }| {
-            if rights.are_all() {
-                return controller.create_topics(&request, quota);
+pub(crate) fn create_topics(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {
+    controller.decide(call, body, |controller, mut request: CreateTopicsRequest<'_>, Caller { rights, quota }| {
+        if rights.are_all() {
+            return controller.create_topics(&request, quota);
+        }
+        let is_open = rights.may_quietly(Operation::Create, ResourceType::Cluster, CLUSTER_NAME);
+        let once = once(request.topics.iter().map(|topic| topic.name.to_string()));
+        let denied: Vec<_> = request
+            .topics
+            .extract_if(.., |topic| {
+                let name = topic.name.as_ref();
+                let is_judged = !is_open && name != CLUSTER_METADATA_TOPIC && once.contains(name);
+                is_judged && !rights.may(Operation::Create, ResourceType::Topic, name)
+            })
+            .collect();
+        let mut result = controller.create_topics(&request, quota);
+        let topics = &mut result.response.topics;
+        for topic in topics.iter_mut().filter(|topic| topic.error_code == 0) {
+            if !rights.may_quietly(Operation::DescribeConfigs, ResourceType::Topic, &topic.name) {
+                let (name, topic_id) = (std::mem::take(&mut topic.name), topic.topic_id);
+                let topic_config_error_code = DENIED.into();
+                let answer = CreatableTopicResult { name, topic_id, topic_config_error_code, ..Default::default() };
+                *topic = CreatableTopicResult { error_message: None, ..answer };
             }
-            let is_open = rights.may_quietly(Operation::Create, ResourceType::Cluster, CLUSTER_NAME);
-            let once = once(request.topics.iter().map(|topic| topic.name.to_string()));
-            let denied: Vec<_> = request
-                .topics
-                .extract_if(.., |topic| {
-                    let name = topic.name.as_ref();
-                    let is_judged = !is_open && name != CLUSTER_METADATA_TOPIC && once.contains(name);
-                    is_judged && !rights.may(Operation::Create, ResourceType::Topic, name)
-                })
-                .collect();
-            let mut result = controller.create_topics(&request, quota);
-            let topics = &mut result.response.topics;
-            for topic in topics.iter_mut().filter(|topic| topic.error_code == 0) {
-                if !rights.may_quietly(Operation::DescribeConfigs, ResourceType::Topic, &topic.name) {
-                    let (name, topic_id) = (std::mem::take(&mut topic.name), topic.topic_id);
-                    let topic_config_error_code = DENIED.into();
-                    let answer = CreatableTopicResult { name, topic_id, topic_config_error_code, ..Default::default() };
-                    *topic = CreatableTopicResult { error_message: None, ..answer };
-                }
-            }
-            topics.extend(denied.into_iter().map(|topic| CreatableTopicResult {
-                name: topic.name.into_owned().into(),
-                error_code: DENIED.into(),
+        }
+        topics.extend(denied.into_iter().map(|topic| CreatableTopicResult {
+            name: topic.name.into_owned().into(),
+            error_code: DENIED.into(),
+            error_message: Some(NOT_AUTHORIZED.into()),
+            ..Default::default()
+        }));
+        result
+    })
+}
+
+pub(crate) fn delete_topics(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {
+    let is_offered = call.world.config.delete_topic_enable;
+    controller.decide(call, body, |controller, mut request: DeleteTopicsRequest<'_>, Caller { rights, quota }| {
+        let is_open = rights.may_quietly(Operation::Delete, ResourceType::Cluster, CLUSTER_NAME);
+        let denied = match is_open || !is_offered {
+            true => Vec::new(),
+            false => take_undeletable(controller, rights, &mut request),
+        };
+        let mut result = controller.delete_topics(&request, call.version(), quota);
+        result.response.responses.extend(denied);
+        result
+    })
+}
+
+pub(crate) fn create_partitions(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {
+    controller.decide(call, body, |controller, mut request: CreatePartitionsRequest<'_>, Caller { rights, quota }| {
+        if rights.are_all() {
+            return controller.create_partitions(&request, quota);
+        }
+        let once = once(request.topics.iter().map(|topic| topic.name.to_string()));
+        let may = |name: &str| !once.contains(name) || rights.may(Operation::Alter, ResourceType::Topic, name);
+        let denied: Vec<_> = request.topics.extract_if(.., |topic| !may(&topic.name)).collect();
+        let mut result = controller.create_partitions(&request, quota);
+        result.response.results.extend(denied.into_iter().map(|topic| CreatePartitionsTopicResult {
+            name: topic.name.into_owned().into(),
+            error_code: DENIED.into(),
+            ..Default::default()
+        }));
+        result
+    })
+}
+
+pub(crate) fn alter_configs(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {
+    controller.decide(call, body, |controller, mut request: AlterConfigsRequest<'_>, Caller { rights, .. }| {
+        let key = |resource: &alter_configs_request::AlterConfigsResource<'_>| {
+            (resource.resource_type, resource.resource_name.to_string())
+        };
+        let denied = take_unalterable(rights, &mut request.resources, key);
+        let mut result = controller.alter_configs(&request, is_checked(call.cx));
+        result.response.responses.extend(denied.into_iter().map(|(kind, name, code)| {
+            alter_configs_response::AlterConfigsResourceResponse {
+                error_code: code.into(),
                 error_message: Some(NOT_AUTHORIZED.into()),
+                resource_type: kind,
+                resource_name: name.into(),
                 ..Default::default()
-            }));
-            result
-        })
-    }
-
-    pub(crate) fn handle_delete_topics(&mut self, cx: &Context, body: &[u8], now: Now) -> Handled {
-        let is_offered = self.config.delete_topic_enable;
-        self.decide(cx, body, now, |controller, mut request: DeleteTopicsRequest<'_>, Asked { rights, quota }| {
-            let is_open = rights.may_quietly(Operation::Delete, ResourceType::Cluster, CLUSTER_NAME);
-            let denied = match is_open || !is_offered {
-                true => Vec::new(),
-                false => take_undeletable(controller, rights, &mut request),
-            };
-            let mut result = controller.delete_topics(&request, cx.reply.version, quota);
-            result.response.responses.extend(denied);
-            result
-        })
-    }
-
-    pub(crate) fn handle_create_partitions(&mut self, cx: &Context, body: &[u8], now: Now) -> Handled {
-        self.decide(cx, body, now, |controller, mut request: CreatePartitionsRequest<'_>, Asked { rights, quota }| {
-            if rights.are_all() {
-                return controller.create_partitions(&request, quota);
             }
-            let once = once(request.topics.iter().map(|topic| topic.name.to_string()));
-            let may = |name: &str| !once.contains(name) || rights.may(Operation::Alter, ResourceType::Topic, name);
-            let denied: Vec<_> = request.topics.extract_if(.., |topic| !may(&topic.name)).collect();
-            let mut result = controller.create_partitions(&request, quota);
-            result.response.results.extend(denied.into_iter().map(|topic| CreatePartitionsTopicResult {
-                name: topic.name.into_owned().into(),
-                error_code: DENIED.into(),
-                ..Default::default()
-            }));
-            result
-        })
-    }
+        }));
+        result
+    })
+}
 
-    pub(crate) fn handle_alter_configs(&mut self, cx: &Context, body: &[u8], now: Now) -> Handled {
-        self.decide(cx, body, now, |controller, mut request: AlterConfigsRequest<'_>, Asked { rights, .. }| {
-            let key = |resource: &alter_configs_request::AlterConfigsResource<'_>| {
+pub(crate) fn incremental_alter_configs(
+    call: &Call<'_>,
+    body: &[u8],
+    controller: &mut ControllerAccess<'_>,
+) -> Handled {
+    controller.decide(
+        call,
+        body,
+        |controller, mut request: IncrementalAlterConfigsRequest<'_>, Caller { rights, .. }| {
+            let key = |resource: &incremental_alter_configs_request::AlterConfigsResource<'_>| {
                 (resource.resource_type, resource.resource_name.to_string())
             };
             let denied = take_unalterable(rights, &mut request.resources, key);
-            let mut result = controller.alter_configs(&request, is_checked(cx));
+            let mut result = controller.incremental_alter_configs(&request, is_checked(call.cx));
             result.response.responses.extend(denied.into_iter().map(|(kind, name, code)| {
-                alter_configs_response::AlterConfigsResourceResponse {
+                incremental_alter_configs_response::AlterConfigsResourceResponse {
                     error_code: code.into(),
                     error_message: Some(NOT_AUTHORIZED.into()),
                     resource_type: kind,
@@ -108,36 +131,8 @@ impl Node {
                 }
             }));
             result
-        })
-    }
-
-    pub(crate) fn handle_incremental_alter_configs(&mut self, cx: &Context, body: &[u8], now: Now) -> Handled {
-        if self.alter_own_loggers(cx, body)? {
-            return Ok(());
-        }
-        self.decide(
-            cx,
-            body,
-            now,
-            |controller, mut request: IncrementalAlterConfigsRequest<'_>, Asked { rights, .. }| {
-                let key = |resource: &incremental_alter_configs_request::AlterConfigsResource<'_>| {
-                    (resource.resource_type, resource.resource_name.to_string())
-                };
-                let denied = take_unalterable(rights, &mut request.resources, key);
-                let mut result = controller.incremental_alter_configs(&request, is_checked(cx));
-                result.response.responses.extend(denied.into_iter().map(|(kind, name, code)| {
-                    incremental_alter_configs_response::AlterConfigsResourceResponse {
-                        error_code: code.into(),
-                        error_message: Some(NOT_AUTHORIZED.into()),
-                        resource_type: kind,
-                        resource_name: name.into(),
-                        ..Default::default()
-                    }
-                }));
-                result
-            },
-        )
-    }
+        },
+    )
 }
 
 /// What is named once: of what is named twice the controller says so, to anybody.

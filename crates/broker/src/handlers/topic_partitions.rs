@@ -6,119 +6,112 @@ use protocol::messages::describe_topic_partitions_response::{
     Cursor, DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
 };
 use protocol::messages::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
-use protocol::wire::DecodeError;
 use security::acl::{Operation, ResourceType};
 
-use super::INTERNAL_TOPICS;
-use super::metadata::is_valid_topic_name;
+use super::metadata::{leader_on, offline_replicas};
+use super::{Call, Handled};
 use crate::authorization::Rights;
-use crate::gateway::Context;
-use crate::node::Node;
+use crate::gateway::Gateway;
+use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name};
 
-impl Node {
-    pub(crate) fn handle_describe_topic_partitions(&mut self, cx: &Context, body: &[u8]) -> Result<(), DecodeError> {
-        let request: DescribeTopicPartitionsRequest<'_> = cx.decode(body)?;
-        let listener = self.listener_name(cx.listener).to_owned();
-        let mut names: Vec<String> = match request.topics.is_empty() {
-            true => self.image.topic_ids.keys().cloned().collect(),
-            false => request.topics.iter().map(|t| t.name.clone().into_owned()).collect(),
-        };
-        names.sort();
-        names.dedup();
-        let (first_topic, mut first_partition) =
-            request.cursor.as_ref().map_or(("", 0), |c| (c.topic_name.as_ref(), c.partition_index));
-        let is_foreign =
-            request.cursor.is_some() && !request.topics.is_empty() && !names.iter().any(|n| n == first_topic);
-        if is_foreign || first_partition < 0 {
-            // The cursor is none that this list of topics could have led to.
-            self.refuse(cx.reply, &request, ErrorCode::InvalidRequest);
-            return Ok(());
-        }
-        names.retain(|name| name.as_str() >= first_topic);
-        let rights = self.rights(cx);
-        let denied = match request.topics.is_empty() {
-            true => {
-                names.retain(|name| rights.may_quietly(Operation::Describe, ResourceType::Topic, name));
-                Vec::new()
-            }
-            false => rights.take_denied(Operation::Describe, ResourceType::Topic, &mut names, |name| name),
-        };
-        if names.first().is_none_or(|name| name != first_topic) {
-            first_partition = 0;
-        }
-        let limit_max = self.config.max_request_partition_size_limit.max(1);
-        let mut room = request.response_partition_limit.clamp(1, limit_max) as usize;
-        let mut response = DescribeTopicPartitionsResponse::default();
-        for name in names {
-            if room == 0 {
-                response.next_cursor =
-                    Some(Cursor { topic_name: name.into(), partition_index: 0, ..Default::default() });
-                break;
-            }
-            let Some(topic) = self.image.topic(&name) else {
-                let known = is_valid_topic_name(&name);
-                let code = if known { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::InvalidTopicException };
-                response.topics.push(DescribeTopicPartitionsResponseTopic {
-                    error_code: code.into(),
-                    is_internal: INTERNAL_TOPICS.contains(&name.as_str()),
-                    topic_authorized_operations: rights.operations(ResourceType::Topic, &name),
-                    name: Some(name.into()),
-                    ..Default::default()
-                });
-                continue;
-            };
-            let (described, next) =
-                self.describe_page(topic, &listener, std::mem::take(&mut first_partition), room, &rights);
-            room -= described.partitions.len();
-            response.topics.push(described);
-            if let Some(partition_index) = next {
-                response.next_cursor = Some(Cursor { topic_name: name.into(), partition_index, ..Default::default() });
-                break;
-            }
-        }
-        response.topics.extend(denied.into_iter().map(|name| DescribeTopicPartitionsResponseTopic {
-            error_code: ErrorCode::TopicAuthorizationFailed.into(),
-            name: Some(name.into()),
-            ..Default::default()
-        }));
-        self.respond(cx.reply, &response);
-        Ok(())
+pub(crate) fn handle(call: &Call<'_>, body: &[u8], gateway: &Gateway) -> Handled {
+    let request: DescribeTopicPartitionsRequest<'_> = call.decode(body)?;
+    let listener = gateway.listener_name(call.cx.listener, call.world.config).to_owned();
+    let mut names: Vec<String> = match request.topics.is_empty() {
+        true => call.world.image.topic_ids.keys().cloned().collect(),
+        false => request.topics.iter().map(|t| t.name.clone().into_owned()).collect(),
+    };
+    names.sort();
+    names.dedup();
+    let (first_topic, mut first_partition) =
+        request.cursor.as_ref().map_or(("", 0), |c| (c.topic_name.as_ref(), c.partition_index));
+    let is_foreign = request.cursor.is_some() && !request.topics.is_empty() && !names.iter().any(|n| n == first_topic);
+    if is_foreign || first_partition < 0 {
+        // The cursor is none that this list of topics could have led to.
+        return Ok(call.refuse(&request, ErrorCode::InvalidRequest));
     }
-
-    /// Up to `room` partitions from `first` on, and the partition that comes next if they were not all.
-    fn describe_page(
-        &self,
-        topic: &Topic,
-        listener: &str,
-        first: i32,
-        room: usize,
-        rights: &Rights<'_>,
-    ) -> (DescribeTopicPartitionsResponseTopic<'static>, Option<i32>) {
-        let mut rest = topic.partitions.range(first..);
-        let page = rest.by_ref().take(room).map(|(number, p)| {
-            let (error, leader_id) = self.leader_on(p, listener);
-            DescribeTopicPartitionsResponsePartition {
-                error_code: error.into(),
-                partition_index: *number,
-                leader_id,
-                leader_epoch: p.leader_epoch,
-                replica_nodes: p.replicas.clone(),
-                isr_nodes: p.isr.clone(),
-                eligible_leader_replicas: Some(p.elr.clone()),
-                last_known_elr: Some(p.last_known_elr.clone()),
-                offline_replicas: self.offline_replicas(p, listener),
+    names.retain(|name| name.as_str() >= first_topic);
+    let rights = call.rights();
+    let denied = match request.topics.is_empty() {
+        true => {
+            names.retain(|name| rights.may_quietly(Operation::Describe, ResourceType::Topic, name));
+            Vec::new()
+        }
+        false => rights.take_denied(Operation::Describe, ResourceType::Topic, &mut names, |name| name),
+    };
+    if names.first().is_none_or(|name| name != first_topic) {
+        first_partition = 0;
+    }
+    let limit_max = call.world.config.max_request_partition_size_limit.max(1);
+    let mut room = request.response_partition_limit.clamp(1, limit_max) as usize;
+    let mut response = DescribeTopicPartitionsResponse::default();
+    for name in names {
+        if room == 0 {
+            response.next_cursor = Some(Cursor { topic_name: name.into(), partition_index: 0, ..Default::default() });
+            break;
+        }
+        let Some(topic) = call.world.image.topic(&name) else {
+            let known = is_valid_topic_name(&name);
+            let code = if known { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::InvalidTopicException };
+            response.topics.push(DescribeTopicPartitionsResponseTopic {
+                error_code: code.into(),
+                is_internal: INTERNAL_TOPICS.contains(&name.as_str()),
+                topic_authorized_operations: rights.operations(ResourceType::Topic, &name),
+                name: Some(name.into()),
                 ..Default::default()
-            }
-        });
-        let partitions = page.collect();
-        let described = DescribeTopicPartitionsResponseTopic {
-            name: Some(topic.name.clone().into()),
-            topic_id: topic.id,
-            is_internal: INTERNAL_TOPICS.contains(&topic.name.as_str()),
-            partitions,
-            topic_authorized_operations: rights.operations(ResourceType::Topic, &topic.name),
-            ..Default::default()
+            });
+            continue;
         };
-        (described, rest.next().map(|(number, _)| *number))
+        let (described, next) =
+            describe_page(call, topic, &listener, std::mem::take(&mut first_partition), room, &rights);
+        room -= described.partitions.len();
+        response.topics.push(described);
+        if let Some(partition_index) = next {
+            response.next_cursor = Some(Cursor { topic_name: name.into(), partition_index, ..Default::default() });
+            break;
+        }
     }
+    response.topics.extend(denied.into_iter().map(|name| DescribeTopicPartitionsResponseTopic {
+        error_code: ErrorCode::TopicAuthorizationFailed.into(),
+        name: Some(name.into()),
+        ..Default::default()
+    }));
+    Ok(call.respond(&response))
+}
+
+/// Up to `room` partitions from `first` on, and the partition that comes next if they were not all.
+fn describe_page(
+    call: &Call<'_>,
+    topic: &Topic,
+    listener: &str,
+    first: i32,
+    room: usize,
+    rights: &Rights<'_>,
+) -> (DescribeTopicPartitionsResponseTopic<'static>, Option<i32>) {
+    let mut rest = topic.partitions.range(first..);
+    let page = rest.by_ref().take(room).map(|(number, p)| {
+        let (error, leader_id) = leader_on(call, p, listener);
+        DescribeTopicPartitionsResponsePartition {
+            error_code: error.into(),
+            partition_index: *number,
+            leader_id,
+            leader_epoch: p.leader_epoch,
+            replica_nodes: p.replicas.clone(),
+            isr_nodes: p.isr.clone(),
+            eligible_leader_replicas: Some(p.elr.clone()),
+            last_known_elr: Some(p.last_known_elr.clone()),
+            offline_replicas: offline_replicas(call, p, listener),
+            ..Default::default()
+        }
+    });
+    let partitions = page.collect();
+    let described = DescribeTopicPartitionsResponseTopic {
+        name: Some(topic.name.clone().into()),
+        topic_id: topic.id,
+        is_internal: INTERNAL_TOPICS.contains(&topic.name.as_str()),
+        partitions,
+        topic_authorized_operations: rights.operations(ResourceType::Topic, &topic.name),
+        ..Default::default()
+    };
+    (described, rest.next().map(|(number, _)| *number))
 }

@@ -10,7 +10,6 @@
 //! missing but the past.
 
 mod lane;
-mod telling;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -120,7 +119,7 @@ impl Recorder {
     }
 
     /// Something that this node has seen or done; `applied` is the last metadata record that it knew.
-    pub fn tell(&mut self, what: What, applied: i64, now: Now) {
+    pub fn record(&mut self, what: What, applied: i64, now: Now) {
         if self.is_repetition(&what, now) {
             return;
         }

@@ -2,15 +2,13 @@
 
 use metadata::controller::LogEndReport;
 use protocol::error::ErrorCode;
-use protocol::messages::broker_registration_request::{Feature, Listener};
 use protocol::messages::{BrokerHeartbeatResponse, BrokerRegistrationRequest, BrokerRegistrationResponse};
 use protocol::time::Now;
 use protocol::wire::UnknownTags;
 
 use super::lifecycle::{Due, State};
-use super::{Outcome, Registration};
-use crate::control::ControlOp;
-use crate::links::{Failure, Outgoing};
+use super::{Outcome, Registration, Request, listeners_and_features};
+use crate::links::Outgoing;
 use crate::replicas::Replicas;
 use crate::world::World;
 
@@ -19,32 +17,21 @@ impl Registration {
     pub fn ask_as_broker(&mut self, due: Due, replicas: &Replicas, world: &World<'_>) {
         let Some(lifecycle) = &self.broker else { return };
         let (op, request) = match due {
-            Due::Register => (ControlOp::Register, Outgoing::new(self.registration_request(replicas, world))),
+            Due::Register => (Request::RegisterBroker, Outgoing::new(self.registration_request(replicas, world))),
             Due::Heartbeat => {
                 // Before the first publication nothing is applied, however much is replayed.
                 let applied = if replicas.is_published() { world.offset } else { -1 };
                 let mut request = lifecycle.heartbeat(applied, replicas.cordoned_dirs(world));
                 request.unknown_tags = LogEndReport::encode_all(replicas.leaderless_log_ends());
-                (ControlOp::Heartbeat, Outgoing::new(request))
+                (Request::Heartbeat, Outgoing::new(request))
             }
         };
-        self.outcomes.push(Outcome::Ask(op, request));
+        self.outcomes.push(Outcome::Send(op, request));
     }
 
     fn registration_request(&self, replicas: &Replicas, world: &World<'_>) -> BrokerRegistrationRequest<'static> {
-        let listeners = world.config.advertised_listeners.iter().map(|e| Listener {
-            name: e.name.clone().into(),
-            host: e.host.clone().into(),
-            port: e.port,
-            security_protocol: e.security_protocol,
-            ..Default::default()
-        });
-        let features = metadata::features::SUPPORTED.iter().map(|f| Feature {
-            name: f.name.into(),
-            min_supported_version: f.min,
-            max_supported_version: f.max,
-            ..Default::default()
-        });
+        let (listeners, features) =
+            listeners_and_features!(broker_registration_request, world.config.advertised_listeners);
         let lifecycle = self.broker.as_ref().expect("only brokers register");
         let dirs = replicas.registered_dirs(world);
         let unknown_tags = match dirs.incarnations.is_empty() {
@@ -59,8 +46,8 @@ impl Registration {
             broker_id: world.config.node_id,
             cluster_id: self.cluster_id.clone().into(),
             incarnation_id: lifecycle.incarnation,
-            listeners: listeners.collect(),
-            features: features.collect(),
+            listeners,
+            features,
             rack: world.config.broker_rack.clone().map(Into::into),
             log_dirs: dirs.ids,
             previous_broker_epoch,
@@ -82,7 +69,12 @@ impl Registration {
         }
     }
 
-    pub fn on_registered(&mut self, response: &BrokerRegistrationResponse, replicas: &mut Replicas, world: &World<'_>) {
+    pub(super) fn on_registered(
+        &mut self,
+        response: &BrokerRegistrationResponse,
+        replicas: &mut Replicas,
+        world: &World<'_>,
+    ) {
         if response.error_code == ErrorCode::UnsupportedVersion as i16 {
             if let Some(why) = world.image.reason_not_served() {
                 return self.outcomes.push(Outcome::Fail(why));
@@ -134,19 +126,13 @@ impl Registration {
         }
     }
 
-    pub fn on_heartbeat(&mut self, response: &BrokerHeartbeatResponse, now: Now) {
+    pub(super) fn on_heartbeat(&mut self, response: &BrokerHeartbeatResponse, now: Now) {
         let Some(lifecycle) = &mut self.broker else { return };
         let before = lifecycle.state;
         lifecycle.on_heartbeat(response, now);
         if before != State::Running && lifecycle.state == State::Running {
             // The words are those that scripts around Kafka wait for.
             tracing::info!(broker = lifecycle.node_id, "Transitioning from RECOVERY to RUNNING");
-        }
-    }
-
-    pub fn on_broker_failure(&mut self, failure: Failure, now: Now) {
-        if let Some(lifecycle) = &mut self.broker {
-            lifecycle.on_failure(failure, now);
         }
     }
 }

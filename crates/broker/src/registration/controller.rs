@@ -1,12 +1,10 @@
 //! A controller makes itself known to the active one (KIP-919), so that its features count and tools can find it.
 
 use protocol::error::ErrorCode;
-use protocol::messages::controller_registration_request::{Feature, Listener};
 use protocol::messages::{ControllerRegistrationRequest, ControllerRegistrationResponse};
 use protocol::wire::Uuid;
 
-use super::{Outcome, Registration};
-use crate::control::ControlOp;
+use super::{Outcome, Registration, Request, listeners_and_features};
 use crate::links::Outgoing;
 use crate::world::World;
 
@@ -49,31 +47,24 @@ impl Registration {
             return;
         }
         registration.in_flight = true;
-        let listeners = world.config.controller_advertised.iter().map(|e| Listener {
-            name: e.name.clone().into(),
-            host: e.host.clone().into(),
-            port: e.port,
-            security_protocol: e.security_protocol,
-            ..Default::default()
-        });
-        let features = metadata::features::SUPPORTED.iter().map(|f| Feature {
-            name: f.name.into(),
-            min_supported_version: f.min,
-            max_supported_version: f.max,
-            ..Default::default()
-        });
+        let (listeners, features) =
+            listeners_and_features!(controller_registration_request, world.config.controller_advertised);
         let request = ControllerRegistrationRequest {
             controller_id: world.config.node_id,
             incarnation_id: registration.incarnation,
             zk_migration_ready: false,
-            listeners: listeners.collect(),
-            features: features.collect(),
+            listeners,
+            features,
             ..Default::default()
         };
-        self.outcomes.push(Outcome::Ask(ControlOp::RegisterController, Outgoing::new(request)));
+        self.outcomes.push(Outcome::Send(Request::RegisterController, Outgoing::new(request)));
     }
 
-    pub fn on_controller_registered(&mut self, response: &ControllerRegistrationResponse<'_>, world: &World<'_>) {
+    pub(super) fn on_controller_registered(
+        &mut self,
+        response: &ControllerRegistrationResponse<'_>,
+        world: &World<'_>,
+    ) {
         let code = ErrorCode::from_i16(response.error_code);
         if code != ErrorCode::None && code != ErrorCode::NotController {
             tracing::warn!(error = code.name(), "this controller's registration was refused");
@@ -82,7 +73,7 @@ impl Registration {
     }
 
     /// The image says whether we are registered, not the answer; until it does, ask again.
-    pub fn on_controller_failure(&mut self, world: &World<'_>) {
+    pub(super) fn on_controller_failure(&mut self, world: &World<'_>) {
         if let Some(registration) = &mut self.controller {
             registration.in_flight = false;
             registration.next_ms = world.now.mono_ms + RETRY_MS;

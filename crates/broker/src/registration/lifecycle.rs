@@ -9,6 +9,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use crate::links::Failure;
+pub use crate::world::State;
 
 /// After a failure, or while the controller has not caught up with our last news. Far below the heartbeat interval,
 /// so that a start, or a change of controllers, costs milliseconds.
@@ -19,19 +20,6 @@ const DUPLICATE_RETRY_MS: i64 = 100;
 const RIVAL_RETRY_MS: i64 = 2_000;
 /// Between two reports of a broker with our id.
 const RIVAL_TELL_MS: i64 = 10_000;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
-    /// No broker epoch yet.
-    Registering,
-    /// Registered; the controller keeps us fenced until we have replayed our own registration.
-    Recovery,
-    Running,
-    /// Leaderships move away; the controller says when we may go.
-    ShuttingDown,
-    /// The controller let us go.
-    Released,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {

@@ -8,30 +8,52 @@ mod controller;
 pub mod lifecycle;
 
 use metadata::config::NodeConfig;
-use protocol::wire::Uuid;
+use protocol::codec::decode_all;
+use protocol::wire::{DecodeError, Uuid};
 
-use crate::control::ControlOp;
-use crate::links::Outgoing;
+use crate::links::{Failure, Outgoing};
+use crate::replicas::Replicas;
+use crate::world::{BrokerState, World};
 use controller::ControllerRegistration;
-use lifecycle::{Lifecycle, State};
+use lifecycle::Lifecycle;
+
+/// Builds the listeners and the supported features of a registration request. Brokers and controllers send the same fields in
+/// different message types.
+macro_rules! listeners_and_features {
+    ($request:ident, $endpoints:expr) => {{
+        use protocol::messages::$request::{Feature, Listener};
+        let listeners = $endpoints.iter().map(|endpoint| Listener {
+            name: endpoint.name.clone().into(),
+            host: endpoint.host.clone().into(),
+            port: endpoint.port,
+            security_protocol: endpoint.security_protocol,
+            ..Default::default()
+        });
+        let features = metadata::features::SUPPORTED.iter().map(|feature| Feature {
+            name: feature.name.into(),
+            min_supported_version: feature.min,
+            max_supported_version: feature.max,
+            ..Default::default()
+        });
+        (listeners.collect(), features.collect())
+    }};
+}
+use listeners_and_features;
+
+/// The kinds of request that this component sends to the active controller.
+#[derive(Clone, Copy)]
+pub(crate) enum Request {
+    RegisterBroker,
+    Heartbeat,
+    RegisterController,
+}
 
 pub(crate) enum Outcome {
-    /// Of the active controller.
-    Ask(ControlOp, Outgoing),
+    Send(Request, Outgoing),
     /// This broker has its epoch; its registration may have been replayed before.
     Registered,
     /// The node cannot go on.
     Fail(String),
-}
-
-/// This broker towards the controller.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct BrokerState {
-    pub state: State,
-    /// −1 before it has registered.
-    pub epoch: i64,
-    /// When the controller last answered.
-    pub heard_ms: i64,
 }
 
 pub(crate) struct Registration {
@@ -70,6 +92,30 @@ impl Registration {
     pub fn next_deadline(&self) -> i64 {
         let controller_ms = self.controller.as_ref().map_or(i64::MAX, ControllerRegistration::next_deadline);
         self.broker.as_ref().map_or(i64::MAX, Lifecycle::next_deadline).min(controller_ms)
+    }
+
+    pub fn on_response(
+        &mut self,
+        request: Request,
+        (version, body): (i16, &[u8]),
+        replicas: &mut Replicas,
+        world: &World<'_>,
+    ) -> Result<(), DecodeError> {
+        match request {
+            Request::RegisterBroker => self.on_registered(&decode_all(body, version)?, replicas, world),
+            Request::Heartbeat => self.on_heartbeat(&decode_all(body, version)?, world.now),
+            Request::RegisterController => self.on_controller_registered(&decode_all(body, version)?, world),
+        }
+        Ok(())
+    }
+
+    pub fn on_failure(&mut self, request: Request, failure: Failure, world: &World<'_>) {
+        match request {
+            Request::RegisterController => self.on_controller_failure(world),
+            Request::RegisterBroker | Request::Heartbeat => {
+                self.broker.iter_mut().for_each(|broker| broker.on_failure(failure, world.now));
+            }
+        }
     }
 
     pub fn take_outcomes(&mut self) -> Vec<Outcome> {

@@ -43,9 +43,10 @@ use storage::disposal::PendingDeletion;
 use storage::{DiskRef, FlushWork, Log, LogDir, StorageError};
 
 use crate::effect::ConnId;
-use crate::node::{PlantedFaults, random_uuid};
-use crate::registration::BrokerState;
+use crate::planted::PlantedFaults;
+use crate::random::random_uuid;
 use crate::status::{BrokerStatus, IsrChanges, PartitionStatus, Waiting};
+use crate::world::BrokerState;
 use crate::world::World;
 use assignments::Assignments;
 use cleaner::Cleaner;

@@ -17,7 +17,7 @@ use super::throttles::Throttles;
 use super::{Outcome, Replica, Replicas, World};
 use crate::authorization::Rights;
 use crate::effect::Region;
-use crate::handlers::{LeaderHint, leader_hint};
+use crate::topics::{LeaderHint, leader_hint};
 
 /// From here on an error names the new leader (KIP-951).
 const LEADER_HINTS_FROM: i16 = 16;

@@ -5,11 +5,11 @@ use chronicle::What;
 use protocol::time::Now;
 use storage::FlushWork;
 
+use super::Node;
+use super::work::FlushOf;
 use crate::effect::Effect;
-use crate::node::{FlushOf, Node};
 use crate::quorum;
 use crate::registration::lifecycle::State;
-use crate::world::world;
 
 /// A stopping leader waits at most this long for its followers to catch up.
 const DRAIN_MS: i64 = 1_000;
@@ -22,7 +22,7 @@ const QUORUM_SHUTDOWN_MS: i64 = 1_000;
 const FORSAKEN_MS: i64 = 1_000;
 
 /// How far a controlled stop has come.
-pub(crate) enum Shutdown {
+pub(super) enum Shutdown {
     No,
     /// Appends are paused, and the followers fetch what they lack (rule 18).
     Drain {
@@ -58,7 +58,7 @@ impl Node {
         }
         let controlled = self.config.controlled_shutdown_enable;
         tracing::info!(node = self.config.node_id, controlled, "shutdown begins");
-        self.tell(What::Stopping { is_controlled: controlled }, now);
+        self.record(What::Stopping { is_controlled: controlled }, now);
         self.shutdown = Shutdown::Broker { until_ms: now.mono_ms };
         if controlled && self.registration.broker().is_some() {
             self.replicas.begin_drain(now);
@@ -69,16 +69,16 @@ impl Node {
         }
     }
 
-    pub(crate) fn has_stopped(&self) -> bool {
+    pub(super) fn has_stopped(&self) -> bool {
         matches!(self.shutdown, Shutdown::Done)
     }
 
     /// The replicas are, or were, there for clients and other brokers.
-    pub(crate) fn keeps_replicas(&self) -> bool {
+    pub(super) fn keeps_replicas(&self) -> bool {
         matches!(self.shutdown, Shutdown::No | Shutdown::Drain { .. } | Shutdown::Broker { .. })
     }
 
-    pub(crate) fn shutdown_deadline(&self) -> i64 {
+    pub(super) fn shutdown_deadline(&self) -> i64 {
         let until_ms = match self.shutdown {
             Shutdown::Drain { until_ms } => return until_ms,
             Shutdown::Broker { until_ms } => until_ms,
@@ -92,7 +92,7 @@ impl Node {
     }
 
     /// Takes the next step once nothing of the last one is under way.
-    pub(crate) fn poll_shutdown(&mut self, now: Now) {
+    pub(super) fn poll_shutdown(&mut self, now: Now) {
         while !self.has_failed {
             let is_over = match self.shutdown {
                 Shutdown::No | Shutdown::Quorum | Shutdown::Done => false,
@@ -105,9 +105,9 @@ impl Node {
                 }
                 // The quorum goes on meanwhile.
                 Shutdown::Flushes | Shutdown::Logs { .. } | Shutdown::Checkpoints => {
-                    self.flushes.values().all(|(of, _)| matches!(of, FlushOf::Quorum(_) | FlushOf::Recording))
+                    self.tasks.flushes().all(|of| matches!(of, FlushOf::Quorum(_) | FlushOf::Recording))
                 }
-                Shutdown::Metadata | Shutdown::Marks => self.flushes.is_empty() && self.backlog.work().is_none(),
+                Shutdown::Metadata | Shutdown::Marks => self.tasks.is_disk_idle(),
             };
             if !is_over {
                 return;
@@ -178,7 +178,7 @@ impl Node {
         now.mono_ms - heard_ms.max(asked_ms) > FORSAKEN_MS && self.peers.is_quorum_out_of_reach(self.quorum.raft())
     }
 
-    pub(crate) fn on_quorum_shut_down(&mut self) {
+    pub(super) fn on_quorum_shut_down(&mut self) {
         if matches!(self.shutdown, Shutdown::Quorum) {
             self.shutdown = Shutdown::Metadata;
         }

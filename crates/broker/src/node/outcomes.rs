@@ -1,26 +1,26 @@
-//! What the rooms want done is done here: answers, requests to others, news for the rest of the node.
+//! Carries out the components' outcomes: replies, requests to other nodes, and news for other components.
 
 use chronicle::What;
 use protocol::messages::FetchResponse;
 use protocol::time::Now;
 
-use crate::control::ControlOp;
-use crate::coordinators::{self, CoordinatorOp};
-use crate::links::{Contact, Failure, Outgoing, Peer, Purpose};
-use crate::node::{FlushOf, Node, Pending};
-use crate::peers;
-use crate::quorum;
-use crate::registration;
+use super::Node;
+use super::outbound::{ControllerRequest, Pending};
+use super::work::FlushOf;
+use crate::controller::{self, Liveness};
+use crate::coordinators::{self};
+use crate::handlers::{produce, quarantine};
+use crate::links::{Contact, Outgoing, Purpose};
 use crate::registration::lifecycle::Due;
 use crate::replicas::{self, Ask, Reader};
-use crate::world::world;
+use crate::{forwarding, peers, quorum, registration};
 
 /// For answers that say whether another node is there.
 const PEER_TIMEOUT_MS: i64 = 5_000;
 
 impl Node {
     /// Everything that this broker has due towards the cluster and its replicas; whether there was anything.
-    pub(crate) fn drive_broker(&mut self, now: Now) -> bool {
+    pub(super) fn drive_broker(&mut self, now: Now) -> bool {
         let mut busy = self.drive_registration(now);
         busy |= self.replicas.drive(&world!(self, now));
         busy |= self.poll_produce_holds(now);
@@ -28,7 +28,7 @@ impl Node {
     }
 
     /// Whether there was anything.
-    pub(crate) fn settle_outcomes(&mut self, now: Now) -> bool {
+    pub(super) fn settle_outcomes(&mut self, now: Now) -> bool {
         let mut any = false;
         loop {
             let outcomes = self.replicas.take_outcomes();
@@ -47,16 +47,25 @@ impl Node {
             replicas::Outcome::Effect(effect) => self.effects.push(effect),
             replicas::Outcome::Flush(of, work) => self.flush(FlushOf::Replicas(of), work, now),
             replicas::Outcome::Fail(message) => self.fail(message),
-            replicas::Outcome::Produced(wait) => self.respond_produce(wait.reply, wait.listener, wait.response),
-            replicas::Outcome::Marked(wait) => self.respond(wait.reply, &wait.response),
-            replicas::Outcome::Deleted(wait) => self.respond(wait.reply, &wait.response),
+            replicas::Outcome::Produced(wait) => {
+                let to = wait.reply;
+                self.reply(to, produce::respond(wait, &world!(self, now), &self.gateway));
+            }
+            replicas::Outcome::Marked(wait) => self.reply(wait.reply, wait.reply.respond(&wait.response)),
+            replicas::Outcome::Deleted(wait) => self.reply(wait.reply, wait.reply.respond(&wait.response)),
             replicas::Outcome::Fetch(wait) => self.answer_fetch(&wait, now),
             replicas::Outcome::FetchRefused(wait, code) => {
                 let (error_code, session_id) = (code.into(), wait.session_id());
-                self.respond(wait.reply, &FetchResponse { error_code, session_id, ..Default::default() });
+                self.reply(
+                    wait.reply,
+                    wait.reply.respond(&FetchResponse { error_code, session_id, ..Default::default() }),
+                );
             }
-            replicas::Outcome::Read(reader) => self.go_on(reader),
-            replicas::Outcome::QuarantineRead(reply, result) => self.on_quarantine_read(reply, result),
+            replicas::Outcome::Read(Reader::Offsets { cx, body, step }) => {
+                self.resume_list_offsets(&cx, &body, step, now)
+            }
+            replicas::Outcome::Read(Reader::Shard(key)) => self.coordinators.on_warm(key),
+            replicas::Outcome::QuarantineRead(to, result) => self.reply(to, quarantine::on_read(to, result)),
             replicas::Outcome::Denied(peer) => {
                 self.peers.on_contact(&peer, Contact::Unauthorized, self.quorum.raft(), &world!(self, now));
             }
@@ -73,7 +82,7 @@ impl Node {
                 self.registration.broker_mut().into_iter().for_each(|broker| broker.want_fence(is_wanted));
             }
             replicas::Outcome::Ask(ask) => self.ask_for_replicas(ask, now),
-            replicas::Outcome::Noted(what) => self.tell(what, now),
+            replicas::Outcome::Noted(what) => self.record(what, now),
         }
     }
 
@@ -88,7 +97,7 @@ impl Node {
                 self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
             }
             Ask::CallsForAnswer { peer, request } => {
-                let pending = (Pending::Nothing, timeout_ms);
+                let pending = (Pending::Ignored, timeout_ms);
                 self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
             }
             Ask::Probes { probe, peer, request } => {
@@ -100,51 +109,42 @@ impl Node {
                 self.links.request(&peer, Outgoing::within((4, 7), request), pending, now, effects);
             }
             Ask::AltersPartitions(asked, request) => {
-                self.ask_controller(ControlOp::AlterPartition(asked), Outgoing::new(request), now);
+                self.send_to_controller(ControllerRequest::AlterPartition(asked), Outgoing::new(request), now);
             }
             Ask::AssignsDirectories(asked, request) => {
-                self.ask_controller(ControlOp::AssignDirectories(asked), Outgoing::new(request), now);
+                self.send_to_controller(ControllerRequest::AssignDirectories(asked), Outgoing::new(request), now);
             }
-        }
-    }
-
-    /// What was needed is in memory.
-    fn go_on(&mut self, reader: Reader) {
-        match reader {
-            Reader::Offsets { cx, body, step } => {
-                // It was decoded before.
-                let _ = self.list_offsets(&cx, &body, step);
-            }
-            Reader::Shard(key) => self.coordinators.on_warm(key),
         }
     }
 
     /// Whether there was anything.
-    pub(crate) fn drive_coordinators(&mut self, now: Now) -> bool {
+    pub(super) fn drive_coordinators(&mut self, now: Now) -> bool {
         let busy = self.coordinators.drive(&mut self.replicas, &world!(self, now));
         let timely = self.coordinators.take_timely(&world!(self, now));
         self.handle_held(timely, now) | self.settle_coordinators(now) | busy
     }
 
     /// Whether there was anything.
-    pub(crate) fn settle_coordinators(&mut self, now: Now) -> bool {
+    pub(super) fn settle_coordinators(&mut self, now: Now) -> bool {
         use coordinators::Outcome;
         let outcomes = self.coordinators.take_outcomes();
         let any = !outcomes.is_empty();
         for outcome in outcomes {
             match outcome {
-                Outcome::Respond(reply, answer) => self.deliver_encoded(reply, answer),
-                Outcome::Refuse(reply, body, code) => {
-                    if let Err(error) = self.refuse_any(reply, &body, code, None) {
-                        unreachable!("the request was read before: {error}");
-                    }
-                }
-                Outcome::AskBroker { broker, op, request } => self.ask_broker(broker, op, request, now),
+                Outcome::Respond(to, frame) => self.reply(to, to.encoded(frame)),
+                Outcome::Refuse(to, body, code) => self.finish(to, to.refuse_raw(&body, code, None)),
+                Outcome::AskBroker { broker, op, request } => self.send_to_broker(broker, op, request, now),
                 Outcome::AllocateProducerIds(request) => {
-                    self.ask_controller(ControlOp::AllocateProducerIds, Outgoing::new(request), now);
+                    self.send_to_controller(ControllerRequest::AllocateProducerIds, Outgoing::new(request), now);
                 }
-                Outcome::Noted(what) => self.tell(what, now),
-                Outcome::Produce(held) => self.resume_produce(held, now),
+                Outcome::Noted(what) => self.record(what, now),
+                Outcome::Produce(held) => {
+                    self.gateway.hold_back(held.conn, false);
+                    let mut request = held.request;
+                    let handled =
+                        self.produce(&request.cx, &mut request.frame, request.body_at, Some(held.verified), now);
+                    self.finish(request.cx.reply, handled);
+                }
                 Outcome::CommitOffsets { cx, body, verified } => {
                     self.resume_txn_offset_commit(&cx, &body, verified, now);
                 }
@@ -153,22 +153,87 @@ impl Node {
         any
     }
 
-    fn ask_broker(&mut self, broker: i32, op: CoordinatorOp, request: Outgoing, now: Now) {
-        if broker == self.config.node_id {
-            return self.ask_itself(Pending::Coordinators(op), request, now);
+    /// Returns whether the controller had anything to do.
+    pub(super) fn drive_controller(&mut self, now: Now) -> bool {
+        if !self.controller.is_active() {
+            return false;
         }
-        let registration = self.image.brokers.get(&broker);
-        let Some(endpoint) = registration.and_then(|b| b.endpoint(&self.config.inter_broker_listener_name)) else {
-            return self.coordinators.on_failure(op, Failure::Disconnected, &world!(self, now));
-        };
-        let (listener, host) = (endpoint.name.clone(), endpoint.host.clone());
-        let peer = Peer { purpose: Purpose::Transactions, listener, host, port: endpoint.port };
-        let pending = (Pending::Coordinators(op), self.config.request_timeout_ms);
-        self.links.request(&peer, request, pending, now, &mut self.effects);
+        let (world, liveness) = (world!(self, now), Liveness { peers: &self.peers, gateway: &self.gateway });
+        let busy = self.controller.drive(&mut self.quorum, liveness, &world);
+        self.settle_controller(now);
+        busy
+    }
+
+    /// A connection from or to the broker has ended.
+    pub(super) fn fence_if_dead(&mut self, broker: i32, now: Now) {
+        let (world, liveness) = (world!(self, now), Liveness { peers: &self.peers, gateway: &self.gateway });
+        self.controller.fence_if_dead(broker, &mut self.quorum, liveness, &world);
+        self.settle_controller(now);
+    }
+
+    pub(super) fn settle_controller(&mut self, now: Now) {
+        use controller::Outcome;
+        if !self.controller.has_outcomes() {
+            return;
+        }
+        for outcome in self.controller.take_outcomes() {
+            match outcome {
+                Outcome::Reply(to, reply) => self.reply(to, reply),
+                Outcome::Event(what) => self.record(what, now),
+                Outcome::BrokerConnected { to, broker } => {
+                    self.peers.on_broker_spoke(broker, now);
+                    self.gateway.note_broker(to, broker);
+                }
+                Outcome::Deactivated => self.loopback.fail_controller_requests(),
+                Outcome::Fail(message) => self.fail(message),
+            }
+        }
+    }
+
+    pub(super) fn drive_forwarder(&mut self, now: Now) {
+        if !self.forwarder.is_idle() {
+            self.forwarder.poll(&world!(self, now));
+            self.settle_forwarder(now);
+        }
+    }
+
+    pub(super) fn settle_forwarder(&mut self, now: Now) {
+        while let outcomes = self.forwarder.take_outcomes()
+            && !outcomes.is_empty()
+        {
+            for outcome in outcomes {
+                match outcome {
+                    forwarding::Outcome::Send(forward) => self.send_forward(forward, now),
+                    forwarding::Outcome::Reply { to, reply, throttle_ms } => {
+                        if let Some(conn) = to.to.conn() {
+                            self.gateway.mute(conn, i64::from(throttle_ms), now);
+                        }
+                        self.reply(to, reply);
+                    }
+                }
+            }
+        }
+    }
+
+    fn on_quorum_leader(&mut self, leader: Option<i32>, epoch: i32, is_me: bool, now: Now) {
+        tracing::info!(node = self.config.node_id, leader, epoch, "quorum leader");
+        if !is_me || self.controller.epoch() != Some(epoch) {
+            self.controller.deactivate();
+        }
+        if is_me && !self.controller.is_active() {
+            let (world, liveness) = (world!(self, now), Liveness { peers: &self.peers, gateway: &self.gateway });
+            self.controller.activate((epoch, self.rng.u64(..)), &self.config, &mut self.quorum, liveness, &world);
+        }
+        self.settle_controller(now);
+        // The previous leader may be frozen, and with it every request that waits for its response.
+        self.links.close_all(Purpose::Control, &mut self.effects);
+        self.links.close_all(Purpose::Access, &mut self.effects);
+        // This broker's session with a new controller starts now.
+        self.registration.hurry();
     }
 
     /// Whether there was anything.
-    pub(crate) fn drive_quorum(&mut self, now: Now) -> bool {
+    pub(super) fn drive_quorum(&mut self, now: Now) -> bool {
         let mut any = false;
         loop {
             let outcomes = self.quorum.take_outcomes(now);
@@ -185,7 +250,7 @@ impl Node {
     fn settle_quorum(&mut self, outcome: quorum::Outcome, now: Now) {
         use quorum::Outcome;
         match outcome {
-            Outcome::Respond(reply, answer) => self.deliver_encoded(reply, answer),
+            Outcome::Respond(to, frame) => self.reply(to, to.encoded(frame)),
             Outcome::Ask { peer, request, token, timeout_ms } => {
                 let pending = Pending::Quorum { token, key: request.key };
                 self.links.request(&peer, request, (pending, timeout_ms), now, &mut self.effects);
@@ -200,11 +265,11 @@ impl Node {
                 Err(why) => self.fail(why),
             },
             Outcome::LeaderChanged { leader, epoch, is_me } => {
-                self.tell(What::QuorumLeader { leader: leader.unwrap_or(-1), epoch }, now);
+                self.record(What::QuorumLeader { leader: leader.unwrap_or(-1), epoch }, now);
                 self.on_quorum_leader(leader, epoch, is_me, now);
             }
             Outcome::LeaderLost { leader, epoch, is_refused } => {
-                self.tell(What::QuorumLeaderLost { leader, epoch, is_refused }, now);
+                self.record(What::QuorumLeaderLost { leader, epoch, is_refused }, now);
             }
             Outcome::Noted(quorum::Note { what, offset, at_ms }) => self.recorder.committed(what, offset, at_ms),
             Outcome::ShutDown => self.on_quorum_shut_down(),
@@ -213,7 +278,7 @@ impl Node {
     }
 
     /// Whether there was anything.
-    pub(crate) fn drive_peers(&mut self, now: Now) -> bool {
+    pub(super) fn drive_peers(&mut self, now: Now) -> bool {
         self.peers.tick(now);
         let outcomes = self.peers.take_outcomes();
         let any = !outcomes.is_empty();
@@ -223,8 +288,8 @@ impl Node {
                     let pending = (Pending::Peer(question), PEER_TIMEOUT_MS);
                     self.links.request(&peer, request, pending, now, &mut self.effects);
                 }
-                peers::Outcome::Refused(node) => self.judge_broker(node, now),
-                peers::Outcome::Noted(what) => self.tell(what, now),
+                peers::Outcome::Refused(node) => self.fence_if_dead(node, now),
+                peers::Outcome::Noted(what) => self.record(what, now),
             }
         }
         let settled = self.peers.settle_doubts(&world!(self, now));
@@ -245,7 +310,9 @@ impl Node {
         let any = !outcomes.is_empty();
         for outcome in outcomes {
             match outcome {
-                registration::Outcome::Ask(op, request) => self.ask_controller(op, request, now),
+                registration::Outcome::Send(kind, request) => {
+                    self.send_to_controller(ControllerRequest::Registration(kind), request, now)
+                }
                 registration::Outcome::Registered => self.on_image_changed(now),
                 registration::Outcome::Fail(message) => self.fail(message),
             }

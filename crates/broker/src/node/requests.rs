@@ -1,13 +1,12 @@
-//! A request's way through the node, from its frame to the handler. The answer goes back by `answers`.
+//! A request's way from its frame to its handler, and its reply's way back.
 
 use protocol::time::Now;
-use protocol::wire::DecodeError;
 
+use super::Node;
 use crate::effect::ConnId;
-use crate::gateway::{Client, Context, Destination, Head, HeldRequest};
-use crate::inspection::Inspection;
-use crate::node::Node;
-use crate::world::world;
+use crate::gateway::{Context, Head, HeldRequest, Inspection, Reply, ReplyTo};
+use crate::handlers::{Handled, fetch};
+use crate::replicas::FetchWait;
 
 impl Node {
     /// One request of a client, another broker or a controller; `frame` is without its four length bytes. Whether it was
@@ -67,21 +66,33 @@ impl Node {
     }
 
     /// Hands the request to its handler. A request that cannot be read ends its connection.
-    pub(crate) fn handle(&mut self, cx: &Context, frame: &mut [u8], body_at: usize, now: Now) {
-        if let Err(error) = self.dispatch(cx, frame, body_at, now) {
-            let (api, version) = (cx.reply.key.name(), cx.reply.version);
-            self.hang_up(cx.reply, format!("{api} version {version} request: {error}"));
-        }
+    pub(super) fn handle(&mut self, cx: &Context, frame: &mut [u8], body_at: usize, now: Now) {
+        let handled = self.dispatch(cx, frame, body_at, now);
+        self.finish(cx.reply, handled);
+    }
+
+    pub(super) fn finish(&mut self, to: ReplyTo, handled: Handled) {
+        let close = |error| Reply::Close(format!("{} version {} request: {error}", to.key.name(), to.version));
+        self.reply(to, handled.unwrap_or_else(close));
+    }
+
+    pub(super) fn reply(&mut self, to: ReplyTo, reply: Reply) {
+        self.gateway.send(to, reply, self.quorum.applied(), &mut self.effects);
+    }
+
+    pub(super) fn answer_fetch(&mut self, wait: &FetchWait, now: Now) {
+        let reply = fetch::respond(wait, &world!(self, now), &mut self.replicas, &mut self.gateway);
+        self.reply(wait.reply, reply);
     }
 
     /// The image has been published: what came too early is carried out now.
-    pub(crate) fn answer_early(&mut self, now: Now) {
+    pub(super) fn answer_early(&mut self, now: Now) {
         let early = self.gateway.take_early(&world!(self, now));
         self.handle_held(early, now);
     }
 
     /// Requests that were put aside, and wait no longer; whether there were any.
-    pub(crate) fn handle_held(&mut self, held: Vec<HeldRequest>, now: Now) -> bool {
+    pub(super) fn handle_held(&mut self, held: Vec<HeldRequest>, now: Now) -> bool {
         let any = !held.is_empty();
         for mut request in held {
             self.handle(&request.cx, &mut request.frame, request.body_at, now);
@@ -89,17 +100,19 @@ impl Node {
         any
     }
 
-    /// A request that this node, being the active controller, has for itself, or that a client has for it; `frame` has no
-    /// length bytes.
-    pub(crate) fn local_frame(
-        &mut self,
-        to: Destination,
-        client: Option<&Client>,
-        frame: &mut [u8],
-        now: Now,
-    ) -> Result<(), DecodeError> {
-        let head = Head::parse(frame)?;
-        let cx = self.gateway.for_controller(to, client, &head, frame);
-        self.dispatch(&cx, frame, head.body_at, now)
+    /// Handles the produce requests whose wait for a leader is over, and returns whether there were any.
+    pub(super) fn poll_produce_holds(&mut self, now: Now) -> bool {
+        if self.produce_holds.is_empty() {
+            return false;
+        }
+        let released = self.produce_holds.release(&mut self.replicas, &world!(self, now));
+        for conn in released.iter().filter_map(|request| request.cx.reply.to.conn()) {
+            self.gateway.hold_back(conn, false);
+        }
+        self.handle_held(released, now)
+    }
+
+    fn close_connection(&mut self, conn: ConnId, reason: String) {
+        self.gateway.close(conn, reason, &mut self.effects);
     }
 }

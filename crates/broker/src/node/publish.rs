@@ -6,14 +6,13 @@ use std::sync::Arc;
 use metadata::{ConfigResource, MetadataDelta};
 use protocol::time::Now;
 
-use crate::node::Node;
+use super::Node;
 use crate::registration::lifecycle::State;
 use crate::settings;
-use crate::world::world;
 
 impl Node {
     /// The image has new records.
-    pub(crate) fn on_image_changed(&mut self, now: Now) {
+    pub(super) fn on_image_changed(&mut self, now: Now) {
         if self.has_failed {
             return;
         }
@@ -24,14 +23,15 @@ impl Node {
             self.publish(now);
         }
         self.registration.check_controller(&world!(self, now));
-        self.release_committed(now);
+        self.controller.on_applied(&world!(self, now));
+        self.settle_controller(now);
         self.quorum.maybe_snapshot(&self.image, &self.config, now);
     }
 
     /// Nothing is published before our own registration is in the image: what came before it speaks of an earlier
     /// life, and acting on it could make this broker lead an epoch that has long ended.
     fn publish(&mut self, now: Now) {
-        self.observed.unclean_elections += std::mem::take(&mut self.delta.unclean_elections);
+        self.unclean_elections += std::mem::take(&mut self.delta.unclean_elections);
         let Some(broker) = self.registration.broker_mut() else {
             self.gateway.apply_delta(&std::mem::take(&mut self.delta), &self.image);
             return;
@@ -105,7 +105,7 @@ impl Node {
     }
 
     /// What operators have set for this node, as far as it has been replayed. New replicas already go by it.
-    pub(crate) fn follow_settings(&mut self) {
+    pub(super) fn follow_settings(&mut self) {
         let dynamic = settings::dynamic_configs(&self.image, &self.config);
         let config = Arc::new(self.file_config.with_dynamic(dynamic));
         let before = std::mem::replace(&mut self.config, config);

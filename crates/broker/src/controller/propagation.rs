@@ -1,8 +1,7 @@
-//! Who may log in and who may do what holds on all brokers once the answer to its change leaves: whoever takes a right away
-//! need not wonder where it still counts.
+//! Holds the response to a change of ACLs, SCRAM users or tokens until all brokers know the change. An operator who revokes a
+//! permission can then rely on it everywhere.
 
 use metadata::MetadataImage;
-use protocol::api::ApiKey;
 use protocol::time::Now;
 
 use crate::gateway::ReplyTo;
@@ -12,7 +11,7 @@ use crate::quorum::MetadataQuorum;
 const WAIT_MS: i64 = 1_000;
 
 /// An answer whose records are committed, and not yet known to be replayed everywhere.
-struct Spreading {
+struct PendingResponse {
     offset: i64,
     until_ms: i64,
     reply: ReplyTo,
@@ -21,25 +20,11 @@ struct Spreading {
 
 /// Answers of the active controller that wait for the brokers, in log order.
 #[derive(Default)]
-pub(crate) struct InForce(Vec<Spreading>);
+pub(super) struct Propagation(Vec<PendingResponse>);
 
-/// Whether the answer to this request waits for all brokers.
-// DIFFERS: with Kafka the other brokers follow in their own time, and may let somebody in whose rights are gone.
-pub(crate) fn is_awaited(key: ApiKey) -> bool {
-    matches!(
-        key,
-        ApiKey::CreateAcls
-            | ApiKey::DeleteAcls
-            | ApiKey::AlterUserScramCredentials
-            | ApiKey::CreateDelegationToken
-            | ApiKey::RenewDelegationToken
-            | ApiKey::ExpireDelegationToken
-    )
-}
-
-impl InForce {
+impl Propagation {
     pub fn await_brokers(&mut self, offset: i64, reply: ReplyTo, answer: Vec<u8>, now: Now) {
-        self.0.push(Spreading { offset, until_ms: now.mono_ms + WAIT_MS, reply, answer });
+        self.0.push(PendingResponse { offset, until_ms: now.mono_ms + WAIT_MS, reply, answer });
     }
 
     pub fn next_deadline(&self) -> i64 {
@@ -51,7 +36,7 @@ impl InForce {
         if self.0.is_empty() {
             return Vec::new();
         }
-        let upto = heard_by_all(quorum, image, now);
+        let upto = known_to_all(quorum, image, now);
         let due = self.0.extract_if(.., |waiting| waiting.offset < upto || waiting.until_ms <= now.mono_ms);
         due.map(|waiting| (waiting.reply, waiting.answer)).collect()
     }
@@ -64,7 +49,7 @@ impl InForce {
 
 /// All brokers that are alive know that everything below this offset is committed. One of ours asks for more when it has
 /// replayed that; one of Apache Kafka is then about to.
-fn heard_by_all(quorum: &MetadataQuorum, image: &MetadataImage, now: Now) -> i64 {
+fn known_to_all(quorum: &MetadataQuorum, image: &MetadataImage, now: Now) -> i64 {
     let raft = quorum.raft();
     let others = image.brokers.values().filter(|broker| !broker.fenced && broker.id != raft.config().node_id);
     let heard = others.filter_map(|broker| match raft.replica(broker.id) {

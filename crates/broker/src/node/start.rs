@@ -1,6 +1,5 @@
 //! Starting a node: directories opened and checked, the quorum's log and the replicas' logs recovered.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,20 +12,20 @@ use protocol::time::Now;
 use raft::{Endpoint, Endpoints, Quorum, QuorumConfig};
 use storage::{Backlog, DirError, DiskRef, LogDir, META_PROPERTIES, MetaProperties};
 
-use crate::control::ControlChannel;
+use super::Node;
+use super::stop::Shutdown;
+use super::work::Tasks;
 use crate::coordinators::Coordinators;
 use crate::effect::ListenerKind;
-use crate::gateway::Gateway;
-use crate::inspection::Inspection;
+use crate::gateway::{Gateway, Inspection};
 use crate::links::Links;
-use crate::node::{Node, PlantedFaults, random_uuid};
 use crate::peers::Peers;
+use crate::planted::PlantedFaults;
 use crate::quorum::MetadataQuorum;
+use crate::random::random_uuid;
 use crate::recorder::Recorder;
 use crate::registration::Registration;
 use crate::replicas::{Directories, Replicas};
-use crate::stop::Shutdown;
-use crate::world::world;
 
 /// File with the records that a new cluster's first controller writes; at the root of the metadata directory.
 const BOOTSTRAP_CHECKPOINT: &str = "bootstrap.checkpoint";
@@ -97,37 +96,35 @@ impl Node {
         let mut node = Node {
             gateway: Gateway::new(&config),
             links: Links::new(&config),
-            control: ControlChannel::default(),
-            openings: Default::default(),
+            forwarder: Default::default(),
             loopback: Default::default(),
             effects: Vec::new(),
             quorum: MetadataQuorum::new(quorum, bootstrap),
             image: MetadataImage::default(),
             delta: MetadataDelta::default(),
-            active: None,
+            controller: Default::default(),
             registration: Registration::new(&config, cluster_id.clone(), incarnation),
             peers: Peers::new(cluster_id.clone()),
             replicas: Replicas::new(&config, directories, rng.fork(), planted, now),
             coordinators: Coordinators::new(&config, rng.fork(), planted, now),
             topic_creation: Default::default(),
             produce_holds: Default::default(),
-            observed: Default::default(),
+            loggers: Default::default(),
+            stop_check: Default::default(),
+            unclean_elections: 0,
             recorder,
             scratch: Scratch::default(),
             inspection: Inspection::default(),
-            flushes: BTreeMap::new(),
-            flush_next: 0,
             shutdown: Shutdown::No,
             has_failed: false,
             cluster_id,
             file_config: config.clone(),
             config,
-            backlog,
-            is_tidying: false,
+            tasks: Tasks::new(backlog),
             rng,
         };
         node.set_secret(secret);
-        node.tell(What::Started { before: before.to_owned() }, now);
+        node.record(What::Started { before: before.to_owned() }, now);
         if node.config.roles.broker {
             node.replicas.load_all_logs(&world!(node, now)).map_err(StartError::Log)?;
         }
@@ -137,7 +134,7 @@ impl Node {
         Ok(node)
     }
 
-    pub(crate) fn listener_kind(&self, listener: usize) -> ListenerKind {
+    pub(super) fn listener_kind(&self, listener: usize) -> ListenerKind {
         match self.config.listeners.get(listener) {
             Some(listener) if listener.kind_is_controller => ListenerKind::Controller,
             _ => ListenerKind::Broker,

@@ -6,8 +6,7 @@ use protocol::messages::ProduceRequest;
 use protocol::records::{BatchSummary, Scratch, inspect};
 use protocol::wire::{DecodeError, Reader};
 
-use crate::gateway::Head;
-use crate::handlers::produce::place_in;
+use super::Head;
 
 /// What is known of the records in a frame.
 #[derive(Clone, Debug, Default)]
@@ -49,4 +48,14 @@ fn find(frame: &[u8], scratch: &mut Scratch) -> Result<Vec<Found>, DecodeError> 
         }
     }
     Ok(found)
+}
+
+/// Offset and length of `part` within `whole`, of which it is a slice; nothing else if it is not.
+pub(crate) fn place_in(whole: &[u8], part: &[u8]) -> (usize, usize) {
+    let start = (part.as_ptr() as usize).wrapping_sub(whole.as_ptr() as usize);
+    if !part.is_empty() && start.checked_add(part.len()).is_some_and(|end| end <= whole.len()) {
+        (start, part.len())
+    } else {
+        (0, 0)
+    }
 }

@@ -1,0 +1,197 @@
+//! Clients' requests that only the active controller can carry out (KIP-590): retries while there is no controller, and responses
+//! that wait until this broker has applied their change.
+
+mod configs;
+
+use std::collections::VecDeque;
+
+use protocol::codec::Decode;
+use protocol::error::ErrorCode;
+use protocol::header::decode_request_header;
+use protocol::messages::{EnvelopeRequest, EnvelopeResponse};
+use protocol::time::Now;
+use protocol::wire::{DecodeError, Reader};
+
+use crate::gateway::{Client, Context, Reply, ReplyTo, applied_offset_of};
+use crate::world::World;
+
+pub(crate) use configs::{ConfigResult, LocalResults, respond_to_alter_configs};
+
+/// Beyond this number of requests that wait for a controller, further ones are refused at once.
+const WAITING_MAX: usize = 10_000;
+/// Clients give up after `request.timeout.ms`, which is 30 s by default.
+const TIMEOUT_MS: i64 = 30_000;
+/// The pause between attempts while the controller is unknown or answers NOT_CONTROLLER.
+const RETRY_MS: i64 = 20;
+/// A broker that reaches the controller but not the metadata log holds a response for at most this long.
+const APPLY_WAIT_MS: i64 = 1_000;
+
+pub(crate) enum Outcome {
+    /// The node sends it to the active controller, or hands it back with [`Forwarder::retry_later`].
+    Send(Box<Forward>),
+    /// The controller may have throttled the client, but only this broker can mute its connection (KIP-599).
+    Reply { to: ReplyTo, reply: Reply, throttle_ms: i32 },
+}
+
+/// A client's request on its way to the controller.
+pub(crate) struct Forward {
+    pub reply: ReplyTo,
+    /// The header and the body.
+    pub request: Vec<u8>,
+    pub client: Client,
+    pub deadline_ms: i64,
+    /// The resources that this broker has taken out of the request.
+    local: LocalResults,
+    not_before_ms: i64,
+}
+
+impl Forward {
+    pub fn envelope(&self) -> EnvelopeRequest<'static> {
+        EnvelopeRequest {
+            request_data: self.request.clone().into(),
+            request_principal: Some(self.client.serialized_principal().into()),
+            client_host_address: self.client.address().into(),
+            ..Default::default()
+        }
+    }
+}
+
+/// A response that holds as of a metadata offset which this broker has not applied yet.
+struct UnappliedResponse {
+    offset: i64,
+    until_ms: i64,
+    forward: Forward,
+    frame: Vec<u8>,
+}
+
+/// Invariant: at most [`WAITING_MAX`] requests wait for a controller.
+#[derive(Default)]
+pub(crate) struct Forwarder {
+    waiting: VecDeque<Box<Forward>>,
+    unapplied: Vec<UnappliedResponse>,
+    outcomes: Vec<Outcome>,
+}
+
+impl Forwarder {
+    /// `frame` is the request's header and body, without the resources in `local`.
+    pub fn forward(&mut self, cx: &Context, frame: &[u8], local: LocalResults, now: Now) {
+        let principal = cx.principal.clone().expect("a node sends its own requests to the controller directly");
+        self.outcomes.push(Outcome::Send(Box::new(Forward {
+            reply: cx.reply,
+            request: frame.to_vec(),
+            client: Client { peer: cx.peer, principal },
+            deadline_ms: now.mono_ms + TIMEOUT_MS,
+            local,
+            not_before_ms: now.mono_ms,
+        })));
+    }
+
+    pub fn retry_later(&mut self, mut forward: Box<Forward>, now: Now) {
+        if self.waiting.len() >= WAITING_MAX {
+            return self.refuse(*forward, ErrorCode::RequestTimedOut);
+        }
+        forward.not_before_ms = now.mono_ms + RETRY_MS;
+        self.waiting.push_back(forward);
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && self.unapplied.is_empty() && self.outcomes.is_empty()
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        let retries = self.waiting.iter().map(|forward| forward.not_before_ms.min(forward.deadline_ms));
+        retries.chain(self.unapplied.iter().map(|response| response.until_ms)).min().unwrap_or(i64::MAX)
+    }
+
+    pub fn take_outcomes(&mut self) -> Vec<Outcome> {
+        std::mem::take(&mut self.outcomes)
+    }
+
+    /// Releases applied responses, retries waiting requests, and refuses those that have timed out.
+    pub fn poll(&mut self, world: &World<'_>) {
+        let now_ms = world.now.mono_ms;
+        let is_due = |response: &mut UnappliedResponse| response.offset <= world.offset || response.until_ms <= now_ms;
+        for response in self.unapplied.extract_if(.., is_due).collect::<Vec<_>>() {
+            self.on_response(response.forward, response.frame);
+        }
+        if self.waiting.iter().all(|forward| forward.not_before_ms.min(forward.deadline_ms) > now_ms) {
+            return;
+        }
+        for forward in std::mem::take(&mut self.waiting) {
+            if forward.deadline_ms <= now_ms {
+                self.refuse(*forward, ErrorCode::RequestTimedOut);
+            } else if forward.not_before_ms <= now_ms {
+                self.outcomes.push(Outcome::Send(forward));
+            } else {
+                self.waiting.push_back(forward);
+            }
+        }
+    }
+
+    // DIFFERS: With Kafka a client can create a topic and hear from the same broker that it does not exist, because the broker
+    // has not replayed the record yet. Zwirn's broker passes the controller's response on after it has applied the change.
+    pub fn on_envelope_response(
+        &mut self,
+        forward: Box<Forward>,
+        body: &[u8],
+        world: &World<'_>,
+    ) -> Result<(), DecodeError> {
+        let envelope = EnvelopeResponse::decode(&mut Reader::new(body), 0)?;
+        match ErrorCode::from_i16(envelope.error_code) {
+            ErrorCode::None => {
+                let data = envelope.response_data.as_deref().unwrap_or_default();
+                let frame = [&(data.len() as i32).to_be_bytes(), data].concat();
+                match applied_offset_of(&envelope).filter(|offset| *offset > world.offset) {
+                    Some(offset) => {
+                        let until_ms = world.now.mono_ms + APPLY_WAIT_MS;
+                        self.unapplied.push(UnappliedResponse { offset, until_ms, forward: *forward, frame });
+                    }
+                    None => self.on_response(*forward, frame),
+                }
+            }
+            ErrorCode::NotController => self.retry_later(forward, world.now),
+            // The client asks for the API versions again on its next connection.
+            ErrorCode::UnsupportedVersion => {
+                self.reply(forward.reply, Reply::Close("the controller does not have this version".to_owned()));
+            }
+            error => {
+                tracing::warn!(
+                    api = forward.reply.key.name(),
+                    error = error.name(),
+                    "the controller refuses an envelope"
+                );
+                self.refuse(*forward, ErrorCode::UnknownServerError);
+            }
+        }
+        Ok(())
+    }
+
+    /// `frame` is the controller's whole response to the client's request.
+    pub fn on_response(&mut self, forward: Forward, frame: Vec<u8>) {
+        let Forward { reply: to, local, .. } = forward;
+        let field = to.key.throttle_at(to.version).and_then(|at| frame.get(at..)?.first_chunk());
+        let throttle_ms = field.map_or(0, |field| i32::from_be_bytes(*field));
+        let reply =
+            if local.is_empty() { Reply::frame(frame) } else { respond_to_alter_configs(to, local, frame.get(4..)) };
+        self.outcomes.push(Outcome::Reply { to, reply, throttle_ms });
+    }
+
+    /// Responds in the controller's place.
+    fn refuse(&mut self, forward: Forward, code: ErrorCode) {
+        let (to, mut reader) = (forward.reply, Reader::new(&forward.request));
+        let body =
+            decode_request_header(&mut reader).map(|_| forward.request.get(reader.position()..).unwrap_or_default());
+        match body.and_then(|body| to.refuse_raw(body, code, None)) {
+            Ok(Reply::Send(frame)) => self.on_response(forward, frame.bytes),
+            _ => self.reply(to, Reply::Close(format!("{}: {}", to.key.name(), code.name()))),
+        }
+    }
+
+    fn reply(&mut self, to: ReplyTo, reply: Reply) {
+        self.outcomes.push(Outcome::Reply { to, reply, throttle_ms: 0 });
+    }
+
+    pub fn check(&self) {
+        assert!(self.waiting.len() <= WAITING_MAX, "the number of requests that wait for a controller is bounded");
+    }
+}

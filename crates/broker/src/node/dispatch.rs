@@ -1,0 +1,246 @@
+//! Maps each API to its handler, and gives the handler the components that it uses.
+
+use protocol::api::ApiKey;
+use protocol::error::ErrorCode;
+use protocol::time::Now;
+use protocol::wire::DecodeError;
+use storage::Guard;
+
+use super::Node;
+use super::outbound::ControllerRequest;
+use crate::apis::{self, Access};
+use crate::authorization::NOT_AUTHORIZED;
+use crate::coordinators::Verified;
+use crate::effect::ListenerKind;
+use crate::gateway::{Context, Reply};
+use crate::handlers::controller::ControllerAccess;
+use crate::handlers::*;
+use crate::links::Outgoing;
+
+/// Borrows the fields that a [`Call`] needs, and leaves the components free to be borrowed mutably.
+macro_rules! call {
+    ($node:expr, $cx:expr, $now:expr) => {
+        &Call {
+            cx: $cx,
+            acls: $node.knows_acls($cx.kind).then_some(&$node.image),
+            world: world!($node, $now),
+            cluster_id: &$node.cluster_id,
+        }
+    };
+}
+
+impl Node {
+    /// `frame` is the request's header and body.
+    pub(super) fn dispatch(&mut self, cx: &Context, frame: &mut [u8], body_at: usize, now: Now) -> Handled {
+        let api = apis::find(cx.reply.key).ok_or(DecodeError::UnknownApiKey(cx.reply.key as i16))?;
+        if api.is_forwarded && cx.kind == ListenerKind::Broker {
+            return self.forward(cx, frame, body_at, now);
+        }
+        let body = frame.get(body_at..).unwrap_or_default();
+        if let Access::Cluster(operations) = api.access(cx.kind)
+            && !call!(self, cx, now).has_any(operations)
+        {
+            return cx.reply.refuse_raw(body, ErrorCode::ClusterAuthorizationFailed, Some(NOT_AUTHORIZED));
+        }
+        match cx.reply.key {
+            ApiKey::Produce => self.produce(cx, frame, body_at, None, now),
+            ApiKey::Fetch if cx.kind == ListenerKind::Broker => {
+                fetch::handle(call!(self, cx, now), body, &mut self.replicas, &mut self.gateway, &mut self.effects)
+            }
+            ApiKey::SaslAuthenticate => {
+                sasl::authenticate(call!(self, cx, now), frame, body_at, &mut self.gateway, &mut self.effects)
+            }
+            ApiKey::Envelope => match envelope::open(call!(self, cx, now), body, &self.gateway)? {
+                Err(refusal) => Ok(refusal),
+                Ok(mut inner) => match self.dispatch(&inner.cx, &mut inner.frame, inner.body_at, now) {
+                    Ok(reply) => {
+                        self.reply(inner.cx.reply, reply);
+                        Ok(Reply::Later)
+                    }
+                    Err(error) => envelope::refuse_malformed(cx, body, error),
+                },
+            },
+            _ => {
+                let handled = self.route_to_coordinators(cx, frame, body_at, now);
+                self.settle_controller(now);
+                for request in self.topic_creation.take_requests() {
+                    let names = request.topics.iter().map(|topic| topic.name.to_string()).collect();
+                    self.send_to_controller(ControllerRequest::AutoCreate(names), Outgoing::new(request), now);
+                }
+                handled
+            }
+        }
+    }
+
+    /// The ACLs that a node remembers from before its start may have been revoked since. A broker waits until it has published the
+    /// metadata. A controller has to answer its peers as soon as it knows the quorum's high watermark.
+    fn knows_acls(&self, kind: ListenerKind) -> bool {
+        match kind {
+            ListenerKind::Broker => self.replicas.was_published(),
+            ListenerKind::Controller => self.quorum.raft().high_watermark().is_some(),
+        }
+    }
+
+    fn forward(&mut self, cx: &Context, frame: &[u8], body_at: usize, now: Now) -> Handled {
+        let call = call!(self, cx, now);
+        let handled = match cx.reply.key {
+            ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs => {
+                match alter_configs::check(call, (frame, body_at), &self.file_config, &mut self.loggers)? {
+                    (request, Some(trial)) => self.try_config(request, trial, now),
+                    (request, None) => request.forward(Ok(()), &mut self.forwarder, now),
+                }
+            }
+            ApiKey::CreateDelegationToken | ApiKey::RenewDelegationToken | ApiKey::ExpireDelegationToken => {
+                tokens::check_and_forward(call, frame, body_at, &mut self.forwarder, &self.gateway)
+            }
+            _ => {
+                self.forwarder.forward(cx, frame, Vec::new(), now);
+                Ok(Reply::Later)
+            }
+        };
+        self.settle_forwarder(now);
+        handled
+    }
+
+    /// `verified` is the transaction coordinator's answer, if the request has waited for one.
+    pub(super) fn produce(
+        &mut self,
+        cx: &Context,
+        frame: &mut [u8],
+        body_at: usize,
+        verified: Option<Verified>,
+        now: Now,
+    ) -> Handled {
+        let call = call!(self, cx, now);
+        let mut parts = produce::Components {
+            replicas: &mut self.replicas,
+            coordinators: &mut self.coordinators,
+            gateway: &mut self.gateway,
+            holds: &mut self.produce_holds,
+            scratch: &mut self.scratch,
+        };
+        produce::handle(call, frame, body_at, verified, &mut parts)
+    }
+
+    pub(super) fn resume_list_offsets(&mut self, cx: &Context, body: &[u8], step: u8, now: Now) {
+        let handled = list_offsets::handle(call!(self, cx, now), body, step, &mut self.replicas);
+        self.finish(cx.reply, handled);
+    }
+
+    pub(super) fn resume_txn_offset_commit(
+        &mut self,
+        cx: &Context,
+        body: &[u8],
+        verified: Result<Guard, ErrorCode>,
+        now: Now,
+    ) {
+        let handled = txn_offsets::resume(call!(self, cx, now), body, verified, &mut self.coordinators);
+        self.finish(cx.reply, handled);
+    }
+
+    fn route_to_coordinators(&mut self, cx: &Context, frame: &[u8], body_at: usize, now: Now) -> Handled {
+        let (call, body) = (call!(self, cx, now), frame.get(body_at..).unwrap_or_default());
+        let (coordinators, replicas, gateway) = (&mut self.coordinators, &mut self.replicas, &mut self.gateway);
+        match cx.reply.key {
+            ApiKey::FindCoordinator => {
+                groups::find_coordinator(call, body, coordinators, gateway, &mut self.topic_creation)
+            }
+            ApiKey::JoinGroup => groups::join_group(call, frame, body_at, coordinators),
+            ApiKey::SyncGroup => groups::sync_group(call, body, coordinators),
+            ApiKey::Heartbeat => groups::heartbeat(call, body, coordinators),
+            ApiKey::LeaveGroup => groups::leave_group(call, body, coordinators),
+            ApiKey::ConsumerGroupHeartbeat => {
+                groups::consumer_group_heartbeat(call, frame, body_at, replicas, coordinators)
+            }
+            ApiKey::ConsumerGroupDescribe => groups::consumer_group_describe(call, body, replicas, coordinators),
+            ApiKey::DescribeGroups => groups::describe_groups(call, body, coordinators),
+            ApiKey::ListGroups => groups::list_groups(call, body, coordinators),
+            ApiKey::DeleteGroups => groups::delete_groups(call, body, coordinators),
+            ApiKey::OffsetCommit => groups::offset_commit(call, body, coordinators),
+            ApiKey::OffsetDelete => groups::offset_delete(call, body, coordinators),
+            ApiKey::OffsetFetch => offset_fetch::handle(call, body, coordinators),
+            ApiKey::InitProducerId => init_producer_id::handle(call, body, coordinators),
+            ApiKey::AddPartitionsToTxn => transactions::add_partitions(call, body, replicas, coordinators),
+            ApiKey::AddOffsetsToTxn => transactions::add_offsets(call, body, coordinators, gateway),
+            ApiKey::EndTxn => transactions::end_txn(call, body, coordinators, gateway),
+            ApiKey::DescribeTransactions => transactions::describe_transactions(call, body, coordinators),
+            ApiKey::ListTransactions => transactions::list_transactions(call, body, coordinators),
+            ApiKey::TxnOffsetCommit => txn_offsets::handle(call, body, replicas, coordinators),
+            ApiKey::WriteTxnMarkers => txn_markers::handle(call, body, replicas, coordinators),
+            _ => self.route_locally(cx, frame, body_at, now),
+        }
+    }
+
+    fn route_locally(&mut self, cx: &Context, frame: &[u8], body_at: usize, now: Now) -> Handled {
+        let (call, body) = (call!(self, cx, now), frame.get(body_at..).unwrap_or_default());
+        let (replicas, gateway, rng) = (&mut self.replicas, &mut self.gateway, &mut self.rng);
+        match cx.reply.key {
+            ApiKey::ApiVersions => {
+                let is_controller = call.world.is_active_controller;
+                let of_controller =
+                    |key| if is_controller { Some((0, i16::MAX)) } else { self.links.of_controller(key) };
+                api_versions::handle(call, body, &of_controller, gateway, &self.quorum)
+            }
+            ApiKey::SaslHandshake => sasl::handshake(call, body, gateway),
+            ApiKey::Metadata => metadata::handle(call, body, gateway, &mut self.peers, &mut self.topic_creation, rng),
+            ApiKey::DescribeTopicPartitions => topic_partitions::handle(call, body, gateway),
+            ApiKey::DescribeCluster => match quarantine::handle(call, body, replicas)? {
+                Some(reply) => Ok(reply),
+                None => describe_cluster::handle(call, body, gateway, &self.quorum, &self.recorder, rng),
+            },
+            ApiKey::ListOffsets => list_offsets::handle(call, body, 0, replicas),
+            ApiKey::OffsetForLeaderEpoch => offset_for_leader_epoch::handle(call, body, replicas),
+            ApiKey::DeleteRecords => delete_records::handle(call, body, replicas),
+            ApiKey::DescribeProducers => transactions::describe_producers(call, body, replicas),
+            ApiKey::DescribeLogDirs => describe_log_dirs::handle(call, body, replicas),
+            ApiKey::AlterReplicaLogDirs => alter_log_dirs::handle(call, body, replicas),
+            ApiKey::DescribeConfigs => describe_configs::describe_configs(call, body, &self.loggers),
+            ApiKey::ListConfigResources => describe_configs::list_config_resources(call, body),
+            ApiKey::DescribeClientQuotas => describe_client_quotas::handle(call, body),
+            ApiKey::DescribeAcls => security::describe_acls(call, body),
+            ApiKey::DescribeUserScramCredentials => security::describe_user_scram_credentials(call, body),
+            ApiKey::DescribeDelegationToken => tokens::describe(call, body, gateway),
+            ApiKey::GetTelemetrySubscriptions => {
+                telemetry::get_telemetry_subscriptions(call, frame, body_at, gateway, rng)
+            }
+            ApiKey::PushTelemetry => telemetry::push_telemetry(call, frame, body_at, gateway, &mut self.scratch),
+            _ => self.route_to_controller(cx, body, now),
+        }
+    }
+
+    fn route_to_controller(&mut self, cx: &Context, body: &[u8], now: Now) -> Handled {
+        let call = call!(self, cx, now);
+        let access = &mut ControllerAccess {
+            active: &mut self.controller,
+            quorum: &mut self.quorum,
+            gateway: &mut self.gateway,
+        };
+        match cx.reply.key {
+            ApiKey::Fetch => quorum::metadata_log_fetch(call, body, access.gateway, access.quorum),
+            ApiKey::FetchSnapshot => quorum::fetch_snapshot(call, body, access.gateway, access.quorum),
+            ApiKey::Vote => quorum::vote(call, body, access.gateway, access.quorum),
+            ApiKey::BeginQuorumEpoch => quorum::begin_quorum_epoch(call, body, access.gateway, access.quorum),
+            ApiKey::EndQuorumEpoch => quorum::end_quorum_epoch(call, body, access.gateway, access.quorum),
+            ApiKey::DescribeQuorum => {
+                quorum::describe_quorum(call, body, access.gateway, access.quorum, &self.recorder)
+            }
+            ApiKey::AddRaftVoter => quorum::add_raft_voter(call, body, access.quorum),
+            ApiKey::RemoveRaftVoter => quorum::remove_raft_voter(call, body, access.quorum),
+            ApiKey::UpdateRaftVoter => quorum::update_raft_voter(call, body, access.gateway, access.quorum),
+            ApiKey::CreateTopics => topic_changes::create_topics(call, body, access),
+            ApiKey::DeleteTopics => topic_changes::delete_topics(call, body, access),
+            ApiKey::CreatePartitions => topic_changes::create_partitions(call, body, access),
+            ApiKey::AlterConfigs => topic_changes::alter_configs(call, body, access),
+            ApiKey::IncrementalAlterConfigs => {
+                match alter_configs::alter_controller_loggers(call, body, &mut self.loggers)? {
+                    Some(reply) => Ok(reply),
+                    None => topic_changes::incremental_alter_configs(call, body, access),
+                }
+            }
+            ApiKey::CreateDelegationToken => tokens::create(call, body, access),
+            ApiKey::RenewDelegationToken => tokens::renew(call, body, access),
+            ApiKey::ExpireDelegationToken => tokens::expire(call, body, access),
+            _ => controller::handle(call, body, access),
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! The node: everything of a broker and controller above sockets, threads and clocks, as one state machine.
+//!
+//! Its driver, the server or the simulator, reports what happened ([`Node::frame`], [`Node::closed`], [`Node::link_frame`], …),
+//! calls [`Node::turn`] once all events of a moment are in, and then carries out [`Node::take_effects`]. The node only connects its
+//! components: it gives each one a [`World`](crate::world::World) and passes their outcomes on.
+
+/// Borrows the fields that a `World` needs, and leaves the components free to be borrowed mutably.
+macro_rules! world {
+    ($node:expr, $now:expr) => {
+        $crate::world::World {
+            image: &$node.image,
+            offset: $node.quorum.applied(),
+            config: &$node.config,
+            broker: $node.registration.broker(),
+            is_active_controller: $node.controller.is_active(),
+            now: $now,
+        }
+    };
+}
+
+mod dispatch;
+mod observation;
+mod outbound;
+mod outcomes;
+mod publish;
+mod requests;
+mod start;
+mod stop;
+mod work;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use metadata::config::NodeConfig;
+use metadata::{MetadataDelta, MetadataImage};
+use protocol::records::Scratch;
+use protocol::time::Now;
+use security::Nonces;
+
+use crate::auto_topic_creation::AutoTopicCreation;
+use crate::can_stop::StopCheck;
+use crate::controller::ActiveController;
+use crate::coordinators::Coordinators;
+use crate::effect::{ConnId, Effect, LinkId, ListenerKind};
+use crate::forwarding::Forwarder;
+use crate::gateway::{Gateway, Inspection};
+use crate::links::{Contact, Links, Purpose};
+use crate::loggers::Loggers;
+use crate::peers::Peers;
+use crate::produce_holds::ProduceHolds;
+use crate::quorum::MetadataQuorum;
+use crate::recorder::Recorder;
+use crate::registration::Registration;
+use crate::replicas::Replicas;
+use outbound::{Loopback, Pending};
+use stop::Shutdown;
+use work::Tasks;
+
+pub use start::StartError;
+
+/// A node that still has work after this many rounds continues in the next turn, so that input is not starved.
+const ROUNDS_MAX: usize = 16;
+
+/// Invariant: `image` holds exactly the committed records up to `quorum.applied()`, and `delta` names the changes among them that
+/// are not published yet.
+pub struct Node {
+    /// `file_config` with the dynamic settings applied.
+    config: Arc<NodeConfig>,
+    file_config: Arc<NodeConfig>,
+    cluster_id: String,
+    image: MetadataImage,
+    delta: MetadataDelta,
+
+    gateway: Gateway,
+    links: Links<Pending>,
+    loopback: Loopback,
+    forwarder: Forwarder,
+    quorum: MetadataQuorum,
+    controller: ActiveController,
+    peers: Peers,
+    registration: Registration,
+    replicas: Replicas,
+    coordinators: Coordinators,
+    topic_creation: AutoTopicCreation,
+    produce_holds: ProduceHolds,
+    recorder: Recorder,
+    loggers: Loggers,
+    stop_check: StopCheck,
+
+    tasks: Tasks,
+    effects: Vec<Effect>,
+    rng: fastrand::Rng,
+    /// The buffer that every decompression reuses.
+    scratch: Scratch,
+    /// It belongs to the frame that is being handled.
+    inspection: Inspection,
+    /// The number of leaders elected outside the ISR, as far back as the metadata log goes.
+    unclean_elections: u64,
+    shutdown: Shutdown,
+    has_failed: bool,
+}
+
+impl Node {
+    /// `listener` is its place in [`Node::config`].
+    pub fn accepted(&mut self, conn: ConnId, listener: usize, peer: IpAddr, now: Now) {
+        let kind = self.listener_kind(listener);
+        let name = self.config.listeners.get(listener).map_or("", |listener| &listener.name);
+        if kind == ListenerKind::Controller || name == self.config.inter_broker_listener_name {
+            self.links.somebody_came();
+        }
+        self.gateway.accepted(conn, (name, kind), peer, &world!(self, now));
+    }
+
+    /// The other side of a TLS connection has proved that a certificate is its own; `subject` is the name in it, written
+    /// as RFC 2253 has it. Comes before the first frame, if at all.
+    pub fn identified(&mut self, conn: ConnId, subject: &str) {
+        if let Err(reason) = self.gateway.identified(conn, subject, &self.config) {
+            self.gateway.close(conn, reason, &mut self.effects);
+        }
+    }
+
+    /// What cannot be foretold while others log in is made of this. Until it is called, it is made of the seed.
+    pub fn set_secret(&mut self, secret: [u8; 32]) {
+        let mut nonces = Nonces::new(secret);
+        self.links.set_secret(nonces.split());
+        self.gateway.set_nonces(nonces);
+    }
+
+    /// Whether a client has logged in, or need not.
+    pub fn is_let_in(&self, conn: ConnId) -> bool {
+        self.gateway.is_let_in(conn)
+    }
+
+    /// The most that a client may send in one frame, and the key that says so.
+    pub fn frame_bytes_max(&self, conn: ConnId) -> (i32, &'static str) {
+        match self.is_let_in(conn) {
+            true => (self.config.socket_request_max_bytes, "socket.request.max.bytes"),
+            false => (self.config.sasl_server_max_receive_size, "sasl.server.max.receive.size"),
+        }
+    }
+
+    /// Whether the driver may read the next request of a connection.
+    pub fn may_read(&self, conn: ConnId) -> bool {
+        self.gateway.may_read(conn)
+    }
+
+    /// Whether the driver is to measure how long requests take, and say so by [`Node::request_took`].
+    pub fn wants_request_times(&self) -> bool {
+        self.gateway.wants_request_times()
+    }
+
+    /// The request that came last by this connection kept a thread busy for so long.
+    pub fn request_took(&mut self, conn: ConnId, nanos: u64, now: Now) {
+        self.gateway.request_took(conn, nanos, now);
+    }
+
+    /// The other side closed, or the connection broke.
+    pub fn closed(&mut self, conn: ConnId, now: Now) {
+        let Some(broker) = self.gateway.closed(conn) else { return };
+        self.forget_waiting(conn);
+        if let Some(broker) = broker {
+            self.fence_if_dead(broker, now);
+        }
+    }
+
+    /// Drops what the gone connection still waits for, where waiting costs something.
+    fn forget_waiting(&mut self, conn: ConnId) {
+        self.quorum.forget_connection(conn);
+        self.replicas.forget_connection(conn);
+        self.coordinators.forget_connection(conn);
+    }
+
+    /// Whether the node fetches from a partition's leader over this link.
+    pub fn follows_by(&self, link: LinkId) -> bool {
+        self.links.purpose(link) == Some(Purpose::Replication)
+    }
+
+    pub fn link_up(&mut self, link: LinkId, _now: Now) {
+        self.links.up(link, &mut self.effects);
+    }
+
+    pub fn link_down(&mut self, link: LinkId, refused: bool, now: Now) {
+        self.links.down(link, refused, now);
+        // Questions that come in the same moment are to find a broker in doubt.
+        self.drain_contacts(now);
+    }
+
+    /// An answer to a request of ours; `frame` is without its length bytes.
+    pub fn link_frame(&mut self, link: LinkId, frame: &mut [u8], now: Now) {
+        let Some(answered) = self.links.frame(link, frame, now, &mut self.effects) else { return };
+        let body = frame.get(answered.body_at..).unwrap_or_default();
+        self.on_response(answered.pending, answered.version, body, now);
+    }
+
+    /// The end of a moment: what is due is done, and everybody whose wait is over gets an answer.
+    pub fn turn(&mut self, now: Now) {
+        if self.has_failed || self.has_stopped() {
+            return;
+        }
+        if let Some(late) = self.lateness(now) {
+            self.record(late, now);
+        }
+        self.links.tick(now, &mut self.effects);
+        self.gateway.end_throttles(now, &mut self.effects);
+        self.gateway.free_stuck_producers(now, &mut self.effects);
+        self.replicas.look_at_throttles(now);
+        self.quorum.tick(now);
+        // Each step may give the others work: a commit publishes a partition, which asks for an ISR change, which this
+        // node as controller appends.
+        for _ in 0..ROUNDS_MAX {
+            let mut busy = self.drain_failures(now);
+            busy |= self.drive_quorum(now);
+            busy |= self.drive_controller(now);
+            busy |= self.drain_loopback(now);
+            busy |= self.drive_broker(now);
+            busy |= self.drive_coordinators(now);
+            busy |= self.drive_peers(now);
+            if !busy {
+                break;
+            }
+        }
+        self.drive_forwarder(now);
+        self.poll_shutdown(now);
+        self.poll_backlog(now);
+        self.poll_recorder(now);
+        if cfg!(debug_assertions) {
+            self.check();
+        }
+    }
+
+    fn drain_contacts(&mut self, now: Now) {
+        while let Some((peer, contact)) = self.links.next_contact() {
+            match (contact, peer.purpose) {
+                (Contact::Lost, Purpose::Watch) => self.peers.on_watch_lost(&peer, now),
+                // The controller may take a broker that it cannot hear for one that is gone.
+                (Contact::Lost, Purpose::Control) => {
+                    self.registration.broker_mut().into_iter().for_each(|broker| broker.on_lost(now));
+                }
+                (Contact::Lost, _) => {}
+                _ => self.peers.on_contact(&peer, contact, self.quorum.raft(), &world!(self, now)),
+            }
+        }
+    }
+
+    fn drain_failures(&mut self, now: Now) -> bool {
+        let mut busy = false;
+        self.drain_contacts(now);
+        while let Some((pending, failure)) = self.links.next_failed() {
+            busy = true;
+            self.on_request_failed(pending, failure, now);
+        }
+        busy
+    }
+
+    /// When [`Node::turn`] has something to do even if nothing happens.
+    pub fn next_deadline(&self) -> i64 {
+        if self.has_failed || self.has_stopped() {
+            return i64::MAX;
+        }
+        let mut at =
+            self.links.next_deadline().min(self.quorum.raft().next_deadline()).min(self.forwarder.next_deadline());
+        at = at.min(self.controller.next_deadline());
+        at = at.min(self.registration.next_deadline());
+        at = at.min(self.replicas.next_deadline()).min(self.coordinators.next_deadline());
+        at = at.min(self.gateway.next_deadline()).min(self.produce_holds.next_deadline());
+        at = at.min(self.peers.next_deadline()).min(self.recorder.next_deadline());
+        at.min(self.shutdown_deadline())
+    }
+
+    pub fn take_effects(&mut self) -> Vec<Effect> {
+        std::mem::take(&mut self.effects)
+    }
+
+    pub fn image(&self) -> &MetadataImage {
+        &self.image
+    }
+
+    /// What holds now, with what operators have set over the file.
+    pub fn config(&self) -> &Arc<NodeConfig> {
+        &self.config
+    }
+
+    /// Asserts the invariants of all components. Debug builds call it after each turn, and so does the simulator.
+    pub fn check(&self) {
+        if self.has_failed {
+            return;
+        }
+        self.forwarder.check();
+        self.produce_holds.check();
+        self.controller.check(&self.quorum);
+    }
+
+    /// An invariant or the disk has failed, so nothing that this node says from now on can be trusted.
+    fn fail(&mut self, message: String) {
+        if !self.has_failed {
+            tracing::error!(node = self.config.node_id, error = message, "the node stops");
+            self.has_failed = true;
+            self.replicas.on_node_failed();
+            self.effects.push(Effect::Fatal { message });
+        }
+    }
+}

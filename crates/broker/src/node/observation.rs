@@ -1,0 +1,151 @@
+//! What the node reports about itself: status, metrics, log levels, recorded events, and whether it may stop.
+
+use chronicle::stop::Verdict;
+use chronicle::{Recording, What};
+use protocol::time::Now;
+
+use super::Node;
+use super::outbound::ControllerRequest;
+use crate::can_stop::Progress;
+use crate::gateway::{ClientSeries, LogIns, Traffic};
+use crate::links::Outgoing;
+use crate::loggers::{Loggers, PartLevel};
+use crate::status::{BrokerStatus, ClusterStatus, GroupStatus, NodeStatus, QuorumStatus, TopicOffsets};
+
+impl Node {
+    pub fn status(&self) -> NodeStatus {
+        let broker = self.registration.broker().map(|broker| BrokerStatus {
+            topics_waited_for: self.topic_creation.waited_for(&self.image),
+            ..self.replicas.status(broker, &self.config)
+        });
+        NodeStatus {
+            node_id: self.config.node_id,
+            broker,
+            quorum: self.quorum_status(),
+            active_controller: self.controller.is_active(),
+            metadata_offset: self.quorum.applied(),
+            connections: self.gateway.connection_count(),
+        }
+    }
+
+    pub fn quorum_status(&self) -> QuorumStatus {
+        let raft = self.quorum.raft();
+        let leader = raft.leader_and_epoch();
+        let end = raft.log_end();
+        QuorumStatus {
+            leader: leader.leader,
+            epoch: leader.epoch,
+            high_watermark: raft.high_watermark().unwrap_or(-1),
+            log_end: end.offset,
+            log_end_epoch: end.epoch,
+            is_leader: raft.is_leader(),
+            role: if raft.is_voter() { raft.role_name() } else { "Observer" },
+            vote: raft.voted_for(),
+            voters: raft.voters().len(),
+            channel: self.links.quorum_channel,
+        }
+    }
+
+    /// Somebody looks at the metrics: to be told each time.
+    pub fn watch_lag(&mut self, now: Now) {
+        self.coordinators.watch_lag(now);
+    }
+
+    /// The groups whose coordinator this broker is; those of partitions that are still being read are left out.
+    pub fn group_status(&self) -> Vec<GroupStatus> {
+        let mut groups = Vec::new();
+        for shard in self.coordinators.serving_groups() {
+            for one in shard.survey() {
+                let mut topics: Vec<TopicOffsets> = Vec::new();
+                let mut id = None;
+                for (topic, partition, offset) in one.offsets() {
+                    if topics.last().is_none_or(|last| last.topic != topic) {
+                        id = self.image.topic_ids.get(topic).copied();
+                        topics.push(TopicOffsets { topic: topic.to_owned(), partitions: Vec::new() });
+                    }
+                    let end = id.and_then(|id| {
+                        let key = (id, partition);
+                        self.replicas.end_of(key).or_else(|| self.coordinators.far_end(key))
+                    });
+                    topics.last_mut().expect("pushed above").partitions.push((partition, offset, end));
+                }
+                groups.push(GroupStatus {
+                    group: one.group.to_owned(),
+                    state: one.state,
+                    members: one.members,
+                    topics,
+                });
+            }
+        }
+        groups
+    }
+
+    pub fn traffic(&self) -> &Traffic {
+        self.gateway.traffic()
+    }
+
+    /// By SASL.
+    pub fn log_ins(&self) -> &LogIns {
+        self.gateway.log_ins()
+    }
+
+    /// The last values that clients have pushed.
+    pub fn client_series(&self) -> impl Iterator<Item = ClientSeries<'_>> {
+        self.gateway.client_series()
+    }
+
+    /// Counted anew with each call.
+    pub fn cluster_status(&self) -> ClusterStatus {
+        let mut status = ClusterStatus {
+            topics: self.image.topics.len(),
+            unclean_elections: self.unclean_elections,
+            ..ClusterStatus::default()
+        };
+        for partition in self.image.topics.values().flat_map(|topic| topic.partitions.values()) {
+            status.partitions += 1;
+            status.offline_partitions += usize::from(!partition.has_leader());
+            status.imbalanced_partitions += usize::from(partition.replicas.first() != Some(&partition.leader));
+        }
+        status.fenced_brokers = self.image.brokers.values().filter(|broker| broker.fenced).count();
+        status.active_brokers = self.image.brokers.len() - status.fenced_brokers;
+        status
+    }
+
+    /// Sets the levels that the log was started with.
+    pub fn set_log_levels(&mut self, start: Vec<PartLevel>) {
+        self.loggers = Loggers::new(start);
+    }
+
+    /// Returns the levels for the log's filter if an operator has changed them.
+    pub fn take_log_levels(&mut self) -> Option<Vec<PartLevel>> {
+        self.loggers.take_changed()
+    }
+
+    /// Returns `None` until the quorum's leader has answered; the driver asks again after the next turn.
+    pub fn can_stop(&mut self, now: Now) -> Option<Verdict> {
+        match self.stop_check.poll(&world!(self, now)) {
+            Progress::Done(verdict) => return Some(verdict),
+            Progress::Ask(request) => {
+                self.send_to_controller(ControllerRequest::DescribeQuorum, Outgoing::new(request), now)
+            }
+            Progress::Pending => {}
+        }
+        None
+    }
+
+    /// All events that this node remembers.
+    pub fn recording(&self) -> Recording {
+        Recording { node: self.config.node_id, events: chronicle::decode(&self.recorder.events(None)) }
+    }
+
+    pub(super) fn record(&mut self, what: What, now: Now) {
+        self.recorder.record(what, self.quorum.applied(), now);
+    }
+
+    /// Returns an event if this turn comes long after it was due, because the process or its machine was paused.
+    pub(super) fn lateness(&mut self, now: Now) -> Option<What> {
+        // The deadline costs time to compute, and is needed only in the rare case that the last turn is long ago.
+        let due_ms = if self.recorder.is_late(now) { self.next_deadline() } else { i64::MAX };
+        self.recorder.on_turn(due_ms, now)
+    }
+}

@@ -1,0 +1,267 @@
+//! The node's own requests: where each one goes, and which component gets its response or failure.
+//!
+//! The node may itself be the controller, coordinator or leader that it asks. It then encodes and dispatches the request like any
+//! other, so that there is one path.
+
+use std::collections::BTreeMap;
+
+use protocol::api::ApiKey;
+use protocol::codec::decode_all;
+use protocol::header::decode_response_header;
+use protocol::time::Now;
+use protocol::wire::{DecodeError, Reader, Uuid};
+use raft::RequestToken;
+use replication::PartitionKey;
+
+use super::Node;
+use crate::apis::waits_for_brokers;
+use crate::coordinators::CoordinatorOp;
+use crate::forwarding::Forward;
+use crate::gateway::{Client, Destination, Head, LocalId};
+use crate::links::{Failure, Outgoing, Peer, Purpose};
+use crate::{peers, registration, replicas};
+
+/// A shorter heartbeat interval does not make a busy controller faster.
+const HEARTBEAT_TIMEOUT_MIN_MS: i64 = 1_000;
+
+/// The purpose of a request that is under way.
+pub(super) enum Pending {
+    Quorum {
+        token: RequestToken,
+        key: ApiKey,
+    },
+    Controller(ControllerRequest),
+    Coordinators(CoordinatorOp),
+    /// Nothing needs the response.
+    Ignored,
+    /// A follower's fetch from a leader.
+    Fetch {
+        leader: i32,
+    },
+    /// A replica that is out of range asks where its leader's log starts or ends.
+    Offsets {
+        leader: i32,
+        key: PartitionKey,
+        asks_latest: bool,
+    },
+    Probe(Box<replicas::Probe>),
+    Peer(peers::Question),
+}
+
+/// The purpose of a request to the active controller.
+pub(super) enum ControllerRequest {
+    Registration(registration::Request),
+    /// It changes the ISRs of these partitions, each at its partition epoch.
+    AlterPartition(Vec<(PartitionKey, i32)>),
+    AllocateProducerIds,
+    /// It creates these topics because clients asked for their metadata.
+    AutoCreate(Vec<String>),
+    /// It assigns each of these replicas to its directory.
+    AssignDirectories(Vec<(PartitionKey, Uuid)>),
+    /// `/can-stop` needs to know which voters have caught up.
+    DescribeQuorum,
+    Forward(Box<Forward>),
+}
+
+/// The node's requests to itself.
+#[derive(Default)]
+pub(super) struct Loopback {
+    next: u64,
+    pending: BTreeMap<LocalId, (Pending, ApiKey, i16)>,
+    failed: Vec<Pending>,
+}
+
+impl Loopback {
+    /// This node is no longer the active controller. Its requests to itself may or may not have taken effect.
+    pub fn fail_controller_requests(&mut self) {
+        let taken = self.pending.extract_if(.., |_, (pending, ..)| matches!(pending, Pending::Controller(_)));
+        self.failed.extend(taken.map(|(_, (pending, ..))| pending));
+    }
+}
+
+impl Node {
+    /// The request may fail before this returns.
+    pub(super) fn send_to_controller(&mut self, purpose: ControllerRequest, request: Outgoing, now: Now) {
+        // A late heartbeat is useless. The next one may find another connection or another controller.
+        let timeout_ms = match request.key {
+            ApiKey::BrokerHeartbeat => self.config.broker_heartbeat_interval_ms.max(HEARTBEAT_TIMEOUT_MIN_MS),
+            _ => self.config.controller_socket_timeout_ms,
+        };
+        if self.controller.is_active() {
+            self.send_to_self(Pending::Controller(purpose), request, now);
+        } else if let Some(peer) = self.controller_peer(Purpose::Control) {
+            self.links.request(&peer, request, (Pending::Controller(purpose), timeout_ms), now, &mut self.effects);
+        } else {
+            self.on_controller_failure(purpose, Failure::Disconnected, now);
+        }
+    }
+
+    pub(super) fn send_forward(&mut self, forward: Box<Forward>, now: Now) {
+        let to = forward.reply;
+        let purpose = if waits_for_brokers(to.key) { Purpose::Access } else { Purpose::Control };
+        if self.controller.is_active() {
+            let (mut request, client) = (forward.request.clone(), forward.client.clone());
+            let pending = Pending::Controller(ControllerRequest::Forward(forward));
+            if let Err(error) = self.dispatch_own(pending, Some(&client), &mut request, now) {
+                self.finish(to, Err(error));
+            }
+        } else if let Some(peer) = self.controller_peer(purpose) {
+            let (envelope, left_ms) = (Outgoing::new(forward.envelope()), (forward.deadline_ms - now.mono_ms).max(1));
+            let pending = Pending::Controller(ControllerRequest::Forward(forward));
+            self.links.request(&peer, envelope, (pending, left_ms), now, &mut self.effects);
+        } else {
+            self.forwarder.retry_later(forward, now);
+        }
+    }
+
+    /// Returns `None` while no leader is known, and while this node leads the quorum but is not active yet.
+    fn controller_peer(&self, purpose: Purpose) -> Option<Peer> {
+        let (leader, endpoint) = self.quorum.raft().leader_endpoint()?;
+        let (listener, host) = (self.quorum.raft().config().listener_name.clone(), endpoint.host);
+        (leader != self.config.node_id).then_some(Peer { purpose, listener, host, port: endpoint.port })
+    }
+
+    pub(super) fn send_to_broker(&mut self, broker: i32, op: CoordinatorOp, request: Outgoing, now: Now) {
+        if broker == self.config.node_id {
+            return self.send_to_self(Pending::Coordinators(op), request, now);
+        }
+        let registration = self.image.brokers.get(&broker);
+        let Some(endpoint) = registration.and_then(|b| b.endpoint(&self.config.inter_broker_listener_name)) else {
+            return self.coordinators.on_failure(op, Failure::Disconnected, &world!(self, now));
+        };
+        let (listener, host) = (endpoint.name.clone(), endpoint.host.clone());
+        let peer = Peer { purpose: Purpose::Transactions, listener, host, port: endpoint.port };
+        let pending = (Pending::Coordinators(op), self.config.request_timeout_ms);
+        self.links.request(&peer, request, pending, now, &mut self.effects);
+    }
+
+    fn send_to_self(&mut self, pending: Pending, request: Outgoing, now: Now) {
+        let key = request.key;
+        let (_, mut frame) = request.newest(&self.config.node_id.to_string());
+        let request = frame.get_mut(4..).expect("a frame begins with its length");
+        if let Err(error) = self.dispatch_own(pending, None, request, now) {
+            unreachable!("this node cannot read its own {}: {error}", key.name());
+        }
+    }
+
+    /// `frame` is header and body. It is a client's request if `client` is given. A malformed request gets no response.
+    fn dispatch_own(
+        &mut self,
+        pending: Pending,
+        client: Option<&Client>,
+        frame: &mut [u8],
+        now: Now,
+    ) -> Result<(), DecodeError> {
+        let (id, head) = (LocalId(self.loopback.next), Head::parse(frame)?);
+        self.loopback.next += 1;
+        self.loopback.pending.insert(id, (pending, head.key, head.version));
+        let cx = self.gateway.for_controller(Destination::Local(id), client, &head, frame);
+        let reply =
+            self.dispatch(&cx, frame, head.body_at, now).inspect_err(|_| drop(self.loopback.pending.remove(&id)))?;
+        self.reply(cx.reply, reply);
+        Ok(())
+    }
+
+    /// Delivers the responses that this node gave itself, and returns whether there were any.
+    pub(super) fn drain_loopback(&mut self, now: Now) -> bool {
+        let mut any = !self.loopback.failed.is_empty();
+        if any {
+            for pending in std::mem::take(&mut self.loopback.failed) {
+                self.on_request_failed(pending, Failure::Disconnected, now);
+            }
+        }
+        while let Some((id, frame)) = self.gateway.next_local_answer() {
+            any = true;
+            match self.loopback.pending.remove(&id) {
+                None => {}
+                Some((Pending::Controller(ControllerRequest::Forward(forward)), ..)) => {
+                    self.forwarder.on_response(*forward, frame);
+                    self.settle_forwarder(now);
+                }
+                Some((pending, key, version)) => self.on_response(pending, version, body_of(&frame, key, version), now),
+            }
+        }
+        any
+    }
+
+    pub(super) fn on_response(&mut self, pending: Pending, version: i16, body: &[u8], now: Now) {
+        match pending {
+            Pending::Quorum { token, key } => self.quorum.on_answer(token, key, version, body, now),
+            Pending::Controller(purpose) => self.on_controller_response(purpose, version, body, now),
+            Pending::Coordinators(op) => {
+                self.coordinators.on_answer(op, version, body, &mut self.replicas, &world!(self, now));
+            }
+            Pending::Fetch { leader } => self.replicas.on_fetch_answer(leader, version, body, &world!(self, now)),
+            Pending::Offsets { leader, key, asks_latest } => {
+                self.replicas.on_offsets_answer(leader, key, asks_latest, version, body, &world!(self, now));
+            }
+            Pending::Ignored => {}
+            Pending::Probe(probe) => self.replicas.on_probe_result(&probe, Some((version, body)), now),
+            Pending::Peer(question) => self.peers.on_answer(question, (version, body), now),
+        }
+    }
+
+    pub(super) fn on_request_failed(&mut self, pending: Pending, failure: Failure, now: Now) {
+        match pending {
+            Pending::Quorum { token, key } => self.quorum.on_failure(token, key, failure, now),
+            Pending::Controller(purpose) => self.on_controller_failure(purpose, failure, now),
+            Pending::Coordinators(op) => self.coordinators.on_failure(op, failure, &world!(self, now)),
+            Pending::Fetch { leader } => self.replicas.on_fetch_failure(leader, failure, &world!(self, now)),
+            Pending::Offsets { key, .. } => self.replicas.on_offsets_failure(key),
+            Pending::Ignored => {}
+            Pending::Probe(probe) => self.replicas.on_probe_result(&probe, None, now),
+            Pending::Peer(question) => self.peers.on_failure(question, failure, now),
+        }
+    }
+
+    fn on_controller_response(&mut self, purpose: ControllerRequest, version: i16, body: &[u8], now: Now) {
+        let world = &world!(self, now);
+        let result = match purpose {
+            ControllerRequest::Registration(request) => {
+                self.registration.on_response(request, (version, body), &mut self.replicas, world)
+            }
+            ControllerRequest::AlterPartition(changes) => {
+                decode_all(body, version).map(|r| self.replicas.on_partitions_altered(&changes, &r, world))
+            }
+            ControllerRequest::AllocateProducerIds => {
+                decode_all(body, version).map(|r| self.coordinators.on_producer_ids(&r))
+            }
+            ControllerRequest::AutoCreate(names) => {
+                self.topic_creation.end(&names);
+                decode_all(body, version).map(|r| self.topic_creation.on_answer(&r, world.config, now))
+            }
+            ControllerRequest::AssignDirectories(assignments) => {
+                decode_all(body, version).map(|r| self.replicas.on_directories_assigned(&assignments, &r, world))
+            }
+            ControllerRequest::DescribeQuorum => {
+                decode_all(body, version).map(|r| self.stop_check.on_quorum_described(&r, now))
+            }
+            ControllerRequest::Forward(forward) => self.forwarder.on_envelope_response(forward, body, world),
+        };
+        if let Err(error) = result {
+            tracing::error!(%error, "the controller's response cannot be read");
+        }
+        self.settle_forwarder(now);
+    }
+
+    fn on_controller_failure(&mut self, purpose: ControllerRequest, failure: Failure, now: Now) {
+        let world = &world!(self, now);
+        match purpose {
+            ControllerRequest::Registration(request) => self.registration.on_failure(request, failure, world),
+            ControllerRequest::AlterPartition(changes) => self.replicas.on_alter_partition_failed(&changes, world),
+            ControllerRequest::AllocateProducerIds => self.coordinators.on_producer_ids_failed(),
+            ControllerRequest::AutoCreate(names) => self.topic_creation.end(&names),
+            ControllerRequest::AssignDirectories(_) => self.replicas.on_assignment_failed(world),
+            // The check times out by itself.
+            ControllerRequest::DescribeQuorum => {}
+            ControllerRequest::Forward(forward) => self.forwarder.retry_later(forward, now),
+        }
+    }
+}
+
+/// Skips the header of a response that this node has written.
+fn body_of(frame: &[u8], key: ApiKey, version: i16) -> &[u8] {
+    let mut reader = Reader::new(frame.get(4..).unwrap_or_default());
+    decode_response_header(&mut reader, key, version).expect("this node wrote the header");
+    frame.get(4 + reader.position()..).unwrap_or_default()
+}
