@@ -1,4 +1,4 @@
-//! The cluster's ACLs: as the log keeps them, by id, and as questions find them.
+//! The cluster's ACLs, stored by id as in the log and indexed for authorization.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -66,7 +66,7 @@ impl Acls {
         self.iter().map(|(id, acl)| record_of(id, acl))
     }
 
-    /// Those that the filter means, by the resources that they speak of.
+    /// Returns the ACLs that match the filter, grouped by resource.
     pub fn describe(&self, request: &DescribeAclsRequest<'_>) -> DescribeAclsResponse<'static> {
         let filter = AclFilter {
             resource_type: request.resource_type_filter,

@@ -1,12 +1,12 @@
-//! The features of the cluster that this version knows, and what the levels of metadata.version allow (KIP-584).
+//! The features that this release supports, and what each level of metadata.version allows (KIP-584).
 
-/// A feature's range of levels.
+/// A feature and its supported levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Feature {
     pub name: &'static str,
     pub min: i16,
     pub max: i16,
-    /// What `storage format` of Kafka 4.3 finalizes.
+    /// The level that Kafka 4.3's `storage format` finalizes.
     pub format_level: i16,
 }
 
@@ -18,7 +18,7 @@ const fn feature(name: &'static str, min: i16, max: i16, format_level: i16) -> F
     Feature { name, min, max, format_level }
 }
 
-/// In the order in which Kafka writes them: metadata.version first, the others by name.
+/// The order matches Kafka's records: metadata.version first, then the others by name.
 pub const SUPPORTED: &[Feature] = &[
     feature(METADATA_VERSION, 7, 30, 30),
     feature(ELR_VERSION, 0, 1, 1),
@@ -33,24 +33,24 @@ pub fn find(name: &str) -> Option<&'static Feature> {
     SUPPORTED.iter().find(|f| f.name == name)
 }
 
-/// Why this version cannot be part of a cluster that has finalized a feature at a level. Levels below ours are no matter
-/// of this: a log may have been at an older one before it was at ours.
+/// Returns the reason why this release cannot join a cluster that finalized the feature at `level`. Levels below the
+/// supported range pass, because the log may begin at an old level and be upgraded later.
 pub fn reason_not_understood(name: &str, level: i16) -> Option<String> {
-    let way = "lower it with kafka-features downgrade, or use a version of Zwirn that knows it";
+    let remedy = "lower it with kafka-features downgrade, or use a release of Zwirn that supports it";
     match find(name) {
         _ if level == 0 => None,
-        None => {
-            Some(format!("the cluster has finalized {name} at level {level}, a feature that is not known here: {way}"))
-        }
+        None => Some(format!(
+            "the cluster has finalized {name} at level {level}, a feature that this release does not support: {remedy}"
+        )),
         Some(feature) if level > feature.max => Some(format!(
-            "the cluster has finalized {name} at level {level}; {} is the highest known here: {way}",
+            "the cluster has finalized {name} at level {level}; {} is the highest supported level: {remedy}",
             feature.max
         )),
         Some(_) => None,
     }
 }
 
-/// Release names of the levels of metadata.version that can be asked for.
+/// The release names of the supported levels of metadata.version.
 pub const METADATA_VERSIONS: &[(i16, &str)] = &[
     (7, "3.3-IV3"),
     (8, "3.4-IV0"),
@@ -78,7 +78,7 @@ pub const METADATA_VERSIONS: &[(i16, &str)] = &[
     (30, "4.3-IV0"),
 ];
 
-/// A level of metadata.version: which records and versions may be written.
+/// A level of metadata.version. It determines which records and record versions may be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MetadataVersion(pub i16);
 
@@ -134,22 +134,22 @@ impl MetadataVersion {
         self.0 >= 11
     }
 
-    /// Directories that take no new replicas (KIP-1066).
+    /// Whether directories can be cordoned, so that they get no new replicas (KIP-1066).
     pub fn has_cordoned_directories(self) -> bool {
         self.0 >= 30
     }
 
-    /// ZooKeeper's part in a migration is in the log.
+    /// Whether the log records the state of a migration from ZooKeeper.
     pub fn has_migration_state(self) -> bool {
         self.0 >= 8
     }
 
-    /// Shrinking an ISR bumps the leader epoch only below this (KIP-903's follow-up).
+    /// Whether an ISR shrink bumps the leader epoch. It did before the follow-up to KIP-903.
     pub fn bumps_epoch_on_shrink(self) -> bool {
         self.0 < 12
     }
 
-    /// The one version in which replicas fetch at this level.
+    /// The Fetch version that replicas use at this level.
     pub fn replica_fetch(self) -> i16 {
         match self.0 {
             27.. => 18,

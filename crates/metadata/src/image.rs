@@ -1,30 +1,31 @@
-//! The state of the cluster as the metadata log tells it, and what a batch of records changed.
+//! The cluster state that results from replaying the metadata log, and the changes that a batch of records made.
 //!
-//! The image changes only by [`MetadataImage::apply`], record by record, the same on every node. A record that is not
-//! understood is an error: skipping a decision of the cluster would make this node differ from the others.
+//! The image changes only through [`MetadataImage::apply`], record by record and identically on every node. An
+//! unsupported record is an error, because a node that skipped it would diverge from the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use protocol::enums::{config_resource_type, leader_recovery_state};
 use protocol::messages::*;
 use protocol::wire::{DecodeError, Uuid};
 
 use crate::acls::Acls;
 use crate::features::{self, ELR_VERSION, KRAFT_VERSION, METADATA_VERSION, MetadataVersion};
 
-/// `Leader` of a partition that has none.
+/// The leader id of a partition without a leader.
 pub const NO_LEADER: i32 = -1;
-/// `Leader` of a change that keeps the leader.
-const LEADER_UNCHANGED: i32 = -2;
+/// The leader id in a `PartitionChangeRecord` that keeps the current leader.
+pub(crate) const LEADER_UNCHANGED: i32 = -2;
 
-/// In the place of a replica's directory where the controller has been told of none (`DirectoryId`).
+/// This id and the next are placeholders for a replica whose directory the controller does not know (`DirectoryId`).
 pub const DIRECTORY_MIGRATING: Uuid = Uuid::reserved(0);
 pub const DIRECTORY_UNASSIGNED: Uuid = Uuid::reserved(1);
-/// The broker has said that it does not serve the replica.
+/// The broker reported the replica as offline.
 pub const DIRECTORY_LOST: Uuid = Uuid::reserved(2);
 
-/// A configuration resource: type as on the wire (2 topic, 4 broker, 16 client metrics, 32 group) and name; an empty
-/// broker name is the cluster-wide default.
+/// A configuration resource. `kind` is a [`config_resource_type`]. A broker resource with an empty name is the
+/// cluster-wide default.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigResource {
     pub kind: i8,
@@ -32,9 +33,9 @@ pub struct ConfigResource {
 }
 
 impl ConfigResource {
-    pub const TOPIC: i8 = 2;
-    pub const BROKER: i8 = 4;
-    pub const CLIENT_METRICS: i8 = 16;
+    pub const TOPIC: i8 = config_resource_type::TOPIC;
+    pub const BROKER: i8 = config_resource_type::BROKER;
+    pub const CLIENT_METRICS: i8 = config_resource_type::CLIENT_METRICS;
 
     pub fn topic(name: &str) -> Self {
         Self { kind: Self::TOPIC, name: name.to_owned() }
@@ -77,12 +78,12 @@ impl BrokerRegistration {
         self.endpoints.iter().find(|e| e.name.eq_ignore_ascii_case(listener))
     }
 
-    /// May lead and be in an ISR.
+    /// An active broker may lead partitions and be in an ISR.
     pub fn is_active(&self) -> bool {
         !self.fenced && !self.in_controlled_shutdown
     }
 
-    /// Whether a replica that is assigned to this directory can be served, as far as is known.
+    /// Whether a replica assigned to this directory is online. An unknown directory counts as online.
     pub fn has_online(&self, directory: Option<Uuid>) -> bool {
         match directory {
             Some(DIRECTORY_LOST) => false,
@@ -122,7 +123,7 @@ impl Partition {
         self.leader != NO_LEADER
     }
 
-    /// Replicas are being added or removed (KIP-455).
+    /// Whether a reassignment is adding or removing replicas (KIP-455).
     pub fn is_moving(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
@@ -142,13 +143,13 @@ pub struct Topic {
 }
 
 impl Topic {
-    /// How many partitions it has, as requests and answers count them.
+    /// The partition count as the `i32` that the protocol uses.
     pub fn partition_count(&self) -> i32 {
         i32::try_from(self.partitions.len()).unwrap_or(i32::MAX)
     }
 }
 
-/// A quota's entity: (type, name), sorted by type, name `None` for the default entity.
+/// A quota entity: (type, name) pairs sorted by type. The name `None` is the default entity.
 pub type QuotaEntity = Vec<(String, Option<String>)>;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -165,13 +166,13 @@ pub struct MetadataImage {
     pub acls: Acls,
     pub scram: BTreeMap<(String, i8), UserScramCredentialRecord<'static>>,
     pub tokens: BTreeMap<String, DelegationTokenRecord<'static>>,
-    /// How far a migration from ZooKeeper has come (`ZkMigrationState`); 0 in a cluster that never had one.
+    /// The state of a migration from ZooKeeper (`ZkMigrationState`), or 0 if the cluster never had one.
     pub zk_migration: i8,
-    /// A metadata transaction (KIP-868) that has begun; its records are applied, not yet published.
+    /// A metadata transaction (KIP-868) is open. Its records are applied but not yet published.
     pub in_transaction: bool,
 }
 
-/// What changed since the delta was last taken.
+/// The changes since the caller last took the delta.
 #[derive(Clone, Debug, Default)]
 pub struct MetadataDelta {
     pub topics_deleted: BTreeMap<Uuid, Topic>,
@@ -182,7 +183,7 @@ pub struct MetadataDelta {
     pub features_changed: bool,
     pub quotas_changed: bool,
     pub acls_changed: bool,
-    /// Partitions whose new leader was not in the ISR.
+    /// The number of elections whose new leader was not in the ISR.
     pub unclean_elections: u64,
     pub everything: bool,
 }
@@ -205,16 +206,16 @@ impl MetadataDelta {
     }
 }
 
-/// A record that cannot be applied: this node must stop, not guess.
+/// A record cannot be applied. The node must stop rather than guess.
 #[derive(Debug)]
 pub enum ReplayError {
     Decode(DecodeError),
-    /// The record speaks of something that does not exist.
+    /// The record refers to something that does not exist.
     Unknown {
         record: &'static str,
         what: String,
     },
-    /// The cluster is at a level that this version does not know.
+    /// The cluster is at a feature level that this release does not support.
     NotUnderstood(String),
 }
 
@@ -245,29 +246,29 @@ impl MetadataImage {
         MetadataVersion(self.features.get(METADATA_VERSION).copied().unwrap_or(7))
     }
 
-    /// Why nobody of this version may take part in this cluster, now that all of its log is known.
+    /// Returns the reason why this release cannot run in the cluster. Call it after the whole log is replayed.
     pub fn reason_not_served(&self) -> Option<String> {
         /// `ZkMigrationState`: PRE_MIGRATION and MIGRATION.
         const MIGRATING: [i8; 2] = [1, 2];
         if MIGRATING.contains(&self.zk_migration) {
             return Some(
-                "the cluster is migrating from ZooKeeper: end the migration with Apache Kafka 3.9 first".to_owned(),
+                "the cluster is migrating from ZooKeeper: finish the migration with Apache Kafka 3.9 first".to_owned(),
             );
         }
         let lowest = features::find(METADATA_VERSION).map_or(0, |feature| feature.min);
-        // Clusters of Apache Kafka before 3.3 say nothing of their level.
+        // Apache Kafka before 3.3 wrote no metadata.version record.
         let level = self.features.get(METADATA_VERSION).copied().unwrap_or(0);
         if level >= lowest || (self.features.is_empty() && self.brokers.is_empty()) {
             return None;
         }
         Some(format!(
-            "the cluster is at metadata.version {level}; {} is the lowest that is served: raise it with kafka-features \
-             upgrade --release-version 3.9 while its nodes run Apache Kafka 3.9, or with any later release up to ours",
+            "the cluster is at metadata.version {level}; {} is the lowest supported level: raise it with kafka-features \
+             upgrade --release-version 3.9 while the nodes run Apache Kafka 3.9, or likewise with any release up to 4.3",
             MetadataVersion(lowest).name()
         ))
     }
 
-    /// KIP-966.
+    /// Whether eligible leader replicas are enabled (KIP-966).
     pub fn elr_is_on(&self) -> bool {
         self.features.get(ELR_VERSION).copied().unwrap_or(0) >= 1
     }
@@ -276,7 +277,7 @@ impl MetadataImage {
         self.topics.get(self.topic_ids.get(name)?)
     }
 
-    /// The name by which [`MetadataImage::partition`] finds it, if there is such a topic.
+    /// Returns the key for [`MetadataImage::partition`], if the topic exists.
     pub fn partition_key(&self, topic: &str, partition: i32) -> Option<(Uuid, i32)> {
         Some((*self.topic_ids.get(topic)?, partition))
     }
@@ -396,7 +397,8 @@ impl MetadataImage {
 
     fn set_feature(&mut self, r: &FeatureLevelRecord<'_>, delta: &mut MetadataDelta) -> Result<(), ReplayError> {
         if r.name == KRAFT_VERSION {
-            // KAFKA-18979: older controllers wrote it by mistake. The quorum's own records have the last word.
+            // KAFKA-18979: older controllers wrote this record by mistake. The quorum's control records are
+            // authoritative.
             return Ok(());
         }
         if let Some(why) = features::reason_not_understood(&r.name, r.feature_level) {
@@ -493,7 +495,7 @@ impl MetadataImage {
             removing: r.removing_replicas.clone(),
             adding: r.adding_replicas.clone(),
             leader: r.leader,
-            is_recovering: r.leader_recovery_state == 1,
+            is_recovering: r.leader_recovery_state == leader_recovery_state::RECOVERING,
             leader_epoch: r.leader_epoch,
             partition_epoch: r.partition_epoch,
         };
@@ -509,7 +511,8 @@ impl MetadataImage {
             || ReplayError::Unknown { record, what: format!("partition {} of {}", r.partition_id, r.topic_id) };
         let partition = topic.partitions.get_mut(&r.partition_id).ok_or_else(unknown)?;
         partition.merge(r);
-        delta.unclean_elections += u64::from(r.leader >= 0 && r.leader_recovery_state == 1);
+        delta.unclean_elections +=
+            u64::from(r.leader >= 0 && r.leader_recovery_state == leader_recovery_state::RECOVERING);
         delta.partitions.insert((r.topic_id, r.partition_id));
         Ok(())
     }
@@ -543,7 +546,7 @@ impl MetadataImage {
     }
 
     fn set_quota(&mut self, r: &ClientQuotaRecord<'_>) {
-        // One entity has one key here, in whatever order its record names its parts.
+        // Sorting gives each entity one key, whatever the order of its parts in the record.
         let mut entity: QuotaEntity =
             r.entity.iter().map(|e| (owned(&e.entity_type), e.entity_name.as_deref().map(owned))).collect();
         entity.sort();
@@ -582,8 +585,8 @@ impl MetadataImage {
 }
 
 impl Partition {
-    /// `PartitionRegistration.merge`: the partition epoch rises with every change, the leader epoch whenever the
-    /// change names a leader, be it the same.
+    /// Applies a change, like `PartitionRegistration.merge`. Every change bumps the partition epoch. A change that
+    /// names a leader also bumps the leader epoch, even if the leader stays the same.
     pub fn merge(&mut self, r: &PartitionChangeRecord) {
         if let Some(replicas) = &r.replicas {
             if replicas.len() != self.directories.len() && r.directories.is_none() {
@@ -614,7 +617,7 @@ impl Partition {
             self.leader_epoch += 1;
         }
         if r.leader_recovery_state >= 0 {
-            self.is_recovering = r.leader_recovery_state == 1;
+            self.is_recovering = r.leader_recovery_state == leader_recovery_state::RECOVERING;
         }
         self.partition_epoch += 1;
     }

@@ -1,4 +1,4 @@
-//! The cluster's state and the controller that decides how it changes.
+//! The cluster metadata, and the controller that decides how it changes.
 
 mod acls;
 pub mod config;

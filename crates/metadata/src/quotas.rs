@@ -1,8 +1,9 @@
-//! Client quotas as the metadata log holds them: who may have which key, and what DescribeClientQuotas finds
-//! (KIP-546, KIP-612). What a quota means to a request is the broker's.
+//! Client quotas in the metadata image: the valid keys of each entity type, and DescribeClientQuotas (KIP-546,
+//! KIP-612). The broker enforces the quotas.
 
 use std::collections::BTreeMap;
 
+use protocol::enums::quota_match_type::{DEFAULT, EXACT, SPECIFIED};
 use protocol::error::ErrorCode;
 use protocol::messages::describe_client_quotas_request::ComponentData;
 use protocol::messages::describe_client_quotas_response::{EntityData, EntryData, ValueData};
@@ -20,7 +21,7 @@ pub const REQUEST_PERCENTAGE: &str = "request_percentage";
 pub const CONTROLLER_MUTATION_RATE: &str = "controller_mutation_rate";
 pub const CONNECTION_CREATION_RATE: &str = "connection_creation_rate";
 
-/// Keys of users and clients, with the largest whole number each may have; `None` where fractions are allowed.
+/// The keys of users and clients, each with its maximum if it must be an integer, or `None` if fractions are allowed.
 pub const USER_AND_CLIENT_KEYS: [(&str, Option<f64>); 4] = [
     (PRODUCER_BYTE_RATE, Some(i64::MAX as f64)),
     (CONSUMER_BYTE_RATE, Some(i64::MAX as f64)),
@@ -29,11 +30,7 @@ pub const USER_AND_CLIENT_KEYS: [(&str, Option<f64>); 4] = [
 ];
 pub const IP_KEYS: [(&str, Option<f64>); 1] = [(CONNECTION_CREATION_RATE, Some(i32::MAX as f64))];
 
-const EXACT: i8 = 0;
-const DEFAULT: i8 = 1;
-const SPECIFIED: i8 = 2;
-
-/// What a filter wants of the types it names: one entity (`None`: the default one), or any.
+/// For each entity type that a filter names, it matches either one name (`None` is the default entity) or any name.
 #[derive(Default)]
 struct Filter {
     exact: BTreeMap<String, Option<String>>,
@@ -41,7 +38,7 @@ struct Filter {
 }
 
 impl Filter {
-    fn names(&self, kind: &str) -> bool {
+    fn has_type(&self, kind: &str) -> bool {
         self.exact.contains_key(kind) || self.any.iter().any(|any| any == kind)
     }
 
@@ -51,7 +48,7 @@ impl Filter {
         if kind.is_empty() {
             return invalid("Invalid empty entity type.".to_owned());
         }
-        if self.names(kind) {
+        if self.has_type(kind) {
             return invalid(format!("Entity type {kind} cannot appear more than once in the filter."));
         }
         if ![USER, CLIENT_ID, IP].contains(&kind) {
@@ -96,8 +93,8 @@ impl MetadataImage {
                 return refused(error);
             }
         }
-        if filter.names(IP) && (filter.names(USER) || filter.names(CLIENT_ID)) {
-            let why = "Invalid entity filter component combination: an address stands alone";
+        if filter.has_type(IP) && (filter.has_type(USER) || filter.has_type(CLIENT_ID)) {
+            let why = "Invalid entity filter component combination: an IP cannot be combined with a user or client id";
             return refused((ErrorCode::InvalidRequest, why.to_owned()));
         }
         let found = self.quotas.iter().filter(|(entity, _)| filter.matches(entity, request.strict));

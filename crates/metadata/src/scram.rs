@@ -1,11 +1,10 @@
-//! SCRAM credentials as the metadata log holds them: what logging in needs of them, and what DescribeUserScramCredentials
-//! tells (KIP-554).
+//! SCRAM credentials in the metadata image, for authentication and for DescribeUserScramCredentials (KIP-554).
 
 use std::collections::BTreeMap;
 
 use protocol::error::ErrorCode;
 use protocol::messages::describe_user_scram_credentials_response::{
-    CredentialInfo, DescribeUserScramCredentialsResult as Described,
+    CredentialInfo, DescribeUserScramCredentialsResult as UserResult,
 };
 use protocol::messages::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
 use security::scram::{Credential, Mechanism};
@@ -13,7 +12,7 @@ use security::scram::{Credential, Mechanism};
 use crate::image::MetadataImage;
 
 impl MetadataImage {
-    /// By what a user shows who it is.
+    /// Returns the credential against which a user authenticates.
     pub fn scram_credential(&self, mechanism: Mechanism, user: &str) -> Option<Credential> {
         let record = self.scram.get(&(user.to_owned(), mechanism as i8))?;
         Some(Credential {
@@ -28,21 +27,21 @@ impl MetadataImage {
         &self,
         request: &DescribeUserScramCredentialsRequest<'_>,
     ) -> DescribeUserScramCredentialsResponse<'static> {
-        // Each user with how often it was asked for.
+        // Counts how often the request names each user.
         let mut users: BTreeMap<&str, usize> = BTreeMap::new();
         match request.users.as_deref() {
             None | Some([]) => users.extend(self.scram.keys().map(|(user, _)| (user.as_str(), 1))),
-            Some(asked) => {
-                for user in asked {
+            Some(requested) => {
+                for user in requested {
                     *users.entry(&user.name).or_insert(0) += 1;
                 }
             }
         }
-        let results = users.into_iter().map(|(user, times)| self.describe_scram_user(user, times)).collect();
+        let results = users.into_iter().map(|(user, count)| self.describe_scram_user(user, count)).collect();
         DescribeUserScramCredentialsResponse { error_message: Some("".into()), results, ..Default::default() }
     }
 
-    fn describe_scram_user(&self, user: &str, times: usize) -> Described<'static> {
+    fn describe_scram_user(&self, user: &str, count: usize) -> UserResult<'static> {
         let of_user = self.scram.range((user.to_owned(), i8::MIN)..=(user.to_owned(), i8::MAX));
         let infos: Vec<CredentialInfo> = of_user
             .map(|((_, mechanism), credential)| CredentialInfo {
@@ -51,7 +50,7 @@ impl MetadataImage {
                 ..Default::default()
             })
             .collect();
-        let (error, message) = match (times, infos.is_empty()) {
+        let (error, message) = match (count, infos.is_empty()) {
             (2.., _) => (
                 ErrorCode::DuplicateResource,
                 Some(format!("Cannot describe SCRAM credentials for the same user twice in a single request: {user}")),
@@ -62,7 +61,7 @@ impl MetadataImage {
             ),
             (_, false) => (ErrorCode::None, Some(String::new())),
         };
-        Described {
+        UserResult {
             user: user.to_owned().into(),
             error_code: error.into(),
             error_message: message.map(Into::into),

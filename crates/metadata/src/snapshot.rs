@@ -1,5 +1,5 @@
-//! The image as records, in the order in which Kafka's `MetadataImage.write` puts them into a snapshot: whoever applies
-//! them to an empty image has this one.
+//! Converts the image to records, in the order in which Kafka's `MetadataImage.write` puts them into a snapshot.
+//! Applying them to an empty image reproduces this one.
 
 use protocol::messages::client_quota_record::EntityData;
 use protocol::messages::register_broker_record::{BrokerEndpoint, BrokerFeature};
@@ -13,14 +13,14 @@ use crate::image::{BrokerRegistration, ControllerRegistration, MetadataImage, Pa
 type Record = MetadataRecord<'static>;
 
 impl MetadataImage {
-    /// Encoded record values. Not to be called within a metadata transaction. Fails for an image that holds what its own
-    /// `metadata.version` cannot say; no controller makes one.
+    /// Returns the encoded records. It must not be called inside a metadata transaction. It fails if the image holds
+    /// state that its `metadata.version` cannot express, which no controller produces.
     pub fn to_records(&self) -> Result<Vec<Vec<u8>>, EncodeError> {
-        assert!(!self.in_transaction, "a snapshot holds no half of a transaction");
+        assert!(!self.in_transaction, "a snapshot must not contain part of a transaction");
         let mut records = Vec::new();
         self.feature_records(&mut records);
         if self.zk_migration != 0 && self.metadata_version().has_migration_state() {
-            // Controllers of Apache Kafka 3.9 whose configuration still speaks of the migration want to know of its end.
+            // An Apache Kafka 3.9 controller that still has migration settings needs to see that the migration ended.
             let state = ZkMigrationStateRecord { zk_migration_state: self.zk_migration, ..Default::default() };
             records.push(MetadataRecord::ZkMigrationState(state));
         }
@@ -50,7 +50,7 @@ impl MetadataImage {
         records.iter().map(|r| r.encode(crate::controller::record_version(r, level))).collect()
     }
 
-    /// metadata.version first: it decides in which versions the rest is written.
+    /// metadata.version comes first, because it determines the versions of all other records.
     fn feature_records(&self, records: &mut Vec<Record>) {
         let first = self.features.get_key_value(METADATA_VERSION);
         let others = self.features.iter().filter(|(name, _)| *name != METADATA_VERSION);
@@ -147,7 +147,7 @@ fn controller_record(controller: &ControllerRegistration) -> Record {
 
 fn partition_record(topic: &Topic, number: i32, p: &Partition) -> Record {
     let some = |list: &Vec<i32>| (!list.is_empty()).then(|| list.clone());
-    // Zero ids only: written at a level that knew no directories.
+    // The ids are all zero if the partition was written at a level without directories.
     let has_directories = p.directories.iter().any(|id| !id.is_zero());
     MetadataRecord::Partition(PartitionRecord {
         partition_id: number,
@@ -217,7 +217,7 @@ mod tests {
             },
         );
         let mut again = MetadataImage::default();
-        for value in image.to_records().expect("a level that can say all") {
+        for value in image.to_records().expect("the latest level can express the image") {
             let record = MetadataRecord::decode(&value).expect("own records decode");
             again.apply(&record, &mut MetadataDelta::default()).expect("own records apply");
         }

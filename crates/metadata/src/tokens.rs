@@ -1,5 +1,4 @@
-//! Delegation tokens (KIP-48) as the metadata log holds them: whom they speak for and for how long, and what
-//! DescribeDelegationToken tells.
+//! Delegation tokens (KIP-48) in the metadata image: their owners and lifetimes, and DescribeDelegationToken.
 
 use protocol::messages::describe_delegation_token_response::{
     DescribedDelegationToken, DescribedDelegationTokenRenewer,
@@ -10,59 +9,65 @@ use security::tokens::TokenSecret;
 
 use crate::image::MetadataImage;
 
-/// Nobody can log in with it any more; it is there until the controller looks for such.
-pub fn is_over(token: &DelegationTokenRecord<'_>, wall_ms: i64) -> bool {
+/// An expired token cannot authenticate. It stays in the image until the controller's next sweep.
+pub fn is_expired(token: &DelegationTokenRecord<'_>, wall_ms: i64) -> bool {
     token.max_timestamp.min(token.expiration_timestamp) < wall_ms
 }
 
 impl MetadataImage {
-    /// The name of the user whom a token speaks for, and when it ends.
+    /// Returns the user name that a token authenticates, and the token's expiry time.
     pub fn token_owner(&self, id: &str, wall_ms: i64) -> Result<(&str, i64), &'static str> {
         let token = self.tokens.get(id).ok_or("there is no such delegation token")?;
-        // DIFFERS: who comes with a delegation token that has expired is let in by Apache Kafka for no time at all, and so
-        // again and again, until the token is removed.
-        if is_over(token, wall_ms) {
+        // DIFFERS: Apache Kafka accepts an expired delegation token, with a session lifetime of zero, until the token
+        // is removed. Zwirn rejects it.
+        if is_expired(token, wall_ms) {
             return Err("the delegation token has expired");
         }
-        // Apache Kafka makes tokens for others as well, and takes their holders for users of that name.
-        let owner = token.owner.strip_prefix("User:").ok_or("the delegation token's owner is no user")?;
+        // Apache Kafka also creates tokens for other principal types, and treats their holders as users of the same
+        // name.
+        let owner = token.owner.strip_prefix("User:").ok_or("the delegation token's owner is not a user")?;
         Ok((owner, token.max_timestamp.min(token.expiration_timestamp)))
     }
 
-    /// The tokens that a request means and its sender may know; `may_see` is told the id and the owner of those that are
-    /// not the sender's own.
+    /// Returns the tokens that match the request and that the requester may see. `may_see` receives the id and the
+    /// owner of each token that is not the requester's own.
     pub fn describe_tokens(
         &self,
         request: &DescribeDelegationTokenRequest<'_>,
         (version, secret): (i16, &TokenSecret),
-        asker: Option<&Principal>,
+        caller: Option<&Principal>,
         may_see: impl Fn(&str, &str) -> bool,
     ) -> Vec<DescribedDelegationToken<'static>> {
-        let concerns = |token: &DelegationTokenRecord<'_>, who: &str| {
-            token.owner == who || token.requester == who || token.renewers.iter().any(|renewer| renewer == who)
+        let involves = |token: &DelegationTokenRecord<'_>, principal: &str| {
+            token.owner == principal
+                || token.requester == principal
+                || token.renewers.iter().any(|renewer| renewer == principal)
         };
         let wanted = request.owners.as_ref().map(|owners| {
             let names = owners.iter().map(|owner| format!("{}:{}", owner.principal_type, owner.principal_name));
             names.collect::<Vec<String>>()
         });
-        let asker = asker.map(Principal::to_string);
-        let is_meant = |token: &&DelegationTokenRecord<'_>| {
-            wanted.as_ref().is_none_or(|wanted| wanted.iter().any(|who| concerns(token, who)))
-                && (asker.as_ref().is_none_or(|asker| concerns(token, asker)) || may_see(&token.token_id, &token.owner))
+        let caller = caller.map(Principal::to_string);
+        let is_selected = |token: &&DelegationTokenRecord<'_>| {
+            wanted.as_ref().is_none_or(|wanted| wanted.iter().any(|principal| involves(token, principal)))
+                && (caller.as_ref().is_none_or(|caller| involves(token, caller))
+                    || may_see(&token.token_id, &token.owner))
         };
-        self.tokens.values().filter(is_meant).map(|token| described(token, version, secret)).collect()
+        self.tokens.values().filter(is_selected).map(|token| describe_token(token, version, secret)).collect()
     }
 }
 
-fn described(
+fn describe_token(
     token: &DelegationTokenRecord<'_>,
     version: i16,
     secret: &TokenSecret,
 ) -> DescribedDelegationToken<'static> {
-    let (principal_type, principal_name) = parts(&token.owner);
-    let (requester_type, requester_name) = if version > 2 { parts(&token.requester) } else { Default::default() };
+    let (principal_type, principal_name) = split_principal(&token.owner);
+    let has_requester = version >= DescribedDelegationToken::TOKEN_REQUESTER_PRINCIPAL_TYPE_SINCE;
+    let (requester_type, requester_name) =
+        if has_requester { split_principal(&token.requester) } else { Default::default() };
     let renewer = |renewer: &str| {
-        let (principal_type, principal_name) = parts(renewer);
+        let (principal_type, principal_name) = split_principal(renewer);
         DescribedDelegationTokenRenewer {
             principal_type: principal_type.into(),
             principal_name: principal_name.into(),
@@ -84,8 +89,8 @@ fn described(
     }
 }
 
-/// Type and name of a principal as records have it.
-fn parts(principal: &str) -> (String, String) {
+/// Splits a stored principal into type and name.
+fn split_principal(principal: &str) -> (String, String) {
     let (kind, name) = principal.split_once(':').unwrap_or(("", principal));
     (kind.to_owned(), name.to_owned())
 }

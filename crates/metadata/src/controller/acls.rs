@@ -1,4 +1,4 @@
-//! CreateAcls and DeleteAcls (`AclControlManager`). Who may ask for them is seen to before.
+//! CreateAcls and DeleteAcls (`AclControlManager`). The caller authorizes the request.
 
 use std::collections::BTreeSet;
 
@@ -15,13 +15,13 @@ use super::{ApiError, Controller, ControllerResult, RECORDS_MAX_PER_OPERATION, o
 use crate::acls::record_of;
 
 impl Controller {
-    /// What is there already is left as it is.
+    /// An ACL that already exists is not created again.
     pub fn create_acls(&mut self, request: &CreateAclsRequest<'_>) -> ControllerResult<CreateAclsResponse<'static>> {
         let wanted: Vec<Result<Acl, ApiError>> = request.creations.iter().map(acl_of).collect();
         let known = self.image.acls.index();
         let fresh: BTreeSet<&Acl> = wanted.iter().flatten().filter(|acl| !known.contains(acl)).collect();
         if fresh.len() > RECORDS_MAX_PER_OPERATION {
-            let why = format!("one request may create {RECORDS_MAX_PER_OPERATION} ACLs and no more");
+            let why = format!("one request may create at most {RECORDS_MAX_PER_OPERATION} ACLs");
             let result = result_of(Err(ApiError::new(ErrorCode::PolicyViolation, why)));
             let results = vec![result; request.creations.len()];
             return refused(CreateAclsResponse { results, ..Default::default() });
@@ -39,7 +39,7 @@ impl Controller {
     }
 
     pub fn delete_acls(&mut self, request: &DeleteAclsRequest<'_>) -> ControllerResult<DeleteAclsResponse<'static>> {
-        let mut gone = BTreeSet::new();
+        let mut deleted = BTreeSet::new();
         let mut filter_results = Vec::with_capacity(request.filters.len());
         for wanted in &request.filters {
             let mut result = DeleteAclsFilterResult { error_message: None, ..Default::default() };
@@ -47,10 +47,10 @@ impl Controller {
                 Err(error) => (result.error_code, result.error_message) = outcome(Err(error)),
                 Ok(filter) => {
                     for (id, acl) in self.image.acls.matching(&filter) {
-                        gone.insert(id);
+                        deleted.insert(id);
                         result.matching_acls.push(matching(acl));
-                        if gone.len() > RECORDS_MAX_PER_OPERATION {
-                            // Who is told of a part could take it for the whole.
+                        if deleted.len() > RECORDS_MAX_PER_OPERATION {
+                            // A client could mistake a partial result for a complete one, so nothing is deleted.
                             return too_many(request);
                         }
                     }
@@ -60,13 +60,13 @@ impl Controller {
         }
         let remove =
             |id| MetadataRecord::RemoveAccessControlEntry(RemoveAccessControlEntryRecord { id, ..Default::default() });
-        let records = self.emit(gone.into_iter().map(remove).collect());
+        let records = self.emit(deleted.into_iter().map(remove).collect());
         ControllerResult { records, response: DeleteAclsResponse { filter_results, ..Default::default() } }
     }
 }
 
 fn too_many(request: &DeleteAclsRequest<'_>) -> ControllerResult<DeleteAclsResponse<'static>> {
-    let why = format!("one request may delete {RECORDS_MAX_PER_OPERATION} ACLs and no more: narrow the filters");
+    let why = format!("one request may delete at most {RECORDS_MAX_PER_OPERATION} ACLs: narrow the filters");
     let (error_code, error_message) = outcome(Err(ApiError::new(ErrorCode::InvalidRequest, why)));
     let result = DeleteAclsFilterResult { error_code, error_message, ..Default::default() };
     refused(DeleteAclsResponse { filter_results: vec![result; request.filters.len()], ..Default::default() })
@@ -78,12 +78,13 @@ fn result_of(result: Result<(), ApiError>) -> AclCreationResult<'static> {
     AclCreationResult { error_code, error_message, ..Default::default() }
 }
 
-/// DIFFERS: Kafka refuses the whole request with UNKNOWN_SERVER_ERROR if one of its fields is ANY.
+/// DIFFERS: Kafka fails a whole CreateAcls request with UNKNOWN_SERVER_ERROR if a field of one ACL is ANY. Zwirn
+/// rejects only that ACL, with INVALID_REQUEST.
 fn acl_of(wanted: &AclCreation<'_>) -> Result<Acl, ApiError> {
     let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
     let name = wanted.resource_name.as_ref();
     if wanted.resource_type == ResourceType::Cluster as i8 && name != CLUSTER_NAME {
-        return invalid(format!("the CLUSTER has one name, {CLUSTER_NAME}"));
+        return invalid(format!("the CLUSTER resource must be named {CLUSTER_NAME}"));
     }
     if name.is_empty() {
         return invalid("the resource has no name".to_owned());
@@ -104,7 +105,7 @@ fn acl_of(wanted: &AclCreation<'_>) -> Result<Acl, ApiError> {
     }
     if !wanted.principal.contains(':') {
         return invalid(format!(
-            "{:?} is no principal: it has a type and a name, as {}",
+            "{:?} is not a principal: use a type and a name, such as {}",
             wanted.principal,
             Principal::user("alice")
         ));
@@ -127,7 +128,10 @@ fn filter_of<'a>(wanted: &'a DeleteAclsFilter<'a>) -> Result<AclFilter<'a>, ApiE
         && (wanted.operation == ANY || Operation::is_known(wanted.operation))
         && (wanted.permission_type == ANY || Permission::is_known(wanted.permission_type));
     if !is_known {
-        return Err(ApiError::new(ErrorCode::InvalidRequest, "the filter has a code that this version does not know"));
+        return Err(ApiError::new(
+            ErrorCode::InvalidRequest,
+            "the filter has an unknown resource type, pattern type, operation or permission",
+        ));
     }
     Ok(AclFilter {
         resource_type: kind,

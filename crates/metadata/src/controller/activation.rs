@@ -1,5 +1,6 @@
-//! What a controller writes first (`ActivationRecordsGenerator`): on an empty log the records of bootstrap.checkpoint
-//! inside a metadata transaction (KIP-868), later only the end of a transaction that its predecessor left open.
+//! The first records of a new active controller (`ActivationRecordsGenerator`). On an empty log it writes the records
+//! of bootstrap.checkpoint inside a metadata transaction (KIP-868). Otherwise it only aborts a transaction that its
+//! predecessor left open.
 
 use protocol::messages::*;
 
@@ -7,7 +8,7 @@ use super::{Controller, MIN_INSYNC_REPLICAS, Record, own};
 use crate::features::{KRAFT_VERSION, METADATA_VERSION, MetadataVersion, SUPPORTED};
 use crate::image::{ConfigResource, MetadataDelta, MetadataImage, ReplayError};
 
-/// The records of `bootstrap.checkpoint`: read, understood, and able to begin an empty log.
+/// The validated records of `bootstrap.checkpoint`, which initialize an empty log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Bootstrap {
     values: Vec<Vec<u8>>,
@@ -38,7 +39,7 @@ impl Bootstrap {
 }
 
 impl Default for Bootstrap {
-    /// What `storage format` finalizes when it is asked for nothing else.
+    /// The features that `storage format` finalizes by default.
     fn default() -> Self {
         let mut values = Vec::new();
         for feature in SUPPORTED.iter().filter(|f| f.name != KRAFT_VERSION && f.format_level > 0) {
@@ -74,7 +75,8 @@ impl Controller {
         encoded.extend(self.emit_bootstrap(&bootstrap));
         let mut after: Vec<Record> = Vec::new();
         if bootstrap.elr {
-            // KIP-966: with ELR the minimum must be the same on all nodes, so the first controller makes it the cluster's.
+            // KIP-966: ELR needs the same minimum on all nodes, so the first controller sets its own as the cluster
+            // default.
             let value = self.settings.node.min_insync_replicas.to_string();
             after.push(config_record(&ConfigResource::all_brokers(), MIN_INSYNC_REPLICAS, Some(&value)));
         }
@@ -85,7 +87,7 @@ impl Controller {
         encoded
     }
 
-    /// The bootstrap records go to the log as they are on disk, whatever their versions.
+    /// The bootstrap records are appended unchanged, in the versions that they have on disk.
     fn emit_bootstrap(&mut self, bootstrap: &Bootstrap) -> Vec<Vec<u8>> {
         for value in &bootstrap.values {
             let record = MetadataRecord::decode(value).expect("Bootstrap::new decoded it");

@@ -1,7 +1,8 @@
-//! ISR changes asked for by partition leaders (`ReplicationControlManager.alterPartition`; KIP-497, KIP-841, KIP-903).
+//! ISR changes that partition leaders request (`ReplicationControlManager.alterPartition`; KIP-497, KIP-841, KIP-903).
 
+use protocol::enums::leader_recovery_state::{RECOVERED, RECOVERING};
 use protocol::error::ErrorCode;
-use protocol::messages::alter_partition_request::{BrokerState, PartitionData as Wanted};
+use protocol::messages::alter_partition_request::{BrokerState, PartitionData as Proposal};
 use protocol::messages::alter_partition_response::{PartitionData, TopicData};
 use protocol::messages::*;
 use protocol::time::Now;
@@ -23,19 +24,20 @@ impl Controller {
         let mut records = Vec::new();
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in &request.topics {
-            let mut answer = TopicData { topic_id: topic.topic_id, ..Default::default() };
-            for wanted in &topic.partitions {
-                // Version 2 names replicas without the epochs of their brokers; -1 is not compared.
+            let mut result = TopicData { topic_id: topic.topic_id, ..Default::default() };
+            for proposal in &topic.partitions {
+                // Older versions send no broker epochs. An epoch of -1 is not checked.
+                let has_epochs = version >= Proposal::NEW_ISR_WITH_EPOCHS_SINCE;
                 let isr =
-                    if version >= 3 { wanted.new_isr_with_epochs.clone() } else { without_epochs(&wanted.new_isr) };
-                let (data, record) = self.alter_one(request.broker_id, topic.topic_id, wanted, &isr);
+                    if has_epochs { proposal.new_isr_with_epochs.clone() } else { without_epochs(&proposal.new_isr) };
+                let (data, record) = self.alter_one(request.broker_id, topic.topic_id, proposal, &isr);
                 if let Some(record) = record {
-                    // The same partition may come twice in a request; the second must see the first.
+                    // A request may name a partition twice, and the second change must see the first.
                     records.extend(self.emit(vec![MetadataRecord::PartitionChange(record)]));
                 }
-                answer.partitions.push(data);
+                result.partitions.push(data);
             }
-            topics.push(answer);
+            topics.push(result);
         }
         ControllerResult { records, response: AlterPartitionResponse { topics, ..Default::default() } }
     }
@@ -44,10 +46,10 @@ impl Controller {
         &self,
         broker: i32,
         topic: Uuid,
-        wanted: &Wanted,
+        proposal: &Proposal,
         isr: &[BrokerState],
     ) -> (PartitionData, Option<PartitionChangeRecord>) {
-        let number = wanted.partition_index;
+        let number = proposal.partition_index;
         let refusal = |error: ErrorCode| {
             tracing::info!(%topic, partition = number, broker, error = error.name(), "AlterPartition refused");
             (PartitionData { partition_index: number, error_code: error as i16, ..Default::default() }, None)
@@ -56,19 +58,19 @@ impl Controller {
         let Some(partition) = found.partitions.get(&number) else {
             return refusal(ErrorCode::UnknownTopicOrPartition);
         };
-        if let Err(error) = self.check_alteration(broker, partition, wanted, isr) {
+        if let Err(error) = self.check_alteration(broker, partition, proposal, isr) {
             return refusal(error);
         }
         let mut change = self.change(topic, number, partition);
         change.isr = isr.iter().map(|r| r.broker_id).collect();
-        change.is_recovering = wanted.leader_recovery_state == 1;
+        change.is_recovering = proposal.leader_recovery_state == RECOVERING;
         let mut after = partition.clone();
         let record = change.build();
         if let Some(record) = &record {
             after.merge(record);
             if after.leader != broker {
-                // The change completed a reassignment and the leader is not among the replicas any more: it is told so
-                // by an error although its request took effect.
+                // The change completed a reassignment that removed the leader. The error tells it so, although its
+                // request took effect.
                 let error_code = ErrorCode::NewLeaderElected as i16;
                 let data = PartitionData { partition_index: number, error_code, ..Default::default() };
                 return (data, Some(record.clone()));
@@ -92,20 +94,20 @@ impl Controller {
         &self,
         broker: i32,
         partition: &Partition,
-        wanted: &Wanted,
+        proposal: &Proposal,
         isr: &[BrokerState],
     ) -> Result<(), ErrorCode> {
-        // A leader that knows more than the controller talks to one that is not active any more.
-        if wanted.leader_epoch > partition.leader_epoch || wanted.partition_epoch > partition.partition_epoch {
+        // If the leader has newer epochs than this controller, this controller is no longer the active one.
+        if proposal.leader_epoch > partition.leader_epoch || proposal.partition_epoch > partition.partition_epoch {
             return Err(ErrorCode::NotController);
         }
-        if wanted.leader_epoch < partition.leader_epoch {
+        if proposal.leader_epoch < partition.leader_epoch {
             return Err(ErrorCode::FencedLeaderEpoch);
         }
         if broker != partition.leader {
             return Err(ErrorCode::InvalidRequest);
         }
-        if wanted.partition_epoch < partition.partition_epoch {
+        if proposal.partition_epoch < partition.partition_epoch {
             return Err(ErrorCode::InvalidUpdateVersion);
         }
         let is_replica = |r: &BrokerState| partition.replicas.contains(&r.broker_id);
@@ -114,18 +116,19 @@ impl Controller {
         if isr.is_empty() || !has_leader || !isr.iter().all(is_replica) || isr.iter().enumerate().any(is_repeated) {
             return Err(ErrorCode::InvalidRequest);
         }
-        let is_recovering = match wanted.leader_recovery_state {
-            0 => false,
-            1 => true,
+        let is_recovering = match proposal.leader_recovery_state {
+            RECOVERED => false,
+            RECOVERING => true,
             _ => return Err(ErrorCode::InvalidRequest),
         };
-        // KIP-704: a leader from an unclean election recovers alone, and only an election makes it recover.
+        // KIP-704: a recovering leader must be the only ISR member, and only an unclean election starts a recovery.
         if is_recovering && (isr.len() > 1 || !partition.is_recovering) {
             return Err(ErrorCode::InvalidRequest);
         }
         let is_eligible = |r: &BrokerState| {
             let registration = self.image.brokers.get(&r.broker_id);
-            // DIFFERS: Kafka lets a replica join the ISR while its directory is offline or lost.
+            // DIFFERS: Kafka lets a replica join the ISR while its directory is offline or lost. Zwirn answers
+            // INELIGIBLE_REPLICA.
             let is_member = partition.isr.contains(&r.broker_id);
             let registration = registration.filter(|b| is_member || b.has_online(partition.directory_of(b.id)));
             registration.is_some_and(|b| b.is_active() && (r.broker_epoch == -1 || r.broker_epoch == b.epoch))

@@ -1,4 +1,4 @@
-//! The life of brokers and controllers: registration, heartbeats, fencing, controlled shutdown
+//! The lifecycle of brokers and controllers: registration, heartbeats, fencing and controlled shutdown
 //! (`ClusterControlManager`, `ReplicationControlManager.processBrokerHeartbeat`).
 
 use protocol::error::ErrorCode;
@@ -9,7 +9,7 @@ use protocol::wire::Uuid;
 use super::{ApiError, Controller, ControllerResult, Record, outcome, own, refused};
 use crate::features::{KRAFT_VERSION, METADATA_VERSION};
 
-/// What a broker may be, as its heartbeats see it (`BrokerControlState`).
+/// The states through which heartbeats move a broker (`BrokerControlState`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ControlState {
     Fenced,
@@ -18,8 +18,8 @@ enum ControlState {
     ShutdownNow,
 }
 
-/// A tagged field of a BrokerRegistration between nodes of Zwirn: the incarnations of the broker whose writes are all
-/// there, though they stopped without writing that down. Kafka skips it, as every field that it does not know.
+/// A Zwirn-specific tagged field of BrokerRegistration. It lists the broker's incarnations that lost no writes although
+/// they did not record a clean shutdown. Kafka ignores the field.
 pub const INTACT_INCARNATIONS_TAG: u32 = 0x5a57;
 
 impl ControlState {
@@ -29,8 +29,8 @@ impl ControlState {
 }
 
 impl Controller {
-    /// A broker joins, or comes back. `offset_next` is the end of the log that this operation's records go to; it
-    /// becomes the broker epoch. The cluster id is the caller's to compare.
+    /// Registers a new or restarted broker. `offset_next` is the log end before this operation's records and becomes
+    /// the broker epoch. The caller checks the cluster id.
     pub fn register_broker(
         &mut self,
         request: &BrokerRegistrationRequest<'_>,
@@ -47,10 +47,10 @@ impl Controller {
         let mut record = register_broker_record(request, self.image.metadata_version().has_directories());
         let mut records: Vec<Record> = Vec::new();
         let is_same = same.is_some();
-        // Only the epoch that the broker wrote down when it stopped cleanly proves that nothing it acknowledged was lost
-        // (KIP-966).
+        // A broker proves that it lost no acknowledged records by sending the epoch that it stored at a clean shutdown
+        // (KIP-966), or by listing its previous incarnation as intact.
         let is_clean = existing
-            .is_some_and(|b| b.epoch == request.previous_broker_epoch || names_as_intact(request, b.incarnation));
+            .is_some_and(|b| b.epoch == request.previous_broker_epoch || is_listed_as_intact(request, b.incarnation));
         let is_restart = existing.is_some() && !is_same;
         match same {
             Some(old) => {
@@ -102,7 +102,7 @@ impl Controller {
         if self.image.metadata_version().has_directories() {
             let dirs = &request.log_dirs;
             if dirs.is_empty() {
-                return invalid("no log directory is named");
+                return invalid("the registration lists no log directory");
             }
             if dirs.iter().any(Uuid::is_reserved) {
                 return invalid("a directory has a reserved id");
@@ -118,7 +118,7 @@ impl Controller {
         self.check_broker_features(request)
     }
 
-    /// The broker must support every finalized feature at its level, also those that it does not mention.
+    /// The broker must support the level of every finalized feature, including features that it does not list.
     fn check_broker_features(&self, request: &BrokerRegistrationRequest<'_>) -> Result<(), ApiError> {
         let range = |name: &str| {
             let feature = request.features.iter().find(|f| f.name == name);
@@ -144,7 +144,7 @@ impl Controller {
         Ok(())
     }
 
-    /// A broker reports. `offset_next` is the end of the log before this operation's records.
+    /// Handles a broker's heartbeat. `offset_next` is the log end before this operation's records.
     pub fn heartbeat(
         &mut self,
         request: &BrokerHeartbeatRequest,
@@ -155,7 +155,7 @@ impl Controller {
         if let Err(error) = self.check_broker_epoch(broker, request.broker_epoch) {
             return refused(BrokerHeartbeatResponse { error_code: error.code(), ..Default::default() });
         }
-        self.sessions.heard(broker, now);
+        self.sessions.record_heartbeat(broker, now);
         let is_first = self.store_log_ends(request, now);
         let current = self.control_state(broker);
         let next = self.next_control_state(current, request);
@@ -183,8 +183,8 @@ impl Controller {
             session.controlled_shutdown_offset = None;
         }
         if next == ControlState::ShutdownNow {
-            // DIFFERS: Kafka keeps the session of a broker that it has let go, so that one which is started again at
-            // once is refused as a duplicate until `broker.session.timeout.ms` is over.
+            // DIFFERS: Kafka keeps the session of a broker after its controlled shutdown, so an immediate restart is
+            // rejected as a duplicate until `broker.session.timeout.ms` has passed. Zwirn ends the session.
             self.sessions.end(broker);
         }
         let response = BrokerHeartbeatResponse {
@@ -227,8 +227,8 @@ impl Controller {
             }
             ControlState::Unfenced => ControlState::Unfenced,
             ControlState::ControlledShutdown => {
-                // Clients of the partitions that moved must find their new leaders: every broker that serves has to
-                // have seen the move.
+                // Every active broker must have applied the leader changes first, so that clients can find the new
+                // leaders.
                 let granted_at = session.controlled_shutdown_offset.unwrap_or(i64::MAX);
                 let seen_by_all = granted_at <= self.sessions.lowest_active_offset(&self.image);
                 if !self.has_leaderships(broker) && seen_by_all {
@@ -278,36 +278,37 @@ impl Controller {
         Some(MetadataRecord::BrokerRegistrationChange(record))
     }
 
-    /// Evidence that a broker's process is gone, such as its connection closed and a new one refused: it is fenced now
-    /// instead of at the end of its session, and another incarnation may register at once.
+    /// Call this on evidence that a broker's process is dead, such as a closed connection followed by a refused one.
+    /// The broker is fenced without waiting for its session to expire, and a new incarnation may register at once.
     ///
-    /// DIFFERS: Kafka waits for `broker.session.timeout.ms` in any case. Here only unclean elections do.
+    /// DIFFERS: Kafka always waits for `broker.session.timeout.ms` before it fences a dead broker. In Zwirn only
+    /// unclean elections wait that long.
     pub fn broker_died(&mut self, broker: i32, now: Now) -> Vec<Vec<u8>> {
         let Some(registration) = self.image.brokers.get(&broker) else { return Vec::new() };
         let mut records = Vec::new();
         if !registration.fenced {
-            records = self.replicas_missed(broker);
+            records = self.replicas_died(broker);
             records.extend(self.registration_change(broker, |r| r.fenced = 1));
             self.postpone_unclean_elections(now);
-            tracing::warn!(broker, "the broker's process is gone, it is fenced");
+            tracing::warn!(broker, "fenced the broker because its process is dead");
         }
         self.sessions.end(broker);
         self.emit(records)
     }
 
-    /// Unclean elections, which lose records, wait for as long as the broker's session would have lasted.
+    /// Unclean elections lose records, so they wait for as long as the broker's session would have lasted.
     fn postpone_unclean_elections(&mut self, now: Now) {
         self.unclean_election_at_ms = now.mono_ms + self.settings.node.broker_session_timeout_ms;
     }
 
-    /// Fences whoever was not heard of for a whole session, one after the other, each seeing the one before.
+    /// Fences the brokers whose sessions expired. Each broker's records are applied before the next broker is handled.
     pub(super) fn fence_expired(&mut self, now: Now) -> Vec<Vec<u8>> {
         let mut encoded = Vec::new();
         for broker in self.sessions.expired(now) {
             let is_fenced = self.image.brokers.get(&broker).is_none_or(|b| b.fenced);
             let records = if is_fenced { Vec::new() } else { self.fence_records(broker) };
             if !records.is_empty() {
-                tracing::warn!(broker, "the broker's session ended without a heartbeat, it is fenced");
+                tracing::warn!(broker, "fenced the broker because its session expired");
                 let contact_ms = self.sessions.get(broker).and_then(|session| session.contact_ms);
                 self.expired.push((broker, now.mono_ms - contact_ms.unwrap_or(now.mono_ms)));
             }
@@ -375,7 +376,7 @@ impl Controller {
         ControllerResult { records, response }
     }
 
-    /// Requests of brokers carry their epoch; one of an older registration must not change anything.
+    /// Rejects a request that carries the epoch of an older registration.
     pub(super) fn check_broker_epoch(&self, broker: i32, epoch: i64) -> Result<(), ApiError> {
         match self.image.brokers.get(&broker) {
             Some(registration) if registration.epoch == epoch => Ok(()),
@@ -415,8 +416,8 @@ fn register_broker_record(
     }
 }
 
-/// Whether the broker says that nothing of what this incarnation wrote was lost.
-fn names_as_intact(request: &BrokerRegistrationRequest<'_>, incarnation: Uuid) -> bool {
+/// Whether the broker reports that this incarnation lost no writes.
+fn is_listed_as_intact(request: &BrokerRegistrationRequest<'_>, incarnation: Uuid) -> bool {
     let named = request.unknown_tags.iter().find(|(tag, _)| *tag == INTACT_INCARNATIONS_TAG);
     named.is_some_and(|(_, ids)| ids.chunks(16).any(|id| id == incarnation.0))
 }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::enums::config_operation::{APPEND, DELETE, SET, SUBTRACT};
+use protocol::enums::config_resource_type::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use protocol::error::ErrorCode;
 use protocol::messages::create_topics_response::CreatableTopicConfigs;
 use protocol::messages::*;
@@ -17,23 +19,12 @@ use crate::image::{ConfigResource, MetadataImage};
 const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
 const VALUE_CHARS_MAX: usize = i16::MAX as usize;
 
-/// Operations of the wire.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
-const APPEND: i8 = 2;
-const SUBTRACT: i8 = 3;
-/// Resource types of the wire.
-const TOPIC: i8 = 2;
-pub(super) const BROKER: i8 = 4;
-pub(super) const BROKER_LOGGER: i8 = 8;
-const CLIENT_METRICS: i8 = 16;
-const GROUP: i8 = 32;
-
-/// One key of a resource and what becomes of it; `None` deletes.
+/// A key and its new value. `None` deletes the key.
 pub(super) type Change = (String, Option<String>);
 
 impl Controller {
-    /// `forwarded`: a broker has it from a client (its checks, `ConfigAdminManager.preprocess`, are made here too).
+    /// `forwarded` means that a broker forwarded the request from a client. The broker's checks
+    /// (`ConfigAdminManager.preprocess`) are repeated here.
     pub fn incremental_alter_configs(
         &mut self,
         request: &IncrementalAlterConfigsRequest<'_>,
@@ -47,7 +38,7 @@ impl Controller {
         for resource in &request.resources {
             let is_repeated = repeated.contains(&(resource.resource_type, resource.resource_name.as_ref()));
             let nulls = resource.configs.iter().filter(|c| c.config_operation != DELETE && c.value.is_none());
-            let checked = check_shape(is_repeated, resource.configs.iter().map(|c| c.name.as_ref()).collect())
+            let checked = check_duplicates(is_repeated, resource.configs.iter().map(|c| c.name.as_ref()).collect())
                 .and_then(|()| check_nulls(nulls.map(|c| c.name.as_ref()).collect()));
             let result = if let Err(error) = checked {
                 Err(error)
@@ -70,7 +61,7 @@ impl Controller {
         ControllerResult { records, response: IncrementalAlterConfigsResponse { responses, ..Default::default() } }
     }
 
-    /// The old API: what is not named is deleted.
+    /// The legacy API, which deletes every key that the request does not name.
     pub fn alter_configs(
         &mut self,
         request: &AlterConfigsRequest<'_>,
@@ -84,7 +75,7 @@ impl Controller {
         for resource in &request.resources {
             let is_repeated = repeated.contains(&(resource.resource_type, resource.resource_name.as_ref()));
             let nulls = resource.configs.iter().filter(|c| c.value.is_none());
-            let checked = check_shape(is_repeated, resource.configs.iter().map(|c| c.name.as_ref()).collect())
+            let checked = check_duplicates(is_repeated, resource.configs.iter().map(|c| c.name.as_ref()).collect())
                 .and_then(|()| check_nulls(nulls.map(|c| c.name.as_ref()).collect()));
             let result = if let Err(error) = checked {
                 Err(error)
@@ -112,7 +103,7 @@ impl Controller {
         ControllerResult { records, response: AlterConfigsResponse { responses, ..Default::default() } }
     }
 
-    /// Checks the resource as it would be, and appends the records that bring it there.
+    /// Validates the resource's configuration after the changes, and appends the records that make them.
     fn config_records(
         &self,
         target: &ConfigResource,
@@ -149,8 +140,8 @@ impl Controller {
         let current = self.image.configs.get(target);
         for (name, value) in wanted {
             let is_same = current.and_then(|c| c.get(&name)) == value.as_ref();
-            // KAFKA-14136: brokers take a record as the order to read files named in their configuration again, so
-            // theirs are written even if nothing changes.
+            // KAFKA-14136: a record makes a broker reload the files that its configuration names, so broker records are
+            // written even if the value is unchanged.
             if is_same && target.kind != BROKER {
                 continue;
             }
@@ -162,19 +153,21 @@ impl Controller {
         Ok(())
     }
 
-    /// KIP-1066: only the broker itself knows its directories by name. Who asks the controller without it can free some,
-    /// and cordon none.
+    /// KIP-1066: only the broker knows the paths of its directories. A request sent directly to the controller can
+    /// therefore uncordon directories, but not cordon them.
     fn check_cordoned(&self, target: &ConfigResource, value: Option<&str>, forwarded: bool) -> Result<(), ApiError> {
         let invalid = |why: &str| Err(ApiError::new(ErrorCode::InvalidConfig, why));
         if !self.image.metadata_version().has_cordoned_directories() {
             return invalid("cordoned.log.dirs needs metadata.version 4.3-IV0 or newer");
         }
-        let now: Vec<&str> =
+        let current: Vec<&str> =
             self.image.config(target, CORDONED_LOG_DIRS).unwrap_or("").split(',').map(str::trim).collect();
-        let mut then = value.unwrap_or("").split(',').map(str::trim).filter(|dir| !dir.is_empty());
-        match forwarded || then.all(|dir| now.contains(&dir)) {
+        let mut proposed = value.unwrap_or("").split(',').map(str::trim).filter(|dir| !dir.is_empty());
+        match forwarded || proposed.all(|dir| current.contains(&dir)) {
             true => Ok(()),
-            false => invalid("a controller only takes directories out of cordoned.log.dirs; ask the broker itself"),
+            false => invalid(
+                "a controller can only remove directories from cordoned.log.dirs; send the request to the broker",
+            ),
         }
     }
 
@@ -205,7 +198,7 @@ impl Controller {
                 }
                 Ok(id) => {
                     let why = format!("No node with id {id} found.");
-                    // A broker would not even have asked the controller.
+                    // A Kafka broker rejects this request itself instead of forwarding it.
                     let code = if forwarded { ErrorCode::InvalidRequest } else { ErrorCode::BrokerIdNotRegistered };
                     Err(ApiError::new(code, why))
                 }
@@ -228,23 +221,23 @@ impl Controller {
         }
     }
 
-    /// Rules that depend on a node's file are for that node to check ([`super::preprocess`]), and for this one if it is
-    /// the one, or all are.
+    /// Each node checks the rules that depend on its own file ([`super::preprocess`]). This node checks them here if
+    /// the change applies to it or to all brokers.
     fn check_broker_configs(&self, after: &BTreeMap<String, String>, id: Option<i32>) -> Result<(), ApiError> {
         let node = &self.settings.node;
-        let now = self.dynamic_configs();
-        let then = match id {
-            Some(_) => DynamicConfigs { broker: Some(after), ..now },
-            None => DynamicConfigs { cluster: Some(after), ..now },
+        let current = self.dynamic_configs();
+        let proposed = match id {
+            Some(_) => DynamicConfigs { broker: Some(after), ..current },
+            None => DynamicConfigs { cluster: Some(after), ..current },
         };
         let mut checked = config::validate_broker_configs(after, id.is_some());
         if id.is_none_or(|id| id == node.node_id) {
-            checked = checked.and_then(|()| node.check_change(now, then, after));
+            checked = checked.and_then(|()| node.check_change(current, proposed, after));
         }
         checked.map_err(|why| ApiError::new(ErrorCode::InvalidRequest, why))
     }
 
-    /// All explicit values of a topic, as they would be, over what holds for this node.
+    /// Validates all explicit values of a topic on top of this node's defaults.
     pub(super) fn check_topic_configs(&self, configs: &BTreeMap<String, String>) -> Result<(), ApiError> {
         let checked = config::validate_topic_configs(configs, self.dynamic_configs(), &self.settings.node);
         checked.map_err(|why| ApiError::new(ErrorCode::InvalidConfig, why))
@@ -258,13 +251,13 @@ impl Controller {
         }
     }
 
-    /// What CreateTopics answers: the topic's configuration and where each value comes from.
+    /// The topic's configuration and the source of each value, for the CreateTopics response.
     pub(super) fn effective_topic_configs(
         &self,
         explicit: &BTreeMap<String, String>,
     ) -> Vec<CreatableTopicConfigs<'static>> {
         let entry = |entry: config::ConfigEntry| CreatableTopicConfigs {
-            // The topic's own values are told as they were written.
+            // The topic's own values are returned exactly as the client wrote them.
             value: explicit.get(&entry.name).cloned().or(entry.value).map(Into::into),
             name: entry.name.into(),
             read_only: entry.read_only,
@@ -276,25 +269,24 @@ impl Controller {
         entries.into_iter().map(entry).collect()
     }
 
-    /// Config records, and behind them what KIP-966 asks for: another minimum makes the eligible leader replicas of
-    /// the topics concerned void.
+    /// Emits the config records. A change of min.insync.replicas also clears the ELR of the affected topics (KIP-966).
     fn emit_configs(&mut self, mut records: Vec<Record>) -> Vec<Vec<u8>> {
         if self.image.elr_is_on() {
-            let concerned = |record: &Record| match record {
+            let clear_elr = |record: &Record| match record {
                 MetadataRecord::Config(c) if c.name == MIN_INSYNC_REPLICAS => {
                     let topic_name = if c.resource_type == TOPIC { c.resource_name.clone() } else { own("") };
                     Some(MetadataRecord::ClearElr(ClearElrRecord { topic_name, ..Default::default() }))
                 }
                 _ => None,
             };
-            let clears: Vec<Record> = records.iter().filter_map(concerned).collect();
+            let clears: Vec<Record> = records.iter().filter_map(clear_elr).collect();
             records.extend(clears);
         }
         self.emit(records)
     }
 }
 
-/// One key of a resource, and what an operation of the wire makes of it.
+/// Applies one operation of IncrementalAlterConfigs to a key's current value.
 pub(super) fn incremental_change(
     image: &MetadataImage,
     target: &ConfigResource,
@@ -329,13 +321,13 @@ pub(super) fn incremental_change(
             Err(ApiError::new(ErrorCode::InvalidRequest, why))
         }
         (other, _) => {
-            let why = format!("{other} is not an operation on a configuration");
+            let why = format!("{other} is not a valid config operation");
             Err(ApiError::new(ErrorCode::InvalidRequest, why))
         }
     }
 }
 
-/// The table that knows a resource's keys.
+/// Looks up a key in the table of its resource type.
 fn key(kind: i8, name: &str) -> Option<&'static config::ConfigKey> {
     match kind {
         TOPIC => config::topic_key(name),
@@ -346,13 +338,13 @@ fn key(kind: i8, name: &str) -> Option<&'static config::ConfigKey> {
     }
 }
 
-/// Keys whose values are lists, which APPEND and SUBTRACT may change.
+/// APPEND and SUBTRACT apply only to keys of type LIST.
 fn is_list(kind: i8, name: &str) -> bool {
     key(kind, name).is_some_and(|key| key.config_type == config::ConfigType::List)
 }
 
-/// Each resource once, and in it each key once.
-pub(super) fn check_shape(is_repeated: bool, names: Vec<&str>) -> Result<(), ApiError> {
+/// Rejects a repeated resource or a repeated key.
+pub(super) fn check_duplicates(is_repeated: bool, names: Vec<&str>) -> Result<(), ApiError> {
     let invalid = |why: &str| Err(ApiError::new(ErrorCode::InvalidRequest, why));
     if is_repeated {
         return invalid("Each resource must appear at most once.");
@@ -363,7 +355,7 @@ pub(super) fn check_shape(is_repeated: bool, names: Vec<&str>) -> Result<(), Api
     Ok(())
 }
 
-/// What is there more than once.
+/// Returns the items that occur more than once.
 pub(super) fn repeated<T: Ord + Copy>(mut all: Vec<T>) -> BTreeSet<T> {
     all.sort_unstable();
     all.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect()

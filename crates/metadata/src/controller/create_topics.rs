@@ -1,5 +1,5 @@
-//! CreateTopics: names, configurations, placement, records (`ReplicationControlManager.createTopics`,
-//! `ControllerApis.createTopics`).
+//! CreateTopics: validates names and configurations, places the replicas and builds the records
+//! (`ReplicationControlManager.createTopics`, `ControllerApis.createTopics`).
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ impl Controller {
         quota: &mut MutationQuota,
     ) -> ControllerResult<CreateTopicsResponse<'static>> {
         let repeated = repeated_names(request);
-        let is_excessive = self.partitions_wanted(request) > RECORDS_MAX_PER_OPERATION as i64;
+        let is_excessive = self.requested_partitions(request) > RECORDS_MAX_PER_OPERATION as i64;
         let mut records = Vec::new();
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in request.topics.iter().filter(|t| !repeated.contains(&t.name.as_ref())) {
@@ -57,8 +57,8 @@ impl Controller {
         ControllerResult { records, response: CreateTopicsResponse { throttle_time_ms, topics, ..Default::default() } }
     }
 
-    /// An upper bound: topics that are refused count too, so that nothing is allocated for them first.
-    fn partitions_wanted(&self, request: &CreateTopicsRequest<'_>) -> i64 {
+    /// Returns an upper bound. It includes invalid topics, so that the limit is checked before anything is allocated.
+    fn requested_partitions(&self, request: &CreateTopicsRequest<'_>) -> i64 {
         let wanted = |topic: &CreatableTopic<'_>| match (topic.assignments.len(), topic.num_partitions) {
             (0, -1) => i64::from(self.settings.node.num_partitions),
             (0, n) => i64::from(n.max(0)),
@@ -93,13 +93,13 @@ impl Controller {
         Ok(NewTopic { id, configs, partitions, records })
     }
 
-    /// Collisions with other names of the same request are not looked for: Kafka does not, either.
+    /// Like Kafka, this does not check for collisions between names in the same request.
     fn check_new_name(&self, name: &str) -> Result<(), ApiError> {
         if name == CLUSTER_METADATA_TOPIC {
             let why = format!("Creation of internal topic {CLUSTER_METADATA_TOPIC} is prohibited.");
             return Err(ApiError::new(ErrorCode::InvalidRequest, why));
         }
-        // Kafka looks for the topic itself last, so that "exists" wins over "collides with itself".
+        // As in Kafka, an existing topic is reported as existing, not as colliding with itself.
         if self.image.topic_ids.contains_key(name) {
             return Err(ApiError::new(ErrorCode::TopicAlreadyExists, format!("Topic '{name}' already exists.")));
         }
@@ -158,11 +158,11 @@ impl Controller {
 
     fn manual_assignment(&self, topic: &CreatableTopic<'_>) -> Result<Vec<Vec<i32>>, ApiError> {
         if topic.replication_factor != -1 {
-            let why = "a manual assignment of partitions needs -1 as replication factor";
+            let why = "a manual partition assignment requires a replication factor of -1";
             return Err(ApiError::new(ErrorCode::InvalidRequest, why));
         }
         if topic.num_partitions != -1 {
-            let why = "a manual assignment of partitions needs -1 as number of partitions";
+            let why = "a manual partition assignment requires a partition count of -1";
             return Err(ApiError::new(ErrorCode::InvalidRequest, why));
         }
         let mut partitions = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! Log directories: which replica is in which, and what becomes of replicas whose directory fails (KIP-858, KIP-1066).
+//! Assigns replicas to log directories and handles directory failures (KIP-858, KIP-1066).
 
 use protocol::error::ErrorCode;
 use protocol::messages::assign_replicas_to_dirs_response::{DirectoryData, PartitionData, TopicData};
@@ -24,7 +24,7 @@ impl Controller {
         let mut records = Vec::new();
         let mut directories = Vec::with_capacity(request.directories.len());
         for directory in &request.directories {
-            let mut answer = DirectoryData { id: directory.id, ..Default::default() };
+            let mut result = DirectoryData { id: directory.id, ..Default::default() };
             for topic in &directory.topics {
                 let mut partitions = Vec::with_capacity(topic.partitions.len());
                 for partition in &topic.partitions {
@@ -40,9 +40,9 @@ impl Controller {
                     };
                     partitions.push(PartitionData { partition_index: number, error_code, ..Default::default() });
                 }
-                answer.topics.push(TopicData { topic_id: topic.topic_id, partitions, ..Default::default() });
+                result.topics.push(TopicData { topic_id: topic.topic_id, partitions, ..Default::default() });
             }
-            directories.push(answer);
+            directories.push(result);
         }
         ControllerResult { records, response: AssignReplicasToDirsResponse { directories, ..Default::default() } }
     }
@@ -74,7 +74,7 @@ impl Controller {
         Ok(change.build().map(MetadataRecord::PartitionChange))
     }
 
-    /// What a heartbeat says about directories: those that failed, and those that take no new replicas.
+    /// Returns the records for the failed and cordoned directories that a heartbeat reports.
     pub(super) fn directory_changes(&self, request: &BrokerHeartbeatRequest) -> Vec<Record> {
         let broker = request.broker_id;
         let level = self.image.metadata_version();

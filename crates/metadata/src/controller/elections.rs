@@ -1,6 +1,7 @@
-//! Leaders and in-sync replicas that change because brokers come and go, because an operator asks, or by the clock
+//! Leader and ISR changes that result from broker state changes, ElectLeaders and periodic elections
 //! (`ReplicationControlManager.generateLeaderAndIsrUpdates`, `electLeaders`).
 
+use protocol::enums::election_type;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
 use protocol::wire::Uuid;
@@ -18,7 +19,7 @@ impl Controller {
         all.filter(move |(_, _, p)| wanted(p))
     }
 
-    /// The change of a partition as it stands, unclean elections allowed if its topic allows them.
+    /// Starts a change from the partition's current state. It allows unclean elections if the topic does.
     pub(super) fn change<'a>(&'a self, topic: Uuid, number: i32, partition: &'a Partition) -> PartitionChange<'a> {
         let mut change = PartitionChange::new(&self.image, topic, number, partition, self.effective_min_isr(topic));
         change.recovery = Some(&self.recovery);
@@ -42,7 +43,7 @@ impl Controller {
         changes.collect()
     }
 
-    /// The broker leaves every ISR and every leadership.
+    /// Removes the broker from every ISR and moves its leaderships.
     pub(super) fn replicas_fenced(&self, broker: i32) -> Vec<Record> {
         self.updates(self.partitions(|p| p.isr.contains(&broker)), |change| {
             change.isr.retain(|r| *r != broker);
@@ -50,9 +51,9 @@ impl Controller {
         })
     }
 
-    /// As [`Controller::replicas_fenced`], but a partition that has nobody else in sync waits without a leader: the broker
-    /// may be back, with all records, before its session would have ended.
-    pub(super) fn replicas_missed(&self, broker: i32) -> Vec<Record> {
+    /// Like [`Controller::replicas_fenced`], but without unclean elections: the broker may return with all its records
+    /// before its session would have expired.
+    pub(super) fn replicas_died(&self, broker: i32) -> Vec<Record> {
         self.updates(self.partitions(|p| p.isr.contains(&broker)), |change| {
             change.isr.retain(|r| *r != broker);
             change.fenced = Some(broker);
@@ -60,7 +61,7 @@ impl Controller {
         })
     }
 
-    /// Partitions without a leader may have one again.
+    /// Elects leaders for leaderless partitions now that the broker is unfenced.
     pub(super) fn replicas_unfenced(&self, broker: i32) -> Vec<Record> {
         self.updates(self.partitions(|p| !p.has_leader()), |change| change.unfenced = Some(broker))
     }
@@ -92,17 +93,17 @@ impl Controller {
         })
     }
 
-    /// The replicas of a broker that were in directories which failed.
+    /// Removes the broker's replicas in the failed directories from their ISRs.
     pub(super) fn replicas_offline(&self, broker: i32, directories: &[Uuid]) -> Vec<Record> {
-        let is_hit =
+        let is_affected =
             |p: &Partition| p.isr.contains(&broker) && p.directory_of(broker).is_some_and(|d| directories.contains(&d));
-        self.updates(self.partitions(is_hit), |change| {
+        self.updates(self.partitions(is_affected), |change| {
             change.isr.retain(|r| *r != broker);
             change.fenced = Some(broker);
         })
     }
 
-    /// Partitions that another than their first replica leads.
+    /// Elects the preferred replica of each partition that another replica leads.
     pub(super) fn preferred_elections(&self, elections_max: usize) -> Vec<Record> {
         let imbalanced = self.partitions(|p| p.replicas.first() != Some(&p.leader));
         let changes = imbalanced.filter_map(|(topic, number, partition)| {
@@ -113,7 +114,7 @@ impl Controller {
         changes.take(elections_max).collect()
     }
 
-    /// Partitions without a leader whose topic prefers any leader to none (KIP-704).
+    /// Elects leaders for leaderless partitions whose topic allows unclean elections (KIP-7Election::Preferred => X4).
     pub(super) fn unclean_elections(&self, elections_max: usize) -> Vec<Record> {
         let changes = self.partitions(|p| !p.has_leader()).filter_map(|(topic, number, partition)| {
             let change = self.change(topic, number, partition);
@@ -128,11 +129,11 @@ impl Controller {
         request: &ElectLeadersRequest<'_>,
     ) -> ControllerResult<ElectLeadersResponse<'static>> {
         let election = match request.election_type {
-            0 => Election::Preferred,
-            1 => Election::Unclean,
+            election_type::PREFERRED => Election::Preferred,
+            election_type::UNCLEAN => Election::Unclean,
             unknown => return refused(unknown_election(request, unknown)),
         };
-        let asked: Vec<(String, Vec<i32>)> = match &request.topic_partitions {
+        let requested: Vec<(String, Vec<i32>)> = match &request.topic_partitions {
             Some(topics) => topics.iter().map(|t| (t.topic.clone().into_owned(), t.partitions.clone())).collect(),
             None => {
                 let all = self.image.topics.values();
@@ -140,12 +141,12 @@ impl Controller {
             }
         };
         let mut records = Vec::new();
-        let mut results = Vec::with_capacity(asked.len());
-        for (topic, partitions) in asked {
+        let mut results = Vec::with_capacity(requested.len());
+        for (topic, partitions) in requested {
             let mut result = elect_leaders_response::ReplicaElectionResult { topic: own(&topic), ..Default::default() };
             for partition_id in partitions {
                 let elected = self.elect_leader(&topic, partition_id, election, &mut records);
-                // When all are asked for, those that need nothing are not worth a line.
+                // A request for all partitions omits those that need no election from the response.
                 let is_idle = elected.as_ref().is_err_and(|e| e.error == ErrorCode::ElectionNotNeeded);
                 if request.topic_partitions.is_none() && is_idle {
                     continue;
@@ -205,7 +206,7 @@ fn not_needed() -> ApiError {
     ApiError::new(ErrorCode::ElectionNotNeeded, "Leader election not needed for topic partition.")
 }
 
-/// Every partition that was asked for has the error.
+/// Returns the error for every requested partition.
 fn unknown_election(request: &ElectLeadersRequest<'_>, election: i8) -> ElectLeadersResponse<'static> {
     let why = format!("Unknown election type {election}");
     let (error_code, error_message) = outcome(Err(ApiError::new(ErrorCode::InvalidRequest, why)));

@@ -1,5 +1,6 @@
 //! UpdateFeatures (`FeatureControlManager`): a level is finalized only if every broker and controller supports it.
 
+use protocol::enums::upgrade_type::{SAFE_DOWNGRADE, UNSAFE_DOWNGRADE, UPGRADE};
 use protocol::error::ErrorCode;
 use protocol::messages::*;
 
@@ -8,7 +9,7 @@ use super::{ApiError, Controller, ControllerResult, MIN_INSYNC_REPLICAS, Record,
 use crate::features::{self, ELR_VERSION, KRAFT_VERSION, METADATA_VERSION, MetadataVersion};
 use crate::image::ConfigResource;
 
-/// How a caller means an update (`FeatureUpdate.UpgradeType`).
+/// The direction in which a request may change a level (`FeatureUpdate.UpgradeType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum UpgradeType {
     Upgrade,
@@ -16,11 +17,11 @@ enum UpgradeType {
     UnsafeDowngrade,
 }
 
-/// Raises kraft.version in the quorum's own records, or only looks whether that could be done.
+/// Raises kraft.version in the quorum's control records. If the second argument is true, it only validates the change.
 pub type RaiseKraftVersion<'a> = &'a mut dyn FnMut(i16, bool) -> Result<(), (ErrorCode, Option<String>)>;
 
 impl Controller {
-    /// `raise` reaches the quorum, which alone writes the records of kraft.version.
+    /// `raise` calls into the quorum, because only the quorum writes kraft.version records.
     pub fn update_features(
         &mut self,
         request: &UpdateFeaturesRequest<'_>,
@@ -35,8 +36,8 @@ impl Controller {
                 return all_failed(error);
             }
             if update.feature == KRAFT_VERSION && update.max_version_level > self.settings.kraft_version {
-                // DIFFERS: Kafka raises kraft.version at once, and keeps it so although a later feature of the same
-                // request is refused.
+                // DIFFERS: Kafka raises kraft.version immediately and keeps it even if a later feature in the same
+                // request is rejected. Zwirn validates the whole request first.
                 if let Err(error) = raise(update.max_version_level, true) {
                     return all_failed(error);
                 }
@@ -45,11 +46,11 @@ impl Controller {
         }
         let result = |update: &update_features_request::FeatureUpdateKey<'_>| {
             let feature = own(&update.feature);
-            // Kafka fills in the name of "no error".
+            // Kafka sends the name of the error code here.
             let error_message = Some("NONE".into());
             update_features_response::UpdatableFeatureResult { feature, error_message, ..Default::default() }
         };
-        // Version 2 has no results; they are not written there.
+        // Version 2 has no results field, so the encoder drops these.
         let results = request.feature_updates.iter().map(result).collect();
         let response = UpdateFeaturesResponse { error_message: None, results, ..Default::default() };
         if request.validate_only {
@@ -59,12 +60,12 @@ impl Controller {
             if let Err(error) = raise(level, false) {
                 return all_failed(error);
             }
-            // Something of ours to wait for: the answer leaves once it, and what lies before it, is committed.
+            // The NoOp record delays the response until the quorum's record before it is committed.
             records.push(MetadataRecord::NoOp(NoOpRecord::default()));
         }
-        let turns_elr_on =
+        let enables_elr =
             |u: &update_features_request::FeatureUpdateKey<'_>| u.feature == ELR_VERSION && u.max_version_level > 0;
-        if request.feature_updates.iter().any(turns_elr_on) {
+        if request.feature_updates.iter().any(enables_elr) {
             let mut before = self.elr_safety_records();
             before.append(&mut records);
             records = before;
@@ -85,11 +86,11 @@ impl Controller {
             Err(ApiError::new(ErrorCode::InvalidUpdateVersion, why))
         };
         let upgrade_type = match update.upgrade_type {
-            // Version 0 knew only whether a downgrade is allowed; later versions leave that field out.
-            1 if update.allow_downgrade => UpgradeType::SafeDowngrade,
-            1 => UpgradeType::Upgrade,
-            2 => UpgradeType::SafeDowngrade,
-            3 => UpgradeType::UnsafeDowngrade,
+            // Only version 0 has `allow_downgrade`. There `upgrade_type` has its default.
+            UPGRADE if update.allow_downgrade => UpgradeType::SafeDowngrade,
+            UPGRADE => UpgradeType::Upgrade,
+            SAFE_DOWNGRADE => UpgradeType::SafeDowngrade,
+            UNSAFE_DOWNGRADE => UpgradeType::UnsafeDowngrade,
             _ => return invalid("The controller does not support the given upgrade type.".to_owned()),
         };
         let current = match name {
@@ -118,7 +119,7 @@ impl Controller {
             KRAFT_VERSION if level < current => {
                 return invalid("Can't downgrade the version of this feature.".to_owned());
             }
-            // Its records are the quorum's.
+            // The quorum writes this feature's records.
             KRAFT_VERSION => return Ok(()),
             _ if features::find(name).is_none() => return invalid(format!("Feature {name} not found.")),
             _ => self.check_dependencies(name, level, request)?,
@@ -128,7 +129,7 @@ impl Controller {
         Ok(())
     }
 
-    /// This node, then every broker, then every other controller; tools print the reason.
+    /// Checks this node, then every broker, then every other controller. Tools print the returned reason.
     fn reason_not_supported(&self, name: &str, level: i16) -> Option<String> {
         let reason = |who: String, (min, max): (i16, i16)| {
             if level >= min && level <= max {
@@ -142,34 +143,35 @@ impl Controller {
                 format!("{who} only supports versions {min}-{max}")
             })
         };
-        let of = |supported: &[(String, i16, i16)]| {
+        let range_of = |supported: &[(String, i16, i16)]| {
             let found = supported.iter().find(|(n, _, _)| n == name);
             found.map_or((0, 0), |(_, min, max)| (*min, *max))
         };
         let node = self.settings.node.node_id;
         let local = features::find(name).map_or((0, 0), |f| (f.min, f.max));
-        let mine = reason(format!("Local controller {node}"), local);
-        let brokers = || self.image.brokers.values().find_map(|b| reason(format!("Broker {}", b.id), of(&b.features)));
+        let local_reason = reason(format!("Local controller {node}"), local);
+        let brokers =
+            || self.image.brokers.values().find_map(|b| reason(format!("Broker {}", b.id), range_of(&b.features)));
         let others = || {
             let others = self.image.controllers.values().filter(|c| c.id != node);
-            others.into_iter().find_map(|c| reason(format!("Controller {}", c.id), of(&c.features)))
+            others.into_iter().find_map(|c| reason(format!("Controller {}", c.id), range_of(&c.features)))
         };
-        mine.or_else(brokers).or_else(|| {
+        local_reason.or_else(brokers).or_else(|| {
             if !self.image.metadata_version().has_controller_registration() {
                 return None;
             }
             let unknown = |id: &&i32| **id != node && !self.image.controllers.contains_key(id);
             others().or_else(|| {
-                let silent = self.settings.voters.iter().find(unknown)?;
-                Some(format!("controller {silent} has not registered, and may not support this feature"))
+                let unregistered = self.settings.voters.iter().find(unknown)?;
+                Some(format!("controller {unregistered} has not registered, and may not support this feature"))
             })
         })
     }
 
     fn check_dependencies(&self, name: &str, level: i16, request: &UpdateFeaturesRequest<'_>) -> Result<(), ApiError> {
         const ELR_NEEDS: MetadataVersion = MetadataVersion(23);
-        let asked = request.feature_updates.iter().find(|u| u.feature == METADATA_VERSION);
-        let metadata_version = asked.map_or(self.image.metadata_version().0, |u| u.max_version_level);
+        let requested = request.feature_updates.iter().find(|u| u.feature == METADATA_VERSION);
+        let metadata_version = requested.map_or(self.image.metadata_version().0, |u| u.max_version_level);
         if name == ELR_VERSION && level > 0 && metadata_version < ELR_NEEDS.0 {
             let why = format!(
                 "Invalid update version {level} for feature {name}. {name} could not be set to {level} because it \
@@ -181,7 +183,7 @@ impl Controller {
         Ok(())
     }
 
-    /// KIP-966: with ELR the minimum of in-sync replicas is the cluster's and no broker's.
+    /// KIP-966: with ELR, min.insync.replicas must be a cluster default and must not be set for individual brokers.
     fn elr_safety_records(&self) -> Vec<Record> {
         let mut records = Vec::new();
         let cluster = ConfigResource::all_brokers();
@@ -198,7 +200,7 @@ impl Controller {
     }
 }
 
-/// All or nothing, and tools print the message.
+/// One failed feature fails the whole request. Tools print the message.
 fn all_failed(error: ApiError) -> ControllerResult<UpdateFeaturesResponse<'static>> {
     let why = format!(
         "The update failed for all features since the following feature had an error: {}",
@@ -207,7 +209,7 @@ fn all_failed(error: ApiError) -> ControllerResult<UpdateFeaturesResponse<'stati
     refused(UpdateFeaturesResponse { error_code: error.code(), error_message: Some(why.into()), ..Default::default() })
 }
 
-/// Levels of metadata.version that brought new or changed records: going below one would lose what they say.
+/// The levels of metadata.version that added or changed records. A downgrade below one of them would lose metadata.
 const METADATA_CHANGED: &[i16] = &[7, 8, 11, 13, 14, 15, 17, 23, 30];
 
 fn check_metadata_downgrade(current: i16, level: i16, upgrade_type: UpgradeType) -> Result<(), ApiError> {

@@ -1,12 +1,12 @@
-//! The active controller: it decides how the cluster changes and writes each decision as metadata records.
+//! The active controller. It decides how the cluster changes and writes each decision as metadata records.
 //!
-//! A [`Controller`] lives from the moment this node leads the metadata quorum until it no longer does. It works on its
-//! own, speculative image: every operation turns a request into records and an answer, applies the records to that
-//! image at once, and hands both out. The caller appends the records to the quorum's log and releases the answer when
-//! they are committed. If leadership is lost before that, the whole controller is thrown away and with it everything
-//! that was not committed. It knows nothing of logs, sockets and threads, and reads no clock.
+//! A [`Controller`] exists while this node leads the metadata quorum. It works on its own speculative image: every
+//! operation turns a request into records and a response, applies the records to that image at once, and returns both.
+//! The caller appends the records to the quorum's log and sends the response when they are committed. If leadership is
+//! lost before that, the caller drops the controller and with it all uncommitted state. The controller uses no logs,
+//! sockets, threads or clocks.
 //!
-//! Start at [`Controller::activate`]; each kind of operation has its file.
+//! Start reading at [`Controller::activate`]. Each kind of operation has its own file.
 
 mod acls;
 mod activation;
@@ -66,12 +66,12 @@ use crate::config::NodeConfig;
 use crate::features::MetadataVersion;
 use crate::image::{ConfigResource, MetadataDelta, MetadataImage};
 
-/// A record on its way to the log.
+/// A record that is not yet encoded.
 type Record = MetadataRecord<'static>;
 
-/// The most records that one request of a user may cause (`QuorumController.MAX_RECORDS_PER_USER_OP`).
+/// The most records that one user request may generate (`QuorumController.MAX_RECORDS_PER_USER_OP`).
 const RECORDS_MAX_PER_OPERATION: usize = 10_000;
-/// The most leader elections of one round of rebalancing or of unclean elections.
+/// The most preferred or unclean leader elections in one periodic round.
 const ELECTIONS_MAX_PER_ROUND: usize = 1_000;
 /// Producer ids are handed out to brokers in blocks of this size.
 const PRODUCER_ID_BLOCK: i32 = 1000;
@@ -79,7 +79,7 @@ const PRODUCER_ID_BLOCK: i32 = 1000;
 pub const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 pub const UNCLEAN_LEADER_ELECTION_ENABLE: &str = "unclean.leader.election.enable";
 
-/// Records for the log, and the answer to release once they are committed.
+/// Records for the log, and the response to send once they are committed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ControllerResult<T> {
     /// Encoded metadata records in log order; empty if the operation changes nothing.
@@ -87,7 +87,7 @@ pub struct ControllerResult<T> {
     pub response: T,
 }
 
-/// What a controller needs to know beside the metadata log.
+/// The controller's inputs other than the metadata log.
 #[derive(Clone, Debug)]
 pub struct ControllerSettings {
     /// The static configuration of this node.
@@ -96,7 +96,7 @@ pub struct ControllerSettings {
     pub kraft_version: i16,
     /// The ids of the quorum's voters: each must support a feature level before it is finalized.
     pub voters: Vec<i32>,
-    /// What an empty log begins with.
+    /// The records that initialize an empty log.
     pub bootstrap: Bootstrap,
 }
 
@@ -106,8 +106,8 @@ impl ControllerSettings {
     }
 }
 
-/// Invariants: `image` is the committed image plus exactly the records handed out so far; every registered broker has a
-/// session and nobody else has; an unfenced broker's session has a contact time.
+/// Invariants: `image` is the committed image plus exactly the records returned so far. Exactly the registered brokers
+/// have a session. An unfenced broker's session has a contact time.
 pub struct Controller {
     settings: ControllerSettings,
     image: MetadataImage,
@@ -117,15 +117,15 @@ pub struct Controller {
     no_op_at_ms: i64,
     rebalance_at_ms: i64,
     unclean_election_at_ms: i64,
-    /// Brokers that were fenced since their sessions had ended, and for how long each had been silent.
+    /// The brokers that were fenced because their sessions expired, each with the time since its last heartbeat.
     expired: Vec<(i32, i64)>,
     token_index: TokenIndex,
     tokens_at_ms: i64,
 }
 
 impl Controller {
-    /// For a node whose quorum made it leader and whose log is replayed up to its end. Returns the controller and the
-    /// records with which its reign begins.
+    /// Call this when the node leads the quorum and has replayed its whole log. Returns the controller and its
+    /// activation records.
     pub fn activate(
         image: MetadataImage,
         settings: ControllerSettings,
@@ -149,12 +149,12 @@ impl Controller {
         (controller, records)
     }
 
-    /// The cluster as it will be once everything handed out is committed.
+    /// The cluster state after all returned records are committed.
     pub fn image(&self) -> &MetadataImage {
         &self.image
     }
 
-    /// Brokers that the last tick has fenced, each with the milliseconds since it was last heard of.
+    /// Returns the brokers that the last tick fenced, each with the milliseconds since its last heartbeat.
     pub fn take_expired(&mut self) -> Vec<(i32, i64)> {
         std::mem::take(&mut self.expired)
     }
@@ -163,13 +163,14 @@ impl Controller {
         &self.settings
     }
 
-    /// The quorum's voters changed, or kraft.version did.
+    /// Call this when the quorum's voters or kraft.version change.
     pub fn set_quorum(&mut self, kraft_version: i16, voters: Vec<i32>) {
         self.settings.kraft_version = kraft_version;
         self.settings.voters = voters;
     }
 
-    /// Everything that is due: sessions that ended, elections, the NoOp record by which observers see a live leader.
+    /// Runs the periodic work that is due: session expiry, elections, token expiry, and the NoOp record that shows
+    /// observers a live leader.
     pub fn tick(&mut self, now: Now) -> Vec<Vec<u8>> {
         let mut encoded = self.fence_expired(now);
         if self.settings.node.auto_leader_rebalance_enable && now.mono_ms >= self.rebalance_at_ms {
@@ -198,7 +199,7 @@ impl Controller {
         encoded
     }
 
-    /// When [`Controller::tick`] has something to do at the latest, in monotonic milliseconds.
+    /// The monotonic time at which [`Controller::tick`] must run next.
     pub fn next_deadline(&self) -> i64 {
         let mut deadline = self.unclean_election_at_ms.min(self.tokens_at_ms);
         if self.settings.node.metadata_max_idle_interval_ms > 0 {
@@ -210,7 +211,7 @@ impl Controller {
         deadline.min(self.sessions.next_expiry().unwrap_or(i64::MAX))
     }
 
-    /// A block of ids for a broker's transaction coordinator and idempotent producers (KIP-730).
+    /// Allocates a block of ids for a broker's transaction coordinator and idempotent producers (KIP-730).
     pub fn allocate_producer_ids(
         &mut self,
         request: &AllocateProducerIdsRequest,
@@ -250,7 +251,8 @@ impl Controller {
         encoded
     }
 
-    /// The value that a topic's key has here: topic, then this node's dynamic one, the cluster's, the node's file.
+    /// Resolves a topic key. The precedence is: topic, this node's dynamic value, the cluster default, this node's
+    /// file.
     fn topic_config<'a>(&'a self, topic: &str, key: &str, fallback: &'a str) -> &'a str {
         let topic = self.image.config(&ConfigResource::topic(topic), key);
         let node = || self.image.config(&ConfigResource::broker(self.settings.node.node_id), key);
@@ -258,7 +260,7 @@ impl Controller {
         topic.or_else(node).or_else(cluster).unwrap_or(fallback)
     }
 
-    /// `min.insync.replicas` as far as the topic has replicas at all (KIP-966).
+    /// `min.insync.replicas`, capped at the replication factor (KIP-966).
     fn effective_min_isr(&self, topic: Uuid) -> usize {
         let Some(topic) = self.image.topics.get(&topic) else { return 1 };
         let fallback = self.settings.node.min_insync_replicas.to_string();
@@ -272,8 +274,8 @@ impl Controller {
         self.topic_config(topic, UNCLEAN_LEADER_ELECTION_ENABLE, fallback).eq_ignore_ascii_case("true")
     }
 
-    /// A random id as Kafka makes them: version 4, and never one that starts with a dash when printed, because tools
-    /// would take it for a flag.
+    /// Generates a random id as Kafka does. It is a version 4 UUID that does not start with a dash when printed,
+    /// because tools would parse that as a flag.
     fn random_uuid(&mut self) -> Uuid {
         loop {
             let id = Uuid::from_random(self.rng.u128(..).to_be_bytes());
@@ -303,26 +305,29 @@ impl Controller {
     }
 }
 
-/// A full round is followed by another soon, so that a large cluster is not bound to the long interval.
+/// The next round follows soon after a full one, so that the long interval does not slow down a large cluster.
 fn wait_after(done: usize, round: usize, interval_ms: i64) -> i64 {
     const NEXT_ROUND_MS: i64 = 10;
     if done >= round { NEXT_ROUND_MS } else { interval_ms }
 }
 
-/// The version of each record that a level of metadata.version writes.
+/// The version in which a record is written at a level of metadata.version.
 pub(crate) fn record_version(record: &Record, level: MetadataVersion) -> i16 {
+    use BrokerRegistrationChangeRecord as Change;
     match record {
         MetadataRecord::RegisterBroker(_) => level.register_broker_record(),
         MetadataRecord::Partition(_) | MetadataRecord::PartitionChange(_) => level.partition_record(),
-        // The lowest version that holds what the record says, as Kafka writes it.
-        MetadataRecord::BrokerRegistrationChange(r) if r.cordoned_log_dirs.is_some() => 3,
-        MetadataRecord::BrokerRegistrationChange(r) if !r.log_dirs.is_empty() => 2,
-        MetadataRecord::BrokerRegistrationChange(r) if r.in_controlled_shutdown != 0 => 1,
+        // Like Kafka, this uses the lowest version that can carry the record's fields.
+        MetadataRecord::BrokerRegistrationChange(r) if r.cordoned_log_dirs.is_some() => Change::CORDONED_LOG_DIRS_SINCE,
+        MetadataRecord::BrokerRegistrationChange(r) if !r.log_dirs.is_empty() => Change::LOG_DIRS_SINCE,
+        MetadataRecord::BrokerRegistrationChange(r) if r.in_controlled_shutdown != 0 => {
+            Change::IN_CONTROLLED_SHUTDOWN_SINCE
+        }
         _ => 0,
     }
 }
 
-/// Why a request, or one entry of it, is refused.
+/// The error of a request or of one of its entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ApiError {
     error: ErrorCode,
@@ -349,7 +354,7 @@ impl From<ErrorCode> for ApiError {
     }
 }
 
-/// Error code and message of one entry of an answer.
+/// Returns the error code and message for one entry of a response.
 fn outcome(result: Result<(), ApiError>) -> (i16, Option<Str<'static>>) {
     match result {
         Ok(()) => (0, None),
@@ -357,7 +362,7 @@ fn outcome(result: Result<(), ApiError>) -> (i16, Option<Str<'static>>) {
     }
 }
 
-/// An answer that changes nothing.
+/// A response without records.
 fn refused<T>(response: T) -> ControllerResult<T> {
     ControllerResult { records: Vec::new(), response }
 }

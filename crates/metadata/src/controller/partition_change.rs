@@ -1,34 +1,32 @@
-//! One change of one partition, from what is wanted to the record that says it (`PartitionChangeBuilder`): completes
-//! reassignments, elects a leader, keeps the eligible leader replicas (KIP-966) and says only what differs.
+//! Builds the record for one change of one partition (`PartitionChangeBuilder`). It completes reassignments, elects a
+//! leader, maintains the eligible leader replicas (KIP-966) and writes only the fields that differ.
 
+use protocol::enums::leader_recovery_state;
 use protocol::messages::PartitionChangeRecord;
 use protocol::wire::Uuid;
 
 use super::unclean_recovery::{Candidates, UncleanRecovery};
 use crate::features::MetadataVersion;
-use crate::image::{DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, MetadataImage, NO_LEADER, Partition};
-
-/// `Leader` of a change that keeps the leader.
-const LEADER_UNCHANGED: i32 = -2;
+use crate::image::{DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, LEADER_UNCHANGED, MetadataImage, NO_LEADER, Partition};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Election {
-    /// The first replica if it may lead, else as `Online`.
+    /// Elects the first replica if it is eligible, and otherwise behaves like `Online`.
     Preferred,
-    /// The leader stays if it may; else the first of the ISR that is alive, then of the ELR.
+    /// Keeps an eligible leader. Otherwise it elects the first live replica of the ISR, or else of the ELR.
     Online,
-    /// As `Online`, and if nobody qualifies any replica that is alive, at the price of records.
+    /// Behaves like `Online`, but falls back to any live replica, which may lose records.
     Unclean,
 }
 
-/// What a partition is to become. Fields begin as the partition is.
+/// The target state of a partition. The fields start with the partition's current values.
 pub(super) struct PartitionChange<'a> {
     image: &'a MetadataImage,
     partition: &'a Partition,
     topic: Uuid,
     number: i32,
     min_isr: usize,
-    is_elr_on: bool,
+    is_elr_enabled: bool,
     level: MetadataVersion,
     pub election: Election,
     pub isr: Vec<i32>,
@@ -37,13 +35,13 @@ pub(super) struct PartitionChange<'a> {
     pub removing: Vec<i32>,
     pub adding: Vec<i32>,
     pub is_recovering: bool,
-    /// A replica that is put into a directory by this change.
+    /// A replica that this change assigns to a directory.
     pub directory: Option<(i32, Uuid)>,
-    /// May lead and stay in the ISR although the image still shows it fenced.
+    /// This broker may lead and stay in the ISR, although the image still shows it as fenced.
     pub unfenced: Option<i32>,
-    /// May not lead although the image still shows it active.
+    /// This broker may not lead, although the image still shows it as active.
     pub fenced: Option<i32>,
-    /// Stopped without writing down that it was clean: what it has cannot be trusted.
+    /// This broker shut down uncleanly, so its log may lack acknowledged records.
     pub unclean: Option<i32>,
     /// See [`PartitionChange::replace_log`].
     replaced: Option<i32>,
@@ -65,7 +63,7 @@ impl<'a> PartitionChange<'a> {
             topic,
             number,
             min_isr,
-            is_elr_on: image.elr_is_on(),
+            is_elr_enabled: image.elr_is_on(),
             level: image.metadata_version(),
             election: Election::Online,
             isr: partition.isr.clone(),
@@ -105,7 +103,7 @@ impl<'a> PartitionChange<'a> {
 
     /// Without ELR the last member stays in the ISR for as long as it has its log.
     fn may_empty_isr(&self) -> bool {
-        self.is_elr_on || self.partition.isr.iter().all(|r| self.replaced == Some(*r))
+        self.is_elr_enabled || self.partition.isr.iter().all(|r| self.replaced == Some(*r))
     }
 
     fn is_isr_suspect(&self) -> bool {
@@ -116,7 +114,7 @@ impl<'a> PartitionChange<'a> {
         self.image.brokers.get(&replica).is_some_and(|broker| broker.has_online(self.directory_of(replica)))
     }
 
-    /// The record, if anything changes.
+    /// Returns the record, or `None` if nothing changes.
     pub fn build(mut self) -> Option<PartitionChangeRecord> {
         let mut record =
             PartitionChangeRecord { topic_id: self.topic, partition_id: self.number, ..Default::default() };
@@ -125,10 +123,10 @@ impl<'a> PartitionChange<'a> {
         let is_unclean = self.elect(&mut record);
         let old = self.partition;
         if record.leader == LEADER_UNCHANGED && old.replicas.iter().any(|r| !self.replicas.contains(r)) {
-            // Naming the leader bumps its epoch: replicas that were removed must not go on fetching.
+            // Naming the leader bumps its epoch, which stops the removed replicas from fetching.
             record.leader = old.leader;
         }
-        if is_unclean || !self.is_elr_on {
+        if is_unclean || !self.is_elr_enabled {
             self.elr.clear();
         }
         if self.elr != old.elr {
@@ -138,7 +136,7 @@ impl<'a> PartitionChange<'a> {
             record.isr = Some(self.isr.clone());
         }
         if self.level.bumps_epoch_on_shrink() && record.leader == LEADER_UNCHANGED {
-            // KAFKA-15021: brokers of such clusters notice a shrunk ISR only by a new leader epoch.
+            // KAFKA-15021: at these levels, brokers notice an ISR shrink only through a new leader epoch.
             if record.isr.as_ref().is_some_and(|isr| old.isr.iter().any(|r| !isr.contains(r))) {
                 record.leader = old.leader;
             }
@@ -148,11 +146,11 @@ impl<'a> PartitionChange<'a> {
         if record.leader_recovery_state < 0 && self.is_recovering != old.is_recovering {
             record.leader_recovery_state = i8::from(self.is_recovering);
         }
-        let nothing = PartitionChangeRecord { topic_id: self.topic, partition_id: self.number, ..Default::default() };
-        (record != nothing).then_some(record)
+        let unchanged = PartitionChangeRecord { topic_id: self.topic, partition_id: self.number, ..Default::default() };
+        (record != unchanged).then_some(record)
     }
 
-    /// KIP-455: once every replica that is being added is in sync, those being removed go
+    /// KIP-455: once all adding replicas are in sync, the removing replicas are dropped
     /// (`PartitionReassignmentReplicas.maybeCompleteReassignment`).
     fn complete_reassignment(&mut self) {
         if self.removing.is_empty() && self.adding.is_empty() {
@@ -167,17 +165,18 @@ impl<'a> PartitionChange<'a> {
         if self.adding.iter().filter(stays).any(|r| !isr.contains(r)) {
             return;
         }
-        // DIFFERS: Kafka completes a reassignment on the strength of an ISR member whose log is offline or may have lost
-        // records, and the replicas that leave delete theirs.
+        // DIFFERS: Kafka completes a reassignment even if an ISR member's log is offline or may have lost records, and
+        // the removed replicas then delete their copies. Zwirn waits.
         if self.is_isr_suspect() || !isr.iter().all(|r| self.is_log_online(*r)) {
             return;
         }
-        // With fewer replicas afterwards, all that remain must be in sync first, or the ISR would shrink for nothing.
+        // If the replication factor decreases, all remaining replicas must be in sync first, or the ISR would shrink
+        // needlessly.
         if self.adding.len() < self.removing.len() && replicas.iter().any(|r| !isr.contains(r)) {
             return;
         }
-        // DIFFERS: Kafka completes a move although fewer than min.insync.replicas would be in sync afterwards, and the
-        // replicas that go delete what was acknowledged when there were enough.
+        // DIFFERS: Kafka completes a reassignment even if fewer than min.insync.replicas would be in sync afterwards,
+        // and the removed replicas delete records that were acknowledged with enough copies. Zwirn waits.
         if isr.len() < self.isr.len() && isr.len() < self.min_isr.min(replicas.len()) {
             return;
         }
@@ -187,10 +186,10 @@ impl<'a> PartitionChange<'a> {
         self.adding.clear();
     }
 
-    /// Below min.insync.replicas whoever leaves the ISR still holds everything up to the high watermark, which cannot
-    /// have moved: it may lead again, unless it stopped uncleanly.
+    /// The high watermark cannot advance below min.insync.replicas, so a replica that leaves such an ISR keeps all
+    /// committed records. It stays eligible unless it shuts down uncleanly.
     fn update_elr(&mut self) {
-        if !self.is_elr_on {
+        if !self.is_elr_enabled {
             return;
         }
         if self.isr.len() >= self.min_isr {
@@ -201,17 +200,17 @@ impl<'a> PartitionChange<'a> {
         candidates.sort_unstable();
         candidates.dedup();
         candidates.retain(|r| !self.isr.contains(r) && self.unclean != Some(*r) && self.replaced != Some(*r));
-        // DIFFERS: Kafka keeps replicas that a completed reassignment has removed, and may elect one of them, which has
-        // deleted its log by then.
+        // DIFFERS: Kafka keeps replicas in the ELR that a completed reassignment removed, and may elect one after it
+        // has deleted its log. Zwirn removes them from the ELR.
         candidates.retain(|r| self.replicas.contains(r));
-        // The order of what stays the same is kept, so that nothing is written for it.
+        // An unchanged set keeps its order, so that no record is written for it.
         let is_same = candidates.len() == self.elr.len() && candidates.iter().all(|r| self.elr.contains(r));
         if !is_same {
             self.elr = candidates;
         }
     }
 
-    /// Whether the election was unclean.
+    /// Elects a leader and returns whether the election was unclean.
     fn elect(&mut self, record: &mut PartitionChangeRecord) -> bool {
         let (node, is_unclean) = self.candidate();
         if node == self.partition.leader {
@@ -226,14 +225,14 @@ impl<'a> PartitionChange<'a> {
             tracing::warn!(topic = %self.topic, partition = self.number, leader = node, "unclean leader election");
             record.isr = Some(vec![node]);
             if !self.partition.is_recovering {
-                record.leader_recovery_state = 1;
+                record.leader_recovery_state = leader_recovery_state::RECOVERING;
                 self.is_recovering = true;
             }
         }
         is_unclean
     }
 
-    /// Who is to lead, and whether that may cost records.
+    /// Returns the new leader and whether electing it may lose records.
     fn candidate(&self) -> (i32, bool) {
         let preferred = self.replicas.first().filter(|r| self.election == Election::Preferred && self.is_eligible(**r));
         if let Some(preferred) = preferred {
@@ -253,7 +252,7 @@ impl<'a> PartitionChange<'a> {
         is_in_sync && !self.is_isr_suspect() && self.is_acceptable(replica)
     }
 
-    /// Alive, and with its directory online (`LeaderAcceptor`).
+    /// Whether the replica's broker is active and its directory is online (`LeaderAcceptor`).
     fn is_acceptable(&self, replica: i32) -> bool {
         if self.fenced == Some(replica) || self.unclean == Some(replica) {
             return false;
@@ -293,7 +292,7 @@ impl<'a> PartitionChange<'a> {
 
     fn update_last_known_leader(&self, record: &mut PartitionChangeRecord) {
         let old = self.partition;
-        if !self.is_elr_on {
+        if !self.is_elr_enabled {
             return;
         }
         let is_replaced = |replica: &i32| self.replaced == Some(*replica);
@@ -326,7 +325,7 @@ impl<'a> PartitionChange<'a> {
     }
 }
 
-/// Where a new replica goes: into the broker's only directory, else wherever the broker says later
+/// The directory of a new replica: the broker's only directory, or a placeholder until the broker assigns one
 /// (`ClusterControlManager.defaultDir`).
 pub(super) fn default_directory(image: &MetadataImage, broker: i32) -> Uuid {
     match image.brokers.get(&broker).map(|b| &b.log_dirs[..]) {

@@ -1,5 +1,6 @@
-//! New partitions: their placement, their records, and CreatePartitions.
+//! The placement and records of new partitions, and CreatePartitions.
 
+use protocol::enums::leader_recovery_state;
 use protocol::error::ErrorCode;
 use protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
@@ -11,7 +12,7 @@ use super::placement::{Placer, usable_brokers};
 use super::{ApiError, Controller, ControllerResult, MutationQuota, RECORDS_MAX_PER_OPERATION, Record, outcome, own};
 
 impl Controller {
-    /// Replicas for new partitions, or why there can be none.
+    /// Returns the replicas of each new partition, or the reason why they cannot be placed.
     pub(super) fn place(&mut self, partitions: usize, replication_factor: i32) -> Result<Vec<Vec<i32>>, String> {
         let usable = usable_brokers(&self.image, |broker| self.sessions.is_shutting_down(broker));
         let mut placer = Placer::new(usable, &mut self.rng);
@@ -26,7 +27,7 @@ impl Controller {
         Ok(placed)
     }
 
-    /// The record of a new partition; its ISR is whoever of the replicas is active, its leader the first of them.
+    /// Builds the record of a new partition. Its ISR is the active replicas, and the first of them leads.
     pub(super) fn partition_record(&self, topic: Uuid, number: i32, replicas: Vec<i32>) -> Result<Record, ApiError> {
         let isr: Vec<i32> = replicas.iter().copied().filter(|r| self.image.is_active_broker(*r)).collect();
         let Some(leader) = isr.first().copied() else {
@@ -46,7 +47,7 @@ impl Controller {
             replicas,
             isr,
             leader,
-            leader_recovery_state: 0,
+            leader_recovery_state: leader_recovery_state::RECOVERED,
             leader_epoch: 0,
             partition_epoch: 0,
             directories,
@@ -80,7 +81,7 @@ impl Controller {
         }
         match replication_factor {
             Some(expected) if expected != replicas.len() => invalid(format!(
-                "a partition is assigned to {} replica(s), and those before it to {expected}",
+                "a partition is assigned to {} replica(s), but the previous partitions to {expected}",
                 replicas.len()
             )),
             _ => Ok(()),

@@ -1,5 +1,6 @@
-//! Where new replicas go (`StripedReplicaPlacer`): in stripes over racks and, inside a rack, over brokers, from random
-//! starting points, leaders only on unfenced brokers, and followers on fenced ones only if a rack has no other.
+//! Places new replicas (`StripedReplicaPlacer`). It stripes them across racks and then across the brokers of each rack,
+//! from random starting points. Leaders are always unfenced. A follower is placed on a fenced broker only if its rack
+//! has no other.
 
 use crate::image::MetadataImage;
 
@@ -12,7 +13,7 @@ pub struct UsableBroker {
 }
 
 pub struct Placer {
-    /// Sorted by name; brokers without a rack are one rack.
+    /// The racks start out sorted by name. Brokers without a rack form one rack.
     racks: Vec<Rack>,
     brokers: usize,
     unfenced: usize,
@@ -28,7 +29,7 @@ struct Rack {
     unfenced: Stripe,
 }
 
-/// Brokers in a ring. Each round starts one further.
+/// A ring of brokers. Each round starts one position further.
 #[derive(Default)]
 struct Stripe {
     brokers: Vec<i32>,
@@ -85,7 +86,7 @@ impl Placer {
         Self { racks, brokers, unfenced, round: 0, start }
     }
 
-    /// The reason why no partition can be placed, in Kafka's words: tools print them.
+    /// Returns the reason why no partition can be placed. The text matches Kafka's because tools print it.
     pub fn refusal(&self, replication_factor: i32) -> Option<String> {
         if replication_factor <= 0 {
             return Some(format!(
@@ -104,11 +105,12 @@ impl Placer {
         })
     }
 
-    /// The replicas of the next partition, preferred leader first. [`Placer::refusal`] must have nothing against it.
+    /// Returns the replicas of the next partition, preferred leader first. [`Placer::refusal`] must have returned
+    /// `None`.
     pub fn place(&mut self, replication_factor: usize, rng: &mut fastrand::Rng) -> Vec<i32> {
         assert!(replication_factor >= 1 && replication_factor <= self.brokers && self.unfenced > 0);
-        // After as many partitions as there are unfenced brokers the same assignments would come again. With a single
-        // one there is nothing to shuffle, and the round must go on so that its stripe is fresh.
+        // The assignments would repeat after as many partitions as there are unfenced brokers. With a single broker
+        // there is nothing to shuffle, and the round number must keep growing so that its stripe resets.
         if self.round == self.unfenced && self.unfenced > 1 {
             self.shuffle(rng);
             self.round = 0;
@@ -123,7 +125,7 @@ impl Placer {
         let mut replicas = vec![leader];
         let mut at = self.start;
         while replicas.len() < replication_factor {
-            // The rack that gave the leader is passed over once: it has had its turn.
+            // The leader's rack is skipped once, because it already has a replica.
             if leader_rack == Some(at) {
                 leader_rack = None;
             } else {
@@ -142,19 +144,21 @@ impl Placer {
         for rack in &mut self.racks {
             for stripe in [&mut rack.fenced, &mut rack.unfenced] {
                 rng.shuffle(&mut stripe.brokers);
-                // Rounds start again at 0: a stripe last used in the old round 0 must not pass for used up.
+                // Rounds restart at 0, so a stripe that was last used in the previous round 0 must not count as
+                // exhausted.
                 stripe.round = usize::MAX;
             }
         }
     }
 }
 
-/// Registered brokers that may take replicas: not shutting down, and with a directory that is not cordoned (KIP-1066).
+/// Returns the brokers that may take new replicas. They are not shutting down and have a directory that is not cordoned
+/// (KIP-1066).
 pub(super) fn usable_brokers(image: &MetadataImage, is_shutting_down: impl Fn(i32) -> bool) -> Vec<UsableBroker> {
-    let has_room = |b: &crate::image::BrokerRegistration| match &b.cordoned_log_dirs {
+    let has_uncordoned_dir = |b: &crate::image::BrokerRegistration| match &b.cordoned_log_dirs {
         Some(cordoned) if !b.log_dirs.is_empty() => b.log_dirs.iter().any(|d| !cordoned.contains(d)),
         _ => true,
     };
-    let usable = image.brokers.values().filter(|b| !is_shutting_down(b.id) && has_room(b));
+    let usable = image.brokers.values().filter(|b| !is_shutting_down(b.id) && has_uncordoned_dir(b));
     usable.map(|b| UsableBroker { id: b.id, rack: b.rack.clone(), fenced: b.fenced }).collect()
 }

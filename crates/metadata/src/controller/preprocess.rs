@@ -1,27 +1,28 @@
-//! What a broker says of changes of brokers' configurations before it hands them to the controller
-//! (`ConfigAdminManager.preprocess`): only it knows its file, its directories and its addresses.
+//! The checks that a broker makes on broker configuration changes before it forwards them to the controller
+//! (`ConfigAdminManager.preprocess`). Only the broker knows its own file, directories and addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::enums::config_resource_type::{BROKER, BROKER_LOGGER};
 use protocol::messages::*;
 
-use super::configs::{BROKER, BROKER_LOGGER, Change, check_shape, incremental_change, repeated};
+use super::configs::{Change, check_duplicates, incremental_change, repeated};
 use crate::config::{self, DynamicConfigs, NodeConfig, Trial};
 use crate::image::{ConfigResource, MetadataImage};
 
-/// What is to be done with a request; its resources are named by their place in it.
+/// How the broker handles a request. Resources are identified by their index in the request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Preprocessed {
-    /// The controller does not hear of these; each with the reason.
+    /// The rejected resources with their reasons. They are not forwarded.
     pub refused: BTreeMap<usize, String>,
-    /// Loggers: the controller does not hear of these either.
+    /// The logger resources, which the broker handles itself. They are not forwarded either.
     pub loggers: Vec<usize>,
-    /// The one that is this broker's own, if something of it has to be tried.
+    /// This broker's own resource, if the new values must be tested before they are forwarded.
     pub tries: Option<(usize, Trial)>,
 }
 
-/// A resource of a request: its place, its type and name, the keys that it names, and what would become of them; `None`
-/// where the controller will find what is wrong.
+/// A resource of a request: its type, name, keys and changes. The changes are `None` if they are invalid, which the
+/// controller will report.
 type Resource<'a> = (i8, &'a str, Vec<&'a str>, Option<Vec<Change>>);
 
 impl Preprocessed {
@@ -46,16 +47,16 @@ impl Preprocessed {
     }
 }
 
-fn preprocess(image: &MetadataImage, file: &NodeConfig, all: Vec<Resource<'_>>, keeps_others: bool) -> Preprocessed {
-    let twice: BTreeSet<(i8, &str)> = repeated(all.iter().map(|(kind, name, ..)| (*kind, *name)).collect());
+fn preprocess(image: &MetadataImage, file: &NodeConfig, all: Vec<Resource<'_>>, is_incremental: bool) -> Preprocessed {
+    let duplicates: BTreeSet<(i8, &str)> = repeated(all.iter().map(|(kind, name, ..)| (*kind, *name)).collect());
     let mut out = Preprocessed::default();
     for (at, (kind, name, keys, changes)) in all.into_iter().enumerate() {
-        let is_sound = check_shape(twice.contains(&(kind, name)), keys).is_ok();
-        if kind == BROKER_LOGGER && keeps_others && is_sound {
+        let is_valid = check_duplicates(duplicates.contains(&(kind, name)), keys).is_ok();
+        if kind == BROKER_LOGGER && is_incremental && is_valid {
             out.loggers.push(at);
         }
-        let Some(changes) = changes.filter(|_| kind == BROKER && !name.is_empty() && is_sound) else { continue };
-        match check_own(image, file, name, changes, keeps_others) {
+        let Some(changes) = changes.filter(|_| kind == BROKER && !name.is_empty() && is_valid) else { continue };
+        match check_own(image, file, name, changes, is_incremental) {
             Ok(trial) if trial.is_empty() => {}
             Ok(trial) => out.tries = Some((at, trial)),
             Err(why) => drop(out.refused.insert(at, why)),
@@ -69,7 +70,7 @@ fn check_own(
     file: &NodeConfig,
     name: &str,
     changes: Vec<Change>,
-    keeps_others: bool,
+    is_incremental: bool,
 ) -> Result<Trial, String> {
     match name.parse::<i32>() {
         Err(_) => return Err(format!("{name} is not the id of a broker")),
@@ -79,7 +80,7 @@ fn check_own(
         Ok(_) => {}
     }
     let own = image.configs.get(&ConfigResource::broker(file.node_id));
-    let mut after = own.filter(|_| keeps_others).cloned().unwrap_or_default();
+    let mut after = own.filter(|_| is_incremental).cloned().unwrap_or_default();
     let mut keys = Vec::new();
     for (key, value) in changes {
         keys.push(key.clone());
@@ -89,8 +90,8 @@ fn check_own(
         }
     }
     config::validate_broker_configs(&after, true)?;
-    let now = DynamicConfigs { broker: own, cluster: image.configs.get(&ConfigResource::all_brokers()) };
-    let then = DynamicConfigs { broker: Some(&after), ..now };
-    file.check_change(now, then, &after)?;
-    Ok(file.tried_by(now, then, &keys))
+    let current = DynamicConfigs { broker: own, cluster: image.configs.get(&ConfigResource::all_brokers()) };
+    let proposed = DynamicConfigs { broker: Some(&after), ..current };
+    file.check_change(current, proposed, &after)?;
+    Ok(file.tried_by(current, proposed, &keys))
 }

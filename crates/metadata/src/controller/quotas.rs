@@ -1,10 +1,10 @@
-//! AlterClientQuotas (`ClientQuotaControlManager`), and the quota on how fast the cluster may be changed (KIP-599).
+//! AlterClientQuotas (`ClientQuotaControlManager`) and the controller mutation quota (KIP-599).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use protocol::error::ErrorCode;
-use protocol::messages::alter_client_quotas_request::EntryData as Asked;
+use protocol::messages::alter_client_quotas_request::EntryData as RequestEntry;
 use protocol::messages::alter_client_quotas_response::{EntityData, EntryData};
 use protocol::messages::*;
 
@@ -12,14 +12,14 @@ use super::{ApiError, Controller, ControllerResult, RECORDS_MAX_PER_OPERATION, R
 use crate::image::QuotaEntity;
 use crate::quotas::{CLIENT_ID, IP, IP_KEYS, USER, USER_AND_CLIENT_KEYS};
 
-/// What a client may still change, in partitions created or deleted. A value that the caller keeps per client and lends
+/// A client's remaining quota, counted in partitions created or deleted. The caller keeps one per client and passes it
 /// to each operation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MutationQuota {
     /// `None` without a limit.
     bucket: Option<Bucket>,
-    /// A strict quota refuses what comes when nothing is left; a permissive one lets it pass and only says how long
-    /// to wait afterwards. Versions of an API that do not know the error have a permissive one.
+    /// A strict quota rejects a mutation when the bucket is overdrawn. A permissive quota accepts it and only reports a
+    /// throttle time. API versions without THROTTLING_QUOTA_EXCEEDED use a permissive quota.
     strict: bool,
     throttle_ms: i64,
 }
@@ -44,7 +44,7 @@ impl Bucket {
         self.updated_ms = now_ms;
     }
 
-    /// Until the bucket is not overdrawn any more.
+    /// The time until the bucket is no longer overdrawn.
     fn wait_ms(&self) -> i64 {
         if self.tokens >= 0.0 { 0 } else { (-self.tokens / self.rate * 1000.0).round() as i64 }
     }
@@ -60,7 +60,7 @@ impl MutationQuota {
         Self { bucket: Some(bucket), strict, throttle_ms: 0 }
     }
 
-    /// What is left, for the caller to keep.
+    /// The bucket's state, which the caller stores for the next request.
     pub fn bucket(&self) -> Option<Bucket> {
         self.bucket
     }
@@ -93,17 +93,22 @@ impl Controller {
         let mut seen: BTreeSet<QuotaEntity> = BTreeSet::new();
         let mut records: Vec<Record> = Vec::new();
         let mut entries = Vec::with_capacity(request.entries.len());
-        for asked in &request.entries {
-            let entity = entity_of(asked);
+        for entry in &request.entries {
+            let entity = entity_of(entry);
             let result = if seen.contains(&entity) {
                 Err(ApiError::new(ErrorCode::InvalidRequest, "the entity is named more than once"))
             } else {
-                self.quota_records(asked, &entity, records.len())
+                self.quota_records(entry, &entity, records.len())
             };
             let (error_code, error_message) = outcome(result.map(|new| records.extend(new)));
             if seen.insert(entity.clone()) {
-                entries.push(EntryData { error_code, error_message, entity: told(&entity), ..Default::default() });
-            } else if let Some(first) = entries.iter_mut().find(|e| e.entity == told(&entity)) {
+                entries.push(EntryData {
+                    error_code,
+                    error_message,
+                    entity: response_entity(&entity),
+                    ..Default::default()
+                });
+            } else if let Some(first) = entries.iter_mut().find(|e| e.entity == response_entity(&entity)) {
                 (first.error_code, first.error_message) = (error_code, error_message);
             }
         }
@@ -113,7 +118,7 @@ impl Controller {
 
     fn quota_records(
         &self,
-        asked: &Asked<'_>,
+        entry: &RequestEntry<'_>,
         entity: &QuotaEntity,
         records_before: usize,
     ) -> Result<Vec<Record>, ApiError> {
@@ -121,7 +126,7 @@ impl Controller {
         let keys = keys_of(entity)?;
         let current = self.image.quotas.get(entity);
         let mut wanted: BTreeMap<&str, Option<f64>> = BTreeMap::new();
-        for op in &asked.ops {
+        for op in &entry.ops {
             if wanted.insert(&op.key, (!op.remove).then_some(op.value)).is_some() {
                 return invalid(format!("Duplicate quota key {} not updating quota for this entity", op.key));
             }
@@ -155,22 +160,22 @@ impl Controller {
     }
 }
 
-/// By type, each once; of a type that is named twice the last counts.
-fn entity_of(asked: &Asked<'_>) -> QuotaEntity {
-    let named = asked.entity.iter().map(|e| (e.entity_type.to_string(), e.entity_name.as_deref().map(str::to_owned)));
+/// Sorts the entity's parts by type. If a type occurs twice, the last one counts.
+fn entity_of(entry: &RequestEntry<'_>) -> QuotaEntity {
+    let named = entry.entity.iter().map(|e| (e.entity_type.to_string(), e.entity_name.as_deref().map(str::to_owned)));
     named.collect::<BTreeMap<_, _>>().into_iter().collect()
 }
 
-fn told(entity: &QuotaEntity) -> Vec<EntityData<'static>> {
-    let told = |(kind, name): &(String, Option<String>)| EntityData {
+fn response_entity(entity: &QuotaEntity) -> Vec<EntityData<'static>> {
+    let response_entity = |(kind, name): &(String, Option<String>)| EntityData {
         entity_type: own(kind),
         entity_name: name.as_deref().map(own),
         ..Default::default()
     };
-    entity.iter().map(told).collect()
+    entity.iter().map(response_entity).collect()
 }
 
-/// The keys that such an entity may have.
+/// Validates the entity and returns the keys that it may have.
 fn keys_of(entity: &QuotaEntity) -> Result<&'static [(&'static str, Option<f64>)], ApiError> {
     let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
     if entity.is_empty() {
@@ -186,8 +191,11 @@ fn keys_of(entity: &QuotaEntity) -> Result<&'static [(&'static str, Option<f64>)
     }
     match entity.iter().find(|(kind, _)| kind == IP) {
         None => Ok(&USER_AND_CLIENT_KEYS),
-        Some(_) if entity.len() > 1 => invalid("Invalid quota entity combination: an address stands alone".to_owned()),
-        // DIFFERS: Kafka takes any name that its controller can resolve, and each broker resolves it for itself.
+        Some(_) if entity.len() > 1 => {
+            invalid("Invalid quota entity combination: an IP cannot be combined with a user or client id".to_owned())
+        }
+        // DIFFERS: for an IP quota, Kafka accepts any host name that the controller can resolve, and each broker
+        // resolves it again. Zwirn accepts only IP addresses.
         Some((_, Some(ip))) if ip.parse::<IpAddr>().is_err() => {
             invalid(format!("{ip} is not a valid IP or resolvable host."))
         }
@@ -197,14 +205,14 @@ fn keys_of(entity: &QuotaEntity) -> Result<&'static [(&'static str, Option<f64>)
 
 fn check_value(keys: &[(&str, Option<f64>)], key: &str, value: f64) -> Result<(), ApiError> {
     let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
-    let Some((_, whole_max)) = keys.iter().find(|(name, _)| *name == key) else {
+    let Some((_, integer_max)) = keys.iter().find(|(name, _)| *name == key) else {
         return invalid(format!("Invalid configuration key {key}"));
     };
-    // DIFFERS: Kafka stores NaN, which limits nothing and cannot be compared.
+    // DIFFERS: Kafka stores a quota of NaN, which limits nothing and cannot be compared. Zwirn rejects it.
     if value.is_nan() || value <= 0.0 {
         return invalid(format!("Quota {key} must be greater than 0"));
     }
-    match whole_max {
+    match integer_max {
         Some(max) if value > *max => {
             let size = if *max > f64::from(i32::MAX) { "a LONG" } else { "an INT" };
             invalid(format!("Proposed value for {key} is too large for {size}."))

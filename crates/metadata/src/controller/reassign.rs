@@ -1,8 +1,8 @@
-//! Partitions move to other brokers (KIP-455, KIP-860; `ReplicationControlManager.alterPartitionReassignments`).
+//! Partition reassignments (KIP-455, KIP-860; `ReplicationControlManager.alterPartitionReassignments`).
 //!
-//! The replicas to come are added to those that are there; once they are in sync, `PartitionChange` completes the move
-//! with whatever change of the ISR comes next. What is being added and removed stands in the partition itself, so that
-//! a new controller goes on where its predecessor stopped.
+//! The target replicas are added to the current ones. Once they are in sync, `PartitionChange` completes the
+//! reassignment with the next ISR change. The adding and removing replicas are stored in the partition, so a new
+//! controller continues where its predecessor stopped.
 
 use protocol::error::ErrorCode;
 use protocol::messages::alter_partition_reassignments_response::{
@@ -27,9 +27,9 @@ impl Controller {
         let mut responses = Vec::with_capacity(request.topics.len());
         for topic in &request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
-            for asked in &topic.partitions {
-                let number = asked.partition_index;
-                let wanted = asked.replicas.as_deref();
+            for requested in &topic.partitions {
+                let number = requested.partition_index;
+                let wanted = requested.replicas.as_deref();
                 let altered = self.reassign(&topic.name, number, wanted, request.allow_replication_factor_change);
                 let altered = altered.and_then(|record| {
                     if records.len() >= RECORDS_MAX_PER_OPERATION {
@@ -59,7 +59,7 @@ impl Controller {
         ControllerResult { records, response }
     }
 
-    /// Without `wanted` a move that is under way is taken back.
+    /// Cancels a running reassignment if `wanted` is `None`.
     fn reassign(
         &self,
         topic: &str,
@@ -72,12 +72,12 @@ impl Controller {
         let partition = found.partitions.get(&number);
         let partition = partition.ok_or_else(|| unknown(format!("Unable to find partition {topic}:{number}.")))?;
         match wanted {
-            None => self.take_back(found, number, partition),
-            Some(wanted) => self.move_to(found.id, number, partition, wanted, may_change_factor),
+            None => self.cancel_reassignment(found, number, partition),
+            Some(wanted) => self.start_reassignment(found.id, number, partition, wanted, may_change_factor),
         }
     }
 
-    fn move_to(
+    fn start_reassignment(
         &self,
         topic: Uuid,
         number: i32,
@@ -111,8 +111,8 @@ impl Controller {
         Ok(change.build())
     }
 
-    /// Whoever was being added goes, whoever was being removed stays (`PartitionReassignmentRevert`).
-    fn take_back(
+    /// Removes the adding replicas and keeps the removing replicas (`PartitionReassignmentRevert`).
+    fn cancel_reassignment(
         &self,
         topic: &Topic,
         number: i32,
@@ -126,7 +126,7 @@ impl Controller {
         let mut isr: Vec<i32> = partition.isr.iter().filter(stays).copied().collect();
         let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, why));
         let Some(first) = replicas.first() else {
-            return invalid("every replica is one that is being added".to_owned());
+            return invalid("the reassignment cannot be cancelled because all replicas are being added".to_owned());
         };
         if isr.is_empty() {
             if !self.unclean_election_is_enabled(&topic.name) {
@@ -151,10 +151,10 @@ impl Controller {
         request: &ListPartitionReassignmentsRequest<'_>,
     ) -> ControllerResult<ListPartitionReassignmentsResponse<'static>> {
         let topics: Vec<OngoingTopicReassignment<'static>> = match &request.topics {
-            None => self.image.topics.values().filter_map(|topic| moving(topic, None)).collect(),
-            Some(asked) => {
-                let found = asked.iter().filter_map(|t| Some((self.image.topic(&t.name)?, &t.partition_indexes)));
-                found.filter_map(|(topic, partitions)| moving(topic, Some(partitions))).collect()
+            None => self.image.topics.values().filter_map(|topic| ongoing_reassignments(topic, None)).collect(),
+            Some(requested) => {
+                let found = requested.iter().filter_map(|t| Some((self.image.topic(&t.name)?, &t.partition_indexes)));
+                found.filter_map(|(topic, partitions)| ongoing_reassignments(topic, Some(partitions))).collect()
             }
         };
         refused(ListPartitionReassignmentsResponse { error_message: None, topics, ..Default::default() })
@@ -175,10 +175,10 @@ fn droppable(partition: &Partition, wanted: &[i32], min_isr: usize) -> Vec<i32> 
     unwanted
 }
 
-/// What of a topic moves, if anything does.
-fn moving(topic: &Topic, asked: Option<&Vec<i32>>) -> Option<OngoingTopicReassignment<'static>> {
-    let is_asked = |number: &i32| asked.is_none_or(|asked| asked.contains(number));
-    let partitions = topic.partitions.iter().filter(|(number, p)| p.is_moving() && is_asked(number));
+/// Returns the running reassignments of a topic, or `None` if there are none.
+fn ongoing_reassignments(topic: &Topic, requested: Option<&Vec<i32>>) -> Option<OngoingTopicReassignment<'static>> {
+    let is_requested = |number: &i32| requested.is_none_or(|requested| requested.contains(number));
+    let partitions = topic.partitions.iter().filter(|(number, p)| p.is_moving() && is_requested(number));
     let partitions: Vec<_> = partitions
         .map(|(number, p)| OngoingPartitionReassignment {
             partition_index: *number,

@@ -1,5 +1,5 @@
-//! AlterUserScramCredentials (KIP-554; `ScramControlManager`): what a broker needs to check a password, and not the
-//! password.
+//! AlterUserScramCredentials (KIP-554; `ScramControlManager`). The records hold the keys that verify a password, never
+//! the password.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,8 @@ impl Controller {
         if upsertion.iterations > ITERATIONS_MAX {
             return unacceptable("Too many iterations");
         }
-        // DIFFERS: Kafka fails with the words of Java's cryptography.
+        // DIFFERS: Kafka reports an empty salted password with the text of a Java cryptography exception. Zwirn names
+        // the field.
         if upsertion.salted_password.is_empty() {
             return unacceptable("the salted password is empty");
         }

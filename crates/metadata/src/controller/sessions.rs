@@ -1,6 +1,7 @@
-//! Which brokers are alive as far as the controller heard (`BrokerHeartbeatManager`, `BrokerHeartbeatTracker`).
+//! Broker sessions: the controller's view of which brokers are alive (`BrokerHeartbeatManager`,
+//! `BrokerHeartbeatTracker`).
 //!
-//! Sessions are not in the metadata log: they end with the controller, and its successor starts new ones.
+//! Sessions are not in the metadata log. They end with the controller, and its successor starts new ones.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +11,18 @@ use crate::image::MetadataImage;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Session {
-    /// The registration that the session belongs to.
+    /// The broker epoch of the registration that the session belongs to.
     pub epoch: i64,
-    /// Where the registration's record is in the log; a broker is caught up when it has applied that.
+    /// The offset of the registration record. The broker is caught up once it has applied that record.
     pub register_offset: i64,
-    /// When the broker was last heard of; `None` if its session ended or never began.
+    /// The time of the last heartbeat, or `None` if the session ended or never began.
     pub contact_ms: Option<i64>,
-    /// Heard by this controller, and not only taken to be alive because its predecessor had not fenced it.
-    pub is_heard: bool,
-    /// The last metadata offset that the broker said it applied.
+    /// This controller received a heartbeat. Otherwise the broker only counts as alive because the previous controller
+    /// had not fenced it.
+    pub has_heartbeat: bool,
+    /// The last metadata offset that the broker reported as applied.
     pub metadata_offset: i64,
-    /// The log's end when the broker was granted a controlled shutdown.
+    /// The end of the log when the broker's controlled shutdown was granted.
     pub controlled_shutdown_offset: Option<i64>,
 }
 
@@ -30,7 +32,7 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
-    /// Every unfenced broker of the image gets a whole session to report to the new controller.
+    /// Gives every unfenced broker a full session timeout to reach the new controller.
     pub fn activate(image: &MetadataImage, timeout_ms: i64, now: Now) -> Self {
         let mut brokers = BTreeMap::new();
         for broker in image.brokers.values() {
@@ -49,7 +51,7 @@ impl Sessions {
         self.brokers.get_mut(&broker)
     }
 
-    /// A new incarnation: whatever was known of the old one is forgotten.
+    /// Starts the session of a new incarnation and discards the old one.
     pub fn replace(&mut self, broker: i32, epoch: i64, register_offset: i64) {
         self.brokers.insert(broker, Session::new(epoch, register_offset));
     }
@@ -58,24 +60,25 @@ impl Sessions {
         self.brokers.remove(&broker);
     }
 
-    /// Another incarnation may not take over while this is true.
+    /// Another incarnation may not register while this is true.
     ///
-    /// DIFFERS: Kafka also refuses it while the session is merely inherited from the controller before, which makes a
-    /// whole cluster that was killed and restarted wait for `broker.session.timeout.ms`. A broker that lives reports
-    /// within one heartbeat interval; one that registers anew has said itself that its old incarnation is gone.
+    /// DIFFERS: Kafka also rejects a new incarnation of a broker whose session was only inherited from the previous
+    /// controller, so a cluster that was killed and restarted waits for `broker.session.timeout.ms`. Zwirn accepts it:
+    /// a live broker sends a heartbeat within one interval, and a new registration shows that the old incarnation is
+    /// gone.
     pub fn is_valid(&self, broker: i32, now: Now) -> bool {
-        let session = self.brokers.get(&broker).filter(|s| s.is_heard);
+        let session = self.brokers.get(&broker).filter(|s| s.has_heartbeat);
         session.and_then(|s| s.contact_ms).is_some_and(|contact| contact + self.timeout_ms > now.mono_ms)
     }
 
-    pub fn heard(&mut self, broker: i32, now: Now) {
+    pub fn record_heartbeat(&mut self, broker: i32, now: Now) {
         if let Some(session) = self.brokers.get_mut(&broker) {
             session.contact_ms = Some(now.mono_ms);
-            session.is_heard = true;
+            session.has_heartbeat = true;
         }
     }
 
-    /// The session is over, by time or because the process is known to be gone.
+    /// Ends a session that timed out or whose process is known to be dead.
     pub fn end(&mut self, broker: i32) {
         if let Some(session) = self.brokers.get_mut(&broker) {
             session.contact_ms = None;
@@ -92,7 +95,7 @@ impl Sessions {
         self.brokers.values().filter_map(|s| s.contact_ms).min().map(|contact| contact + self.timeout_ms)
     }
 
-    /// What every broker that serves has applied; `i64::MAX` if none serves.
+    /// The lowest metadata offset that the active brokers have applied, or `i64::MAX` if there are none.
     pub fn lowest_active_offset(&self, image: &MetadataImage) -> i64 {
         let is_unfenced = |id: &i32| image.brokers.get(id).is_some_and(|b| !b.fenced);
         let active = self.brokers.iter().filter(|(id, s)| is_unfenced(id) && s.controlled_shutdown_offset.is_none());
@@ -107,7 +110,7 @@ impl Sessions {
         assert!(self.brokers.keys().eq(image.brokers.keys()), "a session per registered broker and no other");
         for (id, session) in &self.brokers {
             let broker = &image.brokers[id];
-            assert_eq!(session.epoch, broker.epoch, "broker {id}: the session is of another registration");
+            assert_eq!(session.epoch, broker.epoch, "broker {id}: the session belongs to another registration");
             assert!(broker.fenced || session.contact_ms.is_some(), "broker {id} is unfenced without a session");
             assert!(
                 !broker.fenced || session.controlled_shutdown_offset.is_none(),
@@ -123,7 +126,7 @@ impl Session {
             epoch,
             register_offset,
             contact_ms: None,
-            is_heard: false,
+            has_heartbeat: false,
             metadata_offset: -1,
             controlled_shutdown_offset: None,
         }

@@ -1,4 +1,4 @@
-//! Scenarios of the controller: brokers come, serve, die and return; what happens to partitions is compared.
+//! Controller scenarios in which brokers register, serve, die and return. The tests check the effect on partitions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -69,7 +69,7 @@ impl Cluster {
         Now { mono_ms: self.now_ms, wall_ms: 1_700_000_000_000 + self.now_ms }
     }
 
-    /// Replaying the log must lead to the controller's image, whatever happened.
+    /// After any operation, replaying the log must reproduce the controller's image.
     pub fn append(&mut self, records: Vec<Vec<u8>>) {
         for value in records {
             let record = MetadataRecord::decode(&value).expect("the controller's records decode");
@@ -250,7 +250,7 @@ fn topic_is_spread_and_a_dead_leader_is_replaced() {
     let last = cluster.partition("peter-test01");
     assert_eq!((last.leader, &last.isr[..], &last.elr[..]), (p.replicas[2], &p.replicas[2..], &p.replicas[1..2]));
 
-    // It comes back without proof of a clean stop: not eligible any more.
+    // The broker returns without proof of a clean shutdown, so it is no longer eligible.
     cluster.start(p.replicas[1], -1);
     assert!(cluster.partition("peter-test01").elr.is_empty());
     assert_eq!(cluster.alter_isr("peter-test01", &[p.replicas[2], p.replicas[1]]), ErrorCode::None);
@@ -269,7 +269,7 @@ fn all_brokers_die_and_the_last_leader_leads_again() {
     assert_eq!((dead.leader, dead.isr.len(), &dead.elr[..]), (NO_LEADER, 0, &sorted(&replicas[1..])[..]));
     assert_eq!(dead.last_known_elr, [replicas[2]], "the last leader is written down");
 
-    // The first one back is not eligible; nothing happens until one that is returns.
+    // The first broker to return is not eligible. No leader is elected until an eligible one returns.
     cluster.start(replicas[0], -1);
     assert_eq!(cluster.partition("t").leader, NO_LEADER);
     let epoch = cluster.epoch(replicas[1]);
@@ -283,7 +283,8 @@ fn all_brokers_die_and_the_last_leader_leads_again() {
 fn killed_all_at_once_under_a_new_controller() {
     let mut cluster = Cluster::of_three();
     cluster.create("t", 1, 3, &[("min.insync.replicas", "2")]);
-    // kill -9 of all three nodes: the new controller finds everybody unfenced in its image, but new incarnations come.
+    // All three nodes are killed. The new controller's image shows every broker as unfenced, but new incarnations
+    // register.
     let (controller, records) = Controller::activate(cluster.committed.clone(), settings(), 3, cluster.now());
     cluster.controller = controller;
     cluster.append(records);
@@ -382,7 +383,7 @@ fn alter_partition_is_validated() {
 }
 
 #[test]
-fn controlled_shutdown_moves_leaders_and_waits_for_all() {
+fn controlled_shutdown_moves_leaders_and_waits_for_all_brokers() {
     let mut cluster = Cluster::of_three();
     cluster.create("t", 6, 3, &[]);
     let leaving = cluster.committed.topic("t").unwrap().partitions[&0].leader;
@@ -400,14 +401,14 @@ fn controlled_shutdown_moves_leaders_and_waits_for_all() {
     assert!(cluster.heartbeat(leaving, |r| r.want_shut_down = true).should_shut_down);
     assert!(cluster.committed.brokers[&leaving].fenced);
 
-    // It may come back at once: it said itself that it goes.
+    // The broker may register again at once, because it shut down cleanly.
     let epoch = cluster.epoch(leaving);
     cluster.start(leaving, epoch);
     assert!(!cluster.committed.brokers[&leaving].in_controlled_shutdown);
 }
 
 #[test]
-fn preferred_leaders_come_back_by_request_and_by_time() {
+fn preferred_leaders_are_elected_on_request_and_periodically() {
     let mut cluster = Cluster::of_three();
     cluster.create("t", 1, 3, &[]);
     let preferred = cluster.partition("t").replicas[0];
@@ -582,7 +583,7 @@ fn bad_topics_are_refused_one_by_one() {
 }
 
 #[test]
-fn who_may_not_delete_topics_is_not_told_which_there_are() {
+fn disabled_deletion_does_not_reveal_which_topics_exist() {
     let mut cluster = Cluster::new(settings_with(("delete.topic.enable", "false")));
     let state = delete_topics_request::DeleteTopicState { name: Some("nope".into()), ..Default::default() };
     let request = DeleteTopicsRequest { topics: vec![state], ..Default::default() };
@@ -613,7 +614,7 @@ fn partitions_are_added_and_topics_deleted() {
     assert_eq!(add(&mut cluster, "t", 2), (ErrorCode::InvalidPartitions, fewer));
     assert_eq!(add(&mut cluster, "nope", 2).0, ErrorCode::UnknownTopicOrPartition);
     let why = cluster.controller.check_manual_assignment(&[1, 2, 3], Some(2)).unwrap_err().message.unwrap_or_default();
-    assert!(why.ends_with("and those before it to 2"), "{why}");
+    assert!(why.ends_with("but the previous partitions to 2"), "{why}");
 
     let state = |name: Option<&'static str>, topic_id| delete_topics_request::DeleteTopicState {
         name: name.map(Into::into),
@@ -637,7 +638,7 @@ fn partitions_are_added_and_topics_deleted() {
 }
 
 impl Cluster {
-    /// One key of a resource (type, name): the operation of the wire, and its value.
+    /// Applies one IncrementalAlterConfigs operation to a key of a resource (type, name).
     pub(super) fn alter_config(
         &mut self,
         forwarded: bool,
@@ -699,7 +700,7 @@ fn failed_directory_and_producer_ids() {
     assert_eq!(blocks, [0, 1000]);
 }
 
-/// Anything may come in any order; after every step the log leads to the controller's image and its invariants hold.
+/// Operations run in random order. After each step the log reproduces the controller's image, and its invariants hold.
 #[test]
 fn random_histories_keep_the_invariants() {
     for seed in 0..40 {
@@ -768,7 +769,7 @@ impl Cluster {
                 let name = topics[rng.usize(..topics.len())].clone();
                 let mut replicas: Vec<i32> = (1..=4).filter(|_| rng.bool()).collect();
                 rng.shuffle(&mut replicas);
-                // One in four takes back what is under way.
+                // One in four reassignments is a cancellation.
                 let _ = self.reassign(&name, (rng.u8(0..4) > 0).then_some(&replicas));
             }
             13 if rng.u8(0..5) == 0 => {

@@ -1,4 +1,4 @@
-//! ACLs as the controller keeps them.
+//! Tests of CreateAcls and DeleteAcls.
 
 use protocol::error::ErrorCode;
 use protocol::messages::create_acls_request::AclCreation;
@@ -48,7 +48,7 @@ fn delete(cluster: &mut Cluster, names: &[Option<&'static str>]) -> (Vec<(ErrorC
 }
 
 #[test]
-fn acls_are_made_once_and_found_again() {
+fn acls_are_created_once_and_match_filters() {
     use ErrorCode::{InvalidRequest, None as Ok};
     let mut cluster = Cluster::new(settings());
     let (a, b) = (topic_acl("a", "User:x"), topic_acl("b", "User:x"));
@@ -77,7 +77,7 @@ fn acls_are_made_once_and_found_again() {
 }
 
 #[test]
-fn what_is_too_much_for_one_request_changes_nothing() {
+fn an_oversized_request_changes_nothing() {
     let mut cluster = Cluster::new(settings());
     let many = |from: usize, count: usize| (from..from + count).map(|i| topic_acl(&i.to_string(), "User:x")).collect();
     let (results, records) = create(&mut cluster, many(0, 10_001));

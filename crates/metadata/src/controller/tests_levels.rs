@@ -1,5 +1,5 @@
-//! A controller's life at every level of metadata.version: what it writes must be readable by the oldest node that may
-//! be part of such a cluster.
+//! Runs a controller at every level of metadata.version. The oldest node that supports a level must be able to read
+//! what the controller writes at that level.
 
 use protocol::error::ErrorCode;
 use protocol::messages::*;
@@ -10,8 +10,8 @@ use super::{Bootstrap, ControllerSettings};
 use crate::features::{KRAFT_VERSION, METADATA_VERSION, METADATA_VERSIONS, MetadataVersion};
 use crate::image::{MetadataDelta, MetadataImage};
 
-/// Record, the level from which on it may be written, and the highest version from there on; from Kafka's
-/// `MetadataVersion` and the schemas of the releases that knew the level first.
+/// Each row has a record, the first level that may write it, and its highest version from that level on. The values
+/// come from Kafka's `MetadataVersion` and from the schemas of the first release with each level.
 const MAY_WRITE: &[(&str, i16, i16)] = &[
     ("RegisterBrokerRecord", 7, 1),
     ("RegisterBrokerRecord", 8, 2),
@@ -54,7 +54,7 @@ fn at(level: i16) -> ControllerSettings {
     ControllerSettings { bootstrap: Bootstrap::new(vec![value]).expect("a level that is known"), ..settings() }
 }
 
-/// Name and version of each record, and the level that it was written at.
+/// Checks each record's version against the level at which it was written.
 fn check_versions(cluster: &Cluster, first_level: i16) {
     let mut level = first_level;
     for value in &cluster.log {
@@ -89,7 +89,7 @@ fn upgrade(cluster: &mut Cluster, feature: &str, level: i16, upgrade_type: i8) -
     ErrorCode::from_i16(result.response.error_code)
 }
 
-/// What [`Cluster::random_step`] leaves out because it has nothing to do with partitions' leaders.
+/// Runs an operation that [`Cluster::random_step`] omits because it does not affect partition leaders.
 fn other_step(cluster: &mut Cluster, rng: &mut fastrand::Rng) {
     let broker = rng.i32(1..=3);
     match rng.u8(0..6) {
@@ -154,7 +154,7 @@ fn other_step(cluster: &mut Cluster, rng: &mut fastrand::Rng) {
 }
 
 #[test]
-fn every_level_gets_only_what_it_allows() {
+fn every_level_writes_only_the_records_it_allows() {
     for (level, name) in METADATA_VERSIONS {
         for seed in 0..3 {
             let mut rng = fastrand::Rng::with_seed(seed);
@@ -178,9 +178,9 @@ fn every_level_gets_only_what_it_allows() {
     }
 }
 
-/// KIP-1066: the controller knows directories by their ids alone.
+/// KIP-1066: the controller knows directories only by id.
 #[test]
-fn directories_are_cordoned_by_their_broker_from_4_3_on() {
+fn brokers_cordon_directories_since_4_3() {
     const KEY: &str = "cordoned.log.dirs";
     let mut cluster = Cluster::new(at(29));
     cluster.start(2, -1);
@@ -197,7 +197,7 @@ fn directories_are_cordoned_by_their_broker_from_4_3_on() {
 }
 
 #[test]
-fn a_cluster_is_led_from_the_lowest_level_to_ours() {
+fn a_cluster_upgrades_from_the_lowest_level_to_the_latest() {
     for seed in 0..5 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut cluster = Cluster::new(at(7));
@@ -209,7 +209,7 @@ fn a_cluster_is_led_from_the_lowest_level_to_ours() {
                 cluster.random_step(&mut rng);
                 other_step(&mut cluster, &mut rng);
             }
-            // Without a registration of the other voters nobody knows what they support.
+            // The controller does not know what the other voters support until they register.
             assert_eq!(upgrade(&mut cluster, METADATA_VERSION, *level, 1), ErrorCode::None, "to {name}");
         }
         check_versions(&cluster, 7);
@@ -217,7 +217,7 @@ fn a_cluster_is_led_from_the_lowest_level_to_ours() {
 }
 
 #[test]
-fn an_older_node_holds_the_level_back() {
+fn an_older_node_blocks_an_upgrade() {
     let mut cluster = Cluster::new(at(21));
     cluster.start(1, -1);
     let mut older = Cluster::registration(2, 77, -1);
@@ -247,9 +247,9 @@ fn levels_above_ours_and_unknown_features_are_refused() {
         applied.map(|()| image.features).map_err(|error| error.to_string())
     };
     let above = apply(METADATA_VERSION, 31).expect_err("above ours");
-    assert!(above.contains("metadata.version at level 31; 30 is the highest known here"), "{above}");
+    assert!(above.contains("metadata.version at level 31; 30 is the highest supported level"), "{above}");
     let unknown = apply("coffee.version", 1).expect_err("unknown");
-    assert!(unknown.contains("coffee.version at level 1, a feature that is not known here"), "{unknown}");
+    assert!(unknown.contains("coffee.version at level 1, a feature that this release does not support"), "{unknown}");
     assert!(apply("coffee.version", 0).is_ok(), "switched off");
     assert!(apply(KRAFT_VERSION, 1).expect("skipped").is_empty(), "KAFKA-18979");
     assert_eq!(apply(METADATA_VERSION, 5).expect("a log's past").len(), 1);
@@ -276,7 +276,7 @@ fn clusters_below_the_lowest_level_and_migrations_are_not_served() {
 }
 
 #[test]
-fn kraft_version_is_the_quorums_to_raise() {
+fn the_quorum_raises_kraft_version() {
     let settings = ControllerSettings { kraft_version: 0, ..settings() };
     let mut cluster = Cluster::new(settings);
     let update = |name: &'static str, level: i16| update_features_request::FeatureUpdateKey {
@@ -295,13 +295,13 @@ fn kraft_version_is_the_quorums_to_raise() {
         });
         (ErrorCode::from_i16(result.response.error_code), result.records.len(), asked)
     };
-    // Looked at first, raised then; a record to wait for is all that the metadata get.
+    // The change is validated first and then applied. The metadata log gets only a NoOp record to wait for.
     assert_eq!(ask(&[("kraft.version", 1)], false, Ok(())), (ErrorCode::None, 1, vec![(1, true), (1, false)]));
     assert_eq!(ask(&[("kraft.version", 1)], true, Ok(())), (ErrorCode::None, 0, vec![(1, true)]));
     let refused = Err(ErrorCode::InvalidUpdateVersion);
     let said = (ErrorCode::InvalidUpdateVersion, 0, vec![(1, true)]);
     assert_eq!(ask(&[("kraft.version", 1)], false, refused), said);
-    // All or nothing.
+    // One invalid feature fails the whole request.
     let wrong = [("kraft.version", 1), ("no.such.version", 1)];
     assert_eq!(ask(&wrong, false, Ok(())), said);
 }

@@ -1,4 +1,4 @@
-//! Quotas as the controller keeps them.
+//! Tests of client quotas and of the controller mutation quota.
 
 use protocol::error::ErrorCode;
 use protocol::messages::*;

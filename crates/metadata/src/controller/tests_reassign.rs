@@ -1,4 +1,4 @@
-//! Partitions on the move.
+//! Tests of partition reassignments.
 
 use protocol::error::ErrorCode;
 use protocol::messages::*;
@@ -7,7 +7,7 @@ use super::MutationQuota;
 use super::tests::Cluster;
 
 impl Cluster {
-    /// Moves partition 0 of a topic; without replicas the move is taken back.
+    /// Reassigns partition 0 of a topic. Without replicas it cancels the reassignment.
     pub fn reassign(&mut self, topic: &str, replicas: Option<&[i32]>) -> ErrorCode {
         self.reassign_within(topic, replicas, true)
     }
@@ -59,7 +59,7 @@ impl Cluster {
 }
 
 #[test]
-fn replicas_move_when_all_that_come_are_in_sync() {
+fn a_reassignment_completes_when_all_new_replicas_are_in_sync() {
     let mut cluster = Cluster::of_five();
     cluster.assigned("t", &[1, 2, 3]);
     assert_eq!(cluster.reassign("t", Some(&[4, 5, 3])), ErrorCode::None);
@@ -72,7 +72,7 @@ fn replicas_move_when_all_that_come_are_in_sync() {
     assert_eq!(cluster.listed(), [(vec![4, 5, 3, 1, 2], vec![4, 5], vec![1, 2])]);
     assert_eq!(cluster.alter_isr("t", &[1, 2, 3, 4]), ErrorCode::None);
     assert!(cluster.partition("t").is_moving(), "5 is missing");
-    // The last one comes, and with it the leader goes: its request took effect all the same.
+    // The last new replica joins the ISR, which removes the leader. Its request takes effect despite the error.
     assert_eq!(cluster.alter_isr("t", &[1, 2, 3, 4, 5]), ErrorCode::NewLeaderElected);
     let p = cluster.partition("t");
     assert_eq!((p.replicas.as_slice(), p.leader, p.is_moving()), (&[4, 5, 3][..], 4, false));
@@ -82,7 +82,7 @@ fn replicas_move_when_all_that_come_are_in_sync() {
 }
 
 #[test]
-fn replicas_are_only_reordered_or_only_fewer() {
+fn replicas_can_be_reordered_or_only_removed() {
     let mut cluster = Cluster::of_five();
     cluster.assigned("t", &[1, 2, 3]);
     assert_eq!(cluster.reassign("t", Some(&[3, 1, 2])), ErrorCode::None);
@@ -103,7 +103,7 @@ fn replicas_are_only_reordered_or_only_fewer() {
 }
 
 #[test]
-fn a_move_is_taken_back_or_replaced() {
+fn a_reassignment_can_be_cancelled_or_replaced() {
     let mut cluster = Cluster::of_five();
     cluster.assigned("t", &[1, 2, 3]);
     assert_eq!(cluster.reassign("t", None), ErrorCode::NoReassignmentInProgress);
@@ -165,7 +165,7 @@ fn a_move_back_must_not_lose_records() {
 }
 
 #[test]
-fn what_cannot_be_moved_is_refused() {
+fn invalid_reassignments_are_refused() {
     let mut cluster = Cluster::of_three();
     cluster.assigned("t", &[1, 2]);
     assert_eq!(cluster.reassign("u", Some(&[1])), ErrorCode::UnknownTopicOrPartition);

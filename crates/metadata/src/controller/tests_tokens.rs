@@ -1,4 +1,4 @@
-//! The life of a delegation token.
+//! Tests of the lifecycle of delegation tokens.
 
 use protocol::error::ErrorCode;
 use protocol::messages::create_delegation_token_request::CreatableRenewers;
@@ -40,7 +40,7 @@ fn expire(cluster: &mut Cluster, key: &[u8], who: &str, period_ms: i64, now: Now
 }
 
 #[test]
-fn a_token_is_renewed_by_its_people_until_its_life_is_over() {
+fn owner_and_renewers_renew_a_token_up_to_its_max_lifetime() {
     use ErrorCode::{DelegationTokenExpired, DelegationTokenNotFound, DelegationTokenOwnerMismatch, None as Ok};
     let mut cluster = Cluster::new(settings_with(("delegation.token.secret.key", "s")));
     let made = create(&mut cluster, "User:carol", at(0));
@@ -49,7 +49,11 @@ fn a_token_is_renewed_by_its_people_until_its_life_is_over() {
     let key = made.hmac.to_vec();
     assert_eq!(renew(&mut cluster, &key, "carol", at(20)), (Ok, at(44).wall_ms));
     assert_eq!(renew(&mut cluster, &key, "alice", at(40)), (Ok, at(64).wall_ms));
-    assert_eq!(renew(&mut cluster, &key, "bob", at(40)), (DelegationTokenOwnerMismatch, 0), "he asked for it, no more");
+    assert_eq!(
+        renew(&mut cluster, &key, "bob", at(40)),
+        (DelegationTokenOwnerMismatch, 0),
+        "bob is only the requester"
+    );
     assert_eq!(renew(&mut cluster, b"no key", "alice", at(40)), (DelegationTokenNotFound, 0));
     assert_eq!(expire(&mut cluster, &key, "alice", HOUR_MS, at(40)), (Ok, at(41).wall_ms));
     assert_eq!(renew(&mut cluster, &key, "alice", at(42)), (DelegationTokenExpired, 0));
@@ -57,7 +61,7 @@ fn a_token_is_renewed_by_its_people_until_its_life_is_over() {
     assert_eq!(expire(&mut cluster, &key, "alice", -1, at(42)), (Ok, at(42).wall_ms));
     assert!(cluster.committed.tokens.is_empty());
     assert_eq!(expire(&mut cluster, &key, "alice", -1, at(42)), (DelegationTokenNotFound, 0));
-    // One that this controller did not make before it was first asked.
+    // This token is created after the controller has built its index.
     let key = create(&mut cluster, "User:carol", at(42)).hmac.to_vec();
     assert_eq!(renew(&mut cluster, &key, "carol", at(42)), (Ok, at(66).wall_ms));
 }
@@ -73,7 +77,7 @@ fn old_tokens_are_removed() {
 }
 
 #[test]
-fn no_token_is_made_without_a_secret_or_for_who_is_no_user() {
+fn a_token_needs_a_secret_and_renewers_that_are_users() {
     let error_code = |mut cluster: Cluster, renewer| create(&mut cluster, renewer, at(0)).error_code;
     let without = error_code(Cluster::new(settings()), "User:carol");
     assert_eq!(without, ErrorCode::DelegationTokenAuthDisabled.into());

@@ -1,5 +1,5 @@
-//! Delegation tokens (KIP-48; `DelegationTokenControlManager`): made, renewed and ended. Who may ask for that over which
-//! connection is seen to before.
+//! Creates, renews and expires delegation tokens (KIP-48; `DelegationTokenControlManager`). The caller checks the
+//! requester's ACLs and the kind of connection.
 
 use std::collections::BTreeMap;
 
@@ -10,18 +10,18 @@ use security::Principal;
 use security::tokens::{TokenSecret, hash_of};
 
 use super::{Controller, ControllerResult, Record, own, refused};
-use crate::tokens::is_over;
+use crate::tokens::is_expired;
 
-/// The most tokens that one look for those that are over removes.
+/// One sweep removes at most this many expired tokens.
 pub(super) const TOKENS_MAX_PER_SWEEP: usize = 1_000;
 
-/// Ids of all tokens by hashes of their keys; `None` until somebody asks.
+/// Maps the hash of each token's HMAC to its id. It is built on first use.
 pub(super) type TokenIndex = Option<BTreeMap<[u8; 32], String>>;
 
-/// Who of a token's people may renew and end it.
-fn may_renew(token: &DelegationTokenRecord<'_>, asker: &Principal) -> bool {
-    let asker = asker.to_string();
-    token.owner == asker || token.renewers.iter().any(|renewer| *renewer == asker)
+/// The owner and the renewers may renew and expire a token.
+fn may_renew(token: &DelegationTokenRecord<'_>, requester: &Principal) -> bool {
+    let requester = requester.to_string();
+    token.owner == requester || token.renewers.iter().any(|renewer| *renewer == requester)
 }
 
 impl Controller {
@@ -33,7 +33,7 @@ impl Controller {
     pub fn create_token(
         &mut self,
         request: &CreateDelegationTokenRequest<'_>,
-        (asker, owner): (&Principal, &Principal),
+        (requester, owner): (&Principal, &Principal),
         version: i16,
         now: Now,
     ) -> ControllerResult<CreateDelegationTokenResponse<'static>> {
@@ -42,9 +42,9 @@ impl Controller {
             principal_name: own(&owner.name),
             ..Default::default()
         };
-        if version > 2 {
-            response.token_requester_principal_type = own(&asker.kind);
-            response.token_requester_principal_name = own(&asker.name);
+        if version >= CreateDelegationTokenResponse::TOKEN_REQUESTER_PRINCIPAL_TYPE_SINCE {
+            response.token_requester_principal_type = own(&requester.kind);
+            response.token_requester_principal_name = own(&requester.name);
         }
         let secret = match self.token_secret() {
             Ok(_) if request.renewers.iter().any(|renewer| renewer.principal_type != "User") => {
@@ -69,7 +69,7 @@ impl Controller {
         let renewers = request.renewers.iter().map(|renewer| format!("User:{}", renewer.principal_name).into());
         let record = DelegationTokenRecord {
             owner: owner.to_string().into(),
-            requester: asker.to_string().into(),
+            requester: requester.to_string().into(),
             renewers: renewers.collect(),
             issue_timestamp: now.wall_ms,
             max_timestamp,
@@ -91,34 +91,34 @@ impl Controller {
     pub fn renew_token(
         &mut self,
         request: &RenewDelegationTokenRequest<'_>,
-        asker: &Principal,
+        requester: &Principal,
         now: Now,
     ) -> ControllerResult<RenewDelegationTokenResponse> {
-        let renewed = self.token_of(&request.hmac).and_then(|token| {
-            if is_over(&token, now.wall_ms) {
+        let renewed = self.find_token(&request.hmac).and_then(|token| {
+            if is_expired(&token, now.wall_ms) {
                 return Err(ErrorCode::DelegationTokenExpired);
             }
-            if !may_renew(&token, asker) {
+            if !may_renew(&token, requester) {
                 return Err(ErrorCode::DelegationTokenOwnerMismatch);
             }
             let longest_ms = self.settings.node.delegation_token_expiry_time_ms;
-            let asked_ms = request.renew_period_ms;
-            Ok(ending(token, now, if asked_ms > 0 { longest_ms.min(asked_ms) } else { longest_ms }))
+            let requested_ms = request.renew_period_ms;
+            Ok(with_expiry(token, now, if requested_ms > 0 { longest_ms.min(requested_ms) } else { longest_ms }))
         });
-        let (error_code, expiry_timestamp_ms, records) = self.conclude(renewed);
+        let (error_code, expiry_timestamp_ms, records) = self.emit_token_result(renewed);
         let response = RenewDelegationTokenResponse { error_code, expiry_timestamp_ms, ..Default::default() };
         ControllerResult { records, response }
     }
 
-    /// At once with a negative period.
+    /// A negative period removes the token immediately.
     pub fn expire_token(
         &mut self,
         request: &ExpireDelegationTokenRequest<'_>,
-        asker: &Principal,
+        requester: &Principal,
         now: Now,
     ) -> ControllerResult<ExpireDelegationTokenResponse> {
-        let ended = self.token_of(&request.hmac).and_then(|token| {
-            if !may_renew(&token, asker) {
+        let ended = self.find_token(&request.hmac).and_then(|token| {
+            if !may_renew(&token, requester) {
                 return Err(ErrorCode::DelegationTokenOwnerMismatch);
             }
             if request.expiry_time_period_ms < 0 {
@@ -127,18 +127,18 @@ impl Controller {
                 }
                 return Ok((now.wall_ms, removal(&token.token_id)));
             }
-            if is_over(&token, now.wall_ms) {
+            if is_expired(&token, now.wall_ms) {
                 return Err(ErrorCode::DelegationTokenExpired);
             }
-            Ok(ending(token, now, request.expiry_time_period_ms))
+            Ok(with_expiry(token, now, request.expiry_time_period_ms))
         });
-        let (error_code, expiry_timestamp_ms, records) = self.conclude(ended);
+        let (error_code, expiry_timestamp_ms, records) = self.emit_token_result(ended);
         let response = ExpireDelegationTokenResponse { error_code, expiry_timestamp_ms, ..Default::default() };
         ControllerResult { records, response }
     }
 
-    /// The token with this key.
-    fn token_of(&mut self, key: &[u8]) -> Result<DelegationTokenRecord<'static>, ErrorCode> {
+    /// Finds the token with this HMAC.
+    fn find_token(&mut self, key: &[u8]) -> Result<DelegationTokenRecord<'static>, ErrorCode> {
         let secret = self.token_secret()?;
         let tokens = &self.image.tokens;
         let index = || tokens.keys().map(|id| (hash_of(&secret.key_of(id)), id.clone())).collect();
@@ -147,17 +147,17 @@ impl Controller {
         token.cloned().ok_or(ErrorCode::DelegationTokenNotFound)
     }
 
-    /// Error code, the time at which the token ends, and the records for the log.
-    fn conclude(&mut self, decided: Result<(i64, Record), ErrorCode>) -> (i16, i64, Vec<Vec<u8>>) {
-        match decided {
-            Ok((ends_ms, record)) => (0, ends_ms, self.emit(vec![record])),
+    /// Returns the error code, the token's expiry time and the records for the log.
+    fn emit_token_result(&mut self, result: Result<(i64, Record), ErrorCode>) -> (i16, i64, Vec<Vec<u8>>) {
+        match result {
+            Ok((expiry_ms, record)) => (0, expiry_ms, self.emit(vec![record])),
             Err(error) => (error.into(), 0, Vec::new()),
         }
     }
 
-    /// Removes what nobody can log in with any more. Returns how many tokens that were, too.
+    /// Removes expired tokens. Returns their number and the records.
     pub(super) fn remove_old_tokens(&mut self, now: Now) -> (usize, Vec<Vec<u8>>) {
-        let old = self.image.tokens.values().filter(|token| is_over(token, now.wall_ms));
+        let old = self.image.tokens.values().filter(|token| is_expired(token, now.wall_ms));
         let records: Vec<Record> = old.take(TOKENS_MAX_PER_SWEEP).map(|token| removal(&token.token_id)).collect();
         if !records.is_empty() {
             self.token_index = None;
@@ -166,8 +166,8 @@ impl Controller {
     }
 }
 
-/// The token with another end, which is not after its last.
-fn ending(token: DelegationTokenRecord<'static>, now: Now, period_ms: i64) -> (i64, Record) {
+/// Moves the token's expiry time, but not beyond its maximum lifetime.
+fn with_expiry(token: DelegationTokenRecord<'static>, now: Now, period_ms: i64) -> (i64, Record) {
     let expiration_timestamp = token.max_timestamp.min(now.wall_ms.saturating_add(period_ms));
     let record = DelegationTokenRecord { expiration_timestamp, ..token };
     (expiration_timestamp, MetadataRecord::DelegationToken(record))

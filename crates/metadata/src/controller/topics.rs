@@ -12,7 +12,7 @@ use super::{
 };
 
 pub(super) const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
-/// A name is a directory's name with `-` and the partition's number behind it.
+/// A partition's directory name is the topic name, `-` and the partition number, and must fit in 255 bytes.
 const NAME_BYTES_MAX: usize = 249;
 
 /// `Topic.validate`.
@@ -23,7 +23,7 @@ pub(super) fn validate_topic_name(name: &str) -> Result<(), ApiError> {
     }
 }
 
-/// What is wrong with a name, in Kafka's words: tools print them.
+/// Returns the reason why a name is invalid. The text matches Kafka's because tools print it.
 pub fn topic_name_fault(name: &str) -> Option<String> {
     let is_legal = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'_' | b'-');
     let why = if name.is_empty() {
@@ -40,7 +40,7 @@ pub fn topic_name_fault(name: &str) -> Option<String> {
     Some(format!("Topic name is invalid: {why}"))
 }
 
-/// Metric names do not tell `.` from `_`, so two topics may not differ in nothing else.
+/// Metric names do not distinguish `.` from `_`, so two topic names must differ in more than that.
 pub(super) fn has_collision_chars(name: &str) -> bool {
     name.contains(['.', '_'])
 }
@@ -49,9 +49,9 @@ pub(super) fn unify_collision_chars(name: &str) -> String {
     name.replace('.', "_")
 }
 
-/// What a request means by a topic.
+/// A topic as a request identifies it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Named {
+enum TopicRef {
     Id(Uuid),
     Name(String),
 }
@@ -66,30 +66,35 @@ impl Controller {
         if !self.settings.node.delete_topic_enable {
             return refused(deletion_is_disabled(request, version));
         }
-        let mut asked: Vec<Named> = request.topic_names.iter().map(|n| Named::Name(n.clone().into_owned())).collect();
+        let mut requested: Vec<TopicRef> =
+            request.topic_names.iter().map(|n| TopicRef::Name(n.clone().into_owned())).collect();
         let mut responses = Vec::new();
         let invalid = |why: &str| Err(ApiError::new(ErrorCode::InvalidRequest, why));
         for topic in &request.topics {
             match (&topic.name, topic.topic_id.is_zero()) {
                 (None, true) => {
-                    responses.push(deleted(None, Uuid::ZERO, invalid("Neither topic name nor id were specified.")));
+                    responses.push(topic_result(
+                        None,
+                        Uuid::ZERO,
+                        invalid("Neither topic name nor id were specified."),
+                    ));
                 }
-                (None, false) => asked.push(Named::Id(topic.topic_id)),
-                (Some(name), true) => asked.push(Named::Name(name.clone().into_owned())),
+                (None, false) => requested.push(TopicRef::Id(topic.topic_id)),
+                (Some(name), true) => requested.push(TopicRef::Name(name.clone().into_owned())),
                 (Some(name), false) => {
                     let why = "You may not specify both topic name and topic id.";
-                    responses.push(deleted(Some(name), topic.topic_id, invalid(why)));
+                    responses.push(topic_result(Some(name), topic.topic_id, invalid(why)));
                 }
             }
         }
-        let (asked, repeated) = once(asked);
-        for named in repeated {
-            responses.push(match named {
-                Named::Name(name) => deleted(Some(&name), Uuid::ZERO, invalid("Duplicate topic name.")),
-                Named::Id(id) => deleted(None, id, invalid("Duplicate topic id.")),
+        let (requested, repeated) = split_repeated(requested);
+        for topic_ref in repeated {
+            responses.push(match topic_ref {
+                TopicRef::Name(name) => topic_result(Some(&name), Uuid::ZERO, invalid("Duplicate topic name.")),
+                TopicRef::Id(id) => topic_result(None, id, invalid("Duplicate topic id.")),
             });
         }
-        let (topics, refusals) = self.deletions(asked);
+        let (topics, refusals) = self.resolve_topics(requested);
         responses.extend(refusals);
         let mut records: Vec<Record> = Vec::new();
         for (id, name) in topics {
@@ -102,7 +107,7 @@ impl Controller {
                     records.push(MetadataRecord::RemoveTopic(record));
                 })
             };
-            responses.push(deleted(Some(&name), id, result));
+            responses.push(topic_result(Some(&name), id, result));
         }
         let records = self.emit(records);
         let throttle_time_ms = quota.throttle_ms();
@@ -112,31 +117,31 @@ impl Controller {
         }
     }
 
-    /// The topics that are meant, each once, and what is none. A topic that is meant by its name and by its id is not
-    /// deleted.
-    fn deletions(&self, asked: Vec<Named>) -> (BTreeMap<Uuid, String>, Vec<DeletableTopicResult<'static>>) {
+    /// Resolves the requested topics, and returns errors for the unknown ones. A topic that is requested both by name
+    /// and by id is not deleted.
+    fn resolve_topics(&self, requested: Vec<TopicRef>) -> (BTreeMap<Uuid, String>, Vec<DeletableTopicResult<'static>>) {
         let mut topics = BTreeMap::new();
         let mut refusals = Vec::new();
-        for named in asked {
-            match named {
-                Named::Id(id) => match self.image.topics.get(&id) {
+        for topic_ref in requested {
+            match topic_ref {
+                TopicRef::Id(id) => match self.image.topics.get(&id) {
                     Some(topic) => drop(topics.insert(id, topic.name.clone())),
                     None => {
                         let why = ApiError::new(ErrorCode::UnknownTopicId, "This server does not host this topic ID.");
-                        refusals.push(deleted(None, id, Err(why)));
+                        refusals.push(topic_result(None, id, Err(why)));
                     }
                 },
-                Named::Name(name) => match self.image.topic_ids.get(&name) {
+                TopicRef::Name(name) => match self.image.topic_ids.get(&name) {
                     None => {
                         let why = "This server does not host this topic-partition.";
                         let why = ApiError::new(ErrorCode::UnknownTopicOrPartition, why);
-                        refusals.push(deleted(Some(&name), Uuid::ZERO, Err(why)));
+                        refusals.push(topic_result(Some(&name), Uuid::ZERO, Err(why)));
                     }
                     Some(id) if topics.contains_key(id) => {
                         topics.remove(id);
                         let why = "The provided topic name maps to an ID that was already supplied.";
                         let why = Err(ApiError::new(ErrorCode::InvalidRequest, why));
-                        refusals.push(deleted(Some(&name), *id, why));
+                        refusals.push(topic_result(Some(&name), *id, why));
                     }
                     Some(id) => drop(topics.insert(*id, name)),
                 },
@@ -146,30 +151,30 @@ impl Controller {
     }
 }
 
-/// Whether the topics exist or not.
+/// Returns the same error for every topic, so that the response does not reveal which topics exist.
 fn deletion_is_disabled(request: &DeleteTopicsRequest<'_>, version: i16) -> DeleteTopicsResponse<'static> {
-    // Version 3 brought the error code for it.
-    let error = if version < 3 { ErrorCode::InvalidRequest } else { ErrorCode::TopicDeletionDisabled };
-    let names = request.topic_names.iter().map(|name| deleted(Some(name), Uuid::ZERO, Err(error.into())));
-    let topics = request.topics.iter().map(|t| deleted(t.name.as_deref(), t.topic_id, Err(error.into())));
+    let knows_code = version >= DeleteTopicsRequest::TOPIC_DELETION_DISABLED_SINCE;
+    let error = if knows_code { ErrorCode::TopicDeletionDisabled } else { ErrorCode::InvalidRequest };
+    let names = request.topic_names.iter().map(|name| topic_result(Some(name), Uuid::ZERO, Err(error.into())));
+    let topics = request.topics.iter().map(|t| topic_result(t.name.as_deref(), t.topic_id, Err(error.into())));
     DeleteTopicsResponse { responses: names.chain(topics).collect(), ..Default::default() }
 }
 
-/// What is there once, ids first, and what is there more often.
-fn once(mut asked: Vec<Named>) -> (Vec<Named>, Vec<Named>) {
-    asked.sort();
-    let (mut once, mut repeated) = (Vec::new(), Vec::new());
-    for same in asked.chunk_by(|a, b| a == b) {
+/// Splits the topics into unique and repeated ones. Ids sort before names.
+fn split_repeated(mut requested: Vec<TopicRef>) -> (Vec<TopicRef>, Vec<TopicRef>) {
+    requested.sort();
+    let (mut unique, mut repeated) = (Vec::new(), Vec::new());
+    for same in requested.chunk_by(|a, b| a == b) {
         match same {
-            [one] => once.push(one.clone()),
+            [one] => unique.push(one.clone()),
             [one, ..] => repeated.push(one.clone()),
             [] => {}
         }
     }
-    (once, repeated)
+    (unique, repeated)
 }
 
-fn deleted(name: Option<&str>, topic_id: Uuid, result: Result<(), ApiError>) -> DeletableTopicResult<'static> {
+fn topic_result(name: Option<&str>, topic_id: Uuid, result: Result<(), ApiError>) -> DeletableTopicResult<'static> {
     let (error_code, error_message) = outcome(result);
     DeletableTopicResult { name: name.map(own), topic_id, error_code, error_message, ..Default::default() }
 }

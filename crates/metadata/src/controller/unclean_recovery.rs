@@ -133,7 +133,8 @@ impl UncleanRecovery {
         available.contains(last) && (has_all || state(last) == LogState::Unknown || waited_ms >= RECOVERY_TIMEOUT_MS)
     }
 
-    /// Returns the available replica with the most complete log. The last leader gives way only on evidence.
+    /// Returns the available replica with the most complete log. The last leader loses only to a log that is known to
+    /// be better.
     pub fn best(&self, key: PartitionKey, leader_epoch: i32, candidates: &Candidates) -> Option<i32> {
         let state = |broker: i32| self.log_state(broker, key, leader_epoch);
         let last = candidates.last_leader.filter(|last| candidates.available.contains(last));

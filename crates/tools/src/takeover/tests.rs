@@ -237,7 +237,7 @@ fn a_server_refuses_what_it_would_lose() {
     dir.add_metadata(&level("metadata.version", 31));
     let why = before_start(&config(&dir, "")).unwrap_err();
     assert!(
-        why.contains("metadata.version at level 31; 30 is the highest known") && !why.contains("zwirn.takeover"),
+        why.contains("metadata.version at level 31; 30 is the highest supported") && !why.contains("zwirn.takeover"),
         "{why}"
     );
 }
