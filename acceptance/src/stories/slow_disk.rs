@@ -77,7 +77,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let answer = flushed.join().map_err(|_| "the producer panicked")??;
     expect(answer == (0, 0), || format!("once the disk is back: {answer:?}"))?;
     cluster.wait_for_isr("usual", 3, SOON)?;
-    env.line(&format!("why --broker 2 --bootstrap-server {servers}"))?.good()?.has("node 2's disk needed")?;
+    env.line(&format!("why --broker 2 --bootstrap-server {servers}"))?.good()?.has("node 2's disk took")?;
     notes.push("50 records acknowledged during one fsync, and none that waited for it".to_owned());
     cluster.stop_all(SOON)?;
     cluster.done();

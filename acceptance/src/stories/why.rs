@@ -33,13 +33,13 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         let answer = http_get(&http, "/can-stop")?;
         expect(answer.contains("200 OK") && answer.contains("yes: node 2"), || answer)
     })?;
-    tells("--broker 2", "node 2 started; its last process had been killed")?;
+    tells("--broker 2", "node 2 started; its previous process was killed")?;
 
     cluster.freeze(3, true)?;
-    let frozen = tells("orders", "broker 3 was fenced: the controller had not heard of it for");
+    let frozen = tells("orders", "broker 3 was fenced: the controller had received no heartbeat from it for");
     cluster.freeze(3, false)?;
     frozen?;
-    tells("orders", "its process or its machine stood still for")?;
+    tells("orders", "its process or machine was paused for")?;
     cluster.wait_for_isr("orders", 3, SOON)?;
 
     let group = "console-consumer --topic orders --group readers --timeout-ms 4000";

@@ -1,4 +1,5 @@
-//! Events as bytes, in a node's file and in its answers: a length, then the event. What a newer node knows is passed over.
+//! The encoding of events in a node's file and in its responses. Each event has a length prefix, so that a reader can
+//! skip kinds from a newer release.
 
 use std::fmt::Write as _;
 
@@ -7,9 +8,9 @@ use protocol::wire::{DecodeError, Reader, Writer};
 
 use crate::event::{Event, What};
 
-/// Whatever a file or an answer announces, one event is no larger.
+/// A larger length prefix is treated as corruption.
 const EVENT_BYTES_MAX: usize = 16 << 10;
-/// Names of users, clients and directories may be as long as they like.
+/// Strings are truncated to this length, because user, client and directory names are unbounded.
 const TEXT_CHARS_MAX: usize = 300;
 const LIST_MAX: usize = 200;
 
@@ -99,10 +100,10 @@ impl Event {
         for (_, value) in self.what.values() {
             value.write(&mut w);
         }
-        w.finish_inline().expect("the texts are short")
+        w.finish_inline().expect("strings are truncated")
     }
 
-    /// `None` if it is of a kind that is not known here.
+    /// Returns `None` for an unknown kind of event.
     pub fn from_bytes(bytes: &[u8]) -> Result<Option<Event>, DecodeError> {
         let mut r = Reader::new(bytes);
         let (seq, at_ms, offset) = (r.varlong()?, r.varlong()?, r.varlong()?);
@@ -110,7 +111,7 @@ impl Event {
         Ok(what.map(|what| Event { seq, at_ms, offset, what }))
     }
 
-    /// The fields as an object of JSON.
+    /// Formats the event as a JSON object.
     pub fn to_json(&self) -> String {
         let mut out = format!("{{\"kind\":\"{}\",\"metadata_offset\":{}", self.what.name(), self.offset);
         for (name, value) in self.what.values() {
@@ -121,7 +122,7 @@ impl Event {
     }
 }
 
-/// Events that are encoded already, one behind the other.
+/// Concatenates encoded events, each with its length prefix.
 pub fn encode<'a>(events: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     for event in events {
@@ -131,7 +132,7 @@ pub fn encode<'a>(events: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     out
 }
 
-/// As many as can be read: a file may be damaged, and what nodes say is not trusted.
+/// Decodes events up to the first malformed one. A file may be damaged, and responses are not trusted.
 pub fn decode(mut bytes: &[u8]) -> Vec<Event> {
     let mut out = Vec::new();
     while let Some((len, rest)) = bytes.split_first_chunk::<4>() {
@@ -154,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again_and_damage_ends_it() {
+    fn events_round_trip_and_decoding_stops_at_damage() {
         let event = |seq: i64| Event {
             seq,
             at_ms: 1_795_410_169_032,
@@ -170,10 +171,10 @@ mod tests {
         };
         let encoded = [event(1).to_bytes(), event(2).to_bytes()];
         let mut bytes = encode(encoded.iter().map(Vec::as_slice));
-        // Of a kind that is to come.
+        // This event has a kind from a future release.
         let mut unknown = event(3).to_bytes();
         unknown[8] = 0x7f;
-        // From before its last field was added.
+        // This event was written before its last field was added.
         let older = event(4).to_bytes();
         let older = &older[..older.len() - "joined".len() - 1];
         let at = bytes.len();

@@ -1,7 +1,7 @@
 //! Sentences about damaged replicas and the quarantine.
 
 use crate::event::What;
-use crate::words::plain;
+use crate::text::sanitize;
 
 impl What {
     /// The topic and partition of an event that a broker reports about its own replica.
@@ -22,7 +22,7 @@ pub(crate) fn sentence(node: i32, what: &What) -> Option<(String, String)> {
     Some(match what {
         // Routine sentences name no offsets, so that one sentence covers all partitions of a failover.
         What::Quarantined { reason, .. } if reason == "diverged" => (
-            format!("broker {node} keeps the records that it cut from "),
+            format!("broker {node} keeps the records that it truncated from "),
             " in its quarantine, as after any failover.".to_owned(),
         ),
         What::Quarantined { reason, .. } if reason == "torn-write" => (
@@ -33,30 +33,30 @@ pub(crate) fn sentence(node: i32, what: &What) -> Option<(String, String)> {
             let cause = match reason.as_str() {
                 "lost-by-leader" => "the leader lacks records that were committed".to_owned(),
                 "damaged" => "the log was damaged".to_owned(),
-                other => plain(other),
+                other => sanitize(other),
             };
             (
                 format!("broker {node} quarantined {} of ", extent(*first_offset, *last_offset, *bytes)),
-                format!(": {cause}. `zwirn quarantine show --topic {}` prints the records.", plain(topic)),
+                format!(": {cause}. `zwirn quarantine show --topic {}` prints the records.", sanitize(topic)),
             )
         }
         What::QuarantineEvicted { first_offset, last_offset, bytes, cause, .. } => (
             format!("broker {node} deleted {} of ", extent(*first_offset, *last_offset, *bytes)),
-            format!(" from its quarantine: {}.", plain(cause)),
+            format!(" from its quarantine: {}.", sanitize(cause)),
         ),
         What::ReplicaDamaged { problem, .. } => (
             format!("broker {node}'s replica of "),
             format!(
                 " is damaged or incomplete: {}. If another replica is in sync, this one leaves the ISR and copies the \
                  records again; otherwise it serves what it has. See docs/guarantees.md.",
-                plain(problem.trim_end_matches('.'))
+                sanitize(problem.trim_end_matches('.'))
             ),
         ),
         What::ReplicaOffline { error, .. } => (
             format!("broker {node}'s replica of "),
             format!(
                 " is offline: {}. It stays offline until you fix that file and restart the node. See docs/guarantees.md.",
-                plain(error.trim_end_matches('.'))
+                sanitize(error.trim_end_matches('.'))
             ),
         ),
         _ => return None,

@@ -1,22 +1,26 @@
-//! What a node remembers. Few things are worth it: what changes who serves, and what explains such a change.
+//! The events that a node records. Only changes of leadership, membership and availability are recorded, and their
+//! causes.
 
 use crate::codec::{Value, Values};
 use protocol::wire::{DecodeError, Reader};
 
-/// Invariant of a recording: `seq` grows, `at_ms` and `offset` do not shrink but for what another node's clock says.
+/// Invariant: within a recording, `seq` increases. `at_ms` and `offset` do not decrease, except where the time comes
+/// from another node's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Its number in the recording of its node.
+    /// The event's position in its node's recording.
     pub seq: i64,
-    /// Wall clock. Of committed metadata that of the controller which wrote them, as all nodes have it.
+    /// The wall-clock time. For committed metadata it is the time of the controller that wrote the record, so all nodes
+    /// agree.
     pub at_ms: i64,
-    /// Of committed metadata where the record is; of anything else the last record that the node had applied.
+    /// For committed metadata, the offset of the record. For other events, the last metadata offset that the node had
+    /// applied.
     pub offset: i64,
     pub what: What,
 }
 
-/// The number stands for the kind in files and answers, and is never used again. Fields may be added at the end: an older
-/// node passes over them, and what an older one has written lacks them, which is read as zero or empty.
+/// The number identifies the kind in files and responses and is never reused. Variant and field names appear in JSON
+/// output. Fields may be appended: an older node ignores them, and a newer node reads missing fields as zero or empty.
 macro_rules! events {
     ($($(#[$doc:meta])* $name:ident = $id:literal { $($(#[$about:meta])* $field:ident: $type:ty),* $(,)? })*) => {
         #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,12 +35,12 @@ macro_rules! events {
                 match self { $(What::$name { .. } => $id),* }
             }
 
-            /// With their names.
+            /// The fields with their names.
             pub(crate) fn values(&self) -> Values<'_> {
                 match self { $(What::$name { $($field),* } => vec![$((stringify!($field), $field as &dyn Value)),*]),* }
             }
 
-            /// `None`: a newer node knows something that this one does not.
+            /// Returns `None` for a kind that only a newer release knows.
             pub(crate) fn read(id: u8, r: &mut Reader<'_>) -> Result<Option<What>, DecodeError> {
                 Ok(Some(match id {
                     $($id => What::$name { $($field: value(r)?),* },)*
@@ -52,9 +56,9 @@ fn value<T: Value + Default>(r: &mut Reader<'_>) -> Result<T, DecodeError> {
 }
 
 events! {
-    // Committed metadata: every node sees them, whoever is dead.
+    // These events come from committed metadata, so every surviving node has them.
 
-    /// A partition's leader, ISR or replicas are others.
+    /// The leader, ISR or replicas of a partition changed.
     PartitionChanged = 1 {
         topic: String,
         partition: i32,
@@ -66,63 +70,66 @@ events! {
         isr: Vec<i32>,
         replicas_before: Vec<i32>,
         replicas: Vec<i32>,
-        /// Other replicas that were in sync, or known to have everything, and alive.
+        /// The other live replicas that were in the ISR or the ELR.
         eligible: Vec<i32>,
         unclean: bool,
     }
-    /// `registered`, `unfenced`, `fenced`, `leaving` or `unregistered`.
+    /// `change` is `registered`, `unfenced`, `fenced`, `leaving` or `unregistered`.
     BrokerChanged = 2 { broker: i32, change: String }
     TopicChanged = 3 { topic: String, is_there: bool }
-    /// Of a topic or, with an empty name or a number, of brokers. What may be secret has no value here.
+    /// A topic or broker configuration changed. An empty `topic` and `broker` mean all brokers. Values that may be
+    /// secret are omitted.
     ConfigChanged = 4 { topic: String, broker: String, key: String, value: String, is_set: bool }
 
-    // What only one node knows.
+    // Only the recording node knows these events.
 
-    /// The active controller has appended records, for this reason: an API's name, or `session`, `gone`, `time`.
+    /// The active controller appended the records from `first` to `last`. `cause` is an API name, `session`, `gone` or
+    /// `time`.
     Decided = 10 {
         first: i64,
         last: i64,
         cause: String,
-        /// Whom it is about; −1 for nobody.
+        /// The affected broker, or −1.
         broker: i32,
-        /// Since it was last heard of.
+        /// The time since the broker's last heartbeat.
         silent_ms: i64,
-        /// Who asked.
+        /// The principal and address of the requester.
         by: String,
     }
-    /// A leader wants a follower out of the ISR.
+    /// A leader asked to remove a follower from the ISR.
     FellBehind = 11 {
         topic: String,
         partition: i32,
-        /// The change that it asks for leads to the next one.
+        /// The epoch before the requested change.
         partition_epoch: i32,
         follower: i32,
-        /// −1 where it has not fetched from this leader.
+        /// −1 if the follower has not fetched from this leader.
         missing_records: i64,
         behind_ms: i64,
-        /// −1 where it has not fetched from this leader.
+        /// −1 if the follower has not fetched from this leader.
         last_fetch_ms: i64,
     }
     Truncated = 12 { topic: String, partition: i32, from: i64, to: i64, leader: i32 }
-    /// −1: there is none.
+    /// The metadata quorum has a new leader, or none (−1).
     QuorumLeader = 13 { leader: i32, epoch: i32 }
-    /// A voter wants another leader of the quorum: nobody listens where it was, or it was not heard of in time.
+    /// A voter gave up on the quorum leader, because connections were refused or the leader did not respond in time.
     QuorumLeaderLost = 14 { leader: i32, epoch: i32, is_refused: bool }
     SlowDisk = 15 { what: String, ms: i64 }
-    /// The node's own process, or its machine, stood still.
+    /// The node's process or machine was paused.
     StoodStill = 16 { ms: i64 }
-    /// Clients were made to wait for a quota's sake.
+    /// A quota throttled a client.
     Throttled = 17 { user: String, client: String, quota: String, ms_max: i64 }
-    /// The group divides its partitions anew.
+    /// A group began a rebalance.
     Rebalanced = 18 { group: String, generation: i32, member: String, client: String, host: String, cause: String }
     DirectoryFailed = 19 { dir: String, error: String }
     DirectoryFull = 20 { dir: String }
-    /// This process. The one before was `stopped`, `killed`, `lost` with its machine, or there was `none`.
+    /// This process started. `before` says how the previous one ended: `stopped`, `killed`, `lost` with its machine, or
+    /// `none`.
     Started = 21 { before: String }
     Stopping = 22 { is_controlled: bool }
-    /// For so long until now.
+    /// Another node has been unreachable for `ms`.
     OutOfReach = 23 { node: i32, address: String, ms: i64, why: String }
-    /// Another process, at that address, goes on asking to be this broker, which is alive.
+    /// Another process, at `address`, keeps trying to register with the id of a live broker.
     IdTaken = 24 { broker: i32, address: String }
     /// The broker moved bytes from a log into its quarantine. The offsets are −1 if no batch is intact.
     Quarantined = 25 { topic: String, partition: i32, reason: String, first_offset: i64, last_offset: i64, bytes: i64 }

@@ -1,31 +1,31 @@
-//! The recordings of several nodes in one order, that of cause and effect, whatever their clocks say.
+//! Merges the recordings of several nodes into causal order, even if their clocks disagree.
 //!
-//! The metadata log orders what is committed, for all nodes alike. Whatever else a node notes says how much of that log it
-//! had applied: it comes behind all of that. Among what is left the clocks decide.
+//! The metadata log orders the committed events for all nodes. Every other event carries the metadata offset that its
+//! node had applied, and is placed after that offset. Clocks decide the remaining order.
 
 use std::collections::BTreeMap;
 
 use crate::event::{Event, What};
 
-/// What one node has told.
+/// The events of one node.
 #[derive(Clone, Debug, Default)]
 pub struct Recording {
     pub node: i32,
     pub events: Vec<Event>,
 }
 
-/// An event in its place among those of all nodes.
+/// An event in the merged order of all nodes.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// Who told it. Committed metadata are told by all.
+    /// The node that recorded the event. For committed metadata it is any one of the nodes.
     pub node: i32,
-    /// When it was, no earlier than what it follows from.
+    /// The event's time, raised if necessary to the time of its cause.
     pub at_ms: i64,
     pub event: Event,
 }
 
 impl What {
-    /// It stands in the metadata log, where every node reads it.
+    /// Whether the event comes from the metadata log, which every node reads.
     pub fn is_committed(&self) -> bool {
         matches!(
             self,
@@ -37,7 +37,7 @@ impl What {
     }
 }
 
-/// Each committed change once, each node's own events in their order.
+/// Returns each committed change once, and each node's own events in their order.
 pub fn merge(recordings: Vec<Recording>) -> Vec<Seen> {
     let mut committed: BTreeMap<i64, Seen> = BTreeMap::new();
     let mut own: Vec<Seen> = Vec::new();
@@ -76,9 +76,9 @@ mod tests {
 
     #[test]
     fn a_slow_clock_does_not_put_the_effect_before_its_cause() {
-        let cut = What::Truncated { topic: "t".to_owned(), partition: 0, from: 9, to: 5, leader: 1 };
+        let truncated = What::Truncated { topic: "t".to_owned(), partition: 0, from: 9, to: 5, leader: 1 };
         // The clock of node 2 is 5 s behind.
-        let second = vec![fenced(1, 10, 7_000), Event { seq: 2, at_ms: 2_100, offset: 10, what: cut }];
+        let second = vec![fenced(1, 10, 7_000), Event { seq: 2, at_ms: 2_100, offset: 10, what: truncated }];
         let first = vec![
             fenced(1, 10, 7_000),
             Event { seq: 2, at_ms: 7_050, offset: 10, what: What::StoodStill { ms: 1 } },

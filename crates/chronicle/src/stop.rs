@@ -1,8 +1,8 @@
-//! May a node be restarted now? What would be missing while it is away, and what helps.
+//! Decides whether a node can be restarted now, what would be unavailable without it, and what the operator can do.
 
 use protocol::json::quoted;
 
-use crate::words::{list, plain, some};
+use crate::text::{abbreviated, list, sanitize};
 
 /// A partition with a replica on the node.
 #[derive(Clone, Debug)]
@@ -15,16 +15,16 @@ pub struct Held {
     pub min_isr: usize,
 }
 
-/// What is known of the cluster.
+/// The state of the cluster on which the verdict is based.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     pub node: i32,
-    /// The cluster knows it, as a broker or as a voter.
+    /// The node is a registered broker or a voter.
     pub is_known: bool,
     pub held: Vec<Held>,
-    /// Of the metadata quorum.
+    /// The voters of the metadata quorum.
     pub voters: Vec<i32>,
-    /// Voters that follow closely; the leader is one of them.
+    /// The voters that are caught up, including the leader.
     pub voters_in_touch: Vec<i32>,
 }
 
@@ -32,13 +32,13 @@ pub struct Facts {
 pub struct Verdict {
     pub node: i32,
     pub may_stop: bool,
-    /// No in-sync replica would be left: nobody could read or write.
+    /// These partitions would have no in-sync replica, so clients could neither read nor write them.
     pub offline: Vec<(String, i32)>,
-    /// Writers with acks=all would be refused.
+    /// These partitions would reject writes with acks=all.
     pub under_min_isr: Vec<(String, i32)>,
-    /// Voters that would be left, and how many are needed, if those are too few.
+    /// The number of remaining voters and the majority, if the quorum would lose its majority.
     pub quorum: Option<(usize, usize)>,
-    /// In words: first what holds, then what helps.
+    /// The verdict as text, followed by the remedies.
     pub lines: Vec<String>,
 }
 
@@ -46,35 +46,35 @@ pub fn judge(facts: &Facts) -> Verdict {
     let node = facts.node;
     let mut verdict = Verdict { node, may_stop: facts.is_known, ..Verdict::default() };
     if !facts.is_known {
-        verdict.lines.push(format!("no: the cluster does not know a node {node}"));
+        verdict.lines.push(format!("no: the cluster has no node {node}"));
         return verdict;
     }
-    let mut sole = false;
-    let mut late: Vec<i32> = Vec::new();
+    let mut lacks_spare_replica = false;
+    let mut out_of_sync: Vec<i32> = Vec::new();
     for held in &facts.held {
         let left = held.isr.iter().filter(|id| **id != node).count();
-        // Kafka asks for no more than there are replicas; one that is away is not needed for what it was not in.
+        // Kafka caps the minimum at the replication factor. Stopping a replica that is not in the ISR changes nothing.
         let needed = held.min_isr.min(held.replicas.len());
         let name = (held.topic.clone(), held.partition);
-        let was_in = held.isr.contains(&node);
-        if left == 0 && was_in {
+        let is_in_isr = held.isr.contains(&node);
+        if left == 0 && is_in_isr {
             verdict.offline.push(name);
-        } else if left < needed && was_in {
+        } else if left < needed && is_in_isr {
             verdict.under_min_isr.push(name);
         } else {
             continue;
         }
-        sole |= held.replicas.len() <= needed;
-        late.extend(held.replicas.iter().filter(|id| !held.isr.contains(id)));
+        lacks_spare_replica |= held.replicas.len() <= needed;
+        out_of_sync.extend(held.replicas.iter().filter(|id| !held.isr.contains(id)));
     }
     let majority = facts.voters.len() / 2 + 1;
     let left = facts.voters_in_touch.iter().filter(|id| **id != node).count();
-    // A quorum of one is away with its voter, whenever that is restarted: nothing helps, and nothing is lost.
+    // A quorum of one is unavailable during every restart of its voter. Waiting would not help, and no data is lost.
     if facts.voters.contains(&node) && facts.voters.len() > 1 && left < majority {
         verdict.quorum = Some((left, majority));
     }
     verdict.may_stop = verdict.offline.is_empty() && verdict.under_min_isr.is_empty() && verdict.quorum.is_none();
-    verdict.lines = lines(&verdict, facts, sole, late);
+    verdict.lines = lines(&verdict, facts, lacks_spare_replica, out_of_sync);
     verdict
 }
 
@@ -98,56 +98,55 @@ pub fn to_json(verdict: &Verdict) -> String {
     )
 }
 
-fn lines(verdict: &Verdict, facts: &Facts, sole: bool, mut late: Vec<i32>) -> Vec<String> {
+fn lines(verdict: &Verdict, facts: &Facts, lacks_spare_replica: bool, mut out_of_sync: Vec<i32>) -> Vec<String> {
     let node = verdict.node;
     if verdict.may_stop {
-        let mut out = vec![format!("yes: node {node} may be stopped now; everything it has is in sync elsewhere")];
+        let mut out = vec![format!("yes: node {node} can be stopped now; no partition depends on it")];
         if facts.voters == [node] {
-            out.push(format!(
-                "until it is back nothing in the cluster can be changed: node {node} is its only controller"
-            ));
+            out.push(format!("node {node} is the only controller, so cluster metadata cannot change until it is back"));
         }
         return out;
     }
     let mut out = vec![format!("no: node {node} is needed now")];
     let named = |partitions: &[(String, i32)]| {
         let names: Vec<String> =
-            partitions.iter().map(|(topic, number)| format!("{}-{number}", plain(topic))).collect();
-        (names.len(), some(&names))
+            partitions.iter().map(|(topic, number)| format!("{}-{number}", sanitize(topic))).collect();
+        let noun = if names.len() == 1 { "partition" } else { "partitions" };
+        (format!("{} {noun}", names.len()), abbreviated(&names))
     };
     if !verdict.offline.is_empty() {
         let (count, names) = named(&verdict.offline);
-        out.push(format!("{count} partitions would be offline, for no other replica is in sync: {names}"));
+        out.push(format!("{count} would be offline because no other replica is in sync: {names}"));
     }
     if !verdict.under_min_isr.is_empty() {
         let (count, names) = named(&verdict.under_min_isr);
-        out.push(format!("{count} partitions would be under min.insync.replicas, and refuse acks=all: {names}"));
+        out.push(format!("{count} would be under min.insync.replicas and reject writes with acks=all: {names}"));
     }
     if let Some((left, majority)) = verdict.quorum {
         let left = if left == 1 { "1 controller".to_owned() } else { format!("{left} controllers") };
         out.push(format!(
-            "{left} would be left, and the quorum needs {majority}: nothing could be changed, no leader elected"
+            "{left} would be left, but the quorum needs {majority}: metadata could not change and no leader could be elected"
         ));
     }
-    late.sort_unstable();
-    late.dedup();
-    if !late.is_empty() {
-        let (nodes, back) = if late.len() == 1 { ("broker", "it is") } else { ("brokers", "they are") };
-        let (late, first) = (list(&late), late[0]);
+    out_of_sync.sort_unstable();
+    out_of_sync.dedup();
+    if !out_of_sync.is_empty() {
+        let (nodes, back) = if out_of_sync.len() == 1 { ("broker", "it is") } else { ("brokers", "they are") };
+        let (out_of_sync, first) = (list(&out_of_sync), out_of_sync[0]);
         out.push(format!(
-            "way out: bring {nodes} {late} back and wait until {back} in sync; zwirn why --broker {first} says what happened"
+            "to proceed: bring {nodes} {out_of_sync} back and wait until {back} in sync; zwirn why --broker {first} explains what happened"
         ));
     }
-    if sole {
+    if lacks_spare_replica {
         out.push(
-            "way out: these topics have no replica to spare; give them one more (zwirn reassign-partitions), or accept the outage"
+            "to proceed: these topics have no spare replica; add one with zwirn reassign-partitions, or accept the outage"
                 .to_owned(),
         );
     }
     if verdict.quorum.is_some() {
         let away: Vec<i32> = facts.voters.iter().copied().filter(|id| !facts.voters_in_touch.contains(id)).collect();
         if !away.is_empty() {
-            out.push(format!("way out: bring controller {} back first", list(&away)));
+            out.push(format!("to proceed: bring controller {} back first", list(&away)));
         }
     }
     out
@@ -166,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_needed_may_not_go() {
+    fn a_node_that_a_partition_or_the_quorum_needs_may_not_stop() {
         let three = [1, 2, 3];
         assert!(judge(&with(vec![held(&three, &three, 2)], &three)).may_stop);
         let verdict = judge(&with(vec![held(&[1, 2], &three, 2)], &three));
@@ -174,7 +173,7 @@ mod tests {
         assert!(verdict.lines[2].contains("broker 3 back"), "{:?}", verdict.lines);
         let verdict = judge(&with(vec![held(&[2], &[2], 1)], &three));
         assert_eq!((verdict.may_stop, verdict.offline.len()), (false, 1));
-        // Out of sync already: nobody counts on it.
+        // The replica is already out of sync, so the partition does not depend on it.
         assert!(judge(&with(vec![held(&[1], &three, 2)], &three)).may_stop);
         assert_eq!(judge(&with(Vec::new(), &[1, 2])).quorum, Some((1, 2)));
         assert!(!judge(&Facts { node: 9, ..Facts::default() }).may_stop);

@@ -1,28 +1,28 @@
-//! Sentences: what became of a topic, a broker or a group, and why.
+//! Turns merged events into sentences that say what happened to a topic, a broker or a group, and why.
 
 use std::collections::BTreeSet;
 
 use crate::durability;
 use crate::event::What;
 use crate::merge::Seen;
-use crate::reasons::{Fate, Reasons};
-use crate::words::{duration, list, plain, some};
+use crate::reasons::{Departure, Reasons};
+use crate::text::{abbreviated, duration, list, sanitize};
 
-/// Changes of one cause are told in one sentence if they lie no further apart.
+/// Changes with the same cause share a sentence if they are at most this far apart.
 const TOGETHER_MS: i64 = 1_000;
 
-/// Whose story is told.
+/// The subject of an explanation.
 #[derive(Clone, Debug)]
 pub enum About {
     Everything,
-    /// The replicas are those of now; earlier ones are found in the events.
+    /// `replicas` are the current replicas. Earlier ones are found in the events.
     Topic {
         topic: String,
         partition: Option<i32>,
         replicas: Vec<i32>,
     },
     Broker(i32),
-    /// The topic and partition where its state lies.
+    /// `home` is the topic and partition that store the group's state.
     Group {
         group: String,
         home: Option<(String, i32)>,
@@ -33,13 +33,13 @@ pub enum About {
 pub struct Sentence {
     pub at_ms: i64,
     pub text: String,
-    /// The partitions that it speaks of, if it does.
+    /// The partitions that the sentence mentions.
     pub partitions: Vec<(String, i32)>,
-    /// The places, among what was merged, of the events that it is made of: what happened first, then the evidence.
+    /// The indexes of the merged events on which the sentence is based, including the evidence for its cause.
     pub events: Vec<usize>,
 }
 
-/// A sentence with a place for the names of the partitions that it is true of.
+/// A sentence with a gap for the names of the partitions that it applies to.
 #[derive(Default)]
 struct Draft {
     before: String,
@@ -58,32 +58,32 @@ impl Draft {
     }
 }
 
-struct Story<'a> {
+struct Explainer<'a> {
     all: &'a [Seen],
     reasons: Reasons<'a>,
     about: &'a About,
-    /// Those that have, or had, a replica of what the story is about.
+    /// The brokers that have or had a replica of the topic.
     brokers: Vec<i32>,
 }
 
-/// The newest last.
+/// Returns the sentences about a subject, oldest first.
 pub fn tell(all: &[Seen], about: &About) -> Vec<Sentence> {
-    let story = Story { all, reasons: Reasons::new(all), about, brokers: brokers(all, about) };
-    let mut told: Vec<(Draft, Sentence)> = Vec::new();
+    let explainer = Explainer { all, reasons: Reasons::new(all), about, brokers: brokers(all, about) };
+    let mut drafts: Vec<(Draft, Sentence)> = Vec::new();
     let mut controllers = BTreeSet::new();
     for (at, seen) in all.iter().enumerate() {
-        if !story.concerns(at) || story.reasons.is_repeated(at) {
+        if !explainer.concerns(at) || explainer.reasons.is_repeated(at) {
             continue;
         }
-        // Every node hears of it, some of them late.
+        // Every node records each new controller, some of them late.
         if let What::QuorumLeader { leader, epoch } = &seen.event.what
             && !controllers.insert((*epoch, *leader))
         {
             continue;
         }
-        let Some(draft) = story.draft(seen) else { continue };
+        let Some(draft) = explainer.draft(seen) else { continue };
         let events: Vec<usize> = [at].into_iter().chain(draft.evidence.iter().copied()).collect();
-        let recent = told.iter_mut().rev().take_while(|(_, other)| seen.at_ms - other.at_ms <= TOGETHER_MS);
+        let recent = drafts.iter_mut().rev().take_while(|(_, other)| seen.at_ms - other.at_ms <= TOGETHER_MS);
         let same = |(other, _): &&mut (Draft, Sentence)| other.before == draft.before && other.after == draft.after;
         match recent.into_iter().find(same) {
             Some((_, sentence)) => {
@@ -93,13 +93,14 @@ pub fn tell(all: &[Seen], about: &About) -> Vec<Sentence> {
             None => {
                 let partitions = draft.partition.clone().into_iter().collect();
                 let sentence = Sentence { at_ms: seen.at_ms, text: String::new(), partitions, events };
-                told.push((draft, sentence));
+                drafts.push((draft, sentence));
             }
         }
     }
-    // The controller writes last, in the same moment, what is the cause of the rest: that a broker is fenced.
-    told.sort_by_key(|(draft, sentence)| (sentence.at_ms, draft.partition.is_some()));
-    told.into_iter().map(|(draft, sentence)| finish(&draft, sentence)).collect()
+    // The controller writes the fencing record after the partition changes that it causes, with the same timestamp. The
+    // cause is listed first.
+    drafts.sort_by_key(|(draft, sentence)| (sentence.at_ms, draft.partition.is_some()));
+    drafts.into_iter().map(|(draft, sentence)| finish(&draft, sentence)).collect()
 }
 
 fn finish(draft: &Draft, mut sentence: Sentence) -> Sentence {
@@ -108,8 +109,8 @@ fn finish(draft: &Draft, mut sentence: Sentence) -> Sentence {
     sentence.events.sort_unstable();
     sentence.events.dedup();
     let names: Vec<String> =
-        sentence.partitions.iter().map(|(topic, number)| format!("{}-{number}", plain(topic))).collect();
-    let names = if names.is_empty() { String::new() } else { some(&names) };
+        sentence.partitions.iter().map(|(topic, number)| format!("{}-{number}", sanitize(topic))).collect();
+    let names = if names.is_empty() { String::new() } else { abbreviated(&names) };
     sentence.text = format!("{}{names}{}", draft.before, draft.after);
     sentence
 }
@@ -130,8 +131,8 @@ fn brokers(all: &[Seen], about: &About) -> Vec<i32> {
     out
 }
 
-/// What happens to a broker itself.
-fn is_of_broker(seen: &Seen, id: i32) -> bool {
+/// Whether the event concerns the broker itself rather than one of its partitions.
+fn is_about_broker(seen: &Seen, id: i32) -> bool {
     match &seen.event.what {
         What::BrokerChanged { broker, change } => *broker == id && change != "registered",
         What::SlowDisk { .. }
@@ -146,7 +147,7 @@ fn is_of_broker(seen: &Seen, id: i32) -> bool {
     }
 }
 
-impl Story<'_> {
+impl Explainer<'_> {
     fn concerns(&self, at: usize) -> bool {
         let seen = &self.all[at];
         let (node, what) = (seen.node, &seen.event.what);
@@ -158,7 +159,7 @@ impl Story<'_> {
                 About::Group { .. } => false,
             };
         }
-        let is_of_quorum = matches!(what, What::QuorumLeader { .. } | What::QuorumLeaderLost { .. });
+        let is_about_quorum = matches!(what, What::QuorumLeader { .. } | What::QuorumLeaderLost { .. });
         match (self.about, what) {
             (_, What::Decided { .. } | What::FellBehind { .. }) => false,
             (About::Everything, _) => true,
@@ -170,7 +171,7 @@ impl Story<'_> {
                 About::Topic { topic: wanted, .. },
                 What::TopicChanged { topic, .. } | What::ConfigChanged { topic, .. },
             ) => topic == wanted,
-            (About::Topic { .. }, _) => is_of_quorum || self.brokers.iter().any(|id| is_of_broker(seen, *id)),
+            (About::Topic { .. }, _) => is_about_quorum || self.brokers.iter().any(|id| is_about_broker(seen, *id)),
             (About::Broker(id), What::PartitionChanged { leader_before, leader, isr_before, isr, .. }) => {
                 let has_moved = leader != leader_before && [leader, leader_before].contains(&id);
                 isr_before.contains(id) != isr.contains(id) || has_moved
@@ -179,7 +180,7 @@ impl Story<'_> {
             (About::Broker(id), What::ConfigChanged { topic, broker, .. }) => {
                 topic.is_empty() && (broker.is_empty() || *broker == id.to_string())
             }
-            (About::Broker(id), _) => is_of_quorum || is_of_broker(seen, *id),
+            (About::Broker(id), _) => is_about_quorum || is_about_broker(seen, *id),
             (About::Group { group: wanted, .. }, What::Rebalanced { group, .. }) => group == wanted,
             (
                 About::Group { home: Some((home, number)), .. },
@@ -193,44 +194,46 @@ impl Story<'_> {
     fn draft(&self, seen: &Seen) -> Option<Draft> {
         let (node, offset) = (seen.node, seen.event.offset);
         Some(match &seen.event.what {
-            What::PartitionChanged { .. } => return self.of_partition(seen),
+            What::PartitionChanged { .. } => return self.describe_partition_change(seen),
             What::BrokerChanged { broker, change } => match change.as_str() {
-                "unfenced" => Draft::whole(format!("broker {broker} serves.")),
-                "leaving" => Draft::whole(format!("broker {broker} is being stopped: others take over from it.")),
+                "unfenced" => Draft::whole(format!("broker {broker} was unfenced and serves clients.")),
+                "leaving" => Draft::whole(format!(
+                    "broker {broker} began a controlled shutdown; other brokers take over its partitions."
+                )),
                 "registered" => return None,
                 "unregistered" => {
-                    let (by, evidence) = self.reasons.who_asked(offset);
-                    Draft::whole(format!("broker {broker} is no longer part of the cluster{by}.")).with(evidence)
+                    let (by, evidence) = self.reasons.requester(offset);
+                    Draft::whole(format!("broker {broker} was unregistered{by}.")).with(evidence)
                 }
                 _ => {
-                    let reason = self.reasons.of_fencing(*broker, offset, seen.at_ms);
-                    Draft::whole(format!("broker {broker} was fenced{}.", reason.behind_colon())).with(reason.events)
+                    let reason = self.reasons.explain_fencing(*broker, offset, seen.at_ms);
+                    Draft::whole(format!("broker {broker} was fenced{}.", reason.suffix())).with(reason.events)
                 }
             },
             What::TopicChanged { topic, is_there } => {
-                let (by, evidence) = self.reasons.who_asked(offset);
+                let (by, evidence) = self.reasons.requester(offset);
                 let verb = if *is_there { "created" } else { "deleted" };
-                Draft::whole(format!("topic {} was {verb}{by}.", plain(topic))).with(evidence)
+                Draft::whole(format!("topic {} was {verb}{by}.", sanitize(topic))).with(evidence)
             }
             What::ConfigChanged { topic, broker, key, value, is_set } => {
-                let (by, evidence) = self.reasons.who_asked(offset);
+                let (by, evidence) = self.reasons.requester(offset);
                 let of = match (topic.is_empty(), broker.is_empty()) {
-                    (false, _) => format!("topic {}", plain(topic)),
-                    (true, false) => format!("broker {}", plain(broker)),
+                    (false, _) => format!("topic {}", sanitize(topic)),
+                    (true, false) => format!("broker {}", sanitize(broker)),
                     _ => "all brokers".to_owned(),
                 };
                 let to = match (is_set, value.is_empty()) {
-                    (true, false) => format!("was set to {}", plain(value)),
+                    (true, false) => format!("was set to {}", sanitize(value)),
                     (true, true) => "was set".to_owned(),
                     (false, _) => "was unset".to_owned(),
                 };
-                Draft::whole(format!("{} of {of} {to}{by}.", plain(key))).with(evidence)
+                Draft::whole(format!("{} of {of} {to}{by}.", sanitize(key))).with(evidence)
             }
             What::Truncated { topic, partition, from, to, leader } => Draft {
-                before: format!("broker {node} cut its copy of "),
+                before: format!("broker {node} truncated its replica of "),
                 partition: Some((topic.clone(), *partition)),
                 after: format!(
-                    " back from offset {from} to {to}: behind that its leader, broker {leader}, has another history."
+                    " from offset {from} to {to}: beyond that offset its leader, broker {leader}, has another history."
                 ),
                 evidence: Vec::new(),
             },
@@ -239,12 +242,12 @@ impl Story<'_> {
                     let (before, after) = durability::sentence(node, other)?;
                     Draft { before, partition: Some((topic.to_owned(), partition)), after, evidence: Vec::new() }
                 }
-                None => Draft::whole(own_words(node, other)?),
+                None => Draft::whole(describe_node_event(node, other)?),
             },
         })
     }
 
-    fn of_partition(&self, seen: &Seen) -> Option<Draft> {
+    fn describe_partition_change(&self, seen: &Seen) -> Option<Draft> {
         let What::PartitionChanged {
             topic,
             partition,
@@ -261,12 +264,12 @@ impl Story<'_> {
         };
         let name = Some((topic.clone(), *partition));
         if leader != leader_before {
-            return Some(Draft { partition: name, ..self.of_leader(seen) });
+            return Some(Draft { partition: name, ..self.describe_leader_change(seen) });
         }
         let left: Vec<i32> = isr_before.iter().copied().filter(|id| !isr.contains(id)).collect();
-        if let Some(gone) = left.first() {
-            let who = if left.len() == 1 { format!("broker {gone}") } else { format!("brokers {}", list(&left)) };
-            let (why, evidence) = self.why_left(seen, *gone);
+        if let Some(removed) = left.first() {
+            let who = broker_list(&left);
+            let (why, evidence) = self.explain_isr_shrink(seen, *removed);
             return Some(Draft {
                 before: format!("{who} left the ISR of "),
                 partition: name,
@@ -276,26 +279,25 @@ impl Story<'_> {
         }
         let joined: Vec<i32> = isr.iter().copied().filter(|id| !isr_before.contains(id)).collect();
         if !joined.is_empty() {
-            let who = if joined.len() == 1 { "broker" } else { "brokers" };
-            let before = format!("{who} {} caught up and joined the ISR of ", list(&joined));
+            let before = format!("{} caught up and joined the ISR of ", broker_list(&joined));
             return Some(Draft { before, partition: name, after: ".".to_owned(), evidence: Vec::new() });
         }
-        let (by, evidence) = self.reasons.who_asked(seen.event.offset);
-        let after = format!(" {}, before on {}{by}.", place(replicas), list(replicas_before));
+        let (by, evidence) = self.reasons.requester(seen.event.offset);
+        let after = format!(" was reassigned from {} to {}{by}.", broker_list(replicas_before), broker_list(replicas));
         (replicas != replicas_before).then_some(Draft { before: String::new(), partition: name, after, evidence })
     }
 
-    /// Another leader, or none.
-    fn of_leader(&self, seen: &Seen) -> Draft {
+    /// Describes a change to another leader or to none.
+    fn describe_leader_change(&self, seen: &Seen) -> Draft {
         let What::PartitionChanged { leader_before, leader, eligible, unclean, replicas, replicas_before, .. } =
             &seen.event.what
         else {
             return Draft::default();
         };
-        let (why, evidence) = self.why_led_by_another(seen);
+        let (why, evidence) = self.explain_leader_change(seen);
         if *leader < 0 {
             let after = format!(
-                " has no leader: nobody who has all of its records is there. Broker {leader_before} led it{why}."
+                " has no leader: no replica with all of its records is available. Its last leader was broker {leader_before}{why}."
             );
             return Draft { after, evidence, ..Draft::default() };
         }
@@ -304,137 +306,140 @@ impl Story<'_> {
             id => format!(" instead of broker {id}{why}"),
         };
         if *unclean {
-            after += "; it was not in sync, and what it had not copied is lost";
+            after += "; this was an unclean election, and the records that the new leader had not copied are lost";
         } else if !eligible.is_empty() {
-            let brokers = if eligible.len() == 1 { "broker" } else { "brokers" };
-            after += &format!("; {brokers} {} could have led as well", list(eligible));
+            after += &format!("; {} could also have been elected", broker_list(eligible));
         }
         if replicas != replicas_before {
-            after += &format!("; it {}", place(replicas));
+            after += &format!("; the replicas are now on {}", broker_list(replicas));
         }
         Draft { before: format!("broker {leader} leads "), after: after + ".", evidence, partition: None }
     }
 
-    /// What is told in a sentence of its own is only named in others.
-    fn fate(&self, broker: i32, seen: &Seen) -> Option<(String, Vec<usize>)> {
-        let (at, fate) = self.reasons.fate(broker, seen.event.offset, seen.at_ms)?;
-        Some(match fate {
-            Fate::Leaving => ("is being stopped".to_owned(), vec![at]),
-            Fate::Fenced if self.concerns(at) => ("was fenced".to_owned(), vec![at]),
-            Fate::Fenced => {
-                let reason = self.reasons.of_fencing(broker, self.all[at].event.offset, self.all[at].at_ms);
+    /// Describes why a broker went out of service. The cause of a fencing is omitted if it has a sentence of its own.
+    fn departure(&self, broker: i32, seen: &Seen) -> Option<(String, Vec<usize>)> {
+        let (at, departure) = self.reasons.departure(broker, seen.event.offset, seen.at_ms)?;
+        Some(match departure {
+            Departure::Leaving => ("was shutting down".to_owned(), vec![at]),
+            Departure::Fenced if self.concerns(at) => ("was fenced".to_owned(), vec![at]),
+            Departure::Fenced => {
+                let reason = self.reasons.explain_fencing(broker, self.all[at].event.offset, self.all[at].at_ms);
                 let events = [at].into_iter().chain(reason.events.iter().copied()).collect();
-                (format!("was fenced{}", reason.behind_colon()), events)
+                (format!("was fenced{}", reason.suffix()), events)
             }
         })
     }
 
-    fn why_led_by_another(&self, seen: &Seen) -> (String, Vec<usize>) {
+    fn explain_leader_change(&self, seen: &Seen) -> (String, Vec<usize>) {
         let What::PartitionChanged { leader_before, leader, replicas, .. } = &seen.event.what else {
             return Default::default();
         };
         if *leader_before >= 0
-            && let Some((fate, evidence)) = self.fate(*leader_before, seen)
+            && let Some((departure, evidence)) = self.departure(*leader_before, seen)
         {
-            return (format!(", which {fate}"), evidence);
+            return (format!(", which {departure}"), evidence);
         }
         let Some((at, What::Decided { cause, by, .. })) = self.reasons.decision(seen.event.offset) else {
             return Default::default();
         };
         let why = match cause.as_str() {
-            "time" if replicas.first() == Some(leader) => ": it is the first of the replicas again".to_owned(),
-            // A directory is offline, or has no room.
+            "time" if replicas.first() == Some(leader) => ": leadership returned to the preferred replica".to_owned(),
+            // A log directory is offline or full.
             "BrokerHeartbeat" | "AssignReplicasToDirs" if *leader_before >= 0 => {
-                let reason = self.reasons.troubles(*leader_before, seen.at_ms - TOGETHER_MS, seen.at_ms + TOGETHER_MS);
+                let reason = self.reasons.problems(*leader_before, seen.at_ms - TOGETHER_MS, seen.at_ms + TOGETHER_MS);
                 let events = [at].into_iter().chain(reason.events.iter().copied()).collect();
-                let said = || ", which said that it cannot serve it".to_owned();
-                let why = if reason.words.is_empty() { said() } else { reason.behind_colon() };
+                let fallback = || ", which reported that it cannot serve the partition".to_owned();
+                let why = if reason.clauses.is_empty() { fallback() } else { reason.suffix() };
                 return (why, events);
             }
-            "BrokerHeartbeat" | "BrokerRegistration" => ": it is back".to_owned(),
+            "BrokerHeartbeat" | "BrokerRegistration" => ": the new leader is available again".to_owned(),
             _ if by.is_empty() => String::new(),
-            _ => format!(", as {} asked", plain(by)),
+            _ => format!(" at the request of {}", sanitize(by)),
         };
         (why, vec![at])
     }
 
-    fn why_left(&self, seen: &Seen, gone: i32) -> (String, Vec<usize>) {
+    fn explain_isr_shrink(&self, seen: &Seen, removed: i32) -> (String, Vec<usize>) {
         let What::PartitionChanged { topic, partition, partition_epoch, leader, .. } = &seen.event.what else {
             return Default::default();
         };
-        if let Some(reason) = self.reasons.of_lag(topic, *partition, *partition_epoch, gone, seen.at_ms) {
-            return (reason.behind_colon(), reason.events);
+        if let Some(reason) = self.reasons.explain_lag(topic, *partition, *partition_epoch, removed, seen.at_ms) {
+            return (reason.suffix(), reason.events);
         }
-        if let Some((fate, evidence)) = self.fate(gone, seen) {
-            return (format!(", since it {fate}"), evidence);
+        if let Some((departure, evidence)) = self.departure(removed, seen) {
+            return (format!(" because it {departure}"), evidence);
         }
-        let reason = self.reasons.troubles(gone, seen.at_ms - TOGETHER_MS, seen.at_ms + TOGETHER_MS);
-        match reason.words.is_empty() {
-            true => (format!("; broker {leader}, which leads it, does not tell why"), reason.events),
-            false => (reason.behind_colon(), reason.events),
+        let reason = self.reasons.problems(removed, seen.at_ms - TOGETHER_MS, seen.at_ms + TOGETHER_MS);
+        match reason.clauses.is_empty() {
+            true => (format!("; the leader, broker {leader}, does not tell why"), reason.events),
+            false => (reason.suffix(), reason.events),
         }
     }
 }
 
-/// Where a partition is once it was moved.
-fn place(replicas: &[i32]) -> String {
-    let brokers = if replicas.len() == 1 { "broker" } else { "brokers" };
-    format!("lies on {brokers} {} now", list(replicas))
+/// `broker 1`, `brokers 1 and 2`.
+fn broker_list(ids: &[i32]) -> String {
+    let noun = if ids.len() == 1 { "broker" } else { "brokers" };
+    format!("{noun} {}", list(ids))
 }
 
-/// Of what a node says of itself, or of its clients.
-fn own_words(node: i32, what: &What) -> Option<String> {
+/// Describes an event about the recording node itself or its clients.
+fn describe_node_event(node: i32, what: &What) -> Option<String> {
     Some(match what {
         What::QuorumLeader { leader: ..0, .. } => return None,
-        What::QuorumLeader { leader, epoch } => format!("node {leader} is the active controller, in epoch {epoch}."),
+        What::QuorumLeader { leader, epoch } => format!("node {leader} became the active controller in epoch {epoch}."),
         What::QuorumLeaderLost { leader, is_refused: true, .. } => {
-            format!("node {leader}, the active controller, was gone: nobody listened there any more.")
+            format!("node {leader}, the active controller, went down: its port refused connections.")
         }
         What::QuorumLeaderLost { leader, .. } => {
             format!(
-                "node {node} did not hear of node {leader}, the active controller, in time, and called for an election."
+                "node {node} did not hear of node {leader}, the active controller, in time and started an election."
             )
         }
         What::SlowDisk { what, ms } => {
-            format!("node {node}'s disk needed {} to write {}.", duration(*ms), plain(what))
+            format!("node {node}'s disk took {} to write {}.", duration(*ms), sanitize(what))
         }
         What::StoodStill { ms } => {
             format!(
-                "node {node} had stood still for {}: its process was frozen, or its machine too busy.",
+                "node {node} was paused for {}: its process was frozen or its machine was overloaded.",
                 duration(*ms)
             )
         }
         What::Throttled { user, client, quota, ms_max } => format!(
-            "broker {node} made client {} of user {} wait for up to {}: its {quota} quota was used up.",
-            plain(client),
-            plain(user),
+            "broker {node} throttled client {} of user {} for up to {}: the client exceeded its {quota} quota.",
+            sanitize(client),
+            sanitize(user),
             duration(*ms_max)
         ),
         What::Rebalanced { group, generation, member, client, host, cause } => format!(
-            "group {} divides its partitions anew, after generation {generation}: client {} at {} {}. It was member {}.",
-            plain(group),
-            plain(client),
-            plain(host),
-            plain(cause),
-            plain(member)
+            "group {} began a rebalance after generation {generation}: client {} at {} {} (member id {}).",
+            sanitize(group),
+            sanitize(client),
+            sanitize(host),
+            sanitize(cause),
+            sanitize(member)
         ),
         What::DirectoryFailed { dir, error } => {
-            format!("node {node}'s log directory {} failed: {}. The others serve on.", plain(dir), plain(error))
+            format!(
+                "node {node}'s log directory {} failed: {}. Other log directories are not affected.",
+                sanitize(dir),
+                sanitize(error)
+            )
         }
-        What::DirectoryFull { dir } => format!("node {node}'s log directory {} is full.", plain(dir)),
+        What::DirectoryFull { dir } => format!("node {node}'s log directory {} is full.", sanitize(dir)),
         What::Started { before } => match before.as_str() {
-            "killed" => format!("node {node} started; its last process had been killed, or had crashed."),
-            "lost" => format!("node {node} started; its machine had gone down with the last process."),
+            "killed" => format!("node {node} started; its previous process was killed or crashed."),
+            "lost" => format!("node {node} started; its previous process ended when the machine went down."),
             _ => format!("node {node} started."),
         },
         What::Stopping { .. } => format!("node {node} was told to stop."),
         What::OutOfReach { node: other, address, ms, why } => {
-            format!("node {node} could not reach node {other} at {} for {}: {why}.", plain(address), duration(*ms))
+            format!("node {node} could not reach node {other} at {} for {}: {why}.", sanitize(address), duration(*ms))
         }
         What::IdTaken { broker, address } => format!(
-            "another process, at {}, wants to be broker {broker} and is refused: that one is alive. Each needs a node.id of its \
-             own.",
-            plain(address)
+            "another process, at {}, tried to register as broker {broker} and was rejected because that broker is alive. Give each \
+             node its own node.id.",
+            sanitize(address)
         ),
         _ => return None,
     })

@@ -1,4 +1,4 @@
-//! Small phrases.
+//! Formats durations, lists and untrusted text for sentences.
 
 /// `112 ms`, `4.1 s`, `12 min`.
 pub fn duration(ms: i64) -> String {
@@ -20,8 +20,8 @@ pub fn list<T: ToString>(items: &[T]) -> String {
     }
 }
 
-/// The first few by name.
-pub fn some(names: &[String]) -> String {
+/// Lists the first few partitions and counts the rest.
+pub fn abbreviated(names: &[String]) -> String {
     const NAMED: usize = 4;
     match names.len() {
         0..=NAMED => list(names),
@@ -29,8 +29,8 @@ pub fn some(names: &[String]) -> String {
     }
 }
 
-/// What somebody else wrote, fit for a line of text: nothing in it moves the cursor or begins a new line.
-pub fn plain(text: &str) -> String {
+/// Replaces control characters, so that untrusted text cannot move the cursor or start a new line.
+pub fn sanitize(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }
 
@@ -43,7 +43,7 @@ mod tests {
         assert_eq!([112, 4_190, 119_999, 600_000].map(duration), ["112 ms", "4.1 s", "119.9 s", "10 min"]);
         assert_eq!(list(&[1, 2, 3]), "1, 2 and 3");
         let names: Vec<String> = (0..9).map(|n| format!("t-{n}")).collect();
-        assert_eq!(some(&names), "t-0, t-1, t-2 and 6 more partitions");
-        assert_eq!(plain("a\x1b[2J\nb"), "a\u{fffd}[2J\u{fffd}b");
+        assert_eq!(abbreviated(&names), "t-0, t-1, t-2 and 6 more partitions");
+        assert_eq!(sanitize("a\x1b[2J\nb"), "a\u{fffd}[2J\u{fffd}b");
     }
 }

@@ -68,7 +68,7 @@ const CASES: &[Case] = &[
         seed: SEED,
         fault: |world, roles| world.kill(roles.follower),
         about: topic,
-        expected: &["broker {follower} left the ISR of journal-0, since it was fenced", "its process had ended"],
+        expected: &["broker {follower} left the ISR of journal-0 because it was fenced", "its process had ended"],
     },
     Case {
         name: "a killed process is started again",
@@ -79,21 +79,21 @@ const CASES: &[Case] = &[
             world.start(roles.leader);
         },
         about: topic,
-        expected: &["node {leader} started; its last process had been killed", "broker {leader} serves"],
+        expected: &["node {leader} started; its previous process was killed", "broker {leader} was unfenced"],
     },
     Case {
         name: "the active controller is killed",
         seed: SEED,
         fault: |world, roles| world.kill(roles.controller),
         about: topic,
-        expected: &["node {controller}, the active controller, was gone", "is the active controller, in epoch"],
+        expected: &["node {controller}, the active controller, went down", "became the active controller in epoch"],
     },
     Case {
         name: "a machine loses power",
         seed: SEED,
         fault: |world, roles| world.cut_power(roles.leader),
         about: topic,
-        expected: &["{leader} was fenced: the controller had not heard of it for"],
+        expected: &["{leader} was fenced: the controller had received no heartbeat from it for"],
     },
     Case {
         name: "a machine that lost power is back",
@@ -105,7 +105,7 @@ const CASES: &[Case] = &[
             world.start(roles.leader);
         },
         about: topic,
-        expected: &["node {leader} started; its machine had gone down"],
+        expected: &["node {leader} started; its previous process ended when the machine went down"],
     },
     Case {
         name: "a process is frozen and goes on",
@@ -116,7 +116,7 @@ const CASES: &[Case] = &[
             world.pause(roles.follower, false);
         },
         about: topic,
-        expected: &["node {follower} had stood still for", "its process or its machine stood still for"],
+        expected: &["node {follower} was paused for", "its process or machine was paused for"],
     },
     Case {
         name: "the active controller is frozen",
@@ -131,7 +131,7 @@ const CASES: &[Case] = &[
         fault: |world, roles| world.net.cut(roles.leader, roles.follower),
         about: topic,
         expected: &[
-            "broker {follower} left the ISR of journal-0: it had not reached the log end for",
+            "broker {follower} left the ISR of journal-0: it had not caught up with the leader for",
             "the network between the two",
         ],
     },
@@ -144,7 +144,7 @@ const CASES: &[Case] = &[
             }
         },
         about: |roles| About::Broker(roles.follower),
-        expected: &["{follower} was fenced: the controller had not heard of it for", "could not reach"],
+        expected: &["{follower} was fenced: the controller had received no heartbeat from it for", "could not reach"],
     },
     Case {
         name: "the disk of a follower is slow",
@@ -155,7 +155,7 @@ const CASES: &[Case] = &[
             set_disk_latency(world, roles.follower, None);
         },
         about: topic,
-        expected: &["broker {follower} left the ISR of journal-0", "its disk had needed 4.0 s for a write"],
+        expected: &["broker {follower} left the ISR of journal-0", "its disk took 4.0 s for a write"],
     },
     Case {
         name: "the disk of the active controller is slow",
@@ -166,7 +166,7 @@ const CASES: &[Case] = &[
             set_disk_latency(world, roles.controller, None);
         },
         about: |roles| About::Broker(roles.controller),
-        expected: &["node {controller}'s disk needed 2.5 s"],
+        expected: &["node {controller}'s disk took 2.5 s"],
     },
     Case {
         name: "a broker is stopped in order",
@@ -174,8 +174,8 @@ const CASES: &[Case] = &[
         fault: |world, roles| world.stop(roles.leader),
         about: topic,
         expected: &[
-            "instead of broker {leader}, which is being stopped",
-            "{leader} was fenced: it was stopped in order",
+            "instead of broker {leader}, which was shutting down",
+            "{leader} was fenced: it was stopped cleanly",
         ],
     },
     Case {
@@ -190,7 +190,7 @@ const CASES: &[Case] = &[
             world.net.heal();
         },
         about: topic,
-        expected: &["broker {leader} cut its copy of journal-0 back", "has another history"],
+        expected: &["broker {leader} truncated its replica of journal-0 from offset", "has another history"],
     },
     Case {
         name: "members lose their coordinator's ear",
@@ -223,7 +223,7 @@ const CASES: &[Case] = &[
             world.pause(roles.leader, false);
         },
         about: topic,
-        expected: &["instead of broker {leader}, which was fenced", "node {leader} had stood still for"],
+        expected: &["instead of broker {leader}, which was fenced", "node {leader} was paused for"],
     },
     Case {
         name: "a broker that was stopped in order is back",
@@ -241,7 +241,7 @@ const CASES: &[Case] = &[
         seed: SEED,
         fault: |world, roles| world.stop(roles.controller),
         about: |roles| About::Broker(roles.controller),
-        expected: &["{controller} was fenced: it was stopped in order", "is the active controller, in epoch"],
+        expected: &["{controller} was fenced: it was stopped cleanly", "became the active controller in epoch"],
     },
     Case {
         name: "the active controller is cut off from all others",
@@ -263,8 +263,8 @@ const CASES: &[Case] = &[
         },
         about: topic,
         expected: &[
-            "node {leader} started; its last process had been killed",
-            "node {follower} started; its last process had been killed",
+            "node {leader} started; its previous process was killed",
+            "node {follower} started; its previous process was killed",
         ],
     },
     Case {
@@ -282,8 +282,8 @@ const CASES: &[Case] = &[
         },
         about: topic,
         expected: &[
-            "node {leader} started; its machine had gone down",
-            "node {follower} started; its machine had gone down",
+            "node {leader} started; its previous process ended when the machine went down",
+            "node {follower} started; its previous process ended when the machine went down",
         ],
     },
     Case {
@@ -295,14 +295,14 @@ const CASES: &[Case] = &[
             set_disk_latency(world, roles.leader, None);
         },
         about: |roles| About::Broker(roles.leader),
-        expected: &["node {leader}'s disk needed 2.5 s"],
+        expected: &["node {leader}'s disk took 2.5 s"],
     },
     Case {
         name: "partitions are moved",
         seed: SEED_MOVES,
         fault: |_, _| {},
         about: topic,
-        expected: &["lies on broker", "asked"],
+        expected: &["was reassigned from broker", "at the request of"],
     },
 ];
 

@@ -60,11 +60,11 @@ fn who_asked_for_a_change_is_told() {
     cluster.expect_told(
         &topic("t"),
         &[
-            "topic t was created, as User:ANONYMOUS from 127.0.0.1 asked",
+            "topic t was created at the request of User:ANONYMOUS from 127.0.0.1",
             &format!("instead of broker {leader}, which was fenced"),
             &format!("broker {leader} caught up and joined the ISR of t-0"),
             &format!("broker {leader} leads t-0 instead of broker"),
-            "topic t was deleted, as User:ANONYMOUS from 127.0.0.1 asked",
+            "topic t was deleted at the request of User:ANONYMOUS from 127.0.0.1",
         ],
     );
     assert!(cluster.told(&topic("u")).iter().all(|text| !text.contains("t-0")));
@@ -78,7 +78,7 @@ fn a_client_over_its_quota_is_named() {
     cluster.alter_quotas(1, &[("client-id", None)], "producer_byte_rate", 100.0);
     cluster.run(100);
     cluster.produce(1, id, &"x".repeat(5_000));
-    cluster.expect_told(&About::Broker(1), &["client test of user ANONYMOUS wait for up to"]);
+    cluster.expect_told(&About::Broker(1), &["throttled client test of user ANONYMOUS for up to"]);
 }
 
 #[test]
@@ -89,7 +89,10 @@ fn a_second_broker_with_the_same_id_is_named() {
     cluster.run(3_000);
     cluster.add_broker(6, 5);
     cluster.run(15_000);
-    cluster.expect_told(&About::Broker(5), &["another process, at host6:9092, wants to be broker 5 and is refused"]);
+    cluster.expect_told(
+        &About::Broker(5),
+        &["another process, at host6:9092, tried to register as broker 5 and was rejected"],
+    );
 }
 
 /// A partition with its replica on node 1 in the second directory.
@@ -124,7 +127,8 @@ fn a_failed_directory_is_named_and_why_others_lead() {
     cluster.produce_somewhere((id, part), "x");
     cluster.run_until("node 1 is out", |c| !c.partition(id, part).isr.contains(&1));
     cluster.run(1_000);
-    cluster.expect_told(&About::Broker(1), &["node 1's log directory /more failed", ": its /more failed"]);
+    cluster
+        .expect_told(&About::Broker(1), &["node 1's log directory /more failed", ": its log directory /more failed"]);
 }
 
 #[test]
@@ -152,7 +156,7 @@ fn an_election_that_loses_records_is_called_so() {
     cluster.run(500);
     cluster.expect_told(
         &topic("t"),
-        &["t-0 has no leader", &format!("broker {second} leads t-0"), "what it had not copied is lost"],
+        &["t-0 has no leader", &format!("broker {second} leads t-0"), "had not copied are lost"],
     );
 }
 
