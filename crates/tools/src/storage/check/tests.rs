@@ -131,7 +131,7 @@ fn a_record_or_feature_of_a_later_version_is_refused() {
     let dir = Copy::new("new-feature");
     dir.add_metadata(&level("queue.version", 1));
     let (code, line) = dir.line("queue.version");
-    assert!(code == 1 && line.starts_with("REFUSED") && line.contains("a feature that is not known"), "{line}");
+    assert!(code == 1 && line.starts_with("REFUSED") && line.contains("does not support"), "{line}");
 }
 
 pub(crate) fn level(name: &'static str, level: i16) -> MetadataRecord<'static> {
