@@ -15,7 +15,8 @@ const PATHS: [&str; 4] = ["produce", "replicate", "replicate-single", "fetch"];
 /// Another compiler makes that much of a difference without anybody's doing.
 const TOLERANCE: f64 = 0.05;
 /// What belongs to nodes; the rest is of whoever drives them here.
-const NODE: [&str; 3] = ["broker::node::Node::turn", "broker::node::Node::link_frame", "broker::node::requests::*::frame"];
+const NODE: [&str; 3] =
+    ["broker::node::Node::turn", "broker::node::Node::link_frame", "broker::node::requests::*::frame"];
 
 pub fn stage(root: &Path) -> Result<Outcome, String> {
     if let Err(missing) = require(&["valgrind"]) {

@@ -24,7 +24,7 @@ pub struct FetchPosition {
 }
 
 /// One partition of a fetch response, with the position that was requested.
-pub struct FetchedPartition<'a> {
+pub struct FetchResult<'a> {
     pub key: PartitionKey,
     pub position: FetchPosition,
     pub data: &'a PartitionData<'a>,
@@ -253,7 +253,7 @@ impl Fetcher {
     pub fn on_response<'a>(
         &mut self,
         response: &'a FetchResponse<'a>,
-        handle: &mut dyn FnMut(FetchedPartition<'a>) -> FetcherOutcome,
+        handle: &mut dyn FnMut(FetchResult<'a>) -> FetcherOutcome,
     ) -> Result<(), ErrorCode> {
         self.on_request_ended();
         let code = ErrorCode::from_i16(response.error_code);
@@ -273,7 +273,7 @@ impl Fetcher {
                 let Some(position) = self.sent.get(&key).copied().filter(|_| self.wanted.contains(&key)) else {
                     continue;
                 };
-                match handle(FetchedPartition { key, position, data }) {
+                match handle(FetchResult { key, position, data }) {
                     FetcherOutcome::Unchanged => {}
                     FetcherOutcome::Moved => {
                         self.changed.insert(key);

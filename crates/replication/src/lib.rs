@@ -16,7 +16,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-pub use fetcher::{FetchPosition, FetchedPartition, Fetcher, FetcherOutcome, Limits};
+pub use fetcher::{FetchPosition, FetchResult, Fetcher, FetcherOutcome, Limits};
 pub use isr::{AlterOutcome, IsrChange, LaggingFollower};
 pub use leader::Follower;
 pub use partition::{AppendRefused, FollowerAppend, Partition, PartitionState, PlantedFaults, Role, Settings};

@@ -133,8 +133,7 @@ pub struct World {
     touched: BTreeSet<i32>,
 }
 
-/// Extra settings for an inter-broker listener with SASL. Nodes authenticate to each other, and
-/// reauthenticate every few seconds.
+/// Settings with which nodes authenticate to each other by SASL, and again every few seconds.
 fn sasl_settings(id: i32) -> String {
     let entry = "org.apache.kafka.common.security.plain.PlainLoginModule required username=n password=p user_n=p;";
     format!(
@@ -307,8 +306,7 @@ impl World {
         self.on_request_thread(id, what, |waited| waited.starts_with(FSYNC))
     }
 
-    /// Runs `what` as the node's request thread. `is_fault` selects the disk waits that are
-    /// violations on that thread.
+    /// Runs `what` as the node's request thread, where disk waits that match `is_fault` are bugs.
     fn on_request_thread<T>(
         &mut self,
         id: i32,

@@ -6,7 +6,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
 use protocol::wire::Records;
-use replication::{FetchPosition, FetchedPartition, FetcherOutcome, Limits, PartitionKey};
+use replication::{FetchPosition, FetchResult, FetcherOutcome, Limits, PartitionKey};
 use storage::{AppendError, EpochEnd};
 
 use super::throttles::LOOK_AGAIN_MS;
@@ -120,13 +120,8 @@ impl Replicas {
         self.fetch_from(leader, world);
     }
 
-    fn on_fetched(
-        &mut self,
-        part: FetchedPartition<'_>,
-        lost: &mut Vec<PartitionKey>,
-        world: &World<'_>,
-    ) -> FetcherOutcome {
-        let FetchedPartition { key, position: asked, data } = part;
+    fn on_fetched(&mut self, part: FetchResult<'_>, lost: &mut Vec<PartitionKey>, world: &World<'_>) -> FetcherOutcome {
+        let FetchResult { key, position: asked, data } = part;
         let later = |ms: i64| FetcherOutcome::Backoff { until_ms: world.now.mono_ms + ms };
         let backoff_ms = world.config.replica_fetch_backoff_ms;
         let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
