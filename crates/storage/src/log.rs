@@ -357,7 +357,7 @@ impl Log {
         }
         if has_sequence {
             self.verifications.check_sequence(header, self.producers.is_new(header.producer_id))?;
-            self.producers.check_sequence(header)?;
+            self.producers.check_sequence(header, self.log_start_offset())?;
         }
         self.producers.check_transaction(header)?;
         Ok(Sequenced::Next)

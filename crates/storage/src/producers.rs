@@ -112,16 +112,19 @@ impl ProducerStates {
     }
 
     /// Checks a client's batch, which is no duplicate, against what its producer wrote last (`ProducerAppendInfo`).
-    pub fn check_sequence(&self, header: &BatchHeader) -> Result<(), ErrorCode> {
+    // DIFFERS: if only a producer's last transaction marker has survived deletion, a new Kafka replica expects sequence 0
+    // and fails the producer with OUT_OF_ORDER_SEQUENCE_NUMBER. Here its sequence counts as unknown, as without the marker.
+    pub fn check_sequence(&self, header: &BatchHeader, log_start_offset: i64) -> Result<(), ErrorCode> {
         let Some(entry) = self.entries.get(&header.producer_id).filter(|entry| entry.epoch >= 0) else {
-            // KIP-360: what this producer wrote may be gone by retention; any sequence is taken.
+            // KIP-360: retention may have deleted this producer's batches, so any sequence is accepted.
             return Ok(());
         };
-        let expected = match header.producer_epoch == entry.epoch {
-            true => sequence_after(entry.last_sequence(), 1),
-            false => 0,
+        let is_expected = match entry.batches.back() {
+            _ if header.producer_epoch != entry.epoch => header.base_sequence == 0,
+            Some(last) => header.base_sequence == sequence_after(last.last_sequence, 1),
+            None => header.base_sequence == 0 || log_start_offset > 0,
         };
-        if header.base_sequence == expected { Ok(()) } else { Err(ErrorCode::OutOfOrderSequenceNumber) }
+        if is_expected { Ok(()) } else { Err(ErrorCode::OutOfOrderSequenceNumber) }
     }
 
     /// Within a transaction a producer writes nothing else.
@@ -320,5 +323,33 @@ impl ProducerStates {
             states.entries.insert(e.producer_id, entry);
         }
         Some(states)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::records::{BatchBuilder, BatchSpec, end_txn_marker};
+
+    use super::*;
+
+    fn batch(producer_epoch: i16, base_sequence: i32) -> BatchHeader {
+        let spec = BatchSpec { producer_id: 7, producer_epoch, base_sequence, ..Default::default() };
+        let mut builder = BatchBuilder::new(spec);
+        builder.append(0, None, Some(b"v"), &[]);
+        BatchHeader::parse(&builder.build()).expect("a valid batch")
+    }
+
+    #[test]
+    fn a_marker_whose_batches_were_deleted_does_not_reset_the_sequence() {
+        let refused = Err(ErrorCode::OutOfOrderSequenceNumber);
+        let marker = end_txn_marker(7, 0, ControlRecordType::Commit, 0, 0);
+        let mut states = ProducerStates::default();
+        states.update(&BatchHeader::parse(&marker).expect("a valid batch"), Some((ControlRecordType::Commit, 0)));
+        assert_eq!(states.check_sequence(&batch(0, 10), 11), Ok(()));
+        assert_eq!(states.check_sequence(&batch(0, 10), 0), refused, "a complete log proves a gap");
+        assert_eq!(states.check_sequence(&batch(1, 10), 11), refused, "a new epoch starts at 0");
+        states.update(&batch(0, 10), None);
+        assert_eq!(states.check_sequence(&batch(0, 11), 11), Ok(()));
+        assert_eq!(states.check_sequence(&batch(0, 12), 11), refused);
     }
 }
