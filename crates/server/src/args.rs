@@ -10,7 +10,7 @@ Runs a broker, a controller or both, as the configuration file says.
 
 Usage: zwirn server [-daemon] FILE [--override KEY=VALUE]...
          [--http-listen HOST:PORT] [--log-format text|json] [--log-level LEVEL]
-         [--audit-log FILE] [--check]
+         [--audit-log FILE] [--check | --check-start]
 
   FILE                    server.properties, as Apache Kafka 4.3 reads it
   -daemon                 goes to the background, with its log in $LOG_DIR/kafkaServer.out
@@ -20,6 +20,7 @@ Usage: zwirn server [-daemon] FILE [--override KEY=VALUE]...
   --log-level LEVEL       error, warn, info (default), debug or trace; also by ZWIRN_LOG
   --audit-log FILE        writes there who was allowed or denied what (kafka.authorizer.logger)
   --check                 checks the configuration and exits
+  --check-start           does the same, but only warns of contradictory settings if the node has run before
   --version               prints the version and exits";
 
 #[derive(Debug)]
@@ -31,6 +32,8 @@ pub struct Args {
     pub log_level: Option<String>,
     pub audit_log: Option<PathBuf>,
     pub check: bool,
+    /// Contradictory settings are refused even if the node has run before.
+    pub is_strict: bool,
 }
 
 pub enum Command {
@@ -49,6 +52,7 @@ pub fn parse(args: &[String]) -> Result<Command, String> {
         log_level: None,
         audit_log: None,
         check: false,
+        is_strict: false,
     };
     let mut rest = args.iter();
     while let Some(arg) = rest.next() {
@@ -62,7 +66,8 @@ pub fn parse(args: &[String]) -> Result<Command, String> {
         match name {
             "--help" | "-h" => return Ok(Command::Print(USAGE.to_owned())),
             "--version" => return Ok(Command::Print(env!("CARGO_PKG_VERSION").to_owned())),
-            "--check" => parsed.check = true,
+            "--check" => (parsed.check, parsed.is_strict) = (true, true),
+            "--check-start" => parsed.check = true,
             "--override" => {
                 let value = value()?;
                 let (key, value) =

@@ -64,13 +64,13 @@ impl Endpoints {
     /// The text of the exporter's rules, if it can be read.
     pub fn rules(&mut self) -> Option<String> {
         let path = self.rules_file.as_ref()?;
-        let mut text = String::new();
-        let read = std::fs::File::open(path).and_then(|file| file.take(RULES_BYTES_MAX).read_to_string(&mut text));
+        let mut bytes = Vec::new();
+        let read = std::fs::File::open(path).and_then(|file| file.take(RULES_BYTES_MAX).read_to_end(&mut bytes));
         if let Err(error) = read {
             self.remarks.push(format!("{path}: {error}; metrics have the names of zwirn.metrics.names"));
             return None;
         }
-        Some(text)
+        Some(metadata::config::decode_text(&bytes))
     }
 }
 

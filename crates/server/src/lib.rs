@@ -42,7 +42,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use broker::Node;
-use metadata::config::{NodeConfig, Outside, decode_node_properties};
+use metadata::config::{NodeConfig, Outside, decode_node_properties, decode_text};
 use storage::real::RealDisk;
 
 use crate::args::{Args, Command};
@@ -96,9 +96,13 @@ fn say(line: &str) {
 fn start(args: &Args, before_start: BeforeStart, visitors: Visitors) -> Result<Option<Reactor>, String> {
     let bytes = std::fs::read(&args.file).map_err(|error| format!("{}: {error}", args.file))?;
     let text = decode_node_properties(&bytes, &|dir| Path::new(dir).exists());
-    let outside = Outside { env: &|name| std::env::var(name).ok(), file: &|path| std::fs::read_to_string(path) };
+    let outside =
+        Outside { env: &|name| std::env::var(name).ok(), file: &|path| Ok(decode_text(&std::fs::read(path)?)) };
     let (mut config, warnings) = NodeConfig::from_text_and(&text, &args.file, &args.overrides, Some(&outside))
         .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n  "))?;
+    if !config.contradictions.is_empty() && (args.is_strict || is_first_start(&config)) {
+        return Err(config.contradictions.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n  "));
+    }
     if args.check {
         let secured = Secured::open(&config)?;
         Vouchers::open(&config)?;
@@ -155,6 +159,12 @@ fn start(args: &Args, before_start: BeforeStart, visitors: Visitors) -> Result<O
         .map_err(|error| format!("cannot start: {error}"))?;
     reactor.supervisor = supervisor;
     Ok(Some(reactor))
+}
+
+/// Formatting writes no segment of the metadata log. The first start of Zwirn or of Apache Kafka does.
+fn is_first_start(config: &NodeConfig) -> bool {
+    let entries = std::fs::read_dir(config.metadata_log_dir.join("__cluster_metadata-0")).into_iter().flatten();
+    !entries.flatten().any(|entry| entry.path().extension().is_some_and(|extension| extension == "log"))
 }
 
 /// Nodes must not draw the same numbers: election timeouts would collide.

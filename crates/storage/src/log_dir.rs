@@ -43,7 +43,7 @@ impl MetaProperties {
             return Ok(None);
         }
         let bytes = disk.read(&path)?;
-        let text = String::from_utf8_lossy(&bytes).into_owned();
+        let text = text::decode_text(&bytes);
         let bad = |what: &str| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {what}", path.display()));
         let entries: BTreeMap<&str, &str> = text
             .lines()

@@ -58,8 +58,8 @@ pub fn read(bytes: &[u8], password: Option<&str>, key_password: Option<&str>) ->
             Err(format!("is a JCEKS store; {how}"))
         }
         [0x30, ..] => read_pkcs12(bytes, password.unwrap_or_default()),
-        _ => match std::str::from_utf8(bytes) {
-            Ok(text) if text.contains("-----BEGIN ") => read_pem(text, key_password),
+        _ => match text::decode_text(bytes) {
+            text if text.contains("-----BEGIN ") => read_pem(&text, key_password),
             _ => Err("is none of JKS, PKCS12 and PEM".to_owned()),
         },
     }

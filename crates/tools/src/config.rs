@@ -223,17 +223,46 @@ fn overview(brokers: &[ConfigEntry]) -> String {
 /// Kafka knows no keys that begin like this.
 const OWN: &str = "zwirn.";
 
-/// docs/configuration.md.
+const RULES: &str = "
+## Contradictory settings
+
+`zwirn server FILE --check` and the first start of a formatted directory refuse settings that break the rules below, as
+Apache Kafka 4.3 and 4.4 do. A node that has run before starts with a warning, so that an upgrade does not stop it.
+`--check-start` tells whether the next start would accept the file. A dynamic change must not add a contradiction.
+
+- A broker listener on `0.0.0.0` needs `advertised.listeners`.
+- Each `group.consumer.*`, `group.share.*` and `group.streams.*` value lies between its `min` and `max` keys, and each
+  heartbeat interval is below its session timeout.
+- `group.coordinator.rebalance.protocols` includes `classic`, `group.share.assignors` has one entry, and
+  `group.share.max.size` does not exceed `group.share.max.share.sessions`.
+- `connection.failed.authentication.delay.ms` is below `connections.max.idle.ms`.
+- `log.cleaner.min.compaction.lag.ms` does not exceed `log.cleaner.max.compaction.lag.ms`.
+- `early.start.listeners` names listeners of the node, and `max.connections.per.ip.overrides` names valid hosts.
+- `listener.security.protocol.map` covers every controller listener if it is set, or if a listener is named `SSL`, `SASL_SSL`
+  or `SASL_PLAINTEXT`.
+- On a controller, `inter.broker.listener.name` has a protocol and is not a controller listener.
+
+## File formats
+
+The server and the tools read properties, JAAS, PEM, JSON, CSV and payload files with LF or CRLF line ends, with a byte-order
+mark, or in UTF-16. Otherwise a properties file is Latin-1, as in Java, and other files are UTF-8.
+
+`consumer-groups --reset-offsets --from-file` also reads what a spreadsheet saves: semicolons or tabs, Windows-1252, a title,
+empty rows, and a header that names the columns (group, topic, partition, offset) in any order. It refuses numbers with
+thousands separators or an exponent, because they may be rounded or ambiguous.
+";
+
+/// Returns the text of docs/configuration.md.
 fn reference() -> String {
     let mut out = String::from(
         "# Configuration\n\n\
-         Every key of Apache Kafka 4.3.1, as this node knows it, and what is Zwirn's own. Written by `zwirn config\n\
-         reference`; a test holds the page to the tables in the code. `zwirn config explain KEY -c server.properties`\n\
-         says the same of one key, with its value.\n\n\
-         *Effect* says which nodes need the key: brokers, controllers, or both. Where it says none, the last column says\n\
-         why: such keys are known, so that a file with them is understood. Those that would change what the node does\n\
-         are refused at start.\n",
+         This page lists every key of Apache Kafka 4.3.1, and Zwirn's own keys, which start with `zwirn.`.\n\
+         `zwirn config reference` generates it. `zwirn config explain KEY -c server.properties` shows one key with its\n\
+         effective value.\n\n\
+         *Effect* names the nodes that use a key. Where it says none, the last column gives the reason. A file may contain\n\
+         such a key, unless ignoring it would change access rights or where data are stored.\n",
     );
+    out.push_str(RULES);
     let parts = [
         ("Nodes (server.properties)", Kind::Broker, broker_keys()),
         ("Topics", Kind::Topic, topic_keys()),

@@ -1,28 +1,70 @@
 //! Files that users hand to tools, in the encodings that people save them in.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io::{self, BufRead, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use metadata::config::{decode_node_properties, decode_properties, decode_text};
+use metadata::config::decode_node_properties;
+use text::{Encoding, decode_properties, decode_spreadsheet, decode_text};
 
-/// JSON, CSV and other text.
+/// Reads JSON, JAAS, PEM and other text.
 pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
     Ok(decode_text(&std::fs::read(path)?))
 }
 
-/// Properties of a client.
+/// Reads CSV.
+pub fn read_spreadsheet(path: impl AsRef<Path>) -> io::Result<String> {
+    Ok(decode_spreadsheet(&std::fs::read(path)?))
+}
+
+/// Reads the properties of a client.
 pub fn read_properties(path: impl AsRef<Path>) -> io::Result<String> {
     Ok(decode_properties(&std::fs::read(path)?))
 }
 
-/// A node's `server.properties`.
+/// Reads a node's `server.properties`.
 pub fn read_node_properties(path: impl AsRef<Path>) -> io::Result<String> {
     Ok(decode_node_properties(&std::fs::read(path)?, &|dir| Path::new(dir).exists()))
 }
 
-/// For its owner only, and never half written: whoever reads it meanwhile has the file before.
+/// Returns the lines of a stream without their line ends. Lines keep their bytes unless a byte-order mark announces UTF-16.
+// DIFFERS: Kafka's console producer sends a byte-order mark as part of the first record, and sends UTF-16 input garbled.
+pub fn lines(mut input: impl BufRead) -> impl Iterator<Item = Vec<u8>> {
+    let mut encoding = None;
+    std::iter::from_fn(move || {
+        let mut line = Vec::new();
+        input.read_until(b'\n', &mut line).ok()?;
+        let encoding = *encoding.get_or_insert_with(|| {
+            let (encoding, rest) = Encoding::from_bom(&line).unwrap_or((Encoding::Utf8, &line));
+            line = rest.to_vec();
+            encoding
+        });
+        if encoding != Encoding::Utf8 {
+            finish_utf16_line(&mut input, &mut line, encoding).ok()?;
+            line = encoding.decode(&line).into_bytes();
+        }
+        if line.is_empty() {
+            return None;
+        }
+        line.pop_if(|byte| *byte == b'\n');
+        line.pop_if(|byte| *byte == b'\r');
+        Some(line)
+    })
+}
+
+/// In UTF-16 the byte 0x0a is only half of a line feed, or half of another character.
+fn finish_utf16_line(input: &mut impl BufRead, line: &mut Vec<u8>, encoding: Encoding) -> io::Result<()> {
+    let line_feed = if encoding == Encoding::Utf16Le { b"\n\0" } else { b"\0\n" };
+    while !(line.len().is_multiple_of(2) && line.ends_with(line_feed)) {
+        let Some(byte) = input.fill_buf()?.first().copied() else { break };
+        input.consume(1);
+        line.push(byte);
+    }
+    Ok(())
+}
+
+/// Replaces a file atomically with one that only its owner can read.
 pub fn write_private(path: &Path, text: &str) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{}.tmp", std::process::id()));
@@ -33,4 +75,21 @@ pub fn write_private(path: &Path, text: &str) -> io::Result<()> {
         fs::rename(&name, path)
     };
     write().inspect_err(|_| drop(fs::remove_file(&name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_the_same_in_every_encoding() {
+        // Both halves of U+0A0A look like a line feed.
+        let text = "\u{feff}a\r\n\nb\u{a0a}\u{100}\nlast";
+        let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for input in [text.as_bytes(), &text.as_bytes()[3..], &little, &big] {
+            assert_eq!(lines(input).collect::<Vec<_>>(), ["a", "", "b\u{a0a}\u{100}", "last"].map(str::as_bytes));
+        }
+        assert_eq!(lines(&b"\xf6\0\n"[..]).collect::<Vec<_>>(), [b"\xf6\0"]);
+    }
 }

@@ -123,17 +123,22 @@ fn payload(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<Payload, Stri
         return Ok(Payload::Random(size));
     }
     let Some(path) = parsed.get("payload-file") else { return Ok(Payload::Monotonic) };
-    let delimiter = parsed.get("payload-delimiter").unwrap_or("\\n").replace("\\n", "\n");
     let shown = std::path::absolute(path).unwrap_or_else(|_| path.into());
     terminal.line(format_args!("Reading payloads from: {}", shown.display()));
     let text = crate::files::read_text(path).map_err(|error| format!("{path}: {error}"))?;
-    let records: Vec<Vec<u8>> =
-        text.split(&delimiter).map(|r| r.as_bytes().to_vec()).filter(|r| !r.is_empty()).collect();
+    let records = split_payloads(&text, parsed.get("payload-delimiter").unwrap_or("\\n"));
     terminal.line(format_args!("Number of records read: {}", records.len()));
     if records.is_empty() {
         return Err("File does not exist or empty file provided.".to_owned());
     }
     Ok(Payload::File(records))
+}
+
+// DIFFERS: Kafka's producer-perf-test keeps the carriage return of a Windows line end in each payload.
+fn split_payloads(text: &str, delimiter: &str) -> Vec<Vec<u8>> {
+    let delimiter = delimiter.replace("\\n", "\n").replace("\\r", "\r").replace("\\t", "\t");
+    let payloads: Vec<&str> = if delimiter == "\n" { text.lines().collect() } else { text.split(&delimiter).collect() };
+    payloads.into_iter().filter(|payload| !payload.is_empty()).map(|payload| payload.as_bytes().to_vec()).collect()
 }
 
 /// The producer, and how long its transactions last if it has any.
@@ -415,5 +420,17 @@ impl Stats {
             ],
             terminal,
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn payloads_do_not_keep_line_ends() {
+        for (text, delimiter) in [("a \r\n\r\nb\r\n", "\\n"), ("a \r\nb", "\\r\\n"), ("a \tb", "\\t"), ("a ;b;", ";")] {
+            assert_eq!(split_payloads(text, delimiter), [&b"a "[..], b"b"]);
+        }
     }
 }

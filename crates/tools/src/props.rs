@@ -22,7 +22,13 @@ impl Props {
         self.0.insert(key.to_owned(), value.into());
     }
 
+    /// Returns the value without surrounding whitespace, as Kafka's clients read it.
     pub fn get(&self, key: &str) -> Option<&str> {
+        self.get_untrimmed(key).map(|value| value.trim_matches(|c| c <= ' '))
+    }
+
+    /// Whitespace counts in the separators of formatters and readers.
+    pub fn get_untrimmed(&self, key: &str) -> Option<&str> {
         self.0.get(key).map(String::as_str)
     }
 
@@ -56,5 +62,6 @@ mod tests {
         let props = Props::parse(text);
         let pairs: Vec<_> = props.iter().collect();
         assert_eq!(pairs, [("a", "1"), ("b", "2 "), ("c", "3"), ("d", "xy"), ("e=f", "A\tb"), ("empty", "")]);
+        assert_eq!((props.get("b"), props.get_untrimmed("b")), (Some("2"), Some("2 ")));
     }
 }

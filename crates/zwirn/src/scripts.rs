@@ -72,7 +72,7 @@ fn background(command: &str, args: &[String], name: &str, called: &str) -> ExitC
     let start = || -> Result<ExitCode, String> {
         let own = local::own_file()?;
         if command == "server" {
-            let check = Command::new(&own).arg(command).args(args).arg("--check").stdout(Stdio::null()).status();
+            let check = Command::new(&own).arg(command).args(args).arg("--check-start").stdout(Stdio::null()).status();
             if !check.map_err(|error| error.to_string())?.success() {
                 return Ok(ExitCode::FAILURE);
             }

@@ -10,10 +10,11 @@ const EDGES: &[(&str, &[&str])] = &[
     // Each of its messages by name, for tests.
     ("registry", &["protocol"]),
     ("hashing", &[]),
+    ("text", &[]),
     ("security", &["hashing"]),
     // L1: logs behind the trait Disk; the state of the cluster and the controller over it.
-    ("storage", &["protocol"]),
-    ("metadata", &["protocol", "security"]),
+    ("storage", &["protocol", "text"]),
+    ("metadata", &["protocol", "security", "text"]),
     // What nodes remember, and the sentences that are made of it.
     ("chronicle", &["protocol"]),
     // L2: the machines; none knows another.
@@ -28,10 +29,10 @@ const EDGES: &[(&str, &[&str])] = &[
     // Clusters in one process, for tests: the broker's own among them.
     ("testing", &["protocol", "security", "storage", "metadata", "broker"]),
     // L4: mains, and what only they use.
-    ("tls", &[]),
-    ("credentials", &["security", "tls"]),
+    ("tls", &["text"]),
+    ("credentials", &["security", "text", "tls"]),
     ("server", &["protocol", "security", "storage", "metadata", "broker", "tls", "credentials"]),
-    ("tools", &["protocol", "security", "storage", "metadata", "tls", "chronicle", "credentials"]),
+    ("tools", &["protocol", "security", "text", "storage", "metadata", "tls", "chronicle", "credentials"]),
     (
         "simulator",
         &["protocol", "security", "storage", "metadata", "raft", "replication", "broker", "chronicle", "testing"],

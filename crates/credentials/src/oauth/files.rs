@@ -18,11 +18,11 @@ pub fn path_of(url: &str) -> Option<PathBuf> {
 
 pub fn read(path: &PathBuf) -> Result<String, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", path.display());
-    let mut text = String::new();
-    File::open(path).map_err(failed)?.take(BYTES_MAX + 1).read_to_string(&mut text).map_err(failed)?;
-    match text.len() as u64 > BYTES_MAX {
+    let mut bytes = Vec::new();
+    File::open(path).map_err(failed)?.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
+    match bytes.len() as u64 > BYTES_MAX {
         true => Err(format!("{}: is too long", path.display())),
-        false => Ok(text),
+        false => Ok(text::decode_text(&bytes)),
     }
 }
 

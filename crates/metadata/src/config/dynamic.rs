@@ -10,7 +10,7 @@ use super::keys::{ConfigType, Update, broker_key};
 use super::listeners::{self, MAX_CONNECTIONS, MAX_CREATION_RATE, own_key};
 use super::node::{LogTimes, Problems, conflicts};
 use super::validate::{check, list};
-use super::{DynamicConfigs, NodeConfig, Settings, classes, sasl, synonyms, tls};
+use super::{DynamicConfigs, NodeConfig, Settings, classes, relations, sasl, synonyms, tls};
 
 /// Threads of Kafka's, which may grow and shrink by no more than half at a time. Only the cleaner's exist here.
 const THREADS: &[&str] = &[
@@ -116,7 +116,12 @@ impl NodeConfig {
         if let Some(why) = problems.messages().into_iter().next() {
             return Err(why);
         }
-        check_pairs(&values_then, &config)?;
+        check_local_retention(&values_then, &config)?;
+        let known = relations::contradictions(&values_now, &self.if_dynamic(now).0);
+        let mut found = relations::contradictions(&values_then, &config).into_iter();
+        if let Some((key, message)) = found.find(|contradiction| !known.contains(contradiction)) {
+            return Err(format!("{key}: {message}"));
+        }
         match conflicts(&config).into_iter().next() {
             Some(conflict) => Err(conflict),
             None => Ok(()),
@@ -142,8 +147,8 @@ impl NodeConfig {
     }
 }
 
-/// Local retention within that of the whole log; groups' intervals within their limits.
-fn check_pairs(values: &BTreeMap<&str, &str>, then: &NodeConfig) -> Result<(), String> {
+/// Local retention must not exceed the retention of the whole log.
+fn check_local_retention(values: &BTreeMap<&str, &str>, then: &NodeConfig) -> Result<(), String> {
     let number = |name: &str| -> Option<i64> {
         values.get(name).copied().or_else(|| broker_key(name)?.default_value())?.trim().parse().ok()
     };
@@ -155,16 +160,6 @@ fn check_pairs(values: &BTreeMap<&str, &str>, then: &NodeConfig) -> Result<(), S
         let is_beyond = number(local).is_some_and(|value| value != -2 && (value == -1 || value > whole));
         if whole != -1 && is_beyond {
             return Err(format!("{local} is more than what is kept at all, {whole}"));
-        }
-    }
-    for kind in ["consumer", "share", "streams"] {
-        let interval = number(&format!("group.{kind}.assignment.interval.ms"));
-        let (least, most) = (
-            number(&format!("group.{kind}.min.assignment.interval.ms")),
-            number(&format!("group.{kind}.max.assignment.interval.ms")),
-        );
-        if interval < least || (most.is_some() && interval > most) {
-            return Err(format!("group.{kind}.assignment.interval.ms is not between its minimum and its maximum"));
         }
     }
     Ok(())

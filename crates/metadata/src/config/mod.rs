@@ -16,6 +16,7 @@ mod listeners;
 mod node;
 mod properties;
 mod providers;
+mod relations;
 mod sasl;
 mod settings;
 mod synonyms;
@@ -37,10 +38,11 @@ pub use keys::{
 pub use keys::{nearest_broker_key, topic_key, topic_keys};
 pub use listeners::{Listener, ListenerLimits, SecurityProtocol};
 pub use node::{ConfigError, NodeConfig, RACK_AWARE_SELECTOR, Roles, Warning};
-pub use properties::{Property, decode_node_properties, decode_properties, decode_text, parse_properties};
+pub use properties::{Property, decode_node_properties, parse_properties};
 pub use providers::Outside;
 pub use sasl::{Sasl, SaslListener};
 pub use synonyms::{broker_key_synonyms, topic_key_synonyms};
+pub use text::decode_text;
 pub use tls::{Tls, TlsListener};
 pub use topic::{CleanupPolicy, CompressionType, TimestampType, TopicConfig};
 pub use validate::{

@@ -18,6 +18,7 @@ use super::keys::{broker_key, nearest_broker_key};
 use super::listeners::{self, Listener, ListenerLimits, Network, SecurityProtocol, own_key, split_host_port};
 use super::properties::parse_properties;
 use super::providers::{self, Outside};
+use super::relations;
 use super::sasl::{self, LoginFile, Sasl};
 use super::tls::{self, Tls};
 use super::topic::TopicConfig;
@@ -63,6 +64,8 @@ pub struct NodeConfig {
     pub authorizer: Option<Authorizer>,
     /// `None` where there are no delegation tokens.
     pub token_secret: Option<TokenSecret>,
+    /// `--check` and a directory's first start refuse these. Each is also among the warnings.
+    pub contradictions: Vec<ConfigError>,
     pub(super) listener_limits: BTreeMap<String, ListenerLimits>,
     /// What the file said, the last of each key, for DescribeConfigs.
     pub properties: BTreeMap<String, String>,
@@ -255,9 +258,14 @@ impl NodeConfig {
         if !problems.errors.is_empty() {
             return Err(problems.errors);
         }
-        let config = read(&values, logins, &mut problems);
+        let mut config = read(&values, logins, &mut problems);
         check_together(&config, &mut problems);
         warn_of_no_listener(&values, &config, &mut problems);
+        warn_of_ineffective_values(&values, &config, &mut problems);
+        for (key, message) in relations::contradictions(&values, &config) {
+            config.contradictions.push(problems.about(&key, &message));
+            problems.warn(&key, &message);
+        }
         if problems.errors.is_empty() { Ok((config, problems.warnings)) } else { Err(problems.once()) }
     }
 
@@ -416,6 +424,21 @@ fn warn_of_no_listener(values: &BTreeMap<&str, &str>, config: &NodeConfig, probl
     }
 }
 
+/// Kafka accepts these values, but they do not do what the operator expects.
+fn warn_of_ineffective_values(values: &BTreeMap<&str, &str>, config: &NodeConfig, problems: &mut Problems<'_>) {
+    const PROTOCOLS: &str = "group.coordinator.rebalance.protocols";
+    let mut missing = list(values.get(PROTOCOLS).unwrap_or(&""));
+    missing.retain(|name| ["share", "streams"].contains(name));
+    if !missing.is_empty() {
+        let names = missing.join(" and ");
+        problems.warn(PROTOCOLS, &format!("Zwirn does not implement {names} groups, so their clients cannot join"));
+    }
+    for endpoint in config.advertised_listeners.iter().filter(|endpoint| endpoint.host == "::") {
+        let what = format!("{} is advertised as [::], which clients on other hosts cannot connect to", endpoint.name);
+        problems.warn("advertised.listeners", &what);
+    }
+}
+
 fn read(values: &BTreeMap<&str, &str>, logins: LoginFile, problems: &mut Problems<'_>) -> NodeConfig {
     let get = |key: &str| values.get(key).copied().map(str::trim);
     let roles = list(get("process.roles").unwrap_or(""));
@@ -462,6 +485,7 @@ fn read(values: &BTreeMap<&str, &str>, logins: LoginFile, problems: &mut Problem
         token_secret: get("delegation.token.secret.key")
             .filter(|secret| !secret.is_empty())
             .map(|secret| TokenSecret::new(secret.into())),
+        contradictions: Vec::new(),
         listener_limits: listeners::limits(values, problems),
         properties: values.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
         host_name: listeners::UNKNOWN_HOST.to_owned(),
@@ -695,6 +719,18 @@ mod tests {
         let text = warnings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
         assert!(text.contains("did you mean log.retention.hours?"), "{text}");
         assert!(text.contains("my.plugin.password") && !text.contains("hunter2"), "{text}");
+    }
+
+    #[test]
+    fn values_without_the_expected_effect_warn() {
+        for (more, why) in [
+            ("group.coordinator.rebalance.protocols=classic,consumer,share,streams\n", "share and streams groups"),
+            ("listeners=PLAINTEXT://[::]:9092,CONTROLLER://:9093\n", "advertised as [::]"),
+        ] {
+            let (_, warnings) = with(more).expect("valid");
+            assert!(warnings.len() == 1 && warnings[0].to_string().contains(why), "{warnings:?}");
+        }
+        assert_eq!(with("group.coordinator.rebalance.protocols=classic,consumer\n").expect("valid").1, []);
     }
 
     #[test]

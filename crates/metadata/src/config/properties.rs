@@ -1,4 +1,6 @@
-//! The text format of a .properties file, as `java.util.Properties` reads it, and the bytes that people save it in.
+//! The text format of a .properties file, as `java.util.Properties` reads it.
+
+use text::decode_properties;
 
 /// One entry, in the order of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -7,17 +9,6 @@ pub struct Property {
     pub value: String,
     /// Where the entry begins, counted from 1.
     pub line: u32,
-}
-
-/// The text of a .properties file: Latin-1, whatever its bytes are, unless a byte-order mark says otherwise.
-// DIFFERS: Kafka takes a byte-order mark, which Windows' editors write, for a part of the first key.
-pub fn decode_properties(bytes: &[u8]) -> String {
-    marked(bytes).unwrap_or_else(|| bytes.iter().map(|&byte| char::from(byte)).collect())
-}
-
-/// The text of any other file that people write: UTF-8, with what is none replaced, as Java does it.
-pub fn decode_text(bytes: &[u8]) -> String {
-    marked(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned())
 }
 
 /// As [`decode_properties`], for a node's own file; `is_there` tells whether a directory exists.
@@ -34,20 +25,6 @@ pub fn decode_node_properties(bytes: &[u8], is_there: &dyn Fn(&str) -> bool) -> 
     let is_meant =
         dirs(&text).iter().zip(dirs(utf8)).any(|(dir, other)| *dir != other && !is_there(dir) && is_there(&other));
     if is_meant { utf8.to_owned() } else { text }
-}
-
-/// What begins with a byte-order mark says how it is written.
-fn marked(bytes: &[u8]) -> Option<String> {
-    let units = |bytes: &[u8], read: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| read([pair[0], pair[1]])).collect();
-        String::from_utf16_lossy(&units)
-    };
-    match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => Some(String::from_utf8_lossy(rest).into_owned()),
-        [0xff, 0xfe, rest @ ..] => Some(units(rest, u16::from_le_bytes)),
-        [0xfe, 0xff, rest @ ..] => Some(units(rest, u16::from_be_bytes)),
-        _ => None,
-    }
 }
 
 /// Comments (`#`, `!`), continuation by a trailing backslash, escapes, and `=`, `:` or blanks between key and value.
@@ -155,7 +132,6 @@ mod tests {
         assert_eq!(read(b"# old Macs\ra=\\\r  1\r"), one("a", "1"));
         let utf16: Vec<u8> = "\u{feff}a=ö\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         assert_eq!(read(&utf16), one("a", "ö"));
-        assert_eq!(decode_text(b"\xef\xbb\xbf{\"a\": 1}"), "{\"a\": 1}");
     }
 
     #[test]

@@ -382,8 +382,8 @@ pub struct FoundOffset {
 }
 
 impl Client {
-    /// ListOffsets for many partitions, from their leaders. Leaders that moved are looked for again until the time
-    /// for a call is up.
+    /// Sends ListOffsets to the leaders of many partitions, and follows leader changes until the API timeout. A partition
+    /// that neither the cached nor fresh metadata show fails at once.
     pub fn offsets(
         &mut self,
         wanted: &[(TopicPartition, i64)],
@@ -392,6 +392,15 @@ impl Client {
         let deadline = Instant::now() + self.settings.api_timeout;
         let mut out = BTreeMap::new();
         let mut left: Vec<(TopicPartition, i64)> = wanted.to_vec();
+        let keys = wanted.iter().map(|(key, _)| key);
+        let unknown: Vec<&TopicPartition> =
+            keys.filter(|key| self.metadata.partition(&key.0, key.1).is_none()).collect();
+        let names: Vec<&str> = unknown.iter().map(|key| key.0.as_str()).collect();
+        if !unknown.is_empty() && self.refresh_once(Topics::Named(&names), false).is_ok() {
+            let missing = |key: &TopicPartition| Some((key.clone(), Err(self.metadata.missing(&key.0, key.1)?)));
+            out.extend(unknown.into_iter().filter_map(missing));
+            left.retain(|(key, _)| !out.contains_key(key));
+        }
         loop {
             let mut by_leader: BTreeMap<i32, Vec<(TopicPartition, i64)>> = BTreeMap::new();
             for (key, timestamp) in left.drain(..) {

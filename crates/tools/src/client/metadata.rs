@@ -79,6 +79,25 @@ impl Metadata {
         self.topics.get(topic)?.partitions.get(&partition)
     }
 
+    /// Returns whether the last response says that the topic does not exist.
+    pub fn is_missing(&self, topic: &str) -> bool {
+        let error = self.topics.get(topic).map(|topic| topic.error);
+        matches!(error, Some(ErrorCode::UnknownTopicOrPartition | ErrorCode::InvalidTopicException))
+    }
+
+    /// Returns an error that names the topic or partition if the last response says that it does not exist.
+    pub fn missing(&self, topic: &str, partition: i32) -> Option<ClientError> {
+        let known = self.topics.get(topic)?;
+        let message = if self.is_missing(topic) {
+            format!("The topic {topic} does not exist.")
+        } else if known.error == ErrorCode::None && !known.partitions.contains_key(&partition) {
+            format!("The partition {topic}-{partition} does not exist.")
+        } else {
+            return None;
+        };
+        Some(ClientError::Server { code: ErrorCode::UnknownTopicOrPartition, message })
+    }
+
     /// The leader's id, if there is one and its address is known.
     pub fn leader(&self, topic: &str, partition: i32) -> Option<i32> {
         let leader = self.partition(topic, partition)?.leader;
@@ -173,5 +192,18 @@ mod tests {
         assert_eq!(metadata.partition("t", 0).unwrap().leader, 3);
         metadata.update(&answer(2, 7));
         assert_eq!(metadata.partition("t", 0).unwrap().leader, 2);
+    }
+
+    #[test]
+    fn a_missing_topic_or_partition_is_named() {
+        let mut response = answer(1, 5);
+        let error_code = ErrorCode::UnknownTopicOrPartition.into();
+        response.topics.push(MetadataResponseTopic { name: Some("ordres".into()), error_code, ..Default::default() });
+        let mut metadata = Metadata::default();
+        metadata.update(&response);
+        let missing = |topic, partition| metadata.missing(topic, partition).map(|error| error.to_string());
+        assert_eq!(missing("ordres", 0).as_deref(), Some("The topic ordres does not exist."));
+        assert_eq!(missing("t", 1).as_deref(), Some("The partition t-1 does not exist."));
+        assert_eq!((missing("t", 0), missing("never-requested", 0)), (None, None));
     }
 }

@@ -67,7 +67,7 @@ impl Formatter {
             let names: Vec<&str> = STYLES.iter().map(|(name, _)| *name).collect();
             format!("--formatter {simple}: only Kafka's own are built in: {}", names.join(", "))
         })?;
-        let text = |key: &str, default: &str| props.get(key).unwrap_or(default).to_owned();
+        let text = |key: &str, default: &str| props.get_untrimmed(key).unwrap_or(default).to_owned();
         Ok(Formatter {
             style,
             timestamp: props.bool("print.timestamp", false),

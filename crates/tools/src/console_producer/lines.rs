@@ -28,7 +28,7 @@ fn exception(text: impl std::fmt::Display) -> String {
 
 impl LineReader {
     pub fn new(props: &Props) -> Result<LineReader, String> {
-        let text = |key: &str, default: &str| props.get(key).unwrap_or(default).to_owned();
+        let text = |key: &str, default: &str| props.get_untrimmed(key).unwrap_or(default).to_owned();
         let reader = LineReader {
             parse_key: props.bool("parse.key", false),
             parse_headers: props.bool("parse.headers", false),
@@ -37,7 +37,7 @@ impl LineReader {
             headers_delimiter: text("headers.delimiter", "\t"),
             headers_separator: text("headers.separator", ","),
             headers_key_separator: text("headers.key.separator", ":"),
-            null_marker: props.get("null.marker").map(str::to_owned),
+            null_marker: props.get_untrimmed("null.marker").map(str::to_owned),
         };
         let named = [
             ("headers.delimiter", &reader.headers_delimiter),

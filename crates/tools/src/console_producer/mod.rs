@@ -5,7 +5,7 @@ mod options;
 
 pub use options::producer_config;
 
-use std::io::{BufRead, IsTerminal};
+use std::io::IsTerminal;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError, sync_channel};
@@ -171,19 +171,7 @@ fn check_resolvable(settings: &Settings) -> Result<(), String> {
 fn read_stdin() -> Receiver<Vec<u8>> {
     let (sender, receiver) = sync_channel(LINES_AHEAD);
     std::thread::spawn(move || {
-        let mut input = std::io::stdin().lock();
-        loop {
-            let mut line = Vec::new();
-            match input.read_until(b'\n', &mut line) {
-                Ok(0) | Err(_) => return,
-                Ok(_) => {}
-            }
-            if line.last() == Some(&b'\n') {
-                line.pop();
-            }
-            if line.last() == Some(&b'\r') {
-                line.pop();
-            }
+        for line in crate::files::lines(std::io::stdin().lock()) {
             if sender.send(line).is_err() {
                 return;
             }

@@ -3,6 +3,7 @@
 //! As in Kafka, a failure that the cluster reports is printed on stdout and the exit code stays 0.
 
 mod describe;
+mod plan_file;
 mod regex;
 mod reset;
 

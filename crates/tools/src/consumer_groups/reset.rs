@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use protocol::error::ErrorCode;
 
+use super::plan_file::{self, Plan};
 use super::{Failure, group_error, partitions_of};
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
 use crate::client::groups::Committer;
@@ -24,9 +25,6 @@ const NO_ACTION: &str = "WARN: No action will be performed as the --execute opti
                          command will require either --dry-run or --execute to be specified. You should add the \
                          --dry-run option explicitly if you are scripting this command and want to keep the current \
                          default behavior without prompting.";
-
-/// New offsets of one group; in the order in which they are shown.
-type Plan = Vec<(TopicPartition, i64)>;
 
 pub fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     if parsed.has("dry-run") && parsed.has("execute") {
@@ -83,7 +81,7 @@ pub fn run(
     }
     hash_order(&mut plans, |(group, _)| group, false);
     if parsed.has("export") {
-        terminal.line(csv(&plans, parsed.all("group").len() == 1));
+        terminal.line(plan_file::format(&plans, parsed.all("group").len() == 1));
     } else {
         print(&plans, terminal);
     }
@@ -149,9 +147,25 @@ pub fn existing(topic: &str, client: &mut Client) -> Result<Vec<i32>, ClientErro
     }
 }
 
+// DIFFERS: if an offset plan names a topic that does not exist, Kafka's tool retries until its timeout and does not name
+// the topic. Here the tool names it at once.
+fn check_topics(partitions: &[TopicPartition], path: &str, client: &mut Client) -> Result<(), Failure> {
+    let mut topics: Vec<&str> = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
+    topics.sort_unstable();
+    topics.dedup();
+    client.refresh("describeTopics", Topics::Named(&topics), false).map_err(Failure::nested)?;
+    topics.retain(|topic| client.metadata.is_missing(topic));
+    if topics.is_empty() {
+        return Ok(());
+    }
+    let message = format!("The topics \"{}\" in {path} do not exist", topics.join(","));
+    Err(Failure::plain(ClientError::Server { code: ErrorCode::UnknownTopicOrPartition, message }))
+}
+
 /// Every partition has to exist and to have a leader before anything is changed.
 fn all_valid(partitions: &[TopicPartition], client: &mut Client) -> Result<(), Failure> {
     let mut topics: Vec<&str> = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
+    topics.sort_unstable();
     topics.dedup();
     let mut known = BTreeMap::new();
     for topic in topics {
@@ -222,6 +236,9 @@ fn plan(
             group_error(&format!("No reset plan for group {group} found"), terminal);
             return Ok(vec![]);
         };
+        let named: Vec<TopicPartition> = wanted.iter().map(|(key, _)| key.clone()).collect();
+        check_topics(&named, path, client)?;
+        all_valid(&named, client)?;
         return in_range(wanted.clone(), client, terminal);
     }
     if parsed.has("to-current") {
@@ -269,12 +286,6 @@ fn at_time(
 fn in_range(mut wanted: Plan, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<Plan, Failure> {
     partition_order(&mut wanted, |((topic, partition), _)| (topic, *partition));
     let keys: Vec<TopicPartition> = wanted.iter().map(|(key, _)| key.clone()).collect();
-    for key in &keys {
-        // A plan from a file names topics that nobody has asked for yet.
-        if client.metadata.partition(&key.0, key.1).is_none() {
-            client.refresh("describeTopics", Topics::Named(&[key.0.as_str()]), false).map_err(Failure::nested)?;
-        }
-    }
     let first: BTreeMap<TopicPartition, i64> = offsets(&keys, EARLIEST, client)?.into_iter().collect();
     let end: BTreeMap<TopicPartition, i64> = offsets(&keys, LATEST, client)?.into_iter().collect();
     let mut out = Vec::new();
@@ -304,51 +315,11 @@ fn from_file(path: &str, groups: &[String]) -> Result<BTreeMap<String, Plan>, Fa
         let exception = format!("java.lang.RuntimeException: {text}");
         Failure::Failed(text, Some(exception))
     };
-    let text = crate::files::read_text(path).map_err(|error| match error.kind() {
+    let text = crate::files::read_spreadsheet(path).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => failed(format!("java.io.IOException: Unable to read file {path}")),
         _ => failed(format!("java.io.IOException: {path}: {error}")),
     })?;
-    parse_plan(&text, groups).map_err(failed)
-}
-
-fn parse_plan(text: &str, groups: &[String]) -> Result<BTreeMap<String, Plan>, String> {
-    let mut out: BTreeMap<String, Plan> = BTreeMap::new();
-    for (i, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
-        let cells: Vec<String> = line.split(',').map(|cell| cell.trim().trim_matches('"').to_owned()).collect();
-        let (group, rest) = match (&cells[..], groups) {
-            ([topic, partition, offset], [group]) => (group.clone(), [topic, partition, offset]),
-            ([group, topic, partition, offset], _) => (group.clone(), [topic, partition, offset]),
-            _ => return Err(format!("line {} of the plan is not topic,partition,offset: {line}", i + 1)),
-        };
-        let [topic, partition, offset] = rest;
-        let (Ok(partition), Ok(offset)) = (partition.parse(), offset.parse()) else {
-            return Err(format!("line {} of the plan has a partition or an offset that is no number: {line}", i + 1));
-        };
-        let plan = out.entry(group).or_default();
-        plan.retain(|(key, _)| (key.0.as_str(), key.1) != (topic.as_str(), partition));
-        plan.push(((topic.clone(), partition), offset));
-    }
-    Ok(out)
-}
-
-/// What `--from-file` reads again.
-fn csv(plans: &[(String, Plan)], one_group: bool) -> String {
-    let mut out = String::new();
-    for (group, plan) in plans {
-        for ((topic, partition), offset) in plan {
-            if !one_group {
-                out.push_str(&format!("{},", csv_cell(group)));
-            }
-            out.push_str(&format!("{topic},{partition},{offset}\n"));
-        }
-    }
-    out
-}
-
-/// A group may be called anything; a topic has no character that needs quotes.
-fn csv_cell(text: &str) -> String {
-    let plain = |c: char| c.is_alphanumeric() || matches!(c, '.' | '_' | '-' | ':' | '/');
-    if text.chars().all(plain) { text.to_owned() } else { format!("\"{}\"", text.replace('"', "\"\"")) }
+    plan_file::parse(&text, groups).map_err(failed)
 }
 
 fn print(plans: &[(String, Plan)], terminal: &mut Terminal<'_>) {
@@ -370,22 +341,6 @@ fn print(plans: &[(String, Plan)], terminal: &mut Terminal<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn plan(text: &str, groups: &[&str]) -> Result<BTreeMap<String, Plan>, String> {
-        parse_plan(text, &groups.iter().map(|group| (*group).to_owned()).collect::<Vec<_>>())
-    }
-
-    #[test]
-    fn what_is_exported_is_read_again() {
-        let one: Vec<(String, Plan)> = vec![("g".into(), vec![(("t".into(), 3), 1), (("t".into(), 0), 7)])];
-        assert_eq!(csv(&one, true), "t,3,1\nt,0,7\n");
-        assert_eq!(plan(&csv(&one, true), &["g"]).unwrap()["g"], one[0].1);
-        assert_eq!(csv(&one, false), "g,t,3,1\ng,t,0,7\n");
-        assert_eq!(plan(&csv(&one, false), &["g"]).unwrap()["g"], one[0].1);
-        assert_eq!(plan(&csv(&one, false), &[]).unwrap()["g"], one[0].1);
-        assert!(plan("t,0,1\n", &["g", "h"]).is_err() && plan("t,x,1\n", &["g"]).is_err());
-        assert_eq!(csv_cell("a b"), "\"a b\"");
-    }
 
     #[test]
     fn a_recorded_table() {

@@ -100,6 +100,11 @@ pub fn single_node(settings: &mut Settings, remarks: &mut Vec<String>) -> Result
             port.to_string()
         }
     };
+    // Beside an SSL or SASL listener, the controller listener has no default protocol.
+    if ["SSL://", "SASL_PLAINTEXT://"].iter().any(|secure| listeners.to_uppercase().contains(secure)) {
+        let builtin = "PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL";
+        settings.offer("listener.security.protocol.map", builtin);
+    }
     let is_mapped = |map: &str| map.split(',').any(|pair| pair.trim().starts_with(&format!("{controller}:")));
     if !settings.get("listener.security.protocol.map").is_none_or(is_mapped) {
         append(settings, "listener.security.protocol.map", &format!("{controller}:PLAINTEXT"));
@@ -180,6 +185,8 @@ mod tests {
         assert_eq!(made.get("controller.quorum.voters"), Some("1@localhost:9094"));
         assert_eq!(made.get("inter.broker.listener.name"), Some("HOST"));
         assert_eq!(made.get("listener.security.protocol.map"), Some("HOST:PLAINTEXT,CONTROLLER:PLAINTEXT"));
+        let secure = made_of(&[("advertised.listeners", "SASL_SSL://localhost:9092")]).unwrap();
+        assert!(secure.get(map.0).is_some_and(|map| map.ends_with("SASL_SSL:SASL_SSL,CONTROLLER:PLAINTEXT")));
     }
 
     #[test]

@@ -101,7 +101,7 @@ pub fn wanted(args: &[String], place: &Place<'_>) -> Result<Wanted, String> {
     let properties = settings.text();
     let kafka_opts = jaas_file.kafka_opts(&variables);
     let env = |name: &str| if name == "KAFKA_OPTS" { Some(kafka_opts.clone()) } else { std::env::var(name).ok() };
-    let outside = Outside { env: &env, file: &|path| std::fs::read_to_string(path) };
+    let outside = Outside { env: &env, file: &|path| crate::files::read_text(path) };
     let (config, _) = NodeConfig::from_text_and(&properties, "", &[], Some(&outside)).map_err(|errors| {
         let explain = |error: &metadata::config::ConfigError| {
             let value = error.value.as_ref().map(|value| format!("={value}")).unwrap_or_default();
@@ -198,7 +198,7 @@ fn read_bytes(path: &str) -> io::Result<Vec<u8>> {
 }
 
 fn read_file(path: &str) -> io::Result<String> {
-    read_bytes(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+    read_bytes(path).map(|bytes| text::decode_text(&bytes))
 }
 
 impl Wanted {

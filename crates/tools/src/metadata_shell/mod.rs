@@ -3,7 +3,6 @@
 
 mod tree;
 
-use std::io::BufRead;
 use std::path::Path;
 
 use self::tree::Node;
@@ -62,10 +61,10 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         return 0;
     }
     terminal.line("[ Kafka Metadata Shell ]");
-    let mut lines = std::io::stdin().lock().lines();
+    let mut lines = crate::files::lines(std::io::stdin().lock());
     loop {
         let _ = write!(terminal.out, ">> ").and_then(|()| terminal.out.flush());
-        let Some(Ok(line)) = lines.next() else { return 0 };
+        let Some(line) = lines.next().map(|line| text::decode_text(&line)) else { return 0 };
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         if !words.is_empty() {
             shell.history.push(line);

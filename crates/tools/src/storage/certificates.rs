@@ -75,7 +75,7 @@ fn for_days(days: u32) -> Validity {
 
 fn authority(directory: &Path) -> Result<Authority, String> {
     let (certificate, key) = (directory.join(AUTHORITY), directory.join(AUTHORITY_KEY));
-    let read = |path: &Path| match fs::read_to_string(path) {
+    let read = |path: &Path| match crate::files::read_text(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(format!("{}: {error}", path.display())),

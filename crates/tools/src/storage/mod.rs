@@ -210,7 +210,7 @@ fn load(path: &str) -> Result<NodeConfig, String> {
 
 /// With the variables and files that the text refers to.
 pub(crate) fn read(text: &str, origin: &str) -> Result<(NodeConfig, Vec<Warning>), Vec<ConfigError>> {
-    let outside = Outside { env: &|name| std::env::var(name).ok(), file: &|path| std::fs::read_to_string(path) };
+    let outside = Outside { env: &|name| std::env::var(name).ok(), file: &|path| crate::files::read_text(path) };
     NodeConfig::from_text_and(text, origin, &[], Some(&outside))
 }
 
