@@ -1,9 +1,10 @@
-//! `cargo xtask tidy`: what the compiler does not check. Layers between crates, calls that a crate may not make,
+//! `cargo xtask tidy`: what the compiler does not check. Layers between crates and inside the broker, calls that a crate may not make,
 //! lengths of files and functions, differences from Kafka collected into a document, traces of one machine, settings that
 //! nobody reads, rules that comments cite.
 //!
 //! Sources are read as text. That they are formatted by rustfmt is what makes it reliable.
 
+mod components;
 mod differences;
 mod forbidden;
 mod layers;
@@ -65,6 +66,7 @@ pub fn run(root: &Path, write: bool) -> Result<(), String> {
     let sources = sources(root)?;
     let mut faults = Vec::new();
     layers::check(root, &mut faults)?;
+    components::check(&sources, &mut faults);
     forbidden::check(&sources, &mut faults);
     lengths::check(root, &sources, write, &mut faults)?;
     differences::check(root, &sources, write, &mut faults)?;
