@@ -108,6 +108,12 @@ impl AutoTopicCreation {
         let refused = self.refused.iter().filter(|(name, _)| is_internal(name) && image.topic(name).is_none());
         refused.map(|(name, refusal)| (name.clone(), refusal.why.clone())).collect()
     }
+
+    pub fn check(&self) {
+        assert!(self.unsent.is_empty(), "the node sends each request at once");
+        assert!(self.under_way.iter().filter(|name| !is_internal(name)).count() <= UNDER_WAY_MAX);
+        assert!(self.refused.len() <= TOPICS_MAX);
+    }
 }
 
 fn is_internal(topic: &str) -> bool {

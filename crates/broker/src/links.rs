@@ -502,6 +502,16 @@ impl<P> Links<P> {
             link.in_flight.insert(correlation, in_flight);
         }
     }
+
+    pub fn check(&self) {
+        for (peer, id) in &self.by_peer {
+            assert!(
+                self.by_id.get(id).is_some_and(|link| link.peer == *peer),
+                "the index by peer names that peer's link"
+            );
+        }
+        assert_eq!(self.by_peer.len(), self.by_id.len(), "each link belongs to one peer");
+    }
 }
 
 impl<P> Link<P> {

@@ -331,6 +331,7 @@ impl World {
             }
             let turn = |node: &mut Node| {
                 node.turn(now);
+                node.check(now);
                 node.take_effects()
             };
             let Some(effects) = self.on_request_thread(id, turn, |_| true) else { return };

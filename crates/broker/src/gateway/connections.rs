@@ -252,6 +252,18 @@ impl Connections {
             }
         }
     }
+
+    pub fn check(&self) {
+        let muted = self.open.iter().filter(|(_, conn)| conn.muted_until_ms != NOT_MUTED);
+        let muted: BTreeSet<(i64, ConnId)> = muted.map(|(id, conn)| (conn.muted_until_ms, *id)).collect();
+        assert_eq!(muted, self.muted, "the index lists exactly the muted connections");
+        for conn in self.open.values() {
+            assert!(
+                matches!(conn.answers.front(), None | Some(Answer::Waiting(..))),
+                "a finished response is sent at once"
+            );
+        }
+    }
 }
 
 impl Connection {

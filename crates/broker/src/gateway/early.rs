@@ -46,6 +46,10 @@ impl EarlyRequests {
         // The controller would place nothing on a broker that is fenced.
         is_forwarded(cx.reply.key)
     }
+
+    pub fn check(&self) {
+        self.held.check();
+    }
 }
 
 impl Gateway {

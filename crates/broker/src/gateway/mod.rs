@@ -184,4 +184,10 @@ impl Gateway {
             connection.is_follower = true;
         }
     }
+
+    pub fn check(&self) {
+        self.connections.check();
+        self.early.check();
+        self.telemetry.check();
+    }
 }

@@ -71,4 +71,9 @@ impl<W> PutAside<W> {
     pub fn next_deadline(&self, due_ms: impl Fn(&W) -> i64) -> i64 {
         self.held.iter().map(|(_, waits_for)| due_ms(waits_for)).min().unwrap_or(i64::MAX)
     }
+
+    pub fn check(&self) {
+        assert_eq!(self.bytes, self.held.iter().map(|(request, _)| request.frame.len()).sum::<usize>());
+        assert!(self.bytes <= BYTES_MAX, "held requests are bounded");
+    }
 }

@@ -277,6 +277,10 @@ impl Telemetry {
             value: *value,
         })
     }
+
+    pub fn check(&self) {
+        assert!(self.series.keys().all(|(client, ..)| self.clients.contains_key(client)), "each series has its client");
+    }
 }
 
 impl Gateway {

@@ -224,7 +224,7 @@ impl Node {
         self.poll_backlog(now);
         self.poll_recorder(now);
         if cfg!(debug_assertions) {
-            self.check();
+            self.check(now);
         }
     }
 
@@ -281,10 +281,18 @@ impl Node {
     }
 
     /// Asserts the invariants of all components. Debug builds call it after each turn, and so does the simulator.
-    pub fn check(&self) {
+    pub fn check(&self, now: Now) {
         if self.has_failed {
             return;
         }
+        self.gateway.check();
+        self.links.check();
+        self.quorum.check();
+        self.peers.check(&world!(self, now));
+        self.registration.check();
+        self.replicas.check();
+        self.topic_creation.check();
+        self.recorder.check();
         self.forwarder.check();
         self.produce_holds.check();
         self.controller.check(&self.quorum);

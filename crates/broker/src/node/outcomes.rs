@@ -128,7 +128,9 @@ impl Node {
     pub(super) fn settle_coordinators(&mut self, now: Now) -> bool {
         use coordinators::Outcome;
         let outcomes = self.coordinators.take_outcomes();
-        let any = !outcomes.is_empty();
+        if outcomes.is_empty() {
+            return false;
+        }
         for outcome in outcomes {
             match outcome {
                 Outcome::Respond(to, frame) => self.reply(to, to.encoded(frame)),
@@ -150,7 +152,7 @@ impl Node {
                 }
             }
         }
-        any
+        true
     }
 
     /// Returns whether the controller had anything to do.
@@ -307,7 +309,9 @@ impl Node {
             self.registration.ask_as_broker(due, &self.replicas, &world!(self, now));
         }
         let outcomes = self.registration.take_outcomes();
-        let any = !outcomes.is_empty();
+        if outcomes.is_empty() {
+            return false;
+        }
         for outcome in outcomes {
             match outcome {
                 registration::Outcome::Send(kind, request) => {
@@ -317,6 +321,6 @@ impl Node {
                 registration::Outcome::Fail(message) => self.fail(message),
             }
         }
-        any
+        true
     }
 }

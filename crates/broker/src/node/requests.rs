@@ -93,11 +93,13 @@ impl Node {
 
     /// Requests that were put aside, and wait no longer; whether there were any.
     pub(super) fn handle_held(&mut self, held: Vec<HeldRequest>, now: Now) -> bool {
-        let any = !held.is_empty();
+        if held.is_empty() {
+            return false;
+        }
         for mut request in held {
             self.handle(&request.cx, &mut request.frame, request.body_at, now);
         }
-        any
+        true
     }
 
     /// Handles the produce requests whose wait for a leader is over, and returns whether there were any.

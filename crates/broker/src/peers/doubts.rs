@@ -46,6 +46,10 @@ impl Doubts {
     pub fn next_deadline(&self) -> i64 {
         self.held.next_deadline(|question| question.due_ms)
     }
+
+    pub fn check(&self) {
+        self.held.check();
+    }
 }
 
 impl Peers {

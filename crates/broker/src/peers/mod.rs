@@ -12,6 +12,7 @@ use protocol::time::Now;
 
 use crate::effect::ConnId;
 use crate::links::{Failure, Outgoing, Peer};
+use crate::world::World;
 use doubts::Doubts;
 use reach::Reach;
 use watches::{WatchQuestion, Watches};
@@ -98,5 +99,10 @@ impl Peers {
     /// Whether this client is still told of a broker that was fenced: once.
     pub fn lists_once_more(&mut self, broker: i32, client: ConnId, now: Now) -> bool {
         self.watches.lists_once_more(broker, client, now)
+    }
+
+    pub fn check(&self, world: &World<'_>) {
+        self.watches.check(world);
+        self.doubts.check();
     }
 }

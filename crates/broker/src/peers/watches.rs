@@ -163,6 +163,15 @@ impl Watches {
     pub fn lists_once_more(&mut self, broker: i32, client: ConnId, now: Now) -> bool {
         self.lost.get_mut(&broker).is_some_and(|lost| now.mono_ms < lost.until_ms && lost.told.insert(client))
     }
+
+    pub fn check(&self, world: &World<'_>) {
+        let watched = world.image.brokers.values().filter(|broker| !broker.fenced && broker.id != world.config.node_id);
+        let watches = self.all.iter().map(|(id, watch)| (*id, watch.epoch));
+        assert!(
+            watches.eq(watched.map(|broker| (broker.id, broker.epoch))),
+            "exactly the other unfenced brokers are watched"
+        );
+    }
 }
 
 /// Where this node can ask a broker; first where its own kind would look for it.

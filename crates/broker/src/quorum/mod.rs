@@ -155,4 +155,12 @@ impl MetadataQuorum {
             false => self.answers.push((reply, answer)),
         }
     }
+
+    pub fn check(&self) {
+        let committed = self.raft.high_watermark().unwrap_or(i64::MAX);
+        assert!(
+            self.applied() < self.raft.log_end().offset.min(committed).max(0),
+            "only committed records are applied"
+        );
+    }
 }

@@ -25,6 +25,11 @@ impl Lane {
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         self.events.iter().map(|event| &**event)
     }
+
+    pub fn check(&self) {
+        assert!(self.bytes <= self.bytes_max, "a lane is bounded");
+        assert_eq!(self.bytes == 0, self.events.is_empty(), "a lane counts the bytes of its events");
+    }
 }
 
 #[cfg(test)]

@@ -217,6 +217,11 @@ impl Recorder {
     pub fn next_deadline(&self) -> i64 {
         if self.is_dirty && !self.is_writing { self.write_ms } else { i64::MAX }
     }
+
+    pub fn check(&self) {
+        self.partitions.check();
+        self.others.check();
+    }
 }
 
 /// None where there is no file, or nothing that can be read.

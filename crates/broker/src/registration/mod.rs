@@ -13,7 +13,7 @@ use protocol::wire::{DecodeError, Uuid};
 
 use crate::links::{Failure, Outgoing};
 use crate::replicas::Replicas;
-use crate::world::{BrokerState, World};
+use crate::world::{BrokerState, State, World};
 use controller::ControllerRegistration;
 use lifecycle::Lifecycle;
 
@@ -120,5 +120,11 @@ impl Registration {
 
     pub fn take_outcomes(&mut self) -> Vec<Outcome> {
         std::mem::take(&mut self.outcomes)
+    }
+
+    pub fn check(&self) {
+        let Some(broker) = self.broker() else { return };
+        let is_registered = matches!(broker.state, State::Recovery | State::Running);
+        assert!(!is_registered || broker.epoch >= 0, "a registered broker has an epoch");
     }
 }

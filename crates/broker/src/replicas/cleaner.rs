@@ -1,7 +1,7 @@
 //! Which log is compacted next, and what comes of it (`LogCleaner`, `LogCleanerManager`). The work itself is an effect;
 //! only new segments are put in their places here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use metadata::config::NodeConfig;
@@ -28,7 +28,7 @@ struct Running {
     begun_ms: i64,
 }
 
-/// Invariants: a partition has at most one pass under way; a resting one has none.
+/// Invariant: a partition has at most one pass under way.
 pub(crate) struct Cleaner {
     running: BTreeMap<CleanId, Running>,
     resting: BTreeMap<PartitionKey, Resting>,
@@ -75,6 +75,11 @@ impl Cleaner {
         self.resting.insert(key, Resting { failures, until_ms: now.mono_ms + rest_ms });
         self.status.failures += 1;
         rest_ms
+    }
+
+    pub fn check(&self) {
+        let partitions: BTreeSet<PartitionKey> = self.running.values().map(|running| running.key).collect();
+        assert_eq!(partitions.len(), self.running.len(), "a partition has at most one pass under way");
     }
 }
 

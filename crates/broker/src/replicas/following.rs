@@ -22,6 +22,9 @@ const EARLIEST: i64 = -2;
 
 impl Replicas {
     pub(super) fn drive_fetchers(&mut self, world: &World<'_>) {
+        if self.fetchers.is_empty() {
+            return;
+        }
         let due: Vec<i32> =
             self.fetchers.iter().filter(|(_, f)| f.next_deadline() <= world.now.mono_ms).map(|(id, _)| *id).collect();
         for leader in due {

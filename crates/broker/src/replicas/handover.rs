@@ -98,6 +98,11 @@ impl Handovers {
     pub fn is_checking(&self, key: PartitionKey) -> bool {
         self.checks.contains_key(&key)
     }
+
+    pub fn check(&self, is_leader: impl Fn(PartitionKey) -> bool) {
+        assert!(!self.checks.keys().copied().any(is_leader), "a broker checks only other leaders");
+        assert!(self.checks.is_empty() || self.due_ms.is_some(), "each check has a deadline");
+    }
 }
 
 impl Replicas {

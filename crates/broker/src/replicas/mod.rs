@@ -16,6 +16,7 @@ mod following;
 mod found_logs;
 mod future_replicas;
 mod handover;
+mod invariants;
 mod isr;
 mod new_replicas;
 mod offline;
@@ -374,8 +375,10 @@ impl Replicas {
             return false;
         }
         self.poll_rooms(world);
-        let failures = std::mem::take(&mut self.failures);
-        self.all_failed(failures, world);
+        if !self.failures.is_empty() {
+            let failures = std::mem::take(&mut self.failures);
+            self.all_failed(failures, world);
+        }
         self.poll_repairs(world);
         let mut busy = self.settle_touched(world);
         self.drive_fetchers(world);
@@ -412,9 +415,7 @@ impl Replicas {
     }
 
     pub fn next_deadline(&self) -> i64 {
-        let mut at = self.produces.next_deadline().min(self.fetches.next_deadline());
-        at = at.min(self.flushed_produces.next_deadline());
-        at = at.min(self.deletes.next_deadline()).min(self.markers.next_deadline());
+        let mut at = self.next_wait_deadline();
         at = at.min(self.flushes.first().map_or(i64::MAX, |(at_ms, _)| *at_ms));
         if self.is_published {
             let periodic = [&self.isr_check, &self.checkpoint, &self.retention, &self.expiration];

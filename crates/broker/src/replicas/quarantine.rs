@@ -36,6 +36,15 @@ pub(super) struct Ledger {
     reclaim_ms: BTreeMap<usize, i64>,
 }
 
+impl Ledger {
+    pub fn check(&self) {
+        assert!(
+            self.entries.values().all(|(_, entry)| entry.topic != METADATA_TOPIC),
+            "the ledger has only partitions"
+        );
+    }
+}
+
 /// The order of the fields is the order of eviction.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct EvictionCandidate {

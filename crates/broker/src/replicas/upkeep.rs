@@ -55,6 +55,9 @@ impl Replicas {
                 self.grown.insert(key);
             }
         }
+        if self.grown.is_empty() {
+            return;
+        }
         for key in std::mem::take(&mut self.grown) {
             let Some(replica) = self.all.get_mut(&key) else { continue };
             if replica.is_flushing {

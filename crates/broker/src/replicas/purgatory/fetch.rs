@@ -187,6 +187,12 @@ impl FetchWaits {
             self.remove(id);
         }
     }
+
+    pub fn check(&self) {
+        let mut ids = self.by_session.values().chain(self.by_partition.values().flatten()).chain(self.cold.keys());
+        assert!(ids.all(|id| self.waits.contains_key(id)), "the indexes name only waiting fetches");
+        assert_eq!(self.deadlines.len(), self.waits.len(), "each fetch has one deadline");
+    }
 }
 
 impl Replicas {
@@ -216,7 +222,15 @@ impl Replicas {
         true
     }
 
+    pub(in crate::replicas) fn next_wait_deadline(&self) -> i64 {
+        let produces = self.produces.next_deadline().min(self.flushed_produces.next_deadline());
+        produces.min(self.fetches.next_deadline()).min(self.deletes.next_deadline()).min(self.markers.next_deadline())
+    }
+
     pub(in crate::replicas) fn expire_waits(&mut self, world: &World<'_>) {
+        if self.next_wait_deadline() > world.now.mono_ms {
+            return;
+        }
         self.expire_produces(world);
         self.expire_deletes(world);
         for id in self.fetches.due(world.now) {

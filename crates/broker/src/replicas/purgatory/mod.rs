@@ -135,4 +135,12 @@ impl<A: Delayed> Waits<A> {
         self.by_partition.retain(|_, parts| !parts.is_empty());
         late.iter().filter_map(|id| self.waits.remove(id)).map(|wait| wait.answer).collect()
     }
+
+    pub fn check(&self) {
+        let mut parts: BTreeMap<u64, usize> = BTreeMap::new();
+        self.by_partition.values().flatten().for_each(|part| *parts.entry(part.wait).or_default() += 1);
+        let expected = self.waits.iter().map(|(id, wait)| (*id, wait.parts_left));
+        assert!(parts.into_iter().eq(expected), "each request waits for as many parts as it has left");
+        assert_eq!(self.deadlines.len(), self.waits.len(), "each request has one deadline");
+    }
 }
