@@ -7,6 +7,10 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use base64::Engine as _;
+use base64::alphabet::URL_SAFE;
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
+
 pub type Str<'a> = Cow<'a, str>;
 pub type Bytes<'a> = Cow<'a, [u8]>;
 
@@ -142,35 +146,16 @@ impl Uuid {
         if text.len() != 22 {
             return None;
         }
-        let mut bits: u32 = 0;
-        let mut have = 0;
-        let mut out = [0u8; 16];
-        let mut at = 0;
-        for c in text.bytes() {
-            let v = BASE64URL.iter().position(|&b| b == c)? as u32;
-            bits = (bits << 6) | v;
-            have += 6;
-            if have >= 8 {
-                have -= 8;
-                *out.get_mut(at)? = (bits >> have) as u8;
-                at += 1;
-            }
-        }
-        (at == 16).then_some(Uuid(out))
+        UUID_BASE64.decode(text).ok()?.try_into().ok().map(Uuid)
     }
 }
 
-const BASE64URL: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+/// Java's decoder ignores the unused bits of the last character.
+const UUID_BASE64: GeneralPurpose = GeneralPurpose::new(&URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
 
 impl fmt::Display for Uuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let n = u128::from_be_bytes(self.0);
-        for i in 0..22 {
-            let shift = 122 - 6 * i;
-            let v = if shift >= 0 { (n >> shift) & 63 } else { (n << -shift) & 63 };
-            write!(f, "{}", BASE64URL[v as usize] as char)?;
-        }
-        Ok(())
+        f.write_str(&UUID_BASE64.encode(self.0))
     }
 }
 

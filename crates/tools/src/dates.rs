@@ -1,5 +1,7 @@
 //! Moments and durations as Kafka's tools read them: ISO 8601, in the form that Java's classes take.
 
+use time::{Date, Month};
+
 use crate::terminal::timestamp;
 
 /// `2026-11-23T05:02:49.032`, in UTC unless it ends with `Z`, `+01`, `+0100` or `+01:00`.
@@ -20,17 +22,13 @@ pub fn parse_moment(text: &str) -> Result<i64, String> {
     let millis: i64 = millis.parse().ok().filter(|ms| (0..1000).contains(ms)).ok_or_else(bad)?;
     let (date, clock) = (numbers(date, '-').ok_or_else(bad)?, numbers(clock, ':').ok_or_else(bad)?);
     let (&[year, month, day], &[hour, minute, second]) = (&date[..], &clock[..]) else { return Err(bad()) };
-    let valid = (1..=9999).contains(&year)
-        && (1..=12).contains(&month)
-        && (1..=days_of(year, month)).contains(&day)
-        && hour < 24
-        && minute < 60
-        && second < 60;
-    if !valid {
-        return Err(bad());
-    }
-    let seconds = days_from_civil(year, month, day) * 86_400 + hour * 3600 + minute * 60 + second;
-    Ok(seconds * 1000 + millis - offset)
+    let seconds = || {
+        let byte = |number: i64| u8::try_from(number).ok();
+        let year = i32::try_from(year).ok().filter(|year| (1..=9999).contains(year))?;
+        let date = Date::from_calendar_date(year, Month::try_from(byte(month)?).ok()?, byte(day)?).ok()?;
+        Some(date.with_hms(byte(hour)?, byte(minute)?, byte(second)?).ok()?.as_utc().unix_timestamp())
+    };
+    Ok(seconds().ok_or_else(bad)? * 1000 + millis - offset)
 }
 
 fn zone_ms(text: &str) -> Option<i64> {
@@ -51,14 +49,16 @@ fn zone_ms(text: &str) -> Option<i64> {
 /// A moment in UTC as `SimpleDateFormat` writes it: years, months, days and the clock; quoted text and other signs stay.
 pub fn format_moment(ms: i64, format: &str) -> String {
     let stamp = timestamp(ms); // 2026-11-23 05:02:49,032
-    let digits = |from: usize, len: usize| stamp.get(from..from + len).unwrap_or_default();
+    // The year may have more than four digits, so positions count from its last four.
+    let extra = stamp.len().saturating_sub("2026-11-23 05:02:49,032".len());
+    let digits = |from: usize, len: usize| stamp.get(extra + from..extra + from + len).unwrap_or_default();
     let mut out = String::new();
     let chars: Vec<char> = format.chars().collect();
     let mut at = 0;
     while let Some(&c) = chars.get(at) {
         let run = chars[at..].iter().take_while(|other| **other == c).count();
         let value = match c {
-            'y' => digits(0, 4),
+            'y' => &stamp[..extra + 4],
             'M' => digits(5, 2),
             'd' => digits(8, 2),
             'H' => digits(11, 2),
@@ -84,25 +84,6 @@ pub fn format_moment(ms: i64, format: &str) -> String {
         at += run;
     }
     out
-}
-
-fn days_of(year: i64, month: i64) -> i64 {
-    match month {
-        2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-/// Days since 1970, counted in eras of 400 years that begin on the first of March.
-fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = year - i64::from(month <= 2);
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * (month + if month > 2 { -3 } else { 9 }) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
 }
 
 /// `P1DT2H3M4.5S`, parts may be left out or negative, as `java.time.Duration` reads it.
@@ -169,6 +150,7 @@ mod tests {
         let shown = |format: &str| format_moment(1_795_410_169_032, format);
         assert_eq!(shown("yyyy-MM-dd HH:mm:ss:SSS"), "2026-11-23 05:02:49:032");
         assert_eq!(shown("d.M.yy 'at' H:mm"), "23.11.26 at 5:02");
+        assert_eq!(format_moment(i64::MAX, "yyyy-MM-dd'T'HH:mm"), "292278994-08-17T07:12");
     }
 
     #[test]

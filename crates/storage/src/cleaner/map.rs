@@ -2,7 +2,7 @@
 //! `SkimpyOffsetMap`, it uses open addressing and stores a hash instead of the key, in 24 bytes per
 //! entry.
 
-use super::md5::md5;
+use md5::{Digest, Md5};
 
 /// The size of a hash and an offset.
 pub const ENTRY_BYTES: u64 = 24;
@@ -46,7 +46,7 @@ impl OffsetMap {
     }
 
     pub fn put(&mut self, key: &[u8], offset: i64) {
-        let hash = md5(key);
+        let hash = Md5::digest(key).into();
         let at = self.find(&hash);
         let slot = &mut self.slots[at];
         if slot.offset < 0 {
@@ -57,7 +57,7 @@ impl OffsetMap {
     }
 
     pub fn get(&self, key: &[u8]) -> Option<i64> {
-        let offset = self.slots[self.find(&md5(key))].offset;
+        let offset = self.slots[self.find(&Md5::digest(key).into())].offset;
         (offset >= 0).then_some(offset)
     }
 

@@ -15,7 +15,6 @@ mod aborts;
 mod filter;
 mod log;
 mod map;
-mod md5;
 mod reader;
 mod transactions;
 mod work;
