@@ -20,7 +20,10 @@ pub fn wanted(env: &dyn Fn(&str) -> Option<String>) -> Option<Wanted> {
     if let Some(path) = env("KAFKA_LOG4J_OPTS").as_deref().and_then(file_of) {
         let text = match fs::metadata(path) {
             Ok(found) if found.len() > FILE_MAX => Err("is too large".to_owned()),
-            Ok(_) => fs::read_to_string(path).map_err(|error| error.to_string()),
+            // Comments are often in Latin-1.
+            Ok(_) => {
+                fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).map_err(|e| e.to_string())
+            }
             Err(error) => Err(error.to_string()),
         };
         wanted.remark = Some(match &text {
@@ -78,9 +81,11 @@ fn of_name(level: &str) -> Option<LogLevel> {
 fn levels_in(text: &str) -> Vec<(String, LogLevel)> {
     let mut out = Vec::new();
     let (mut name, mut level) = (None::<String>, None);
+    let text = text.trim_start_matches('\u{feff}');
     let is_xml = text.trim_start().starts_with('<');
+    let text = if is_xml { without_xml_comments(text) } else { without_line_comments(text) };
     let separators: &[char] = if is_xml { &['<', '>', ' ', '\n', '\t', '\r'] } else { &['\n'] };
-    for piece in text.split(separators).map(str::trim).filter(|piece| !piece.starts_with(['#', '!'])) {
+    for piece in text.split(separators).map(str::trim) {
         let (key, value) = piece.split_once(['=', ':']).unwrap_or((piece, ""));
         let key = key.trim_start_matches(['-', ' ']).trim();
         let value = value.trim().trim_matches(['"', '\'', '/']);
@@ -107,6 +112,28 @@ fn levels_in(text: &str) -> Vec<(String, LogLevel)> {
     out
 }
 
+/// An unterminated comment runs to the end of the file.
+fn without_xml_comments(mut text: &str) -> String {
+    let mut out = String::new();
+    while let Some((before, rest)) = text.split_once("<!--") {
+        out.push_str(before);
+        text = rest.split_once("-->").map_or("", |(_, after)| after);
+    }
+    out + text
+}
+
+/// Properties have only whole lines of comment. In YAML a `#` after white space begins one too.
+fn without_line_comments(text: &str) -> String {
+    let mut out = String::new();
+    for line in text.split(['\n', '\r']).map(str::trim).filter(|line| !line.starts_with(['#', '!'])) {
+        let is_property = line.find(['=', ':']).is_some_and(|at| line[at..].starts_with('='));
+        // A `#` inside quotes needs no care: no level and no logger's name contains one.
+        let comment = line.match_indices('#').map(|(at, _)| at).find(|at| line[..*at].ends_with([' ', '\t']));
+        out.extend([&line[..comment.filter(|_| !is_property).unwrap_or(line.len())], "\n"]);
+    }
+    out
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -120,6 +147,20 @@ mod tests {
             "Configuration:\n  Appenders:\n    Console:\n      name: STDOUT\n  Loggers:\n    Root:\n      level: \"WARN\"\n    \
              Logger:\n      - name: kafka.server.KafkaApis\n        level: DEBUG\n",
             "<Loggers><Root level=\"warn\"/><Logger name=\"kafka.server.KafkaApis\" level=\"debug\"/></Loggers>",
+        ] {
+            assert_eq!(levels_in(text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn comments_neither_set_nor_hide_a_level() {
+        let expected = [("root".to_owned(), LogLevel::Error), ("kafka".to_owned(), LogLevel::Warn)];
+        for text in [
+            "\u{feff}<!-- licence -->\n<Loggers><Root level=\"ERROR\"/><!--\n<Root level=\"TRACE\"/>\n-->\
+             <!-- a --><Logger name=\"kafka\" level=\"WARN\"/><!-- <Logger name=\"kafka\" level=\"TRACE\"/>",
+            "Loggers: # a=b\r\n  Root: # all\r\n    # level: TRACE\r\n    level: ERROR # quiet\r\n  Logger:\r\n    \
+             - name: kafka\t# the broker\r\n      level: 'WARN' # was: TRACE\r\n",
+            "\u{feff}# rootLogger.level=TRACE\nrootLogger.level=ERROR\n  ! log4j.logger.kafka=TRACE\nlog4j.logger.kafka=WARN",
         ] {
             assert_eq!(levels_in(text), expected, "{text}");
         }
