@@ -4,11 +4,14 @@ use std::fmt::Write;
 
 /// Commands that Kafka does not have, or has under another name.
 const OWN: &[(&str, &str)] = &[
+    ("demo", "start three brokers, kill the leader, and show that no record is lost"),
+    ("dev", "run a cluster for development in the foreground, on port 9092"),
     ("server", "run a node: zwirn server server.properties [--override key=value]"),
-    ("container", "run the node that the variables of a container describe (KAFKA_…, CLUSTER_ID)"),
-    ("metrics", "Kafka's metrics, their names for Prometheus, and where each comes from"),
-    ("test-cluster", "a cluster for tests, which ends with them"),
-    ("help", "this text"),
+    ("container", "run the node that a container's variables describe (KAFKA_…, CLUSTER_ID)"),
+    ("test-cluster", "run a cluster for a test, until standard input closes"),
+    ("metrics", "list Kafka's metrics, their Prometheus names and their sources"),
+    ("version", "print the version"),
+    ("help", "print this text"),
 ];
 
 pub fn overview() -> String {
@@ -58,6 +61,13 @@ fn distance(a: &str, b: &str) -> usize {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn the_overview_lists_the_commands_that_start_a_cluster() {
+        for command in ["demo", "dev", "server", "test-cluster"] {
+            assert!(super::overview().contains(&format!("\n  {command} ")), "{command}");
+        }
+    }
+
     #[test]
     fn the_nearest_command() {
         assert!(super::unknown("topic").contains("did you mean 'topics'"));
