@@ -9,7 +9,7 @@ use tools::client::consumer::{EARLIEST, LATEST, TopicPartition};
 use tools::client::groups::Committer;
 use tools::client::{Client, ClientError, Election, NewTopic, Resource, Topics};
 
-use crate::Answer;
+use crate::Response;
 use crate::api::parts;
 use crate::request::Request;
 
@@ -48,11 +48,11 @@ impl From<ClientError> for Refused {
     }
 }
 
-pub fn answer(client: &mut Client, path: &str, request: &Request) -> Answer {
+pub fn respond(client: &mut Client, path: &str, request: &Request) -> Response {
     match act(client, path, request) {
-        Ok(Some(done)) => Answer::json(done),
-        Ok(None) => Answer::refused("404 Not Found", "there is nothing of that kind to be done; docs/page.md has it"),
-        Err(Refused(status, why)) => Answer::refused(status, &why),
+        Ok(Some(done)) => Response::json(done),
+        Ok(None) => Response::error("404 Not Found", "there is nothing of that kind to be done; docs/page.md has it"),
+        Err(Refused(status, why)) => Response::error(status, &why),
     }
 }
 

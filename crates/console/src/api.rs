@@ -9,17 +9,17 @@ use tools::client::{Client, ClientError};
 use tools::why::{self, Why};
 
 use crate::request::{Request, decode};
-use crate::{Answer, actions, cluster, groups, records, topics};
+use crate::{Response, actions, cluster, groups, records, topics};
 
 const SENTENCES_MAX: usize = 200;
 
 pub type Result<T> = std::result::Result<T, String>;
 
 /// A visitor's connections; those of a live answer are used again and again.
-pub struct Asker {
+pub struct Session {
     pub client: Client,
     /// For what only a certain node can say.
-    pub of_nodes: BTreeMap<i32, Client>,
+    pub node_clients: BTreeMap<i32, Client>,
     /// For answers that tell of him.
     pub user: Option<String>,
     pub may_write: bool,
@@ -35,27 +35,27 @@ pub fn parts(path: &str) -> Result<Vec<String>> {
     parts.ok_or_else(|| "the path is no text".to_owned())
 }
 
-pub fn answer(asker: &mut Asker, path: &str, request: &Request) -> Answer {
-    if request.method != "GET" {
-        return actions::answer(&mut asker.client, path, request);
+pub fn respond(session: &mut Session, path: &str, request: &Request) -> Response {
+    if !request.is_read_only() {
+        return actions::respond(&mut session.client, path, request);
     }
-    match ask(asker, path, request) {
-        Ok(Some(value)) => Answer::json(value),
-        Ok(None) => Answer::refused("404 Not Found", "there is no such question; docs/page.md has them"),
-        Err(why) => Answer::refused("502 Bad Gateway", &why),
+    match query(session, path, request) {
+        Ok(Some(value)) => Response::json(value),
+        Ok(None) => Response::error("404 Not Found", "there is no such question; docs/page.md has them"),
+        Err(why) => Response::error("502 Bad Gateway", &why),
     }
 }
 
 /// `None`: nobody knows the question.
-pub fn ask(asker: &mut Asker, path: &str, request: &Request) -> Result<Option<Value>> {
+pub fn query(session: &mut Session, path: &str, request: &Request) -> Result<Option<Value>> {
     let parts = parts(path)?;
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
-    let client = &mut asker.client;
+    let client = &mut session.client;
     Ok(Some(match parts[..] {
-        ["visitor"] => json!({ "user": asker.user, "may_write": asker.may_write }),
+        ["visitor"] => json!({ "user": session.user, "may_write": session.may_write }),
         ["cluster"] => cluster::overview(client)?,
         ["topics"] => topics::list(client, request)?,
-        ["topics", topic] => topics::strands(asker, topic, request)?,
+        ["topics", topic] => topics::strands(session, topic, request)?,
         ["topics", topic, "records"] => records::read(client, topic, request)?,
         ["topics", topic, "configs"] => topics::configs(client, topic)?,
         ["nodes", node, "configs"] => cluster::configs(client, node)?,

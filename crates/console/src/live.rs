@@ -1,4 +1,4 @@
-//! What moves: the same answers again and again as server-sent events, as long as somebody looks, and only when they differ.
+//! Live views: repeats a query while the client is connected, and sends each changed result as a server-sent event.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -7,38 +7,43 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::HEADERS;
-use crate::api::{self, Asker};
+use crate::api::{self, Session};
 use crate::request::Request;
 
 const PAUSE: Duration = Duration::from_millis(1_000);
-/// With many partitions an answer is work for the node, too: no more than one part in so many of the time goes into it, unless
-/// the pause would be too long. The quickest answer says how much work it is; others may have waited for a node that is away.
-const SHARE: u32 = 20;
+/// With many partitions a query costs the node time, so the pause is this multiple of the query's duration, up to
+/// [`PAUSE_MAX`]. The fastest query counts, because slower ones may have waited for a node that is down.
+const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// After so long without news a word says that the stream lives, or finds that nobody reads it.
-const QUIET_MAX: Duration = Duration::from_secs(5);
+/// After this long without a change, a comment keeps the stream alive and detects a client that has left.
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-pub fn stream(stream: &TcpStream, asker: &mut Asker, of: &str, request: &Request) -> std::io::Result<()> {
+pub fn stream(stream: &TcpStream, session: &mut Session, route: &str, request: &Request) -> std::io::Result<()> {
     let mut out = stream;
-    out.write_all(format!("HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n{HEADERS}\r\n").as_bytes())?;
-    let (mut last, mut said, mut quickest) = (Value::Null, Instant::now(), Duration::MAX);
+    // nginx holds events back in its buffer unless the response has X-Accel-Buffering: no.
+    let head = format!("HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nX-Accel-Buffering: no\r\n{HEADERS}\r\n");
+    out.write_all(head.as_bytes())?;
+    if request.method == "HEAD" {
+        return Ok(());
+    }
+    let (mut last, mut last_write, mut fastest) = (Value::Null, Instant::now(), Duration::MAX);
     loop {
         let began = Instant::now();
-        let value = match api::ask(asker, of, request) {
+        let value = match api::query(session, route, request) {
             Ok(Some(value)) => value,
             Ok(None) => return out.write_all(b"event: end\ndata: {}\n\n"),
-            // The node that was asked may be the one that died: the next answer is another's.
+            // The queried node may have died. The next query goes to another.
             Err(why) => json!({ "error": why }),
         };
-        quickest = quickest.min(began.elapsed());
+        fastest = fastest.min(began.elapsed());
         if value != last {
-            // JSON has no line breaks of its own.
+            // Compact JSON has no line breaks, so it fits one data line.
             out.write_all(format!("data: {value}\n\n").as_bytes())?;
-            (last, said) = (value, Instant::now());
-        } else if said.elapsed() >= QUIET_MAX {
+            (last, last_write) = (value, Instant::now());
+        } else if last_write.elapsed() >= KEEP_ALIVE {
             out.write_all(b": still here\n\n")?;
-            said = Instant::now();
+            last_write = Instant::now();
         }
-        std::thread::sleep((quickest * SHARE).clamp(PAUSE, PAUSE_MAX));
+        std::thread::sleep((fastest * PAUSE_FACTOR).clamp(PAUSE, PAUSE_MAX));
     }
 }

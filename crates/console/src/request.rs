@@ -1,4 +1,4 @@
-//! A request: its head, a short body, and who made a browser send it.
+//! A request to the console: its parameters, its bounded body, and the checks against cross-site requests.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -8,59 +8,57 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// What is to be done is said in a few lines; a thousand partitions to be moved are some 30 KB.
+/// The largest bodies are reassignments, and a thousand partitions take about 30 KB.
 const BODY_BYTES_MAX: usize = 256 << 10;
-/// Only a page of this origin can send it: others would have to be allowed to, and nobody here is asked.
-pub const MARK: &str = "zwirn-request";
+/// A browser lets another origin send this header only after a CORS preflight, which the console never approves.
+pub const CSRF_HEADER: &str = "zwirn-request";
 
-/// Not `Debug`: its headers may hold a password.
+/// The head of a request, as the server has parsed it. This is not `Debug`, because a header may hold a password.
+pub struct RequestHead {
+    pub method: String,
+    /// Still percent-encoded, as is `query`.
+    pub path: String,
+    pub query: String,
+    /// The names are in lower case.
+    pub headers: BTreeMap<String, String>,
+}
+
 pub struct Request {
     pub method: String,
     pub path: String,
     parameters: BTreeMap<String, String>,
-    /// In small letters.
     headers: BTreeMap<String, String>,
     body: Vec<u8>,
 }
 
 impl Request {
-    /// `received` has the whole head, and perhaps some of the body; the rest is read.
-    pub fn read(received: &[u8], rest: &mut impl Read) -> Result<Request, &'static str> {
-        let end = received.windows(4).position(|bytes| bytes == b"\r\n\r\n").ok_or("no head")?;
-        let mut request = Request::parse(&received[..end])?;
-        let begun = &received[end + 4..];
-        let length = match request.headers.get("content-length") {
-            Some(text) => text.parse::<usize>().map_err(|_| "Content-Length is no number")?,
-            None if request.headers.contains_key("transfer-encoding") => return Err("a body needs its Content-Length"),
-            None => 0,
-        };
+    /// Reads the request's body from `input`.
+    pub fn read(head: RequestHead, input: impl Read) -> Result<Request, &'static str> {
+        let RequestHead { method, path, query, headers } = head;
+        if headers.contains_key("transfer-encoding") {
+            return Err("the body needs a Content-Length and no Transfer-Encoding");
+        }
+        let length = headers.get("content-length").map_or(Ok(0), |text| text.parse::<usize>());
+        let length = length.map_err(|_| "Content-Length is not a number")?;
         if length > BODY_BYTES_MAX {
             return Err("the body is too long");
         }
-        request.body = begun[..begun.len().min(length)].to_vec();
-        let left = (length - request.body.len()) as u64;
-        rest.take(left).read_to_end(&mut request.body).map_err(|_| "the body does not come")?;
-        if request.body.len() < length { Err("the body ends too early") } else { Ok(request) }
-    }
-
-    fn parse(head: &[u8]) -> Result<Request, &'static str> {
-        let text = std::str::from_utf8(head).map_err(|_| "not UTF-8")?;
-        let mut lines = text.split("\r\n");
-        let mut words = lines.next().unwrap_or_default().split(' ');
-        let (Some(method), Some(target)) = (words.next(), words.next()) else { return Err("no request") };
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let mut body = Vec::new();
+        input.take(length as u64).read_to_end(&mut body).map_err(|_| "the body did not arrive")?;
+        if body.len() < length {
+            return Err("the body is shorter than its Content-Length");
+        }
+        // A plus sign stands for a space in a query, but not in a path.
         let parameter = |part: &str| {
+            let part = part.replace('+', " ");
             let (name, value) = part.split_once('=')?;
             Some((decode(name)?, decode(value)?))
         };
-        let headers = lines.filter_map(|line| line.split_once(':'));
-        Ok(Request {
-            method: method.to_owned(),
-            path: path.to_owned(),
-            parameters: query.split('&').filter_map(parameter).collect(),
-            headers: headers.map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned())).collect(),
-            body: Vec::new(),
-        })
+        Ok(Request { method, path, parameters: query.split('&').filter_map(parameter).collect(), headers, body })
+    }
+
+    pub fn is_read_only(&self) -> bool {
+        matches!(self.method.as_str(), "GET" | "HEAD")
     }
 
     pub fn text(&self, name: &str) -> Option<&str> {
@@ -71,123 +69,166 @@ impl Request {
         self.text(name)?.parse().ok()
     }
 
-    /// What the body says; nothing is an empty object.
+    /// An empty body counts as an empty object.
     pub fn json(&self) -> Result<Value, String> {
         if self.body.is_empty() {
             return Ok(Value::Object(Default::default()));
         }
         let value: Value =
-            serde_json::from_slice(&self.body).map_err(|error| format!("the body is no JSON: {error}"))?;
-        if value.is_object() { Ok(value) } else { Err("the body is no JSON object".to_owned()) }
+            serde_json::from_slice(&self.body).map_err(|error| format!("the body is not JSON: {error}"))?;
+        if value.is_object() { Ok(value) } else { Err("the body is not a JSON object".to_owned()) }
     }
 
-    /// By HTTP Basic.
+    /// The user name and password of HTTP Basic authentication.
     pub fn credentials(&self) -> Option<(String, String)> {
-        let (scheme, encoded) = self.headers.get("authorization")?.split_once(' ')?;
+        let (scheme, encoded) = self.header("authorization")?.split_once(' ')?;
         let text = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
         let text = String::from_utf8(text).ok()?;
         text.split_once(':').map(|(name, password)| (name.to_owned(), password.to_owned()))
     }
 
-    pub fn is_marked(&self) -> bool {
-        self.headers.contains_key(MARK)
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name).map(String::as_str)
     }
 
-    /// Neither another page's script nor a name that somebody has pointed at this machine (DNS rebinding): addresses cannot
-    /// be, and `names` are this node's.
-    pub fn is_of_this_site(&self, names: &[&str]) -> bool {
-        let host = self.headers.get("host").map_or("", String::as_str);
-        let name = match host.strip_prefix('[') {
-            Some(rest) => rest.split(']').next().unwrap_or_default(),
-            None => host.split(':').next().unwrap_or_default(),
+    pub fn has_csrf_header(&self) -> bool {
+        self.headers.contains_key(CSRF_HEADER)
+    }
+
+    /// Guards against DNS rebinding, where another site points its own name at this machine. It cannot do that with an IP
+    /// address, with `localhost`, or with the node's `advertised` names and their first labels.
+    pub fn has_known_host(&self, advertised: &[&str], allowed: &[String]) -> bool {
+        let name = host_name(self.header("host").unwrap_or_default());
+        let short = advertised.iter().filter_map(|name| name.split_once('.')).map(|(label, _)| label);
+        let mut known = advertised.iter().copied().chain(short).chain(["localhost"]);
+        name.parse::<IpAddr>().is_ok()
+            || known.any(|known| !name.is_empty() && name.eq_ignore_ascii_case(known))
+            || is_listed(name, allowed)
+    }
+
+    /// Whether a browser sent this request on behalf of another site.
+    pub fn is_cross_site(&self, allowed: &[String]) -> bool {
+        match self.header("sec-fetch-site") {
+            // Scripts cannot forge this header. It also holds behind a proxy, where Host differs from Origin.
+            Some("same-origin") => return false,
+            None | Some("none") => {}
+            // Another site may link to the page, but may not read the API.
+            Some(_) if !self.path.starts_with("/api/") && self.header("sec-fetch-mode") == Some("navigate") => {}
+            Some(_) => return true,
+        }
+        // Browsers send Sec-Fetch-Site only over HTTPS and to localhost.
+        let is_own = |(_, authority): (&str, &str)| {
+            Some(authority) == self.header("host") || is_listed(host_name(authority), allowed)
         };
-        let is_known = name.parse::<IpAddr>().is_ok()
-            || ["localhost"].iter().chain(names).any(|known| name.eq_ignore_ascii_case(known));
-        let is_own = |origin: &String| origin.split_once("://").is_some_and(|(_, of)| of == host);
-        let is_asked_here = match self.headers.get("sec-fetch-site").map(String::as_str) {
-            None | Some("same-origin" | "none") => true,
-            // A link to the page is no harm, a script that reads from it is.
-            Some(_) => {
-                !self.path.starts_with("/api/") && self.headers.get("sec-fetch-mode").is_some_and(|m| m == "navigate")
-            }
-        };
-        is_known && is_asked_here && self.headers.get("origin").is_none_or(is_own)
+        self.header("origin").is_some_and(|origin| !origin.split_once("://").is_some_and(is_own))
     }
 }
 
-/// A part of a path or query. `None` if it is no text.
+/// Removes the port, and the brackets of an IPv6 address.
+fn host_name(authority: &str) -> &str {
+    match authority.strip_prefix('[') {
+        Some(rest) => rest.split(']').next().unwrap_or_default(),
+        None => authority.split(':').next().unwrap_or_default(),
+    }
+}
+
+/// An entry of the list may also be written as a URL. Only its host counts.
+fn is_listed(name: &str, allowed: &[String]) -> bool {
+    let is_same = |entry: &String| {
+        let rest = entry.split_once("://").map_or(entry.as_str(), |(_, rest)| rest);
+        host_name(rest.split('/').next().unwrap_or_default()).eq_ignore_ascii_case(name)
+    };
+    !name.is_empty() && allowed.iter().any(is_same)
+}
+
+/// Decodes percent escapes. Returns `None` for a malformed escape or invalid UTF-8.
 pub fn decode(text: &str) -> Option<String> {
-    let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while let Some(&byte) = bytes.get(at) {
-        at += 1;
-        out.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let digits = text.get(at..at + 2)?;
-                at += 2;
-                u8::from_str_radix(digits, 16).ok()?
-            }
-            byte => byte,
-        });
+    let mut out = Vec::with_capacity(text.len());
+    let mut bytes = text.bytes();
+    while let Some(byte) = bytes.next() {
+        let mut digit = || char::from(bytes.next()?).to_digit(16);
+        out.push(if byte == b'%' { (digit()? * 16 + digit()?) as u8 } else { byte });
     }
     String::from_utf8(out).ok()
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
 
-    fn request(path: &str, headers: &str) -> Request {
-        let head = format!("GET {path} HTTP/1.1\r\n{headers}\r\n\r\n");
-        Request::read(head.as_bytes(), &mut std::io::empty()).expect("a request")
+    /// `line` is a method and a target. `headers` has the form `name: value|name: value`.
+    pub fn head(line: &str, headers: &str) -> RequestHead {
+        let (method, target) = line.split_once(' ').unwrap();
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let headers = headers.split('|').filter_map(|header| header.split_once(": "));
+        let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        RequestHead { method: method.to_owned(), path: path.to_owned(), query: query.to_owned(), headers }
+    }
+
+    fn request(target: &str, headers: &str) -> Request {
+        Request::read(head(&format!("GET {target}"), headers), std::io::empty()).expect("a request")
     }
 
     #[test]
-    fn parameters_are_text() {
-        let request = request("/api/v1/records?topic=a%2Fb&q=x+%C3%A4&bad=%zz&limit=5", "Host: localhost:1");
-        assert_eq!((request.text("topic"), request.text("q"), request.text("bad")), (Some("a/b"), Some("x ä"), None));
+    fn a_plus_sign_is_a_space_only_in_the_query() {
+        let request = request("/api/v1/records?topic=a%2Fb&q=x+%C3%A4%2B&bad=%zz&limit=5", "");
+        assert_eq!((request.text("topic"), request.text("q"), request.text("bad")), (Some("a/b"), Some("x ä+"), None));
         assert_eq!(request.number("limit"), Some(5));
+        assert_eq!(decode("a+b%20c").as_deref(), Some("a+b c"));
+        assert_eq!([decode("%+1"), decode("%4"), decode("%ff")], [None, None, None]);
     }
 
     #[test]
-    fn bodies_are_bounded_and_whole() {
-        let read = |headers: &str, begun: &str, rest: &str| {
-            let received = format!("POST /api/v1/topics HTTP/1.1\r\n{headers}\r\n\r\n{begun}");
-            Request::read(received.as_bytes(), &mut rest.as_bytes()).map(|request| request.json())
+    fn bodies_are_bounded_and_complete() {
+        let read = |headers: &str, body: &str| {
+            Request::read(head("POST /api/v1/topics", headers), body.as_bytes()).map(|request| request.json())
         };
-        let name =
-            |read: Result<Result<Value, String>, _>| read.ok().and_then(Result::ok).map(|json| json["name"].clone());
-        assert_eq!(name(read("Content-Length: 12", "{\"name\"", ":\"a\"}more")), Some("a".into()));
-        assert_eq!(read("Content-Length: 13", "{\"name\"", ":\"a\"}").err(), Some("the body ends too early"));
-        assert_eq!(read("Content-Length: 99999999999", "", "").err(), Some("the body is too long"));
-        assert_eq!(read("Transfer-Encoding: chunked", "", "").err(), Some("a body needs its Content-Length"));
-        assert!(read("Content-Length: 2", "[]", "").is_ok_and(|json| json.is_err()));
+        assert_eq!(read("content-length: 12", "{\"name\":\"a\"}more").unwrap().unwrap()["name"], "a");
+        assert!(read("content-length: 13", "{\"name\":\"a\"}").is_err_and(|why| why.contains("shorter")));
+        assert_eq!(read("content-length: 99999999999", "").err(), Some("the body is too long"));
+        assert!(read("transfer-encoding: chunked", "").is_err_and(|why| why.contains("Content-Length")));
+        assert!(read("content-length: 2", "[]").is_ok_and(|json| json.is_err()));
     }
 
     #[test]
     fn a_password_may_have_colons() {
-        let request = |header: &str| request("/", &format!("Host: localhost\r\nAuthorization: {header}"));
-        let both = Some(("ann".to_owned(), "a:b".to_owned()));
-        assert_eq!(request("Basic YW5uOmE6Yg==").credentials(), both);
-        assert_eq!(request("Bearer YW5uOmE6Yg==").credentials(), None);
-        assert_eq!(request("Basic ?").credentials(), None);
+        let credentials = |header: &str| request("/", &format!("authorization: {header}")).credentials();
+        assert_eq!(credentials("Basic YW5uOmE6Yg=="), Some(("ann".to_owned(), "a:b".to_owned())));
+        assert_eq!(credentials("Bearer YW5uOmE6Yg=="), None);
+        assert_eq!(credentials("Basic ?"), None);
     }
 
     #[test]
-    fn other_sites_get_nothing() {
-        let is_let_in = |path: &str, headers: &str| request(path, headers).is_of_this_site(&["a.example"]);
-        assert!(is_let_in("/api/v1/cluster", "Host: localhost:9080"));
-        assert!(is_let_in("/api/v1/cluster", "Host: A.example:9080"));
-        assert!(is_let_in("/", "Host: [::1]:9080\r\nSec-Fetch-Site: none"));
-        assert!(is_let_in("/", "Host: 127.0.0.1\r\nSec-Fetch-Site: cross-site\r\nSec-Fetch-Mode: navigate"));
-        assert!(!is_let_in(
-            "/api/v1/cluster",
-            "Host: localhost\r\nSec-Fetch-Site: cross-site\r\nSec-Fetch-Mode: navigate"
-        ));
-        assert!(!is_let_in("/api/v1/cluster", "Host: evil.example:9080"));
-        assert!(!is_let_in("/api/v1/cluster", "Host: localhost:9080\r\nOrigin: http://localhost:9081"));
-        assert!(!is_let_in("/", "Accept: x"));
+    fn only_known_host_names_are_served() {
+        let allowed = ["ui.example".to_owned(), "https://other.example:8443/".to_owned()];
+        let is_known = |host: &str| request("/", &format!("host: {host}")).has_known_host(&["a.example"], &allowed);
+        for host in
+            ["localhost:9080", "A.example:9080", "a", "[::1]:9080", "127.0.0.1", "UI.example:81", "other.example"]
+        {
+            assert!(is_known(host), "{host}");
+        }
+        for host in ["evil.example:9080", "ui.example.evil.example", "a.evil.example", ""] {
+            assert!(!is_known(host), "{host}");
+        }
+    }
+
+    #[test]
+    fn other_sites_are_refused_and_proxies_are_not() {
+        for (path, headers, is_cross_site) in [
+            ("/api/v1/cluster", "", false),
+            ("/api/v1/cluster", "origin: http://localhost:9080", false),
+            ("/api/v1/cluster", "origin: https://proxy.example|sec-fetch-site: same-origin", false),
+            ("/api/v1/cluster", "origin: http://ui.example:81", false),
+            ("/", "sec-fetch-site: none", false),
+            ("/", "sec-fetch-site: cross-site|sec-fetch-mode: navigate", false),
+            ("/api/v1/cluster", "sec-fetch-site: cross-site|sec-fetch-mode: navigate", true),
+            ("/api/v1/cluster", "origin: https://ui.example:81|sec-fetch-site: same-site", true),
+            ("/api/v1/cluster", "origin: http://localhost:9081", true),
+            ("/api/v1/cluster", "origin: http://proxy.example", true),
+            ("/api/v1/cluster", "origin: null", true),
+        ] {
+            let request = request(path, &format!("host: localhost:9080|{headers}"));
+            assert_eq!(request.is_cross_site(&["ui.example".to_owned()]), is_cross_site, "{path} {headers}");
+        }
     }
 }

@@ -9,7 +9,7 @@ use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsets
 use serde_json::{Value, json};
 use tools::client::{Client, PartitionDescription, Resource, Settings, Target, Topics};
 
-use crate::api::{Asker, Result, text};
+use crate::api::{Result, Session, text};
 use crate::cluster::explained;
 use crate::request::Request;
 
@@ -42,13 +42,13 @@ pub fn list(client: &mut Client, request: &Request) -> Result<Value> {
     Ok(json!({ "count": count, "topics": topics }))
 }
 
-pub fn strands(asker: &mut Asker, topic: &str, request: &Request) -> Result<Value> {
-    let described = asker.client.describe_by_metadata(&[topic.to_owned()]).map_err(text)?.pop();
+pub fn strands(session: &mut Session, topic: &str, request: &Request) -> Result<Value> {
+    let described = session.client.describe_by_metadata(&[topic.to_owned()]).map_err(text)?.pop();
     let described = described.ok_or_else(|| format!("there is no topic {topic}"))?;
     let from = request.number("from").unwrap_or(0usize);
     let count = described.partitions.len();
     let shown: Vec<PartitionDescription> = described.partitions.into_iter().skip(from).take(STRANDS_MAX).collect();
-    let ends = ends(asker, topic, &shown);
+    let ends = ends(session, topic, &shown);
     let partitions = shown.iter().map(|partition| {
         let replica = |id: &i32| {
             json!({
@@ -66,8 +66,8 @@ pub fn strands(asker: &mut Asker, topic: &str, request: &Request) -> Result<Valu
 }
 
 /// The log end of each replica, by node and partition, as the node itself says it. One that is away says nothing.
-fn ends(asker: &mut Asker, topic: &str, partitions: &[PartitionDescription]) -> BTreeMap<(i32, i32), i64> {
-    let known = &asker.client;
+fn ends(session: &mut Session, topic: &str, partitions: &[PartitionDescription]) -> BTreeMap<(i32, i32), i64> {
+    let known = &session.client;
     let mut by_node: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for partition in partitions {
         for id in partition.replicas.iter().filter(|id| known.metadata.brokers.contains_key(id)) {
@@ -75,14 +75,14 @@ fn ends(asker: &mut Asker, topic: &str, partitions: &[PartitionDescription]) -> 
         }
     }
     for id in by_node.keys() {
-        let client = asker.of_nodes.entry(*id).or_insert_with(|| {
+        let client = session.node_clients.entry(*id).or_insert_with(|| {
             let settings = Settings { connect_timeout: PATIENCE, request_timeout: PATIENCE, ..known.settings.clone() };
             Client::new(settings)
         });
         client.metadata.brokers.clone_from(&known.metadata.brokers);
     }
     std::thread::scope(|scope| {
-        let asked = asker.of_nodes.iter_mut().filter_map(|(node, client)| {
+        let asked = session.node_clients.iter_mut().filter_map(|(node, client)| {
             let numbers = by_node.get(node)?;
             Some(scope.spawn(|| ends_of(client, *node, topic, numbers)))
         });

@@ -2,7 +2,7 @@
 //! the kernel. `max.connections.per.ip.overrides` says who may have more or fewer than others.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, ToSocketAddrs};
 
 /// A second's worth may come at once, as after a quiet second.
 pub struct Creations {
@@ -38,24 +38,51 @@ impl Creations {
     }
 }
 
-/// `address:count,…`; what is no address is left out, with a warning.
-pub fn per_ip_max(overrides: &str) -> HashMap<IpAddr, i32> {
-    let entries = overrides.split(',').map(str::trim).filter(|entry| !entry.is_empty());
-    entries
-        .filter_map(|entry| {
-            let (address, count) = entry.rsplit_once(':')?;
-            let read = address.trim_matches(['[', ']']).parse().ok().zip(count.trim().parse().ok());
-            if read.is_none() {
-                tracing::warn!(entry, "max.connections.per.ip.overrides: not an IP address and a number, ignored");
-            }
-            read
-        })
-        .collect()
+/// Whether the overrides name a host, so that [`per_ip_max`] would wait for the resolver.
+pub fn has_host_names(overrides: &str) -> bool {
+    entries(overrides).any(|(host, _)| host.parse::<IpAddr>().is_err())
+}
+
+/// Parses `host:count,…`. An entry with a host name is left out unless `may_block` is set.
+/// DIFFERS: Kafka limits only the first address of a name, and does not start if a name has none. Zwirn limits every address,
+/// and skips such a name with a warning.
+pub fn per_ip_max(overrides: &str, may_block: bool) -> HashMap<IpAddr, i32> {
+    let mut limits = HashMap::new();
+    for (host, count) in entries(overrides) {
+        let addresses: Vec<IpAddr> = match host.parse() {
+            Ok(address) => vec![address],
+            Err(_) if may_block => (host, 0).to_socket_addrs().into_iter().flatten().map(|found| found.ip()).collect(),
+            Err(_) => continue,
+        };
+        match count.parse::<i32>() {
+            Ok(count) if !addresses.is_empty() => limits.extend(addresses.iter().map(|ip| (ip.to_canonical(), count))),
+            _ => tracing::warn!(
+                host,
+                count,
+                "max.connections.per.ip.overrides: the node ignores an unknown host or count"
+            ),
+        }
+    }
+    limits
+}
+
+fn entries(overrides: &str) -> impl Iterator<Item = (&str, &str)> {
+    let pairs = overrides.split(',').filter_map(|entry| entry.rsplit_once(':'));
+    pairs.map(|(host, count)| (host.trim().trim_matches(['[', ']']), count.trim()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn overrides_may_name_hosts() {
+        let overrides = "localhost:5, [::ffff:192.0.2.1]:7";
+        let limit = |may_block, address: [u8; 4]| per_ip_max(overrides, may_block).get(&address.into()).copied();
+        assert_eq!([limit(true, [127, 0, 0, 1]), limit(true, [192, 0, 2, 1])], [Some(5), Some(7)]);
+        assert_eq!([limit(false, [127, 0, 0, 1]), limit(false, [192, 0, 2, 1])], [None, Some(7)]);
+        assert!(has_host_names(overrides) && !has_host_names("192.0.2.1:7") && !has_host_names(""));
+    }
 
     #[test]
     fn no_more_than_the_rate() {

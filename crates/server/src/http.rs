@@ -1,5 +1,5 @@
-//! Health and metrics over HTTP/1.1: GET without a body, one request per connection, a bounded number of them. What is asked
-//! of the page and its API goes on with the visitors' own threads.
+//! The HTTP/1.1 endpoint: serves health and metrics, and hands all other requests over to the console's threads. It takes
+//! one request per connection and a bounded number of connections.
 
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read};
@@ -11,39 +11,38 @@ use metadata::config::NodeConfig;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
 
+use crate::http_head::{self, RequestHead};
 use crate::ip_family::IpPreference;
 use crate::output::{Output, Progress};
 use crate::sockets;
 
 const CONNECTIONS_MAX: usize = 64;
-/// Request line and headers.
-const HEAD_BYTES_MAX: usize = 8 * 1024;
-/// A peer that neither asks nor reads is let go after this.
+/// A client that neither sends its request nor reads the reply is disconnected after this long.
 const IDLE_MS: i64 = 10_000;
+/// Only paths below this accept other methods than GET and HEAD.
+const API: &str = "/api/";
 
-/// A connection whose request is not the server's own.
-pub struct Visitor {
-    /// Whatever is said over TLS comes and goes here in the clear.
+/// A connection whose request the server does not answer itself.
+pub struct Handoff {
+    /// This carries plain text even if the client uses TLS.
     pub stream: std::net::TcpStream,
     pub peer: IpAddr,
     pub is_encrypted: bool,
-    /// The head of its request, and what has come behind it.
-    pub request: Vec<u8>,
-    /// Of this node, as it is now.
+    pub head: RequestHead,
+    /// The bytes that were read beyond the head.
+    pub body_start: Vec<u8>,
+    /// The node's current configuration.
     pub config: Arc<NodeConfig>,
 }
 
-pub type Visitors = Box<dyn Fn(Visitor)>;
+pub type HandoffSink = Box<dyn Fn(Handoff)>;
 
-/// What other methods than GET may be for.
-const API: &str = "/api/";
-
-/// What becomes of a request.
+/// What a route does with a request.
 pub enum Answer {
     Reply(Reply),
-    /// There is none yet: the same is asked again after the next turn.
+    /// The reply is not ready. The route is called again after the next turn.
     Later,
-    /// Somebody else gives it.
+    /// The console replies.
     Elsewhere,
 }
 
@@ -75,7 +74,7 @@ struct Client {
     stream: TcpStream,
     peer: IpAddr,
     is_encrypted: bool,
-    head: Vec<u8>,
+    received: Vec<u8>,
     output: Output,
     since_ms: i64,
     /// There is no answer to its request yet.
@@ -85,11 +84,11 @@ struct Client {
 pub struct Http {
     listeners: Vec<(Token, TcpListener)>,
     clients: HashMap<Token, Client>,
-    visitors: Visitors,
+    handoffs: HandoffSink,
 }
 
 impl Http {
-    pub fn open(addresses: &[SocketAddr], visitors: Visitors) -> Result<Http, String> {
+    pub fn open(addresses: &[SocketAddr], handoffs: HandoffSink) -> Result<Http, String> {
         let open = |address: &SocketAddr| {
             let socket = sockets::open(*address, 16, IpPreference::from_env());
             // The token is given with `register`.
@@ -101,7 +100,7 @@ impl Http {
         let mut addresses = addresses.to_vec();
         addresses.sort_by_key(|address| address.ip().is_unspecified());
         let listeners = addresses.iter().map(open).collect::<Result<_, _>>()?;
-        Ok(Http { listeners, clients: HashMap::new(), visitors })
+        Ok(Http { listeners, clients: HashMap::new(), handoffs })
     }
 
     pub fn local_addresses(&self) -> impl Iterator<Item = SocketAddr> {
@@ -146,7 +145,7 @@ impl Http {
                     stream,
                     peer: peer.ip().to_canonical(),
                     is_encrypted,
-                    head: Vec::new(),
+                    received: Vec::new(),
                     output: Output::default(),
                     since_ms: now_ms,
                     is_waiting: false,
@@ -170,15 +169,16 @@ impl Http {
         answer: impl FnOnce(&str) -> Answer,
     ) {
         let Some(client) = self.clients.get_mut(&token) else { return };
-        let mut is_visitor = false;
-        if client.drive(answer, &mut is_visitor) {
+        let step = client.drive(answer);
+        if matches!(step, Step::Wait) {
             return;
         }
-        if let Some(mut client) = self.clients.remove(&token).filter(|_| is_visitor)
+        if let (Some(mut client), Step::HandOff(head, head_len)) = (self.clients.remove(&token), step)
             && registry.deregister(&mut client.stream).is_ok()
         {
-            let Client { stream, peer, is_encrypted, head: request, .. } = client;
-            (self.visitors)(Visitor { stream: stream.into(), peer, is_encrypted, request, config: config.clone() });
+            let Client { stream, peer, is_encrypted, mut received, .. } = client;
+            let (body_start, config) = (received.split_off(head_len), config.clone());
+            (self.handoffs)(Handoff { stream: stream.into(), peer, is_encrypted, head, body_start, config });
         }
     }
 
@@ -187,84 +187,61 @@ impl Http {
     }
 }
 
+/// What happens to a connection after an event.
+enum Step {
+    Wait,
+    Close,
+    /// With the head's length in bytes.
+    HandOff(RequestHead, usize),
+}
+
 impl Client {
-    /// Whether the connection goes on.
-    fn drive(&mut self, answer: impl FnOnce(&str) -> Answer, is_visitor: &mut bool) -> bool {
+    fn drive(&mut self, answer: impl FnOnce(&str) -> Answer) -> Step {
         if self.output.is_empty() {
-            match self.read_head() {
-                Some(Head::Partial) => return true,
-                Some(Head::Get { path, with_body }) => {
-                    let answer = answer(&path);
+            let (reply, with_body) = match self.read_head() {
+                Err(step) => return step,
+                Ok(Err(431)) => (Reply::text(431, "the request's head is too large\n"), true),
+                Ok(Err(status)) => (Reply::text(status, "the request is not valid HTTP/1.1\n"), true),
+                Ok(Ok((head, len))) => {
+                    let answer = match head.method.as_str() {
+                        "GET" | "HEAD" => answer(&head.path),
+                        _ if head.path.starts_with(API) => Answer::Elsewhere,
+                        _ => Reply::text(405, "this path accepts only GET and HEAD\n").into(),
+                    };
                     self.is_waiting = matches!(answer, Answer::Later);
-                    *is_visitor = matches!(answer, Answer::Elsewhere);
-                    let Answer::Reply(reply) = answer else { return self.is_waiting };
-                    self.output.push_bytes(render(&reply, with_body));
+                    match answer {
+                        Answer::Reply(reply) => (reply, head.method != "HEAD"),
+                        Answer::Later => return Step::Wait,
+                        Answer::Elsewhere => return Step::HandOff(head, len),
+                    }
                 }
-                Some(Head::OfApi) => {
-                    *is_visitor = true;
-                    return false;
-                }
-                Some(Head::Bad(status)) => self.output.push_bytes(render(&Reply::text(status, "GET only\n"), true)),
-                None => return false,
-            }
+            };
+            self.output.push_bytes(render(&reply, with_body));
         }
         loop {
             match self.output.write(&self.stream) {
                 Ok((_, Progress::More)) => {}
-                Ok((_, Progress::Blocked)) => return true,
-                Ok((_, Progress::Empty)) | Err(_) => return false,
+                Ok((_, Progress::Blocked)) => return Step::Wait,
+                Ok((_, Progress::Empty)) | Err(_) => return Step::Close,
             }
         }
     }
 
-    /// `None` when the peer is gone.
-    fn read_head(&mut self) -> Option<Head> {
-        let mut buffer = [0; 1024];
+    /// Reads until the head is complete or known to be invalid. The inner error is the status for an invalid head.
+    fn read_head(&mut self) -> Result<Result<(RequestHead, usize), u16>, Step> {
+        let mut buffer = [0; 4096];
         loop {
-            if let Some(head) = parse(&self.head) {
-                return Some(head);
+            if let Some(parsed) = http_head::parse(&self.received).transpose() {
+                return Ok(parsed);
             }
             match self.stream.read(&mut buffer) {
-                Ok(0) => return None,
-                Ok(n) => self.head.extend_from_slice(&buffer[..n]),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Some(Head::Partial),
+                Ok(0) => return Err(Step::Close),
+                Ok(n) => self.received.extend_from_slice(&buffer[..n]),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(Step::Wait),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(_) => return None,
+                Err(_) => return Err(Step::Close),
             }
         }
-    }
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum Head {
-    Partial,
-    Get {
-        path: String,
-        with_body: bool,
-    },
-    /// By another method, which the server has no use for.
-    OfApi,
-    Bad(u16),
-}
-
-/// `None` until the head is complete.
-fn parse(head: &[u8]) -> Option<Head> {
-    let Some(end) = head.windows(4).position(|bytes| bytes == b"\r\n\r\n") else {
-        return (head.len() > HEAD_BYTES_MAX).then_some(Head::Bad(431));
-    };
-    let line = head[..end].split(|&b| b == b'\r').next().unwrap_or_default();
-    let Ok(line) = std::str::from_utf8(line) else { return Some(Head::Bad(400)) };
-    let words: Vec<&str> = line.split(' ').collect();
-    let [method, target, version] = words[..] else { return Some(Head::Bad(400)) };
-    if !version.starts_with("HTTP/1.") || !target.starts_with('/') {
-        return Some(Head::Bad(400));
-    }
-    let path = target.split('?').next().unwrap_or(target).to_owned();
-    match method {
-        "GET" => Some(Head::Get { path, with_body: true }),
-        "HEAD" => Some(Head::Get { path, with_body: false }),
-        _ if path.starts_with(API) => Some(Head::OfApi),
-        _ => Some(Head::Bad(405)),
     }
 }
 
@@ -280,29 +257,13 @@ fn render(reply: &Reply, with_body: bool) -> Vec<u8> {
     };
     let Reply { status, content_type, body } = reply;
     let length = body.len();
+    let allow = if *status == 405 { "Allow: GET, HEAD\r\n" } else { "" };
     let mut bytes = format!(
-        "HTTP/1.1 {status} {reason}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
+        "HTTP/1.1 {status} {reason}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\n{allow}Connection: close\r\n\r\n"
     )
     .into_bytes();
     if with_body {
         bytes.extend_from_slice(body.as_bytes());
     }
     bytes
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn heads() {
-        let get = |path: &str, with_body| Some(Head::Get { path: path.to_owned(), with_body });
-        assert_eq!(parse(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), get("/metrics", true));
-        assert_eq!(parse(b"HEAD /readyz?verbose HTTP/1.0\r\n\r\n"), get("/readyz", false));
-        assert_eq!(parse(b"GET /metrics HTTP/1.1\r\nHost: x\r\n"), None);
-        assert_eq!(parse(b"POST /metrics HTTP/1.1\r\n\r\n"), Some(Head::Bad(405)));
-        assert_eq!(parse(b"DELETE /api/v1/topics/a HTTP/1.1\r\n\r\n"), Some(Head::OfApi));
-        assert_eq!(parse(b"\x16\x03\x01 \r\n\r\n"), Some(Head::Bad(400)));
-        assert_eq!(parse(&[b'a'; HEAD_BYTES_MAX + 1]), Some(Head::Bad(431)));
-    }
 }

@@ -16,19 +16,22 @@ mod encrypted_http;
 mod endpoints;
 mod frame;
 mod handshakes;
+mod host_name;
 mod http;
+mod http_head;
 mod ip_family;
 mod listening;
 mod log4j;
 mod log_output;
 mod logging;
 mod metrics;
+mod name_cache;
 mod network_thread;
 mod output;
+mod platform;
 mod reactor;
 mod reload;
 mod secured;
-mod sendfile;
 mod shared;
 mod signals;
 mod sockets;
@@ -48,7 +51,8 @@ use storage::real::RealDisk;
 use crate::args::{Args, Command};
 use crate::endpoints::Endpoints;
 use crate::http::Http;
-pub use crate::http::{Visitor, Visitors};
+pub use crate::http::{Handoff, HandoffSink};
+pub use crate::http_head::RequestHead;
 use crate::reactor::Reactor;
 use crate::secured::Secured;
 use crate::supervisor::Supervisor;
@@ -61,7 +65,7 @@ pub use metrics::reference as metrics_reference;
 pub type BeforeStart = fn(&NodeConfig) -> Result<Vec<String>, String>;
 
 /// `zwirn server`: runs until it is told to stop. `args` are those after the word `server`.
-pub fn run(args: &[String], before_start: BeforeStart, visitors: Visitors) -> ExitCode {
+pub fn run(args: &[String], before_start: BeforeStart, handoffs: HandoffSink) -> ExitCode {
     let args = match args::parse(args) {
         Ok(Command::Run(args)) => args,
         Ok(Command::Print(text)) => {
@@ -70,7 +74,7 @@ pub fn run(args: &[String], before_start: BeforeStart, visitors: Visitors) -> Ex
         }
         Err(message) => return fail(&message),
     };
-    match start(&args, before_start, visitors) {
+    match start(&args, before_start, handoffs) {
         Ok(Some(reactor)) => {
             let code = reactor.run();
             log_output::finish();
@@ -93,7 +97,7 @@ fn say(line: &str) {
 }
 
 /// `None` after a mere check.
-fn start(args: &Args, before_start: BeforeStart, visitors: Visitors) -> Result<Option<Reactor>, String> {
+fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Result<Option<Reactor>, String> {
     let bytes = std::fs::read(&args.file).map_err(|error| format!("{}: {error}", args.file))?;
     let text = decode_node_properties(&bytes, &|dir| Path::new(dir).exists());
     let outside =
@@ -124,18 +128,18 @@ fn start(args: &Args, before_start: BeforeStart, visitors: Visitors) -> Result<O
     for line in before_start(&config)? {
         tracing::info!("{line}");
     }
-    let files_max = sockets::raise_file_limit();
+    let files_max = platform::raise_file_limit();
     if files_max < 10_000 {
         tracing::warn!(files_max, "few files can be open at once; raise the limit (ulimit -n) for production");
     }
-    config.set_host_name(&sockets::host_name());
+    host_name::apply(&mut config);
     let here = std::env::current_dir().map_err(|error| format!("no working directory: {error}"))?;
     config.set_work_dir(&here);
     let listeners = sockets::bind_listeners(&mut config)?;
     let env = |name: &str| std::env::var(name).ok();
     let mut endpoints = Endpoints::find(args.http_listen, &config.zwirn_http_listen, &env)?;
     let names = metrics::Names::new(&config.zwirn_metrics_names, endpoints.rules().as_deref());
-    let http = Http::open(&endpoints.addresses, visitors)?;
+    let http = Http::open(&endpoints.addresses, handoffs)?;
     for listener in &config.listeners {
         tracing::info!("listening on {}", listening::name_of(listener));
     }

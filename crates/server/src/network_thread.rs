@@ -13,6 +13,7 @@ use crate::channels::Channels;
 use crate::clock;
 use crate::logging;
 use crate::metrics::{Idle, Metrics};
+use crate::platform::{self, ThreadTimes};
 use crate::reactor::receive_bytes_max;
 use crate::shared::{FIRST, Letter, Seat};
 
@@ -39,15 +40,7 @@ pub struct Hours {
     woke: Option<Instant>,
     idle: Idle,
     /// When it last asked, and what the system said then.
-    asked: Option<(Instant, Spent)>,
-}
-
-/// Since a thread began.
-#[derive(Clone, Copy, Default)]
-struct Spent {
-    worked: Duration,
-    /// It could have worked, and no processor was free.
-    queued: Duration,
+    asked: Option<(Instant, ThreadTimes)>,
 }
 
 /// What became of a thread's time since it last asked, in shares of it.
@@ -74,23 +67,14 @@ impl Hours {
     }
 
     pub fn take(&mut self) -> Day {
-        let (now, spent) = (Instant::now(), Spent::by_this_thread());
+        let (now, spent) = (Instant::now(), platform::thread_times());
         let (since, before) = self.asked.replace((now, spent)).unwrap_or((now, spent));
         let share = |spent: Duration| spent.as_secs_f64() / (now - since).as_secs_f64().max(1e-3);
         Day {
-            worked: share(spent.worked.saturating_sub(before.worked)),
+            worked: share(spent.running.saturating_sub(before.running)),
             queued: share(spent.queued.saturating_sub(before.queued)),
             idle: self.idle.0,
         }
-    }
-}
-
-impl Spent {
-    /// Nothing where the system does not say: there a thread never asks for help.
-    fn by_this_thread() -> Spent {
-        let told = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-        let mut ns = told.split_whitespace().map(|ns| Duration::from_nanos(ns.parse().unwrap_or(0)));
-        Spent { worked: ns.next().unwrap_or_default(), queued: ns.next().unwrap_or_default() }
     }
 }
 

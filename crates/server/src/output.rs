@@ -6,11 +6,11 @@ use std::io::{self, ErrorKind, IoSlice, Write};
 use std::os::fd::AsFd;
 
 use broker::Frame;
-use rustix::net::{SendAncillaryBuffer, SendFlags};
+use rustix::net::SendAncillaryBuffer;
 use storage::FileRef;
 use tls::Session;
 
-use crate::sendfile::sendfile;
+use crate::platform::{send_flags, sendfile};
 
 /// Slices in one call; Linux takes 1024, few answers need more than two.
 const SLICES_MAX: usize = 64;
@@ -169,18 +169,18 @@ impl Output {
 
     fn send_bytes(&self, socket: &impl AsFd) -> io::Result<usize> {
         let mut slices: Vec<IoSlice<'_>> = Vec::with_capacity(self.pieces.len().min(SLICES_MAX));
-        let mut flags = SendFlags::NOSIGNAL;
+        let mut has_more = false;
         for piece in &self.pieces {
             match piece {
                 Piece::Bytes { bytes, at } if slices.len() < SLICES_MAX => slices.push(IoSlice::new(&bytes[*at..])),
                 // What follows belongs into the same packet.
                 _ => {
-                    flags |= SendFlags::MORE;
+                    has_more = true;
                     break;
                 }
             }
         }
-        let sent = rustix::net::sendmsg(socket, &slices, &mut SendAncillaryBuffer::default(), flags)?;
+        let sent = rustix::net::sendmsg(socket, &slices, &mut SendAncillaryBuffer::default(), send_flags(has_more))?;
         if sent == 0 { Err(ErrorKind::WriteZero.into()) } else { Ok(sent) }
     }
 
@@ -220,7 +220,7 @@ fn send_region(socket: &impl AsFd, file: &FileRef, at: u64, left: usize, most: u
             let read = file.read_at(&mut copy, at)?;
             match read {
                 0 => 0,
-                _ => rustix::net::send(socket, &copy[..read], SendFlags::NOSIGNAL)?,
+                _ => rustix::net::send(socket, &copy[..read], send_flags(false))?,
             }
         }
     };
@@ -251,8 +251,9 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("zwirn-output-{}", std::process::id()));
         let real = storage::real::RealDisk;
         let memory = MemDisk::default();
-        let disks: [(&dyn Disk, _); 2] = [(&real, dir.clone()), (&memory, "/x".into())];
-        for (disk, dir) in disks {
+        let disks: [(&dyn Disk, _, _); 3] =
+            [(&real, dir.clone(), false), (&real, dir.clone(), true), (&memory, "/x".into(), false)];
+        for (disk, dir, is_sendfile_refused) in disks {
             disk.create_dir_all(&dir).expect("a directory");
             let file = disk
                 .open(&dir.join("segment"), OpenMode::Truncate(storage::disposal::TEST_PERMIT))
@@ -272,6 +273,11 @@ mod tests {
             });
             assert_eq!(output.bytes(), 17);
             let (ours, mut theirs) = UnixStream::pair().expect("a pair");
+            if is_sendfile_refused {
+                // Linux answers EINVAL if the destination of sendfile has this flag.
+                rustix::fs::fcntl_setfl(&ours, rustix::fs::OFlags::APPEND).expect("an open socket");
+                assert!(sendfile(&ours, &file, 0, 1).is_none());
+            }
             assert_eq!(output.write(&ours).expect("written"), (17, Progress::Empty));
             drop(ours);
             let mut read = String::new();

@@ -22,8 +22,8 @@ use crate::channel::{Channel, Purpose, ReadEnd, Secrecy, connect_result};
 use crate::channels::Channels;
 use crate::clock;
 use crate::complaints::Complaints;
-use crate::creations::{Creations, per_ip_max};
-use crate::dial::{Dials, Next};
+use crate::creations::{Creations, has_host_names, per_ip_max};
+use crate::dial::{Dials, Target};
 use crate::frame::Limit;
 use crate::handshakes::Handshakes;
 use crate::http::Http;
@@ -136,7 +136,7 @@ impl Reactor {
             dials: Dials::default(),
             channels: Channels::new(receive_bytes_max(&config)),
             per_ip: HashMap::new(),
-            per_ip_max: per_ip_max(&config.max_connections_per_ip_overrides),
+            per_ip_max: per_ip_max(&config.max_connections_per_ip_overrides, true),
             creations: Creations::new(config.max_connection_creation_rate, now.mono_ms),
             secured,
             handshakes: Handshakes::default(),
@@ -265,7 +265,7 @@ impl Reactor {
             Purpose::Conn { id, .. } => self.node.closed(id, now),
             Purpose::Link { id, .. } => {
                 self.node.shared().links.remove(&id);
-                self.dials.end(id);
+                self.dials.abandon(id, now.mono_ms);
                 self.node.link_down(id, false, now);
             }
         }
@@ -389,8 +389,14 @@ impl Reactor {
         if Arc::ptr_eq(&self.config, self.node.config()) {
             return;
         }
-        self.config = self.node.config().clone();
-        self.per_ip_max = per_ip_max(&self.config.max_connections_per_ip_overrides);
+        let previous = std::mem::replace(&mut self.config, self.node.config().clone());
+        let overrides = &self.config.max_connections_per_ip_overrides;
+        if *overrides != previous.max_connections_per_ip_overrides {
+            self.per_ip_max = per_ip_max(overrides, false);
+            if has_host_names(overrides) {
+                self.workers.submit(Job::ResolveLimits { overrides: overrides.clone() });
+            }
+        }
         self.creations.set_rate(self.config.max_connection_creation_rate);
         self.workers.set_cleaner_rate(self.config.log_cleaner_io_max_bytes_per_second);
         if let Err(error) = self.workers.want_cleaners(self.config.log_cleaner_threads.max(0) as usize) {
@@ -506,15 +512,9 @@ impl Reactor {
                     _ => self.node.shared().post(token, Letter::Close(token, reason)),
                 }
             }
-            Effect::Connect { link, listener, host, port } => {
-                let deadline_ms = clock::now().mono_ms + self.config.socket_connection_setup_timeout_ms;
-                match self.dials.begin(link, listener, &host, port, deadline_ms) {
-                    Next::Resolve => self.workers.submit(Job::Resolve { link, host, port }),
-                    next => self.dial(link, next),
-                }
-            }
+            Effect::Connect { link, listener, host, port } => self.connect(link, Target { listener, host, port }),
             Effect::Disconnect { link } => {
-                self.dials.end(link);
+                self.dials.abandon(link, now.mono_ms);
                 self.drop_link(link);
             }
             Effect::Flush { id, work } => self.workers.submit(Job::Flush { id, work }),
@@ -581,13 +581,12 @@ impl Reactor {
                 Done::Answered { link, answered } => self.node.answered(link, *answered, clock::now()),
                 Done::Vouched { conn, exchange, verdict } => self.on_vouched(conn, exchange, verdict),
                 Done::Presented { link, exchange, next } => self.on_presented(link, exchange, next),
-                Done::Resolved { link, addresses } => {
-                    if let Err(error) = &addresses {
-                        tracing::debug!(%error, "a name has no address");
+                Done::ResolvedLimits { overrides, limits } => {
+                    if overrides == self.config.max_connections_per_ip_overrides {
+                        self.per_ip_max = limits;
                     }
-                    let next = self.dials.resolved(link, addresses);
-                    self.dial(link, next);
                 }
+                Done::Resolved { host, addresses } => self.on_resolved(&host, addresses),
             }
         }
     }
@@ -666,11 +665,7 @@ impl Reactor {
         self.close_endless_handshakes(now.mono_ms);
         self.secured.keep(&self.config, &self.workers, now.mono_ms, false);
         self.secured.warn_of_endings(now.wall_ms);
-        for link in self.dials.overdue(now.mono_ms) {
-            self.dials.end(link);
-            self.drop_link(link);
-            self.node.link_down(link, false, now);
-        }
+        self.expire_dials(now);
         for token in self.channels.idle(self.config.connections_max_idle_ms, now.mono_ms) {
             self.on_closed(token, now);
         }

@@ -1,7 +1,6 @@
 //! What signals ask of a node, as a JVM understands them: SIGTERM, SIGINT and SIGHUP end it in order, SIGQUIT has it say
 //! what its threads do. Rust ignores SIGPIPE from the start.
 
-use std::fs;
 use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -10,6 +9,8 @@ use std::sync::atomic::AtomicBool;
 use mio::{Interest, Registry, Token};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGXFSZ};
 use signal_hook::{flag, low_level};
+
+use crate::platform;
 
 const ENDING: [(i32, &str); 3] = [(SIGTERM, "SIGTERM"), (SIGINT, "SIGINT"), (SIGHUP, "SIGHUP")];
 
@@ -28,9 +29,8 @@ impl Signals {
     pub fn open(registry: &Registry, token: Token) -> io::Result<Signals> {
         // A file that reaches the limit of `ulimit -f` is a write that fails, not the end of the node.
         flag::register(SIGXFSZ, Arc::new(AtomicBool::new(false)))?;
-        let ignored = ignored();
         // Whoever started this with `nohup`, or in the background of a script, wants it to outlive them.
-        let ending = ENDING.into_iter().filter(|(signal, _)| ignored & (1 << (signal - 1)) == 0);
+        let ending = ENDING.into_iter().filter(|(signal, _)| !platform::is_signal_ignored(*signal));
         let all = ending.map(|(signal, name)| (signal, Asked::Stop(name))).chain([(SIGQUIT, Asked::Threads)]);
         let open = |(signal, asked)| {
             let (ours, theirs) = UnixStream::pair()?;
@@ -58,30 +58,20 @@ impl Signals {
     }
 }
 
-/// The signals that this process was told to ignore by whoever started it, a bit each; none where /proc does not say.
-fn ignored() -> u64 {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
-}
-
-/// A line for each thread: what it does, and how long it has run.
+/// Logs each thread's state and CPU time.
 pub fn say_threads() {
-    let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
-    for task in tasks {
-        let read = |name: &str| fs::read_to_string(task.path().join(name)).unwrap_or_default();
-        let stat = read("stat");
-        // The name stands in brackets and may hold blanks.
-        let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
-        let [state, .., _] = fields[..] else { continue };
-        let ticks = |at: usize| fields.get(at).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
-        let state = match state {
+    let threads = platform::threads();
+    if threads.is_empty() {
+        tracing::warn!("SIGQUIT: the node can list its threads only on Linux, with /proc mounted");
+    }
+    for thread in threads {
+        let state = match thread.state.as_str() {
             "R" => "runs",
             "D" => "waits for a disk",
             "S" => "waits",
             other => other,
         };
-        let (name, at, cpu_ms) = (read("comm"), read("wchan"), (ticks(11) + ticks(12)) * 10);
-        tracing::warn!(id = %task.file_name().display(), at, cpu_ms, "thread \"{}\" {state}", name.trim_end());
+        let (at, cpu_ms) = (thread.wait_channel, thread.cpu_ms);
+        tracing::warn!(id = %thread.id, at, cpu_ms, "thread \"{}\" {state}", thread.name);
     }
 }

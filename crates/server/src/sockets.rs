@@ -1,12 +1,11 @@
-//! Listening sockets, and what the process may use of the system.
+//! Opens listening sockets and sets the options of connections.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use metadata::config::{Listener, NodeConfig};
 use mio::net::{TcpListener, TcpStream};
-use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use socket2::{Domain, SockRef, Socket, Type};
 
 use crate::ip_family::IpPreference;
 use crate::listening::name_of;
@@ -67,56 +66,39 @@ pub fn open(address: SocketAddr, backlog: i32, preference: IpPreference) -> io::
 }
 
 fn open_exactly(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
-    let family = if address.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
-    let socket = socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
-    // A restarted node must not wait for the old connections' last packets.
-    sockopt::set_socket_reuseaddr(&socket, true)?;
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_nonblocking(true)?;
+    // A restarted node must not wait for the old connections to leave TIME_WAIT.
+    socket.set_reuse_address(true)?;
     if address.is_ipv6() {
-        sockopt::set_ipv6_v6only(&socket, false)?;
+        socket.set_only_v6(false)?;
     }
-    bind(&socket, &address)?;
-    listen(&socket, backlog)?;
-    Ok(TcpListener::from_std(std::net::TcpListener::from(socket)))
+    socket.bind(&address.into())?;
+    socket.listen(backlog)?;
+    Ok(TcpListener::from_std(socket.into()))
 }
 
 /// What every connection of the broker gets; `follows` is one over which it fetches from a partition's leader. The buffers
 /// follow the keys only if the file sets them:
 /// DIFFERS: Kafka's defaults of 100 and 64 KiB turn off the kernel's own sizing, which serves fast and distant peers better.
 pub fn configure(stream: &TcpStream, config: &NodeConfig, follows: bool) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+    let socket = SockRef::from(stream);
+    socket.set_tcp_nodelay(true)?;
     // A peer whose machine died says nothing; without this its connection would stay for good where idle ones may.
-    sockopt::set_socket_keepalive(stream, true)?;
+    socket.set_keepalive(true)?;
     let set =
         |key: &str, size: i32| if config.properties.contains_key(key) { usize::try_from(size).ok() } else { None };
     if let Some(size) = set("socket.send.buffer.bytes", config.socket_send_buffer_bytes) {
-        sockopt::set_socket_send_buffer_size(stream, size)?;
+        socket.set_send_buffer_size(size)?;
     }
     let receive = match follows {
         true => set("replica.socket.receive.buffer.bytes", config.replica_socket_receive_buffer_bytes),
         false => set("socket.receive.buffer.bytes", config.socket_receive_buffer_bytes),
     };
     if let Some(size) = receive {
-        sockopt::set_socket_recv_buffer_size(stream, size)?;
+        socket.set_recv_buffer_size(size)?;
     }
     Ok(())
-}
-
-/// Raises the limit of open files to what the system allows; returns it.
-pub fn raise_file_limit() -> u64 {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => limit.maximum.unwrap_or(u64::MAX),
-        Err(_) => limit.current.unwrap_or(u64::MAX),
-    }
-}
-
-/// The machine's name, if others can make an address of it; else `localhost`.
-pub fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let name = name.trim();
-    let resolves = (name, 0).to_socket_addrs().is_ok_and(|mut addresses| addresses.next().is_some());
-    if resolves { name.to_owned() } else { "localhost".to_owned() }
 }
 
 #[cfg(test)]
@@ -134,8 +116,9 @@ mod tests {
         for (follows, bytes) in [(false, 20_000), (true, 30_000)] {
             let stream = TcpStream::connect(listener.local_addr().expect("bound")).expect("loopback");
             configure(&stream, &config, follows).expect("an open socket");
-            // Linux takes twice as much, for its own notes.
-            assert_eq!(sockopt::socket_recv_buffer_size(&stream).expect("an open socket"), 2 * bytes);
+            let size = SockRef::from(&stream).recv_buffer_size().expect("an open socket");
+            // Linux doubles the size for its bookkeeping. macOS rounds it up to whole segments.
+            assert!(if cfg!(target_os = "linux") { size == 2 * bytes } else { size >= bytes }, "{size}");
         }
     }
 

@@ -1,10 +1,11 @@
 //! What systemd hears of a service of type `notify`: that it serves, that it stops, and in between why it takes so long.
 
 use std::io;
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
+
+use crate::platform;
 
 const EVERY: Duration = Duration::from_secs(5);
 /// More than one message that is lost.
@@ -23,10 +24,7 @@ struct Socket {
 impl Supervisor {
     /// `address`: `NOTIFY_SOCKET`. From now on it hears that the start goes on, with what is done, for as long as that takes.
     pub fn new(address: Option<&str>, doing: String) -> Supervisor {
-        let to = address.and_then(|address| match address.strip_prefix('@') {
-            Some(name) => SocketAddr::from_abstract_name(name).ok(),
-            None => SocketAddr::from_pathname(address).ok(),
-        });
+        let to = address.and_then(|address| platform::unix_address(address).ok());
         let Some(to) = to else { return Supervisor::default() };
         let (start, ended) = channel();
         let since = Instant::now();
@@ -64,6 +62,7 @@ fn send(to: &SocketAddr, text: &str) -> io::Result<()> {
     UnixDatagram::unbound()?.send_to_addr(text.as_bytes(), to).map(drop)
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -71,7 +70,7 @@ mod tests {
     #[test]
     fn it_hears_the_start_and_the_end() {
         let name = format!("@zwirn-test-{}", std::process::id());
-        let address = SocketAddr::from_abstract_name(&name[1..]).unwrap();
+        let address = platform::unix_address(&name).unwrap();
         let socket = UnixDatagram::bind_addr(&address).unwrap();
         let mut supervisor = Supervisor::new(Some(&name), "starts".to_owned());
         supervisor.ready();

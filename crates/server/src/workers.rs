@@ -1,9 +1,9 @@
 //! Threads for what may block or take long: fsync, cold reads, names of hosts, and compaction. Results come back
 //! through the loop's waker.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread;
@@ -21,8 +21,10 @@ use security::vouched::Verdict;
 use storage::{CleanStep, CleanWork, FlushWork, Log, NewLog, NewLogs, ReadWork, StorageError};
 use tls::Session;
 
+use crate::creations::per_ip_max;
 use crate::ip_family::IpPreference;
 use crate::metrics::{self, Facts, Names, Process};
+use crate::platform;
 use crate::secured::{Found, Look, NewKeys};
 use crate::sockets::listen_at;
 use crate::vouchers::{Presenting, Vouching};
@@ -33,6 +35,8 @@ const FLUSHERS: usize = 4;
 const READERS: usize = 4;
 /// Apart as well: a name server that does not answer must not hold up an fsync.
 const RESOLVERS: usize = 2;
+/// Each slow lookup adds a thread up to this number, so that it does not delay the lookups of other names.
+const RESOLVERS_MAX: usize = 16;
 /// Apart, for they compute and a crowd of clients makes a long queue.
 const SHAKERS: usize = 2;
 const PATIENT_NICE: i32 = 5;
@@ -47,7 +51,8 @@ pub enum Job {
     Clean { id: CleanId, work: Box<CleanWork> },
     MakeLogs { work: Box<NewLogs> },
     MakeCredential { work: Box<CredentialWork> },
-    Resolve { link: LinkId, host: String, port: u16 },
+    Resolve { host: String },
+    ResolveLimits { overrides: String },
     TryConfig { id: TryId, listeners: Vec<Listener>, backlog: i32, keys: Vec<NewKeys> },
     Listen { listener: Listener, backlog: i32 },
     Shake { token: Token, session: Box<Session>, received: Vec<u8> },
@@ -62,7 +67,8 @@ pub enum Done {
     Flushed { id: FlushId, took: Duration, result: io::Result<()> },
     Read { id: ReadId, result: io::Result<Vec<u8>> },
     Cleaned { id: CleanId, work: Box<CleanWork>, result: io::Result<CleanStep> },
-    Resolved { link: LinkId, addresses: io::Result<Vec<SocketAddr>> },
+    Resolved { host: String, addresses: io::Result<Vec<SocketAddr>> },
+    ResolvedLimits { overrides: String, limits: HashMap<IpAddr, i32> },
     LogsMade { made: Vec<(NewLog, Result<Log, StorageError>)> },
     CredentialMade { work: Box<CredentialWork>, credential: Credential },
     TriedConfig { id: TryId, result: Result<(), String> },
@@ -87,11 +93,12 @@ pub struct Workers {
     presentings: Arc<Queue>,
     has_vouchers: bool,
     results: Arc<Results>,
+    resolvers: usize,
     cleaners: usize,
     pace: Arc<Pace>,
 }
 
-/// Waiting jobs are bounded by their makers: one flush and one cleaning per log, one dial per link, a few reads.
+/// Waiting jobs are bounded by their makers: one flush and one cleaning per log, one lookup per name, a few reads.
 #[derive(Default)]
 struct Queue {
     jobs: Mutex<VecDeque<Job>>,
@@ -120,6 +127,7 @@ impl Workers {
             presentings: queue(),
             has_vouchers: false,
             results,
+            resolvers: 0,
             cleaners: 0,
             pace,
         };
@@ -129,9 +137,7 @@ impl Workers {
         for at in 0..READERS {
             workers.spawn(&workers.reads, format!("reader-{at}"))?;
         }
-        for at in 0..RESOLVERS {
-            workers.spawn(&workers.names, format!("resolver-{at}"))?;
-        }
+        workers.want_resolvers(0)?;
         for at in 0..SHAKERS {
             workers.spawn(&workers.handshakes, format!("handshakes-{at}"))?;
         }
@@ -144,14 +150,21 @@ impl Workers {
         let (queue, results, pace) = (queue.clone(), self.results.clone(), self.pace.clone());
         let is_patient = Arc::ptr_eq(&queue, &self.handshakes) || Arc::ptr_eq(&queue, &self.pages);
         let work = move || {
-            // On Linux this is for the thread alone. Who has a connection goes before those who want one, and before those
-            // who only look.
+            // Established connections take precedence over handshakes and metrics scrapes.
             if is_patient {
-                let _ = rustix::process::nice(PATIENT_NICE);
+                platform::lower_thread_priority(PATIENT_NICE);
             }
             while results.put(queue.take().run(&pace)) {}
         };
         thread::Builder::new().name(name).spawn(work).map(drop)
+    }
+
+    pub fn want_resolvers(&mut self, slow_lookups: usize) -> io::Result<()> {
+        while self.resolvers < (RESOLVERS + slow_lookups).min(RESOLVERS_MAX) {
+            self.spawn(&self.names, format!("resolver-{}", self.resolvers))?;
+            self.resolvers += 1;
+        }
+        Ok(())
     }
 
     /// There are at least so many; who is too many waits for work that does not come.
@@ -183,7 +196,11 @@ impl Workers {
         let queue = match job {
             Job::Flush { .. } | Job::MakeLogs { .. } => &self.flushes,
             Job::Read { .. } => &self.reads,
-            Job::Resolve { .. } | Job::TryConfig { .. } | Job::Listen { .. } | Job::LookAtKeys { .. } => &self.names,
+            Job::Resolve { .. }
+            | Job::ResolveLimits { .. }
+            | Job::TryConfig { .. }
+            | Job::Listen { .. }
+            | Job::LookAtKeys { .. } => &self.names,
             Job::MakePage { .. } => &self.pages,
             Job::Shake { .. } | Job::Answer { .. } | Job::MakeCredential { .. } => &self.handshakes,
             Job::Vouch { .. } => &self.vouchings,
@@ -249,8 +266,12 @@ impl Job {
                 let credential = work.run();
                 Done::CredentialMade { work, credential }
             }
-            Job::Resolve { link, host, port } => {
-                Done::Resolved { link, addresses: IpPreference::from_env().resolve((host.as_str(), port)) }
+            Job::Resolve { host } => {
+                let addresses = IpPreference::from_env().resolve((host.as_str(), 0));
+                Done::Resolved { host, addresses }
+            }
+            Job::ResolveLimits { overrides } => {
+                Done::ResolvedLimits { limits: per_ip_max(&overrides, true), overrides }
             }
             Job::TryConfig { id, listeners, backlog, keys } => {
                 // All at once: they must not be in each other's way.

@@ -1,17 +1,17 @@
 //! The real disk. The only module of this crate that knows the operating system.
 
 mod memory;
+mod platform;
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, IoSlice, IoSliceMut, Write};
+use std::io::{self, IoSlice, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use rustix::fs::{FallocateFlags, FlockOperation};
-use rustix::io::ReadWriteFlags;
+use rustix::fs::FlockOperation;
 
 use crate::damage::concerns_one_file;
 use crate::disk::{DirEntry, Disk, DiskFile, FileRef, OpenMode};
@@ -90,7 +90,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        File::open(path)?.sync_all()
+        platform::sync_all(&File::open(path)?)
     }
 
     fn set_read_only(&self, path: &Path) -> io::Result<()> {
@@ -175,25 +175,19 @@ impl DiskFile for RealFile {
 
     fn sync(&self) -> io::Result<()> {
         (&self.0).flush()?;
-        self.0.sync_data()
+        platform::sync_data(&self.0)
     }
 
     fn preallocate(&self, end: u64) -> io::Result<()> {
         let len = self.len()?;
         if end > len {
-            // A file system that cannot reserve still can write.
-            let _ = rustix::fs::fallocate(&self.0, FallocateFlags::KEEP_SIZE, len, end - len);
+            platform::reserve(&self.0, len, end - len);
         }
         Ok(())
     }
 
     fn is_in_memory(&self, at: u64, len: u64) -> bool {
-        let is_there = |at: u64| {
-            let mut byte = [0];
-            let read = rustix::io::preadv2(&self.0, &mut [IoSliceMut::new(&mut byte)], at, ReadWriteFlags::NOWAIT);
-            // Not every file system can say.
-            read != Err(rustix::io::Errno::AGAIN)
-        };
+        let is_there = |at: u64| !platform::read_would_block(&self.0, at);
         let last = at.saturating_add(len.saturating_sub(1));
         (at..last).step_by(PROBE_BYTES).all(is_there) && is_there(last)
     }

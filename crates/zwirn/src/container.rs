@@ -3,18 +3,18 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use rustix::fs::{Access, MemfdFlags, access, memfd_create};
+use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 use tools::container::{Place, wanted};
 
 use crate::local;
+use crate::platform;
 use crate::say::{complain, say};
 
 /// The start scripts of other images, whose places are taken by links to this program.
@@ -232,10 +232,5 @@ fn write(text: &str, is_taken: bool) -> io::Result<String> {
         return Ok(CONFIG.to_owned());
     }
     // A root directory that is read-only, or another user's: memory that the server inherits.
-    let memory = memfd_create("server.properties", MemfdFlags::empty())?;
-    let number = memory.as_raw_fd();
-    let mut file = File::from(memory);
-    file.write_all(text.as_bytes())?;
-    std::mem::forget(file);
-    Ok(format!("/proc/self/fd/{number}"))
+    platform::memory_file("server.properties", text)
 }

@@ -15,10 +15,14 @@ use tools::files::write_private;
 use tools::storage::format_new;
 
 use crate::guard::Guard;
+use crate::platform;
+use crate::say::complain;
 
 /// Set for children that must not outlive the process that started them: its id, and `:now` if they are to be killed.
 pub const DIE_WITH_PARENT: &str = "ZWIRN_DIE_WITH_PARENT";
 const AT_ONCE: &str = ":now";
+/// Names a program, such as an emulator, that starts each node. It gets this binary as its first argument.
+const NODE_RUNNER: &str = "ZWIRN_NODE_RUNNER";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeSpec {
@@ -161,7 +165,12 @@ impl LocalCluster {
     }
 
     pub fn start(&mut self, id: i32) -> Result<(), String> {
-        let mut command = Command::new(own_file()?);
+        let own = own_file()?;
+        let mut command = Command::new(&own);
+        if let Some(runner) = std::env::var_os(NODE_RUNNER).filter(|runner| !runner.is_empty()) {
+            command = Command::new(runner);
+            command.arg(own);
+        }
         command.arg("server").arg(self.config_path(id));
         if let Some(node) = self.nodes.iter().find(|node| node.id == id) {
             command.args(["--http-listen", &format!("127.0.0.1:{}", node.page_port)]);
@@ -294,7 +303,9 @@ impl LocalCluster {
 }
 
 pub fn own_file() -> Result<PathBuf, String> {
-    std::env::current_exe().map_err(|error| format!("cannot find this program's own file: {error}"))
+    let path = std::env::current_exe().map_err(|error| format!("cannot find this program's own file: {error}"))?;
+    // macOS returns the link that the program was called by, and a link's name selects a tool.
+    Ok(fs::canonicalize(&path).unwrap_or(path))
 }
 
 pub fn send(pid: u32, signal: Signal) -> Result<(), String> {
@@ -306,14 +317,11 @@ pub fn send(pid: u32, signal: Signal) -> Result<(), String> {
 pub fn follow_parent() {
     let wish = std::env::var(DIE_WITH_PARENT).unwrap_or_default();
     let (parent, signal) = wish.strip_suffix(AT_ONCE).map_or((&*wish, Signal::TERM), |pid| (pid, Signal::KILL));
-    #[cfg(target_os = "linux")]
-    if let Ok(parent) = parent.parse::<i32>() {
-        let _ = rustix::process::set_parent_process_death_signal(Some(signal));
-        // The parent may have ended before this took effect.
-        let now = rustix::process::getppid().map(|pid| pid.as_raw_nonzero().get());
-        if now != Some(parent) {
-            std::process::exit(1);
-        }
+    let Some(parent) = parent.parse().ok().filter(|pid| *pid > 0).and_then(Pid::from_raw) else { return };
+    match platform::signal_on_parent_exit(parent, signal) {
+        Ok(true) => {}
+        Ok(false) => std::process::exit(1),
+        Err(error) => complain!("zwirn server: this node will outlive its parent process: {error}"),
     }
 }
 

@@ -12,6 +12,7 @@ mod dev;
 mod guard;
 mod help;
 mod local;
+mod platform;
 mod rehearse;
 mod say;
 mod scripts;

@@ -1,6 +1,7 @@
 //! What Kafka's shell scripts do around its classes: `kafka-server-start.sh -daemon`, `kafka-server-stop.sh`,
 //! `kafka-run-class.sh`.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -9,6 +10,7 @@ use rustix::process::Signal;
 use tools::props::Props;
 
 use crate::local;
+use crate::platform::{self, ProcessInfo};
 use crate::say::{complain, say};
 
 /// Set for a process that is not to end with the terminal that it was started from.
@@ -57,11 +59,13 @@ pub fn server(args: &[String], called: &str) -> ExitCode {
             let _ = rustix::process::setsid();
         }
         let console = console::Console::default();
-        let visitors = Box::new(move |visitor: server::Visitor| {
-            let server::Visitor { stream, peer, is_encrypted, request, config } = visitor;
-            console.receive(stream, console::Visit { peer, is_encrypted, received: request, config });
+        let handoffs = Box::new(move |handoff: server::Handoff| {
+            let server::Handoff { stream, peer, is_encrypted, head, body_start, config } = handoff;
+            let server::RequestHead { method, path, query, headers } = head;
+            let connection = console::Connection { stream, peer, is_encrypted, body_start, config };
+            console.serve(connection, console::RequestHead { method, path, query, headers });
         });
-        return server::run(args, tools::before_start, visitors);
+        return server::run(args, tools::before_start, handoffs);
     }
     let args: Vec<String> = args.iter().filter(|arg| !is_daemon(arg)).cloned().collect();
     background("server", &args, SERVER_NAME, called)
@@ -181,7 +185,13 @@ pub fn stop(args: &[String]) -> ExitCode {
             |node| server.says("node.id").as_ref() == Some(node),
         )
     };
-    let servers: Vec<Running> = running().into_iter().filter(is_meant).collect();
+    let servers: Vec<Running> = match running() {
+        Ok(all) => all.into_iter().filter(is_meant).collect(),
+        Err(why) => {
+            complain!("{why}");
+            return ExitCode::FAILURE;
+        }
+    };
     if servers.is_empty() {
         say!("No kafka server to stop");
         return ExitCode::FAILURE;
@@ -210,31 +220,25 @@ impl Running {
             return Some(value.to_owned());
         }
         let file = self.args.iter().find(|arg| !arg.starts_with('-') && !arg.contains('='))?;
-        // As seen from where it was started.
-        let path = Path::new("/proc").join(self.pid.to_string()).join("cwd").join(file);
+        let path = if file.starts_with('/') { file.into() } else { platform::working_dir(self.pid)?.join(file) };
         Props::load(path.to_str()?).ok()?.get(key).map(|value| value.trim().to_owned())
     }
 }
 
-/// The nodes that this program runs on this machine, whatever version of it.
-fn running() -> Vec<Running> {
-    let program = |path: &Path| {
-        let name = path.file_name()?.to_string_lossy().into_owned();
-        // What the kernel adds once a newer version has taken its place.
-        Some(name.trim_end_matches(" (deleted)").to_owned())
-    };
-    let own = local::own_file().ok().and_then(|path| program(&path));
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let server = |entry: fs::DirEntry| {
-        let pid = entry.file_name().to_str()?.parse().ok()?;
-        let exe = fs::read_link(entry.path().join("exe")).ok()?;
-        let line = fs::read(entry.path().join("cmdline")).ok()?;
-        let words = String::from_utf8_lossy(&line).into_owned();
-        let words: Vec<String> = words.split_terminator('\0').map(str::to_owned).collect();
-        let args = server_args(&words).filter(|_| program(&exe) == own)?;
-        Some(Running { pid, args: args.to_vec() })
-    };
-    processes.filter_map(server).collect()
+/// Lists the nodes on this machine that run any version of this program.
+fn running() -> Result<Vec<Running>, String> {
+    let own = local::own_file()?;
+    let processes = platform::processes().map_err(|error| format!("cannot list processes: {error}"))?;
+    Ok(processes.iter().filter_map(|process| as_node(process, own.file_name()?)).collect())
+}
+
+fn as_node(process: &ProcessInfo, own_name: &OsStr) -> Option<Running> {
+    // Apache Kafka's scripts of these names show up as a shell or as `java`.
+    let name = process.program.to_string_lossy();
+    let is_link = ["kafka-server-start", "kafka-run-class"].contains(&name.trim_end_matches(".sh"));
+    let is_ours = process.program == own_name || (is_link && !process.is_program_exact);
+    let args = server_args(&process.command_line).filter(|_| is_ours)?;
+    Some(Running { pid: process.pid, args: args.to_vec() })
 }
 
 /// The arguments of a command line that is one of a node.
@@ -258,6 +262,21 @@ mod tests {
     fn every_class_has_a_command() {
         for (class, command) in &CLASSES[1..] {
             assert!(tools::find(command).is_some(), "{class}");
+        }
+    }
+
+    #[test]
+    fn servers_of_other_programs_are_left_alone() {
+        let is_node = |program: &str, is_program_exact, line: &str| {
+            let command_line = line.split(' ').map(str::to_owned).collect();
+            let process = ProcessInfo { pid: 1, program: program.into(), is_program_exact, command_line };
+            as_node(&process, OsStr::new("zwirn")).is_some()
+        };
+        for is_exact in [true, false] {
+            assert!(is_node("zwirn", is_exact, "zwirn server a"));
+            assert!(!is_node("minio", is_exact, "minio server a"));
+            assert!(!is_node("java", is_exact, "java kafka.Kafka a"));
+            assert_eq!(is_node("kafka-server-start.sh", is_exact, "kafka-server-start.sh a"), !is_exact);
         }
     }
 

@@ -15,6 +15,7 @@ use rustix::process::Signal;
 use tools::client::{Client, Topics};
 
 use crate::local::{LocalCluster, NodeSpec};
+use crate::platform;
 use crate::say::{complain, say};
 
 const USAGE: &str = "\
@@ -129,9 +130,10 @@ fn serve(count: u16, properties: &str) -> Result<(), String> {
     // What a terminal sends to all its processes is for the test, which then closes our input.
     let _ = rustix::process::setpgid(None, None);
     let temp = std::env::temp_dir();
-    [&temp, Path::new(MEMORY)].into_iter().for_each(sweep);
+    [temp.as_path()].into_iter().chain(platform::memory_dir()).for_each(sweep);
     let home = Home::new(&temp)?;
-    let memory = has_room(MEMORY).then(|| Home::new(Path::new(MEMORY)).ok()).flatten();
+    // Every step of a start waits for an fsync of the metadata log, which takes milliseconds on a disk.
+    let memory = platform::memory_dir().filter(|dir| has_room(dir)).and_then(|dir| Home::new(dir).ok());
     let ports = Ports::take(3 * count)?;
     let cluster_id = tools::random::random_uuid().to_string();
     let mut cluster = LocalCluster::new(home.dir.clone(), cluster_id, NodeSpec::all(&ports.free));
@@ -233,12 +235,10 @@ impl Nodes {
     }
 }
 
-/// Every step of a start waits until it is in the metadata log, and on a disk that takes a few milliseconds.
-const MEMORY: &str = "/dev/shm";
 /// Far more than the metadata of a test.
 const ROOM_MIN: u64 = 32 << 20;
 
-fn has_room(dir: &str) -> bool {
+fn has_room(dir: &Path) -> bool {
     rustix::fs::statvfs(dir).is_ok_and(|found| found.f_bavail.saturating_mul(found.f_frsize) >= ROOM_MIN)
 }
 

@@ -15,6 +15,7 @@ struct Rule {
 const MAINS: [&str; 8] = ["credentials", "server", "tls", "tools", "console", "zwirn", "acceptance", "xtask"];
 const REAL_DISK: &str = "crates/storage/src/real.rs";
 const REAL_MEMORY: &str = "crates/storage/src/real/memory.rs";
+const REAL_PLATFORM: &str = "crates/storage/src/real/platform.rs";
 /// Says where the system's library for Kerberos finds its configuration.
 const KERBEROS: &str = "crates/credentials/src/kerberos/library.rs";
 /// The targets that read real files, and the counters of an allocator.
@@ -57,6 +58,7 @@ const RULES: &[Rule] = &[
             "xtask",
             REAL_DISK,
             REAL_MEMORY,
+            REAL_PLATFORM,
             FUZZ_DUMP,
         ],
     },
@@ -78,7 +80,17 @@ const RULES: &[Rule] = &[
     Rule {
         patterns: &["std::env", "env::var", "std::process", "process::Command"],
         what: "the process: configuration is an argument",
-        allowed: &["server", "tools", "zwirn", "acceptance", "xtask", KERBEROS, SIMULATOR_MAIN, FUZZ_DUMP],
+        allowed: &[
+            "server",
+            "tools",
+            "zwirn",
+            "acceptance",
+            "xtask",
+            REAL_PLATFORM,
+            KERBEROS,
+            SIMULATOR_MAIN,
+            FUZZ_DUMP,
+        ],
     },
     Rule {
         patterns: &["HashMap::new", "HashSet::new", "collections::HashMap", "collections::HashSet", "RandomState"],

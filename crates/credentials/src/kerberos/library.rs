@@ -15,7 +15,11 @@ use std::sync::{Arc, OnceLock};
 use libloading::Library;
 
 /// Of MIT: Heimdal's is called otherwise, and cannot be told where keys are.
+#[cfg(not(all(target_os = "macos", target_arch = "aarch64")))]
 const FILE: &str = "libgssapi_krb5.so.2";
+/// Homebrew's build, because macOS itself ships Heimdal. On Intel Macs its structures are packed differently.
+#[cfg(all(target_os = "macos", target_arch = "aarch64"))]
+const FILE: &str = "/opt/homebrew/opt/krb5/lib/libgssapi_krb5.dylib";
 
 /// A message that is longer is none of Kerberos, not even with all groups of a user in it.
 const TOKEN_BYTES_MAX: usize = 256 << 10;
@@ -456,7 +460,8 @@ pub fn use_configuration(path: &str) -> Result<(), String> {
     if std::env::var_os(VARIABLE).is_some() {
         return Ok(());
     }
-    let threads = std::fs::read_dir("/proc/self/task").map_err(|error| format!("/proc/self/task: {error}"))?;
+    let threads = std::fs::read_dir("/proc/self/task")
+        .map_err(|error| format!("set {VARIABLE} instead: /proc/self/task: {error}"))?;
     if threads.count() != 1 {
         return Err(format!("set {VARIABLE} instead: there are other threads already"));
     }

@@ -1,6 +1,8 @@
-//! What Linux says of this process; a system without /proc says nothing.
+//! The resource usage of this process. Memory and disk figures come from /proc, so only Linux has them.
 
 use std::fs;
+
+use crate::platform;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Process {
@@ -15,6 +17,11 @@ pub struct Process {
 
 impl Process {
     pub fn look() -> Process {
+        if !platform::uses_linux_calls() {
+            let platform::ProcessUsage { cpu, open_files, open_files_max } = platform::process_usage();
+            let cpu_seconds = cpu.map(|cpu| cpu.as_secs_f64());
+            return Process { cpu_seconds, open_files, open_files_max, ..Process::default() };
+        }
         let read = |name: &str| fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
         let (status, stat, io, limits) = (read("status"), read("stat"), read("io"), read("limits"));
         let field = |text: &str, name: &str| -> Option<u64> {

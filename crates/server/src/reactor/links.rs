@@ -1,17 +1,50 @@
 //! Connections that the node opens to others: from a dialled address to a link that carries requests.
 
+use std::io;
+use std::net::SocketAddr;
+
 use broker::LinkId;
 use mio::{Interest, Token};
+use protocol::time::Now;
 
 use crate::channel::{Channel, Purpose};
 use crate::clock;
-use crate::dial::Next;
+use crate::dial::{Next, Target};
 use crate::frame::Limit;
 use crate::sockets;
+use crate::workers::Job;
 
 use super::Reactor;
 
 impl Reactor {
+    pub(super) fn connect(&mut self, link: LinkId, target: Target) {
+        let now_ms = clock::now().mono_ms;
+        let deadline_ms = now_ms.saturating_add(self.config.socket_connection_setup_timeout_ms);
+        let next = self.dials.begin(link, target, now_ms, deadline_ms);
+        for host in self.dials.take_lookups() {
+            self.workers.submit(Job::Resolve { host });
+        }
+        self.dial(link, next);
+    }
+
+    pub(super) fn on_resolved(&mut self, host: &str, addresses: io::Result<Vec<SocketAddr>>) {
+        let addresses = addresses.inspect_err(|error| tracing::debug!(host, %error, "the host name did not resolve"));
+        for (link, next) in self.dials.resolved(host, addresses.unwrap_or_default(), clock::now().mono_ms) {
+            self.dial(link, next);
+        }
+    }
+
+    pub(super) fn expire_dials(&mut self, now: Now) {
+        for link in self.dials.expire(now.mono_ms) {
+            self.dials.abandon(link, now.mono_ms);
+            self.drop_link(link);
+            self.node.link_down(link, false, now);
+        }
+        if let Err(error) = self.workers.want_resolvers(self.dials.slow_lookups(now.mono_ms)) {
+            tracing::debug!(%error, "the node cannot start another resolver thread");
+        }
+    }
+
     pub(super) fn dial(&mut self, link: LinkId, next: Next) {
         match next {
             Next::Connecting(mut stream) => {
@@ -31,7 +64,7 @@ impl Reactor {
                 self.touched = true;
                 self.node.link_down(link, refused, clock::now());
             }
-            Next::Resolve | Next::Nothing => {}
+            Next::Nothing => {}
         }
     }
 
@@ -48,7 +81,7 @@ impl Reactor {
         let Some(channel) = self.channels.get_mut(token) else { return };
         channel.purpose = Purpose::Link { id: link, connected: true };
         self.channels.is_dirty(token);
-        self.dials.end(link);
+        self.dials.established(link);
         self.node.link_up(link, clock::now());
     }
 }

@@ -19,6 +19,10 @@ fn boot() -> Option<String> {
 
 /// The file of a directory: another one, a copy among them, has another.
 pub fn of(dir: &Path) -> Option<PathBuf> {
+    // Other systems have neither /dev/shm nor a boot id. A killed node recovers there as after a power loss.
+    if !super::platform::uses_linux_calls() {
+        return None;
+    }
     let dir = fs::metadata(dir).ok()?;
     Some(own_memory()?.join(format!("{}-{:x}-{:x}", boot()?, dir.dev(), dir.ino())))
 }

@@ -323,8 +323,11 @@ pub(super) fn resolve(address: &Address) -> std::io::Result<Vec<SocketAddr>> {
 pub fn dial(address: &Address, deadline: Instant) -> Result<TcpStream, ClientError> {
     let lost = |error: std::io::Error| ClientError::Network(format!("{address}: {error}"));
     let mut last = None;
-    for socket in resolve(address).map_err(lost)? {
-        match TcpStream::connect_timeout(&socket, left(deadline).min(CONNECT_TIMEOUT)) {
+    let sockets = resolve(address).map_err(lost)?;
+    for (at, socket) in sockets.iter().enumerate() {
+        // A silent address must leave time for the next one.
+        let share = if at + 1 < sockets.len() { left(deadline) / 2 } else { left(deadline) };
+        match TcpStream::connect_timeout(socket, share.min(CONNECT_TIMEOUT)) {
             Ok(connected) => return Ok(connected),
             Err(error) => last = Some(error),
         }

@@ -1,10 +1,10 @@
 //! Nodes of Apache Kafka as child processes: which Java, which jars, and the command line.
 
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::local::{follow_parent, own_file};
+use crate::platform;
 
 /// The hidden word behind which this program becomes a JVM that ends with its parent.
 pub const BECOME: &str = "--become";
@@ -85,12 +85,13 @@ impl Java {
     }
 }
 
-/// The death signal of the parent stays with the process when it becomes another program.
+/// Replaces this process with a program that stops when its parent exits. Returns only on failure.
 pub fn become_program(args: &[String]) -> String {
     let Some((program, args)) = args.split_first() else { return format!("{BECOME} needs a program") };
     follow_parent();
-    let error = Command::new(program).args(args).exec();
-    format!("{program}: {error}")
+    let mut command = Command::new(program);
+    command.args(args);
+    format!("{program}: {}", platform::exec_following_parent(command))
 }
 
 /// `kafka_2.13-4.3.1.jar` → 4.3.1.

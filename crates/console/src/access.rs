@@ -18,36 +18,26 @@ const ANSWER_TIME: Duration = Duration::from_secs(8);
 /// One node of several may stand still.
 const NODE_TIME: Duration = Duration::from_secs(3);
 
-/// Why nobody gets in.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Closed {
-    /// Without a name and password, or with wrong ones.
-    LogIn(String),
-    /// For good.
-    Barred(&'static str),
+pub enum AccessError {
+    /// The user name and password are missing or wrong.
+    Unauthenticated(String),
+    /// No credentials would help.
+    Forbidden(&'static str),
     /// The cluster does not answer.
-    Silent(String),
+    Unavailable(String),
 }
 
-impl Closed {
-    pub fn why(&self) -> &str {
-        match self {
-            Closed::LogIn(why) | Closed::Silent(why) => why,
-            Closed::Barred(why) => why,
-        }
-    }
-}
-
-pub struct Door<'a> {
+pub struct ClusterAccess<'a> {
     config: &'a NodeConfig,
     listener: &'a Listener,
     keys: Option<&'a Arc<TlsListener>>,
 }
 
-impl Door<'_> {
+impl ClusterAccess<'_> {
     /// With an authorizer a log-in says more than an address, and goes first. Listeners that only know certificates are of use
     /// where they let in those who have none.
-    pub fn of(config: &NodeConfig) -> Option<Door<'_>> {
+    pub fn of(config: &NodeConfig) -> Option<ClusterAccess<'_>> {
         let takes_passwords = |listener: &Listener| {
             let sasl = config.sasl.listeners.get(&listener.name);
             sasl.is_some_and(|sasl| sasl.mechanisms.iter().any(|(mechanism, _)| !mechanism.is_vouched()))
@@ -65,10 +55,10 @@ impl Door<'_> {
         let is_between = |listener: &Listener| listener.name == config.inter_broker_listener_name;
         let ranked = clients.filter_map(|listener| Some((rank(listener)?, !is_between(listener), listener)));
         let (.., listener) = ranked.min_by_key(|(rank, is_other, _)| (*rank, *is_other))?;
-        Some(Door { config, listener, keys: config.tls.get(&listener.name) })
+        Some(ClusterAccess { config, listener, keys: config.tls.get(&listener.name) })
     }
 
-    pub fn wants_log_in(&self) -> bool {
+    pub fn needs_login(&self) -> bool {
         self.listener.security_protocol.has_login()
     }
 
@@ -91,7 +81,7 @@ impl Door<'_> {
     }
 
     /// A client that has logged in as the visitor.
-    pub fn open(&self, request: &Request) -> Result<Client, Closed> {
+    pub fn connect(&self, request: &Request) -> Result<Client, AccessError> {
         // The node's own certificate would make of every visitor the node.
         let keys = |key: &str| {
             let is_own = key.starts_with("ssl.keystore.") || key == "ssl.key.password";
@@ -99,7 +89,7 @@ impl Door<'_> {
         };
         let protocol = self.listener.security_protocol;
         let connect = |user: Option<&User<'_>>| {
-            let security = Security::of_user(protocol, &keys, user).map_err(Closed::Silent)?;
+            let security = Security::of_user(protocol, &keys, user).map_err(AccessError::Unavailable)?;
             let mut settings = Settings::new(&self.address(), "zwirn-page").map_err(silent)?;
             settings.api_timeout = ANSWER_TIME;
             settings.request_timeout = NODE_TIME;
@@ -108,28 +98,30 @@ impl Door<'_> {
             let mut client = Client::new(settings);
             if user.is_some() {
                 client.log_in().map_err(|error| match error.code() {
-                    Some(ErrorCode::SaslAuthenticationFailed) => Closed::LogIn(error.to_string()),
+                    Some(ErrorCode::SaslAuthenticationFailed) => AccessError::Unauthenticated(error.to_string()),
                     _ => silent(error),
                 })?;
             }
             Ok(client)
         };
-        if !self.wants_log_in() {
+        if !self.needs_login() {
             return connect(None);
         }
         let (name, password) = request.credentials().ok_or_else(|| {
-            Closed::LogIn("this cluster wants a log-in: the name and password of one of its users".to_owned())
+            AccessError::Unauthenticated(
+                "this cluster wants a log-in: the name and password of one of its users".to_owned(),
+            )
         })?;
         let sasl = self.config.sasl.listeners.get(&self.listener.name);
-        let sasl = sasl.ok_or(Closed::Barred("the listener knows no way to log in"))?;
+        let sasl = sasl.ok_or(AccessError::Forbidden("the listener knows no way to log in"))?;
         let mut ways: Vec<_> = sasl.mechanisms.iter().map(|(way, _)| *way).filter(|way| !way.is_vouched()).collect();
         // The file lists those of PLAIN; all others are of SCRAM, where SHA-512 is the usual one.
         let is_plain = sasl.users.contains_key(&name);
         ways.sort_by_key(|way| ((way.name() == "PLAIN") != is_plain, std::cmp::Reverse(way.name())));
-        let mut refused = Closed::Barred("the listener takes no passwords");
+        let mut refused = AccessError::Forbidden("the listener takes no passwords");
         for mechanism in ways {
             match connect(Some(&User { name: &name, password: &password, mechanism })) {
-                Err(why @ Closed::LogIn(_)) => refused = why,
+                Err(why @ AccessError::Unauthenticated(_)) => refused = why,
                 other => return other,
             }
         }
@@ -137,36 +129,36 @@ impl Door<'_> {
     }
 }
 
-fn silent(error: ClientError) -> Closed {
-    Closed::Silent(error.to_string())
+fn silent(error: ClientError) -> AccessError {
+    AccessError::Unavailable(error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn door(listeners: &str, more: &str) -> Option<(String, String)> {
+    fn access(listeners: &str, more: &str) -> Option<(String, String)> {
         let text = format!(
             "process.roles=broker\nnode.id=1\ncontroller.quorum.voters=2@h:9093\nlog.dirs=/d\n\
              listeners={listeners}\ncontroller.listener.names=CONTROLLER\nsasl.enabled.mechanisms=SCRAM-SHA-512\n\
              ssl.keystore.location=/a\n{more}"
         );
         let (config, _) = NodeConfig::from_text(&text, "f", &[]).expect("valid");
-        let door = Door::of(&config)?;
-        Some((door.listener.name.clone(), door.address()))
+        let access = ClusterAccess::of(&config)?;
+        Some((access.listener.name.clone(), access.address()))
     }
 
     #[test]
     fn the_page_goes_in_where_its_visitor_can() {
         let is = |name: &str, address: &str| Some((name.to_owned(), address.to_owned()));
-        assert_eq!(door("PLAINTEXT://:9092", ""), is("PLAINTEXT", "localhost:9092"));
+        assert_eq!(access("PLAINTEXT://:9092", ""), is("PLAINTEXT", "localhost:9092"));
         let both = "PLAINTEXT://127.0.0.1:9092,SASL_SSL://0.0.0.0:9094";
         let named = "advertised.listeners=PLAINTEXT://127.0.0.1:9092,SASL_SSL://a.example:9094\n";
-        assert_eq!(door(both, named), is("PLAINTEXT", "127.0.0.1:9092"));
+        assert_eq!(access(both, named), is("PLAINTEXT", "127.0.0.1:9092"));
         let locked = format!("{named}authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n");
-        assert_eq!(door(both, &locked), is("SASL_SSL", "a.example:9094"));
+        assert_eq!(access(both, &locked), is("SASL_SSL", "a.example:9094"));
         let by_certificate = "security.inter.broker.protocol=SSL\nssl.client.auth=required\n";
-        assert_eq!(door("SSL://localhost:9092", by_certificate), None);
-        assert_eq!(door("SSL://localhost:9092", "security.inter.broker.protocol=SSL\n"), is("SSL", "localhost:9092"));
+        assert_eq!(access("SSL://localhost:9092", by_certificate), None);
+        assert_eq!(access("SSL://localhost:9092", "security.inter.broker.protocol=SSL\n"), is("SSL", "localhost:9092"));
     }
 }

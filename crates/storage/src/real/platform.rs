@@ -1,0 +1,55 @@
+//! File calls that differ between Linux and other Unix systems.
+//!
+//! `ZWIRN_PORTABLE=1` selects the fallbacks on Linux too, so that they can be tested there (docs/platforms.md).
+
+use std::fs::File;
+use std::io;
+use std::sync::OnceLock;
+
+pub fn uses_linux_calls() -> bool {
+    static USES: OnceLock<bool> = OnceLock::new();
+    cfg!(target_os = "linux") && *USES.get_or_init(|| std::env::var_os("ZWIRN_PORTABLE").is_none_or(|on| on != "1"))
+}
+
+/// Makes a file's data, and the metadata needed to read it back, survive a power loss.
+pub fn sync_data(file: &File) -> io::Result<()> {
+    if uses_linux_calls() { file.sync_data() } else { sync_all(file) }
+}
+
+#[cfg(not(target_vendor = "apple"))]
+pub fn sync_all(file: &File) -> io::Result<()> {
+    file.sync_all()
+}
+
+/// On macOS `fsync` leaves the data in the drive's cache, and only `F_FULLFSYNC` flushes that. Network file systems may lack
+/// it; `fsync` is the strongest call there.
+#[cfg(target_vendor = "apple")]
+pub fn sync_all(file: &File) -> io::Result<()> {
+    use rustix::io::{Errno, retry_on_intr};
+
+    match retry_on_intr(|| rustix::fs::fcntl_fullfsync(file)) {
+        Err(Errno::NOTSUP | Errno::NOTTY | Errno::INVAL) => Ok(retry_on_intr(|| rustix::fs::fsync(file))?),
+        result => Ok(result?),
+    }
+}
+
+/// Reserves disk space without changing the file's length. This is only a hint: writes work without it.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub fn reserve(file: &File, at: u64, len: u64) {
+    #[cfg(target_os = "linux")]
+    if uses_linux_calls() {
+        let _ = rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, at, len);
+    }
+}
+
+/// Whether reading the byte at `at` is known to wait for the disk. Systems and file systems without `RWF_NOWAIT` cannot tell.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub fn read_would_block(file: &File, at: u64) -> bool {
+    #[cfg(target_os = "linux")]
+    if uses_linux_calls() {
+        use rustix::io::{Errno, ReadWriteFlags, preadv2};
+
+        return preadv2(file, &mut [io::IoSliceMut::new(&mut [0])], at, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN);
+    }
+    false
+}
