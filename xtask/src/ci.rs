@@ -10,7 +10,7 @@ use acceptance::{
 };
 
 use crate::report::{self, SkipPolicy};
-use crate::{codegen, deny, fuzz, hot_paths, lanes, lint, package, tidy};
+use crate::{codegen, deny, fuzz, hot_paths, lanes, lint, package, platforms, tidy};
 
 const USAGE: &str = "usage: cargo xtask test [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]";
 
@@ -45,6 +45,8 @@ fn computing() -> Vec<Stage> {
             simulate(root, &["--histories", "200"])
         }),
         Stage::new("whole damage matrix", |root| simulate(root, &["--damage-matrix"])).long(),
+        Stage::new("macos check", platforms::macos_check),
+        Stage::new("arm demo", platforms::arm_demo).long(),
         Stage::new("hot paths", hot_paths::stage),
         // Checkers that notice nothing would pass every seed.
         Stage::new("planted faults", |root| simulate(root, &["--mutations"])),
@@ -75,6 +77,7 @@ fn waiting() -> Vec<Stage> {
         Stage::new("testkit", testkit::stage),
         Stage::new("manifests", testkit::manifests),
         Stage::new("page", page::stage),
+        Stage::new("portable demo", platforms::portable_demo),
     ];
     stages.extend(stories::stages());
     stages

@@ -9,6 +9,7 @@ mod hot_paths;
 mod lanes;
 mod lint;
 mod package;
+mod platforms;
 mod report;
 mod tidy;
 
