@@ -1,8 +1,9 @@
-//! By which listener of its node the page asks the cluster, and as whom. ACLs say what that one sees and may do.
+//! Chooses the listener through which the console queries the cluster, and logs in as the visitor. ACLs then decide
+//! what the visitor sees and may do.
 //!
-//! Where a listener wants a log-in, the browser sends a name and a password with each request (HTTP Basic). A cookie would go to
-//! every port of `localhost`, where other programs listen and the pages of other nodes are; what Basic sends stays with its
-//! origin. Nothing is remembered here.
+//! If the listener needs a login, the browser sends a user name and password with each request (HTTP Basic). A cookie
+//! would go to every port of `localhost`, including other programs and other nodes' pages, while Basic credentials stay
+//! with their origin. The console stores no credentials.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +15,9 @@ use tools::client::{Client, ClientError, Security, Settings};
 
 use crate::request::Request;
 
-const ANSWER_TIME: Duration = Duration::from_secs(8);
-/// One node of several may stand still.
-const NODE_TIME: Duration = Duration::from_secs(3);
+const API_TIMEOUT: Duration = Duration::from_secs(8);
+/// This is shorter, so that one stalled node leaves time to try another.
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum AccessError {
@@ -35,8 +36,8 @@ pub struct ClusterAccess<'a> {
 }
 
 impl ClusterAccess<'_> {
-    /// With an authorizer a log-in says more than an address, and goes first. Listeners that only know certificates are of use
-    /// where they let in those who have none.
+    /// With an authorizer, a listener with passwords comes first, because a login identifies the visitor. An SSL
+    /// listener is usable only if it does not require a client certificate.
     pub fn of(config: &NodeConfig) -> Option<ClusterAccess<'_>> {
         let takes_passwords = |listener: &Listener| {
             let sasl = config.sasl.listeners.get(&listener.name);
@@ -51,7 +52,7 @@ impl ClusterAccess<'_> {
             _ => takes_passwords(listener).then_some(if config.authorizer.is_some() { 0 } else { 2 }),
         };
         let clients = config.listeners.iter().filter(|listener| !listener.kind_is_controller);
-        // Brokers reach each other by theirs, so that this one does, too.
+        // The inter-broker listener is known to be reachable from a broker.
         let is_between = |listener: &Listener| listener.name == config.inter_broker_listener_name;
         let ranked = clients.filter_map(|listener| Some((rank(listener)?, !is_between(listener), listener)));
         let (.., listener) = ranked.min_by_key(|(rank, is_other, _)| (*rank, *is_other))?;
@@ -66,7 +67,7 @@ impl ClusterAccess<'_> {
         self.listener.security_protocol.has_tls()
     }
 
-    /// Where TLS is spoken, the name that the certificate is for.
+    /// With TLS this is the advertised name, which the certificate covers.
     fn address(&self) -> String {
         let advertised = self.config.advertised_listeners.iter().find(|endpoint| endpoint.name == self.listener.name);
         let (host, port) = match advertised.filter(|_| self.is_encrypted()) {
@@ -80,9 +81,9 @@ impl ClusterAccess<'_> {
         }
     }
 
-    /// A client that has logged in as the visitor.
+    /// Returns a client that has logged in as the visitor.
     pub fn connect(&self, request: &Request) -> Result<Client, AccessError> {
-        // The node's own certificate would make of every visitor the node.
+        // With the node's own certificate, every visitor would have the node's rights.
         let keys = |key: &str| {
             let is_own = key.starts_with("ssl.keystore.") || key == "ssl.key.password";
             self.keys.filter(|_| !is_own)?.get(key).map(str::to_owned)
@@ -90,16 +91,16 @@ impl ClusterAccess<'_> {
         let protocol = self.listener.security_protocol;
         let connect = |user: Option<&User<'_>>| {
             let security = Security::of_user(protocol, &keys, user).map_err(AccessError::Unavailable)?;
-            let mut settings = Settings::new(&self.address(), "zwirn-page").map_err(silent)?;
-            settings.api_timeout = ANSWER_TIME;
-            settings.request_timeout = NODE_TIME;
-            settings.connect_timeout = NODE_TIME;
+            let mut settings = Settings::new(&self.address(), "zwirn-page").map_err(unavailable)?;
+            settings.api_timeout = API_TIMEOUT;
+            settings.request_timeout = NODE_TIMEOUT;
+            settings.connect_timeout = NODE_TIMEOUT;
             settings.security = security;
             let mut client = Client::new(settings);
             if user.is_some() {
                 client.log_in().map_err(|error| match error.code() {
                     Some(ErrorCode::SaslAuthenticationFailed) => AccessError::Unauthenticated(error.to_string()),
-                    _ => silent(error),
+                    _ => unavailable(error),
                 })?;
             }
             Ok(client)
@@ -109,16 +110,16 @@ impl ClusterAccess<'_> {
         }
         let (name, password) = request.credentials().ok_or_else(|| {
             AccessError::Unauthenticated(
-                "this cluster wants a log-in: the name and password of one of its users".to_owned(),
+                "this cluster requires a login with the name and password of one of its users".to_owned(),
             )
         })?;
         let sasl = self.config.sasl.listeners.get(&self.listener.name);
-        let sasl = sasl.ok_or(AccessError::Forbidden("the listener knows no way to log in"))?;
+        let sasl = sasl.ok_or(AccessError::Forbidden("the listener has no SASL mechanism"))?;
         let mut ways: Vec<_> = sasl.mechanisms.iter().map(|(way, _)| *way).filter(|way| !way.is_vouched()).collect();
-        // The file lists those of PLAIN; all others are of SCRAM, where SHA-512 is the usual one.
+        // The configuration lists the PLAIN users. Any other user is a SCRAM user, most likely with SHA-512.
         let is_plain = sasl.users.contains_key(&name);
         ways.sort_by_key(|way| ((way.name() == "PLAIN") != is_plain, std::cmp::Reverse(way.name())));
-        let mut refused = AccessError::Forbidden("the listener takes no passwords");
+        let mut refused = AccessError::Forbidden("the listener does not accept passwords");
         for mechanism in ways {
             match connect(Some(&User { name: &name, password: &password, mechanism })) {
                 Err(why @ AccessError::Unauthenticated(_)) => refused = why,
@@ -129,7 +130,7 @@ impl ClusterAccess<'_> {
     }
 }
 
-fn silent(error: ClientError) -> AccessError {
+fn unavailable(error: ClientError) -> AccessError {
     AccessError::Unavailable(error.to_string())
 }
 
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_goes_in_where_its_visitor_can() {
+    fn the_console_picks_a_listener_that_a_visitor_can_use() {
         let is = |name: &str, address: &str| Some((name.to_owned(), address.to_owned()));
         assert_eq!(access("PLAINTEXT://:9092", ""), is("PLAINTEXT", "localhost:9092"));
         let both = "PLAINTEXT://127.0.0.1:9092,SASL_SSL://0.0.0.0:9094";

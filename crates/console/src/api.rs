@@ -1,4 +1,4 @@
-//! `/api/v1`: one function for each kind of question. Every answer is bounded in size and time.
+//! The routes of `/api/v1`. Every response is bounded in size and time.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,12 @@ const SENTENCES_MAX: usize = 200;
 
 pub type Result<T> = std::result::Result<T, String>;
 
-/// A visitor's connections; those of a live answer are used again and again.
+/// One request's connections to the cluster. A live view reuses them for every query.
 pub struct Session {
     pub client: Client,
-    /// For what only a certain node can say.
+    /// Clients for queries that only one particular node can answer.
     pub node_clients: BTreeMap<i32, Client>,
-    /// For answers that tell of him.
+    /// The visitor's user name, if the listener needs a login.
     pub user: Option<String>,
     pub may_write: bool,
 }
@@ -29,10 +29,10 @@ pub fn text(error: ClientError) -> String {
     error.to_string()
 }
 
-/// The parts of what stands behind `/api/v1/`.
+/// Splits and decodes the path after `/api/v1/`.
 pub fn parts(path: &str) -> Result<Vec<String>> {
     let parts: Option<Vec<String>> = path.split('/').map(decode).collect();
-    parts.ok_or_else(|| "the path is no text".to_owned())
+    parts.ok_or_else(|| "the path is not percent-encoded UTF-8".to_owned())
 }
 
 pub fn respond(session: &mut Session, path: &str, request: &Request) -> Response {
@@ -41,12 +41,12 @@ pub fn respond(session: &mut Session, path: &str, request: &Request) -> Response
     }
     match query(session, path, request) {
         Ok(Some(value)) => Response::json(value),
-        Ok(None) => Response::error("404 Not Found", "there is no such question; docs/page.md has them"),
+        Ok(None) => Response::error("404 Not Found", "this route does not exist; docs/page.md lists the routes"),
         Err(why) => Response::error("502 Bad Gateway", &why),
     }
 }
 
-/// `None`: nobody knows the question.
+/// Returns `None` for an unknown route.
 pub fn query(session: &mut Session, path: &str, request: &Request) -> Result<Option<Value>> {
     let parts = parts(path)?;
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
@@ -55,23 +55,23 @@ pub fn query(session: &mut Session, path: &str, request: &Request) -> Result<Opt
         ["visitor"] => json!({ "user": session.user, "may_write": session.may_write }),
         ["cluster"] => cluster::overview(client)?,
         ["topics"] => topics::list(client, request)?,
-        ["topics", topic] => topics::strands(session, topic, request)?,
+        ["topics", topic] => topics::replicas(session, topic, request)?,
         ["topics", topic, "records"] => records::read(client, topic, request)?,
         ["topics", topic, "configs"] => topics::configs(client, topic)?,
         ["nodes", node, "configs"] => cluster::configs(client, node)?,
         ["nodes", node, "can-stop"] => {
-            let node = node.parse().map_err(|_| format!("{node} is no node's number"))?;
+            let node = node.parse().map_err(|_| format!("{node} is not a node id"))?;
             let verdict = judge(&client.facts_of(node).map_err(text)?);
             serde_json::from_str(&to_json(&verdict)).map_err(|error| error.to_string())?
         }
         ["groups"] => groups::list(client)?,
         ["groups", group] => groups::describe(client, group)?,
-        ["why"] => sentences(&story(client, request)?),
+        ["why"] => sentences(&explain(client, request)?),
         _ => return Ok(None),
     }))
 }
 
-fn story(client: &mut Client, request: &Request) -> Result<Why> {
+fn explain(client: &mut Client, request: &Request) -> Result<Why> {
     match (request.text("topic"), request.number("node"), request.text("group")) {
         (Some(topic), ..) => why::of_topic(client, topic),
         (_, Some(node), _) => why::ask(client, None, About::Broker(node), Vec::new()),

@@ -1,18 +1,23 @@
-//! The cluster at a glance: its nodes, who leads the quorum, and what is wrong, in words.
+//! The cluster overview: the nodes, the active controller and current problems.
 
 use metadata::config::broker_key;
+use protocol::error::ErrorCode;
 use serde_json::{Value, json};
 use tools::client::{Client, ConfigDescription, Resource, Topics};
 
 use crate::api::{Result, text};
 
-/// Partitions in trouble that are named; the rest is counted.
+/// The overview names at most this many unhealthy partitions, and counts the rest.
 const NAMED_MAX: usize = 50;
 
 pub fn overview(client: &mut Client) -> Result<Value> {
     let cluster = client.describe_cluster(true).map_err(text)?;
     client.refresh("listTopics", Topics::All, false).map_err(text)?;
-    let quorum = client.describe_quorum().ok();
+    let quorum = client.describe_quorum();
+    // A visitor who may not describe the cluster learns nothing about the controller, good or bad.
+    let is_controller_down =
+        quorum.as_ref().is_err_and(|error| error.code() != Some(ErrorCode::ClusterAuthorizationFailed));
+    let quorum = quorum.ok();
     let mut leads = std::collections::BTreeMap::<i32, usize>::new();
     let (mut count, mut offline, mut late) = (0, Vec::new(), Vec::new());
     for (topic, described) in &client.metadata.topics {
@@ -42,22 +47,22 @@ pub fn overview(client: &mut Client) -> Result<Value> {
     let nodes: Vec<Value> = nodes.collect();
     let mut wrong = Vec::new();
     for node in cluster.nodes.iter().filter(|node| node.fenced) {
-        wrong.push(format!("Broker {} is away: others serve what it led.", node.id));
+        wrong.push(format!("Broker {} is away: the controller has fenced it.", node.id));
     }
     if !offline.is_empty() {
         wrong.push(match offline.len() {
-            1 => "One partition has no leader: nobody can read or write it.".to_owned(),
-            count => format!("{count} partitions have no leader: nobody can read or write them."),
+            1 => "One partition has no leader: clients cannot read or write it.".to_owned(),
+            count => format!("{count} partitions have no leader: clients cannot read or write them."),
         });
     }
     if !late.is_empty() {
         wrong.push(match late.len() {
-            1 => "One partition misses replicas that should be in sync.".to_owned(),
-            count => format!("{count} partitions miss replicas that should be in sync."),
+            1 => "One partition is under-replicated.".to_owned(),
+            count => format!("{count} partitions are under-replicated."),
         });
     }
-    if quorum.is_none() {
-        wrong.push("No controller answers: nothing can be changed, and no leader elected.".to_owned());
+    if is_controller_down {
+        wrong.push("No controller answers: nothing can be changed, and no leader can be elected.".to_owned());
     }
     offline.extend(late);
     offline.truncate(NAMED_MAX);

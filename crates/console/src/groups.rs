@@ -1,4 +1,4 @@
-//! Groups: who is in them, who holds what, and how far behind they are.
+//! Consumer groups: their members, assignments and lag.
 
 use std::collections::BTreeMap;
 

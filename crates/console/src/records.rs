@@ -1,4 +1,4 @@
-//! A partition's records: from an offset, from a time, or the last ones; those that hold a text, if one is looked for.
+//! Reads a partition's records from an offset, from a time or from its end, optionally filtered by a search text.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::api::{Result, text};
 use crate::request::Request;
 
 const RECORDS_MAX: usize = 200;
-/// Of a key, a value or a header; the rest is counted.
+/// A key, value or header is cut after this many bytes. The response also has its full size.
 const BYTES_SHOWN: usize = 16 << 10;
 const SEARCH_TIME: Duration = Duration::from_secs(5);
 const EARLIEST: i64 = -2;
@@ -31,7 +31,7 @@ pub fn read(client: &mut Client, topic: &str, request: &Request) -> Result<Value
     let (start, end) = (offset_at(EARLIEST)?.offset, offset_at(LATEST)?.offset);
     let from = match (request.number::<i64>("offset"), request.number::<i64>("time")) {
         (Some(offset), _) => offset,
-        // −1: nothing is that young.
+        // The offset is -1 if no record is at or after that time.
         (None, Some(time)) => match offset_at(time)?.offset {
             ..0 => end,
             offset => offset,
@@ -50,19 +50,19 @@ pub fn read(client: &mut Client, topic: &str, request: &Request) -> Result<Value
         consumer
             .poll(Duration::from_millis(200), |message| {
                 next = message.record.offset + 1;
-                if wanted.as_ref().is_none_or(|wanted| holds(message, wanted)) {
-                    found.push(shown(message));
+                if wanted.as_ref().is_none_or(|wanted| contains_text(message, wanted)) {
+                    found.push(record_json(message));
                 }
                 found.len() < limit && Instant::now() < until
             })
             .map_err(text)?;
-        // Transactions' markers and what compaction has left are no records.
+        // The position also moves past transaction markers and the gaps that compaction leaves.
         next = consumer.positions().get(&key).copied().filter(|_| found.len() < limit).unwrap_or(next).max(next);
     }
     Ok(json!({ "partition": partition, "start": start, "end": end, "from": from, "next": next, "records": found }))
 }
 
-/// Whoever asks for none wants to see some.
+/// The default partition is the first one that has records.
 fn first_with_records(client: &mut Client, topic: &str) -> Result<i32> {
     client.refresh("describeTopics", Topics::Named(&[topic]), false).map_err(text)?;
     let partitions = client.metadata.topics.get(topic).into_iter().flat_map(|topic| topic.partitions.iter());
@@ -80,14 +80,14 @@ fn first_with_records(client: &mut Client, topic: &str) -> Result<i32> {
     Ok(led.iter().find(has_some).map_or(0, |(_, number)| *number))
 }
 
-fn holds(message: &Message<'_>, wanted: &str) -> bool {
+fn contains_text(message: &Message<'_>, wanted: &str) -> bool {
     let fits = |bytes: Option<&[u8]>| {
         bytes.is_some_and(|bytes| String::from_utf8_lossy(bytes).to_lowercase().contains(wanted))
     };
     fits(message.record.key) || fits(message.record.value)
 }
 
-fn shown(message: &Message<'_>) -> Value {
+fn record_json(message: &Message<'_>) -> Value {
     let record = &message.record;
     let headers = record.headers.clone().map(|(name, value)| json!({ "name": name, "value": bytes(value) }));
     json!({
@@ -99,12 +99,12 @@ fn shown(message: &Message<'_>) -> Value {
     })
 }
 
-/// Text if it is one, hexadecimal digits if not.
+/// Returns valid UTF-8 as text, and anything else as hexadecimal digits.
 fn bytes(bytes: Option<&[u8]>) -> Value {
     let Some(bytes) = bytes else { return Value::Null };
     let head = &bytes[..bytes.len().min(BYTES_SHOWN)];
     let head = match std::str::from_utf8(head) {
-        // It was cut within a letter.
+        // The cut fell inside a character.
         Err(error) if error.error_len().is_none() && head.len() < bytes.len() => &head[..error.valid_up_to()],
         _ => head,
     };

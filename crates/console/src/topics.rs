@@ -1,4 +1,4 @@
-//! Topics, and the partitions of one as strands: the leader, its followers, and how far each has come.
+//! The topic list, and each partition's leader, followers and log end offsets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::cluster::explained;
 use crate::request::Request;
 
 const TOPICS_MAX: usize = 1_000;
-/// Strands in one answer.
-const STRANDS_MAX: usize = 200;
-/// A replica that is asked for its own end, by whoever looks (`ListOffsetsRequest.DEBUGGING_REPLICA_ID`).
+/// One response has at most this many partitions.
+const PARTITIONS_MAX: usize = 200;
+/// With this replica id a follower reports its own log end too (`ListOffsetsRequest.DEBUGGING_REPLICA_ID`).
 const DEBUGGING: i32 = -2;
 const LATEST: i64 = -1;
-/// A node that stands still must not keep the others from being seen.
-const PATIENCE: Duration = Duration::from_millis(800);
+/// A stalled node must not delay the other nodes' offsets for long.
+const NODE_TIMEOUT: Duration = Duration::from_millis(800);
 
 pub fn list(client: &mut Client, request: &Request) -> Result<Value> {
     client.refresh("listTopics", Topics::All, false).map_err(text)?;
@@ -42,12 +42,12 @@ pub fn list(client: &mut Client, request: &Request) -> Result<Value> {
     Ok(json!({ "count": count, "topics": topics }))
 }
 
-pub fn strands(session: &mut Session, topic: &str, request: &Request) -> Result<Value> {
+pub fn replicas(session: &mut Session, topic: &str, request: &Request) -> Result<Value> {
     let described = session.client.describe_by_metadata(&[topic.to_owned()]).map_err(text)?.pop();
     let described = described.ok_or_else(|| format!("there is no topic {topic}"))?;
     let from = request.number("from").unwrap_or(0usize);
     let count = described.partitions.len();
-    let shown: Vec<PartitionDescription> = described.partitions.into_iter().skip(from).take(STRANDS_MAX).collect();
+    let shown: Vec<PartitionDescription> = described.partitions.into_iter().skip(from).take(PARTITIONS_MAX).collect();
     let ends = ends(session, topic, &shown);
     let partitions = shown.iter().map(|partition| {
         let replica = |id: &i32| {
@@ -65,7 +65,8 @@ pub fn strands(session: &mut Session, topic: &str, request: &Request) -> Result<
     Ok(json!({ "name": topic, "count": count, "from": from, "partitions": partitions }))
 }
 
-/// The log end of each replica, by node and partition, as the node itself says it. One that is away says nothing.
+/// Asks each broker for its replicas' log end offsets, keyed by node and partition. An unreachable broker has no
+/// entries.
 fn ends(session: &mut Session, topic: &str, partitions: &[PartitionDescription]) -> BTreeMap<(i32, i32), i64> {
     let known = &session.client;
     let mut by_node: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
@@ -76,7 +77,8 @@ fn ends(session: &mut Session, topic: &str, partitions: &[PartitionDescription])
     }
     for id in by_node.keys() {
         let client = session.node_clients.entry(*id).or_insert_with(|| {
-            let settings = Settings { connect_timeout: PATIENCE, request_timeout: PATIENCE, ..known.settings.clone() };
+            let settings =
+                Settings { connect_timeout: NODE_TIMEOUT, request_timeout: NODE_TIMEOUT, ..known.settings.clone() };
             Client::new(settings)
         });
         client.metadata.brokers.clone_from(&known.metadata.brokers);

@@ -13,12 +13,12 @@ Usage: zwirn server [-daemon] FILE [--override KEY=VALUE]...
          [--audit-log FILE] [--check | --check-start]
 
   FILE                    server.properties, as Apache Kafka 4.3 reads it
-  -daemon                 goes to the background, with its log in $LOG_DIR/kafkaServer.out
-  --override KEY=VALUE    sets one key over the file; may be given more than once
+  -daemon                 runs in the background and logs to $LOG_DIR/kafkaServer.out
+  --override KEY=VALUE    overrides one key of the file; may be repeated
   --http-listen ADDRESS   serves /healthz, /readyz, /can-stop, /metrics and a page, for example on 127.0.0.1:9404
   --log-format FORMAT     text (default) or json
-  --log-level LEVEL       error, warn, info (default), debug or trace; also by ZWIRN_LOG
-  --audit-log FILE        writes there who was allowed or denied what (kafka.authorizer.logger)
+  --log-level LEVEL       error, warn, info (default), debug or trace; ZWIRN_LOG sets it too
+  --audit-log FILE        writes the authorizer's decisions to FILE (kafka.authorizer.logger)
   --check                 checks the configuration and exits
   --check-start           does the same, but only warns of contradictory settings if the node has run before
   --version               prints the version and exits";
@@ -38,7 +38,7 @@ pub struct Args {
 
 pub enum Command {
     Run(Args),
-    /// Print this and stop.
+    /// The caller prints this text and exits.
     Print(String),
 }
 

@@ -10,7 +10,7 @@ use protocol::records::Scratch;
 use tls::Session;
 
 use crate::clock;
-use crate::frame::{Budget, FrameError, FrameReader, Limit, Room, Taken, frames};
+use crate::frame::{Budget, Delivery, FrameError, FrameReader, Limit, Room, frames};
 use crate::logging;
 use crate::metrics::Metrics;
 use crate::output::{Output, Progress};
@@ -178,7 +178,7 @@ impl Channel {
         let is_held_back = self.is_held_back(at.node);
         let mut inspections = received.inspections.into_iter();
         let mut take = |frame: &mut [u8]| match is_held_back {
-            true => Taken::No,
+            true => Delivery::Retry,
             false => {
                 at.frames += 1;
                 hand_on(purpose, (frame, inspections.next().unwrap_or_default()), at.node, at.metrics)
@@ -236,13 +236,13 @@ fn hand_on(
     (frame, inspection): (&mut [u8], Inspection),
     node: &mut Node,
     metrics: &mut Metrics,
-) -> Taken {
+) -> Delivery {
     let now = clock::now();
     match purpose {
         Purpose::Conn { id, peer, .. } => {
             let before = std::time::Instant::now();
             if !node.inspected_frame(id, frame, inspection, now) {
-                return Taken::No;
+                return Delivery::Retry;
             }
             let took = before.elapsed();
             metrics.count_request(frame, took, now.mono_ms);
@@ -250,11 +250,11 @@ fn hand_on(
             if node.wants_request_times() {
                 node.request_took(id, took.as_nanos() as u64, now);
             }
-            if node.may_read(id) { Taken::More } else { Taken::Last }
+            if node.may_read(id) { Delivery::Continue } else { Delivery::Pause }
         }
         Purpose::Link { id, .. } => {
             node.link_frame(id, frame, now);
-            Taken::More
+            Delivery::Continue
         }
     }
 }

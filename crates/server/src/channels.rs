@@ -14,9 +14,9 @@ use crate::channel::{Channel, HandOn, Intake, Purpose, ReadEnd, Received, Secrec
 use crate::clock;
 use crate::frame::Budget;
 use crate::metrics::Metrics;
-use crate::network_thread::Hours;
+use crate::network_thread::LoadMeter;
 use crate::output::Progress;
-use crate::shared::Seat;
+use crate::shared::NodeLock;
 
 const SCRATCH_BYTES: usize = 256 * 1024;
 /// What one read must find free of it.
@@ -163,7 +163,7 @@ impl Channels {
 
     /// Hands to the node what has been received, and what else has come: it is let go while bytes are moved. Returns those
     /// that are over.
-    pub fn hand_on(&mut self, seat: &mut Seat, mut pass: Pass, metrics: &mut Metrics) -> Vec<(Token, ReadEnd)> {
+    pub fn hand_on(&mut self, node: &mut NodeLock, mut pass: Pass, metrics: &mut Metrics) -> Vec<(Token, ReadEnd)> {
         let (mut over, mut bytes, mut frames) = (Vec::new(), 0, 0);
         loop {
             for (token, received) in pass {
@@ -173,7 +173,7 @@ impl Channels {
                     Ok((received, place)) => {
                         bytes += received.len;
                         metrics.bytes_in += received.len as u64;
-                        let mut at = HandOn { node: seat, budget: &mut self.budget, metrics, frames: 0 };
+                        let mut at = HandOn { node: node, budget: &mut self.budget, metrics, frames: 0 };
                         let end = channel.hand_on(received, &mut self.scratch[place], &mut at);
                         frames += at.frames;
                         end
@@ -187,7 +187,7 @@ impl Channels {
             if self.ready.is_empty() || bytes >= TURN_BYTES_MAX || frames >= TURN_FRAMES_MAX {
                 return over;
             }
-            pass = seat.away(|| self.receive());
+            pass = node.unlocked(|| self.receive());
         }
     }
 
@@ -197,12 +197,12 @@ impl Channels {
         &mut self,
         (poll, events): (&mut Poll, &mut Events),
         timeout: Duration,
-        hours: &mut Hours,
+        load: &mut LoadMeter,
         metrics: &mut Metrics,
     ) -> (Vec<Token>, io::Result<()>, Pass) {
         let broken = self.write(metrics);
         let timeout = if self.has_work() { Duration::ZERO } else { timeout };
-        let polled = hours.sleep(|| poll.poll(events, Some(timeout)));
+        let polled = load.sleep(|| poll.poll(events, Some(timeout)));
         events.iter().for_each(|event| self.on_event(event));
         (broken, polled, self.receive())
     }

@@ -1,4 +1,4 @@
-//! The clocks of the system, and dates for people.
+//! The system's clocks, and timestamps for the log.
 
 use std::sync::OnceLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -9,7 +9,7 @@ use time::UtcDateTime;
 /// One reading of both clocks.
 pub fn now() -> Now {
     static START: OnceLock<Instant> = OnceLock::new();
-    // The monotonic clock begins above 0, so that "0 ms ago" is never before its zero.
+    // The monotonic clock starts at 1, so that a time of 0 always lies in the past.
     let mono_ms = 1 + START.get_or_init(Instant::now).elapsed().as_millis() as i64;
     let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64);
     Now { mono_ms, wall_ms }

@@ -1,36 +1,37 @@
-//! Peers whose connections fail say so again and again. The log has the first time, and then now and then how often.
+//! Rate-limits warnings about peers whose connections keep failing. The log gets the first warning, and then one a
+//! minute with the number of suppressed ones.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-const SILENCE_MS: i64 = 60_000;
-/// Beyond so many peers the others are not told apart.
+const INTERVAL_MS: i64 = 60_000;
+/// Peers beyond this number share one entry.
 const PEERS_MAX: usize = 1000;
 
-/// About whom, and what is wrong.
+/// The peer and the reason.
 type Complaint = (IpAddr, String);
 
 #[derive(Default)]
 pub struct Complaints {
-    /// By listener, and by peer and what it does wrong: when it may be said again, and how often it was not said.
+    /// For each listener, peer and reason: the earliest time of the next warning, and the number of suppressed ones.
     said: BTreeMap<(String, Option<Complaint>), (i64, u64)>,
 }
 
 impl Complaints {
-    /// How many of the same kind were kept back, if this one is to be said.
+    /// Returns `None` to suppress this warning, or else the number suppressed since the last one.
     pub fn may_say(&mut self, listener: &str, (peer, why): (IpAddr, &str), now_ms: i64) -> Option<u64> {
         if self.said.len() >= PEERS_MAX {
             self.said.retain(|_, (again_ms, _)| *again_ms > now_ms);
         }
         let is_crowd = self.said.len() >= PEERS_MAX;
         let key = (listener.to_owned(), (!is_crowd).then(|| (peer, why.to_owned())));
-        let (again_ms, kept_back) = self.said.entry(key).or_insert((i64::MIN, 0));
+        let (again_ms, suppressed) = self.said.entry(key).or_insert((i64::MIN, 0));
         if *again_ms > now_ms {
-            *kept_back += 1;
+            *suppressed += 1;
             return None;
         }
-        *again_ms = now_ms + SILENCE_MS;
-        Some(std::mem::take(kept_back))
+        *again_ms = now_ms + INTERVAL_MS;
+        Some(std::mem::take(suppressed))
     }
 }
 
@@ -46,8 +47,8 @@ mod tests {
         assert_eq!(complaints.may_say("A", peer(1), 1), None);
         assert_eq!(complaints.may_say("B", peer(1), 1), Some(0));
         assert_eq!(complaints.may_say("A", (peer(1).0, "no such user"), 1), Some(0));
-        assert_eq!(complaints.may_say("A", peer(1), SILENCE_MS), Some(1));
-        let said = (0..10_000).filter(|n| complaints.may_say("A", peer(*n), SILENCE_MS + 1).is_some()).count();
+        assert_eq!(complaints.may_say("A", peer(1), INTERVAL_MS), Some(1));
+        let said = (0..10_000).filter(|n| complaints.may_say("A", peer(*n), INTERVAL_MS + 1).is_some()).count();
         assert!(said <= PEERS_MAX && complaints.said.len() <= PEERS_MAX + 1, "{said}");
     }
 }

@@ -56,7 +56,7 @@ pub struct Dials {
 }
 
 /// What the caller does next for a link.
-pub enum Next {
+pub enum DialStep {
     /// It waits for the socket to become writable.
     Connecting(TcpStream),
     Failed {
@@ -68,7 +68,7 @@ pub enum Next {
 
 impl Dials {
     /// The caller then starts the lookups of [`Dials::take_lookups`].
-    pub fn begin(&mut self, link: LinkId, target: Target, now_ms: i64, deadline_ms: i64) -> Next {
+    pub fn begin(&mut self, link: LinkId, target: Target, now_ms: i64, deadline_ms: i64) -> DialStep {
         self.now_ms = now_ms;
         let (host, port) = (target.host.clone(), target.port);
         let untried = VecDeque::new();
@@ -84,7 +84,7 @@ impl Dials {
         if self.names.begin_lookup(&host, now_ms) {
             self.lookups.push(host.clone());
         }
-        if self.names.should_skip_lookup(&host, now_ms) { self.try_name(link) } else { Next::Nothing }
+        if self.names.should_skip_lookup(&host, now_ms) { self.try_name(link) } else { DialStep::Nothing }
     }
 
     pub fn take_lookups(&mut self) -> Vec<String> {
@@ -96,7 +96,7 @@ impl Dials {
     }
 
     /// Continues the links that wait for this host. `addresses` is empty if the lookup failed.
-    pub fn resolved(&mut self, host: &str, addresses: Vec<SocketAddr>, now_ms: i64) -> Vec<(LinkId, Next)> {
+    pub fn resolved(&mut self, host: &str, addresses: Vec<SocketAddr>, now_ms: i64) -> Vec<(LinkId, DialStep)> {
         self.now_ms = now_ms;
         self.names.end_lookup(host, addresses, now_ms);
         let waiting = self.open.iter().filter(|(_, dial)| dial.attempt.is_none() && dial.target.host == host);
@@ -105,37 +105,37 @@ impl Dials {
     }
 
     /// The current address has failed, and the link moves on to the next.
-    pub fn failed(&mut self, link: LinkId, error: &io::Error) -> Next {
-        let Some(dial) = self.open.get_mut(&link) else { return Next::Nothing };
+    pub fn failed(&mut self, link: LinkId, error: &io::Error) -> DialStep {
+        let Some(dial) = self.open.get_mut(&link) else { return DialStep::Nothing };
         dial.all_refused &= error.kind() == ErrorKind::ConnectionRefused;
         self.try_next(link)
     }
 
-    fn try_name(&mut self, link: LinkId) -> Next {
-        let Some(Dial { target, .. }) = self.open.get(&link) else { return Next::Nothing };
+    fn try_name(&mut self, link: LinkId) -> DialStep {
+        let Some(Dial { target, .. }) = self.open.get(&link) else { return DialStep::Nothing };
         self.try_addresses(link, self.names.addresses(&target.host, target.port, self.now_ms))
     }
 
-    fn try_addresses(&mut self, link: LinkId, addresses: Vec<SocketAddr>) -> Next {
-        let Some(dial) = self.open.get_mut(&link) else { return Next::Nothing };
+    fn try_addresses(&mut self, link: LinkId, addresses: Vec<SocketAddr>) -> DialStep {
+        let Some(dial) = self.open.get_mut(&link) else { return DialStep::Nothing };
         dial.all_refused = !addresses.is_empty();
         dial.has_ipv4 = addresses.iter().any(SocketAddr::is_ipv4);
         dial.untried = addresses.into();
         self.try_next(link)
     }
 
-    fn try_next(&mut self, link: LinkId) -> Next {
-        let Some(dial) = self.open.get_mut(&link) else { return Next::Nothing };
+    fn try_next(&mut self, link: LinkId) -> DialStep {
+        let Some(dial) = self.open.get_mut(&link) else { return DialStep::Nothing };
         while let Some(address) = dial.untried.pop_front() {
             dial.attempt = Some((address, self.now_ms));
             match TcpStream::connect(address) {
-                Ok(stream) => return Next::Connecting(stream),
+                Ok(stream) => return DialStep::Connecting(stream),
                 Err(error) => dial.connect_failed(address, &error),
             }
         }
         let refused = dial.all_refused;
         self.open.remove(&link);
-        Next::Failed { refused }
+        DialStep::Failed { refused }
     }
 
     /// The listener and the host that a link connects to, until it is up.
@@ -190,7 +190,7 @@ mod tests {
         }
 
         /// The addresses are 127.0.0.x.
-        fn answer(&mut self, last_bytes: &[u8], now_ms: i64) -> Vec<(LinkId, Next)> {
+        fn answer(&mut self, last_bytes: &[u8], now_ms: i64) -> Vec<(LinkId, DialStep)> {
             self.dials.resolved(HOST, last_bytes.iter().map(|x| ([127, 0, 0, *x], 0).into()).collect(), now_ms)
         }
 
@@ -228,7 +228,7 @@ mod tests {
             assert_eq!(test.tries(link), Some(address));
         }
         test.begin(3, 20);
-        assert!(matches!(test.answer(&[], 21)[..], [(LinkId(3), Next::Failed { refused: false })]));
+        assert!(matches!(test.answer(&[], 21)[..], [(LinkId(3), DialStep::Failed { refused: false })]));
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! The HTTP endpoint behind TLS. Each connection has a thread that shakes hands and passes on in the clear what is said: to
-//! the endpoint, the other end of its pair of sockets is a connection like any other.
+//! TLS for the HTTP endpoint. Each connection has a thread that does the handshake and relays plain text through a
+//! socket pair. The endpoint treats the other end of the pair as an ordinary connection.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
@@ -10,40 +10,41 @@ use mio::net::TcpStream;
 use rustix::event::{PollFd, PollFlags, poll};
 use tls::{Server, Session};
 
-use crate::http::Taken;
+use crate::http::HttpStream;
 
-/// Whoever neither speaks nor reads for so long is gone.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Two records of TLS at their longest, which is what a session wants to work in.
+/// A client that neither sends nor reads for this long is disconnected.
+const IO_TIMEOUT: Duration = Duration::from_secs(10);
+/// A session needs room for two TLS records of the maximum size.
 const WIRE_BYTES: usize = 40 * 1024;
 
-pub fn begin(socket: TcpStream, server: Option<&Server>) -> io::Result<Taken> {
-    let server = server.ok_or_else(|| io::Error::other("its keys are not loaded"))?;
+pub fn begin(socket: TcpStream, server: Option<&Server>) -> io::Result<HttpStream> {
+    let server = server.ok_or_else(|| io::Error::other("the listener's keys are not loaded"))?;
     let session = Session::server(server).map_err(io::Error::other)?;
     let socket = std::net::TcpStream::from(socket);
     socket.set_nonblocking(false)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
-    socket.set_write_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(IO_TIMEOUT))?;
+    socket.set_write_timeout(Some(IO_TIMEOUT))?;
     let (inner, outer) = UnixStream::pair()?;
-    // What goes wrong closes both ends, and whoever is at them sees that.
-    let pass_on = move || drop(pass_on(&socket, session, &outer));
-    std::thread::Builder::new().name("http-tls".to_owned()).spawn(pass_on)?;
+    // An error closes both sockets, which the client and the endpoint notice.
+    let relay = move || drop(relay(&socket, session, &outer));
+    std::thread::Builder::new().name("http-tls".to_owned()).spawn(relay)?;
     inner.set_nonblocking(true)?;
     let stream = TcpStream::from_std(std::net::TcpStream::from(OwnedFd::from(inner)));
-    Ok(Taken { stream, is_encrypted: true })
+    Ok(HttpStream { stream, is_encrypted: true })
 }
 
-fn pass_on(mut network: &std::net::TcpStream, mut session: Session, mut endpoint: &UnixStream) -> io::Result<()> {
+fn relay(mut network: &std::net::TcpStream, mut session: Session, mut endpoint: &UnixStream) -> io::Result<()> {
     let (mut received, mut wire, mut room) = (vec![0; WIRE_BYTES], vec![0; WIRE_BYTES], vec![0; WIRE_BYTES]);
-    // All of it in the end: whoever sends a byte now and then would keep a thread that nobody counts any more.
-    let until = Instant::now() + PATIENCE;
+    // The whole handshake has a deadline. Otherwise a client that trickles bytes would keep a thread after the endpoint
+    // has stopped counting its connection.
+    let until = Instant::now() + IO_TIMEOUT;
     while session.is_handshaking() {
         let len = network.read(&mut received)?;
         if len == 0 || Instant::now() >= until {
             return Ok(());
         }
         let shaken = session.shake(&received[..len]);
-        // An alert, too.
+        // This also sends the alert of a failed handshake.
         session.flush(&mut network)?;
         shaken.map_err(io::Error::other)?;
     }
@@ -79,7 +80,7 @@ fn pass_on(mut network: &std::net::TcpStream, mut session: Session, mut endpoint
     }
 }
 
-/// What has come from the network; behind it comes more.
+/// Bytes received from the network. Their end reads as `WouldBlock`, because more may follow.
 struct Piece<'a>(&'a [u8]);
 
 impl Read for Piece<'_> {

@@ -1,5 +1,5 @@
-//! Where health and metrics are served over HTTP: what the command line, the configuration and, as for Kafka's JVM, the
-//! environment ask for.
+//! Collects the addresses of the HTTP endpoint from the command line, the configuration, and the JMX exporter's options
+//! in Kafka's environment variables.
 
 use std::io::Read;
 use std::net::SocketAddr;
@@ -9,15 +9,15 @@ use crate::ip_family::IpPreference;
 /// The variables that end up in the command line of Kafka's JVM.
 const JVM_OPTIONS: [&str; 3] = ["KAFKA_OPTS", "KAFKA_JMX_OPTS", "EXTRA_ARGS"];
 const AGENT: &str = "jmx_prometheus_javaagent";
-/// Of the exporter's rules only their kind matters.
+/// The rules are read only to recognise their naming style.
 const RULES_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Endpoints {
     pub addresses: Vec<SocketAddr>,
-    /// The JMX exporter's configuration file, if it would have been started.
+    /// The JMX exporter's configuration file, if the options name its agent.
     pub rules_file: Option<String>,
-    /// For the log.
+    /// Lines for the log.
     pub remarks: Vec<String>,
 }
 
@@ -36,11 +36,14 @@ impl Endpoints {
             let options = env(name).unwrap_or_default();
             for agent in options.split_whitespace().filter_map(|word| word.strip_prefix("-javaagent:")) {
                 let Some((_, argument)) = agent.split_once('=').filter(|(jar, _)| jar.contains(AGENT)) else {
-                    found.remarks.push(format!("{name}: there is no JVM that the agent {agent} could join"));
+                    found
+                        .remarks
+                        .push(format!("{name}: the node ignores the Java agent {agent}, because it has no JVM"));
                     continue;
                 };
-                let (address, file) = split_agent(argument)
-                    .ok_or_else(|| format!("{name}: {argument} is not [HOST:]PORT:FILE, as {AGENT} wants it"))?;
+                let (address, file) = split_agent(argument).ok_or_else(|| {
+                    format!("{name}: {argument} is not [HOST:]PORT:FILE, the form that {AGENT} takes")
+                })?;
                 found.add(resolve(&address).map_err(|why| format!("{name}: {address}: {why}"))?);
                 found.rules_file = Some(file.to_owned());
             }
@@ -48,7 +51,7 @@ impl Endpoints {
         if let Some(port) = env("JMX_PORT").filter(|port| !port.is_empty()) {
             let instead = match found.addresses.first() {
                 Some(address) => format!("metrics are on http://{address}/metrics"),
-                None => "set zwirn.http.listen=HOST:PORT to have metrics there for Prometheus".to_owned(),
+                None => "set zwirn.http.listen=HOST:PORT to serve metrics for Prometheus".to_owned(),
             };
             found.remarks.push(format!("JMX_PORT={port}: there is no JMX; {instead}"));
         }
@@ -88,7 +91,7 @@ fn split_agent(argument: &str) -> Option<(String, &str)> {
     Some((format!("{first}:{port}"), file))
 }
 
-/// Without a host it is every address of this machine.
+/// An empty host means every address of this machine.
 fn resolve(address: &str) -> Result<SocketAddr, String> {
     let full = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() };
     let wrong = "that is not HOST:PORT, for example 127.0.0.1:9404";

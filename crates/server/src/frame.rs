@@ -1,25 +1,25 @@
-//! Frames from a stream of bytes: four bytes of length, then as many bytes.
+//! Splits a byte stream into frames, each with a four-byte length prefix.
 //!
-//! A connection between frames owns no memory: bytes are read into a buffer of the loop, and whole frames are handed on
-//! where they lie. Only the beginning of a frame that is still under way is kept, in a buffer that grows as bytes come
-//! in, never because of what the length promises.
+//! A connection owns no memory between frames: the loop reads into a shared buffer and delivers complete frames in
+//! place. The reader keeps only an incomplete frame, in a buffer that grows with the bytes received and never with the
+//! announced length.
 
 use std::cmp::min;
 
-/// How much a buffer of its own takes at least, once more than the first read was needed.
+/// The minimum size of a reader's own buffer once a frame needs a second read.
 const GROWTH_BYTES_MIN: usize = 4096;
-/// Between 64 KiB and 2 MiB, buffers are kept and used again: their pages are warm.
+/// Buffers between 64 KiB and 2 MiB are reused, because their pages are already mapped.
 const SPARE_BYTES_MIN: usize = 64 * 1024;
 const SPARE_BYTES_MAX: usize = 2 * 1024 * 1024;
 const SPARES_MAX: usize = 16;
 
-/// The longest frame, and the key that says so.
+/// The maximum frame size, and the configuration key that sets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limit(pub usize, pub &'static str);
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum FrameError {
-    /// The length is negative, zero, or beyond the limit. The four bytes say what the peer may really speak.
+    /// The length is negative, zero or above the limit. Its four bytes may reveal which protocol the peer speaks.
     BadLength { announced: i32, limit: Limit },
 }
 
@@ -37,7 +37,7 @@ impl std::fmt::Display for FrameError {
     }
 }
 
-/// All memory that unfinished frames hold, and its limit.
+/// The memory that incomplete frames hold, and its limit.
 #[derive(Debug)]
 pub struct Budget {
     limit: usize,
@@ -58,7 +58,7 @@ impl Budget {
         self.used.saturating_add(more) <= self.limit
     }
 
-    /// A zeroed or once used buffer of at least `len` bytes with `filled` in front, in place of `old`.
+    /// Replaces `old` with a new or reused buffer of at least `len` bytes that starts with `filled`.
     fn grow(&mut self, old: Vec<u8>, filled: usize, len: usize) -> Vec<u8> {
         self.used -= old.len();
         let spare = (len >= SPARE_BYTES_MIN).then(|| self.spares.iter().position(|s| s.len() >= len)).flatten();
@@ -78,12 +78,12 @@ impl Budget {
         new
     }
 
-    /// Counts what an unfinished frame holds whose connection comes from another thread.
+    /// Adds the buffer of a connection that arrives from another thread.
     pub fn take_over(&mut self, reader: &FrameReader) {
         self.used += reader.own.len();
     }
 
-    /// The other way round.
+    /// Removes the buffer of a connection that leaves for another thread.
     pub fn hand_over(&mut self, reader: &FrameReader) {
         self.used -= reader.own.len();
     }
@@ -96,31 +96,31 @@ impl Budget {
     }
 }
 
-/// What became of a frame that was handed on.
+/// What the receiver did with a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Taken {
-    /// And the next may follow.
-    More,
-    /// And the next has to wait.
-    Last,
-    /// It comes again first.
-    No,
+pub enum Delivery {
+    /// It took the frame and wants the next.
+    Continue,
+    /// It took the frame, and the next has to wait.
+    Pause,
+    /// It did not take the frame, which is offered again.
+    Retry,
 }
 
 /// What a reader needs before it can take more bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Room {
-    /// Nothing is kept: read into the loop's buffer and `feed` from there.
+    /// The reader holds no bytes. The caller reads into the shared buffer and calls `feed`.
     Shared,
-    /// Read into `spare()`, then `advance`.
+    /// The caller reads into `spare()` and calls `advance`.
     Own,
-    /// The budget is used up: `missing` bytes of the frame are to come, and the buffer must grow by `growth` now.
+    /// The budget is exhausted. The frame lacks `missing` bytes, and the buffer needs `growth` more now.
     Exhausted { missing: usize, growth: usize },
 }
 
 #[derive(Debug)]
 pub struct FrameReader {
-    /// Every byte of it is initialised; bytes `start..filled` were received.
+    /// The whole buffer is initialised, and `start..filled` holds received bytes.
     own: Vec<u8>,
     start: usize,
     filled: usize,
@@ -128,34 +128,38 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
-    /// `limit` bounds one frame, its length bytes not counted.
+    /// `limit` bounds one frame, excluding its length prefix.
     pub fn new(limit: Limit) -> FrameReader {
         FrameReader { own: Vec::new(), start: 0, filled: 0, limit }
     }
 
-    /// From the next frame on.
+    /// The new limit applies from the next frame.
     pub fn set_limit(&mut self, limit: Limit) {
         self.limit = limit;
     }
 
-    /// Bytes kept because their frame is not complete, or was not wanted yet.
+    /// The number of buffered bytes, of incomplete frames and of frames not yet taken.
     pub fn kept(&self) -> usize {
         self.filled - self.start
     }
 
-    /// A whole frame is kept: `pump` has something to hand on.
+    /// Whether a complete frame is buffered for `pump` to deliver.
     pub fn has_frame(&self) -> bool {
         let kept = self.own();
         length(kept).is_some_and(|announced| kept.len() - 4 >= usize::try_from(announced).unwrap_or(0))
     }
 
-    /// What is kept.
+    /// The buffered bytes.
     pub fn own(&self) -> &[u8] {
         &self.own[self.start..self.filled]
     }
 
-    /// Hands on the frames that lie in `own`, until `take` says that it wants no more.
-    pub fn pump(&mut self, budget: &mut Budget, take: &mut impl FnMut(&mut [u8]) -> Taken) -> Result<(), FrameError> {
+    /// Delivers the buffered frames until `take` wants no more.
+    pub fn pump(
+        &mut self,
+        budget: &mut Budget,
+        take: &mut impl FnMut(&mut [u8]) -> Delivery,
+    ) -> Result<(), FrameError> {
         if self.filled == self.start {
             return Ok(());
         }
@@ -168,12 +172,12 @@ impl FrameReader {
         Ok(())
     }
 
-    /// Hands on the frames that lie in `input`, and keeps the rest. Nothing may be kept from before.
+    /// Delivers the frames in `input` and buffers the rest. The buffer must be empty.
     pub fn feed(
         &mut self,
         input: &mut [u8],
         budget: &mut Budget,
-        take: &mut impl FnMut(&mut [u8]) -> Taken,
+        take: &mut impl FnMut(&mut [u8]) -> Delivery,
     ) -> Result<(), FrameError> {
         debug_assert_eq!(self.kept(), 0);
         let used = deliver(input, self.limit, take)?;
@@ -186,7 +190,7 @@ impl FrameReader {
         Ok(())
     }
 
-    /// Makes room for the frame under way. `over_budget` lets this reader finish although the budget is used up.
+    /// Makes room for the incomplete frame. `over_budget` lets this reader finish although the budget is exhausted.
     pub fn make_room(&mut self, budget: &mut Budget, over_budget: bool) -> Room {
         if self.filled == self.start {
             return Room::Shared;
@@ -212,7 +216,8 @@ impl FrameReader {
         Room::Own
     }
 
-    /// Where the next bytes go, after `make_room` answered `Own`. Never beyond the frame under way, if it is known.
+    /// The space for the next read, after `make_room` has returned `Own`. It ends with the current frame if that
+    /// frame's length is known.
     pub fn spare(&mut self) -> &mut [u8] {
         let end = match length(&self.own[self.start..self.filled]) {
             Some(announced) => {
@@ -228,7 +233,7 @@ impl FrameReader {
         self.filled = min(self.filled + read, self.own.len());
     }
 
-    /// Gives back what it holds; the connection is gone.
+    /// Returns the buffer to the budget when the connection closes.
     pub fn discard(&mut self, budget: &mut Budget) {
         self.start = 0;
         self.filled = 0;
@@ -240,7 +245,7 @@ fn length(bytes: &[u8]) -> Option<i32> {
     bytes.first_chunk::<4>().map(|bytes| i32::from_be_bytes(*bytes))
 }
 
-/// The whole frames at the front of `bytes`, up to one that cannot be.
+/// The complete frames at the front of `bytes`, up to the first invalid length.
 pub fn frames(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let len = usize::try_from(length(bytes)?).ok().filter(|len| *len > 0)?;
@@ -250,8 +255,8 @@ pub fn frames(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Hands on whole frames from the front of `bytes`; returns how many bytes they were.
-fn deliver(bytes: &mut [u8], limit: Limit, take: &mut impl FnMut(&mut [u8]) -> Taken) -> Result<usize, FrameError> {
+/// Delivers the complete frames at the front of `bytes`, and returns their total size.
+fn deliver(bytes: &mut [u8], limit: Limit, take: &mut impl FnMut(&mut [u8]) -> Delivery) -> Result<usize, FrameError> {
     let mut at = 0;
     while let Some(announced) = length(&bytes[at..]) {
         let len = usize::try_from(announced).unwrap_or(0);
@@ -260,9 +265,9 @@ fn deliver(bytes: &mut [u8], limit: Limit, take: &mut impl FnMut(&mut [u8]) -> T
         }
         let Some(frame) = bytes.get_mut(at + 4..at + 4 + len) else { break };
         match take(frame) {
-            Taken::More => at += 4 + len,
-            Taken::Last => return Ok(at + 4 + len),
-            Taken::No => break,
+            Delivery::Continue => at += 4 + len,
+            Delivery::Pause => return Ok(at + 4 + len),
+            Delivery::Retry => break,
         }
     }
     Ok(at)
@@ -272,7 +277,7 @@ fn deliver(bytes: &mut [u8], limit: Limit, take: &mut impl FnMut(&mut [u8]) -> T
 mod tests {
     use super::*;
 
-    /// Plays a socket: bytes come in pieces of `step`, through a loop buffer of 64 bytes.
+    /// Simulates a socket that delivers `step` bytes at a time into a shared buffer of 64 bytes.
     fn read_all(
         reader: &mut FrameReader,
         budget: &mut Budget,
@@ -282,7 +287,7 @@ mod tests {
         let mut frames = Vec::new();
         let mut take = |frame: &mut [u8]| {
             frames.push(frame.to_vec());
-            Taken::More
+            Delivery::Continue
         };
         while !bytes.is_empty() {
             let mut shared = [0; 64];
@@ -353,11 +358,11 @@ mod tests {
         let mut seen = 0;
         let mut one = |_: &mut [u8]| {
             seen += 1;
-            Taken::Last
+            Delivery::Pause
         };
         reader.feed(&mut framed(&bodies), &mut budget, &mut one).expect("valid");
         assert_eq!(reader.kept(), 14);
-        reader.pump(&mut budget, &mut |_| Taken::No).expect("valid");
+        reader.pump(&mut budget, &mut |_| Delivery::Retry).expect("valid");
         assert_eq!(reader.kept(), 14);
         reader.pump(&mut budget, &mut one).expect("valid");
         reader.pump(&mut budget, &mut one).expect("valid");
@@ -370,7 +375,7 @@ mod tests {
         let mut reader = FrameReader::new(Limit(1 << 20, "a.key"));
         let mut bytes = 100_000_i32.to_be_bytes().to_vec();
         bytes.extend([1; 20]);
-        reader.feed(&mut bytes, &mut budget, &mut |_| Taken::More).expect("valid");
+        reader.feed(&mut bytes, &mut budget, &mut |_| Delivery::Continue).expect("valid");
         let exhausted = Room::Exhausted { missing: 99_980, growth: GROWTH_BYTES_MIN - 24 };
         assert_eq!(reader.make_room(&mut budget, false), exhausted);
         assert_eq!(reader.make_room(&mut budget, true), Room::Own);

@@ -64,8 +64,8 @@ impl Reply {
     }
 }
 
-/// A connection as it is taken.
-pub struct Taken {
+/// A newly accepted connection.
+pub struct HttpStream {
     pub stream: TcpStream,
     pub is_encrypted: bool,
 }
@@ -77,7 +77,7 @@ struct Client {
     received: Vec<u8>,
     output: Output,
     since_ms: i64,
-    /// There is no answer to its request yet.
+    /// The route has no reply for this request yet.
     is_waiting: bool,
 }
 
@@ -91,7 +91,7 @@ impl Http {
     pub fn open(addresses: &[SocketAddr], handoffs: HandoffSink) -> Result<Http, String> {
         let open = |address: &SocketAddr| {
             let socket = sockets::open(*address, 16, IpPreference::from_env());
-            // The token is given with `register`.
+            // `register` assigns the token.
             socket.map(|socket| (Token(usize::MAX), socket)).map_err(|error| {
                 format!("health and metrics: cannot listen on {address}: {error}; choose another port")
             })
@@ -122,22 +122,22 @@ impl Http {
         self.clients.contains_key(&token)
     }
 
-    /// `begin` makes of a socket what is read and written; where it fails nobody is served.
+    /// `begin` wraps an accepted socket, for example in TLS. If it fails, the connection closes.
     pub fn accept(
         &mut self,
         registry: &Registry,
         now_ms: i64,
-        begin: impl Fn(TcpStream) -> std::io::Result<Taken>,
+        begin: impl Fn(TcpStream) -> std::io::Result<HttpStream>,
         mut token: impl FnMut() -> Token,
     ) {
         let Http { listeners, clients, .. } = self;
         let taken = listeners.iter().flat_map(|(_, listener)| std::iter::from_fn(|| listener.accept().ok()));
         for (stream, peer) in taken {
-            // Beyond the limit the peer sees a close, which monitoring reports as down: it is.
+            // Beyond the limit the connection closes, and monitoring rightly reports the endpoint as down.
             if clients.len() >= CONNECTIONS_MAX {
                 continue;
             }
-            let Ok(Taken { mut stream, is_encrypted }) = begin(stream) else { continue };
+            let Ok(HttpStream { mut stream, is_encrypted }) = begin(stream) else { continue };
             let token = token();
             let both = Interest::READABLE | Interest::WRITABLE;
             if registry.register(&mut stream, token, both).is_ok() {
@@ -155,12 +155,12 @@ impl Http {
         }
     }
 
-    /// Those whose answer is still to be found: whoever has had a turn since may have it.
+    /// The connections that wait for a reply, which the last turn may have produced.
     pub fn waiting(&self) -> Vec<Token> {
         self.clients.iter().filter(|(_, client)| client.is_waiting).map(|(token, _)| *token).collect()
     }
 
-    /// Something happened on a connection, or it waits; `answer` makes the page of a path.
+    /// Advances a connection that has an event or waits for its reply. `answer` is the route for a path.
     pub fn on_event(
         &mut self,
         token: Token,

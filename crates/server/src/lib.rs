@@ -1,8 +1,8 @@
 //! The server: one `broker::Node` with real sockets, disks, clocks and signals.
 //!
-//! Start at [`run`], then `reactor`, the loop.
+//! [`run`] starts the node, and `reactor` has the event loop.
 
-// They panic where a reader has gone away or a disk is full.
+// The print macros panic on a closed pipe or a full disk.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod args;
@@ -10,7 +10,7 @@ mod channel;
 mod channels;
 mod clock;
 mod complaints;
-mod creations;
+mod connection_limits;
 mod dial;
 mod encrypted_http;
 mod endpoints;
@@ -60,11 +60,11 @@ use crate::vouchers::Vouchers;
 
 pub use metrics::reference as metrics_reference;
 
-/// Looks at the directories of a configuration before anything is written to them: lines for the log, or why the node
-/// must not start.
+/// Inspects a configuration's directories before anything is written to them. Returns lines for the log, or the reason
+/// why the node must not start.
 pub type BeforeStart = fn(&NodeConfig) -> Result<Vec<String>, String>;
 
-/// `zwirn server`: runs until it is told to stop. `args` are those after the word `server`.
+/// Runs `zwirn server` until it is stopped. `args` are the arguments after `server`.
 pub fn run(args: &[String], before_start: BeforeStart, handoffs: HandoffSink) -> ExitCode {
     let args = match args::parse(args) {
         Ok(Command::Run(args)) => args,
@@ -91,12 +91,12 @@ fn fail(message: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// A line for whoever called; one who is gone already misses it.
+/// Prints a line, and ignores a closed standard output.
 fn say(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// `None` after a mere check.
+/// Returns `None` for `--check`.
 fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Result<Option<Reactor>, String> {
     let bytes = std::fs::read(&args.file).map_err(|error| format!("{}: {error}", args.file))?;
     let text = decode_node_properties(&bytes, &|dir| Path::new(dir).exists());
@@ -123,14 +123,14 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
     for warning in &warnings {
         tracing::warn!("{warning}");
     }
-    // They have warnings of their own.
+    // These log warnings, so logging has to start first.
     let secured = (Secured::open(&config)?, Vouchers::open(&config)?);
     for line in before_start(&config)? {
         tracing::info!("{line}");
     }
     let files_max = platform::raise_file_limit();
     if files_max < 10_000 {
-        tracing::warn!(files_max, "few files can be open at once; raise the limit (ulimit -n) for production");
+        tracing::warn!(files_max, "the limit of open files is low; raise it (ulimit -n) for production");
     }
     host_name::apply(&mut config);
     let here = std::env::current_dir().map_err(|error| format!("no working directory: {error}"))?;
@@ -171,7 +171,7 @@ fn is_first_start(config: &NodeConfig) -> bool {
     !entries.flatten().any(|entry| entry.path().extension().is_some_and(|extension| extension == "log"))
 }
 
-/// Nodes must not draw the same numbers: election timeouts would collide.
+/// Nodes need different seeds, or their election timeouts would collide.
 fn seed() -> u64 {
     random().map_or_else(
         |_| clock::now().wall_ms as u64 ^ u64::from(std::process::id()).rotate_left(32),

@@ -1,4 +1,4 @@
-//! The sockets that take connections: those of the configuration, which may change while the node runs.
+//! The listening sockets, which follow the configuration as it changes at run time.
 
 use std::io;
 
@@ -6,54 +6,54 @@ use metadata::config::{Listener, NodeConfig};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
 
-use crate::creations::Creations;
+use crate::connection_limits::AcceptRate;
 use crate::metrics::Growth;
 
-/// Connections of a listener that is gone get this long for answers that are on their way.
-const FAREWELL_MS: i64 = 1_000;
-/// DIFFERS: Kafka does not start where it cannot open a listener that was added while it ran. Here the node serves by the
-/// others, and tries again after this.
+/// The connections of a removed listener get this long to send their pending responses.
+const DRAIN_MS: i64 = 1_000;
+/// DIFFERS: Kafka does not start if it cannot open a listener that was added at run time. Zwirn serves on the other
+/// listeners and retries after this interval.
 const RETRY_MS: i64 = 10_000;
 
-pub struct Open {
+pub struct OpenListener {
     pub token: Token,
     pub listener: Listener,
     socket: TcpListener,
     /// Connections may be waiting (edge-triggered).
     pub waiting: bool,
-    /// Open ones that it took.
+    /// The number of its open connections.
     pub connections: usize,
-    /// All that it took.
+    /// The number of connections that it has ever accepted.
     pub taken: u64,
     pub taken_growth: Growth,
-    creations: Creations,
+    accept_rate: AcceptRate,
 }
 
 /// Invariant: no two of `open` and `opening` have the same name.
 #[derive(Default)]
-pub struct Listening {
-    pub open: Vec<Open>,
-    /// A worker has them.
+pub struct ListenerSet {
+    pub open: Vec<OpenListener>,
+    /// Workers are opening these.
     opening: Vec<Listener>,
-    /// Tokens of listeners that are gone, and when their connections go.
+    /// The tokens of removed listeners, and when their connections are closed.
     leaving: Vec<(Token, i64)>,
     retry_ms: Option<i64>,
 }
 
-impl Open {
-    /// Whether the listener's own `max.connection.creation.rate` lets one more in now.
+impl OpenListener {
+    /// Whether the listener's own `max.connection.creation.rate` allows another connection now.
     pub fn may_accept(&mut self, config: &NodeConfig, now_ms: i64) -> bool {
-        self.creations.set_rate(config.limits_of(&self.listener.name).creation_rate);
-        self.creations.may(now_ms)
+        self.accept_rate.set_rate(config.limits_of(&self.listener.name).creation_rate);
+        self.accept_rate.allows(now_ms)
     }
 
-    /// Whether the listener's own `max.connections` are open.
+    /// Whether the listener has reached its own `max.connections`.
     pub fn is_full(&self, config: &NodeConfig) -> bool {
         let connections_max = config.limits_of(&self.listener.name).connections;
         connections_max < i32::MAX && self.connections >= connections_max.max(0) as usize
     }
 
-    /// One that it took is kept.
+    /// Counts an accepted connection that passed the limits.
     pub fn connected(&mut self) {
         self.connections += 1;
         self.taken += 1;
@@ -61,13 +61,13 @@ impl Open {
 
     pub fn accept(&mut self) -> io::Result<(TcpStream, std::net::SocketAddr)> {
         let accepted = self.socket.accept()?;
-        self.creations.made();
+        self.accept_rate.record();
         Ok(accepted)
     }
 }
 
-impl Listening {
-    /// Of an open listener.
+impl ListenerSet {
+    /// The name of an open listener.
     pub fn name(&self, token: Token) -> Option<&str> {
         self.open.iter().find(|open| open.token == token).map(|open| open.listener.name.as_str())
     }
@@ -80,8 +80,8 @@ impl Listening {
         registry: &Registry,
     ) -> io::Result<()> {
         registry.register(&mut socket, token, Interest::READABLE)?;
-        let (creations, taken_growth) = (Creations::new(i32::MAX, 0), Growth::default());
-        self.open.push(Open {
+        let (accept_rate, taken_growth) = (AcceptRate::new(i32::MAX, 0), Growth::default());
+        self.open.push(OpenListener {
             token,
             listener,
             socket,
@@ -89,25 +89,25 @@ impl Listening {
             connections: 0,
             taken: 0,
             taken_growth,
-            creations,
+            accept_rate,
         });
         Ok(())
     }
 
-    /// Whether the event was for one of them.
+    /// Returns whether the token belongs to a listener.
     pub fn on_event(&mut self, token: Token) -> bool {
         let found = self.open.iter_mut().find(|open| open.token == token);
         found.map(|open| open.waiting = true).is_some()
     }
 
-    /// A connection that a listener took is closed; the listener may have gone before.
+    /// Counts a closed connection. Its listener may already be gone.
     pub fn disconnected(&mut self, listener: Token) {
         if let Some(open) = self.open.iter_mut().find(|open| open.token == listener) {
             open.connections -= 1;
         }
     }
 
-    /// Closes what the configuration does not name any more; returns what has to be opened.
+    /// Closes the listeners that the configuration no longer has, and returns those that have to be opened.
     pub fn follow(&mut self, wanted: &[Listener], now_ms: i64) -> Vec<Listener> {
         self.retry_ms = None;
         let leaving = &mut self.leaving;
@@ -115,7 +115,7 @@ impl Listening {
             let stays = wanted.contains(&open.listener);
             if !stays {
                 tracing::info!("{} is closed", name_of(&open.listener));
-                leaving.push((open.token, now_ms + FAREWELL_MS));
+                leaving.push((open.token, now_ms + DRAIN_MS));
             }
             stays
         });
@@ -125,7 +125,7 @@ impl Listening {
         missing
     }
 
-    /// The worker has come back with it. It may not be wanted any more.
+    /// A worker has finished opening the listener, which may no longer be wanted.
     pub fn opened(&mut self, listener: &Listener, is_open: bool, now_ms: i64) {
         self.opening.retain(|other| other != listener);
         if !is_open {
@@ -137,7 +137,7 @@ impl Listening {
         self.retry_ms.is_some_and(|at| at <= now_ms)
     }
 
-    /// Listeners whose last connections go now.
+    /// Returns the removed listeners whose connections have to be closed now.
     pub fn left(&mut self, now_ms: i64) -> Vec<Token> {
         self.leaving.extract_if(.., |(_, at)| *at <= now_ms).map(|(token, _)| token).collect()
     }

@@ -1,25 +1,25 @@
-//! Levels as users of Apache Kafka set them: by the variables of its container images, or by a file for log4j.
+//! Reads log levels as Apache Kafka's users set them: in the container images' variables or in a log4j file.
 
 use std::fs;
 
 use broker::{LogLevel, parts_of_logger};
 
-/// What such a file may have; no one writes more by hand.
+/// No hand-written file is larger than this.
 const FILE_MAX: u64 = 1 << 20;
 
-/// Loggers by name, the root's is `root`, and a line for the log if a file was read.
+/// Levels by logger name, with `root` for the root logger, and a line for the log if a file was named.
 #[derive(Debug, Default, PartialEq)]
-pub struct Wanted {
+pub struct LevelSettings {
     pub levels: Vec<(String, LogLevel)>,
     pub remark: Option<String>,
 }
 
-/// `None` if nothing was said.
-pub fn wanted(env: &dyn Fn(&str) -> Option<String>) -> Option<Wanted> {
-    let mut wanted = Wanted::default();
+/// Returns `None` if the environment sets no levels and names no file.
+pub fn wanted(env: &dyn Fn(&str) -> Option<String>) -> Option<LevelSettings> {
+    let mut wanted = LevelSettings::default();
     if let Some(path) = env("KAFKA_LOG4J_OPTS").as_deref().and_then(file_of) {
         let text = match fs::metadata(path) {
-            Ok(found) if found.len() > FILE_MAX => Err("is too large".to_owned()),
+            Ok(found) if found.len() > FILE_MAX => Err("the file is too large".to_owned()),
             // Comments are often in Latin-1.
             Ok(_) => {
                 fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).map_err(|e| e.to_string())
@@ -27,8 +27,8 @@ pub fn wanted(env: &dyn Fn(&str) -> Option<String>) -> Option<Wanted> {
             Err(error) => Err(error.to_string()),
         };
         wanted.remark = Some(match &text {
-            Ok(_) => format!("{path}: its levels count here, nothing else of it: this log goes to standard output"),
-            Err(why) => format!("{path}: {why}; levels are as without it"),
+            Ok(_) => format!("{path}: the node uses only this file's levels, and logs to standard output"),
+            Err(why) => format!("{path}: {why}; the node ignores this file"),
         });
         wanted.levels = levels_in(&text.unwrap_or_default());
     }
@@ -39,16 +39,16 @@ pub fn wanted(env: &dyn Fn(&str) -> Option<String>) -> Option<Wanted> {
             .levels
             .extend(pair.split_once('=').and_then(|(name, level)| Some((name.trim().to_owned(), of_name(level)?))));
     }
-    (wanted != Wanted::default()).then_some(wanted)
+    (wanted != LevelSettings::default()).then_some(wanted)
 }
 
-/// A filter as `ZWIRN_LOG` has it.
-pub fn filter(wanted: &Wanted) -> String {
+/// Converts the levels to a filter in the syntax of `ZWIRN_LOG`.
+pub fn filter(wanted: &LevelSettings) -> String {
     let name = |level: LogLevel| if level == LogLevel::Fatal { "off" } else { level.name() };
     let root = wanted.levels.iter().rfind(|(logger, _)| logger == "root").map_or(LogLevel::Info, |(_, level)| *level);
     let mut all = vec![name(root).to_owned()];
     let mut named: Vec<&(String, LogLevel)> = wanted.levels.iter().filter(|(logger, _)| logger != "root").collect();
-    // One further down counts before those above it.
+    // A more specific logger comes later and so overrides its ancestors.
     named.sort_by_key(|(logger, _)| logger.len());
     for (logger, level) in named {
         all.extend(parts_of_logger(logger).map(|part| format!("{part}={}", name(*level))));
@@ -56,7 +56,7 @@ pub fn filter(wanted: &Wanted) -> String {
     all.join(",")
 }
 
-/// The file that Java's options name, of either generation of log4j.
+/// The file that the JVM options name, for log4j 1 or 2.
 fn file_of(options: &str) -> Option<&str> {
     let keys = ["-Dlog4j.configuration=", "-Dlog4j2.configurationFile=", "-Dlog4j.configurationFile="];
     let mut named =
@@ -76,8 +76,8 @@ fn of_name(level: &str) -> Option<LogLevel> {
     all.into_iter().find(|known| known.name() == level)
 }
 
-/// Of properties (`log4j.logger.NAME=LEVEL`, `logger.x.name` and `logger.x.level`), YAML and XML: in each a name and the
-/// level that comes with it.
+/// Extracts pairs of logger name and level from properties (`log4j.logger.NAME=LEVEL`, or `logger.x.name` with
+/// `logger.x.level`), YAML or XML.
 fn levels_in(text: &str) -> Vec<(String, LogLevel)> {
     let mut out = Vec::new();
     let (mut name, mut level) = (None::<String>, None);
@@ -89,7 +89,7 @@ fn levels_in(text: &str) -> Vec<(String, LogLevel)> {
         let (key, value) = piece.split_once(['=', ':']).unwrap_or((piece, ""));
         let key = key.trim_start_matches(['-', ' ']).trim();
         let value = value.trim().trim_matches(['"', '\'', '/']);
-        // What comes behind is where it goes.
+        // Appender names follow the first comma.
         let first = value.split(',').next().unwrap_or_default();
         if let Some(logger) = key.strip_prefix("log4j.logger.") {
             out.extend(of_name(first).map(|level| (logger.to_owned(), level)));

@@ -1,6 +1,6 @@
-//! The way of log lines to standard output, or to a file. A thread of their own writes them, so that a full disk, a reader
-//! that has died or one that stands still costs lines, never the node. What is lost is counted, and said in the log as soon
-//! as it takes lines again.
+//! Writes log lines to standard output or a file. A separate thread does the writing, so that a full disk or a dead or
+//! stalled reader loses lines but never blocks the node. Lost lines are counted and reported as soon as the output
+//! works again.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -13,23 +13,23 @@ use std::time::{Duration, Instant};
 
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Lines that wait for a reader who stands still. Some ten thousand: more than a start with many partitions says.
+/// The buffer for a stalled reader. It holds about ten thousand lines, more than a start with many partitions logs.
 const WAITING_BYTES_MAX: usize = 1024 * 1024;
-/// How long an end of the process waits for its last lines.
-pub const LAST_WORDS: Duration = Duration::from_secs(1);
+/// How long an exiting process waits for its last lines to be written.
+pub const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 static LOGS: Mutex<Vec<Arc<Lines>>> = Mutex::new(Vec::new());
 static LOST: AtomicU64 = AtomicU64::new(0);
 
-/// The line that tells of lost ones: how many, and why.
+/// Formats the line that reports lost lines.
 pub type Notice = fn(lost: u64, why: &str) -> String;
 
 pub fn to_stdout(notice: Notice) -> io::Result<Output> {
-    // Unbuffered: what the buffer of `io::stdout` holds back could not be counted.
+    // The output is unbuffered, because lines lost in the buffer of `io::stdout` could not be counted.
     start(File::from(io::stdout().as_fd().try_clone_to_owned()?), notice)
 }
 
-/// At its end. Whoever moves the file away gets a new one.
+/// Appends to the file, and creates a new one if it is rotated away.
 pub fn to_file(path: &Path, notice: Notice) -> io::Result<Output> {
     start(LogFile { file: open(path)?, path: path.to_owned() }, notice)
 }
@@ -44,9 +44,9 @@ fn start(out: impl Write + Send + 'static, notice: Notice) -> io::Result<Output>
     Ok(Output(lines))
 }
 
-/// Waits a moment for what has been logged, before the process ends.
+/// Waits briefly for pending lines before the process exits.
 pub fn finish() {
-    let until = Instant::now() + LAST_WORDS;
+    let until = Instant::now() + EXIT_FLUSH_TIMEOUT;
     for lines in LOGS.lock().unwrap_or_else(PoisonError::into_inner).iter() {
         let state = lines.lock();
         let is_busy = |state: &mut Waiting| state.is_writing || !state.text.is_empty();
@@ -78,7 +78,7 @@ impl Write for LogFile {
     }
 }
 
-/// Lines that nobody will read, since the start.
+/// The number of lines lost since the start.
 pub fn lost() -> u64 {
     LOST.load(Ordering::Relaxed)
 }
@@ -93,9 +93,9 @@ struct Lines {
 struct Waiting {
     /// Whole lines.
     text: Vec<u8>,
-    /// Lines that came after these and found no room.
+    /// The number of later lines that did not fit.
     dropped: u64,
-    /// The thread has lines in hand.
+    /// The writer thread is writing a batch.
     is_writing: bool,
 }
 
@@ -106,7 +106,7 @@ impl Lines {
 
     fn push(&self, line: &[u8]) {
         let mut waiting = self.lock();
-        // Once one is dropped those after it are too: the notice stands where the gap is.
+        // After one dropped line all later ones are dropped too, so that the notice marks a single gap.
         if waiting.dropped > 0 || waiting.text.len() + line.len() > WAITING_BYTES_MAX {
             waiting.dropped += 1;
             LOST.fetch_add(1, Ordering::Relaxed);
@@ -117,7 +117,7 @@ impl Lines {
         self.changed.notify_all();
     }
 
-    /// Waits for lines; also says how many were dropped behind them.
+    /// Waits for lines, and returns them with the number of lines dropped after them.
     fn take(&self) -> (Vec<u8>, u64) {
         let mut waiting = self.lock();
         waiting.is_writing = false;
@@ -129,7 +129,7 @@ impl Lines {
     }
 }
 
-/// What the log's formatter writes to: one call for each line.
+/// The formatter writes to this, with one call for each line.
 #[derive(Clone)]
 pub struct Output(Arc<Lines>);
 
@@ -155,10 +155,10 @@ impl MakeWriter<'_> for Output {
 struct Writer<W> {
     out: W,
     notice: Notice,
-    /// Lines that the output did not take and that no notice has told of yet.
+    /// The number of lines that failed to be written and that no notice has reported yet.
     failed: u64,
     why: String,
-    /// The output ends within a line.
+    /// The output ends in the middle of a line.
     torn: bool,
 }
 
@@ -170,22 +170,23 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    /// `dropped`: how many lines came after these and found no room. Returns how many of these did not get out.
+    /// `dropped` is the number of later lines that did not fit. Returns how many of `lines` were not written.
     fn write(&mut self, lines: &[u8], dropped: u64) -> u64 {
         let mut text = if self.torn { vec![b'\n'] } else { Vec::new() };
-        // Where each line ends, how many are missing without it, and how many of these were not counted before.
+        // For each line: its end, the number of lines lost if it is not written, and how many of those are not yet
+        // counted.
         let mut ends: Vec<(usize, u64, u64)> = Vec::new();
-        let told_again = std::mem::take(&mut self.failed);
-        if told_again > 0 {
-            text.extend_from_slice((self.notice)(told_again, &self.why).as_bytes());
-            ends.push((text.len(), told_again, 0));
+        let unreported = std::mem::take(&mut self.failed);
+        if unreported > 0 {
+            text.extend_from_slice((self.notice)(unreported, &self.why).as_bytes());
+            ends.push((text.len(), unreported, 0));
         }
         for line in lines.split_inclusive(|&byte| byte == b'\n') {
             text.extend_from_slice(line);
             ends.push((text.len(), 1, 1));
         }
         if dropped > 0 {
-            text.extend_from_slice((self.notice)(dropped, "its reader stood still").as_bytes());
+            text.extend_from_slice((self.notice)(dropped, "its reader stalled").as_bytes());
             ends.push((text.len(), dropped, 0));
         }
         let (written, result) = write_most(&mut self.out, &text);
@@ -200,7 +201,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// Until an error; how much went out before it.
+/// Writes until an error occurs, and returns the number of bytes written.
 fn write_most(out: &mut impl Write, bytes: &[u8]) -> (usize, io::Result<()>) {
     let mut written = 0;
     while written < bytes.len() {
@@ -218,7 +219,7 @@ fn write_most(out: &mut impl Write, bytes: &[u8]) -> (usize, io::Result<()>) {
 mod tests {
     use super::*;
 
-    /// Takes `room` bytes, then says that it is full.
+    /// Accepts `room` bytes and then reports a full disk.
     struct Disk {
         taken: Vec<u8>,
         room: usize,
@@ -250,7 +251,7 @@ mod tests {
         writer.out.room = 1000;
         assert_eq!(writer.write(b"fifth\n", 7), 0);
         let why = io::Error::from(io::ErrorKind::StorageFull);
-        let expected = format!("first\nsec\n3 lost: {why}\nfifth\n7 lost: its reader stood still\n");
+        let expected = format!("first\nsec\n3 lost: {why}\nfifth\n7 lost: its reader stalled\n");
         assert_eq!(String::from_utf8_lossy(&writer.out.taken), expected);
     }
 

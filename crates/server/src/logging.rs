@@ -1,4 +1,4 @@
-//! Log lines in Kafka's shape or as JSON, and which there are. `log_output` has their way to standard output.
+//! Formats log lines like Kafka's or as JSON, and filters them by level. `log_output` writes them.
 
 use std::fmt::{self, Write};
 use std::io::{self, Write as _};
@@ -34,15 +34,15 @@ pub enum LogFormat {
 
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
-/// `level` is a filter as `ZWIRN_LOG` takes it, for example `info` or `warn,raft=debug`; without either Kafka's own ways to
-/// set levels count. Returns what it says, for the node's loggers. With `audit` the authorizer's lines go there, and not to
-/// the others.
+/// `level` is a filter in the syntax of `ZWIRN_LOG`, for example `info` or `warn,raft=debug`. If neither is set,
+/// Kafka's log4j settings apply. With `audit`, the authorizer's lines go only to that file. Returns the levels for the
+/// node's loggers.
 pub fn init(format: LogFormat, level: Option<&str>, audit: Option<&Path>) -> Result<Vec<PartLevel>, String> {
     let text = level.map(str::to_owned).or_else(|| std::env::var("ZWIRN_LOG").ok()).filter(|text| !text.is_empty());
     let kafkas = if text.is_none() { log4j::wanted(&|name| std::env::var(name).ok()) } else { None };
     let text = text.or_else(|| kafkas.as_ref().map(log4j::filter)).unwrap_or_else(|| "info".to_owned());
     let filter: Targets = text.parse().map_err(|error| format!("log level {text}: {error}"))?;
-    // As in Kafka's own log4j2.yaml: who wants everything else does not want each request.
+    // As in Kafka's log4j2.yaml, a verbose root level does not turn on the request log.
     let quiet = Targets::new().with_target(REQUEST_LOGGER, Level::WARN).with_default(LevelFilter::OFF);
     let filter = quiet.with_targets(filter.iter()).with_default(filter.default_level().unwrap_or(LevelFilter::OFF));
     let levels = levels(&filter);
@@ -68,18 +68,18 @@ pub fn init(format: LogFormat, level: Option<&str>, audit: Option<&Path>) -> Res
         tracing::info!("{remark}");
     }
     std::panic::set_hook(Box::new(|panic| {
-        say_last(&panic.to_string());
+        log_fatal(&panic.to_string());
         // The whole node stops, also in a build whose panics unwind.
         std::process::abort()
     }));
     Ok(levels)
 }
 
-/// The registry behind the filter of all lines.
+/// The registry with the level filter applied.
 type Filtered = Layered<reload::Layer<Targets, Registry>, Registry>;
 
 fn layer(format: LogFormat, output: Output) -> Box<dyn Layer<Filtered> + Send + Sync> {
-    // What the subscriber says about itself goes to stderr, and a dead reader of that would end the process.
+    // The subscriber prints its own errors to stderr, which would panic on a closed pipe.
     let lines = tracing_subscriber::fmt::layer().with_writer(output).log_internal_errors(false);
     match format {
         LogFormat::Text => lines.event_format(Line).boxed(),
@@ -103,7 +103,7 @@ fn levels(filter: &Targets) -> Vec<PartLevel> {
     filter.iter().map(|(part, of)| (part.to_owned(), level(of))).chain([root]).collect()
 }
 
-/// What the log lets through from now on.
+/// Replaces the log levels.
 pub fn set_levels(parts: &[PartLevel]) {
     let filter = |level: LogLevel| LEVELS.iter().find(|(other, _)| *other == level).map_or(LevelFilter::OFF, |l| l.1);
     let root = parts.iter().rfind(|(part, _)| part.is_empty()).map_or(LevelFilter::OFF, |(_, level)| filter(*level));
@@ -114,7 +114,7 @@ pub fn set_levels(parts: &[PartLevel]) {
     }
 }
 
-/// A request as it comes, for `kafka.request.logger=DEBUG`.
+/// Logs an incoming request, for `kafka.request.logger=DEBUG`.
 pub fn log_request(peer: IpAddr, frame: &[u8]) {
     if !tracing::enabled!(target: REQUEST_LOGGER, Level::DEBUG) {
         return;
@@ -126,14 +126,14 @@ pub fn log_request(peer: IpAddr, frame: &[u8]) {
     tracing::debug!(target: REQUEST_LOGGER, %peer, client, api, version, correlation_id, bytes = frame.len(), "request");
 }
 
-/// Nothing more may be answered, and nothing may look like an orderly end.
+/// Exits at once: the node must answer nothing more, and the exit must not look like a clean shutdown.
 pub fn end(why: &str) -> ! {
-    say_last(why);
+    log_fatal(why);
     std::process::exit(1)
 }
 
-/// Says why the process ends, in the log and to whoever reads its errors. Nobody who stands still can keep it from ending.
-pub fn say_last(why: &str) {
+/// Writes the reason for the exit to the log and to standard error. A stalled reader cannot block the exit.
+pub fn log_fatal(why: &str) {
     let is_full = why.contains("os error 28");
     let hint = if is_full { ". The disk is full: make room on it, or give the node a larger one" } else { "" };
     tracing::error!("{why}{hint}");
@@ -144,13 +144,13 @@ pub fn say_last(why: &str) {
         let _ = done.send(());
     };
     if std::thread::Builder::new().spawn(write).is_ok() {
-        let _ = written.recv_timeout(log_output::LAST_WORDS);
+        let _ = written.recv_timeout(log_output::EXIT_FLUSH_TIMEOUT);
     }
     log_output::finish();
 }
 
 fn lost_lines(lost: u64, why: &str) -> String {
-    format!("{lost} lines of this log are missing here, it could not be written: {why}")
+    format!("{lost} lines of this log are missing here because it could not be written: {why}")
 }
 
 fn notice(lost: u64, why: &str) -> String {
@@ -178,7 +178,7 @@ where
         event.record(&mut fields);
         let time = clock::timestamp(clock::now().wall_ms);
         write!(out, "[{time}] {} ", metadata.level())?;
-        // Names that users chose are among these: a line break of theirs must not begin a line.
+        // The text contains names chosen by users, and their line breaks must not start a new log line.
         for c in fields.message.chars().chain(fields.rest.chars()) {
             match c {
                 c if c.is_control() && c != '\t' => write!(out, "{}", c.escape_default())?,

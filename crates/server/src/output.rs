@@ -1,4 +1,4 @@
-//! What waits to leave through a socket: frames in order, their bytes gathered into few calls, their file regions by
+//! A socket's output queue. Frames leave in order: their bytes in few vectored writes, and their file regions by
 //! sendfile.
 
 use std::collections::VecDeque;
@@ -12,17 +12,17 @@ use tls::Session;
 
 use crate::platform::{send_flags, sendfile};
 
-/// Slices in one call; Linux takes 1024, few answers need more than two.
+/// The slices in one call. Linux allows 1024, and few responses need more than two.
 const SLICES_MAX: usize = 64;
-/// Up to this size, what waits is gathered into one buffer.
+/// Queued bytes are merged into one buffer up to this size.
 const GATHER_BYTES_MAX: usize = 16 * 1024;
-/// One connection's share of a turn, so that a fast reader does not keep others waiting.
+/// One connection's share of a turn, so that a fast reader does not delay others.
 const TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The same where each byte has to be encrypted, which takes longer.
+/// The share is smaller with TLS, because encryption takes longer.
 const TURN_ENCRYPTED_BYTES_MAX: usize = 1024 * 1024;
-/// Four full records.
+/// This is four full TLS records.
 const ENCRYPT_BYTES: usize = 64 * 1024;
-/// One read of a file that sendfile cannot send.
+/// The size of one read when sendfile is not available.
 const COPY_BYTES: usize = 64 * 1024;
 
 enum Piece {
@@ -34,16 +34,16 @@ enum Piece {
 pub enum Progress {
     /// Nothing is left.
     Empty,
-    /// The socket takes no more; its readiness will say when.
+    /// The socket is full, and a writable event will follow.
     Blocked,
-    /// The turn's share is used up; more could go at once.
+    /// The turn's share is used up, but the socket would take more.
     More,
 }
 
 #[derive(Default)]
 pub struct Output {
     pieces: VecDeque<Piece>,
-    /// Regions included.
+    /// This includes file regions.
     bytes: usize,
 }
 
@@ -59,7 +59,7 @@ impl Output {
     pub fn push_bytes(&mut self, bytes: Vec<u8>) {
         self.bytes += bytes.len();
         match self.pieces.back_mut() {
-            // A crowd of small answers becomes few buffers: less memory, fewer slices.
+            // Merging small responses saves memory and slices.
             Some(Piece::Bytes { bytes: last, .. }) if last.len() + bytes.len() <= GATHER_BYTES_MAX => {
                 last.extend_from_slice(&bytes);
             }
@@ -70,7 +70,7 @@ impl Output {
 
     pub fn push(&mut self, frame: Frame) {
         let Frame { mut bytes, splices, regions } = frame;
-        // From the back, so that each part is split off its buffer once.
+        // Splitting from the back copies each part only once.
         let mut tail = Vec::with_capacity(2 * regions.len());
         for (splice, region) in splices.iter().zip(regions).rev() {
             let after = bytes.split_off(splice.at.min(bytes.len()));
@@ -91,7 +91,7 @@ impl Output {
         }
     }
 
-    /// Writes what the socket takes. Returns how much that was; an error ends the connection.
+    /// Writes as much as the socket takes, and returns the number of bytes. An error ends the connection.
     pub fn write(&mut self, socket: impl AsFd) -> io::Result<(usize, Progress)> {
         let mut written = 0;
         while written < TURN_BYTES_MAX {
@@ -115,7 +115,7 @@ impl Output {
         Ok((written, if self.pieces.is_empty() { Progress::Empty } else { Progress::More }))
     }
 
-    /// The same through TLS: pieces are gathered, so that records are long, and file regions are read.
+    /// Writes through TLS. This reads file regions, and merges pieces into long records.
     pub fn write_encrypted(
         &mut self,
         socket: &mut (impl AsFd + Write),
@@ -141,7 +141,7 @@ impl Output {
         }
     }
 
-    /// Takes from the front what fits into `room`.
+    /// Moves as many bytes as fit from the front of the queue into `room`.
     fn gather(&mut self, room: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         while filled < room.len() {
@@ -173,7 +173,7 @@ impl Output {
         for piece in &self.pieces {
             match piece {
                 Piece::Bytes { bytes, at } if slices.len() < SLICES_MAX => slices.push(IoSlice::new(&bytes[*at..])),
-                // What follows belongs into the same packet.
+                // The next piece should share a packet with these bytes.
                 _ => {
                     has_more = true;
                     break;
@@ -210,7 +210,7 @@ impl Output {
     }
 }
 
-/// The frame's length is promised, so a file that ends early ends the connection.
+/// The frame's length has been sent already, so a file that ends early ends the connection.
 fn send_region(socket: &impl AsFd, file: &FileRef, at: u64, left: usize, most: usize) -> io::Result<usize> {
     let len = left.min(most);
     let sent = match sendfile(socket, file, at, len) {
@@ -231,7 +231,7 @@ fn send_region(socket: &impl AsFd, file: &FileRef, at: u64, left: usize, most: u
 }
 
 fn ended_early() -> io::Error {
-    io::Error::new(ErrorKind::UnexpectedEof, "a segment ended before what was promised of it")
+    io::Error::new(ErrorKind::UnexpectedEof, "a segment ended before the end of the response")
 }
 
 #[cfg(test)]

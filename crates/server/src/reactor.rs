@@ -1,9 +1,9 @@
-//! The loop: one thread waits for sockets, signals, workers and time, hands everything to the node, and carries out
-//! what the node asks for. Once it is busy others help it with the sockets (`network_thread.rs`).
+//! The event loop. One thread waits for sockets, signals, workers and timers, passes the events to the node, and
+//! carries out the node's effects. When it gets busy, further threads take over some sockets (`network_thread.rs`).
 //!
-//! One turn: take what happened, let the node finish its turn, carry out its effects
-//! until there are none, write what waits. A request is answered within the turn that read it unless it has to wait for
-//! others. Sockets are edge-triggered with both interests from the start, which costs no further system calls.
+//! A turn delivers all events, lets the node finish its turn, carries out effects until none are left, and writes the
+//! output. A request is answered in the turn that read it, unless it waits for other nodes. Sockets are edge-triggered
+//! and registered for both interests from the start, which saves system calls.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -22,22 +22,22 @@ use crate::channel::{Channel, Purpose, ReadEnd, Secrecy, connect_result};
 use crate::channels::Channels;
 use crate::clock;
 use crate::complaints::Complaints;
-use crate::creations::{Creations, has_host_names, per_ip_max};
+use crate::connection_limits::{AcceptRate, has_host_names, per_ip_max};
 use crate::dial::{Dials, Target};
 use crate::frame::Limit;
 use crate::handshakes::Handshakes;
 use crate::http::Http;
-use crate::listening::{Listening, Open, name_of};
+use crate::listening::{ListenerSet, OpenListener, name_of};
 use crate::logging;
 use crate::metrics::{Metrics, Names};
-use crate::network_thread::{self, Hours};
+use crate::network_thread::{self, LoadMeter};
 use crate::secured::Secured;
-use crate::shared::{FIRST, Letter, Seat, Shared};
-use crate::signals::{self, Asked, Signals};
+use crate::shared::{FIRST, NodeLock, Shared, ThreadMessage};
+use crate::signals::{self, SignalAction, Signals};
 use crate::sockets;
 use crate::supervisor::Supervisor;
 use crate::vouchers::Vouchers;
-use crate::workers::{Done, Job, Workers};
+use crate::workers::{Job, JobResult, Workers};
 
 mod handshake;
 mod links;
@@ -46,25 +46,25 @@ mod pages;
 
 const WAKER: Token = Token(0);
 const SIGNALS: Token = Token(1);
-/// Listeners and connections follow; their tokens are never used twice.
+/// Listeners and connections get the following tokens, which are never reused.
 const TOKEN_FIRST: usize = 2;
 
 const EVENTS_MAX: usize = 1024;
 /// One listener's share of a turn.
 const ACCEPTS_MAX: usize = 128;
-/// Receive memory without `queued.max.request.bytes`, if `socket.request.max.bytes` is not more.
+/// The receive memory if `queued.max.request.bytes` is unset, unless `socket.request.max.bytes` is larger.
 const RECEIVE_BYTES_MAX: usize = 512 * 1024 * 1024;
 const HOUSEKEEPING_MS: i64 = 500;
-/// Other threads have so long for the node's last answers.
-const FAREWELL_MS: u32 = 1_000;
-/// Until the node is ready, its status is looked at this often.
+/// At shutdown, the other threads get this long to write the last responses.
+const DRAIN_MS: u32 = 1_000;
+/// The loop checks the node's status this often until the node is ready.
 const START_POLL_MS: i64 = 10;
 
 pub struct Reactor {
     poll: Poll,
-    node: Seat,
+    node: NodeLock,
     config: Arc<NodeConfig>,
-    listening: Listening,
+    listening: ListenerSet,
     http: Http,
     metrics_page: pages::MetricsPage,
     signals: Signals,
@@ -74,21 +74,21 @@ pub struct Reactor {
     channels: Channels,
     per_ip: HashMap<IpAddr, i32>,
     per_ip_max: HashMap<IpAddr, i32>,
-    creations: Creations,
+    accept_rate: AcceptRate,
     token_next: usize,
     secured: Secured,
     handshakes: Handshakes,
     vouchers: Vouchers,
     complaints: Complaints,
     metrics: Metrics,
-    hours: Hours,
+    load: LoadMeter,
     is_balance_due: bool,
     started_ms: i64,
     housekeeping_ms: i64,
-    said_started: bool,
+    has_logged_start: bool,
     status_at_ms: i64,
     shutting_down: bool,
-    /// The node heard of something after its turn, and needs another.
+    /// The node got an event after its turn and needs another turn.
     touched: bool,
     exit: Option<ExitCode>,
 }
@@ -113,7 +113,7 @@ impl Reactor {
         if vouchers.are_needed() {
             workers.want_vouchers()?;
         }
-        let mut listening = Listening::default();
+        let mut listening = ListenerSet::default();
         let mut token_next = TOKEN_FIRST;
         for (listener, socket) in config.listeners.iter().zip(listeners) {
             listening.add(listener.clone(), socket, Token(token_next), poll.registry())?;
@@ -125,7 +125,7 @@ impl Reactor {
         })?;
         Ok(Reactor {
             poll,
-            node: Seat::first(Shared::new(node, waker)),
+            node: NodeLock::first(Shared::new(node, waker)),
             token_next,
             listening,
             http,
@@ -137,17 +137,17 @@ impl Reactor {
             channels: Channels::new(receive_bytes_max(&config)),
             per_ip: HashMap::new(),
             per_ip_max: per_ip_max(&config.max_connections_per_ip_overrides, true),
-            creations: Creations::new(config.max_connection_creation_rate, now.mono_ms),
+            accept_rate: AcceptRate::new(config.max_connection_creation_rate, now.mono_ms),
             secured,
             handshakes: Handshakes::default(),
             vouchers,
             complaints: Complaints::default(),
             metrics: Metrics::default(),
-            hours: Hours::default(),
+            load: LoadMeter::default(),
             is_balance_due: false,
             started_ms: now.mono_ms,
             housekeeping_ms: now.mono_ms + HOUSEKEEPING_MS,
-            said_started: false,
+            has_logged_start: false,
             status_at_ms: now.mono_ms,
             shutting_down: false,
             touched: false,
@@ -164,8 +164,8 @@ impl Reactor {
                 return code;
             }
             let timeout = self.timeout();
-            let Reactor { poll, node, channels, metrics, hours, .. } = &mut self;
-            let (broken, polled, pass) = node.away(|| channels.wait((poll, &mut events), timeout, hours, metrics));
+            let Reactor { poll, node, channels, metrics, load, .. } = &mut self;
+            let (broken, polled, pass) = node.unlocked(|| channels.wait((poll, &mut events), timeout, load, metrics));
             if let Err(error) = polled
                 && error.kind() != ErrorKind::Interrupted
             {
@@ -189,22 +189,22 @@ impl Reactor {
                     self.shake(token);
                 }
             }
-            // What was still readable has been read; a paused connection must not hide that its peer died.
+            // All readable bytes have been read by now. A paused connection must not hide that its peer has died.
             for event in events.iter().filter(|event| event.is_error()) {
                 self.on_closed(event.token(), clock::now());
             }
-            self.keep_house();
+            self.housekeeping();
         }
     }
 
     fn timeout(&mut self) -> Duration {
         let held_back = self.channels.held_back();
-        let has_letters = !self.node.shared().may_sleep(FIRST, held_back);
-        if has_letters || self.touched || self.listening.open.iter().any(|open| open.waiting) {
+        let has_messages = !self.node.shared().may_sleep(FIRST, held_back);
+        if has_messages || self.touched || self.listening.open.iter().any(|open| open.waiting) {
             return Duration::ZERO;
         }
         let mut at = self.node.shared().back_at(FIRST, self.housekeeping_ms);
-        if !self.said_started {
+        if !self.has_logged_start {
             at = at.min(self.status_at_ms);
         }
         let now_ms = clock::now().mono_ms;
@@ -223,7 +223,7 @@ impl Reactor {
         }
     }
 
-    /// Other connections' events are dealt with where they are waited for.
+    /// Handles the result of a connection attempt. `Channels::wait` handles the events of established connections.
     fn on_dialled(&mut self, token: Token, event: &mio::event::Event) {
         let Some(channel) = self.channels.get_mut(token) else { return };
         let is_shaking = matches!(channel.secrecy, Secrecy::Shaking { .. });
@@ -257,7 +257,7 @@ impl Reactor {
         self.on_closed(token, clock::now());
     }
 
-    /// The other side is gone, or has to go.
+    /// Cleans up a connection that either side has closed.
     fn on_closed(&mut self, token: Token, now: Now) {
         let Some(purpose) = self.forget(token) else { return };
         self.touched = true;
@@ -271,7 +271,7 @@ impl Reactor {
         }
     }
 
-    /// Drops the socket and everything the loop knows of it.
+    /// Drops the socket and the loop's state for it.
     fn forget(&mut self, token: Token) -> Option<Purpose> {
         let channel = self.channels.remove(token)?;
         self.count_out(channel.purpose);
@@ -301,7 +301,7 @@ impl Reactor {
             let is_internal = self.is_internal(at);
             while self.listening.open[at].waiting && taken < ACCEPTS_MAX {
                 let now_ms = clock::now().mono_ms;
-                let is_early = !is_internal && !self.creations.may(now_ms);
+                let is_early = !is_internal && !self.accept_rate.allows(now_ms);
                 if is_early || !self.listening.open[at].may_accept(&self.config, now_ms) {
                     break;
                 }
@@ -309,16 +309,16 @@ impl Reactor {
                 match self.listening.open[at].accept() {
                     Ok((stream, address)) => {
                         if !is_internal {
-                            self.creations.made();
+                            self.accept_rate.record();
                         }
                         self.accept(at, stream, address.ip().to_canonical());
                     }
                     Err(error) if error.kind() == ErrorKind::WouldBlock => self.listening.open[at].waiting = false,
                     Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
                     Err(error) => {
-                        // Most likely no file descriptor is left. The rest waits in the kernel until housekeeping.
+                        // The process is probably out of file descriptors. The next housekeeping retries the backlog.
                         let open = &mut self.listening.open[at];
-                        tracing::warn!(%error, listener = open.listener.name, "cannot take a connection");
+                        tracing::warn!(%error, listener = open.listener.name, "the listener cannot accept a connection");
                         open.waiting = false;
                     }
                 }
@@ -326,9 +326,9 @@ impl Reactor {
         }
     }
 
-    /// `at` is the listener's place among those that are open.
+    /// `at` is the listener's index among the open listeners.
     fn accept(&mut self, at: usize, mut stream: TcpStream, peer: IpAddr) {
-        let Open { listener, token: by, .. } = &self.listening.open[at];
+        let OpenListener { listener, token: by, .. } = &self.listening.open[at];
         let (by, place) = (*by, self.config.listeners.iter().position(|other| other == listener));
         let place = place.expect("only listeners of the configuration are open");
         if let Some(limit) = self.limit_reached(at, peer) {
@@ -344,7 +344,7 @@ impl Reactor {
         let prepared = sockets::configure(&stream, &self.config, false)
             .and_then(|()| self.poll.registry().register(&mut stream, token, both));
         if let Err(error) = prepared {
-            return tracing::debug!(%peer, %error, "connection lost at once");
+            return tracing::debug!(%peer, %error, "the connection broke right after it was accepted");
         }
         let id = ConnId(token.0 as u64);
         let purpose = Purpose::Conn { id, listener: by, peer };
@@ -357,7 +357,7 @@ impl Reactor {
         self.node.accepted(id, place, peer, clock::now());
     }
 
-    /// Brokers and controllers are let in beyond `max.connections`: a crowd of clients must not split the cluster.
+    /// `max.connections` does not apply to brokers and controllers, so that many clients cannot split the cluster.
     fn limit_reached(&self, at: usize, peer: IpAddr) -> Option<&'static str> {
         if self.listening.open[at].is_full(&self.config) {
             return Some("listener.name.<listener>.max.connections");
@@ -372,19 +372,19 @@ impl Reactor {
         (is_full && !is_internal).then_some("max.connections")
     }
 
-    /// Of all threads, but for those that this node has opened.
+    /// The number of incoming connections on all threads.
     fn connections(&self) -> usize {
-        let shared = self.node.seen();
+        let shared = self.node.shared_ref();
         (self.channels.len() + shared.given_away()).saturating_sub(shared.links.len())
     }
 
-    /// Of the cluster itself.
+    /// Whether this is a controller listener or the inter-broker listener.
     fn is_internal(&self, at: usize) -> bool {
         let listener = &self.listening.open[at].listener;
         listener.kind_is_controller || listener.name == self.config.inter_broker_listener_name
     }
 
-    /// What operators have set meanwhile.
+    /// Applies dynamic configuration changes.
     fn follow_config(&mut self) {
         if Arc::ptr_eq(&self.config, self.node.config()) {
             return;
@@ -397,15 +397,15 @@ impl Reactor {
                 self.workers.submit(Job::ResolveLimits { overrides: overrides.clone() });
             }
         }
-        self.creations.set_rate(self.config.max_connection_creation_rate);
+        self.accept_rate.set_rate(self.config.max_connection_creation_rate);
         self.workers.set_cleaner_rate(self.config.log_cleaner_io_max_bytes_per_second);
         if let Err(error) = self.workers.want_cleaners(self.config.log_cleaner_threads.max(0) as usize) {
-            tracing::error!(%error, "log.cleaner.threads: a thread cannot be started");
+            tracing::error!(%error, "log.cleaner.threads: the node cannot start another thread");
         }
         self.secured.keep(&self.config, &self.workers, clock::now().mono_ms, true);
         self.vouchers.follow(&self.config);
         if let Some(Err(error)) = self.vouchers.are_needed().then(|| self.workers.want_vouchers()) {
-            tracing::error!(%error, "a thread for log-ins cannot be started");
+            tracing::error!(%error, "the node cannot start a thread for logins");
         }
         self.follow_listeners();
     }
@@ -440,19 +440,19 @@ impl Reactor {
         Token(self.token_next - 1)
     }
 
-    /// Effects until there are none; the bytes that they made are written when the node is let go.
+    /// Runs the node's turn and carries out its effects. Their output is written after the node is unlocked.
     fn finish_turn(&mut self) {
         self.touched = false;
         let now = clock::now();
-        // What letters bring is older than what the node says now.
-        for letter in self.node.shared().take_letters(FIRST) {
-            self.on_letter(letter, now);
+        // Messages come first, because they are older than the node's new effects.
+        for message in self.node.shared().take_messages(FIRST) {
+            self.on_message(message, now);
         }
         if std::mem::take(&mut self.is_balance_due) {
-            network_thread::balance(FIRST, &self.poll, &mut self.node, &mut self.channels, &mut self.hours);
+            network_thread::balance(FIRST, &self.poll, &mut self.node, &mut self.channels, &mut self.load);
         }
         self.node.turn(now);
-        // The time that a request took has this turn in it.
+        // A request's measured time includes this turn.
         let now = clock::now();
         loop {
             let effects = self.node.take_effects();
@@ -468,26 +468,28 @@ impl Reactor {
         if let Some(levels) = self.node.take_log_levels() {
             logging::set_levels(&levels);
         }
-        self.say_started();
+        self.log_started();
         self.node.shared().wake_resumed();
-        self.channels.has_company = self.node.seen().threads() > 1;
+        self.channels.has_company = self.node.shared_ref().threads() > 1;
         self.channels.resume(&self.node);
     }
 
-    fn on_letter(&mut self, letter: Letter, now: Now) {
-        match letter {
-            Letter::Send(token, frame) => self.channels.send(token, frame),
-            Letter::Close(token, reason) => self.close(token, &reason),
-            Letter::Effect(effect) => self.carry_out(effect, now),
-            Letter::Adopt(token, channel) => network_thread::adopt(&self.poll, &mut self.channels, token, *channel),
-            Letter::Gone(purpose, complaint) => {
+    fn on_message(&mut self, message: ThreadMessage, now: Now) {
+        match message {
+            ThreadMessage::Send(token, frame) => self.channels.send(token, frame),
+            ThreadMessage::Close(token, reason) => self.close(token, &reason),
+            ThreadMessage::Effect(effect) => self.carry_out(effect, now),
+            ThreadMessage::Adopt(token, channel) => {
+                network_thread::adopt(&self.poll, &mut self.channels, token, *channel)
+            }
+            ThreadMessage::Closed(purpose, complaint) => {
                 if let Some(complaint) = complaint {
                     self.complain(purpose, &complaint);
                 }
                 self.count_out(purpose);
             }
             // The first thread sends these itself.
-            Letter::Drop(_) | Letter::Leave(_) | Letter::Finish => {}
+            ThreadMessage::Drop(_) | ThreadMessage::CloseListener(_) | ThreadMessage::Finish => {}
         }
     }
 
@@ -501,15 +503,15 @@ impl Reactor {
                 self.send(token, frame);
             }
             Effect::Send { link, frame } => {
-                if let Some(token) = self.node.seen().links.get(&link).copied() {
+                if let Some(token) = self.node.shared_ref().links.get(&link).copied() {
                     self.send(token, frame);
                 }
             }
             Effect::Close { conn, reason } => {
                 let token = Token(conn.0 as usize);
-                match self.node.seen().owner(token) {
+                match self.node.shared_ref().owner(token) {
                     FIRST => self.close(token, &reason),
-                    _ => self.node.shared().post(token, Letter::Close(token, reason)),
+                    _ => self.node.shared().post(token, ThreadMessage::Close(token, reason)),
                 }
             }
             Effect::Connect { link, listener, host, port } => self.connect(link, Target { listener, host, port }),
@@ -536,16 +538,16 @@ impl Reactor {
     }
 
     fn send(&mut self, token: Token, frame: Frame) {
-        match self.node.seen().owner(token) {
+        match self.node.shared_ref().owner(token) {
             FIRST => self.channels.send(token, frame),
-            _ => self.node.shared().post(token, Letter::Send(token, frame)),
+            _ => self.node.shared().post(token, ThreadMessage::Send(token, frame)),
         }
     }
 
     fn close(&mut self, token: Token, reason: &str) {
         if let Some(purpose @ Purpose::Conn { .. }) = self.channels.get(token).map(|channel| channel.purpose) {
             self.complain(purpose, reason);
-            // Answers to what came before the cause still go out if the socket takes them.
+            // Responses to earlier requests still go out if the socket takes them.
             self.channels.write_one(token, &mut self.metrics);
             self.on_closed(token, clock::now());
         }
@@ -553,40 +555,40 @@ impl Reactor {
 
     fn drop_link(&mut self, link: LinkId) {
         let Some(token) = self.node.shared().links.remove(&link) else { return };
-        match self.node.seen().owner(token) {
+        match self.node.shared_ref().owner(token) {
             FIRST => drop(self.forget(token)),
-            _ => self.node.shared().post(token, Letter::Drop(token)),
+            _ => self.node.shared().post(token, ThreadMessage::Drop(token)),
         }
     }
 
     fn on_workers(&mut self) {
-        for done in self.workers.take_done() {
+        for done in self.workers.take_results() {
             match done {
-                Done::Flushed { id, took, result } => {
+                JobResult::Flushed { id, took, result } => {
                     let now = clock::now();
                     self.metrics.flushed(took, now.mono_ms);
                     self.node.flushed(id, result, now);
                 }
-                Done::PageMade { page } => self.on_metrics_page(page),
-                Done::Read { id, result } => self.node.bytes_read(id, result, clock::now()),
-                Done::Cleaned { id, work, result } => self.node.cleaned(id, work, result, clock::now()),
-                Done::LogsMade { made } => self.node.logs_made(made, clock::now()),
-                Done::CredentialMade { work, credential } => {
+                JobResult::PageMade { page } => self.on_metrics_page(page),
+                JobResult::Read { id, result } => self.node.bytes_read(id, result, clock::now()),
+                JobResult::Cleaned { id, work, result } => self.node.cleaned(id, work, result, clock::now()),
+                JobResult::LogsMade { made } => self.node.logs_made(made, clock::now()),
+                JobResult::CredentialMade { work, credential } => {
                     self.node.credential_made(*work, credential, clock::now());
                 }
-                Done::TriedConfig { id, result } => self.node.tried_config(id, result, clock::now()),
-                Done::Listening { listener, result } => self.on_listening(listener, result),
-                Done::Shaken { token, session, result } => self.on_shaken(token, session, result),
-                Done::LookedAtKeys { found } => self.secured.found(found),
-                Done::Answered { link, answered } => self.node.answered(link, *answered, clock::now()),
-                Done::Vouched { conn, exchange, verdict } => self.on_vouched(conn, exchange, verdict),
-                Done::Presented { link, exchange, next } => self.on_presented(link, exchange, next),
-                Done::ResolvedLimits { overrides, limits } => {
+                JobResult::TriedConfig { id, result } => self.node.tried_config(id, result, clock::now()),
+                JobResult::Listening { listener, result } => self.on_listening(listener, result),
+                JobResult::Shaken { token, session, result } => self.on_shaken(token, session, result),
+                JobResult::LookedAtKeys { found } => self.secured.found(found),
+                JobResult::Answered { link, answered } => self.node.answered(link, *answered, clock::now()),
+                JobResult::Vouched { conn, exchange, verdict } => self.on_vouched(conn, exchange, verdict),
+                JobResult::Presented { link, exchange, next } => self.on_presented(link, exchange, next),
+                JobResult::ResolvedLimits { overrides, limits } => {
                     if overrides == self.config.max_connections_per_ip_overrides {
                         self.per_ip_max = limits;
                     }
                 }
-                Done::Resolved { host, addresses } => self.on_resolved(&host, addresses),
+                JobResult::Resolved { host, addresses } => self.on_resolved(&host, addresses),
             }
         }
     }
@@ -594,55 +596,57 @@ impl Reactor {
     fn on_signal(&mut self) {
         for asked in self.signals.take() {
             match asked {
-                Asked::Stop(signal) if self.shutting_down => {
-                    tracing::info!("{signal} once more: still shutting down; kill -9 would end it without order");
+                SignalAction::Stop(signal) if self.shutting_down => {
+                    tracing::info!(
+                        "{signal} received again: the node is still shutting down; kill -9 would force an unclean shutdown"
+                    );
                 }
-                Asked::Stop(signal) => {
+                SignalAction::Stop(signal) => {
                     self.shutting_down = true;
                     self.supervisor.stopping();
                     tracing::info!("Terminating process due to signal {signal}: shutting down");
                     self.node.shutdown(clock::now());
                 }
-                Asked::Threads => signals::say_threads(),
+                SignalAction::Threads => signals::log_threads(),
             }
         }
     }
 
-    /// The node has said its last word; give its last answers a moment.
+    /// The node has stopped. Its last responses get a moment to leave.
     fn stop(&mut self) {
-        let others = self.node.seen().threads() - 1;
+        let others = self.node.shared_ref().threads() - 1;
         self.node.shared().unfinished = others;
-        self.node.shared().post_to_others(|| Letter::Finish);
+        self.node.shared().post_to_others(|| ThreadMessage::Finish);
         self.channels.write(&mut self.metrics);
-        for _ in 0..FAREWELL_MS {
-            if self.node.seen().unfinished == 0 {
+        for _ in 0..DRAIN_MS {
+            if self.node.shared_ref().unfinished == 0 {
                 break;
             }
-            self.node.away(|| std::thread::sleep(Duration::from_millis(1)));
+            self.node.unlocked(|| std::thread::sleep(Duration::from_millis(1)));
         }
         tracing::info!("stopped");
         self.exit = Some(ExitCode::SUCCESS);
     }
 
-    fn say_started(&mut self) {
+    fn log_started(&mut self) {
         let now_ms = clock::now().mono_ms;
-        if self.said_started || now_ms < self.status_at_ms {
+        if self.has_logged_start || now_ms < self.status_at_ms {
             return;
         }
         self.status_at_ms = now_ms + START_POLL_MS;
         if self.node.status().is_ready() {
-            self.said_started = true;
+            self.has_logged_start = true;
             self.supervisor.ready();
             let ms = now_ms - self.started_ms;
-            // Whoever starts brokers in tests waits for this line as Kafka writes it.
+            // Test harnesses wait for this line in Kafka's wording.
             let node = self.config.node_id;
             tracing::info!(target: "kafka.server.KafkaRaftServer", ms, "[KafkaRaftServer nodeId={node}] Kafka Server started");
-            // As releases with ZooKeeper wrote it.
+            // Older harnesses wait for the line of Kafka's ZooKeeper releases.
             tracing::info!(target: "kafka.server.KafkaServer", "[KafkaServer id={node}] started");
         }
     }
 
-    fn keep_house(&mut self) {
+    fn housekeeping(&mut self) {
         let now = clock::now();
         if now.mono_ms < self.housekeeping_ms {
             return;
@@ -658,7 +662,7 @@ impl Reactor {
             for token in self.channels.by(gone) {
                 self.on_closed(token, now);
             }
-            self.node.shared().post_to_others(|| Letter::Leave(gone));
+            self.node.shared().post_to_others(|| ThreadMessage::CloseListener(gone));
         }
         self.http.close_idle(now.mono_ms);
         self.note_growth(now.mono_ms);
@@ -669,9 +673,9 @@ impl Reactor {
         for token in self.channels.idle(self.config.connections_max_idle_ms, now.mono_ms) {
             self.on_closed(token, now);
         }
-        // The frame above the budget holds up the others: it must not stand still.
+        // The frame that exceeds the budget blocks all others, so it must not stall.
         if let Some(token) = self.channels.stalled(now.mono_ms) {
-            tracing::warn!("receive memory is used up and a frame stands still: its connection is closed");
+            tracing::warn!("the node closes a connection whose request has stalled while receive memory is exhausted");
             self.on_closed(token, now);
         }
         let counted = std::mem::take(&mut self.node.shared().metrics);
@@ -680,7 +684,7 @@ impl Reactor {
     }
 }
 
-/// The most that unfinished frames of one thread may hold.
+/// The memory that one thread's incomplete frames may hold.
 pub fn receive_bytes_max(config: &NodeConfig) -> usize {
     let request_max = config.socket_request_max_bytes.max(0) as usize;
     let most = usize::try_from(config.queued_max_request_bytes).ok().filter(|&bytes| bytes > 0);

@@ -1,9 +1,9 @@
-//! What the threads that serve connections have in common: the node, who has which connection, and letters to each other.
+//! The state that network threads share: the node, the owner of each connection, and each thread's mailbox.
 //!
-//! A thread has the node to itself while it hands requests on and takes the answers, and lets it go while it reads, writes,
-//! encrypts or waits. One thread does everything until it is busy; then it gives some of its connections to the next, up to
-//! `num.network.threads` and `num.io.threads` together and as long as a processor is free. So a quiet node wakes nobody for
-//! an answer, and a busy one uses the processors that others leave it.
+//! A thread locks the node while it delivers requests and takes responses. It unlocks the node while it reads, writes,
+//! encrypts or waits. One thread does everything until it is busy. It then hands connections to further threads, up to
+//! the sum of `num.network.threads` and `num.io.threads`, as long as a processor is free. A quiet node therefore wakes
+//! no second thread for a response, and a busy node uses the spare processors.
 
 use std::collections::HashMap;
 use std::ops::{Deref, DerefMut};
@@ -14,48 +14,48 @@ use mio::{Token, Waker};
 
 use crate::channel::{Channel, Purpose};
 use crate::metrics::Metrics;
-use crate::network_thread::Day;
+use crate::network_thread::LoadSample;
 
-/// The thread that also takes connections, dials, and has signals, workers and time.
+/// The first thread also accepts and opens connections, and handles signals, workers and timers.
 pub const FIRST: usize = 0;
-/// From this share of time on a thread wants help.
+/// A thread that is busy for this fraction of the time hands connections to another.
 const BUSY: f64 = 0.6;
-/// If the first thread and another are busy for no more than this together, one is enough.
+/// A thread returns its connections if it and the first thread together are less busy than this.
 const QUIET: f64 = 0.2;
 
-/// Who waits for a processor for such a share of the time would only get company in that.
+/// If a thread waits for a processor for this fraction of the time, another thread would only wait too.
 const CROWDED: f64 = 0.1;
 
-/// What one thread tells another.
-pub enum Letter {
+/// A message from one network thread to another.
+pub enum ThreadMessage {
     Send(Token, Frame),
     Close(Token, String),
-    /// Its link is not wanted any more.
+    /// The node no longer wants this link.
     Drop(Token),
-    /// The connection is yours.
+    /// The receiver owns this connection from now on.
     Adopt(Token, Box<Channel>),
-    /// Only the first thread can do it.
+    /// Only the first thread can carry out this effect.
     Effect(Effect),
-    /// To the first thread: a connection is gone, for this reason if it is one that the log should have.
-    Gone(Purpose, Option<String>),
-    /// Clients of a listener that is closed have to go.
-    Leave(Token),
-    /// The node has said its last word: write what waits, and say that it is done.
+    /// Tells the first thread that a connection has closed, with the reason if it should be logged.
+    Closed(Purpose, Option<String>),
+    /// The receiver closes the connections of this removed listener.
+    CloseListener(Token),
+    /// The node has stopped. The receiver writes its pending output and decrements [`Shared::unfinished`].
     Finish,
 }
 
-/// One thread, as the others see it.
-struct Desk {
-    letters: Vec<Letter>,
+/// The state of one thread that the other threads see.
+struct ThreadState {
+    mailbox: Vec<ThreadMessage>,
     waker: Arc<Waker>,
     is_asleep: bool,
-    /// It is back by then.
+    /// The thread wakes up by this time.
     until_ms: i64,
-    /// Clients whose requests the node does not want now; when it does, their thread has to know.
+    /// The connections that the node has paused. Their thread is woken when the node resumes one.
     held_back: Vec<ConnId>,
-    /// What its connections made it do lately.
+    /// The recent work of its connections, in bytes.
     work: u64,
-    /// The share of time that took.
+    /// The fraction of time that this work took.
     busy: f64,
     idle: f64,
 }
@@ -63,17 +63,17 @@ struct Desk {
 pub struct Shared {
     node: Node,
     pub links: HashMap<LinkId, Token>,
-    /// Of connections that the first thread has given away.
+    /// The owners of the connections that the first thread has handed over.
     owners: HashMap<Token, usize>,
-    desks: Vec<Desk>,
-    /// What the others than the first have counted.
+    states: Vec<ThreadState>,
+    /// The counts of the other threads, until the first thread collects them.
     pub metrics: Metrics,
-    /// Threads that have not yet done what [`Letter::Finish`] wants.
+    /// The number of threads that have not yet handled [`ThreadMessage::Finish`].
     pub unfinished: usize,
 }
 
-/// Whom to give connections, and how much of the work.
-pub struct Relief {
+/// The thread that should get connections, and how much work they should amount to.
+pub struct Transfer {
     pub to: usize,
     pub work: u64,
 }
@@ -84,7 +84,7 @@ impl Shared {
             node,
             links: HashMap::new(),
             owners: HashMap::new(),
-            desks: Vec::new(),
+            states: Vec::new(),
             metrics: Metrics::default(),
             unfinished: 0,
         };
@@ -92,10 +92,10 @@ impl Shared {
         shared
     }
 
-    /// Returns its number.
+    /// Returns the new thread's number.
     pub fn add_thread(&mut self, waker: Arc<Waker>) -> usize {
-        let desk = Desk {
-            letters: Vec::new(),
+        let state = ThreadState {
+            mailbox: Vec::new(),
             waker,
             is_asleep: false,
             until_ms: 0,
@@ -104,153 +104,154 @@ impl Shared {
             busy: 0.0,
             idle: 1.0,
         };
-        self.desks.push(desk);
-        self.desks.len() - 1
+        self.states.push(state);
+        self.states.len() - 1
     }
 
     pub fn threads(&self) -> usize {
-        self.desks.len()
+        self.states.len()
     }
 
-    /// Connections that other threads than the first have.
+    /// The number of connections that threads other than the first own.
     pub fn given_away(&self) -> usize {
         self.owners.len()
     }
 
-    /// The share of time in which nobody had anything to do, of all threads.
+    /// The average idle fraction of all threads.
     pub fn idle(&self) -> f64 {
-        self.desks.iter().map(|desk| desk.idle).sum::<f64>() / self.desks.len() as f64
+        self.states.iter().map(|state| state.idle).sum::<f64>() / self.states.len() as f64
     }
 
     pub fn owner(&self, token: Token) -> usize {
         self.owners.get(&token).copied().unwrap_or(FIRST)
     }
 
-    /// To whoever has the connection.
-    pub fn post(&mut self, token: Token, letter: Letter) {
-        self.post_to(self.owner(token), letter);
+    /// Sends a message to the thread that owns the connection.
+    pub fn post(&mut self, token: Token, message: ThreadMessage) {
+        self.post_to(self.owner(token), message);
     }
 
-    pub fn post_to(&mut self, thread: usize, letter: Letter) {
-        self.desks[thread].letters.push(letter);
+    pub fn post_to(&mut self, thread: usize, message: ThreadMessage) {
+        self.states[thread].mailbox.push(message);
         self.wake(thread);
     }
 
-    /// To all but the first.
-    pub fn post_to_others(&mut self, letter: impl Fn() -> Letter) {
-        (1..self.desks.len()).for_each(|thread| self.post_to(thread, letter()));
+    /// Sends a message to every thread but the first.
+    pub fn post_to_others(&mut self, message: impl Fn() -> ThreadMessage) {
+        (1..self.states.len()).for_each(|thread| self.post_to(thread, message()));
     }
 
-    pub fn take_letters(&mut self, thread: usize) -> Vec<Letter> {
-        std::mem::take(&mut self.desks[thread].letters)
+    pub fn take_messages(&mut self, thread: usize) -> Vec<ThreadMessage> {
+        std::mem::take(&mut self.states[thread].mailbox)
     }
 
     pub fn wake(&mut self, thread: usize) {
-        let desk = &mut self.desks[thread];
-        if std::mem::take(&mut desk.is_asleep) {
-            // It looks around now and then, too.
-            let _ = desk.waker.wake();
+        let state = &mut self.states[thread];
+        if std::mem::take(&mut state.is_asleep) {
+            // If this fails, the thread still wakes up for its next housekeeping.
+            let _ = state.waker.wake();
         }
     }
 
-    /// The connection has another thread from now on; it gets what comes for it after this.
+    /// Moves a connection to another thread, which also gets all later messages for it.
     pub fn hand_over(&mut self, token: Token, channel: Channel, to: usize) {
         match to {
             FIRST => drop(self.owners.remove(&token)),
             _ => drop(self.owners.insert(token, to)),
         }
-        self.post_to(to, Letter::Adopt(token, Box::new(channel)));
+        self.post_to(to, ThreadMessage::Adopt(token, Box::new(channel)));
     }
 
     pub fn closed(&mut self, token: Token) {
         self.owners.remove(&token);
     }
 
-    /// The thread is about to wait, unless there is a letter for it.
+    /// Marks the thread as asleep, unless its mailbox has messages.
     pub fn may_sleep(&mut self, thread: usize, held_back: Vec<ConnId>) -> bool {
-        let desk = &mut self.desks[thread];
-        desk.held_back = held_back;
-        desk.is_asleep = desk.letters.is_empty();
-        desk.is_asleep
+        let state = &mut self.states[thread];
+        state.held_back = held_back;
+        state.is_asleep = state.mailbox.is_empty();
+        state.is_asleep
     }
 
-    /// When the thread has to be back: at a time of its own, or at the node's next moment if nobody else is there then.
+    /// Returns when the thread must wake up: at its own deadline, or at the node's if no other thread wakes up in time
+    /// for that.
     pub fn back_at(&mut self, thread: usize, own_ms: i64) -> i64 {
         let node_ms = self.node.next_deadline();
-        let mut others = self.desks.iter().enumerate().filter(|(other, _)| *other != thread);
-        let is_met = others.any(|(_, desk)| desk.is_asleep && desk.until_ms <= node_ms);
+        let mut others = self.states.iter().enumerate().filter(|(other, _)| *other != thread);
+        let is_met = others.any(|(_, state)| state.is_asleep && state.until_ms <= node_ms);
         let until_ms = if is_met { own_ms } else { own_ms.min(node_ms) };
-        self.desks[thread].until_ms = until_ms;
+        self.states[thread].until_ms = until_ms;
         until_ms
     }
 
     pub fn woke(&mut self, thread: usize) {
-        self.desks[thread].is_asleep = false;
+        self.states[thread].is_asleep = false;
     }
 
-    /// After a turn: threads whose clients may go on have to hear of it.
+    /// Wakes the threads whose paused connections the last turn has resumed.
     pub fn wake_resumed(&mut self) {
-        for thread in 0..self.desks.len() {
-            let desk = &self.desks[thread];
-            if desk.is_asleep && desk.held_back.iter().any(|conn| self.node.may_read(*conn)) {
+        for thread in 0..self.states.len() {
+            let state = &self.states[thread];
+            if state.is_asleep && state.held_back.iter().any(|conn| self.node.may_read(*conn)) {
                 self.wake(thread);
             }
         }
     }
 
-    /// Whether a thread should give some of its connections to another, which may not have begun yet.
-    pub fn relief(&mut self, thread: usize, work: u64, day: &Day) -> Option<Relief> {
+    /// Decides whether a thread should hand connections to another, which may not have been started yet.
+    pub fn plan_transfer(&mut self, thread: usize, work: u64, sample: &LoadSample) -> Option<Transfer> {
         let config = self.node.config();
         let wanted = config.num_network_threads.saturating_add(config.num_io_threads).max(1) as usize;
         let anyway = config.zwirn_network_threads_min.max(1) as usize;
-        let threads_max = if day.queued > CROWDED { self.desks.len().max(anyway).min(wanted) } else { wanted };
-        let busy = day.worked + day.queued;
-        let desk = &mut self.desks[thread];
-        (desk.work, desk.busy, desk.idle) = (work, busy, day.idle);
-        if thread != FIRST && busy + self.desks[FIRST].busy < QUIET {
-            return Some(Relief { to: FIRST, work: u64::MAX });
+        let threads_max = if sample.queued > CROWDED { self.states.len().max(anyway).min(wanted) } else { wanted };
+        let busy = sample.running + sample.queued;
+        let state = &mut self.states[thread];
+        (state.work, state.busy, state.idle) = (work, busy, sample.idle);
+        if thread != FIRST && busy + self.states[FIRST].busy < QUIET {
+            return Some(Transfer { to: FIRST, work: u64::MAX });
         }
         if busy < BUSY {
             return None;
         }
-        let works = (0..threads_max).map(|other| (self.desks.get(other).map_or(0, |desk| desk.work), other));
+        let works = (0..threads_max).map(|other| (self.states.get(other).map_or(0, |state| state.work), other));
         let (least, to) = works.min()?;
         // A small difference is not worth the move.
-        (work > least + least / 4).then_some(Relief { to, work: (work - least) / 2 })
+        (work > least + least / 4).then_some(Transfer { to, work: (work - least) / 2 })
     }
 
-    /// Work that goes from one to the other, so that nobody else helps as well.
-    pub fn relieved(&mut self, from: usize, to: usize, work: u64) {
-        self.desks[from].work = self.desks[from].work.saturating_sub(work);
-        self.desks[to].work += work;
+    /// Records moved work at once, so that no third thread acts on the old figures.
+    pub fn record_transfer(&mut self, from: usize, to: usize, work: u64) {
+        self.states[from].work = self.states[from].work.saturating_sub(work);
+        self.states[to].work += work;
     }
 }
 
-/// A thread's place at the node, which it has to itself but while it is [`Seat::away`].
-pub struct Seat {
-    place: &'static Mutex<Shared>,
+/// A thread's lock on the node. The thread holds it except during [`NodeLock::unlocked`].
+pub struct NodeLock {
+    mutex: &'static Mutex<Shared>,
     held: Option<MutexGuard<'static, Shared>>,
 }
 
-impl Seat {
-    /// It lasts as long as the process.
-    pub fn first(shared: Shared) -> Seat {
-        Seat::at(Box::leak(Box::new(Mutex::new(shared))))
+impl NodeLock {
+    /// The shared state lives as long as the process.
+    pub fn first(shared: Shared) -> NodeLock {
+        NodeLock::at(Box::leak(Box::new(Mutex::new(shared))))
     }
 
-    pub fn at(place: &'static Mutex<Shared>) -> Seat {
-        Seat { place, held: Some(lock(place)) }
+    pub fn at(mutex: &'static Mutex<Shared>) -> NodeLock {
+        NodeLock { mutex, held: Some(lock(mutex)) }
     }
 
-    pub fn place(&self) -> &'static Mutex<Shared> {
-        self.place
+    pub fn mutex(&self) -> &'static Mutex<Shared> {
+        self.mutex
     }
 
-    /// Others may have the node meanwhile.
-    pub fn away<R>(&mut self, work: impl FnOnce() -> R) -> R {
+    /// Runs `work` with the node unlocked.
+    pub fn unlocked<R>(&mut self, work: impl FnOnce() -> R) -> R {
         self.held = None;
         let done = work();
-        self.held = Some(lock(self.place));
+        self.held = Some(lock(self.mutex));
         done
     }
 
@@ -258,27 +259,27 @@ impl Seat {
         self.held.as_mut().expect(HELD)
     }
 
-    pub fn seen(&self) -> &Shared {
+    pub fn shared_ref(&self) -> &Shared {
         self.held.as_ref().expect(HELD)
     }
 }
 
-const HELD: &str = "it is given back only while somebody is away";
+const HELD: &str = "the lock is released only inside `unlocked`";
 
-/// A thread that panicked may have left the node in any state: the others must not go on with it.
-fn lock(place: &'static Mutex<Shared>) -> MutexGuard<'static, Shared> {
-    place.lock().expect("no thread has panicked")
+/// A panicking thread may have left the node inconsistent, so the other threads must not continue.
+fn lock(mutex: &'static Mutex<Shared>) -> MutexGuard<'static, Shared> {
+    mutex.lock().expect("no thread has panicked")
 }
 
-impl Deref for Seat {
+impl Deref for NodeLock {
     type Target = Node;
 
     fn deref(&self) -> &Node {
-        &self.seen().node
+        &self.shared_ref().node
     }
 }
 
-impl DerefMut for Seat {
+impl DerefMut for NodeLock {
     fn deref_mut(&mut self) -> &mut Node {
         &mut self.shared().node
     }

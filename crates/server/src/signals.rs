@@ -1,5 +1,5 @@
-//! What signals ask of a node, as a JVM understands them: SIGTERM, SIGINT and SIGHUP end it in order, SIGQUIT has it say
-//! what its threads do. Rust ignores SIGPIPE from the start.
+//! Handles signals as a JVM does: SIGTERM, SIGINT and SIGHUP shut the node down cleanly, and SIGQUIT logs its threads.
+//! Rust programs ignore SIGPIPE.
 
 use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
@@ -15,23 +15,24 @@ use crate::platform;
 const ENDING: [(i32, &str); 3] = [(SIGTERM, "SIGTERM"), (SIGINT, "SIGINT"), (SIGHUP, "SIGHUP")];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum SignalAction {
     Stop(&'static str),
     Threads,
 }
 
-/// A pipe for each signal, with a byte for each time it came.
+/// Each signal has a pipe that gets one byte for each delivery.
 pub struct Signals {
-    pipes: Vec<(Asked, mio::net::UnixStream)>,
+    pipes: Vec<(SignalAction, mio::net::UnixStream)>,
 }
 
 impl Signals {
     pub fn open(registry: &Registry, token: Token) -> io::Result<Signals> {
-        // A file that reaches the limit of `ulimit -f` is a write that fails, not the end of the node.
+        // Reaching the limit of `ulimit -f` fails the write instead of killing the node.
         flag::register(SIGXFSZ, Arc::new(AtomicBool::new(false)))?;
-        // Whoever started this with `nohup`, or in the background of a script, wants it to outlive them.
+        // A node started with `nohup` or in a script's background is meant to outlive its parent.
         let ending = ENDING.into_iter().filter(|(signal, _)| !platform::is_signal_ignored(*signal));
-        let all = ending.map(|(signal, name)| (signal, Asked::Stop(name))).chain([(SIGQUIT, Asked::Threads)]);
+        let all =
+            ending.map(|(signal, name)| (signal, SignalAction::Stop(name))).chain([(SIGQUIT, SignalAction::Threads)]);
         let open = |(signal, asked)| {
             let (ours, theirs) = UnixStream::pair()?;
             low_level::pipe::register(signal, theirs)?;
@@ -43,8 +44,8 @@ impl Signals {
         Ok(Signals { pipes: all.map(open).collect::<io::Result<_>>()? })
     }
 
-    /// What came since the last call; the same signal several times counts once.
-    pub fn take(&mut self) -> Vec<Asked> {
+    /// Returns the signals received since the last call, each once.
+    pub fn take(&mut self) -> Vec<SignalAction> {
         let mut asked = Vec::new();
         let mut bytes = [0; 64];
         for (what, pipe) in &mut self.pipes {
@@ -59,7 +60,7 @@ impl Signals {
 }
 
 /// Logs each thread's state and CPU time.
-pub fn say_threads() {
+pub fn log_threads() {
     let threads = platform::threads();
     if threads.is_empty() {
         tracing::warn!("SIGQUIT: the node can list its threads only on Linux, with /proc mounted");

@@ -10,7 +10,7 @@ use socket2::{Domain, SockRef, Socket, Type};
 use crate::ip_family::IpPreference;
 use crate::listening::name_of;
 
-/// Binds every listener of the configuration. The message is for the operator.
+/// Binds every listener of the configuration. The error is worded for the operator.
 pub fn bind_listeners(config: &mut NodeConfig) -> Result<Vec<TcpListener>, String> {
     let mut bound = Vec::new();
     let mut order: Vec<usize> = (0..config.listeners.len()).collect();
@@ -26,7 +26,7 @@ pub fn bind_listeners(config: &mut NodeConfig) -> Result<Vec<TcpListener>, Strin
     Ok(bound.into_iter().map(|(_, opened)| opened).collect())
 }
 
-/// The message is for the operator.
+/// The error is worded for the operator.
 pub fn listen_at(listener: &Listener, backlog: i32) -> Result<TcpListener, String> {
     open_listener(listener, backlog).map_err(|error| {
         let remedy = match error.kind() {
@@ -78,13 +78,15 @@ fn open_exactly(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     Ok(TcpListener::from_std(socket.into()))
 }
 
-/// What every connection of the broker gets; `follows` is one over which it fetches from a partition's leader. The buffers
-/// follow the keys only if the file sets them:
-/// DIFFERS: Kafka's defaults of 100 and 64 KiB turn off the kernel's own sizing, which serves fast and distant peers better.
+/// Sets a connection's options. `follows` marks a replica fetcher's connection. Buffer sizes change only if the file
+/// sets them.
+/// DIFFERS: Kafka's default buffers of 100 and 64 KiB turn off the kernel's auto-tuning, which serves fast and distant
+/// peers better. Zwirn sets a size only if the file has one.
 pub fn configure(stream: &TcpStream, config: &NodeConfig, follows: bool) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
-    // A peer whose machine died says nothing; without this its connection would stay for good where idle ones may.
+    // A peer whose machine has died sends nothing. Without keepalive its connection would stay open wherever idle ones
+    // may.
     socket.set_keepalive(true)?;
     let set =
         |key: &str, size: i32| if config.properties.contains_key(key) { usize::try_from(size).ok() } else { None };

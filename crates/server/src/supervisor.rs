@@ -1,4 +1,4 @@
-//! What systemd hears of a service of type `notify`: that it serves, that it stops, and in between why it takes so long.
+//! Notifies systemd about a service of type `notify`: its start-up progress, its readiness and its shutdown.
 
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -8,21 +8,22 @@ use std::time::{Duration, Instant};
 use crate::platform;
 
 const EVERY: Duration = Duration::from_secs(5);
-/// More than one message that is lost.
+/// The extension outlasts several lost messages.
 const EXTENDED_US: u32 = 30_000_000;
 
-/// Without a supervisor it says nothing to nobody.
+/// This does nothing unless systemd has started the node.
 #[derive(Default)]
 pub struct Supervisor(Option<Socket>);
 
 struct Socket {
     to: SocketAddr,
-    /// Dropped when the start is over.
+    /// Dropping this ends the progress messages.
     start: Option<Sender<()>>,
 }
 
 impl Supervisor {
-    /// `address`: `NOTIFY_SOCKET`. From now on it hears that the start goes on, with what is done, for as long as that takes.
+    /// `address` is the value of `NOTIFY_SOCKET`. Until the node is ready, a thread reports `doing` and extends the
+    /// start timeout.
     pub fn new(address: Option<&str>, doing: String) -> Supervisor {
         let to = address.and_then(|address| platform::unix_address(address).ok());
         let Some(to) = to else { return Supervisor::default() };
@@ -41,18 +42,18 @@ impl Supervisor {
     }
 
     pub fn ready(&mut self) {
-        self.say("READY=1\nSTATUS=serves\n");
+        self.say("READY=1\nSTATUS=serving\n");
     }
 
     pub fn stopping(&mut self) {
-        self.say("STOPPING=1\nSTATUS=hands over what it leads, and closes its logs\n");
+        self.say("STOPPING=1\nSTATUS=moving leaders away and closing logs\n");
     }
 
     fn say(&mut self, text: &str) {
         if let Some(socket) = &mut self.0 {
             socket.start = None;
             if let Err(error) = send(&socket.to, text) {
-                tracing::warn!(%error, "systemd does not hear how this service is");
+                tracing::warn!(%error, "the node cannot notify systemd");
             }
         }
     }
@@ -68,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_hears_the_start_and_the_end() {
+    fn systemd_is_notified_of_readiness_and_shutdown() {
         let name = format!("@zwirn-test-{}", std::process::id());
         let address = platform::unix_address(&name).unwrap();
         let socket = UnixDatagram::bind_addr(&address).unwrap();

@@ -1,5 +1,5 @@
-//! Threads for what may block or take long: fsync, cold reads, names of hosts, and compaction. Results come back
-//! through the loop's waker.
+//! Worker threads for jobs that block or take long, such as fsync, cold reads, name lookups and compaction. Results
+//! return through the loop's waker.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -21,7 +21,7 @@ use security::vouched::Verdict;
 use storage::{CleanStep, CleanWork, FlushWork, Log, NewLog, NewLogs, ReadWork, StorageError};
 use tls::Session;
 
-use crate::creations::per_ip_max;
+use crate::connection_limits::per_ip_max;
 use crate::ip_family::IpPreference;
 use crate::metrics::{self, Facts, Names, Process};
 use crate::platform;
@@ -29,21 +29,22 @@ use crate::secured::{Found, Look, NewKeys};
 use crate::sockets::listen_at;
 use crate::vouchers::{Presenting, Vouching};
 
-/// Disks take a few fsyncs at once well; more threads only wait for one another.
+/// Disks handle a few concurrent fsyncs well, and more threads would only wait for each other.
 const FLUSHERS: usize = 4;
-/// Apart from the flushers: who reads old records must not hold up an fsync.
+/// Reads have their own threads, so that a consumer of old records does not delay an fsync.
 const READERS: usize = 4;
-/// Apart as well: a name server that does not answer must not hold up an fsync.
+/// Lookups have their own threads, so that a silent name server does not delay an fsync.
 const RESOLVERS: usize = 2;
 /// Each slow lookup adds a thread up to this number, so that it does not delay the lookups of other names.
 const RESOLVERS_MAX: usize = 16;
-/// Apart, for they compute and a crowd of clients makes a long queue.
-const SHAKERS: usize = 2;
-const PATIENT_NICE: i32 = 5;
-/// Apart, and each kind by itself: an OAuth server that gives no token must not keep others from logging in.
+/// Handshakes have their own threads, because they use the CPU and many clients make a long queue.
+const HANDSHAKERS: usize = 2;
+const BACKGROUND_NICE: i32 = 5;
+/// Incoming and outgoing logins each have their own threads, so that a slow token endpoint does not block clients'
+/// logins.
 const VOUCHERS: usize = 2;
-/// A cleaner that waits looks at its rate again after this long at most.
-const PACE_LOOK: Duration = Duration::from_millis(100);
+/// A throttled cleaner checks its rate at least this often.
+const THROTTLE_POLL: Duration = Duration::from_millis(100);
 
 pub enum Job {
     Flush { id: FlushId, work: FlushWork },
@@ -63,7 +64,7 @@ pub enum Job {
     Present { link: LinkId, work: Presenting },
 }
 
-pub enum Done {
+pub enum JobResult {
     Flushed { id: FlushId, took: Duration, result: io::Result<()> },
     Read { id: ReadId, result: io::Result<Vec<u8>> },
     Cleaned { id: CleanId, work: Box<CleanWork>, result: io::Result<CleanStep> },
@@ -81,7 +82,7 @@ pub enum Done {
     Presented { link: LinkId, exchange: Option<ClientExchange>, next: Result<Option<Vec<u8>>, String> },
 }
 
-/// The threads end with the process: a flush that hangs must not keep the node from stopping.
+/// Nothing joins the threads, so that a hanging flush cannot keep the node from stopping.
 pub struct Workers {
     flushes: Arc<Queue>,
     reads: Arc<Queue>,
@@ -95,10 +96,10 @@ pub struct Workers {
     results: Arc<Results>,
     resolvers: usize,
     cleaners: usize,
-    pace: Arc<Pace>,
+    throttle: Arc<CleanerThrottle>,
 }
 
-/// Waiting jobs are bounded by their makers: one flush and one cleaning per log, one lookup per name, a few reads.
+/// The submitters bound the queues: one flush and one cleaning per log, one lookup per name, and a few reads.
 #[derive(Default)]
 struct Queue {
     jobs: Mutex<VecDeque<Job>>,
@@ -106,16 +107,16 @@ struct Queue {
 }
 
 struct Results {
-    done: Mutex<Vec<Done>>,
+    done: Mutex<Vec<JobResult>>,
     waker: Arc<Waker>,
 }
 
 impl Workers {
-    /// `cleaners` is `log.cleaner.threads`, at most so many bytes a second for all of them.
+    /// `cleaners` is `log.cleaner.threads`. All cleaners share `cleaner_bytes_per_second`.
     pub fn start(waker: Arc<Waker>, cleaners: usize, cleaner_bytes_per_second: f64) -> io::Result<Workers> {
         let results = Arc::new(Results { done: Mutex::new(Vec::new()), waker });
         let queue = Arc::<Queue>::default;
-        let pace = Arc::new(Pace::new(cleaner_bytes_per_second));
+        let throttle = Arc::new(CleanerThrottle::new(cleaner_bytes_per_second));
         let mut workers = Workers {
             flushes: queue(),
             reads: queue(),
@@ -129,7 +130,7 @@ impl Workers {
             results,
             resolvers: 0,
             cleaners: 0,
-            pace,
+            throttle,
         };
         for at in 0..FLUSHERS {
             workers.spawn(&workers.flushes, format!("flusher-{at}"))?;
@@ -138,7 +139,7 @@ impl Workers {
             workers.spawn(&workers.reads, format!("reader-{at}"))?;
         }
         workers.want_resolvers(0)?;
-        for at in 0..SHAKERS {
+        for at in 0..HANDSHAKERS {
             workers.spawn(&workers.handshakes, format!("handshakes-{at}"))?;
         }
         workers.spawn(&workers.pages, "metrics".to_owned())?;
@@ -147,14 +148,14 @@ impl Workers {
     }
 
     fn spawn(&self, queue: &Arc<Queue>, name: String) -> io::Result<()> {
-        let (queue, results, pace) = (queue.clone(), self.results.clone(), self.pace.clone());
-        let is_patient = Arc::ptr_eq(&queue, &self.handshakes) || Arc::ptr_eq(&queue, &self.pages);
+        let (queue, results, throttle) = (queue.clone(), self.results.clone(), self.throttle.clone());
+        let is_background = Arc::ptr_eq(&queue, &self.handshakes) || Arc::ptr_eq(&queue, &self.pages);
         let work = move || {
             // Established connections take precedence over handshakes and metrics scrapes.
-            if is_patient {
-                platform::lower_thread_priority(PATIENT_NICE);
+            if is_background {
+                platform::lower_thread_priority(BACKGROUND_NICE);
             }
-            while results.put(queue.take().run(&pace)) {}
+            while results.put(queue.take().run(&throttle)) {}
         };
         thread::Builder::new().name(name).spawn(work).map(drop)
     }
@@ -167,7 +168,7 @@ impl Workers {
         Ok(())
     }
 
-    /// There are at least so many; who is too many waits for work that does not come.
+    /// Starts cleaners until there are `count`. Surplus ones stay idle.
     pub fn want_cleaners(&mut self, count: usize) -> io::Result<()> {
         while self.cleaners < count {
             self.spawn(&self.cleanings, format!("cleaner-{}", self.cleaners))?;
@@ -176,7 +177,7 @@ impl Workers {
         Ok(())
     }
 
-    /// Most nodes need none.
+    /// Starts the threads for OAuth and Kerberos logins, which most nodes do not need.
     pub fn want_vouchers(&mut self) -> io::Result<()> {
         if !std::mem::replace(&mut self.has_vouchers, true) {
             for at in 0..VOUCHERS {
@@ -187,9 +188,9 @@ impl Workers {
         Ok(())
     }
 
-    /// Also for those that are at work.
+    /// The new rate also applies to running cleanings.
     pub fn set_cleaner_rate(&self, bytes_per_second: f64) {
-        self.pace.set(bytes_per_second);
+        self.throttle.set(bytes_per_second);
     }
 
     pub fn submit(&self, job: Job) {
@@ -211,7 +212,7 @@ impl Workers {
         queue.wanted.notify_one();
     }
 
-    pub fn take_done(&self) -> Vec<Done> {
+    pub fn take_results(&self) -> Vec<JobResult> {
         std::mem::take(&mut *self.results.done.lock().expect("no worker panics with the lock"))
     }
 }
@@ -248,90 +249,90 @@ fn flush(work: &FlushWork) -> io::Result<()> {
 }
 
 impl Job {
-    fn run(self, pace: &Pace) -> Done {
+    fn run(self, throttle: &CleanerThrottle) -> JobResult {
         match self {
             Job::Flush { id, work } => {
                 let begun = Instant::now();
                 let result = flush(&work);
-                Done::Flushed { id, took: begun.elapsed(), result }
+                JobResult::Flushed { id, took: begun.elapsed(), result }
             }
-            Job::Read { id, work } => Done::Read { id, result: work.run() },
+            Job::Read { id, work } => JobResult::Read { id, result: work.run() },
             Job::Clean { id, mut work } => {
                 let is_cancelled = work.cancelled();
-                let result = work.run(&mut |bytes| pace.spend(bytes, &is_cancelled));
-                Done::Cleaned { id, work, result }
+                let result = work.run(&mut |bytes| throttle.spend(bytes, &is_cancelled));
+                JobResult::Cleaned { id, work, result }
             }
-            Job::MakeLogs { work } => Done::LogsMade { made: work.run() },
+            Job::MakeLogs { work } => JobResult::LogsMade { made: work.run() },
             Job::MakeCredential { work } => {
                 let credential = work.run();
-                Done::CredentialMade { work, credential }
+                JobResult::CredentialMade { work, credential }
             }
             Job::Resolve { host } => {
                 let addresses = IpPreference::from_env().resolve((host.as_str(), 0));
-                Done::Resolved { host, addresses }
+                JobResult::Resolved { host, addresses }
             }
             Job::ResolveLimits { overrides } => {
-                Done::ResolvedLimits { limits: per_ip_max(&overrides, true), overrides }
+                JobResult::ResolvedLimits { limits: per_ip_max(&overrides, true), overrides }
             }
             Job::TryConfig { id, listeners, backlog, keys } => {
-                // All at once: they must not be in each other's way.
+                // All listeners are open at the same time, which detects conflicts between them.
                 let opened: Result<Vec<TcpListener>, String> =
                     listeners.iter().map(|listener| listen_at(listener, backlog)).collect();
                 let result = opened.map(drop).and_then(|()| keys.iter().try_for_each(NewKeys::check));
-                Done::TriedConfig { id, result }
+                JobResult::TriedConfig { id, result }
             }
             Job::Shake { token, mut session, received } => {
                 let result = session.shake(&received);
-                Done::Shaken { token, session, result }
+                JobResult::Shaken { token, session, result }
             }
-            Job::Answer { link, work } => Done::Answered { link, answered: Box::new(work.run()) },
+            Job::Answer { link, work } => JobResult::Answered { link, answered: Box::new(work.run()) },
             Job::Vouch { conn, work } => {
                 let (exchange, verdict) = work.run();
-                Done::Vouched { conn, exchange, verdict }
+                JobResult::Vouched { conn, exchange, verdict }
             }
             Job::Present { link, work } => {
                 let (exchange, next) = work.run();
-                Done::Presented { link, exchange, next }
+                JobResult::Presented { link, exchange, next }
             }
-            Job::LookAtKeys { look } => Done::LookedAtKeys { found: look.run() },
+            Job::LookAtKeys { look } => JobResult::LookedAtKeys { found: look.run() },
             Job::MakePage { mut facts, names } => {
                 facts.process = Process::look();
-                Done::PageMade { page: metrics::page(&facts, &names) }
+                JobResult::PageMade { page: metrics::page(&facts, &names) }
             }
             Job::Listen { listener, backlog } => {
                 let result = listen_at(&listener, backlog);
-                Done::Listening { listener, result }
+                JobResult::Listening { listener, result }
             }
         }
     }
 }
 
 impl Results {
-    /// Whether the loop is still there to take results.
-    fn put(&self, done: Done) -> bool {
+    /// Returns whether the loop still takes results.
+    fn put(&self, done: JobResult) -> bool {
         let mut all = self.done.lock().expect("no worker panics with the lock");
         let is_first = all.is_empty();
         all.push(done);
         drop(all);
-        // One wake-up serves everything that comes before the loop looks.
+        // One wake-up covers all results that arrive before the loop takes them.
         !is_first || self.waker.wake().is_ok()
     }
 }
 
-/// Holds all cleaners together to `log.cleaner.io.max.bytes.per.second`, which may change while they wait.
-struct Pace {
+/// Limits all cleaners together to `log.cleaner.io.max.bytes.per.second`, which may change while they wait.
+struct CleanerThrottle {
     state: Mutex<Debt>,
 }
 
 struct Debt {
     bytes_per_second: f64,
-    /// Read or written and not yet waited for, as of `at`.
+    /// The bytes that were read or written but not yet waited for, as of `at`.
     bytes: f64,
     at: Instant,
 }
 
 impl Debt {
-    /// How long until everything is paid for.
+    /// Returns how long the cleaners have to wait.
     fn settle(&mut self, now: Instant) -> Duration {
         let paid = now.saturating_duration_since(self.at).as_secs_f64() * self.bytes_per_second;
         (self.bytes, self.at) = ((self.bytes - paid).max(0.0), now);
@@ -339,10 +340,10 @@ impl Debt {
     }
 }
 
-impl Pace {
-    fn new(bytes_per_second: f64) -> Pace {
+impl CleanerThrottle {
+    fn new(bytes_per_second: f64) -> CleanerThrottle {
         let debt = Debt { bytes_per_second: bytes_per_second.max(1.0), bytes: 0.0, at: Instant::now() };
-        Pace { state: Mutex::new(debt) }
+        CleanerThrottle { state: Mutex::new(debt) }
     }
 
     fn debt(&self) -> MutexGuard<'_, Debt> {
@@ -355,7 +356,7 @@ impl Pace {
         debt.bytes_per_second = bytes_per_second.max(1.0);
     }
 
-    /// Returns when the bytes may have been read or written, or nobody wants the work any more.
+    /// Waits until the rate allows these bytes, or until the cleaning is cancelled.
     fn spend(&self, bytes: u64, is_cancelled: &AtomicBool) {
         self.debt().bytes += bytes as f64;
         loop {
@@ -363,7 +364,7 @@ impl Pace {
             if wait.is_zero() || is_cancelled.load(Ordering::Relaxed) {
                 return;
             }
-            thread::sleep(wait.min(PACE_LOOK));
+            thread::sleep(wait.min(THROTTLE_POLL));
         }
     }
 }
@@ -382,7 +383,7 @@ mod tests {
         debt.bytes_per_second = 4_000.0;
         assert_eq!(debt.settle(after(500)), Duration::from_millis(500));
         assert_eq!(debt.settle(after(2_000)), Duration::ZERO);
-        // Rest is not saved up.
+        // Idle time earns no credit.
         debt.bytes += 4_000.0;
         assert_eq!(debt.settle(after(2_000)), Duration::from_millis(1_000));
     }

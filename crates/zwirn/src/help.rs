@@ -1,4 +1,4 @@
-//! What the binary says about itself.
+//! The text of `zwirn help`, and the message for an unknown command.
 
 use std::fmt::Write;
 
@@ -31,7 +31,7 @@ pub fn overview() -> String {
     out
 }
 
-/// For a command that does not exist: names the nearest one that does.
+/// The message for an unknown command, which suggests the most similar one.
 pub fn unknown(command: &str) -> String {
     let names = OWN.iter().map(|(name, _)| *name).chain(tools::TOOLS.iter().map(|tool| tool.name));
     let nearest = names.map(|name| (distance(command, name), name)).min();
@@ -43,7 +43,7 @@ pub fn unknown(command: &str) -> String {
     out
 }
 
-/// How many letters to insert, delete or replace.
+/// The Levenshtein distance.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();

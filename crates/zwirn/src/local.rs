@@ -1,5 +1,5 @@
-//! A cluster of processes on this machine: configuration files, formatted directories, and one child process per
-//! node, each running this very program as `zwirn server`. The demo and `dev` are built on it.
+//! A cluster on this machine: configuration files, formatted directories, and one `zwirn server` child process per
+//! node. `demo`, `dev`, `test-cluster` and the takeover rehearsal use it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,11 +14,12 @@ use tools::client::{Client, Settings, Topics};
 use tools::files::write_private;
 use tools::storage::format_new;
 
-use crate::guard::Guard;
 use crate::platform;
 use crate::say::complain;
+use crate::security::ClusterSecurity;
 
-/// Set for children that must not outlive the process that started them: its id, and `:now` if they are to be killed.
+/// Set for a child that must not outlive its parent. The value is the parent's pid, followed by `:now` if the child
+/// gets SIGKILL instead of SIGTERM.
 pub const DIE_WITH_PARENT: &str = "ZWIRN_DIE_WITH_PARENT";
 const AT_ONCE: &str = ":now";
 /// Names a program, such as an emulator, that starts each node. It gets this binary as its first argument.
@@ -29,12 +30,12 @@ pub struct NodeSpec {
     pub id: i32,
     pub client_port: u16,
     pub controller_port: u16,
-    /// Of its HTTP endpoint, for this machine.
+    /// The port of the HTTP endpoint, which listens on loopback.
     pub page_port: u16,
 }
 
 impl NodeSpec {
-    /// Nodes from 1 on, with three ports each.
+    /// Numbers the nodes from 1 and gives each three ports.
     pub fn all(ports: &[u16]) -> Vec<NodeSpec> {
         let node = |(ports, id): (&[u16], i32)| NodeSpec {
             id,
@@ -51,21 +52,21 @@ impl NodeSpec {
 }
 
 pub struct LocalCluster {
-    /// Configuration, data and logs of all nodes.
+    /// The directory with the configuration, data and logs of all nodes.
     pub dir: PathBuf,
     pub cluster_id: String,
     pub nodes: Vec<NodeSpec>,
-    /// The nodes go down with this process, however it ends.
+    /// The nodes stop when this process exits, even if it is killed.
     pub die_with_parent: bool,
-    /// `None` where everybody gets in.
-    pub guard: Option<Guard>,
-    /// And without a last word, even those that are paused.
+    /// This is `None` if the cluster needs no logins.
+    pub security: Option<ClusterSecurity>,
+    /// The nodes then get SIGKILL, which also ends paused ones.
     pub dies_at_once: bool,
-    /// Where the nodes listen, and what they call themselves.
+    /// The host that the nodes listen on and advertise.
     pub host: &'static str,
-    /// More lines for every server.properties.
+    /// Extra lines for every server.properties.
     pub extra: String,
-    /// Where the nodes' metadata logs are, if not with their data.
+    /// A separate directory for the metadata logs.
     pub metadata: Option<PathBuf>,
     children: BTreeMap<i32, Child>,
 }
@@ -77,7 +78,7 @@ impl LocalCluster {
             cluster_id,
             nodes,
             die_with_parent: true,
-            guard: None,
+            security: None,
             dies_at_once: false,
             host: "localhost",
             extra: String::new(),
@@ -107,13 +108,13 @@ impl LocalCluster {
         self.children.get(&id).map(Child::id)
     }
 
-    /// An ordinary server.properties, so that every step can be repeated by hand.
+    /// The file is an ordinary server.properties, so that a user can repeat every step by hand.
     fn properties(&self, node: &NodeSpec) -> String {
         let voters: Vec<String> =
             self.nodes.iter().map(|node| format!("{}@{}:{}", node.id, self.host, node.controller_port)).collect();
         let (copies, host) = (self.nodes.len().min(3), self.host);
-        let (protocol, more) = match &self.guard {
-            Some(guard) => ("SASL_SSL", guard.node_settings()),
+        let (protocol, more) = match &self.security {
+            Some(security) => ("SASL_SSL", security.node_settings()),
             None => ("PLAINTEXT", String::new()),
         };
         let elsewhere =
@@ -143,11 +144,11 @@ impl LocalCluster {
     pub fn prepare(&self) -> Result<(), String> {
         self.write_configs()?;
         let format = |node: &NodeSpec| {
-            let users = self.guard.as_ref().map(Guard::users).unwrap_or_default();
+            let users = self.security.as_ref().map(ClusterSecurity::users).unwrap_or_default();
             let origin = self.config_path(node.id).display().to_string();
             format_new(&self.properties(node), &origin, &self.cluster_id, &users)
         };
-        // Each waits for its disk.
+        // The nodes are formatted in parallel, because each waits for fsyncs.
         std::thread::scope(|scope| {
             let all: Vec<_> = self.nodes.iter().map(|node| scope.spawn(move || format(node))).collect();
             all.into_iter().try_for_each(|one| one.join().map_err(|_| "a node cannot be formatted".to_owned())?)
@@ -178,16 +179,16 @@ impl LocalCluster {
         self.launch(id, command)
     }
 
-    /// Whatever the command is, it is this node's process.
+    /// Starts any command as this node's process.
     pub fn launch(&mut self, id: i32, mut command: Command) -> Result<(), String> {
         let path = self.log_path(id);
         let log = File::options().create(true).append(true).open(&path);
         let log = log.map_err(|error| format!("{}: {error}", path.display()))?;
         let log_too = log.try_clone().map_err(|error| error.to_string())?;
         command.stdin(Stdio::null()).stdout(log).stderr(log_too);
-        // Ctrl-C in the terminal is for this process, which then stops the nodes in good order.
+        // Ctrl-C reaches only this process, which then stops the nodes cleanly.
         command.process_group(0);
-        // What is meant for one node of Kafka's would have all of these listen on one port.
+        // These variables are meant for a single Kafka node, and would make all nodes listen on the same metrics port.
         for name in ["KAFKA_OPTS", "KAFKA_JMX_OPTS", "EXTRA_ARGS", "JMX_PORT"] {
             command.env_remove(name);
         }
@@ -205,12 +206,12 @@ impl LocalCluster {
         ids.into_iter().try_for_each(|id| self.start(id))
     }
 
-    /// Until every node is a member that serves; a node that ends meanwhile is an error with its last words.
+    /// Waits until the metadata lists every broker. If a node exits first, the error has the end of its log.
     pub fn wait_ready(&mut self, timeout: Duration) -> Result<(), String> {
         let deadline = Instant::now() + timeout;
         let mut settings = Settings::new(&self.bootstrap(), "zwirn").map_err(|error| error.to_string())?;
-        if let Some(guard) = &self.guard {
-            settings.apply(&guard.admin()).map_err(|error| error.to_string())?;
+        if let Some(security) = &self.security {
+            settings.apply(&security.admin()).map_err(|error| error.to_string())?;
         }
         let mut client = Client::new(settings);
         client.settings.connect_timeout = Duration::from_millis(500);
@@ -221,12 +222,12 @@ impl LocalCluster {
                 return Ok(());
             }
             if let Some(id) = self.ended().into_iter().next() {
-                return Err(format!("node {id} ended at once. {}", self.last_words(id)));
+                return Err(format!("node {id} exited during startup. {}", self.log_tail(id)));
             }
             if Instant::now() >= deadline {
                 let seconds = timeout.as_secs();
                 return Err(match known {
-                    Ok(count) => format!("only {count} of {} nodes serve after {seconds} s", self.nodes.len()),
+                    Ok(count) => format!("only {count} of {} nodes are ready after {seconds} s", self.nodes.len()),
                     Err(error) => format!("no node answers after {seconds} s ({error})"),
                 });
             }
@@ -234,13 +235,13 @@ impl LocalCluster {
         }
     }
 
-    /// Nodes whose process has ended by itself or by a signal from elsewhere.
+    /// Returns the nodes whose process has exited by itself or was killed by someone else.
     pub fn ended(&mut self) -> Vec<i32> {
         self.children.iter_mut().filter_map(|(id, child)| child.try_wait().ok().flatten().map(|_| *id)).collect()
     }
 
     /// The last lines of a node's log, for a message.
-    pub fn last_words(&self, id: i32) -> String {
+    pub fn log_tail(&self, id: i32) -> String {
         let path = self.log_path(id);
         let text = fs::read_to_string(&path).unwrap_or_default();
         let lines: Vec<&str> = text.lines().rev().take(3).collect();
@@ -253,7 +254,7 @@ impl LocalCluster {
         send(pid, signal).map_err(|error| format!("node {id} (pid {pid}): {error}"))
     }
 
-    /// kill -9, and the wait for the process to be gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self, id: i32) -> Result<(), String> {
         self.signal(id, Signal::KILL)?;
         if let Some(mut child) = self.children.remove(&id) {
@@ -262,7 +263,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// `None` if the process did not end in time.
+    /// Returns `None` if the process did not exit in time.
     pub fn wait_exit(&mut self, id: i32, deadline: Instant) -> Option<ExitStatus> {
         let child = self.children.get_mut(&id)?;
         loop {
@@ -277,11 +278,11 @@ impl LocalCluster {
         }
     }
 
-    /// SIGTERM to all, and their exits. Who does not end in time is killed, and named in the error.
+    /// Sends SIGTERM to all nodes and waits. A node that does not exit in time is killed and named in the error.
     pub fn stop_all(&mut self, timeout: Duration) -> Result<(), String> {
         let ids: Vec<i32> = self.children.keys().copied().collect();
         for id in &ids {
-            // A frozen process would never see the request to end.
+            // A paused process would never handle SIGTERM.
             let _ = self.signal(*id, Signal::CONT);
             let _ = self.signal(*id, Signal::TERM);
         }
@@ -289,9 +290,9 @@ impl LocalCluster {
         let mut problems = Vec::new();
         for id in ids {
             match self.wait_exit(id, deadline) {
-                // A JVM ends with 143 after SIGTERM, however well.
+                // A JVM exits with 143 after SIGTERM, even after a clean shutdown.
                 Some(status) if status.success() || status.code() == Some(143) => {}
-                Some(status) => problems.push(format!("node {id} ended with {status}. {}", self.last_words(id))),
+                Some(status) => problems.push(format!("node {id} exited with {status}. {}", self.log_tail(id))),
                 None => {
                     let _ = self.kill(id);
                     problems.push(format!("node {id} did not stop within {} s and was killed", timeout.as_secs()));
@@ -309,11 +310,11 @@ pub fn own_file() -> Result<PathBuf, String> {
 }
 
 pub fn send(pid: u32, signal: Signal) -> Result<(), String> {
-    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or("no valid process id")?;
+    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or("the process id is not valid")?;
     kill_process(pid, signal).map_err(|error| error.to_string())
 }
 
-/// Called first in a server process: if its parent wishes so, it is told to stop when the parent is gone.
+/// A server process calls this first. If [`DIE_WITH_PARENT`] is set, it arranges for a signal when the parent exits.
 pub fn follow_parent() {
     let wish = std::env::var(DIE_WITH_PARENT).unwrap_or_default();
     let (parent, signal) = wish.strip_suffix(AT_ONCE).map_or((&*wish, Signal::TERM), |pid| (pid, Signal::KILL));
@@ -325,7 +326,7 @@ pub fn follow_parent() {
     }
 }
 
-/// Ports that nobody listens on. All are held at once, so that no two are the same.
+/// Finds free ports. It holds them all at once, so that they differ.
 pub fn free_ports(count: usize) -> Result<Vec<u16>, String> {
     let bind = |_| TcpListener::bind(("127.0.0.1", 0)).and_then(|held| held.local_addr().map(|at| (held, at.port())));
     let held: Result<Vec<_>, _> = (0..count).map(bind).collect();

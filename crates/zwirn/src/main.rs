@@ -1,21 +1,21 @@
-//! The one binary: the broker, Kafka's tools, the demo and the development cluster.
+//! The binary: the broker, Kafka's tools, the demo and the development cluster.
 //!
-//! The first argument says what to be. Called through a link with the name of one of Kafka's scripts
-//! (`kafka-topics.sh`, `kafka-server-start`) the binary is that script.
+//! The first argument selects the command. If the binary is called through a link named after one of Kafka's scripts
+//! (`kafka-topics.sh`, `kafka-server-start`), it acts as that script.
 
-// They panic where a reader has gone away or a disk is full: `say!` and `complain!` do not.
+// The print macros panic on a closed pipe or a full disk, and `say!` and `complain!` do not.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod container;
 mod demo;
 mod dev;
-mod guard;
 mod help;
 mod local;
 mod platform;
 mod rehearse;
 mod say;
 mod scripts;
+mod security;
 mod test_cluster;
 
 use std::process::ExitCode;
@@ -24,7 +24,7 @@ use crate::say::{complain, say};
 use tools::terminal::Terminal;
 
 fn main() -> ExitCode {
-    // Before there is any other thread.
+    // This sets environment variables, so it must run before any other thread starts.
     if let Err(why) = tools::follow_java(&std::env::var("KAFKA_OPTS").unwrap_or_default()) {
         complain!("KAFKA_OPTS: {why}");
     }
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// `called`: the path of this program, or of a link to it, as it was called.
+/// `called` is the path by which the program was called, which may be a link.
 fn dispatch(command: &str, args: &[String], called: &str) -> Option<ExitCode> {
     match command {
         "help" | "--help" | "-h" => {

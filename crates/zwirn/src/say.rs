@@ -1,7 +1,6 @@
-//! Lines for whoever called. One who has gone away, or a full disk behind a redirection, must not end a cluster: where
-//! `println!` would panic these go on.
+//! Print macros that ignore errors. `println!` panics on a closed pipe or a full disk, which must not stop a cluster.
 
-/// As `println!`.
+/// Prints a line to standard output.
 macro_rules! say {
     ($($text:tt)*) => {{
         use std::io::Write;
@@ -9,7 +8,7 @@ macro_rules! say {
     }};
 }
 
-/// As `eprintln!`.
+/// Prints a line to standard error.
 macro_rules! complain {
     ($($text:tt)*) => {{
         use std::io::Write;

@@ -1,4 +1,4 @@
-//! What Kafka's shell scripts do around its classes: `kafka-server-start.sh -daemon`, `kafka-server-stop.sh`,
+//! Stands in for Kafka's shell scripts: `kafka-server-start.sh -daemon`, `kafka-server-stop.sh` and
 //! `kafka-run-class.sh`.
 
 use std::ffi::OsStr;
@@ -13,12 +13,12 @@ use crate::local;
 use crate::platform::{self, ProcessInfo};
 use crate::say::{complain, say};
 
-/// Set for a process that is not to end with the terminal that it was started from.
+/// Set for a process that must outlive the terminal that started it.
 const OWN_SESSION: &str = "ZWIRN_OWN_SESSION";
-/// As `kafka-server-start.sh` names it.
+/// `kafka-server-start.sh` names its output file after this.
 const SERVER_NAME: &str = "kafkaServer";
 
-/// The last part of a class's name, which has stayed when packages changed, and the command that does the same.
+/// Maps Kafka's classes to commands. Only the simple names count, because the packages have changed between releases.
 const CLASSES: &[(&str, &str)] = &[
     ("Kafka", "server"),
     ("BrokerApiVersionsCommand", "broker-api-versions"),
@@ -49,13 +49,13 @@ const CLASSES: &[(&str, &str)] = &[
     ("VerifiableProducer", "verifiable-producer"),
 ];
 
-/// `zwirn server`, here or in the background.
+/// Runs `zwirn server` in the foreground or the background.
 pub fn server(args: &[String], called: &str) -> ExitCode {
     let is_daemon = |arg: &String| arg == "-daemon" || arg == "--daemon";
     if !args.iter().any(is_daemon) {
         local::follow_parent();
         if std::env::var_os(OWN_SESSION).is_some() {
-            // It fails for one that leads a session already.
+            // This fails harmlessly if the process already leads a session.
             let _ = rustix::process::setsid();
         }
         let console = console::Console::default();
@@ -71,7 +71,7 @@ pub fn server(args: &[String], called: &str) -> ExitCode {
     background("server", &args, SERVER_NAME, called)
 }
 
-/// What is wrong with a server's configuration is told here, not in a file that nobody has thought of yet.
+/// Checks a server's configuration first, so that errors appear in the terminal instead of only in the output file.
 fn background(command: &str, args: &[String], name: &str, called: &str) -> ExitCode {
     let start = || -> Result<ExitCode, String> {
         let own = local::own_file()?;
@@ -85,7 +85,8 @@ fn background(command: &str, args: &[String], name: &str, called: &str) -> ExitC
         let path = dir.join(format!("{name}.out"));
         let failed = |error: std::io::Error| format!("{}: {error}", path.display());
         fs::create_dir_all(&dir).map_err(failed)?;
-        // DIFFERS: Apache Kafka's script empties the file, as its log has others; here this is the log.
+        // DIFFERS: Apache Kafka's script truncates its output file, because Kafka logs to other files. Zwirn appends,
+        // because this file is its log.
         let out = File::options().create(true).append(true).open(&path).map_err(failed)?;
         let err = out.try_clone().map_err(failed)?;
         let mut child = Command::new(own);
@@ -113,7 +114,7 @@ fn log_dir(called: &str) -> PathBuf {
     dir.unwrap_or_else(|| ".".into()).join("../logs")
 }
 
-/// `kafka-run-class.sh`: `run` has the command that stands for the class.
+/// Stands in for `kafka-run-class.sh`. `run` executes the command that replaces the class.
 pub fn run_class(args: &[String], called: &str, run: impl FnOnce(&str, &[String]) -> Option<ExitCode>) -> ExitCode {
     let (mut is_daemon, mut name) = (false, SERVER_NAME);
     let mut rest = args;
@@ -148,10 +149,10 @@ pub fn run_class(args: &[String], called: &str, run: impl FnOnce(&str, &[String]
 const STOP_HELP: &str = "\
 kafka-server-stop.sh [--process-role=ROLES] [--node-id=ID]
 
-Asks the nodes on this machine to end in order, all of them or those that the options name.
+Shuts down the nodes on this machine cleanly: all of them, or those that the options select.
 ";
 
-/// `kafka-server-stop.sh`. Does not wait for them, as Kafka's does not.
+/// Stands in for `kafka-server-stop.sh`. Like Kafka's script, it does not wait for the nodes to exit.
 pub fn stop(args: &[String]) -> ExitCode {
     let (mut roles, mut node) = (None, None);
     let mut rest = args.iter();
@@ -175,17 +176,17 @@ pub fn stop(args: &[String]) -> ExitCode {
         "QUIT" | "3" => Signal::QUIT,
         "KILL" | "9" => Signal::KILL,
         other => {
-            complain!("SIGNAL={other}: one of TERM, INT, HUP, QUIT and KILL is meant to be here");
+            complain!("SIGNAL={other}: the signal must be TERM, INT, HUP, QUIT or KILL");
             return ExitCode::FAILURE;
         }
     };
-    let is_meant = |server: &Running| {
+    let is_meant = |server: &NodeProcess| {
         node.as_ref().map_or_else(
-            || roles.as_ref().is_none_or(|roles| server.says("process.roles").as_ref() == Some(roles)),
-            |node| server.says("node.id").as_ref() == Some(node),
+            || roles.as_ref().is_none_or(|roles| server.setting("process.roles").as_ref() == Some(roles)),
+            |node| server.setting("node.id").as_ref() == Some(node),
         )
     };
-    let servers: Vec<Running> = match running() {
+    let servers: Vec<NodeProcess> = match running() {
         Ok(all) => all.into_iter().filter(is_meant).collect(),
         Err(why) => {
             complain!("{why}");
@@ -206,15 +207,15 @@ pub fn stop(args: &[String]) -> ExitCode {
     code
 }
 
-/// A node's process, and its arguments behind the word `server`.
-struct Running {
+/// A node's process, and its arguments after `server`.
+struct NodeProcess {
     pid: u32,
     args: Vec<String>,
 }
 
-impl Running {
-    /// What its command line or its configuration file has for a key.
-    fn says(&self, key: &str) -> Option<String> {
+impl NodeProcess {
+    /// Looks a key up in the node's overrides and then in its configuration file.
+    fn setting(&self, key: &str) -> Option<String> {
         let overridden = self.args.iter().filter_map(|arg| arg.trim_start_matches("--override=").split_once('='));
         if let Some((_, value)) = overridden.rev().find(|(name, _)| *name == key) {
             return Some(value.to_owned());
@@ -226,22 +227,22 @@ impl Running {
 }
 
 /// Lists the nodes on this machine that run any version of this program.
-fn running() -> Result<Vec<Running>, String> {
+fn running() -> Result<Vec<NodeProcess>, String> {
     let own = local::own_file()?;
     let processes = platform::processes().map_err(|error| format!("cannot list processes: {error}"))?;
     Ok(processes.iter().filter_map(|process| as_node(process, own.file_name()?)).collect())
 }
 
-fn as_node(process: &ProcessInfo, own_name: &OsStr) -> Option<Running> {
+fn as_node(process: &ProcessInfo, own_name: &OsStr) -> Option<NodeProcess> {
     // Apache Kafka's scripts of these names show up as a shell or as `java`.
     let name = process.program.to_string_lossy();
     let is_link = ["kafka-server-start", "kafka-run-class"].contains(&name.trim_end_matches(".sh"));
     let is_ours = process.program == own_name || (is_link && !process.is_program_exact);
     let args = server_args(&process.command_line).filter(|_| is_ours)?;
-    Some(Running { pid: process.pid, args: args.to_vec() })
+    Some(NodeProcess { pid: process.pid, args: args.to_vec() })
 }
 
-/// The arguments of a command line that is one of a node.
+/// Returns the server's arguments if the command line starts a node.
 fn server_args(words: &[String]) -> Option<&[String]> {
     let is_start = |word: &str| word.trim_end_matches(".sh") == "kafka-server-start";
     let (called, args) = words.split_first()?;

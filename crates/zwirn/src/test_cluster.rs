@@ -1,5 +1,5 @@
-//! `zwirn test-cluster`: a real cluster for somebody's tests. It is driven over standard input and output, and lives as
-//! long as the input is open: a test that ends, however it ends, leaves nothing behind.
+//! `zwirn test-cluster`: a real cluster for users' tests, controlled through standard input and output. It runs until
+//! its input closes, so even a killed test leaves nothing behind.
 
 use std::fs::{self, File, TryLockError};
 use std::io::BufRead;
@@ -19,38 +19,38 @@ use crate::platform;
 use crate::say::{complain, say};
 
 const USAGE: &str = "\
-Runs a cluster for tests, driven over standard input and output; it ends with its input.
+Runs a cluster for tests, controlled through standard input and output. It exits when its input closes.
 
 Usage: zwirn test-cluster [--nodes N] [--property KEY=VALUE]...
 
   --nodes N               1 (default) to 9 nodes, each broker and controller
-  --property KEY=VALUE    of server.properties, for all nodes; may be given more than once
+  --property KEY=VALUE    sets a key of server.properties on all nodes; may be repeated
 
-When the cluster serves it says
+When the cluster is ready, it prints
 
   | bootstrap 127.0.0.1:20001,127.0.0.1:20003,127.0.0.1:20005
   | dir DIRECTORY
   ok
 
-The nodes are 1 to N, in this order; node-N.log and node-N in the directory are a node's log and its data. Then it takes
-lines, and answers each with \"ok\" or with \"failed: \" and why:
+The addresses are those of nodes 1 to N. The directory has each node's log (node-N.log) and data (node-N). The cluster
+then reads one command per line, and answers each with \"ok\" or with \"failed: \" and the reason:
 
-  kill N        as kill -9
-  stop N        in good order
-  start N       after either of them; the answer comes when the node serves
-  pause N       the node hears and says nothing, its connections stay open
-  resume N      after that";
+  kill N        kills the node with SIGKILL
+  stop N        shuts the node down cleanly
+  start N       starts a killed or stopped node, and answers when it is ready
+  pause N       freezes the node; its connections stay open
+  resume N      continues a paused node";
 
 const PREFIX: &str = "zwirn-test-";
-const SERVES_MAX: Duration = Duration::from_secs(60);
-const STOPS_MAX: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(2);
-/// Below those that the system gives to outgoing connections, or a node that is down might find its port taken.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(2);
+/// The range lies below the ephemeral ports. Otherwise an outgoing connection could take the port of a stopped node.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 const BLOCK: u16 = 30;
 
-/// What makes a test wait in a cluster that is meant for years.
-const QUICK: &str = "\
+/// Kafka's production defaults for these keys would slow tests down.
+const TEST_DEFAULTS: &str = "\
 group.initial.rebalance.delay.ms=0
 offsets.topic.num.partitions=5
 transaction.state.log.num.partitions=5
@@ -74,16 +74,20 @@ pub fn run(args: &[String]) -> ExitCode {
     }
 }
 
-/// `None` for who wants to know them.
+/// Returns `None` for `--help`.
 fn options(args: &[String]) -> Result<Option<(u16, String)>, String> {
-    let (mut nodes, mut properties) = (1, QUICK.to_owned());
+    let (mut nodes, mut properties) = (1, TEST_DEFAULTS.to_owned());
     let mut rest = args.iter();
     while let Some(arg) = rest.next() {
         let mut value = || rest.next().ok_or_else(|| format!("{arg} needs a value\n\n{USAGE}"));
         match arg.as_str() {
             "--nodes" => {
                 let count = value()?;
-                nodes = count.parse().ok().filter(|n| (1..=9).contains(n)).ok_or(format!("--nodes {count}: 1 to 9"))?;
+                nodes = count
+                    .parse()
+                    .ok()
+                    .filter(|n| (1..=9).contains(n))
+                    .ok_or(format!("--nodes {count}: give a number from 1 to 9"))?;
             }
             "--property" => {
                 let property = value()?;
@@ -91,7 +95,7 @@ fn options(args: &[String]) -> Result<Option<(u16, String)>, String> {
                 if !is_one {
                     return Err(format!("--property {property} is not KEY=VALUE"));
                 }
-                // Of two lines with one key the last one counts.
+                // If a key is repeated, its last value applies.
                 properties += &format!("{property}\n");
             }
             "--help" | "-h" => return Ok(None),
@@ -101,39 +105,39 @@ fn options(args: &[String]) -> Result<Option<(u16, String)>, String> {
     Ok(Some((nodes, properties)))
 }
 
-/// The lines of whoever drives this, and whether he has gone.
-struct Driver {
+/// The commands from standard input, and whether it has closed.
+struct CommandInput {
     lines: Receiver<String>,
-    has_gone: Arc<AtomicBool>,
+    is_closed: Arc<AtomicBool>,
 }
 
-impl Driver {
-    fn listen() -> Driver {
-        let ((sender, lines), has_gone) = (channel(), Arc::<AtomicBool>::default());
-        let gone = has_gone.clone();
+impl CommandInput {
+    fn listen() -> CommandInput {
+        let ((sender, lines), is_closed) = (channel(), Arc::<AtomicBool>::default());
+        let gone = is_closed.clone();
         std::thread::spawn(move || {
             for line in std::io::stdin().lock().lines().map_while(Result::ok) {
                 let _ = sender.send(line);
             }
             gone.store(true, Ordering::Release);
         });
-        Driver { lines, has_gone }
+        CommandInput { lines, is_closed }
     }
 
     fn check(&self) -> Result<(), String> {
-        if self.has_gone.load(Ordering::Acquire) { Err("nobody wants it any more".to_owned()) } else { Ok(()) }
+        if self.is_closed.load(Ordering::Acquire) { Err("standard input has closed".to_owned()) } else { Ok(()) }
     }
 }
 
 fn serve(count: u16, properties: &str) -> Result<(), String> {
-    let driver = Driver::listen();
-    // What a terminal sends to all its processes is for the test, which then closes our input.
+    let input = CommandInput::listen();
+    // Ctrl-C should reach only the test, which then closes this process's input.
     let _ = rustix::process::setpgid(None, None);
     let temp = std::env::temp_dir();
     [temp.as_path()].into_iter().chain(platform::memory_dir()).for_each(sweep);
-    let home = Home::new(&temp)?;
+    let home = TempDir::new(&temp)?;
     // Every step of a start waits for an fsync of the metadata log, which takes milliseconds on a disk.
-    let memory = platform::memory_dir().filter(|dir| has_room(dir)).and_then(|dir| Home::new(dir).ok());
+    let memory = platform::memory_dir().filter(|dir| has_room(dir)).and_then(|dir| TempDir::new(dir).ok());
     let ports = Ports::take(3 * count)?;
     let cluster_id = tools::random::random_uuid().to_string();
     let mut cluster = LocalCluster::new(home.dir.clone(), cluster_id, NodeSpec::all(&ports.free));
@@ -145,10 +149,10 @@ fn serve(count: u16, properties: &str) -> Result<(), String> {
     cluster.0.prepare()?;
     cluster.0.start_all()?;
     let all: Vec<i32> = (1..=i32::from(count)).collect();
-    cluster.wait_for(&all, &driver)?;
+    cluster.wait_for(&all, &input)?;
     say!("| bootstrap {}\n| dir {}\nok", cluster.0.bootstrap(), home.dir.display());
-    while let Ok(line) = driver.lines.recv() {
-        match cluster.obey(&line, &driver) {
+    while let Ok(line) = input.lines.recv() {
+        match cluster.execute(&line, &input) {
             Ok(()) => say!("ok"),
             Err(why) => say!("failed: {}", why.replace('\n', " ")),
         }
@@ -156,7 +160,7 @@ fn serve(count: u16, properties: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Killed when it is dropped, paused nodes too.
+/// Dropping this kills all nodes, including paused ones.
 struct Nodes(LocalCluster);
 
 impl Drop for Nodes {
@@ -169,49 +173,50 @@ impl Drop for Nodes {
 }
 
 impl Nodes {
-    fn obey(&mut self, line: &str, driver: &Driver) -> Result<(), String> {
+    fn execute(&mut self, line: &str, input: &CommandInput) -> Result<(), String> {
         let cluster = &mut self.0;
-        let (deed, id) = line.trim().split_once(' ').ok_or_else(|| format!("{line}: a word and a node's number"))?;
-        let id: i32 = id.trim().parse().map_err(|_| format!("{id} is no number of a node"))?;
+        let (verb, id) =
+            line.trim().split_once(' ').ok_or_else(|| format!("{line}: expected a command and a node id"))?;
+        let id: i32 = id.trim().parse().map_err(|_| format!("{id} is not a node id"))?;
         if !cluster.nodes.iter().any(|node| node.id == id) {
             return Err(format!("there is no node {id}"));
         }
-        match deed {
+        match verb {
             "kill" => cluster.kill(id),
             "pause" => cluster.signal(id, Signal::STOP),
             "resume" => cluster.signal(id, Signal::CONT),
             "stop" => {
                 cluster.signal(id, Signal::CONT)?;
                 cluster.signal(id, Signal::TERM)?;
-                let ended = cluster.wait_exit(id, Instant::now() + STOPS_MAX);
-                ended.map(drop).ok_or_else(|| format!("node {id} does not stop"))
+                let ended = cluster.wait_exit(id, Instant::now() + STOP_TIMEOUT);
+                ended.map(drop).ok_or_else(|| format!("node {id} did not stop in time"))
             }
-            "start" if cluster.pid(id).is_some() => Err(format!("node {id} runs already")),
+            "start" if cluster.pid(id).is_some() => Err(format!("node {id} is already running")),
             "start" => {
                 cluster.start(id)?;
-                self.wait_for(&[id], driver)
+                self.wait_for(&[id], input)
             }
-            _ => Err(format!("{deed}: one of kill, stop, start, pause and resume")),
+            _ => Err(format!("{verb}: the command must be kill, stop, start, pause or resume")),
         }
     }
 
-    /// Until these nodes are members, and the first of them says so of all.
-    fn wait_for(&mut self, ids: &[i32], driver: &Driver) -> Result<(), String> {
+    /// Waits until the first of these nodes lists all of them as brokers.
+    fn wait_for(&mut self, ids: &[i32], input: &CommandInput) -> Result<(), String> {
         let cluster = &mut self.0;
-        let until = Instant::now() + SERVES_MAX;
+        let until = Instant::now() + READY_TIMEOUT;
         let check = |cluster: &mut LocalCluster| -> Result<(), String> {
-            driver.check()?;
+            input.check()?;
             if let Some(id) = cluster.ended().first() {
-                return Err(format!("node {id} ended at once. {}", cluster.last_words(*id)));
+                return Err(format!("node {id} exited during startup. {}", cluster.log_tail(*id)));
             }
             if Instant::now() > until {
                 return Err(format!(
-                    "the cluster does not serve after {} s. {}",
-                    SERVES_MAX.as_secs(),
-                    cluster.last_words(ids[0])
+                    "the cluster is not ready after {} s. {}",
+                    READY_TIMEOUT.as_secs(),
+                    cluster.log_tail(ids[0])
                 ));
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL);
             Ok(())
         };
         let of = |cluster: &LocalCluster, id: i32| {
@@ -235,42 +240,42 @@ impl Nodes {
     }
 }
 
-/// Far more than the metadata of a test.
+/// This is far more than a test's metadata needs.
 const ROOM_MIN: u64 = 32 << 20;
 
 fn has_room(dir: &Path) -> bool {
     rustix::fs::statvfs(dir).is_ok_and(|found| found.f_bavail.saturating_mul(found.f_frsize) >= ROOM_MIN)
 }
 
-/// The directory of the cluster, which goes with it. Whoever holds its lock lives.
-struct Home {
+/// A cluster's directory, which is removed on drop. Its lock shows that its owner is alive.
+struct TempDir {
     dir: PathBuf,
     _lock: File,
 }
 
 const LOCK: &str = "lock";
 
-impl Home {
-    fn new(parent: &Path) -> Result<Home, String> {
+impl TempDir {
+    fn new(parent: &Path) -> Result<TempDir, String> {
         let dir = parent.join(format!("{PREFIX}{}-{}", std::process::id(), tools::random::random_uuid()));
         let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
         fs::create_dir(&dir).map_err(failed)?;
-        // It gets its name once it is locked: others sweep meanwhile.
+        // The file gets its final name only once it is locked, because other clusters may be sweeping.
         let unnamed = dir.join("new");
         let lock = File::create(&unnamed).map_err(failed)?;
         lock.lock().map_err(failed)?;
         fs::rename(&unnamed, dir.join(LOCK)).map_err(failed)?;
-        Ok(Home { dir, _lock: lock })
+        Ok(TempDir { dir, _lock: lock })
     }
 }
 
-impl Drop for Home {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.dir);
     }
 }
 
-/// Removes what clusters have left whose own process was killed.
+/// Removes the directories of clusters whose process was killed.
 fn sweep(temp: &Path) {
     for entry in fs::read_dir(temp).into_iter().flatten().flatten() {
         let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX);
@@ -282,7 +287,7 @@ fn sweep(temp: &Path) {
     }
 }
 
-/// Ports that other clusters leave alone for as long as the first of their block is held.
+/// A block of ports. Other clusters skip it while its first port is bound.
 struct Ports {
     free: Vec<u16>,
     _held: TcpListener,
@@ -291,7 +296,7 @@ struct Ports {
 impl Ports {
     fn take(count: u16) -> Result<Ports, String> {
         let blocks = (PORTS.end - PORTS.start) / BLOCK;
-        // Where to begin, so that clusters of one moment do not meet.
+        // Clusters that start at the same time begin at different blocks.
         let begin = std::process::id() as u16 % blocks;
         let firsts = (0..blocks).map(|at| PORTS.start + (begin + at) % blocks * BLOCK);
         let free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();

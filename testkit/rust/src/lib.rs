@@ -1,4 +1,4 @@
-//! A real Kafka cluster for tests: processes on free ports that are gone when the test is.
+//! A real Kafka cluster for tests: its processes use free ports and exit with the test.
 //!
 //! ```no_run
 //! let mut kafka = zwirn_testkit::Cluster::start(3)?;
@@ -11,13 +11,13 @@ use std::io::{BufRead, BufReader, Error, Read, Result, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-/// The program, which is the broker and all of Kafka's tools: `$ZWIRN_BINARY`, or the one that came with this.
+/// The path of the binary, which also has Kafka's tools: `$ZWIRN_BINARY`, or the one bundled with this crate.
 pub fn binary() -> PathBuf {
     let packed = || Path::new(env!("CARGO_MANIFEST_DIR")).join("bin/zwirn");
     std::env::var_os("ZWIRN_BINARY").map_or_else(packed, PathBuf::from)
 }
 
-/// Ends when it is dropped.
+/// Dropping the cluster stops its nodes and removes their data.
 pub struct Cluster {
     process: Child,
     input: Option<ChildStdin>,
@@ -27,12 +27,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Returns when the cluster serves.
+    /// Returns when the cluster is ready.
     pub fn start(nodes: u32) -> Result<Cluster> {
         Cluster::with_properties(nodes, &[])
     }
 
-    /// The properties are those of server.properties, for all nodes.
+    /// `properties` go into every node's server.properties.
     pub fn with_properties(nodes: u32, properties: &[(&str, &str)]) -> Result<Cluster> {
         let mut command = Command::new(binary());
         command.args(["test-cluster", "--nodes", &nodes.to_string()]);
@@ -58,27 +58,27 @@ impl Cluster {
         &self.bootstrap
     }
 
-    /// Has each node's log (`node-1.log`) and data.
+    /// The directory with each node's log (`node-1.log`) and data.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// As `kill -9`.
+    /// Kills the node with SIGKILL.
     pub fn kill(&mut self, node: u32) -> Result<()> {
         self.ask("kill", node)
     }
 
-    /// In good order: its partitions move first.
+    /// Shuts the node down cleanly, after its leaders have moved.
     pub fn stop(&mut self, node: u32) -> Result<()> {
         self.ask("stop", node)
     }
 
-    /// Again, with its data and on its port; returns when it serves.
+    /// Starts a killed or stopped node with its data and port, and returns when it is ready.
     pub fn restart(&mut self, node: u32) -> Result<()> {
         self.ask("start", node)
     }
 
-    /// The node hears and says nothing, and its connections stay open.
+    /// Freezes the node. Its connections stay open.
     pub fn pause(&mut self, node: u32) -> Result<()> {
         self.ask("pause", node)
     }
@@ -87,19 +87,19 @@ impl Cluster {
         self.ask("resume", node)
     }
 
-    fn ask(&mut self, deed: &str, node: u32) -> Result<()> {
+    fn ask(&mut self, verb: &str, node: u32) -> Result<()> {
         let input = self.input.as_mut().expect("it is closed by drop only");
-        writeln!(input, "{deed} {node}")?;
+        writeln!(input, "{verb} {node}")?;
         self.answer().map(drop)
     }
 
     fn answer(&mut self) -> Result<Vec<String>> {
-        let mut told = Vec::new();
+        let mut lines = Vec::new();
         for line in self.output.by_ref().lines() {
             let line = line?;
             match line.strip_prefix("| ") {
-                Some(rest) => told.push(rest.to_owned()),
-                None if line == "ok" => return Ok(told),
+                Some(rest) => lines.push(rest.to_owned()),
+                None if line == "ok" => return Ok(lines),
                 None => return Err(Error::other(line.trim_start_matches("failed: ").to_owned())),
             }
         }

@@ -1,4 +1,4 @@
-//! Connections that the node opens to others: from a dialled address to a link that carries requests.
+//! Outgoing connections, from the first attempt to a link that carries requests.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use protocol::time::Now;
 
 use crate::channel::{Channel, Purpose};
 use crate::clock;
-use crate::dial::{Next, Target};
+use crate::dial::{DialStep, Target};
 use crate::frame::Limit;
 use crate::sockets;
 use crate::workers::Job;
@@ -45,9 +45,9 @@ impl Reactor {
         }
     }
 
-    pub(super) fn dial(&mut self, link: LinkId, next: Next) {
+    pub(super) fn dial(&mut self, link: LinkId, next: DialStep) {
         match next {
-            Next::Connecting(mut stream) => {
+            DialStep::Connecting(mut stream) => {
                 let token = self.new_token();
                 let both = Interest::READABLE | Interest::WRITABLE;
                 if let Err(error) = self.poll.registry().register(&mut stream, token, both) {
@@ -59,18 +59,18 @@ impl Reactor {
                 self.channels.insert(token, Channel::new(stream, purpose, frame_max, clock::now().mono_ms));
                 self.node.shared().links.insert(link, token);
             }
-            Next::Failed { refused } => {
+            DialStep::Failed { refused } => {
                 self.node.shared().links.remove(&link);
                 self.touched = true;
                 self.node.link_down(link, refused, clock::now());
             }
-            Next::Nothing => {}
+            DialStep::Nothing => {}
         }
     }
 
     pub(super) fn on_connected(&mut self, token: Token, link: LinkId) {
         let Some(channel) = self.channels.get_mut(token) else { return };
-        // A socket without these still works.
+        // The socket works even if its options cannot be set.
         let _ = sockets::configure(&channel.stream, &self.config, self.node.follows_by(link));
         if !self.begin_tls(token, link) {
             self.on_link_up(token, link);

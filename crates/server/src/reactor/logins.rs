@@ -30,7 +30,7 @@ impl Reactor {
 
     pub(super) fn on_vouched(&mut self, conn: ConnId, exchange: Option<ServerExchange>, verdict: Verdict) {
         let token = Token(conn.0 as usize);
-        if self.channels.get(token).is_some() || self.node.seen().owner(token) != FIRST {
+        if self.channels.get(token).is_some() || self.node.shared_ref().owner(token) != FIRST {
             self.vouchers.vouched(conn, exchange, &verdict);
         }
         self.node.vouched(conn, verdict, clock::now());
@@ -44,7 +44,7 @@ impl Reactor {
     ) {
         let now = clock::now();
         // Who vouches for this node may have taken longer than the link was kept: the reason is worth telling all the same.
-        let token = self.node.seen().links.get(&link).copied();
+        let token = self.node.shared_ref().links.get(&link).copied();
         let address = token.and_then(|token| self.channels.get(token)?.stream.peer_addr().ok());
         let ip = address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
         if let Err(why) = &next

@@ -1,17 +1,17 @@
-//! The HTTP endpoint: whether the node is well, and its metrics.
+//! The HTTP routes for health and metrics.
 
 use broker::{Node, NodeStatus};
 use mio::Token;
 
 use crate::clock;
 use crate::encrypted_http;
-use crate::http::{Answer, Reply, Taken};
+use crate::http::{Answer, HttpStream, Reply};
 use crate::metrics::{self, Facts, Growth, ListenerFacts, Names, Process};
 use crate::workers::Job;
 
 use super::Reactor;
 
-/// For orchestrators: 200 if it may be restarted now.
+/// Answers 200 if an orchestrator may restart this node now.
 fn can_stop(node: &mut Node) -> Answer {
     match node.can_stop(clock::now()) {
         Some(verdict) => Reply::text(if verdict.may_stop { 200 } else { 503 }, verdict.lines.join("\n") + "\n").into(),
@@ -19,10 +19,11 @@ fn can_stop(node: &mut Node) -> Answer {
     }
 }
 
-/// As `/readyz`, for whoever stops the next node once this one is ready.
+/// Like `/readyz`, but all replicas must also be in sync. A rolling restart waits for this before it stops the next
+/// node.
 const IN_SYNC: &str = "/readyz/in-sync";
 
-/// Whether clients are served; for whoever stops the next node once this one is ready, by [`IN_SYNC`].
+/// Reports whether the node serves clients.
 fn readiness(status: &NodeStatus, is_stopping: bool, path: &str) -> Reply {
     match &status.broker {
         _ if is_stopping => Reply::text(503, "shutting down\n"),
@@ -35,7 +36,7 @@ fn readiness(status: &NodeStatus, is_stopping: bool, path: &str) -> Reply {
             let count = broker.behind(status.node_id);
             Reply::text(503, format!("{count} replicas here are not in sync yet\n"))
         }
-        // Strimzi's probe wants 204, Kubernetes takes any 2xx.
+        // Strimzi's probe expects 204, and Kubernetes accepts any 2xx.
         _ if status.is_ready() && path.starts_with("/v1") => Reply::text(204, ""),
         Some(broker) if status.is_ready() && broker.offline_dirs > 0 => {
             let count = broker.offline_dirs;
@@ -52,14 +53,14 @@ fn readiness(status: &NodeStatus, is_stopping: bool, path: &str) -> Reply {
     }
 }
 
-/// The page that a worker makes.
+/// The state of `/metrics`, which a worker renders.
 pub(super) struct MetricsPage {
     names: Names,
-    /// Who asks meanwhile gets the same.
+    /// Requests that arrive during the rendering share its result.
     is_under_way: bool,
-    /// Just made, for those who have waited.
+    /// The finished page, kept for one turn for the waiting requests.
     made: Option<String>,
-    /// Of the metadata log.
+    /// The growth of the metadata log.
     growth: Growth,
 }
 
@@ -73,7 +74,7 @@ impl Reactor {
     pub(super) fn accept_http(&mut self) {
         let Reactor { http, poll, token_next, secured, config, .. } = self;
         let begin = |stream| match config.zwirn_http_tls_listener.is_empty() {
-            true => Ok(Taken { stream, is_encrypted: false }),
+            true => Ok(HttpStream { stream, is_encrypted: false }),
             false => encrypted_http::begin(stream, secured.of_pages()),
         };
         http.accept(poll.registry(), clock::now().mono_ms, begin, || {
@@ -82,7 +83,7 @@ impl Reactor {
         });
     }
 
-    /// Answers that needed a turn of the node, or of another one.
+    /// Resumes the requests that waited for a turn, a worker or another node.
     pub(super) fn resume_http(&mut self) {
         for token in self.http.waiting() {
             self.on_http(token);
@@ -122,7 +123,7 @@ impl Reactor {
         self.metrics_page.made = Some(body);
     }
 
-    /// What grows is looked at now and then, whoever asks.
+    /// Samples counters at regular intervals, so that rates do not depend on scrapes.
     pub(super) fn note_growth(&mut self, now_ms: i64) {
         self.metrics_page.growth.note(self.node.quorum_status().log_end as f64, now_ms);
         for open in &mut self.listening.open {
@@ -130,7 +131,7 @@ impl Reactor {
         }
     }
 
-    /// No text is made here, for requests wait meanwhile.
+    /// Only copies values, because requests wait while this runs.
     fn facts(&self) -> Facts {
         let listeners = self.listening.open.iter().map(|open| ListenerFacts {
             name: open.listener.name.clone(),
@@ -147,9 +148,9 @@ impl Reactor {
             groups: self.node.group_status(),
             metrics: self.metrics.clone(),
             listeners: listeners.collect(),
-            links: self.node.seen().links.len(),
+            links: self.node.shared_ref().links.len(),
             receive_bytes: self.channels.receive_bytes(),
-            idle: self.node.seen().idle(),
+            idle: self.node.shared_ref().idle(),
             metadata_per_second: self.metrics_page.growth.per_second(),
             certificates: self.secured.endings().map(|(name, ending)| (name.to_owned(), ending.clone())).collect(),
             uptime_ms: now.mono_ms - self.started_ms,

@@ -1,4 +1,4 @@
-//! What the demo proves: replicas are byte-equal, and every acknowledged record is there, once and in order.
+//! The demo's checks: the replicas are byte-identical, and every acknowledged record is present once and in order.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ pub fn sizes(dir: &Path) -> u64 {
     segments(dir).map_or(0, |all| all.values().map(|bytes| bytes.len() as u64).sum())
 }
 
-/// The directories hold the same segment files with the same bytes.
+/// Checks that the directories hold the same segment files with the same bytes.
 pub fn logs_equal(dirs: &[PathBuf]) -> Result<(), String> {
     let Some((first, others)) = dirs.split_first() else { return Ok(()) };
     let expected = segments(first)?;
@@ -63,7 +63,7 @@ pub fn dumped_record(segment: &Path) -> Option<String> {
     String::from_utf8_lossy(&out).lines().find(|line| line.starts_with('|')).map(str::to_owned)
 }
 
-/// `values` are what was read back, in order of offset; each is `record N`.
+/// `values` are the records read back in offset order, each of the form `record N`.
 pub fn acknowledged_are_there(acked: &[u64], values: &[Vec<u8>]) -> Result<String, String> {
     let mut found = BTreeMap::new();
     let mut previous = None;
@@ -72,10 +72,10 @@ pub fn acknowledged_are_there(acked: &[u64], values: &[Vec<u8>]) -> Result<Strin
         let number: u64 = text
             .strip_prefix("record ")
             .and_then(|number| number.parse().ok())
-            .ok_or_else(|| format!("read back \"{text}\", which nobody wrote"))?;
+            .ok_or_else(|| format!("read back \"{text}\", which the producer did not write"))?;
         *found.entry(number).or_insert(0u32) += 1;
         if previous.is_some_and(|previous| number < previous) {
-            return Err(format!("record {number} stands behind record {}", previous.unwrap_or_default()));
+            return Err(format!("record {number} comes after record {}", previous.unwrap_or_default()));
         }
         previous = Some(number);
     }
@@ -98,14 +98,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_it_would_catch() {
+    fn lost_duplicated_and_reordered_records_are_detected() {
         let values = |numbers: &[u64]| -> Vec<Vec<u8>> {
             numbers.iter().map(|number| format!("record {number}").into_bytes()).collect()
         };
         assert!(acknowledged_are_there(&[0, 1, 2], &values(&[0, 1, 2, 3])).is_ok());
         assert!(acknowledged_are_there(&[0, 1, 2], &values(&[0, 2])).unwrap_err().contains("lost"));
         assert!(acknowledged_are_there(&[0, 1], &values(&[0, 1, 1])).unwrap_err().contains("2 times"));
-        assert!(acknowledged_are_there(&[0, 1], &values(&[1, 0])).unwrap_err().contains("behind"));
+        assert!(acknowledged_are_there(&[0, 1], &values(&[1, 0])).unwrap_err().contains("comes after"));
         assert!(acknowledged_are_there(&[], &[b"other".to_vec()]).is_err());
     }
 }

@@ -1,5 +1,5 @@
-//! `zwirn demo`: three brokers, a topic with three replicas, and the death of its leader, told step by step. Nothing
-//! is mocked: the brokers are processes of this very program, the client is the one of the tools.
+//! `zwirn demo`: starts three brokers, kills a topic's leader, and prints each step. The brokers are real processes of
+//! this program, and the client is the tools' client.
 
 pub mod checks;
 pub mod writer;
@@ -22,16 +22,16 @@ const TOPIC: &str = "peter-test01";
 const MESSAGE: &str = "test message1";
 const BROKERS: i32 = 3;
 
-/// Long enough for a machine that is busy with other things; each step says how long it really took.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// How long the producer writes before the leader dies, and on after the next one leads.
-const WRITING: Duration = Duration::from_millis(1000);
+/// This is long enough for a busy machine. Each step prints how long it really took.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The producer writes for this long before the kill, and again after the failover.
+const WRITE_TIME: Duration = Duration::from_millis(1000);
 
 const HELP: &str = "\
 zwirn demo [--keep]
 
-Starts three brokers on this machine, creates a topic with three replicas, writes and reads it, kills the leader's
-process while a producer writes, shows that nothing acknowledged is lost, and cleans up. Needs no other software.
+Starts three brokers on this machine and creates a topic with three replicas. It then kills the leader while a producer
+writes, checks that no acknowledged record is lost, and cleans up. It needs no other software.
 
   --keep    leave the cluster running at the end, and its directory in place
 ";
@@ -58,13 +58,13 @@ pub fn run(args: &[String]) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let mut story = Story { cluster, step: 0, begun: Instant::now() };
-    match story.tell(keep) {
+    let mut demo = Demo { cluster, step: 0, begun: Instant::now() };
+    match demo.run_steps(keep) {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
-            complain!("\nFAILED after step {}: {why}", story.step);
-            let _ = story.cluster.stop_all(Duration::from_secs(10));
-            complain!("The brokers are stopped; their data and logs are kept in {}", story.cluster.dir.display());
+            complain!("\nFAILED after step {}: {why}", demo.step);
+            let _ = demo.cluster.stop_all(Duration::from_secs(10));
+            complain!("The brokers are stopped; their data and logs are kept in {}", demo.cluster.dir.display());
             ExitCode::FAILURE
         }
     }
@@ -82,7 +82,7 @@ fn new_cluster(keep: bool) -> Result<LocalCluster, String> {
     Ok(cluster)
 }
 
-struct Story {
+struct Demo {
     cluster: LocalCluster,
     step: u32,
     begun: Instant,
@@ -104,8 +104,8 @@ pub fn seconds(span: Duration) -> String {
     }
 }
 
-impl Story {
-    /// One line for what happened, one for how to do the same by hand.
+impl Demo {
+    /// Prints a step and the commands that repeat it by hand.
     fn say(&mut self, what: &str, by_hand: &str) {
         self.step += 1;
         say!("{:>2}. {what}", self.step);
@@ -114,8 +114,11 @@ impl Story {
         }
     }
 
-    fn tell(&mut self, keep: bool) -> Result<(), String> {
-        say!("Three brokers, one topic, and a leader that dies. Data and logs: {}", self.cluster.dir.display());
+    fn run_steps(&mut self, keep: bool) -> Result<(), String> {
+        say!(
+            "This demo starts three brokers and kills a partition's leader. Data and logs: {}",
+            self.cluster.dir.display()
+        );
         if let Ok(exe) = std::env::current_exe() {
             say!("To do the same by hand: alias zwirn={}; B={}\n", exe.display(), self.cluster.bootstrap());
         }
@@ -132,17 +135,17 @@ impl Story {
         let config = self.cluster.config_path(1).display().to_string();
         let id = self.cluster.cluster_id.clone();
         self.say(
-            &format!("The directories of three nodes are formatted for the new cluster {id}."),
+            &format!("Formatted three nodes' directories for the new cluster {id}."),
             &format!("zwirn storage format -t {id} -c {config}    # and server-2, server-3"),
         );
         let begun = Instant::now();
         self.cluster.start_all()?;
-        self.cluster.wait_ready(PATIENCE)?;
+        self.cluster.wait_ready(STEP_TIMEOUT)?;
         let took = seconds(begun.elapsed());
         let pids: Vec<String> =
             (1..=BROKERS).filter_map(|id| self.cluster.pid(id)).map(|pid| pid.to_string()).collect();
         self.say(
-            &format!("Three processes (pid {}) have formed a cluster and serve, after {took}.", pids.join(", ")),
+            &format!("Three processes (pid {}) formed a cluster in {took}.", pids.join(", ")),
             &format!("zwirn server {config}    # and server-2, server-3"),
         );
         Ok(())
@@ -150,8 +153,8 @@ impl Story {
 
     fn client(&self) -> Result<Client, String> {
         let mut settings = Settings::new(&self.cluster.bootstrap(), "zwirn-demo").map_err(text)?;
-        settings.api_timeout = PATIENCE;
-        // A dead broker must not hold up the questions to the others.
+        settings.api_timeout = STEP_TIMEOUT;
+        // A dead broker must not delay requests to the others.
         settings.connect_timeout = Duration::from_secs(1);
         Ok(Client::new(settings))
     }
@@ -161,7 +164,7 @@ impl Story {
         let topic = NewTopic { name: TOPIC.to_owned(), partitions: 1, replication_factor: 3, ..Default::default() };
         client.create_topic(&topic).map_err(text)?;
         self.say(
-            &format!("Topic {TOPIC} is created: 1 partition, 3 replicas."),
+            &format!("Created topic {TOPIC} with 1 partition and 3 replicas."),
             &format!(
                 "zwirn topics --bootstrap-server $B --create --topic {TOPIC} --partitions 1 --replication-factor 3"
             ),
@@ -171,7 +174,7 @@ impl Story {
         let partition = &topic.partitions[0];
         self.say(
             &format!(
-                "Broker {} leads; replicas on {}, in sync {}.",
+                "Broker {} is the leader. The replicas are {}, and the ISR is {}.",
                 partition.leader,
                 ids(&partition.replicas),
                 ids(&partition.isr)
@@ -186,16 +189,16 @@ impl Story {
         topics.into_iter().find(|topic| !topic.partitions.is_empty()).ok_or_else(|| format!("topic {TOPIC} is gone"))
     }
 
-    /// Describes the topic until it is as it should be.
+    /// Describes the topic until `done` holds.
     fn wait_for(
         &mut self,
         client: &mut Client,
         done: impl Fn(&TopicDescription) -> bool,
         what: &str,
     ) -> Result<TopicDescription, String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
-            let described = Story::describe(client);
+            let described = Demo::describe(client);
             if let Ok(topic) = &described
                 && done(topic)
             {
@@ -206,7 +209,7 @@ impl Story {
                     Ok(topic) => format!("{:?}", topic.partitions[0]),
                     Err(error) => error,
                 };
-                return Err(format!("waited {} s until {what}; the last answer was: {state}", PATIENCE.as_secs()));
+                return Err(format!("waited {} s until {what}; the last answer was: {state}", STEP_TIMEOUT.as_secs()));
             }
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -222,7 +225,7 @@ impl Story {
         let outcome = producer.outcomes().pop().ok_or("the producer lost its record")?;
         let offset = outcome.result.map_err(text)?.offset;
         self.say(
-            &format!("Produced \"{MESSAGE}\"; all in-sync replicas have it, it got offset {offset}."),
+            &format!("Produced \"{MESSAGE}\" at offset {offset}. All in-sync replicas have it."),
             &format!("echo '{MESSAGE}' | zwirn console-producer --bootstrap-server $B --topic {TOPIC}"),
         );
         let read = self.read_all(1)?;
@@ -236,7 +239,7 @@ impl Story {
         Ok(())
     }
 
-    /// The values of the topic from its beginning, as many as are asked for.
+    /// Reads `count` values from the beginning of the topic.
     fn read_all(&self, count: usize) -> Result<Vec<Vec<u8>>, String> {
         let mut client = self.client()?;
         client.refresh("describeTopics", tools::client::Topics::Named(&[TOPIC]), false).map_err(text)?;
@@ -245,7 +248,7 @@ impl Story {
         consumer.assign(TOPIC, 0, None);
         let mut out = Vec::new();
         let mut last_news = Instant::now();
-        while out.len() < count && last_news.elapsed() < PATIENCE {
+        while out.len() < count && last_news.elapsed() < STEP_TIMEOUT {
             let before = out.len();
             consumer
                 .poll(Duration::from_millis(200), |message| {
@@ -268,7 +271,7 @@ impl Story {
         self.wait_for_equal_logs()?;
         let first = self.segment(1);
         self.say(
-            "What each replica has on its disk:",
+            "Each replica has the record on disk:",
             &format!("zwirn dump-log --print-data-log --files {}    # and node-2, node-3", first.display()),
         );
         for id in 1..=BROKERS {
@@ -278,7 +281,7 @@ impl Story {
         }
         let bytes = self.segment_bytes();
         self.say(
-            &format!("The segment files of the three replicas are byte-equal ({bytes} bytes)."),
+            &format!("The segment files of the three replicas are byte-identical ({bytes} bytes)."),
             &format!("cmp {} {}", first.display(), self.segment(2).display()),
         );
         Ok(())
@@ -288,10 +291,10 @@ impl Story {
         sizes(&self.cluster.data_dir(1).join(format!("{TOPIC}-0")))
     }
 
-    /// Followers fetch what the leader has, a moment later.
+    /// Followers get the leader's records a moment later.
     fn wait_for_equal_logs(&self) -> Result<(), String> {
         let dirs: Vec<PathBuf> = (1..=BROKERS).map(|id| self.cluster.data_dir(id).join(format!("{TOPIC}-0"))).collect();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
             match logs_equal(&dirs) {
                 Ok(()) => return Ok(()),
@@ -303,22 +306,22 @@ impl Story {
 
     fn kill_the_leader(&mut self) -> Result<(), String> {
         let mut client = self.client()?;
-        let leader = Story::describe(&mut client)?.partitions[0].leader;
+        let leader = Demo::describe(&mut client)?.partitions[0].leader;
         let writer = Writer::start(&self.cluster.bootstrap(), TOPIC)?;
-        std::thread::sleep(WRITING);
+        std::thread::sleep(WRITE_TIME);
         let (acked, pause) = writer.so_far();
         if acked == 0 {
-            return Err(format!("the producer got no acknowledgement within {}", seconds(WRITING)));
+            return Err(format!("the producer got no acknowledgement within {}", seconds(WRITE_TIME)));
         }
         self.say(
-            &format!("A producer writes all the time, acks=all: {acked} records so far, longest pause {}.", seconds(pause)),
+            &format!("A producer writes continuously with acks=all: {acked} records so far, and its longest pause was {}.", seconds(pause)),
             &format!("zwirn producer-perf-test --bootstrap-server $B --topic {TOPIC} --num-records 100000 --record-size 100 --throughput 1000"),
         );
         let pid = self.cluster.pid(leader).ok_or("the leader has no process")?;
         writer.mark();
         let killed = Instant::now();
         self.cluster.kill(leader)?;
-        self.say(&format!("The leader's process is killed: broker {leader}, pid {pid}."), &format!("kill -9 {pid}"));
+        self.say(&format!("Killed the leader, broker {leader} (pid {pid})."), &format!("kill -9 {pid}"));
         let topic = self.wait_for(
             &mut client,
             |topic| {
@@ -331,17 +334,17 @@ impl Story {
         let partition = &topic.partitions[0];
         self.say(
             &format!(
-                "Broker {} leads now, in sync {}; seen {took} after the kill.",
+                "Broker {} is the new leader, and the ISR is {}. The client saw this {took} after the kill.",
                 partition.leader,
                 ids(&partition.isr)
             ),
             &format!("zwirn topics --bootstrap-server $B --describe --topic {TOPIC}"),
         );
-        std::thread::sleep(WRITING);
+        std::thread::sleep(WRITE_TIME);
         let written = writer.stop()?;
         self.say(
             &format!(
-                "The producer wrote on: {} records acknowledged, {} failed. Its longest silence: {}.",
+                "The producer kept writing: {} records were acknowledged and {} failed. Its longest pause was {}.",
                 written.acked.len(),
                 written.failed,
                 seconds(written.longest_since_mark)
@@ -352,7 +355,7 @@ impl Story {
         self.bring_back(&mut client, leader)
     }
 
-    fn verify(&mut self, written: &writer::Written) -> Result<(), String> {
+    fn verify(&mut self, written: &writer::WriteReport) -> Result<(), String> {
         let expected = written.acked.len() + 1;
         let values = self.read_all(expected)?;
         let summary = checks::acknowledged_are_there(&written.acked, &values[1..])?;
@@ -370,15 +373,12 @@ impl Story {
             self.wait_for(client, |topic| topic.partitions[0].isr.len() == 3, "all replicas are in sync again")?;
         let took = seconds(begun.elapsed());
         self.say(
-            &format!(
-                "Broker {dead} is started again and has caught up after {took}: in sync {}.",
-                ids(&topic.partitions[0].isr)
-            ),
+            &format!("Broker {dead} restarted and caught up in {took}. The ISR is {}.", ids(&topic.partitions[0].isr)),
             &format!("zwirn server {}", self.cluster.config_path(dead).display()),
         );
         self.wait_for_equal_logs()?;
         let bytes = self.segment_bytes();
-        self.say(&format!("The three replicas are byte-equal again ({bytes} bytes)."), "");
+        self.say(&format!("The three replicas are byte-identical again ({bytes} bytes)."), "");
         Ok(())
     }
 
@@ -389,15 +389,15 @@ impl Story {
         let dir = self.cluster.dir.display().to_string();
         if keep {
             say!("\nThe cluster keeps running at {}", self.cluster.bootstrap());
-            self.cluster.nodes.iter().for_each(|node| say!("To see it: {}", node.page()));
+            self.cluster.nodes.iter().for_each(|node| say!("Web page: {}", node.page()));
             say!("To stop it: kill {pids}; then: rm -r {dir}");
             return Ok(());
         }
-        self.cluster.stop_all(PATIENCE)?;
-        self.say("All three have stopped cleanly.", &format!("kill {pids}"));
+        self.cluster.stop_all(STEP_TIMEOUT)?;
+        self.say("All three brokers stopped cleanly.", &format!("kill {pids}"));
         std::fs::remove_dir_all(&self.cluster.dir).map_err(|error| format!("{dir} cannot be removed: {error}"))?;
-        self.say("Their directory is removed.", &format!("rm -r {dir}"));
-        say!("\nAll is well, in {}.", seconds(self.begun.elapsed()));
+        self.say("Removed their directory.", &format!("rm -r {dir}"));
+        say!("\nAll checks passed in {}.", seconds(self.begun.elapsed()));
         Ok(())
     }
 }

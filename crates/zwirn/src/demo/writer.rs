@@ -1,5 +1,5 @@
-//! A producer in a thread of its own that writes numbered records with acks=all until it is stopped, and keeps count
-//! of what was acknowledged and of its longest silence.
+//! A producer thread that writes numbered records with acks=all until it is stopped. It tracks the acknowledged records
+//! and the longest pause between acknowledgements.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -10,12 +10,12 @@ use tools::client::Settings;
 use tools::client::producer::{Config, Producer, Record};
 use tools::terminal::wall_ms;
 
-/// A record per millisecond, as long as no more than this many wait for their acknowledgement.
+/// The producer sends one record per millisecond while fewer than [`UNACKNOWLEDGED_MAX`] are in flight.
 const PACE: Duration = Duration::from_millis(1);
 const UNACKNOWLEDGED_MAX: u64 = 1000;
 
-/// What became of the records.
-pub struct Written {
+/// The outcome of all records.
+pub struct WriteReport {
     /// Numbers of the acknowledged records, in the order of their acknowledgement.
     pub acked: Vec<u64>,
     pub failed: u64,
@@ -26,7 +26,7 @@ pub struct Written {
 struct Shared {
     stop: AtomicBool,
     acked: AtomicU64,
-    /// Longest silence since the start, and since [`Writer::mark`], in microseconds.
+    /// The longest pause since the start and since [`Writer::mark`], in microseconds.
     longest_us: AtomicU64,
     marked_us: AtomicU64,
     last_ack: Mutex<Option<Instant>>,
@@ -34,7 +34,7 @@ struct Shared {
 
 pub struct Writer {
     shared: Arc<Shared>,
-    thread: JoinHandle<Written>,
+    thread: JoinHandle<WriteReport>,
 }
 
 impl Writer {
@@ -44,7 +44,7 @@ impl Writer {
         settings.request_timeout = Duration::from_secs(1);
         let config = Config {
             linger: Duration::ZERO,
-            // Kafka's default is 100 ms; a demonstration of failover should not measure its own patience.
+            // Kafka's default of 100 ms would dominate the failover time that the demo measures.
             retry_backoff: Duration::from_millis(10),
             ..Default::default()
         };
@@ -55,25 +55,25 @@ impl Writer {
         Ok(Writer { shared, thread })
     }
 
-    /// Acknowledged records and the longest silence between two of them.
+    /// Returns the number of acknowledged records and the longest pause between two of them.
     pub fn so_far(&self) -> (u64, Duration) {
         let longest = Duration::from_micros(self.shared.longest_us.load(Ordering::Relaxed));
         (self.shared.acked.load(Ordering::Relaxed), longest)
     }
 
-    /// From here on the longest silence is counted afresh.
+    /// Restarts the measurement of the longest pause.
     pub fn mark(&self) {
         self.shared.marked_us.store(0, Ordering::Relaxed);
     }
 
-    pub fn stop(self) -> Result<Written, String> {
+    pub fn stop(self) -> Result<WriteReport, String> {
         self.shared.stop.store(true, Ordering::Relaxed);
-        self.thread.join().map_err(|_| "the producer's thread has died".to_owned())
+        self.thread.join().map_err(|_| "the producer's thread panicked".to_owned())
     }
 }
 
-fn write(mut producer: Producer, topic: &str, shared: &Shared) -> Written {
-    let mut written = Written { acked: Vec::new(), failed: 0, longest_since_mark: Duration::ZERO };
+fn write(mut producer: Producer, topic: &str, shared: &Shared) -> WriteReport {
+    let mut written = WriteReport { acked: Vec::new(), failed: 0, longest_since_mark: Duration::ZERO };
     let (mut sent, mut next) = (0, Instant::now());
     while !shared.stop.load(Ordering::Relaxed) {
         let waiting = sent - written.acked.len() as u64 - written.failed;
@@ -92,7 +92,7 @@ fn write(mut producer: Producer, topic: &str, shared: &Shared) -> Written {
                 Err(_) => std::thread::sleep(PACE),
             }
             next += PACE;
-            // After a silence it writes on at its pace, rather than all that it has missed at once.
+            // After a pause the producer resumes its pace instead of sending all missed records at once.
             next = next.max(Instant::now() - 10 * PACE);
         }
         producer.poll(next.saturating_duration_since(Instant::now()).min(PACE));
@@ -104,7 +104,7 @@ fn write(mut producer: Producer, topic: &str, shared: &Shared) -> Written {
     written
 }
 
-fn collect(producer: &mut Producer, written: &mut Written, shared: &Shared) {
+fn collect(producer: &mut Producer, written: &mut WriteReport, shared: &Shared) {
     for outcome in producer.outcomes() {
         match outcome.result {
             Ok(_) => {

@@ -1,25 +1,25 @@
-//! How a second terminal talks to the process that runs the cluster: one line over a Unix socket, lines back; the
-//! first says `ok` or `error`.
+//! The control socket, through which a second terminal reaches the running cluster. The client sends one line. The
+//! reply's first line is `ok` or `error`.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::time::Duration;
 
-use super::place::Place;
+use super::cluster_dir::ClusterDir;
 use crate::say::say;
 
 /// A command is a word and a number.
 const COMMAND_BYTES_MAX: u64 = 100;
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// A restart waits for the node to stop, a stop for all of them.
+/// A restart waits for one node to stop, and a stop waits for all of them.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub fn is_running(place: &Place) -> bool {
+pub fn is_running(place: &ClusterDir) -> bool {
     UnixStream::connect(place.socket()).is_ok()
 }
 
-/// Asks and returns the lines of the answer.
-pub fn query(place: &Place, command: &str) -> Result<Vec<String>, String> {
+/// Sends a command and returns the lines of the reply.
+pub fn query(place: &ClusterDir, command: &str) -> Result<Vec<String>, String> {
     let none = || {
         format!(
             "no cluster runs in {}; start one with zwirn dev, or name its directory with --dir",
@@ -36,63 +36,63 @@ pub fn query(place: &Place, command: &str) -> Result<Vec<String>, String> {
     match lines.next().as_deref() {
         Some("ok") => Ok(lines.collect()),
         Some("error") => Err(lines.collect::<Vec<_>>().join(" ")),
-        _ => Err("the running cluster went away without an answer".to_owned()),
+        _ => Err("the running cluster closed the connection without an answer".to_owned()),
     }
 }
 
-/// Asks and prints the answer.
-pub fn ask(place: &Place, command: &str) -> Result<(), String> {
+/// Sends a command and prints the reply.
+pub fn ask(place: &ClusterDir, command: &str) -> Result<(), String> {
     for line in query(place, command)? {
         say!("{line}");
     }
     Ok(())
 }
 
-/// The supervisor's side.
-pub struct Door {
+/// The supervisor's end of the socket.
+pub struct ControlSocket {
     listener: UnixListener,
-    place: Place,
+    place: ClusterDir,
 }
 
-/// Who asked; the answer closes the connection.
-pub struct Asked {
+/// A received command. The reply closes its connection.
+pub struct ControlRequest {
     pub command: String,
     stream: UnixStream,
 }
 
-impl Door {
-    pub fn open(place: &Place) -> Result<Door, String> {
+impl ControlSocket {
+    pub fn open(place: &ClusterDir) -> Result<ControlSocket, String> {
         if is_running(place) {
-            return Err(format!("a cluster runs in {} already; zwirn dev status shows it", place.dir.display()));
+            return Err(format!("a cluster is already running in {}; zwirn dev status shows it", place.dir.display()));
         }
-        // Left behind by one that was killed.
+        // A killed supervisor leaves its socket file behind.
         let path = place.socket();
         let _ = std::fs::remove_file(&path);
         let bound = UnixListener::bind(&path).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
         let listener =
-            bound.map_err(|error| format!("{} cannot be made: {error}; choose a shorter --dir", path.display()))?;
-        Ok(Door { listener, place: place.clone() })
+            bound.map_err(|error| format!("{} cannot be created: {error}; choose a shorter --dir", path.display()))?;
+        Ok(ControlSocket { listener, place: place.clone() })
     }
 
-    /// The next command, if someone has one.
-    pub fn next(&self) -> Option<Asked> {
+    /// Returns the next command without blocking.
+    pub fn next(&self) -> Option<ControlRequest> {
         let (stream, _) = self.listener.accept().ok()?;
         stream.set_nonblocking(false).ok()?;
         stream.set_read_timeout(Some(READ_TIMEOUT)).ok()?;
         let mut command = String::new();
         BufReader::new((&stream).take(COMMAND_BYTES_MAX)).read_line(&mut command).ok()?;
-        Some(Asked { command: command.trim().to_owned(), stream })
+        Some(ControlRequest { command: command.trim().to_owned(), stream })
     }
 }
 
-impl Drop for Door {
+impl Drop for ControlSocket {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(self.place.socket());
     }
 }
 
-impl Asked {
-    /// Whoever asked may have gone; that changes nothing.
+impl ControlRequest {
+    /// A client that has already disconnected is not an error.
     pub fn answer(mut self, result: &Result<String, String>) {
         let text = match result {
             Ok(text) => format!("ok\n{text}\n"),

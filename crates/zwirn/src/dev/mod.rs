@@ -1,7 +1,7 @@
-//! `zwirn dev`: a cluster in the foreground for developing against, and its control from a second terminal.
+//! `zwirn dev`: runs a development cluster in the foreground, and controls it from a second terminal.
 
+mod cluster_dir;
 mod control;
-mod place;
 mod status;
 mod supervisor;
 
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::say::{complain, say};
-use place::Place;
+use cluster_dir::ClusterDir;
 
 const HELP: &str = "\
 zwirn dev [--secure] [--brokers 3] [--port 9092] [--dir .zwirn | --ephemeral]
@@ -17,20 +17,20 @@ zwirn dev [--secure] [--brokers 3] [--port 9092] [--dir .zwirn | --ephemeral]
 Runs a cluster in the foreground until Ctrl-C. Clients connect to ports 9092, 9192, 9292, …; the data stays in
 ./.zwirn for the next time. From a second terminal, in the same directory:
 
-  zwirn dev status       the nodes, and whether all partitions are in sync
-  zwirn dev kill N       kill -9: see what a crash of node N does
-  zwirn dev pause N      freeze node N: it is alive, but answers nobody
-  zwirn dev resume N     let it go on
+  zwirn dev status       show the nodes, and whether all partitions are in sync
+  zwirn dev kill N       crash node N with kill -9
+  zwirn dev pause N      freeze node N; its connections stay open
+  zwirn dev resume N     continue a paused node
   zwirn dev restart N    stop node N if it runs, and start it
   zwirn dev stop         stop the cluster
   zwirn dev purge        stop the cluster and remove its data
 
-  --secure        nobody gets in without a log-in: makes certificates, users and ACLs, and prints a client's properties
-  --brokers N     how many nodes, 1 to 9 (3)
-  --port P        port of the first node; the next ones follow at 100 each, controllers at 1 and
-                  pages at 2 above (9092)
-  --dir DIR       where the data is (./.zwirn)
-  --ephemeral     data in a temporary directory, removed at the end
+  --secure        require logins: create certificates, users and ACLs, and print a client's properties
+  --brokers N     the number of nodes, 1 to 9 (default 3)
+  --port P        the first node's port (default 9092); each further node adds 100. A node's controller
+                  listens on the next port, and its page on the one after that
+  --dir DIR       the data directory (default ./.zwirn)
+  --ephemeral     keep the data in a temporary directory, and remove it at the end
 ";
 
 const BROKERS_MAX: i32 = 9;
@@ -51,7 +51,7 @@ pub enum Action {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Args {
     action: Action,
-    /// `None`: three, or as many as the directory's cluster has.
+    /// The default is the size of the directory's cluster, or three for a new one.
     brokers: Option<i32>,
     port: u16,
     dir: Option<PathBuf>,
@@ -71,7 +71,7 @@ pub fn run(args: &[String]) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    let place = Place::of(args.dir.clone(), args.ephemeral);
+    let place = ClusterDir::of(args.dir.clone(), args.ephemeral);
     let result = match args.action {
         Action::Run => supervisor::run(&args, place),
         Action::Status => status::show(&place.existing()),
@@ -120,7 +120,7 @@ fn parse(args: &[String]) -> Result<Args, String> {
             _ => words.push(arg.as_str()),
         }
     }
-    let id = |text: &str| text.parse::<i32>().map_err(|_| format!("{text} is no node's number"));
+    let id = |text: &str| text.parse::<i32>().map_err(|_| format!("{text} is not a node id"));
     out.action = match words.as_slice() {
         [] => Action::Run,
         ["status"] => Action::Status,
@@ -130,7 +130,7 @@ fn parse(args: &[String]) -> Result<Args, String> {
         ["restart", n] => Action::Restart(id(n)?),
         ["stop"] => Action::Stop,
         ["purge"] => Action::Purge,
-        [verb @ ("kill" | "pause" | "resume" | "restart")] => return Err(format!("{verb} needs a node's number")),
+        [verb @ ("kill" | "pause" | "resume" | "restart")] => return Err(format!("{verb} needs a node id")),
         other => return Err(format!("unknown command {}", other.join(" "))),
     };
     Ok(out)

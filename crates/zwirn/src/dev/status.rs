@@ -1,14 +1,14 @@
-//! `zwirn dev status`: the nodes as their supervisor sees them, and the partitions as the cluster sees them.
+//! `zwirn dev status`: gets the nodes' states from the supervisor, and the partitions' from the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tools::client::{Client, Settings};
 
+use super::cluster_dir::ClusterDir;
 use super::control;
-use super::place::Place;
-use crate::guard::Guard;
 use crate::say::say;
+use crate::security::ClusterSecurity;
 
 struct Node {
     id: i32,
@@ -17,9 +17,9 @@ struct Node {
     port: u16,
 }
 
-pub fn show(place: &Place) -> Result<(), String> {
+pub fn show(place: &ClusterDir) -> Result<(), String> {
     let lines = control::query(place, "status")?;
-    let (head, rest) = lines.split_first().ok_or("the running cluster said nothing")?;
+    let (head, rest) = lines.split_first().ok_or("the running cluster sent an empty reply")?;
     let (cluster_id, age) = head.split_once(' ').unwrap_or((head, "0"));
     let nodes: Vec<Node> = rest.iter().filter_map(|line| node(line)).collect();
     say!("Cluster {cluster_id}, up for {age} s, data in {}", place.dir.display());
@@ -75,18 +75,18 @@ impl Report {
     }
 }
 
-/// Asks a node that runs; one that is paused would not answer.
-fn report(nodes: &[Node], place: &Place) -> Result<Report, String> {
+/// Queries only running nodes, because a paused one would not answer.
+fn report(nodes: &[Node], place: &ClusterDir) -> Result<Report, String> {
     let running: Vec<String> =
         nodes.iter().filter(|node| node.state == "running").map(|node| format!("localhost:{}", node.port)).collect();
     if running.is_empty() {
-        return Err("no node runs".to_owned());
+        return Err("no node is running".to_owned());
     }
     let text = |error: tools::client::ClientError| error.to_string();
     let mut settings = Settings::new(&running.join(","), "zwirn-dev").map_err(text)?;
     if let Some(passwords) = place.known()?.and_then(|known| known.passwords) {
         let dir = std::path::absolute(&place.dir).map_err(|error| error.to_string())?;
-        settings.apply(&Guard::new(&dir, passwords).admin()).map_err(text)?;
+        settings.apply(&ClusterSecurity::new(&dir, passwords).admin()).map_err(text)?;
     }
     settings.connect_timeout = Duration::from_secs(1);
     settings.request_timeout = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! The process in the foreground: starts the nodes, watches them, does what the second terminal asks, and stops them.
+//! The foreground process: it starts, watches and stops the nodes, and executes the commands of a second terminal.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -10,34 +10,33 @@ use rustix::process::Signal;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tools::terminal::Terminal;
 
-use super::control::{Asked, Door};
-use super::place::{Known, Place};
+use super::cluster_dir::{ClusterDir, ClusterInfo};
+use super::control::{ControlRequest, ControlSocket};
 use super::{Args, PORT_STEP};
-use crate::guard::{ADMIN, CLIENT, Guard};
 use crate::local::{LocalCluster, NodeSpec};
 use crate::say::say;
+use crate::security::{ADMIN, CLIENT, ClusterSecurity};
 
-/// Thousands of partitions take their time on a busy machine; whoever sits there is told, and may end it.
+/// Thousands of partitions load slowly on a busy machine. The user sees progress messages and can interrupt.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
-const READY_NEWS: Duration = Duration::from_secs(15);
-/// A node itself waits for half a minute for others to take over what it leads, and closes its logs then. A second Ctrl-C does
-/// not wait.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+/// A node waits up to 30 s for its leaders to move, and then closes its logs. A second Ctrl-C skips the wait.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
-/// How often signals, commands and the nodes' processes are looked at.
+/// The interval for polling signals, commands and the nodes' processes.
 const TICK: Duration = Duration::from_millis(20);
 
 struct Supervisor {
     cluster: LocalCluster,
     paused: BTreeSet<i32>,
-    /// Killed on purpose, or ended by themselves; not started again by themselves.
+    /// The nodes that were killed or have exited. They are not restarted automatically.
     down: BTreeSet<i32>,
     begun: Instant,
 }
 
-pub fn run(args: &Args, place: Place) -> Result<(), String> {
+pub fn run(args: &Args, place: ClusterDir) -> Result<(), String> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP] {
-        // A second signal ends this process at once; the nodes follow it.
+        // A second signal ends this process at once, and the nodes then stop too.
         let caught = signal_hook::flag::register_conditional_default(signal, stop.clone())
             .and_then(|_| signal_hook::flag::register(signal, stop.clone()));
         caught.map_err(|error| format!("signals cannot be caught: {error}"))?;
@@ -46,16 +45,16 @@ pub fn run(args: &Args, place: Place) -> Result<(), String> {
         place.remove()?;
     }
     let known = place.claim(args.brokers, args.port, args.secure)?;
-    let door = Door::open(&place)?;
+    let socket = ControlSocket::open(&place)?;
     let nodes = specs(&known);
     check_ports(&nodes)?;
     let dir = std::path::absolute(&place.dir).map_err(|error| error.to_string())?;
     let mut cluster = LocalCluster::new(dir, known.cluster_id.clone(), nodes);
-    // Who starts it may do everything with it, and the page is for this machine only.
+    // The user owns the cluster, and only this machine can reach the page.
     cluster.extra = "zwirn.console.write.enable=true\n".to_owned();
-    cluster.guard = known.passwords.clone().map(|passwords| Guard::new(&cluster.dir, passwords));
-    if let Some(guard) = &cluster.guard {
-        guard.prepare()?;
+    cluster.security = known.passwords.clone().map(|passwords| ClusterSecurity::new(&cluster.dir, passwords));
+    if let Some(security) = &cluster.security {
+        security.prepare()?;
     }
     cluster.prepare()?;
     let begun = Instant::now();
@@ -67,15 +66,15 @@ pub fn run(args: &Args, place: Place) -> Result<(), String> {
         return Err(message);
     }
     welcome(&supervisor.cluster, &place, begun.elapsed());
-    let asked = supervisor.watch(&door, &stop);
+    let request = supervisor.watch(&socket, &stop);
     say!("Stopping the cluster.");
     let result = supervisor.cluster.stop_all(STOP_TIMEOUT);
-    drop(door);
+    drop(socket);
     if place.ephemeral {
         place.remove()?;
     }
-    if let Some(asked) = asked {
-        asked.answer(&result.clone().map(|()| "The cluster has stopped.".to_owned()));
+    if let Some(request) = request {
+        request.answer(&result.clone().map(|()| "The cluster has stopped.".to_owned()));
     }
     result?;
     say!("The cluster has stopped.");
@@ -85,25 +84,25 @@ pub fn run(args: &Args, place: Place) -> Result<(), String> {
 fn wait_ready(cluster: &mut LocalCluster, stop: &AtomicBool) -> Result<(), String> {
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {
-        let Err(why) = cluster.wait_ready(READY_NEWS) else { return Ok(()) };
+        let Err(why) = cluster.wait_ready(PROGRESS_INTERVAL) else { return Ok(()) };
         if stop.load(Ordering::Relaxed) || Instant::now() >= deadline || !cluster.ended().is_empty() {
             return Err(why);
         }
-        say!("Not ready yet: {why}. The nodes' logs in {} say what they do.", cluster.dir.display());
+        say!("Not ready yet: {why}. The nodes' logs are in {}.", cluster.dir.display());
     }
 }
 
-/// The client's log-in, and before its first one the first ACLs: it may use all topics and groups, see the cluster, and
-/// change nothing else.
+/// Writes the client's properties. The first start also creates its ACLs: it may use all topics and groups and describe
+/// the cluster.
 fn allow_client(cluster: &LocalCluster) -> Result<(), String> {
-    let Some(guard) = &cluster.guard else { return Ok(()) };
-    if guard.has_client() {
-        return guard.write(CLIENT);
+    let Some(security) = &cluster.security else { return Ok(()) };
+    if security.has_client() {
+        return security.write(CLIENT);
     }
-    let (servers, file) = (cluster.bootstrap(), guard.client_file(ADMIN).display().to_string());
+    let (servers, file) = (cluster.bootstrap(), security.client_file(ADMIN).display().to_string());
     let principal = format!("User:{CLIENT}");
     let words = ["--bootstrap-server", &servers, "--command-config", &file, "--add", "--allow-principal", &principal];
-    // The second is for the page and zwirn why.
+    // The page and `zwirn why` need the second ACL.
     for what in [
         &["--operation", "All", "--topic", "*", "--group", "*", "--transactional-id", "*"][..],
         &["--operation", "Describe", "--cluster"],
@@ -112,13 +111,13 @@ fn allow_client(cluster: &LocalCluster) -> Result<(), String> {
         let (mut out, mut err) = (Vec::new(), Vec::new());
         let tool = tools::find("acls").expect("it is built in");
         if (tool.main)(&args, &mut Terminal { out: &mut out, err: &mut err }) != 0 {
-            return Err(format!("the first ACLs cannot be made: {}", String::from_utf8_lossy(&err).trim()));
+            return Err(format!("the first ACLs cannot be created: {}", String::from_utf8_lossy(&err).trim()));
         }
     }
-    guard.write(CLIENT)
+    security.write(CLIENT)
 }
 
-fn specs(known: &Known) -> Vec<NodeSpec> {
+fn specs(known: &ClusterInfo) -> Vec<NodeSpec> {
     let firsts = (0..known.brokers as u16).map(|i| known.port + PORT_STEP * i);
     NodeSpec::all(&firsts.flat_map(|port| [port, port + 1, port + 2]).collect::<Vec<u16>>())
 }
@@ -136,7 +135,7 @@ fn check_ports(nodes: &[NodeSpec]) -> Result<(), String> {
     Ok(())
 }
 
-fn welcome(cluster: &LocalCluster, place: &Place, took: Duration) {
+fn welcome(cluster: &LocalCluster, place: &ClusterDir, took: Duration) {
     say!("A cluster of {} nodes is ready after {} ms.\n", cluster.nodes.len(), took.as_millis());
     for node in &cluster.nodes {
         let pid = cluster.pid(node.id).unwrap_or(0);
@@ -152,22 +151,22 @@ fn welcome(cluster: &LocalCluster, place: &Place, took: Duration) {
     let kept = if place.ephemeral { "removed at the end" } else { "kept for the next time" };
     say!("\nBootstrap servers: {}\nData: {} ({kept})\n", cluster.bootstrap(), place.dir.display());
     if let Some(node) = cluster.nodes.first() {
-        say!("To see it: {}\n", node.page());
+        say!("Web page: {}\n", node.page());
     }
     let mut login = String::new();
-    if let Some(guard) = &cluster.guard {
-        let (admin, client) = (guard.client_file(ADMIN), guard.client_file(CLIENT));
-        say!("Nobody gets in without a log-in. Properties of a client, also in {}:\n", client.display());
-        for line in guard.client_text(CLIENT).lines() {
+    if let Some(security) = &cluster.security {
+        let (admin, client) = (security.client_file(ADMIN), security.client_file(CLIENT));
+        say!("The cluster requires logins. These client properties are also in {}:\n", client.display());
+        for line in security.client_text(CLIENT).lines() {
             say!("  {line}");
         }
         say!(
-            "\nIt may use all topics and groups, and log in to the page; see and change that with zwirn acls. {ADMIN} may do everything:"
+            "\nThis client may use all topics and groups and log in to the page; zwirn acls changes that. {ADMIN} is a super user:"
         );
         say!("{}\n", admin.display());
         login = format!(" --command-config {}", client.display());
     }
-    say!("To copy:");
+    say!("Try these commands:");
     say!(
         "  zwirn topics --bootstrap-server localhost:{first}{login} --create --topic first --partitions 3 --replication-factor {copies}"
     );
@@ -179,26 +178,26 @@ fn welcome(cluster: &LocalCluster, place: &Place, took: Duration) {
 }
 
 impl Supervisor {
-    /// Until a signal comes, or someone asks to stop; whoever did is returned and waits for the answer.
-    fn watch(&mut self, door: &Door, stop: &AtomicBool) -> Option<Asked> {
+    /// Runs until a signal or a stop command arrives. Returns that command, whose sender waits for a reply.
+    fn watch(&mut self, socket: &ControlSocket, stop: &AtomicBool) -> Option<ControlRequest> {
         while !stop.load(Ordering::Relaxed) {
             for id in self.cluster.ended() {
                 if self.down.insert(id) {
                     let status = self.cluster.wait_exit(id, Instant::now());
                     let how = status.map_or_else(String::new, |status| format!(" ({status})"));
-                    say!("Node {id} has ended by itself{how}. {}", self.cluster.last_words(id));
+                    say!("Node {id} has exited{how}. {}", self.cluster.log_tail(id));
                 }
             }
-            match door.next() {
-                Some(asked) if asked.command == "stop" => return Some(asked),
-                Some(asked) => {
-                    let result = self.obey(&asked.command);
+            match socket.next() {
+                Some(request) if request.command == "stop" => return Some(request),
+                Some(request) => {
+                    let result = self.execute(&request.command);
                     if let Ok(done) = &result
-                        && asked.command != "status"
+                        && request.command != "status"
                     {
                         say!("{done}");
                     }
-                    asked.answer(&result);
+                    request.answer(&result);
                 }
                 None => std::thread::sleep(TICK),
             }
@@ -206,7 +205,7 @@ impl Supervisor {
         None
     }
 
-    fn obey(&mut self, command: &str) -> Result<String, String> {
+    fn execute(&mut self, command: &str) -> Result<String, String> {
         let (verb, id) = command.split_once(' ').unwrap_or((command, ""));
         if verb == "status" {
             return Ok(self.status());
@@ -221,16 +220,16 @@ impl Supervisor {
                 self.cluster.kill(id)?;
                 self.paused.remove(&id);
                 self.down.insert(id);
-                Ok(format!("Node {id} is killed. zwirn dev restart {id} brings it back."))
+                Ok(format!("Node {id} was killed. zwirn dev restart {id} brings it back."))
             }
             "pause" if alive => {
                 self.cluster.signal(id, Signal::STOP)?;
                 self.paused.insert(id);
-                Ok(format!("Node {id} is frozen. zwirn dev resume {id} lets it go on."))
+                Ok(format!("Node {id} is paused. zwirn dev resume {id} continues it."))
             }
             "resume" if self.paused.remove(&id) => {
                 self.cluster.signal(id, Signal::CONT)?;
-                Ok(format!("Node {id} goes on."))
+                Ok(format!("Node {id} is running again."))
             }
             "resume" => Err(format!("node {id} is not paused")),
             "restart" => self.restart(id),
@@ -251,10 +250,10 @@ impl Supervisor {
         self.cluster.start(id)?;
         self.down.remove(&id);
         let pid = self.cluster.pid(id).unwrap_or(0);
-        Ok(format!("Node {id} is started, pid {pid}."))
+        Ok(format!("Node {id} has started with pid {pid}."))
     }
 
-    /// A line with the cluster's id and age, then one per node: id, state, pid, port.
+    /// Returns a line with the cluster's id and age, and one for each node with its id, state, pid and port.
     fn status(&self) -> String {
         let mut out = format!("{} {}", self.cluster.cluster_id, self.begun.elapsed().as_secs());
         for node in &self.cluster.nodes {

@@ -1,4 +1,4 @@
-//! A consumer group of one member that reads all the time, commits, and keeps count of what it saw.
+//! A consumer group with one member, which reads continuously, commits, and counts the records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,18 +17,18 @@ const POLL: Duration = Duration::from_millis(200);
 const COMMIT_EVERY: Duration = Duration::from_millis(500);
 const SESSION_MS: i32 = 30_000;
 
-/// What the group was handed.
+/// The records that the group has received.
 #[derive(Debug, Default)]
-pub struct Seen {
-    /// How often, by the record's number.
+pub struct ReadReport {
+    /// The number of deliveries, by record number.
     pub times: BTreeMap<u64, u32>,
     pub commits: u64,
-    /// The last error that came, if any did.
+    /// The most recent error.
     pub error: Option<String>,
 }
 
-impl Seen {
-    /// Read more than once: between its read and its commit a coordinator went away.
+impl ReadReport {
+    /// The number of records delivered more than once, because a coordinator stopped between the read and the commit.
     pub fn again(&self) -> usize {
         self.times.values().filter(|times| **times > 1).count()
     }
@@ -40,9 +40,9 @@ impl Seen {
 
 pub struct Group {
     stop: Arc<AtomicBool>,
-    /// Different records so far.
+    /// The number of distinct records so far.
     count: Arc<AtomicU64>,
-    thread: JoinHandle<Seen>,
+    thread: JoinHandle<ReadReport>,
 }
 
 impl Group {
@@ -57,13 +57,13 @@ impl Group {
         self.count.load(Ordering::Relaxed)
     }
 
-    pub fn stop(self) -> Result<Seen, String> {
+    pub fn stop(self) -> Result<ReadReport, String> {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().map_err(|_| "the group's thread has died".to_owned())
+        self.thread.join().map_err(|_| "the group's thread panicked".to_owned())
     }
 }
 
-fn read(settings: Settings, topic: String, stop: &AtomicBool, count: &AtomicU64) -> Seen {
+fn read(settings: Settings, topic: String, stop: &AtomicBool, count: &AtomicU64) -> ReadReport {
     let member = MemberConfig {
         group: GROUP.to_owned(),
         instance_id: None,
@@ -76,7 +76,7 @@ fn read(settings: Settings, topic: String, stop: &AtomicBool, count: &AtomicU64)
     };
     let fetch = FetchConfig { reset: Reset::Earliest, ..Default::default() };
     let mut reader = GroupReader::new(settings, fetch, member, Subscribed::Topic(topic));
-    let mut seen = Seen::default();
+    let mut seen = ReadReport::default();
     let mut next: BTreeMap<TopicPartition, i64> = BTreeMap::new();
     let mut commit_at = Instant::now() + COMMIT_EVERY;
     while !stop.load(Ordering::Relaxed) {
@@ -97,7 +97,7 @@ fn read(settings: Settings, topic: String, stop: &AtomicBool, count: &AtomicU64)
             }
             false => Ok(()),
         };
-        // Brokers come and go: what fails now is tried again.
+        // Errors are expected while brokers restart, so the member retries.
         if let Err(error) = polled.and(committed) {
             seen.error = Some(error.to_string());
             std::thread::sleep(POLL);

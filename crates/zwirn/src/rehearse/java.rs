@@ -1,4 +1,4 @@
-//! Nodes of Apache Kafka as child processes: which Java, which jars, and the command line.
+//! Runs Apache Kafka nodes as child processes: finds Java and the jars, and builds the command line.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -6,13 +6,13 @@ use std::process::{Command, Stdio};
 use crate::local::{follow_parent, own_file};
 use crate::platform;
 
-/// The hidden word behind which this program becomes a JVM that ends with its parent.
+/// This hidden option makes the program exec a JVM that stops with its parent.
 pub const BECOME: &str = "--become";
 
-/// Small: three of them run on a machine that has other things to do.
+/// The heap is small, because three JVMs share a machine with other work.
 const HEAP: [&str; 4] = ["-Xms256m", "-Xmx320m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"];
 
-/// Warnings and worse go where the node's output goes. Apache Kafka 4 reads the one, 3.9 the other.
+/// Warnings and errors go to the node's output. Apache Kafka 4 reads the first file, and 3.9 the second.
 const LOG4J2: &str = r#"<Configuration status="error">
   <Appenders><Console name="out"><PatternLayout pattern="[%d] %p %m (%c)%n"/></Console></Appenders>
   <Loggers><Root level="warn"><AppenderRef ref="out"/></Root></Loggers>
@@ -25,13 +25,13 @@ const LOG4J1: &str = "log4j.rootLogger=WARN, out\nlog4j.appender.out=org.apache.
 pub struct Java {
     program: PathBuf,
     libs: PathBuf,
-    /// Of Apache Kafka, as its jars are named.
+    /// Apache Kafka's version, from the names of its jars.
     pub version: String,
     work: PathBuf,
 }
 
 impl Java {
-    /// Looks whether there is a Java, and the jars.
+    /// Checks that Java runs and that the jars exist.
     pub fn find(libs: &Path, work: &Path) -> Result<Java, String> {
         let program = match std::env::var_os("JAVA_HOME") {
             Some(home) => Path::new(&home).join("bin/java"),
@@ -65,7 +65,7 @@ impl Java {
         out
     }
 
-    /// A tool, run to its end.
+    /// Runs one of Kafka's tools and waits for it.
     pub fn run(&self, class: &str, args: &[&str]) -> Result<(), String> {
         let mut command = Command::new(&self.program);
         command.args(self.arguments(class)).args(args).current_dir(&self.work).stdin(Stdio::null());
@@ -76,7 +76,7 @@ impl Java {
         }
     }
 
-    /// A node that goes down with this process, however that ends.
+    /// The command for a node that stops when this process exits, even if it is killed.
     pub fn node(&self, properties: &Path) -> Result<Command, String> {
         let mut command = Command::new(own_file()?);
         command.args(["takeover", "rehearse", BECOME]).arg(&self.program).args(self.arguments("kafka.Kafka"));

@@ -1,10 +1,9 @@
-//! `zwirn takeover rehearse`: three nodes of Apache Kafka on this machine, from the jars that the user names, replaced one
-//! after the other by this program and put back again, while a producer writes and a group reads. Told step by step, with
-//! the figures at the end.
+//! `zwirn takeover rehearse`: starts three Apache Kafka nodes from the user's jars, replaces each with Zwirn and
+//! switches back, while a producer writes and a group reads. It prints each step and a summary.
 
 mod group;
 mod java;
-mod story;
+mod steps;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,19 +14,19 @@ use std::time::Duration;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::say::{complain, say};
-use story::Story;
+use steps::Rehearsal;
 
 const HELP: &str = "\
 zwirn takeover rehearse --kafka-libs DIR [--dir WORK]
 
 Starts three nodes of Apache Kafka on this machine, replaces each of them by Zwirn on the same directories and puts
-Apache Kafka back, while an idempotent producer writes and a consumer group reads; then says what became of the
-records. Nothing of an existing cluster is touched. Takes a minute or two, and a gigabyte of memory.
+Apache Kafka back, while an idempotent producer writes and a consumer group reads. It then checks every record.
+It touches no existing cluster, and needs a minute or two and a gigabyte of memory.
 
   --kafka-libs DIR   the directory with Apache Kafka's jars: libs of its distribution
-  --dir WORK         where to work, empty or not there yet, and kept at the end; a temporary directory if left out
+  --dir WORK         a new or empty working directory, which is kept at the end (default: a temporary one)
 
-Java is the one of JAVA_HOME, or else of the PATH. Ctrl-C stops everything and cleans up.
+Java comes from JAVA_HOME or the PATH. Ctrl-C stops everything and cleans up.
 ";
 
 struct Args {
@@ -51,7 +50,7 @@ pub fn run(args: &[String]) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match begin(&args).and_then(|mut story| tell(&mut story, args.dir.is_some())) {
+    match begin(&args).and_then(|mut rehearsal| run_steps(&mut rehearsal, args.dir.is_some())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
             complain!("zwirn takeover rehearse: {why}");
@@ -79,10 +78,10 @@ fn parse(args: &[String]) -> Result<Args, String> {
     Ok(Args { libs: libs.ok_or("--kafka-libs is missing")?, dir })
 }
 
-fn begin(args: &Args) -> Result<Story, String> {
+fn begin(args: &Args) -> Result<Rehearsal, String> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP] {
-        // A second signal ends this process at once; the nodes follow it.
+        // A second signal ends this process at once, and the nodes then stop too.
         let caught = signal_hook::flag::register_conditional_default(signal, stop.clone())
             .and_then(|_| signal_hook::flag::register(signal, stop.clone()));
         caught.map_err(|error| format!("signals cannot be caught: {error}"))?;
@@ -94,15 +93,15 @@ fn begin(args: &Args) -> Result<Story, String> {
         return Err(format!("{} is not empty", dir.display()));
     }
     std::fs::create_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-    Story::new(&args.libs, dir, stop)
+    Rehearsal::new(&args.libs, dir, stop)
 }
 
-/// Whatever happens, no process is left behind.
-fn tell(story: &mut Story, keep: bool) -> Result<(), String> {
-    let told = story.tell();
-    let stopped = story.cluster.stop_all(Duration::from_secs(30));
-    let dir = story.cluster.dir.clone();
-    match told.and(stopped) {
+/// Runs the rehearsal and stops all nodes, whether or not it succeeds.
+fn run_steps(rehearsal: &mut Rehearsal, keep: bool) -> Result<(), String> {
+    let result = rehearsal.run_steps();
+    let stopped = rehearsal.cluster.stop_all(Duration::from_secs(30));
+    let dir = rehearsal.cluster.dir.clone();
+    match result.and(stopped) {
         Ok(()) if keep => {
             say!("\nData and logs are kept in {}", dir.display());
             Ok(())

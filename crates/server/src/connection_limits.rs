@@ -1,20 +1,20 @@
-//! Limits of connections. `max.connection.creation.rate` says how many may be made in a second: who comes too early waits in
-//! the kernel. `max.connections.per.ip.overrides` says who may have more or fewer than others.
+//! Connection limits. `max.connection.creation.rate` limits accepts per second, and further connections wait in the
+//! kernel's backlog. `max.connections.per.ip.overrides` gives single hosts their own limits.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, ToSocketAddrs};
 
-/// A second's worth may come at once, as after a quiet second.
-pub struct Creations {
-    /// Per second; `i32::MAX` is no limit.
+/// A token bucket that holds one second's worth of connections.
+pub struct AcceptRate {
+    /// Connections per second. `i32::MAX` means no limit.
     rate: i32,
     left: f64,
     at_ms: i64,
 }
 
-impl Creations {
-    pub fn new(rate: i32, now_ms: i64) -> Creations {
-        Creations { rate, left: f64::from(rate), at_ms: now_ms }
+impl AcceptRate {
+    pub fn new(rate: i32, now_ms: i64) -> AcceptRate {
+        AcceptRate { rate, left: f64::from(rate), at_ms: now_ms }
     }
 
     pub fn set_rate(&mut self, rate: i32) {
@@ -22,8 +22,8 @@ impl Creations {
         self.left = self.left.min(f64::from(rate));
     }
 
-    /// Whether one more may be made now.
-    pub fn may(&mut self, now_ms: i64) -> bool {
+    /// Whether the node may accept another connection now.
+    pub fn allows(&mut self, now_ms: i64) -> bool {
         if self.rate == i32::MAX {
             return true;
         }
@@ -33,7 +33,7 @@ impl Creations {
         self.left >= 1.0
     }
 
-    pub fn made(&mut self) {
+    pub fn record(&mut self) {
         self.left -= 1.0;
     }
 }
@@ -86,13 +86,13 @@ mod tests {
 
     #[test]
     fn no_more_than_the_rate() {
-        let mut creations = Creations::new(i32::MAX, 0);
-        assert!(creations.may(0));
-        creations.set_rate(10);
+        let mut accept_rate = AcceptRate::new(i32::MAX, 0);
+        assert!(accept_rate.allows(0));
+        accept_rate.set_rate(10);
         let mut made = 0;
         for now_ms in 0..5_000 {
-            while creations.may(now_ms) {
-                creations.made();
+            while accept_rate.allows(now_ms) {
+                accept_rate.record();
                 made += 1;
             }
         }

@@ -1,4 +1,4 @@
-//! The story of the rehearsal: three JVMs, three replacements, three returns, and what became of the records.
+//! The steps of the rehearsal: start three JVMs, replace each, switch each back, and check the records.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,20 +10,20 @@ use tools::client::consumer::{Consumer, FetchConfig, Reset};
 use tools::client::{Address, Client, ClientError, NewTopic, Settings, Topics};
 use tools::terminal::Terminal;
 
-use super::group::{Group, Seen};
+use super::group::{Group, ReadReport};
 use super::java::Java;
 use crate::demo::checks::acknowledged_are_there;
 use crate::demo::seconds;
-use crate::demo::writer::{Writer, Written};
+use crate::demo::writer::{WriteReport, Writer};
 use crate::local::{LocalCluster, NodeSpec, free_ports};
 use crate::say::say;
 
 const TOPIC: &str = "rehearsal";
 const NODES: i32 = 3;
-/// For a JVM on a machine that is busy with other things; each step says how long it really took.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// This is long enough for a JVM on a busy machine. Each step prints how long it really took.
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the load runs undisturbed between two steps.
-const CALM: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 const TICK: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ enum Kind {
     Zwirn,
 }
 
-pub struct Story {
+pub struct Rehearsal {
     pub cluster: LocalCluster,
     java: Java,
     stop: Arc<AtomicBool>,
@@ -44,15 +44,15 @@ fn text(error: ClientError) -> String {
     error.to_string()
 }
 
-impl Story {
-    pub fn new(libs: &Path, dir: PathBuf, stop: Arc<AtomicBool>) -> Result<Story, String> {
+impl Rehearsal {
+    pub fn new(libs: &Path, dir: PathBuf, stop: Arc<AtomicBool>) -> Result<Rehearsal, String> {
         let java = Java::find(libs, &dir)?;
         let nodes = NodeSpec::all(&free_ports(3 * NODES as usize)?);
         let cluster = LocalCluster::new(dir, tools::random::random_uuid().to_string(), nodes);
-        Ok(Story { cluster, java, stop, step: 0, begun: Instant::now() })
+        Ok(Rehearsal { cluster, java, stop, step: 0, begun: Instant::now() })
     }
 
-    /// One line for what happened, one for how to do the same by hand.
+    /// Prints a step and the commands that repeat it by hand.
     fn say(&mut self, what: &str, by_hand: &str) {
         self.step += 1;
         say!("{:>4.0} s {:>2}. {what}", self.begun.elapsed().as_secs_f64(), self.step);
@@ -61,7 +61,7 @@ impl Story {
         }
     }
 
-    pub fn tell(&mut self) -> Result<(), String> {
+    pub fn run_steps(&mut self) -> Result<(), String> {
         say!(
             "Three nodes of Apache Kafka {} become Zwirn and Apache Kafka again. Data and logs: {}\nB={}\n",
             self.java.version,
@@ -74,7 +74,7 @@ impl Story {
         settings.request_timeout = Duration::from_secs(5);
         let group = Group::start(settings, TOPIC);
         let played = self.play(&writer, &group);
-        // The threads end, whatever came of it.
+        // The threads stop whether or not the steps succeeded.
         let written = writer.stop();
         let caught_up = match (&played, &written) {
             (Ok(()), Ok(written)) => self.catch_up(&group, written),
@@ -89,12 +89,12 @@ impl Story {
     fn settings(&self) -> Result<Settings, String> {
         let mut settings = Settings::new(&self.cluster.bootstrap(), "zwirn-rehearsal").map_err(text)?;
         settings.api_timeout = Duration::from_secs(10);
-        // A node that is down must not hold up the questions to the others.
+        // A stopped node must not delay requests to the others.
         settings.connect_timeout = Duration::from_secs(1);
         Ok(settings)
     }
 
-    /// Asks until the answer is yes; ctrl-C and the end of patience end it with the last no.
+    /// Retries `ask` until it succeeds, a node exits, the user interrupts or the timeout passes.
     fn wait(&mut self, what: &str, mut ask: impl FnMut(&mut Client) -> Result<(), String>) -> Result<Duration, String> {
         let begun = Instant::now();
         let mut client = Client::new(self.settings()?);
@@ -104,13 +104,13 @@ impl Story {
                 return Err(format!("interrupted while it waited for {what}"));
             }
             if let Some(id) = self.cluster.ended().into_iter().next() {
-                return Err(format!("node {id} ended by itself. {}", self.cluster.last_words(id)));
+                return Err(format!("node {id} exited. {}", self.cluster.log_tail(id)));
             }
-            if begun.elapsed() >= PATIENCE {
-                return Err(format!("waited {} s for {what}: {why}", PATIENCE.as_secs()));
+            if begun.elapsed() >= STEP_TIMEOUT {
+                return Err(format!("waited {} s for {what}: {why}", STEP_TIMEOUT.as_secs()));
             }
             std::thread::sleep(TICK);
-            // Each question to whoever is there now.
+            // A new client connects to the nodes that are running now.
             client = Client::new(self.settings()?);
         }
     }
@@ -134,7 +134,7 @@ impl Story {
         self.wait("three brokers", |client| brokers(client, &[1, 2, 3]))?;
         let took = seconds(begun.elapsed());
         self.say(
-            &format!("Three nodes of Apache Kafka serve, after {took}."),
+            &format!("Three Apache Kafka nodes are ready after {took}."),
             &format!("kafka-server-start.sh {config}"),
         );
         let topic = NewTopic {
@@ -145,8 +145,8 @@ impl Story {
             ..Default::default()
         };
         Client::new(self.settings()?).create_topic(&topic).map_err(text)?;
-        self.wait("the topic's replicas", whole)?;
-        self.say("A topic is made: 1 partition, 3 replicas, min.insync.replicas=2.", "");
+        self.wait("the topic's replicas", all_in_sync)?;
+        self.say("Created a topic with 1 partition, 3 replicas and min.insync.replicas=2.", "");
         Ok(())
     }
 
@@ -161,18 +161,20 @@ impl Story {
     }
 
     fn play(&mut self, writer: &Writer, group: &Group) -> Result<(), String> {
-        self.calm(writer)?;
-        self.say("A producer writes with acks=all, a group reads what it writes.", "");
+        self.settle(writer)?;
+        self.say("A producer writes with acks=all, and a group reads the records.", "");
         self.progress(writer, group);
         for kind in [Kind::Zwirn, Kind::Kafka] {
             for (id, is_active) in self.order()? {
                 self.replace(id, is_active, kind)?;
-                self.calm(writer)?;
+                self.settle(writer)?;
                 self.progress(writer, group);
             }
             self.say(
                 match kind {
-                    Kind::Zwirn => "All three nodes are Zwirn: the same cluster, on the same files. Now back.",
+                    Kind::Zwirn => {
+                        "All three nodes run Zwirn, as the same cluster on the same files. The way back follows."
+                    }
                     Kind::Kafka => "All three nodes are Apache Kafka again.",
                 },
                 "zwirn metadata-quorum --bootstrap-server $B describe --status",
@@ -181,12 +183,12 @@ impl Story {
         Ok(())
     }
 
-    /// The load runs; at least one record has to come through.
-    fn calm(&mut self, writer: &Writer) -> Result<(), String> {
+    /// Lets the load run for a while, until at least one more record is acknowledged.
+    fn settle(&mut self, writer: &Writer) -> Result<(), String> {
         let (before, _) = writer.so_far();
         let begun = Instant::now();
         self.wait("the producer's next acknowledgement", |_| {
-            match begun.elapsed() >= CALM && writer.so_far().0 > before {
+            match begun.elapsed() >= SETTLE_TIME && writer.so_far().0 > before {
                 true => Ok(()),
                 false => Err(format!("{before} records so far")),
             }
@@ -203,7 +205,7 @@ impl Story {
         );
     }
 
-    /// The active controller last, as `takeover check` plans it.
+    /// Puts the active controller last, as the plan of `takeover check` does.
     fn order(&mut self) -> Result<Vec<(i32, bool)>, String> {
         let mut order = Vec::new();
         self.wait("the quorum's leader", |client| {
@@ -219,12 +221,12 @@ impl Story {
         let pid = self.cluster.pid(id).ok_or_else(|| format!("node {id} has no process"))?;
         let begun = Instant::now();
         self.cluster.signal(id, Signal::TERM)?;
-        if self.cluster.wait_exit(id, begun + PATIENCE).is_none() {
-            return Err(format!("node {id} (pid {pid}) did not stop within {} s", PATIENCE.as_secs()));
+        if self.cluster.wait_exit(id, begun + STEP_TIMEOUT).is_none() {
+            return Err(format!("node {id} (pid {pid}) did not stop within {} s", STEP_TIMEOUT.as_secs()));
         }
         let role = if is_active { ", the active controller," } else { "" };
         let took = seconds(begun.elapsed());
-        self.say(&format!("Node {id}{role} is told to stop, and has ended after {took}."), &format!("kill {pid}"));
+        self.say(&format!("Node {id}{role} got SIGTERM and stopped in {took}."), &format!("kill {pid}"));
         let config = self.cluster.config_path(id).display().to_string();
         if kind == Kind::Zwirn {
             let verdict = check(&config)?;
@@ -238,11 +240,11 @@ impl Story {
         self.launch(id, kind)?;
         let port = self.cluster.nodes.iter().find(|node| node.id == id).map_or(0, |node| node.client_port);
         let own = Settings { bootstrap: vec![Address { host: "localhost".to_owned(), port }], ..self.settings()? };
-        // The others may not have noticed yet that it was gone: it is asked itself, and then they.
+        // The other nodes may still list the old process, so the node itself is asked first.
         self.wait(&format!("node {id} to serve"), |_| brokers(&mut Client::new(own.clone()), &[1, 2, 3]))?;
         self.wait("three brokers", |client| brokers(client, &[1, 2, 3]))?;
         let served = seconds(begun.elapsed());
-        self.wait("every replica to be in sync", whole)?;
+        self.wait("every replica to be in sync", all_in_sync)?;
         let synced = seconds(begun.elapsed());
         self.say(
             &format!("{name} serves as node {id} after {served}; all replicas are in sync after {synced}."),
@@ -251,7 +253,7 @@ impl Story {
         Ok(())
     }
 
-    fn catch_up(&mut self, group: &Group, written: &Written) -> Result<(), String> {
+    fn catch_up(&mut self, group: &Group, written: &WriteReport) -> Result<(), String> {
         let acked = written.acked.len() as u64;
         self.wait("the group to read everything", |_| match group.count() >= acked {
             true => Ok(()),
@@ -260,7 +262,7 @@ impl Story {
         .map(drop)
     }
 
-    fn verdict(&mut self, written: &Written, seen: &Seen) -> Result<(), String> {
+    fn verdict(&mut self, written: &WriteReport, seen: &ReadReport) -> Result<(), String> {
         let values = self.read_all(written.acked.len())?;
         let summary = acknowledged_are_there(&written.acked, &values)?;
         let missed: Vec<u64> = seen.missing(&written.acked).collect();
@@ -270,12 +272,12 @@ impl Story {
         self.say(&format!("Read back from the beginning: {summary}"), "");
         let (acked, read) = (written.acked.len(), values.len());
         say!("\nVerdict, after {}:", seconds(self.begun.elapsed()));
-        say!("  acknowledged   {acked} records; {} the producer gave up on", written.failed);
+        say!("  acknowledged   {acked} records; the producer gave up on {}", written.failed);
         say!("  read back      {read}");
         say!("  lost           0");
         say!("  doubled        0");
         say!(
-            "  by the group   {}, none missed; {} handed out again where a coordinator went before a commit; {} commits",
+            "  by the group   {}, none missed; {} delivered again because a coordinator stopped before a commit; {} commits",
             seen.times.len(),
             seen.again(),
             seen.commits
@@ -284,7 +286,7 @@ impl Story {
         Ok(())
     }
 
-    /// The values of the topic from its beginning, at least as many as are asked for.
+    /// Reads at least `count` values from the beginning of the topic.
     fn read_all(&mut self, count: usize) -> Result<Vec<Vec<u8>>, String> {
         let mut client = Client::new(self.settings()?);
         client.refresh("describeTopics", Topics::Named(&[TOPIC]), false).map_err(text)?;
@@ -292,8 +294,8 @@ impl Story {
         consumer.assign(TOPIC, 0, None);
         let mut out: Vec<Vec<u8>> = Vec::new();
         let mut news = Instant::now();
-        // A little longer than it takes, to see what nobody wrote.
-        while news.elapsed() < if out.len() < count { PATIENCE } else { CALM } {
+        // Reading continues a little longer, to detect unexpected records.
+        while news.elapsed() < if out.len() < count { STEP_TIMEOUT } else { SETTLE_TIME } {
             let before = out.len();
             let polled = consumer.poll(Duration::from_millis(200), |message| {
                 out.push(message.record.value.unwrap_or_default().to_vec());
@@ -309,15 +311,15 @@ impl Story {
     }
 }
 
-/// Whoever answers knows exactly these brokers.
+/// Checks that the metadata lists exactly these brokers.
 fn brokers(client: &mut Client, wanted: &[i32]) -> Result<(), String> {
     client.refresh_once(Topics::None, false).map_err(text)?;
     let known: Vec<i32> = client.metadata.brokers.keys().copied().collect();
     if known == wanted { Ok(()) } else { Err(format!("brokers {known:?}")) }
 }
 
-/// Every partition has all of its replicas in sync.
-fn whole(client: &mut Client) -> Result<(), String> {
+/// Checks that every partition has all its replicas in sync.
+fn all_in_sync(client: &mut Client) -> Result<(), String> {
     client.refresh_once(Topics::All, false).map_err(text)?;
     let topics = &client.metadata.topics;
     let partitions = topics.iter().flat_map(|(name, topic)| topic.partitions.iter().map(move |(p, at)| (name, p, at)));
@@ -330,7 +332,7 @@ fn whole(client: &mut Client) -> Result<(), String> {
     }
 }
 
-/// The last line of the check, or all of it if it finds something.
+/// Returns the last line of `takeover check`, or its whole output if it fails.
 fn check(config: &str) -> Result<String, String> {
     let tool = tools::find("takeover").ok_or("there is no takeover check")?;
     let (mut out, mut err) = (Vec::new(), Vec::new());
@@ -339,6 +341,6 @@ fn check(config: &str) -> Result<String, String> {
     let out = String::from_utf8_lossy(&out).into_owned();
     match (code, out.lines().last()) {
         (0, Some(line)) => Ok(line.to_owned()),
-        _ => Err(format!("takeover check says no:\n{out}{}", String::from_utf8_lossy(&err))),
+        _ => Err(format!("takeover check failed:\n{out}{}", String::from_utf8_lossy(&err))),
     }
 }

@@ -1,5 +1,5 @@
-//! What a local cluster has that lets nobody in without a log-in: certificates, users, and what both sides' properties say
-//! of them.
+//! The security setup of a local cluster that requires logins: certificates, users, and the properties of nodes and
+//! clients.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,12 +11,12 @@ use tools::storage::certificates::{AUTHORITY, make, settings};
 
 const MODULES: &str = "org.apache.kafka.common.security";
 const DAYS: u32 = 365;
-/// May do everything.
+/// This user is a super user.
 pub const ADMIN: &str = "admin";
-/// May do what ACLs allow.
+/// This user may do what ACLs allow.
 pub const CLIENT: &str = "client";
 
-/// Not `Debug`: these are secrets.
+/// This is not `Debug`, because it holds secrets.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Passwords {
     admin: String,
@@ -30,7 +30,7 @@ impl Passwords {
         Passwords { admin: nonce(), client: nonce(), node: nonce(), tokens: nonce() }
     }
 
-    /// As lines of a properties file, and back.
+    /// Formats the passwords as properties, which [`Passwords::read`] parses.
     pub fn lines(&self) -> String {
         let Passwords { admin, client, node, tokens } = self;
         format!("password.admin={admin}\npassword.client={client}\npassword.node={node}\npassword.tokens={tokens}\n")
@@ -43,22 +43,22 @@ impl Passwords {
 }
 
 #[derive(Clone)]
-pub struct Guard {
+pub struct ClusterSecurity {
     dir: PathBuf,
     passwords: Passwords,
 }
 
-impl Guard {
-    /// `dir` is the cluster's, as it is to be found from anywhere.
-    pub fn new(dir: &Path, passwords: Passwords) -> Guard {
-        Guard { dir: dir.to_owned(), passwords }
+impl ClusterSecurity {
+    /// `dir` is the absolute path of the cluster's directory.
+    pub fn new(dir: &Path, passwords: Passwords) -> ClusterSecurity {
+        ClusterSecurity { dir: dir.to_owned(), passwords }
     }
 
     fn certificates(&self) -> PathBuf {
         self.dir.join("certificates")
     }
 
-    /// The properties by which a user logs in.
+    /// The path of the properties with which a user logs in.
     pub fn client_file(&self, user: &str) -> PathBuf {
         self.dir.join(format!("{user}.properties"))
     }
@@ -79,12 +79,12 @@ impl Guard {
         Props::parse(&self.client_text(ADMIN))
     }
 
-    /// Those who log in by SCRAM.
+    /// The SCRAM users and their passwords.
     pub fn users(&self) -> Vec<(&str, &str)> {
         vec![(ADMIN, &self.passwords.admin), (CLIENT, &self.passwords.client)]
     }
 
-    /// Certificates, with an authority of their own, and the administrator's file.
+    /// Creates a certificate authority, the certificates and the administrator's properties.
     pub fn prepare(&self) -> Result<(), String> {
         let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
         make(&self.certificates(), &hosts, DAYS)?;
@@ -96,8 +96,8 @@ impl Guard {
         write_private(&path, &self.client_text(user)).map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    /// What each node's server.properties has besides. Nodes know each other by PLAIN: controllers have to log in before
-    /// there is anybody who could know users of SCRAM.
+    /// Extra lines for each server.properties. Nodes log in to each other with PLAIN, because controllers have to log
+    /// in before any metadata with SCRAM users exists.
     pub fn node_settings(&self) -> String {
         let Passwords { node, tokens, .. } = &self.passwords;
         let certificates = self.certificates();
@@ -122,7 +122,7 @@ impl Guard {
         )
     }
 
-    /// Its file is written once there are ACLs for it, which its user may have changed since.
+    /// The client's file is written after its first ACLs, which the user may have changed since.
     pub fn has_client(&self) -> bool {
         fs::exists(self.client_file(CLIENT)).unwrap_or(false)
     }

@@ -1,5 +1,4 @@
-//! Where a development cluster lives: its directory, what the directory says of it, and the socket by which the
-//! process that runs it is reached.
+//! A development cluster's directory, with its marker file and its control socket.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -10,16 +9,16 @@ use tools::props::Props;
 use tools::random::random_uuid;
 
 use super::control;
-use crate::guard::Passwords;
 use crate::say::say;
+use crate::security::Passwords;
 
-/// Beside the data: whose directory it is. Nothing is removed from a directory without it.
+/// This file marks a directory as a development cluster's. Nothing is removed from a directory without it.
 const MARK: &str = "dev.properties";
 const SOCKET: &str = "dev.sock";
 const DEFAULT: &str = ".zwirn";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct ClusterDir {
     pub dir: PathBuf,
     pub ephemeral: bool,
     chosen: bool,
@@ -27,33 +26,33 @@ pub struct Place {
 
 /// The cluster that a directory holds.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Known {
+pub struct ClusterInfo {
     pub cluster_id: String,
     pub brokers: i32,
     pub port: u16,
-    /// Where nobody gets in without a log-in.
+    /// Only a cluster that requires logins has these.
     pub passwords: Option<Passwords>,
 }
 
-impl Place {
-    pub fn of(dir: Option<PathBuf>, ephemeral: bool) -> Place {
+impl ClusterDir {
+    pub fn of(dir: Option<PathBuf>, ephemeral: bool) -> ClusterDir {
         let chosen = dir.is_some() || ephemeral;
         let dir = match dir {
             Some(dir) => dir,
-            None if ephemeral => Place::ephemeral_dir(),
+            None if ephemeral => ClusterDir::ephemeral_dir(),
             None => PathBuf::from(DEFAULT),
         };
-        Place { dir, ephemeral, chosen }
+        ClusterDir { dir, ephemeral, chosen }
     }
 
-    /// One per user, so that a second terminal finds it.
+    /// Each user has one fixed path, so that a second terminal finds it.
     fn ephemeral_dir() -> PathBuf {
         std::env::temp_dir().join(format!("zwirn-dev-{}", rustix::process::getuid().as_raw()))
     }
 
-    /// The place that a command from a second terminal means: this directory's, or else the temporary one.
-    pub fn existing(self) -> Place {
-        let temporary = Place { dir: Place::ephemeral_dir(), ephemeral: true, chosen: true };
+    /// The directory that a control command refers to: this one if it has a cluster, and otherwise the temporary one.
+    pub fn existing(self) -> ClusterDir {
+        let temporary = ClusterDir { dir: ClusterDir::ephemeral_dir(), ephemeral: true, chosen: true };
         let other = !self.chosen && !self.dir.join(MARK).exists() && temporary.dir.join(MARK).exists();
         if other { temporary } else { self }
     }
@@ -62,8 +61,8 @@ impl Place {
         self.dir.join(SOCKET)
     }
 
-    /// `None` if there is no cluster yet; a directory of something else is an error.
-    pub fn known(&self) -> Result<Option<Known>, String> {
+    /// Returns `None` if there is no cluster yet. A directory with other contents is an error.
+    pub fn known(&self) -> Result<Option<ClusterInfo>, String> {
         let path = self.dir.join(MARK);
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
@@ -80,7 +79,7 @@ impl Place {
         };
         let props = Props::parse(&text);
         let known = || {
-            Some(Known {
+            Some(ClusterInfo {
                 cluster_id: props.get("cluster.id")?.to_owned(),
                 brokers: props.get("brokers")?.parse().ok()?,
                 port: props.get("port")?.parse().ok()?,
@@ -91,8 +90,8 @@ impl Place {
         known().map(Some).ok_or(broken)
     }
 
-    /// The directory's cluster, or a new one. The number of nodes is for good, the ports are not.
-    pub fn claim(&self, brokers: Option<i32>, port: u16, secure: bool) -> Result<Known, String> {
+    /// Returns the directory's cluster, or creates one. The number of nodes is fixed, but the ports may change.
+    pub fn claim(&self, brokers: Option<i32>, port: u16, secure: bool) -> Result<ClusterInfo, String> {
         let known = match self.known()? {
             Some(known) if brokers.is_some_and(|wanted| wanted != known.brokers) => {
                 return Err(format!(
@@ -102,14 +101,14 @@ impl Place {
                     brokers.unwrap_or_default()
                 ));
             }
-            Some(Known { passwords: None, .. }) if secure => {
+            Some(ClusterInfo { passwords: None, .. }) if secure => {
                 return Err(format!(
-                    "{} holds a cluster that lets everybody in; choose another with --dir, or remove its data with zwirn dev purge",
+                    "{} holds a cluster that needs no logins; choose another with --dir, or remove its data with zwirn dev purge",
                     self.dir.display()
                 ));
             }
-            Some(known) => Known { port, ..known },
-            None => Known {
+            Some(known) => ClusterInfo { port, ..known },
+            None => ClusterInfo {
                 cluster_id: random_uuid().to_string(),
                 brokers: brokers.unwrap_or(3),
                 port,
@@ -130,8 +129,8 @@ impl Place {
         Ok(known)
     }
 
-    /// Node directories that were put there from another cluster are left alone.
-    fn check_owner(&self, known: &Known) -> Result<(), String> {
+    /// Refuses node directories that belong to another cluster.
+    fn check_owner(&self, known: &ClusterInfo) -> Result<(), String> {
         for id in 1..=known.brokers {
             let path = self.dir.join(format!("node-{id}/meta.properties"));
             let Ok(text) = fs::read_to_string(&path) else { continue };
@@ -183,13 +182,13 @@ mod tests {
     #[test]
     fn a_directory_keeps_its_cluster() {
         let dir = std::env::temp_dir().join(format!("zwirn-place-{}", std::process::id()));
-        let place = Place::of(Some(dir.clone()), false);
+        let place = ClusterDir::of(Some(dir.clone()), false);
         assert!(place.known().is_ok_and(|known| known.is_none()));
         let claim = |brokers, port| place.claim(brokers, port, false);
         let known = claim(Some(3), 9092).unwrap();
-        assert!(claim(None, 9500).unwrap() == Known { port: 9500, ..known.clone() });
+        assert!(claim(None, 9500).unwrap() == ClusterInfo { port: 9500, ..known.clone() });
         assert!(claim(Some(5), 9092).err().unwrap().contains("a cluster of 3 nodes"));
-        assert!(place.claim(None, 9092, true).err().unwrap().contains("lets everybody in"));
+        assert!(place.claim(None, 9092, true).err().unwrap().contains("needs no logins"));
         fs::create_dir_all(dir.join("node-2")).unwrap();
         fs::write(dir.join("node-2/meta.properties"), "version=1\ncluster.id=another\n").unwrap();
         assert!(claim(None, 9092).err().unwrap().contains("belongs to cluster another"));
