@@ -39,6 +39,8 @@ mod levels;
 mod logins;
 #[path = "cluster/moves.rs"]
 mod moves;
+#[path = "cluster/new_topics.rs"]
+mod new_topics;
 #[path = "cluster/pipelining.rs"]
 mod pipelining;
 #[path = "cluster/quarantine.rs"]

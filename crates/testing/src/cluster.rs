@@ -8,7 +8,7 @@ use broker::{CleanId, ConnId, Effect, FlushId, LinkId, Node, ReadId, StartError}
 use metadata::config::NodeConfig;
 use protocol::time::Now;
 use storage::mem::MemDisk;
-use storage::{CleanWork, ReadWork};
+use storage::{CleanWork, NewLogs, ReadWork};
 
 use crate::assemble;
 use crate::vouchers::{present, vouch};
@@ -50,6 +50,8 @@ pub struct Cluster {
     /// Events for these members are deferred, as if their processes got no CPU time.
     pub paused: BTreeSet<i32>,
     deferred: Vec<Event>,
+    /// If this is `Some`, the creation of logs waits here for [`Cluster::finish_new_logs`].
+    pub new_logs: Option<Vec<(i32, Box<NewLogs>)>>,
     /// Nodes that stopped with a fatal error, and the error. If this is `None`, a fatal error
     /// panics.
     pub fatal: Option<Vec<(i32, String)>>,
@@ -94,6 +96,7 @@ impl Cluster {
             frozen: BTreeSet::new(),
             paused: BTreeSet::new(),
             deferred: Vec::new(),
+            new_logs: None,
             fatal: None,
             close_reasons: None,
             tamper: None,
@@ -137,6 +140,12 @@ impl Cluster {
         self.paused.remove(&id);
         let missed = self.deferred.extract_if(.., |event| event.member() == id);
         self.queue.extend(missed);
+    }
+
+    pub fn finish_new_logs(&mut self) {
+        for (id, work) in self.new_logs.take().into_iter().flatten() {
+            self.execute(id, Effect::MakeLogs { work });
+        }
     }
 
     /// Breaks all connections from nodes to broker listeners and refuses new ones. Clients are not
@@ -318,7 +327,9 @@ impl Cluster {
             }
             Effect::Read { id: read, work } => self.queue.push_back(Event::Read(id, read, work)),
             Effect::MakeLogs { work } => {
-                if let Some(node) = self.node(id) {
+                if let Some(delayed) = &mut self.new_logs {
+                    delayed.push((id, work));
+                } else if let Some(node) = self.node(id) {
                     node.logs_made(work.run(), now);
                 }
             }

@@ -19,7 +19,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("Transactions", &["transaction", "markers", "stuck_producers"]),
     ("Groups", &["coordinator"]),
     ("Producing", &["produce", "_holds", "records/", "handover"]),
-    ("Consuming", &["fetch.rs", "fetch_", "read.rs", "times", "gateway/request", "handlers/metadata", "metadata_barrier"]),
+    ("Consuming", &["fetch.rs", "fetch_", "read.rs", "times", "gateway/request", "handlers/metadata"]),
     ("Replication and failover", &["crates/replication/", "crates/raft/", "peers/", "registration/", "broker/src/controller/", "links", "repair", "follower", "partition_change", "alter_partition", "reassign", "unclean", "brokers.rs", "sessions"]),
     ("Logs and disks", &["crates/storage/", "replicas/", "directories", "start.rs"]),
     ("Wire protocol", &["crates/protocol/"]),

@@ -9,9 +9,11 @@ use protocol::messages::alter_replica_log_dirs_response::{
 use protocol::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
 
 use super::{Call, Handled};
+use crate::gateway::Reply;
 use crate::replicas::Replicas;
+use crate::request_holds::{PartitionRef, RequestHolds};
 
-pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas) -> Handled {
+pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas, holds: &mut RequestHolds) -> Handled {
     let request: AlterReplicaLogDirsRequest<'_> = call.decode(body)?;
     // Of a replica that is named twice the last directory counts.
     let mut wanted: BTreeMap<(&str, i32), &str> = BTreeMap::new();
@@ -20,9 +22,19 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas) -> H
             wanted.extend(topic.partitions.iter().map(|partition| ((&*topic.name, *partition), &*dir.path)));
         }
     }
+    let alter = |((topic, partition), path)| {
+        (topic, partition, path, replicas.alter_log_dir(topic, partition, path, &call.world))
+    };
+    let outcomes: Vec<(&str, i32, &str, ErrorCode)> = wanted.into_iter().map(alter).collect();
+    // The first attempt has noted the directory for a replica that is yet to come, and repeating it is harmless.
+    let is_absent = |code| matches!(code, ErrorCode::ReplicaNotAvailable | ErrorCode::UnknownTopicOrPartition);
+    let absent = outcomes.iter().filter(|(.., code)| is_absent(*code));
+    let absent = absent.map(|(topic, partition, ..)| PartitionRef::named(topic, *partition));
+    if holds.hold_for_assignments((call.cx, body), absent, replicas, &call.world) {
+        return Ok(Reply::Later);
+    }
     let mut results: Vec<AlterReplicaLogDirTopicResult> = Vec::new();
-    for ((topic, partition), path) in wanted {
-        let code = replicas.alter_log_dir(topic, partition, path, &call.world);
+    for (topic, partition, path, code) in outcomes {
         if code != ErrorCode::None {
             tracing::info!(topic, partition, path, error = code.name(), "the replica does not move");
         }

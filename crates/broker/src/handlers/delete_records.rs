@@ -9,13 +9,20 @@ use security::acl::{Operation, ResourceType};
 use super::{Call, Handled};
 use crate::gateway::Reply;
 use crate::replicas::{DeleteWait, NO_LOW_WATERMARK, Replicas};
+use crate::request_holds::RequestHolds;
 use crate::topics::INTERNAL_TOPICS;
 
 /// Asks for everything below the high watermark to go.
 const TO_HIGH_WATERMARK: i64 = -1;
 
-pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas) -> Handled {
+pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas, holds: &mut RequestHolds) -> Handled {
     let request: DeleteRecordsRequest<'_> = call.decode(body)?;
+    let rights = call.rights();
+    let allowed = request.topics.iter().filter(|t| rights.may_quietly(Operation::Delete, ResourceType::Topic, &t.name));
+    let named = allowed.map(|t| (&*t.name, t.partitions.iter().map(|p| p.partition_index)));
+    if holds.hold_for_logs((call.cx, body), call.absent_replicas(named, replicas), replicas, &call.world) {
+        return Ok(Reply::Later);
+    }
     let mut topics = Vec::with_capacity(request.topics.len());
     let mut waiting = Vec::new();
     for topic in &request.topics {

@@ -21,7 +21,9 @@ use security::acl::Operation;
 
 use super::{Call, Handled};
 use crate::authorization::{NOT_AUTHORIZED, config_resource, denial, is_denial};
+use crate::gateway::Reply;
 use crate::loggers::{LogLevel, Loggers};
+use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::is_valid_topic_name;
 
 const TOPIC: i8 = ConfigResource::TOPIC;
@@ -30,7 +32,7 @@ pub(super) const BROKER_LOGGER: i8 = 8;
 const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
 
-pub(crate) fn describe_configs(call: &Call<'_>, body: &[u8], loggers: &Loggers) -> Handled {
+pub(crate) fn describe_configs(call: &Call<'_>, body: &[u8], loggers: &Loggers, holds: &mut RequestHolds) -> Handled {
     let request: DescribeConfigsRequest<'_> = call.decode(body)?;
     let rights = call.rights();
     let mut results = Vec::with_capacity(request.resources.len());
@@ -61,6 +63,11 @@ pub(crate) fn describe_configs(call: &Call<'_>, body: &[u8], loggers: &Loggers) 
             }
         }
         results.push(result);
+    }
+    let unknown = results.iter().filter(|result| result.error_code == ErrorCode::UnknownTopicOrPartition as i16);
+    let unknown = unknown.map(|result| PartitionRef::named(&result.resource_name, 0));
+    if holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
+        return Ok(Reply::Later);
     }
     // What is refused to the client comes last.
     results.sort_by_key(|result| is_denial(result.error_code));

@@ -3,10 +3,18 @@
 use protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 
 use super::{Call, Handled};
+use crate::gateway::Reply;
 use crate::replicas::Replicas;
+use crate::request_holds::{PartitionRef, RequestHolds};
 
-pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &Replicas) -> Handled {
+pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &Replicas, holds: &mut RequestHolds) -> Handled {
     let request: DescribeLogDirsRequest<'_> = call.decode(body)?;
+    let named = request.topics.iter().flatten().map(|t| (&*t.topic, t.partitions.iter().copied()));
+    let new = replicas.logs_being_created().take_while(|_| request.topics.is_none());
+    let absent = call.absent_replicas(named, replicas).chain(new.map(|(topic, p)| PartitionRef::named(topic, p)));
+    if holds.hold_for_logs((call.cx, body), absent, replicas, &call.world) {
+        return Ok(Reply::Later);
+    }
     let wanted = |topic: &str, partition: i32| match &request.topics {
         None => true,
         Some(topics) => topics.iter().any(|t| t.topic == topic && t.partitions.contains(&partition)),

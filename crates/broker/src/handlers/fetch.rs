@@ -2,16 +2,18 @@
 
 use metadata::config::RACK_AWARE_SELECTOR;
 use protocol::error::ErrorCode;
+use protocol::messages::fetch_request::FetchTopic;
 use protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::wire::Records;
 use replication::{Isolation, Reader, SessionId};
-use security::acl::Operation;
+use security::acl::{Operation, ResourceType};
 
 use super::{Call, Handled};
 use crate::effect::Effect;
 use crate::gateway::{Gateway, Kind, Reply};
 use crate::replicas::{FetchAnswer, FetchWait, Replicas};
+use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::world::World;
 
 /// From here on the replica's id comes with its broker's epoch (KIP-903).
@@ -25,28 +27,24 @@ pub(crate) fn handle(
     replicas: &mut Replicas,
     gateway: &mut Gateway,
     effects: &mut Vec<Effect>,
+    holds: &mut RequestHolds,
 ) -> Handled {
     let request: FetchRequest<'_> = call.decode(body)?;
     let version = call.version();
-    let (replica_id, broker_epoch) = match version {
-        ..REPLICA_STATE_FROM => (request.replica_id, -1),
-        _ => (request.replica_state.replica_id, request.replica_state.replica_epoch),
-    };
-    let reader = match replica_id {
-        id if id >= 0 => Reader::Follower { id, broker_epoch },
-        _ => Reader::Consumer { from_any_replica: version >= ANY_REPLICA_FROM },
-    };
+    let reader = reader_of(&request, version);
     let isolation = match (reader, request.isolation_level) {
         (Reader::Follower { .. }, _) => Isolation::LogEnd,
         (_, 0) => Isolation::HighWatermark,
         (_, 1) => Isolation::Committed,
-        _ => {
-            return Ok(call.refuse(&request, ErrorCode::UnknownServerError));
-        }
+        _ => return Ok(call.refuse(&request, ErrorCode::UnknownServerError)),
     };
     let is_follower = matches!(reader, Reader::Follower { .. });
     if is_follower && !call.authorize_cluster(Operation::ClusterAction) {
         return refuse_follower(call, &request);
+    }
+    // A follower does not wait for one new partition, because that would delay the replication of all others.
+    if !is_follower && !has_all_replicas(call, &request, replicas) && hold(call, body, &request, replicas, holds) {
+        return Ok(Reply::Later);
     }
     if request.session_epoch <= 0
         && let Some(waiting) = replicas.take_fetch_in(SessionId(request.session_id))
@@ -57,9 +55,7 @@ pub(crate) fn handle(
     }
     let (source, is_full) = match replicas.fetch_source(&request, reader, version, &call.world) {
         Ok(source) => source,
-        Err(code) => {
-            return Ok(call.respond(&FetchResponse { error_code: code.into(), ..Default::default() }));
-        }
+        Err(code) => return Ok(call.respond(&FetchResponse { error_code: code.into(), ..Default::default() })),
     };
     if let Reader::Follower { id, broker_epoch } = reader {
         replicas.note_follower(&request, id, broker_epoch, &call.world);
@@ -88,6 +84,45 @@ pub(crate) fn handle(
     };
     let ready = replicas.begin_fetch_warm(wait, &call.world);
     Ok(ready.map_or(Reply::Later, |wait| respond(&wait, &call.world, replicas, gateway)))
+}
+
+fn reader_of(request: &FetchRequest<'_>, version: i16) -> Reader {
+    let (replica_id, broker_epoch) = match version {
+        ..REPLICA_STATE_FROM => (request.replica_id, -1),
+        _ => (request.replica_state.replica_id, request.replica_state.replica_epoch),
+    };
+    match replica_id {
+        id if id >= 0 => Reader::Follower { id, broker_epoch },
+        _ => Reader::Consumer { from_any_replica: version >= ANY_REPLICA_FROM },
+    }
+}
+
+fn has_all_replicas(call: &Call<'_>, request: &FetchRequest<'_>, replicas: &Replicas) -> bool {
+    let by_id = call.version() >= FetchTopic::TOPIC_ID_SINCE;
+    request.topics.iter().all(|topic| {
+        let id = if by_id { Some(&topic.topic_id) } else { call.world.image.topic_ids.get(&*topic.topic) };
+        id.is_some_and(|id| topic.partitions.iter().all(|p| replicas.get((*id, p.partition)).is_some()))
+    })
+}
+
+#[cold]
+fn hold(
+    call: &Call<'_>,
+    body: &[u8],
+    request: &FetchRequest<'_>,
+    replicas: &Replicas,
+    holds: &mut RequestHolds,
+) -> bool {
+    let (by_id, rights) = (call.version() >= FetchTopic::TOPIC_ID_SINCE, call.rights());
+    let visible =
+        request.topics.iter().filter(|t| by_id || rights.may_quietly(Operation::Read, ResourceType::Topic, &t.topic));
+    let partitions = visible.flat_map(|topic| {
+        topic.partitions.iter().map(move |p| match by_id {
+            true => PartitionRef::ById((topic.topic_id, p.partition)),
+            false => PartitionRef::named(&topic.topic, p.partition),
+        })
+    });
+    holds.hold_for_logs((call.cx, body), partitions, replicas, &call.world)
 }
 
 /// Who is no broker gets nothing of what only brokers may ask for.

@@ -19,6 +19,7 @@ use crate::auto_topic_creation::AutoTopicCreation;
 use crate::coordinators::{Coordinators, FactsFor};
 use crate::gateway::{Context, Gateway, Reply};
 use crate::replicas::Replicas;
+use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::leader_hint;
 
 const GROUP: i8 = 0;
@@ -194,7 +195,12 @@ fn coordinator_of(
     }
 }
 
-pub(crate) fn offset_commit(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
+pub(crate) fn offset_commit(
+    call: &Call<'_>,
+    body: &[u8],
+    coordinators: &mut Coordinators,
+    holds: &mut RequestHolds,
+) -> Handled {
     let request: OffsetCommitRequest<'_> = call.decode(body)?;
     if !may_be_member(call, &request.group_id) {
         return Ok(call.refuse(&request, ErrorCode::GroupAuthorizationFailed));
@@ -229,6 +235,20 @@ pub(crate) fn offset_commit(call: &Call<'_>, body: &[u8], coordinators: &mut Coo
         }
     };
     let topics: Vec<OffsetTopic> = request.topics.iter().map(resolve).collect();
+    let mut unknown = Vec::new();
+    for (asked, known) in request.topics.iter().zip(&topics) {
+        let last = asked.partitions.iter().map(|p| p.partition_index).max().unwrap_or(-1);
+        if last >= known.partitions && known.error != Some(ErrorCode::TopicAuthorizationFailed) {
+            unknown.push(if by_id {
+                PartitionRef::ById((known.id, last))
+            } else {
+                PartitionRef::named(&known.name, last)
+            });
+        }
+    }
+    if !unknown.is_empty() && holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
+        return Ok(Reply::Later);
+    }
     match coordinators.group_call(&request.group_id, call.cx.reply, body, &call.world) {
         Ok((shard, token)) => shard.commit_offsets(&request, call.version(), &topics, token, call.world.now),
         Err(code) => return Ok(call.refuse(&request, code)),
@@ -236,7 +256,12 @@ pub(crate) fn offset_commit(call: &Call<'_>, body: &[u8], coordinators: &mut Coo
     Ok(Reply::Later)
 }
 
-pub(crate) fn offset_delete(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
+pub(crate) fn offset_delete(
+    call: &Call<'_>,
+    body: &[u8],
+    coordinators: &mut Coordinators,
+    holds: &mut RequestHolds,
+) -> Handled {
     let request: OffsetDeleteRequest<'_> = call.decode(body)?;
     let rights = call.rights();
     if !rights.may(Operation::Delete, ResourceType::Group, &request.group_id) {
@@ -254,6 +279,11 @@ pub(crate) fn offset_delete(call: &Call<'_>, body: &[u8], coordinators: &mut Coo
             };
             refused.insert((topic.name.to_string(), partition), code);
         }
+    }
+    let unknown = refused.iter().filter(|(_, code)| **code == ErrorCode::UnknownTopicOrPartition);
+    let unknown = unknown.map(|((topic, partition), _)| PartitionRef::named(topic, *partition));
+    if holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
+        return Ok(Reply::Later);
     }
     let refused = |topic: &str, partition: i32| refused.get(&(topic.to_owned(), partition)).copied();
     let world = call.world;

@@ -10,6 +10,7 @@ use storage::TimestampOffset;
 use super::{Call, Handled};
 use crate::gateway::Reply;
 use crate::replicas::{Reader, Replicas};
+use crate::request_holds::RequestHolds;
 
 /// From here on a client knows OFFSET_NOT_AVAILABLE (KIP-207).
 const OFFSET_NOT_AVAILABLE_FROM: i16 = 5;
@@ -21,9 +22,19 @@ const MAX_TIMESTAMP: i64 = -3;
 const STEPS_MAX: u8 = 2;
 
 /// `step` counts how often it has waited for the disk.
-pub(crate) fn handle(call: &Call<'_>, body: &[u8], step: u8, replicas: &mut Replicas) -> Handled {
+pub(crate) fn handle(
+    call: &Call<'_>,
+    body: &[u8],
+    step: u8,
+    replicas: &mut Replicas,
+    holds: &mut RequestHolds,
+) -> Handled {
     let mut request: ListOffsetsRequest<'_> = call.decode(body)?;
     let denied = call.rights().take_denied(Operation::Describe, ResourceType::Topic, &mut request.topics, |t| &t.name);
+    let named = request.topics.iter().map(|t| (&*t.name, t.partitions.iter().map(|p| p.partition_index)));
+    if holds.hold_for_logs((call.cx, body), call.absent_replicas(named, replicas), replicas, &call.world) {
+        return Ok(Reply::Later);
+    }
     if reads_times_first(call, body, &request, step, replicas) {
         return Ok(Reply::Later);
     }

@@ -15,8 +15,9 @@ use super::{Call, Handled, OPERATIONS_NOT_ASKED};
 use crate::authorization::{Rights, is_denial};
 use crate::auto_topic_creation::AutoTopicCreation;
 use crate::effect::ConnId;
-use crate::gateway::{Destination, Gateway};
+use crate::gateway::{Destination, Gateway, Reply};
 use crate::peers::Peers;
+use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name};
 
 /// From here on topics may be asked for by their ids; 10 and 11 have the field, but it must be empty.
@@ -30,6 +31,7 @@ pub(crate) fn handle(
     peers: &mut Peers,
     topic_creation: &mut AutoTopicCreation,
     rng: &mut fastrand::Rng,
+    holds: &mut RequestHolds,
 ) -> Handled {
     let request: MetadataRequest<'_> = call.decode(body)?;
     let version = call.version();
@@ -45,6 +47,11 @@ pub(crate) fn handle(
         Some(names) if names.is_empty() && version == 0 => all_topics(call, &listener, &rights),
         Some(asked) => topics_asked_for(call, asked, &listener, &rights, &mut missing),
     };
+    if topics.iter().any(|topic| topic.error_code != 0)
+        && holds.hold_for_metadata((call.cx, body), topics.iter().filter_map(unknown_topic), &call.world)
+    {
+        return Ok(Reply::Later);
+    }
     let creates = request.allow_auto_topic_creation && call.world.config.auto_create_topics_enable;
     if creates {
         refuse_to_create(&mut topics, &mut missing, &rights);
@@ -271,5 +278,13 @@ fn refuse_to_create(topics: &mut [MetadataResponseTopic<'_>], missing: &mut Vec<
     let denied: BTreeSet<&str> = denied.iter().map(String::as_str).collect();
     for topic in topics.iter_mut().filter(|t| t.name.as_deref().is_some_and(|name| denied.contains(name))) {
         topic.error_code = ErrorCode::TopicAuthorizationFailed.into();
+    }
+}
+
+fn unknown_topic(topic: &MetadataResponseTopic<'_>) -> Option<PartitionRef> {
+    match ErrorCode::from_i16(topic.error_code) {
+        ErrorCode::UnknownTopicOrPartition => Some(PartitionRef::named(topic.name.as_deref()?, 0)),
+        ErrorCode::UnknownTopicId => Some(PartitionRef::ById((topic.topic_id, 0))),
+        _ => None,
     }
 }

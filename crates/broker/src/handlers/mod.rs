@@ -41,6 +41,8 @@ use protocol::wire::DecodeError;
 
 use crate::authorization::Rights;
 use crate::gateway::{Context, Reply};
+use crate::replicas::Replicas;
+use crate::request_holds::PartitionRef;
 use crate::world::World;
 
 /// An error means that the request is malformed, and closes its connection.
@@ -89,6 +91,20 @@ impl<'a> Call<'a> {
 
     fn authorize_cluster(&self, operation: Operation) -> bool {
         self.authorize(operation, ResourceType::Cluster, CLUSTER_NAME)
+    }
+
+    /// Returns those of a request's partitions of which this broker has no replica.
+    fn absent_replicas<'r, P: Iterator<Item = i32>>(
+        &self,
+        topics: impl Iterator<Item = (&'r str, P)>,
+        replicas: &Replicas,
+    ) -> impl Iterator<Item = PartitionRef> {
+        topics.flat_map(move |(topic, partitions)| {
+            let id = self.world.image.topic_ids.get(topic);
+            let absent =
+                partitions.filter(move |partition| id.is_none_or(|id| replicas.get((*id, *partition)).is_none()));
+            absent.map(move |partition| PartitionRef::named(topic, partition))
+        })
     }
 
     /// Any one of the operations suffices. The audit log names only the last one as denied.

@@ -13,6 +13,8 @@ use security::acl::{Operation, ResourceType};
 
 use super::{Call, Handled};
 use crate::coordinators::Coordinators;
+use crate::gateway::Reply;
+use crate::request_holds::{PartitionRef, RequestHolds};
 
 /// From here on many groups are asked about at a time.
 const MANY_GROUPS_FROM: i16 = 8;
@@ -23,9 +25,19 @@ const TOPIC_IDS_FROM: i16 = 10;
 /// From here on the whole answer can fail.
 const TOP_LEVEL_ERROR_FROM: i16 = 2;
 
-pub(crate) fn handle(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
+pub(crate) fn handle(
+    call: &Call<'_>,
+    body: &[u8],
+    coordinators: &mut Coordinators,
+    holds: &mut RequestHolds,
+) -> Handled {
     let request: OffsetFetchRequest<'_> = call.decode(body)?;
     let version = call.version();
+    let topics = request.groups.iter().flat_map(|group| group.topics.iter().flatten());
+    let topics = topics.map(|topic| PartitionRef::ById((topic.topic_id, 0)));
+    if version >= TOPIC_IDS_FROM && holds.hold_for_metadata((call.cx, body), topics, &call.world) {
+        return Ok(Reply::Later);
+    }
     if version >= MANY_GROUPS_FROM {
         let stable = request.require_stable;
         let groups = request.groups.iter().map(|group| fetch_group(call, group, stable, coordinators)).collect();

@@ -6,15 +6,21 @@ use protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochRespon
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::{Call, Handled};
+use crate::gateway::Reply;
 use crate::replicas::Replicas;
+use crate::request_holds::RequestHolds;
 
-pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &Replicas) -> Handled {
+pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &Replicas, holds: &mut RequestHolds) -> Handled {
     let mut request: OffsetForLeaderEpochRequest<'_> = call.decode(body)?;
     let rights = call.rights();
     let denied = match rights.may_quietly(Operation::ClusterAction, ResourceType::Cluster, CLUSTER_NAME) {
         true => Vec::new(),
         false => rights.take_denied(Operation::Describe, ResourceType::Topic, &mut request.topics, |t| &t.topic),
     };
+    let named = request.topics.iter().map(|t| (&*t.topic, t.partitions.iter().map(|p| p.partition)));
+    if holds.hold_for_logs((call.cx, body), call.absent_replicas(named, replicas), replicas, &call.world) {
+        return Ok(Reply::Later);
+    }
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         let answer = |p: &protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition| {

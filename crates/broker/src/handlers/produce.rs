@@ -22,8 +22,8 @@ use crate::authorization::Rights;
 use crate::coordinators::{Asker, Coordinators, HeldFrame, HeldProduce, Support, VerificationRequest, Verified};
 use crate::effect::ConnId;
 use crate::gateway::{Gateway, Kind, Reply, place_in};
-use crate::produce_holds::{PartitionRef, ProduceHolds};
 use crate::replicas::{ProduceWait, Replicas};
+use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::settings;
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name, leader_hint};
 use crate::world::World;
@@ -133,7 +133,7 @@ pub(crate) struct Components<'a> {
     pub replicas: &'a mut Replicas,
     pub coordinators: &'a mut Coordinators,
     pub gateway: &'a mut Gateway,
-    pub holds: &'a mut ProduceHolds,
+    pub holds: &'a mut RequestHolds,
     pub scratch: &'a mut Scratch,
 }
 
@@ -154,7 +154,7 @@ pub(crate) fn handle(
     if is_unverified && !accepts_all(&targets, &pieces, replicas) {
         let partitions = pieces.iter().filter_map(|piece| piece.partition_ref(&targets));
         let request = ((&*frame, body_at), (acks, timeout_ms));
-        if holds.hold(call.cx, request, partitions, replicas, &call.world) {
+        if holds.hold_for_leader(call.cx, request, partitions, replicas, &call.world) {
             gateway.hold_back(call.cx.reply.to.conn().expect("only a connection's request is held"), true);
             return Ok(Reply::Later);
         }

@@ -11,10 +11,11 @@ use security::acl::{Operation, ResourceType};
 use super::metadata::{leader_on, offline_replicas};
 use super::{Call, Handled};
 use crate::authorization::Rights;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Reply};
+use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name};
 
-pub(crate) fn handle(call: &Call<'_>, body: &[u8], gateway: &Gateway) -> Handled {
+pub(crate) fn handle(call: &Call<'_>, body: &[u8], gateway: &Gateway, holds: &mut RequestHolds) -> Handled {
     let request: DescribeTopicPartitionsRequest<'_> = call.decode(body)?;
     let listener = gateway.listener_name(call.cx.listener, call.world.config).to_owned();
     let mut names: Vec<String> = match request.topics.is_empty() {
@@ -51,15 +52,7 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], gateway: &Gateway) -> Handled
             break;
         }
         let Some(topic) = call.world.image.topic(&name) else {
-            let known = is_valid_topic_name(&name);
-            let code = if known { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::InvalidTopicException };
-            response.topics.push(DescribeTopicPartitionsResponseTopic {
-                error_code: code.into(),
-                is_internal: INTERNAL_TOPICS.contains(&name.as_str()),
-                topic_authorized_operations: rights.operations(ResourceType::Topic, &name),
-                name: Some(name.into()),
-                ..Default::default()
-            });
+            response.topics.push(unknown_topic(name, &rights));
             continue;
         };
         let (described, next) =
@@ -70,6 +63,11 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], gateway: &Gateway) -> Handled
             response.next_cursor = Some(Cursor { topic_name: name.into(), partition_index, ..Default::default() });
             break;
         }
+    }
+    let unknown = response.topics.iter().filter(|t| t.error_code == ErrorCode::UnknownTopicOrPartition as i16);
+    let unknown = unknown.filter_map(|topic| Some(PartitionRef::named(topic.name.as_deref()?, 0)));
+    if holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
+        return Ok(Reply::Later);
     }
     response.topics.extend(denied.into_iter().map(|name| DescribeTopicPartitionsResponseTopic {
         error_code: ErrorCode::TopicAuthorizationFailed.into(),
@@ -114,4 +112,16 @@ fn describe_page(
         ..Default::default()
     };
     (described, rest.next().map(|(number, _)| *number))
+}
+
+fn unknown_topic(name: String, rights: &Rights<'_>) -> DescribeTopicPartitionsResponseTopic<'static> {
+    let code =
+        if is_valid_topic_name(&name) { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::InvalidTopicException };
+    DescribeTopicPartitionsResponseTopic {
+        error_code: code.into(),
+        is_internal: INTERNAL_TOPICS.contains(&name.as_str()),
+        topic_authorized_operations: rights.operations(ResourceType::Topic, &name),
+        name: Some(name.into()),
+        ..Default::default()
+    }
 }

@@ -19,6 +19,7 @@ use crate::authorization::NOT_AUTHORIZED;
 use crate::coordinators::{Coordinators, END_TELLS_PRODUCER_FROM, MANY_TRANSACTIONS_FROM, Waiting};
 use crate::gateway::{Gateway, Reply};
 use crate::replicas::Replicas;
+use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::INTERNAL_TOPICS;
 
 /// Transaction version 2, of clients that have their partitions added for them.
@@ -31,6 +32,7 @@ pub(crate) fn add_partitions(
     body: &[u8],
     replicas: &Replicas,
     coordinators: &mut Coordinators,
+    holds: &mut RequestHolds,
 ) -> Handled {
     let request: AddPartitionsToTxnRequest<'_> = call.decode(body)?;
     let transactions = match call.version() < MANY_TRANSACTIONS_FROM {
@@ -46,6 +48,10 @@ pub(crate) fn add_partitions(
     let is_broker = call.version() >= MANY_TRANSACTIONS_FROM;
     if is_broker && !call.authorize_cluster(Operation::ClusterAction) {
         return call.refuse_raw(body, ErrorCode::ClusterAuthorizationFailed, None);
+    }
+    let unknown = unknown_partitions(call, &transactions, is_broker);
+    if !unknown.is_empty() && holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
+        return Ok(Reply::Later);
     }
     let id = coordinators.new_adding();
     let mut results = Vec::with_capacity(transactions.len());
@@ -86,6 +92,23 @@ pub(crate) fn add_partitions(
         }
     }
     Ok(Reply::Later)
+}
+
+/// Returns the highest partition of each topic if this broker does not know it and the client may write to the topic.
+fn unknown_partitions(
+    call: &Call<'_>,
+    transactions: &[AddPartitionsToTxnTransaction<'_>],
+    is_broker: bool,
+) -> Vec<PartitionRef> {
+    let mut unknown = Vec::new();
+    for topic in transactions.iter().flat_map(|transaction| &transaction.topics) {
+        let count = call.world.image.topic(&topic.name).map_or(0, |known| known.partition_count());
+        let Some(last) = topic.partitions.iter().max().filter(|last| **last >= count) else { continue };
+        if is_broker || call.rights().may_quietly(Operation::Write, ResourceType::Topic, &topic.name) {
+            unknown.push(PartitionRef::named(&topic.name, *last));
+        }
+    }
+    unknown
 }
 
 /// What a client may not write, and internal topics, which only brokers write. One such partition fails all.
@@ -261,9 +284,19 @@ pub(crate) fn list_transactions(call: &Call<'_>, body: &[u8], coordinators: &Coo
     Ok(call.respond(&response))
 }
 
-pub(crate) fn describe_producers(call: &Call<'_>, body: &[u8], replicas: &Replicas) -> Handled {
+pub(crate) fn describe_producers(
+    call: &Call<'_>,
+    body: &[u8],
+    replicas: &Replicas,
+    holds: &mut RequestHolds,
+) -> Handled {
     let request: DescribeProducersRequest<'_> = call.decode(body)?;
     let rights = call.rights();
+    let allowed = request.topics.iter().filter(|t| rights.may_quietly(Operation::Read, ResourceType::Topic, &t.name));
+    let named = allowed.map(|t| (&*t.name, t.partition_indexes.iter().copied()));
+    if holds.hold_for_logs((call.cx, body), call.absent_replicas(named, replicas), replicas, &call.world) {
+        return Ok(Reply::Later);
+    }
     let describe = |topic: &str, partition: i32, may_read: bool| {
         let key = call.world.image.partition_key(topic, partition).filter(|_| may_read);
         let log = key.and_then(|key| replicas.get(key)).map(|p| p.log());

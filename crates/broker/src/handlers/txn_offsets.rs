@@ -14,6 +14,7 @@ use super::{Call, Handled};
 use crate::coordinators::{Asker, Coordinators, Support, VerificationRequest, txn_offset_commit_for_version};
 use crate::gateway::Reply;
 use crate::replicas::Replicas;
+use crate::request_holds::{PartitionRef, RequestHolds};
 
 /// From here on the group's coordinator adds its partition to the transaction.
 const ADDS_FROM: i16 = 5;
@@ -28,6 +29,7 @@ pub(crate) fn handle(
     body: &[u8],
     replicas: &mut Replicas,
     coordinators: &mut Coordinators,
+    holds: &mut RequestHolds,
 ) -> Handled {
     let request: TxnOffsetCommitRequest<'_> = call.decode(body)?;
     let support = Support { adds: call.version() >= ADDS_FROM, knows_abortable: call.version() >= ABORTABLE_FROM };
@@ -42,6 +44,11 @@ pub(crate) fn handle(
         return Ok(refuse(call, &request, code));
     }
     let places = txn_offset_places(call, &request);
+    let unknown = places.iter().filter(|(_, place)| **place == Err(ErrorCode::UnknownTopicOrPartition));
+    let unknown = unknown.map(|((topic, partition), _)| PartitionRef::named(topic, *partition));
+    if places.values().any(Result::is_err) && holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
+        return Ok(Reply::Later);
+    }
     if !places.is_empty() && places.values().all(Result::is_err) {
         // There is nothing to ask a coordinator about.
         let mut response = request.refusal(call.version(), ErrorCode::UnknownTopicOrPartition, None);

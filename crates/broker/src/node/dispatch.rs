@@ -44,9 +44,14 @@ impl Node {
         }
         match cx.reply.key {
             ApiKey::Produce => self.produce(cx, frame, body_at, None, now),
-            ApiKey::Fetch if cx.kind == ListenerKind::Broker => {
-                fetch::handle(call!(self, cx, now), body, &mut self.replicas, &mut self.gateway, &mut self.effects)
-            }
+            ApiKey::Fetch if cx.kind == ListenerKind::Broker => fetch::handle(
+                call!(self, cx, now),
+                body,
+                &mut self.replicas,
+                &mut self.gateway,
+                &mut self.effects,
+                &mut self.holds,
+            ),
             ApiKey::SaslAuthenticate => {
                 sasl::authenticate(call!(self, cx, now), frame, body_at, &mut self.gateway, &mut self.effects)
             }
@@ -116,14 +121,14 @@ impl Node {
             replicas: &mut self.replicas,
             coordinators: &mut self.coordinators,
             gateway: &mut self.gateway,
-            holds: &mut self.produce_holds,
+            holds: &mut self.holds,
             scratch: &mut self.scratch,
         };
         produce::handle(call, frame, body_at, verified, &mut parts)
     }
 
     pub(super) fn resume_list_offsets(&mut self, cx: &Context, body: &[u8], step: u8, now: Now) {
-        let handled = list_offsets::handle(call!(self, cx, now), body, step, &mut self.replicas);
+        let handled = list_offsets::handle(call!(self, cx, now), body, step, &mut self.replicas, &mut self.holds);
         self.finish(cx.reply, handled);
     }
 
@@ -141,6 +146,7 @@ impl Node {
     fn route_to_coordinators(&mut self, cx: &Context, frame: &[u8], body_at: usize, now: Now) -> Handled {
         let (call, body) = (call!(self, cx, now), frame.get(body_at..).unwrap_or_default());
         let (coordinators, replicas, gateway) = (&mut self.coordinators, &mut self.replicas, &mut self.gateway);
+        let holds = &mut self.holds;
         match cx.reply.key {
             ApiKey::FindCoordinator => {
                 groups::find_coordinator(call, body, coordinators, gateway, &mut self.topic_creation)
@@ -156,16 +162,16 @@ impl Node {
             ApiKey::DescribeGroups => groups::describe_groups(call, body, coordinators),
             ApiKey::ListGroups => groups::list_groups(call, body, coordinators),
             ApiKey::DeleteGroups => groups::delete_groups(call, body, coordinators),
-            ApiKey::OffsetCommit => groups::offset_commit(call, body, coordinators),
-            ApiKey::OffsetDelete => groups::offset_delete(call, body, coordinators),
-            ApiKey::OffsetFetch => offset_fetch::handle(call, body, coordinators),
+            ApiKey::OffsetCommit => groups::offset_commit(call, body, coordinators, holds),
+            ApiKey::OffsetDelete => groups::offset_delete(call, body, coordinators, holds),
+            ApiKey::OffsetFetch => offset_fetch::handle(call, body, coordinators, holds),
             ApiKey::InitProducerId => init_producer_id::handle(call, body, coordinators),
-            ApiKey::AddPartitionsToTxn => transactions::add_partitions(call, body, replicas, coordinators),
+            ApiKey::AddPartitionsToTxn => transactions::add_partitions(call, body, replicas, coordinators, holds),
             ApiKey::AddOffsetsToTxn => transactions::add_offsets(call, body, coordinators, gateway),
             ApiKey::EndTxn => transactions::end_txn(call, body, coordinators, gateway),
             ApiKey::DescribeTransactions => transactions::describe_transactions(call, body, coordinators),
             ApiKey::ListTransactions => transactions::list_transactions(call, body, coordinators),
-            ApiKey::TxnOffsetCommit => txn_offsets::handle(call, body, replicas, coordinators),
+            ApiKey::TxnOffsetCommit => txn_offsets::handle(call, body, replicas, coordinators, holds),
             ApiKey::WriteTxnMarkers => txn_markers::handle(call, body, replicas, coordinators),
             _ => self.route_locally(cx, frame, body_at, now),
         }
@@ -173,7 +179,7 @@ impl Node {
 
     fn route_locally(&mut self, cx: &Context, frame: &[u8], body_at: usize, now: Now) -> Handled {
         let (call, body) = (call!(self, cx, now), frame.get(body_at..).unwrap_or_default());
-        let (replicas, gateway, rng) = (&mut self.replicas, &mut self.gateway, &mut self.rng);
+        let (replicas, gateway, holds, rng) = (&mut self.replicas, &mut self.gateway, &mut self.holds, &mut self.rng);
         match cx.reply.key {
             ApiKey::ApiVersions => {
                 let is_controller = call.world.is_active_controller;
@@ -182,19 +188,21 @@ impl Node {
                 api_versions::handle(call, body, &of_controller, gateway, &self.quorum)
             }
             ApiKey::SaslHandshake => sasl::handshake(call, body, gateway),
-            ApiKey::Metadata => metadata::handle(call, body, gateway, &mut self.peers, &mut self.topic_creation, rng),
-            ApiKey::DescribeTopicPartitions => topic_partitions::handle(call, body, gateway),
+            ApiKey::Metadata => {
+                metadata::handle(call, body, gateway, &mut self.peers, &mut self.topic_creation, rng, holds)
+            }
+            ApiKey::DescribeTopicPartitions => topic_partitions::handle(call, body, gateway, holds),
             ApiKey::DescribeCluster => match quarantine::handle(call, body, replicas)? {
                 Some(reply) => Ok(reply),
                 None => describe_cluster::handle(call, body, gateway, &self.quorum, &self.recorder, rng),
             },
-            ApiKey::ListOffsets => list_offsets::handle(call, body, 0, replicas),
-            ApiKey::OffsetForLeaderEpoch => offset_for_leader_epoch::handle(call, body, replicas),
-            ApiKey::DeleteRecords => delete_records::handle(call, body, replicas),
-            ApiKey::DescribeProducers => transactions::describe_producers(call, body, replicas),
-            ApiKey::DescribeLogDirs => describe_log_dirs::handle(call, body, replicas),
-            ApiKey::AlterReplicaLogDirs => alter_log_dirs::handle(call, body, replicas),
-            ApiKey::DescribeConfigs => describe_configs::describe_configs(call, body, &self.loggers),
+            ApiKey::ListOffsets => list_offsets::handle(call, body, 0, replicas, holds),
+            ApiKey::OffsetForLeaderEpoch => offset_for_leader_epoch::handle(call, body, replicas, holds),
+            ApiKey::DeleteRecords => delete_records::handle(call, body, replicas, holds),
+            ApiKey::DescribeProducers => transactions::describe_producers(call, body, replicas, holds),
+            ApiKey::DescribeLogDirs => describe_log_dirs::handle(call, body, replicas, holds),
+            ApiKey::AlterReplicaLogDirs => alter_log_dirs::handle(call, body, replicas, holds),
+            ApiKey::DescribeConfigs => describe_configs::describe_configs(call, body, &self.loggers, holds),
             ApiKey::ListConfigResources => describe_configs::list_config_resources(call, body),
             ApiKey::DescribeClientQuotas => describe_client_quotas::handle(call, body),
             ApiKey::DescribeAcls => security::describe_acls(call, body),

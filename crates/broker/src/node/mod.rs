@@ -47,11 +47,11 @@ use crate::gateway::{Gateway, Inspection};
 use crate::links::{Contact, Links, Purpose};
 use crate::loggers::Loggers;
 use crate::peers::Peers;
-use crate::produce_holds::ProduceHolds;
 use crate::quorum::MetadataQuorum;
 use crate::recorder::Recorder;
 use crate::registration::Registration;
 use crate::replicas::Replicas;
+use crate::request_holds::RequestHolds;
 use outbound::{Loopback, Pending};
 use stop::Shutdown;
 use work::Tasks;
@@ -82,7 +82,7 @@ pub struct Node {
     replicas: Replicas,
     coordinators: Coordinators,
     topic_creation: AutoTopicCreation,
-    produce_holds: ProduceHolds,
+    holds: RequestHolds,
     recorder: Recorder,
     loggers: Loggers,
     stop_check: StopCheck,
@@ -262,7 +262,7 @@ impl Node {
         at = at.min(self.controller.next_deadline());
         at = at.min(self.registration.next_deadline());
         at = at.min(self.replicas.next_deadline()).min(self.coordinators.next_deadline());
-        at = at.min(self.gateway.next_deadline()).min(self.produce_holds.next_deadline());
+        at = at.min(self.gateway.next_deadline()).min(self.holds.next_deadline());
         at = at.min(self.peers.next_deadline()).min(self.recorder.next_deadline());
         at.min(self.shutdown_deadline())
     }
@@ -294,7 +294,7 @@ impl Node {
         self.topic_creation.check();
         self.recorder.check();
         self.forwarder.check();
-        self.produce_holds.check();
+        self.holds.check();
         self.controller.check(&self.quorum);
     }
 

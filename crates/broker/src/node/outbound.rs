@@ -60,6 +60,8 @@ pub(super) enum ControllerRequest {
     AssignDirectories(Vec<(PartitionKey, Uuid)>),
     /// `/can-stop` needs to know which voters have caught up.
     DescribeQuorum,
+    /// Held requests need to know whether this broker's metadata are current.
+    MetadataBarrier,
     Forward(Box<Forward>),
 }
 
@@ -236,6 +238,11 @@ impl Node {
             ControllerRequest::DescribeQuorum => {
                 decode_all(body, version).map(|r| self.stop_check.on_quorum_described(&r, now))
             }
+            ControllerRequest::MetadataBarrier => {
+                let response = decode_all(body, version);
+                self.holds.on_barrier_response(response.as_ref().ok(), now);
+                response.map(drop)
+            }
             ControllerRequest::Forward(forward) => self.forwarder.on_envelope_response(forward, body, world),
         };
         if let Err(error) = result {
@@ -254,6 +261,7 @@ impl Node {
             ControllerRequest::AssignDirectories(_) => self.replicas.on_assignment_failed(world),
             // The check times out by itself.
             ControllerRequest::DescribeQuorum => {}
+            ControllerRequest::MetadataBarrier => self.holds.on_barrier_response(None, now),
             ControllerRequest::Forward(forward) => self.forwarder.retry_later(forward, now),
         }
     }

@@ -23,7 +23,7 @@ impl Node {
     pub(super) fn drive_broker(&mut self, now: Now) -> bool {
         let mut busy = self.drive_registration(now);
         busy |= self.replicas.drive(&world!(self, now));
-        busy |= self.poll_produce_holds(now);
+        busy |= self.poll_holds(now);
         self.settle_outcomes(now) | busy
     }
 

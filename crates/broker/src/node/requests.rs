@@ -3,10 +3,13 @@
 use protocol::time::Now;
 
 use super::Node;
+use super::outbound::ControllerRequest;
 use crate::effect::ConnId;
 use crate::gateway::{Context, Head, HeldRequest, Inspection, Reply, ReplyTo};
 use crate::handlers::{Handled, fetch};
+use crate::links::Outgoing;
 use crate::replicas::FetchWait;
+use crate::request_holds::producer_conn;
 
 impl Node {
     /// One request of a client, another broker or a controller; `frame` is without its four length bytes. Whether it was
@@ -102,13 +105,19 @@ impl Node {
         true
     }
 
-    /// Handles the produce requests whose wait for a leader is over, and returns whether there were any.
-    pub(super) fn poll_produce_holds(&mut self, now: Now) -> bool {
-        if self.produce_holds.is_empty() {
-            return false;
+    /// Handles the requests whose wait for a leader or a new partition is over, and returns whether there were any.
+    #[inline]
+    pub(super) fn poll_holds(&mut self, now: Now) -> bool {
+        !self.holds.is_empty() && self.release_holds(now)
+    }
+
+    #[cold]
+    fn release_holds(&mut self, now: Now) -> bool {
+        if let Some(query) = self.holds.poll_barrier(&world!(self, now)) {
+            self.send_to_controller(ControllerRequest::MetadataBarrier, Outgoing::new(query), now);
         }
-        let released = self.produce_holds.release(&mut self.replicas, &world!(self, now));
-        for conn in released.iter().filter_map(|request| request.cx.reply.to.conn()) {
+        let released = self.holds.release(&mut self.replicas, &world!(self, now));
+        for conn in released.iter().filter_map(producer_conn) {
             self.gateway.hold_back(conn, false);
         }
         self.handle_held(released, now)

@@ -108,7 +108,7 @@ impl Node {
             replicas: Replicas::new(&config, directories, rng.fork(), planted, now),
             coordinators: Coordinators::new(&config, rng.fork(), planted, now),
             topic_creation: Default::default(),
-            produce_holds: Default::default(),
+            holds: Default::default(),
             loggers: Default::default(),
             stop_check: Default::default(),
             unclean_elections: 0,

@@ -126,7 +126,7 @@ impl Node {
                 self.coordinators.end_service();
                 self.settle_coordinators(now);
                 self.replicas.end_service();
-                self.poll_produce_holds(now);
+                self.poll_holds(now);
                 self.settle_outcomes(now);
                 Shutdown::Flushes
             }

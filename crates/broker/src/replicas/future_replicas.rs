@@ -153,6 +153,7 @@ impl Replicas {
                 false => ErrorCode::UnknownTopicOrPartition,
             };
         };
+        self.futures.take_preferred(topic, partition);
         let current = replica.dir;
         match replica.future.as_ref().map(|future| future.dir) {
             Some(to) if to == dir => return ErrorCode::None,

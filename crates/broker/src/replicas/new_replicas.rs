@@ -1,10 +1,9 @@
-//! Replicas whose logs do not exist yet. Workers make the logs; until then nobody is served here, as if the metadata had
-//! not come yet.
+//! Replicas whose logs do not exist yet. Workers create the logs, and requests wait for them in `request_holds`.
 
 use std::collections::BTreeMap;
 
 use metadata::config::TopicConfig;
-use metadata::image;
+use metadata::{MetadataImage, image};
 use replication::PartitionKey;
 use storage::disposal::Deletion;
 use storage::{Log, LogConfig, NewLog, NewLogs, StorageError};
@@ -36,6 +35,15 @@ impl NewReplicas {
 }
 
 impl Replicas {
+    pub fn is_creating_log(&self, key: PartitionKey, image: &MetadataImage) -> bool {
+        image.topics.get(&key.0).is_some_and(|topic| self.new.being_made.contains_key(&(topic.name.clone(), key.1)))
+    }
+
+    /// Returns the topic and partition of each log that a worker is creating.
+    pub fn logs_being_created(&self) -> impl Iterator<Item = (&str, i32)> {
+        self.new.being_made.keys().map(|(topic, partition)| (topic.as_str(), *partition))
+    }
+
     /// The partition is looked at again once the log is there. One of another topic of the same name comes first.
     pub(super) fn make_log(
         &mut self,

@@ -231,11 +231,9 @@ impl Replicas {
         world: &World<'_>,
     ) -> PartitionData<'static> {
         let by_id = wait.reply.version >= TOPIC_IDS_FROM;
-        let missing = self.missing(key, by_id, world.image);
-        let exists = world.image.topics.get(&key.0).is_some_and(|topic| topic.partitions.contains_key(&key.1));
         let mut nearer = None;
         let outcome = match self.all.get_mut(&key) {
-            None => Err(missing),
+            None => Err(self.missing(key, by_id, world.image)),
             Some(_) if self.repairs.is_withdrawn(key) => Err(ErrorCode::NotLeaderOrFollower),
             Some(replica) => {
                 nearer = nearer_replica(world.image, world.config.node_id, &replica.partition, entry, wait);
@@ -278,7 +276,7 @@ impl Replicas {
                     code = if self.repairs.is_withdrawn(key) { ErrorCode::KafkaStorageError } else { code };
                 }
                 let mut data = failed(key.1, code);
-                if exists {
+                if world.image.partition(key.0, key.1).is_some() {
                     // Whatever the reader's isolation: there was a log, and it gave nothing.
                     data.aborted_transactions = None;
                 }

@@ -1,0 +1,343 @@
+//! Rule 20: a request waits if this broker will be able to serve its partitions in a moment. Produce requests wait while a
+//! leadership moves to or from this broker. All requests wait for a topic or partition that was just created.
+//!
+//! A handler calls in here only after a look-up has failed, and it runs again when the wait is over.
+//!
+//! DIFFERS: Kafka refuses a produce request that arrives just before the broker becomes the leader. With acks=0 the records
+//! are lost, and an idempotent producer gets OUT_OF_ORDER_SEQUENCE_NUMBER for its next batch. Here the request waits.
+
+mod barrier;
+
+use std::collections::{BTreeSet, VecDeque};
+
+use protocol::api::ApiKey;
+use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
+use protocol::time::Now;
+use replication::PartitionKey;
+
+use crate::effect::{ConnId, ListenerKind};
+use crate::gateway::{Context, HeldRequest};
+use crate::replicas::{HoldReason, Replicas};
+use crate::world::World;
+use barrier::{BARRIER_MS, MetadataBarrier, Ticket};
+
+const HOLD_MS: i64 = 2_000;
+/// The wait is shorter when only the client's request suggests that newer metadata exist.
+const STALE_METADATA_HOLD_MS: i64 = 250;
+/// After a hold that ended in a refusal, the produce requests behind it are refused without another wait for this long.
+const EXEMPTION_MS: i64 = 1_000;
+/// A request that would exceed this total is handled at once.
+const HELD_BYTES_MAX: usize = 64 << 20;
+/// A request waits for at most this many of its partitions.
+const PARTITIONS_MAX: usize = 10_000;
+/// Kafka's limit for the length of a topic name.
+const TOPIC_NAME_MAX: usize = 249;
+
+/// A partition as a request names it. Partition 0 stands for a whole topic.
+pub(crate) enum PartitionRef {
+    ById(PartitionKey),
+    ByName(String, i32),
+}
+
+/// What a request needs for each of its partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Need {
+    /// The image must contain the partition.
+    Metadata,
+    /// In addition, a replica that is assigned to this broker must have its log.
+    Log,
+    /// In addition, a reassignment that adds this broker must have arrived.
+    Assignment,
+    /// This broker must accept appends.
+    Leader { acks: i16 },
+}
+
+struct Hold {
+    need: Need,
+    partitions: Vec<PartitionRef>,
+    /// The partitions before this index are no longer waited for, so that a turn examines each hold in constant time.
+    cursor: usize,
+    ticket: Ticket,
+    since_ms: i64,
+    timeout_ms: i64,
+    /// The memory of the request and of `partitions`.
+    bytes: usize,
+}
+
+/// A connection and a partition. `None` stands for all partitions that the metadata do not show.
+type Exemption = (ConnId, Option<PartitionKey>);
+
+/// Invariants: a connection has at most one held produce request; `bytes` is the sum over the holds; `exemption_ends` lists
+/// `exemptions` in the order in which they end.
+#[derive(Default)]
+pub(crate) struct RequestHolds {
+    held: Vec<(Hold, HeldRequest)>,
+    bytes: usize,
+    deadline_ms: Option<i64>,
+    exemptions: BTreeSet<Exemption>,
+    exemption_ends: VecDeque<(i64, Exemption)>,
+    barrier: MetadataBarrier,
+}
+
+impl PartitionRef {
+    pub fn named(topic: &str, partition: i32) -> PartitionRef {
+        // A longer name never exists. Copying it for each of its partitions would cost far more than the request's size.
+        let topic = if topic.len() <= TOPIC_NAME_MAX { topic } else { "" };
+        PartitionRef::ByName(topic.to_owned(), partition)
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            PartitionRef::ById(_) => size_of::<PartitionRef>(),
+            PartitionRef::ByName(topic, _) => size_of::<PartitionRef>() + topic.len(),
+        }
+    }
+}
+
+impl RequestHolds {
+    pub fn next_deadline(&self) -> i64 {
+        self.deadline_ms.unwrap_or(i64::MAX)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
+    /// Holds a produce request if one of `partitions` is worth waiting for. Returns whether it did.
+    #[cold]
+    pub fn hold_for_leader(
+        &mut self,
+        cx: &Context,
+        (frame, (acks, timeout_ms)): ((&[u8], usize), (i16, i32)),
+        partitions: impl Iterator<Item = PartitionRef>,
+        replicas: &mut Replicas,
+        world: &World<'_>,
+    ) -> bool {
+        // The timeout has no meaning with acks=0, and some clients leave it at 0.
+        let timeout_ms = if acks == 0 { HOLD_MS } else { i64::from(timeout_ms) };
+        let Some((conn, hold)) = self.begin(cx, Need::Leader { acks }, timeout_ms, world) else { return false };
+        self.expire_exemptions(world.now);
+        let limits = partitions.filter_map(|partition| {
+            let key = known_key(&partition, world);
+            if self.exemptions.contains(&(conn, key)) {
+                return None;
+            }
+            key.into_iter().for_each(|key| replicas.check_leader(key, world));
+            Some((self.limit_ms(&hold, &partition, replicas, world), partition))
+        });
+        let waits = worth_waiting(limits);
+        self.enqueue(hold, waits, cx, frame, world)
+    }
+
+    /// Holds a request if one of `partitions` is unknown here but may be new. Returns whether it did.
+    ///
+    /// The length of a wait shows whether a topic exists, so all callers leave out the topics that the client may not see.
+    // DIFFERS: a Kafka broker refuses requests about a new topic or partition until it has replayed the metadata and created
+    // the log. Here the broker first checks with the controller that its metadata are current, and waits for the log.
+    #[cold]
+    pub fn hold_for_metadata(
+        &mut self,
+        (cx, body): (&Context, &[u8]),
+        partitions: impl IntoIterator<Item = PartitionRef>,
+        world: &World<'_>,
+    ) -> bool {
+        let Some((_, hold)) = self.begin(cx, Need::Metadata, HOLD_MS, world) else { return false };
+        let limit_ms = self.barrier_limit_ms(&hold, world);
+        let unknown = partitions.into_iter().filter(|partition| known_key(partition, world).is_none());
+        self.enqueue(hold, worth_waiting(unknown.map(|partition| (limit_ms, partition))), cx, (body, 0), world)
+    }
+
+    /// Does the same for a request that reads a log, which also waits while a worker creates that log.
+    #[cold]
+    pub fn hold_for_logs(
+        &mut self,
+        request: (&Context, &[u8]),
+        partitions: impl IntoIterator<Item = PartitionRef>,
+        replicas: &Replicas,
+        world: &World<'_>,
+    ) -> bool {
+        self.hold_for(Need::Log, request, partitions, replicas, world)
+    }
+
+    /// Does the same for a request that may follow a reassignment which adds this broker to a known partition.
+    #[cold]
+    pub fn hold_for_assignments(
+        &mut self,
+        request: (&Context, &[u8]),
+        partitions: impl IntoIterator<Item = PartitionRef>,
+        replicas: &Replicas,
+        world: &World<'_>,
+    ) -> bool {
+        self.hold_for(Need::Assignment, request, partitions, replicas, world)
+    }
+
+    fn hold_for(
+        &mut self,
+        need: Need,
+        (cx, body): (&Context, &[u8]),
+        partitions: impl IntoIterator<Item = PartitionRef>,
+        replicas: &Replicas,
+        world: &World<'_>,
+    ) -> bool {
+        let Some((_, hold)) = self.begin(cx, need, HOLD_MS, world) else { return false };
+        let limits = partitions.into_iter().map(|p| (self.limit_ms(&hold, &p, replicas, world), p));
+        let waits = worth_waiting(limits);
+        self.enqueue(hold, waits, cx, (body, 0), world)
+    }
+
+    /// Returns a hold without partitions, or `None` if the request may not wait.
+    fn begin(&mut self, cx: &Context, need: Need, timeout_ms: i64, world: &World<'_>) -> Option<(ConnId, Hold)> {
+        let conn =
+            cx.reply.to.conn().filter(|_| cx.kind == ListenerKind::Broker && !cx.has_waited && timeout_ms > 0)?;
+        self.barrier.advance(world.offset, world.now);
+        let (ticket, since_ms) = (self.barrier.next_ticket(), world.now.mono_ms);
+        Some((conn, Hold { need, partitions: Vec::new(), cursor: 0, ticket, since_ms, timeout_ms, bytes: 0 }))
+    }
+
+    /// `waits` pairs each partition with the time for which the request may wait for it.
+    fn enqueue(
+        &mut self,
+        mut hold: Hold,
+        waits: Vec<(i64, PartitionRef)>,
+        cx: &Context,
+        frame: (&[u8], usize),
+        world: &World<'_>,
+    ) -> bool {
+        let Some(until_ms) = waits.first().map(|(limit_ms, _)| hold.until_ms(*limit_ms)) else { return false };
+        hold.partitions = waits.into_iter().map(|(_, partition)| partition).collect();
+        hold.bytes = frame.0.len() + hold.partitions.iter().map(PartitionRef::bytes).sum::<usize>();
+        if self.bytes + hold.bytes > HELD_BYTES_MAX {
+            return false;
+        }
+        let is_unknown = |partition| known_key(partition, world).is_none();
+        if !world.is_active_controller && (hold.need == Need::Assignment || hold.partitions.iter().any(is_unknown)) {
+            self.barrier.request(hold.ticket);
+        }
+        self.push(hold, HeldRequest::new(&Context { has_waited: true, ..cx.clone() }, frame), until_ms);
+        true
+    }
+
+    fn push(&mut self, hold: Hold, request: HeldRequest, until_ms: i64) {
+        self.bytes += hold.bytes;
+        self.deadline_ms = Some(self.next_deadline().min(until_ms));
+        self.held.push((hold, request));
+    }
+
+    /// Returns how long after its arrival the request may wait for this partition.
+    fn limit_ms(&self, hold: &Hold, partition: &PartitionRef, replicas: &Replicas, world: &World<'_>) -> i64 {
+        if !replicas.is_published() {
+            return 0;
+        }
+        let Some(key) = known_key(partition, world) else { return self.barrier_limit_ms(hold, world) };
+        match hold.need {
+            Need::Leader { acks } => match replicas.hold_reason(key, world) {
+                Some(HoldReason::Takeover) => HOLD_MS,
+                // A producer with acks=0 does not retry, so every request that queues up before a refusal would be lost.
+                Some(HoldReason::Handover) if acks != 0 => HOLD_MS,
+                Some(HoldReason::StaleMetadata) if !world.is_active_controller => STALE_METADATA_HOLD_MS,
+                _ => 0,
+            },
+            Need::Log | Need::Assignment if replicas.is_creating_log(key, world.image) => HOLD_MS,
+            Need::Assignment if replicas.get(key).is_none() => self.barrier_limit_ms(hold, world),
+            Need::Metadata | Need::Log | Need::Assignment => 0,
+        }
+    }
+
+    fn barrier_limit_ms(&self, hold: &Hold, world: &World<'_>) -> i64 {
+        match hold.need {
+            // No client has newer metadata than the active controller.
+            _ if world.is_active_controller || self.barrier.has_passed(hold.ticket) => 0,
+            _ if self.barrier.is_responsive(world.now) => BARRIER_MS,
+            // A refusal may lose records, so a producer waits briefly even without an answer from the controller.
+            Need::Leader { .. } => STALE_METADATA_HOLD_MS,
+            Need::Metadata | Need::Log | Need::Assignment => 0,
+        }
+    }
+
+    /// Returns `None` if the request has no reason or no time left to wait.
+    fn deadline_ms(&self, hold: &mut Hold, replicas: &Replicas, world: &World<'_>) -> Option<i64> {
+        loop {
+            let until_ms = hold.until_ms(self.limit_ms(hold, hold.partitions.get(hold.cursor)?, replicas, world));
+            if until_ms > world.now.mono_ms {
+                return Some(until_ms);
+            }
+            hold.cursor += 1;
+        }
+    }
+
+    /// Returns a query for the active controller if one is due. Its result goes to [`RequestHolds::on_barrier_response`].
+    #[cold]
+    pub fn poll_barrier(&mut self, world: &World<'_>) -> Option<DescribeQuorumRequest<'static>> {
+        self.barrier.advance(world.offset, world.now);
+        self.barrier.poll_query(world.now)
+    }
+
+    /// `response` is `None` if the query failed.
+    pub fn on_barrier_response(&mut self, response: Option<&DescribeQuorumResponse<'_>>, now: Now) {
+        self.barrier.on_response(response, now);
+    }
+
+    /// Returns the requests whose wait is over.
+    #[cold]
+    pub fn release(&mut self, replicas: &mut Replicas, world: &World<'_>) -> Vec<HeldRequest> {
+        let mut released = Vec::new();
+        (self.bytes, self.deadline_ms) = (0, None);
+        for (mut hold, request) in std::mem::take(&mut self.held) {
+            if let Some(until_ms) = self.deadline_ms(&mut hold, replicas, world) {
+                self.push(hold, request, until_ms);
+                continue;
+            }
+            if let Some(conn) = producer_conn(&request) {
+                let keys = hold.partitions.iter().map(|partition| known_key(partition, world));
+                for key in keys.filter(|key| key.is_none_or(|key| replicas.led(key).is_none())) {
+                    self.exempt((conn, key), world.now);
+                }
+            }
+            released.push(request);
+        }
+        released
+    }
+
+    fn exempt(&mut self, exemption: Exemption, now: Now) {
+        if self.exemptions.insert(exemption) {
+            self.exemption_ends.push_back((now.mono_ms + EXEMPTION_MS, exemption));
+        }
+    }
+
+    fn expire_exemptions(&mut self, now: Now) {
+        while let Some((_, exemption)) = self.exemption_ends.pop_front_if(|(end_ms, _)| *end_ms <= now.mono_ms) {
+            self.exemptions.remove(&exemption);
+        }
+    }
+
+    pub fn check(&self) {
+        let producers: Vec<ConnId> = self.held.iter().filter_map(|(_, request)| producer_conn(request)).collect();
+        let distinct: BTreeSet<&ConnId> = producers.iter().collect();
+        assert_eq!(distinct.len(), producers.len(), "a connection has at most one held produce request");
+        assert_eq!(self.bytes, self.held.iter().map(|(hold, _)| hold.bytes).sum::<usize>());
+        assert_eq!(self.exemptions.len(), self.exemption_ends.len(), "each exemption has its end");
+    }
+}
+
+impl Hold {
+    fn until_ms(&self, limit_ms: i64) -> i64 {
+        self.since_ms + limit_ms.min(self.timeout_ms)
+    }
+}
+
+/// Returns the connection of a produce request. The gateway reads nothing more from it while the request is held.
+pub(crate) fn producer_conn(request: &HeldRequest) -> Option<ConnId> {
+    request.cx.reply.to.conn().filter(|_| request.cx.reply.key == ApiKey::Produce)
+}
+
+fn worth_waiting(limits: impl Iterator<Item = (i64, PartitionRef)>) -> Vec<(i64, PartitionRef)> {
+    limits.filter(|(limit_ms, _)| *limit_ms > 0).take(PARTITIONS_MAX).collect()
+}
+
+fn known_key(partition: &PartitionRef, world: &World<'_>) -> Option<PartitionKey> {
+    let key = match partition {
+        PartitionRef::ById(key) => *key,
+        PartitionRef::ByName(topic, number) => world.image.partition_key(topic, *number)?,
+    };
+    world.image.partition(key.0, key.1).map(|_| key)
+}

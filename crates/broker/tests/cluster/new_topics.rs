@@ -1,0 +1,168 @@
+//! Requests about a topic that was just created, and about one that does not exist.
+
+use super::*;
+
+const CONTROLLER: i32 = 1;
+const LEADER: i32 = 2;
+
+/// A request about partition 0 of the topic `t` that a test has sent on a connection of its own.
+struct Probe {
+    key: ApiKey,
+    conn: ConnId,
+    error_of: fn(&[u8]) -> i16,
+}
+
+/// Sends the request in the given version. `$error` finds the error code in the response `$r`.
+macro_rules! probe {
+    ($cluster:ident, $version:literal, $name:ident { $($fields:tt)* }, |$r:ident| $error:expr) => {{
+        let key = <$name as Request>::KEY;
+        $cluster.clients.remove(&LEADER);
+        let conn = $cluster.send(LEADER, key, $version, &$name { $($fields)*, ..Default::default() });
+        let error_of = |bytes: &[u8]| {
+            let (_, $r) = decode_response::<$name>(bytes, $version).expect("decodes");
+            $error
+        };
+        Probe { key, conn, error_of }
+    }};
+}
+
+/// A list with one message.
+macro_rules! one {
+    ($($path:ident)::+ { $($fields:tt)* }) => { vec![$($path)::+ { $($fields)*, ..Default::default() }] };
+}
+
+fn send_log_requests(cluster: &mut Cluster, topic_id: Uuid) -> Vec<Probe> {
+    use alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic};
+    use list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+    use offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic};
+    let fetched = || one!(FetchPartition { partition_max_bytes: 1 });
+    let by_id = one!(FetchTopic { topic_id, partitions: fetched() });
+    let by_name = one!(FetchTopic { topic: "t".into(), partitions: fetched() });
+    let listed = one!(ListOffsetsTopic { name: "t".into(), partitions: one!(ListOffsetsPartition { timestamp: -1 }) });
+    let deleted = one!(DeleteRecordsTopic { name: "t".into(), partitions: one!(DeleteRecordsPartition { offset: 0 }) });
+    let epochs =
+        one!(OffsetForLeaderTopic { topic: "t".into(), partitions: one!(OffsetForLeaderPartition { partition: 0 }) });
+    let producers = one!(describe_producers_request::TopicRequest { name: "t".into(), partition_indexes: vec![0] });
+    let moved = one!(AlterReplicaLogDirTopic { name: "t".into(), partitions: vec![0] });
+    let dirs = one!(AlterReplicaLogDir { path: "/data".into(), topics: moved });
+    let described = one!(describe_log_dirs_request::DescribableLogDirTopic { topic: "t".into(), partitions: vec![0] });
+    vec![
+        probe!(cluster, 17, FetchRequest { topics: by_id }, |r| r.responses[0].partitions[0].error_code),
+        probe!(cluster, 12, FetchRequest { topics: by_name }, |r| r.responses[0].partitions[0].error_code),
+        probe!(cluster, 7, ListOffsetsRequest { topics: listed, replica_id: -1 }, |r| r.topics[0].partitions[0]
+            .error_code),
+        probe!(cluster, 2, DeleteRecordsRequest { topics: deleted }, |r| r.topics[0].partitions[0].error_code),
+        probe!(cluster, 4, OffsetForLeaderEpochRequest { topics: epochs }, |r| r.topics[0].partitions[0].error_code),
+        probe!(cluster, 0, DescribeProducersRequest { topics: producers }, |r| r.topics[0].partitions[0].error_code),
+        probe!(cluster, 2, AlterReplicaLogDirsRequest { dirs }, |r| r.results[0].partitions[0].error_code),
+        probe!(cluster, 4, DescribeLogDirsRequest { topics: Some(described) }, |r| i16::from(
+            r.results[0].topics.is_empty()
+        )),
+    ]
+}
+
+fn send_metadata_requests(cluster: &mut Cluster, topic_id: Uuid) -> Vec<Probe> {
+    let by_name = Some(one!(metadata_request::MetadataRequestTopic { name: Some("t".into()) }));
+    let by_id = Some(one!(metadata_request::MetadataRequestTopic { name: None, topic_id }));
+    let topics = one!(describe_topic_partitions_request::TopicRequest { name: "t".into() });
+    let resources =
+        one!(describe_configs_request::DescribeConfigsResource { resource_type: 2, resource_name: "t".into() });
+    vec![
+        probe!(cluster, 12, MetadataRequest { topics: by_name, allow_auto_topic_creation: false }, |r| r.topics[0]
+            .error_code),
+        probe!(cluster, 12, MetadataRequest { topics: by_id }, |r| r.topics[0].error_code),
+        probe!(cluster, 0, DescribeTopicPartitionsRequest { topics }, |r| r.topics[0].error_code),
+        probe!(cluster, 4, DescribeConfigsRequest { resources }, |r| r.results[0].error_code),
+    ]
+}
+
+/// Returns for each probe whether it succeeded, or `None` while it has no response.
+fn outcomes(cluster: &Cluster, probes: &[Probe]) -> Vec<(ApiKey, Option<bool>)> {
+    let response = |probe: &Probe| cluster.answers.get(&probe.conn)?.front();
+    probes.iter().map(|probe| (probe.key, response(probe).map(|bytes| (probe.error_of)(bytes) == 0))).collect()
+}
+
+#[track_caller]
+fn assert_all(cluster: &Cluster, probes: &[Probe], expected: Option<bool>) {
+    let outcomes = outcomes(cluster, probes);
+    assert!(outcomes.iter().all(|(_, outcome)| *outcome == expected), "{outcomes:?}");
+}
+
+fn with_broker() -> Cluster {
+    let mut cluster = Cluster::new(1);
+    cluster.add_broker(LEADER, LEADER);
+    cluster.run_until_ready();
+    cluster
+}
+
+fn create(cluster: &mut Cluster) -> Uuid {
+    let assignments = one!(create_topics_request::CreatableReplicaAssignment { broker_ids: vec![LEADER] });
+    let topics = one!(CreatableTopic { name: "t".into(), num_partitions: -1, replication_factor: -1, assignments });
+    cluster.ask(CONTROLLER, ApiKey::CreateTopics, 7, &CreateTopicsRequest { topics, ..Default::default() });
+    cluster.node(CONTROLLER).expect("runs").image().topic_ids["t"]
+}
+
+#[test]
+fn requests_wait_until_the_log_of_a_new_partition_exists() {
+    let mut cluster = with_broker();
+    cluster.new_logs = Some(Vec::new());
+    let topic = create(&mut cluster);
+    let probes = send_log_requests(&mut cluster, topic);
+    cluster.run(1_000);
+    assert_all(&cluster, &probes, None);
+    cluster.finish_new_logs();
+    cluster.settle();
+    assert_all(&cluster, &probes, Some(true));
+}
+
+#[test]
+fn requests_do_not_wait_forever_for_a_stalled_disk() {
+    let mut cluster = with_broker();
+    cluster.new_logs = Some(Vec::new());
+    let topic = create(&mut cluster);
+    let probes = send_log_requests(&mut cluster, topic);
+    cluster.run(2_100);
+    assert_all(&cluster, &probes, Some(false));
+}
+
+#[test]
+fn requests_wait_for_a_broker_that_has_not_heard_of_the_topic() {
+    let mut cluster = with_broker();
+    cluster.paused.insert(LEADER);
+    let topic = create(&mut cluster);
+    let mut probes = send_log_requests(&mut cluster, topic);
+    probes.extend(send_metadata_requests(&mut cluster, topic));
+    cluster.resume(LEADER);
+    cluster.run(100);
+    assert_all(&cluster, &probes, Some(true));
+}
+
+#[test]
+fn a_topic_that_does_not_exist_is_reported_as_soon_as_the_controller_has_answered() {
+    let mut cluster = with_broker();
+    let unknown = Uuid::from_random([7; 16]);
+    let mut probes = send_log_requests(&mut cluster, unknown);
+    probes.extend(send_metadata_requests(&mut cluster, unknown));
+    let topic_data =
+        one!(TopicProduceData { name: "t".into(), partition_data: one!(PartitionProduceData { index: 0 }) });
+    probes.push(probe!(cluster, 11, ProduceRequest { acks: 1, timeout_ms: 30_000, topic_data }, |r| {
+        r.responses[0].partition_responses[0].error_code
+    }));
+    cluster.settle();
+    assert_all(&cluster, &probes, Some(false));
+}
+
+#[test]
+fn a_silent_controller_delays_only_the_first_requests() {
+    let mut cluster = with_broker();
+    cluster.paused.insert(CONTROLLER);
+    let unknown = Uuid::from_random([7; 16]);
+    let first = send_metadata_requests(&mut cluster, unknown);
+    cluster.run(100);
+    assert_all(&cluster, &first, None);
+    cluster.run(450);
+    assert_all(&cluster, &first, Some(false));
+    let later = send_metadata_requests(&mut cluster, unknown);
+    cluster.settle();
+    assert_all(&cluster, &later, Some(false));
+}
