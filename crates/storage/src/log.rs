@@ -22,7 +22,7 @@ use crate::damage::Damage;
 use crate::disk::{DiskRef, FileRef};
 use crate::disposal::{PendingDeletion, SideFiles, TailCut};
 use crate::epochs::LeaderEpochs;
-use crate::producers::{ProducerStates, Sequenced};
+use crate::producers::{ProducerStates, SequenceCheck};
 use crate::quarantine::Entry;
 use crate::segment::{Segment, file_name};
 use crate::txn_index::{self, AbortedTxn};
@@ -298,8 +298,8 @@ impl Log {
         }
         if origin != AppendOrigin::Internal && header.has_producer_id() {
             match self.check_producer(&header, batch, origin).map_err(AppendError::Refused)? {
-                Sequenced::Next => {}
-                Sequenced::Duplicate(original) => {
+                SequenceCheck::Next => {}
+                SequenceCheck::Duplicate(original) => {
                     return Ok(AppendInfo {
                         first_offset: original.first_offset(),
                         last_offset: original.last_offset,
@@ -336,19 +336,19 @@ impl Log {
         header: &BatchHeader,
         batch: &[u8],
         origin: AppendOrigin,
-    ) -> Result<Sequenced, ErrorCode> {
+    ) -> Result<SequenceCheck, ErrorCode> {
         let (verification, has_sequence) = match origin {
-            AppendOrigin::Internal => return Ok(Sequenced::Next),
+            AppendOrigin::Internal => return Ok(SequenceCheck::Next),
             AppendOrigin::Marker { transaction_version } => {
                 let (_, coordinator_epoch) = self.marker_of(batch).ok_or(ErrorCode::CorruptMessage)?;
                 self.producers.check_marker(header, coordinator_epoch, transaction_version)?;
-                return Ok(Sequenced::Next);
+                return Ok(SequenceCheck::Next);
             }
             AppendOrigin::Client(verification) => (verification, true),
             AppendOrigin::Offsets(verification) => (verification, false),
         };
         if let Some(original) = self.producers.find_duplicate(header).filter(|_| has_sequence) {
-            return Ok(Sequenced::Duplicate(original));
+            return Ok(SequenceCheck::Duplicate(original));
         }
         self.producers.check_epoch((header.producer_id, header.producer_epoch))?;
         let is_open = self.producers.has_open_transaction((header.producer_id, header.producer_epoch));
@@ -360,7 +360,7 @@ impl Log {
             self.producers.check_sequence(header, self.log_start_offset())?;
         }
         self.producers.check_transaction(header)?;
-        Ok(Sequenced::Next)
+        Ok(SequenceCheck::Next)
     }
 
     /// Prepares the append of a transactional batch. Returns `None` if its transaction is already

@@ -1,5 +1,5 @@
-//! What a log remembers of its producers: sequence numbers for idempotence (KIP-98), open transactions for the last
-//! stable offset, and the `.snapshot` files that make both quick to load.
+//! A log's producer state: sequence numbers for idempotence (KIP-98), open transactions for the
+//! last stable offset, and the `.snapshot` files that make both quick to load.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -15,7 +15,8 @@ use crate::disk::Disk;
 use crate::segment::file_name;
 use crate::txn_index::AbortedTxn;
 
-/// Batches per producer that a retry is recognised by; clients keep at most as many in flight.
+/// The number of batches per producer whose retries are recognised. Clients keep at most this many
+/// in flight.
 const BATCHES_KEPT: usize = 5;
 const SNAPSHOT_VERSION: i16 = 1;
 const NO_SEQUENCE: i32 = -1;
@@ -73,22 +74,23 @@ impl ProducerEntry {
     }
 }
 
-/// What an append by a producer comes to before it is written.
+/// The result of checking a producer's batch before it is appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sequenced {
+pub enum SequenceCheck {
     Next,
-    /// Written before; the original batch's place.
+    /// The batch is a retry of this one.
     Duplicate(ProducedBatch),
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct ProducerStates {
     entries: BTreeMap<i64, ProducerEntry>,
-    /// Open transactions by first offset.
+    /// The producer id of each open transaction, by first offset.
     ongoing: BTreeMap<i64, i64>,
-    /// Ended transactions whose marker is above the high watermark: first offset → marker's offset.
+    /// The marker offset of each ended transaction whose marker is not below the high watermark, by
+    /// first offset.
     unreplicated: BTreeMap<i64, i64>,
-    /// Offset that the state covers: everything before it is in.
+    /// The state covers all batches below this offset.
     pub end_offset: i64,
 }
 
@@ -97,7 +99,7 @@ impl ProducerStates {
         &self.entries
     }
 
-    /// The batch as it was written the first time, if it is a retry of one of the last few.
+    /// Returns the original batch if this is a retry of one of the producer's last few.
     pub fn find_duplicate(&self, header: &BatchHeader) -> Option<ProducedBatch> {
         let entry = self.entries.get(&header.producer_id).filter(|e| e.epoch == header.producer_epoch)?;
         let same = |b: &&ProducedBatch| {
@@ -111,7 +113,8 @@ impl ProducerStates {
         if epoch < known { Err(ErrorCode::InvalidProducerEpoch) } else { Ok(()) }
     }
 
-    /// Checks a client's batch, which is no duplicate, against what its producer wrote last (`ProducerAppendInfo`).
+    /// Checks the sequence of a batch that is not a duplicate against its producer's last batch
+    /// (`ProducerAppendInfo`).
     // DIFFERS: if only a producer's last transaction marker has survived deletion, a new Kafka replica expects sequence 0
     // and fails the producer with OUT_OF_ORDER_SEQUENCE_NUMBER. Here its sequence counts as unknown, as without the marker.
     pub fn check_sequence(&self, header: &BatchHeader, log_start_offset: i64) -> Result<(), ErrorCode> {
@@ -127,16 +130,16 @@ impl ProducerStates {
         if is_expected { Ok(()) } else { Err(ErrorCode::OutOfOrderSequenceNumber) }
     }
 
-    /// Within a transaction a producer writes nothing else.
+    /// A producer with an open transaction may write only transactional batches.
     pub fn check_transaction(&self, header: &BatchHeader) -> Result<(), ErrorCode> {
         let is_open = self.entries.get(&header.producer_id).is_some_and(|e| e.current_txn_first_offset.is_some());
         if is_open && !header.is_transactional() { Err(ErrorCode::InvalidTxnState) } else { Ok(()) }
     }
 
-    /// KIP-890, KIP-1228: in version 2 a transaction's marker has an epoch above that of its batches, so that a late one
-    /// cannot end the next transaction. The same marker again, after the first one has ended the transaction, does no
-    /// harm: a coordinator that did not hear of the first sends it until it does. A coordinator that has been succeeded
-    /// is told so.
+    /// KIP-890, KIP-1228: in transaction version 2 a marker must have a higher epoch than its
+    /// batches, so that a late marker cannot end the next transaction. A repeated marker is
+    /// accepted once its transaction has ended, because a coordinator retries until it gets a
+    /// response. A marker from a deposed coordinator is fenced.
     pub fn check_marker(
         &self,
         header: &BatchHeader,
@@ -148,9 +151,9 @@ impl ProducerStates {
             2.. => header.producer_epoch > entry.epoch,
             _ => header.producer_epoch >= entry.epoch,
         };
-        let is_again = header.producer_epoch == entry.epoch
+        let is_retry = header.producer_epoch == entry.epoch
             && (entry.current_txn_first_offset.is_none() || header.producer_epoch == i16::MAX);
-        if !is_fresh && !is_again {
+        if !is_fresh && !is_retry {
             return Err(ErrorCode::InvalidProducerEpoch);
         }
         if coordinator_epoch < entry.coordinator_epoch {
@@ -163,18 +166,18 @@ impl ProducerStates {
         self.entries.get(&id).is_some_and(|e| e.current_txn_first_offset.is_some() && e.epoch == epoch)
     }
 
-    /// Whether nothing that this producer wrote is known.
+    /// Whether the log knows no batch of this producer.
     pub fn is_new(&self, id: i64) -> bool {
         self.entries.get(&id).is_none_or(|e| e.batches.is_empty())
     }
 
-    /// First offset, producer id and state of each transaction that has no end yet.
+    /// The first offset, producer id and producer state of each open transaction.
     pub fn open_transactions(&self) -> impl Iterator<Item = (i64, i64, &ProducerEntry)> {
         self.ongoing.iter().filter_map(|(first, id)| Some((*first, *id, self.entries.get(id)?)))
     }
 
-    /// Takes a batch into account that is in the log. For a control batch, `marker` is its type and coordinator epoch.
-    /// Returns the transaction that it ends by abort.
+    /// Applies a batch that is in the log. For a control batch, `marker` is its type and
+    /// coordinator epoch. Returns the transaction that the batch aborts, if any.
     pub fn update(&mut self, header: &BatchHeader, marker: Option<(ControlRecordType, i32)>) -> Option<AbortedTxn> {
         self.end_offset = self.end_offset.max(header.next_offset());
         if !header.has_producer_id() {
@@ -213,9 +216,9 @@ impl ProducerStates {
         None
     }
 
-    /// Adds what a snapshot has left out: the batches right before the oldest that is known of their producers. Headers in
-    /// the order of the log.
-    pub fn recall(&mut self, headers: &[BatchHeader]) {
+    /// Restores the batches that a snapshot omits, which directly precede each producer's oldest
+    /// known batch. `headers` must be in log order.
+    pub fn restore_batches(&mut self, headers: &[BatchHeader]) {
         for header in headers.iter().rev().filter(|h| h.has_producer_id() && !h.is_control()) {
             let Some(entry) = self.entries.get_mut(&header.producer_id) else { continue };
             let is_before = |oldest: &ProducedBatch| {
@@ -229,7 +232,8 @@ impl ProducerStates {
         }
     }
 
-    /// First offset of the oldest transaction that is open, or whose end is not replicated yet.
+    /// The first offset of the oldest transaction that is open or whose marker is not replicated
+    /// yet.
     pub fn first_unstable_offset(&self) -> Option<i64> {
         let ongoing = self.ongoing.keys().next().copied();
         let ended = self.unreplicated.keys().next().copied();
@@ -242,7 +246,7 @@ impl ProducerStates {
         }
     }
 
-    /// Forgets producers that wrote nothing for long and have no open transaction.
+    /// Removes producers that have been idle for `expiration_ms` and have no open transaction.
     pub fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
         self.entries.retain(|_, e| {
             e.current_txn_first_offset.is_some() || now_ms.saturating_sub(e.last_timestamp) < expiration_ms
@@ -253,13 +257,13 @@ impl ProducerStates {
         *self = ProducerStates { end_offset, ..ProducerStates::default() };
     }
 
-    /// Writes `<end offset>.snapshot`, in which only the last batch of each producer is kept.
+    /// Writes `<end offset>.snapshot`, which holds only the last batch of each producer.
     pub fn write_snapshot(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let (path, bytes) = self.snapshot(dir);
         disk.replace_later(&path, bytes)
     }
 
-    /// The file that says all this, and what is in it.
+    /// The path and content of a snapshot of this state.
     pub fn snapshot(&self, dir: &Path) -> (PathBuf, Vec<u8>) {
         let producer_entries = self
             .entries
@@ -289,7 +293,7 @@ impl ProducerStates {
         (dir.join(file_name(self.end_offset, "snapshot")), bytes)
     }
 
-    /// Reads a snapshot; `None` if it is damaged, and then must not be used.
+    /// Reads a snapshot. Returns `None` if it is damaged.
     pub fn read_snapshot(disk: &dyn Disk, path: &Path, end_offset: i64) -> Option<ProducerStates> {
         let bytes = disk.read(path).ok()?;
         let mut r = Reader::new(&bytes);

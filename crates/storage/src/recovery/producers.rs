@@ -67,7 +67,7 @@ impl Log {
             at = at.saturating_add(header.size() as u32);
             headers.push(header);
         }
-        self.producers.recall(&headers);
+        self.producers.restore_batches(&headers);
         Ok(())
     }
 
