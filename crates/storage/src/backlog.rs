@@ -349,16 +349,16 @@ impl Disk for Backlog {
         self.disk.space(path)
     }
 
-    fn memory_of(&self, dir: &Path) -> Option<PathBuf> {
-        self.disk.memory_of(dir)
+    fn witness_path(&self, dir: &Path) -> Option<PathBuf> {
+        self.disk.witness_path(dir)
     }
 
-    fn whereabouts(&self, dir: &Path) -> Option<String> {
-        self.disk.whereabouts(dir)
+    fn location(&self, dir: &Path) -> Option<String> {
+        self.disk.location(dir)
     }
 
-    fn is_gone(&self, memory: &Path, whereabouts: &str) -> bool {
-        self.disk.is_gone(memory, whereabouts)
+    fn is_gone(&self, memory: &Path, location: &str) -> bool {
+        self.disk.is_gone(memory, location)
     }
 
     fn rename_later(&self, from: &Path, to: &Path, permit: Permit) -> io::Result<()> {

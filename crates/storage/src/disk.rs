@@ -74,9 +74,9 @@ pub trait Disk: Send + Sync {
     /// The path of a directory's witness file, which lives in shared memory. Like unflushed writes,
     /// it survives the process but not a reboot. Each directory has its own, even a copy. Returns
     /// `None` if the machine has no such memory.
-    fn memory_of(&self, dir: &Path) -> Option<PathBuf>;
+    fn witness_path(&self, dir: &Path) -> Option<PathBuf>;
     /// A line that identifies a directory and the process that uses it, for [`Disk::is_gone`].
-    fn whereabouts(&self, _dir: &Path) -> Option<String> {
+    fn location(&self, _dir: &Path) -> Option<String> {
         None
     }
     /// Whether both the directory and the process that a witness file describes are certainly gone.

@@ -458,7 +458,7 @@ impl Disk for MemDisk {
         Ok(())
     }
 
-    fn memory_of(&self, dir: &Path) -> Option<PathBuf> {
+    fn witness_path(&self, dir: &Path) -> Option<PathBuf> {
         self.tree().dirs.insert(MEMORY.into());
         Some(Path::new(MEMORY).join(dir.to_string_lossy().replace('/', "-")))
     }

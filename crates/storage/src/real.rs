@@ -1,4 +1,4 @@
-//! The real disk. The only module of this crate that knows the operating system.
+//! The real disk. This is the only module of the crate that calls the operating system.
 
 mod memory;
 mod platform;
@@ -17,7 +17,7 @@ use crate::damage::concerns_one_file;
 use crate::disk::{DirEntry, Disk, DiskFile, FileRef, OpenMode};
 use crate::disposal::Permit;
 
-/// The kernel reads ahead and forgets in pieces about so large.
+/// The kernel reads ahead and evicts pages in pieces of about this size.
 const PROBE_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -104,7 +104,8 @@ impl Disk for RealDisk {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-        // A POSIX record lock, as Java's FileChannel takes: a JVM on the same directory and we exclude each other.
+        // Java's FileChannel takes a POSIX record lock, so this also excludes a Kafka broker on the
+        // same directory.
         rustix::fs::fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
             rustix::io::Errno::ACCESS | rustix::io::Errno::AGAIN => io::ErrorKind::WouldBlock.into(),
             other => io::Error::from(other),
@@ -112,16 +113,16 @@ impl Disk for RealDisk {
         Ok(Box::new(file))
     }
 
-    fn memory_of(&self, dir: &Path) -> Option<PathBuf> {
+    fn witness_path(&self, dir: &Path) -> Option<PathBuf> {
         memory::of(dir)
     }
 
-    fn whereabouts(&self, dir: &Path) -> Option<String> {
-        memory::whereabouts(dir)
+    fn location(&self, dir: &Path) -> Option<String> {
+        memory::location(dir)
     }
 
-    fn is_gone(&self, memory: &Path, whereabouts: &str) -> bool {
-        memory::is_gone(memory, whereabouts)
+    fn is_gone(&self, memory: &Path, location: &str) -> bool {
+        memory::is_gone(memory, location)
     }
 
     fn space(&self, path: &Path) -> io::Result<(u64, u64)> {
@@ -187,9 +188,9 @@ impl DiskFile for RealFile {
     }
 
     fn is_in_memory(&self, at: u64, len: u64) -> bool {
-        let is_there = |at: u64| !platform::read_would_block(&self.0, at);
+        let is_cached = |at: u64| !platform::read_would_block(&self.0, at);
         let last = at.saturating_add(len.saturating_sub(1));
-        (at..last).step_by(PROBE_BYTES).all(is_there) && is_there(last)
+        (at..last).step_by(PROBE_BYTES).all(is_cached) && is_cached(last)
     }
 
     fn raw_fd(&self) -> Option<i32> {

@@ -75,7 +75,7 @@ pub(crate) struct Witness {
     directory: Uuid,
     /// `None` if the machine has no shared memory.
     path: Option<PathBuf>,
-    whereabouts: String,
+    location: String,
     file: Option<FileRef>,
     slots: BTreeMap<LogKey, (usize, LogEnd)>,
     free: Vec<usize>,
@@ -84,11 +84,11 @@ pub(crate) struct Witness {
 impl Witness {
     /// Reads a directory's witness without changing it.
     pub fn of(disk: &DiskRef, dir: &Path, directory: Uuid) -> (Witness, Option<BootNote>) {
-        let path = disk.memory_of(dir);
+        let path = disk.witness_path(dir);
         let note = path.as_ref().and_then(|path| read(&**disk, path, directory));
-        let whereabouts = disk.whereabouts(dir).unwrap_or_default();
+        let location = disk.location(dir).unwrap_or_default();
         let (slots, free) = Default::default();
-        (Witness { disk: disk.clone(), directory, path, whereabouts, file: None, slots, free }, note)
+        (Witness { disk: disk.clone(), directory, path, location, file: None, slots, free }, note)
     }
 
     /// Writes a new witness for this process. The file is invalid until it is completely written.
@@ -110,9 +110,9 @@ impl Witness {
         for incarnation in incarnations.iter().rev().take(INCARNATIONS_MAX) {
             text.push_str(&format!("{incarnation}\n"));
         }
-        if text.len() + self.whereabouts.len() + 2 <= HEAD_BYTES {
+        if text.len() + self.location.len() + 2 <= HEAD_BYTES {
             text.push('\0');
-            text.push_str(&self.whereabouts);
+            text.push_str(&self.location);
         }
         let mut head = text.into_bytes();
         head.resize(HEAD_BYTES, 0);
@@ -169,18 +169,18 @@ impl Witness {
 fn remove_orphans(disk: &dyn Disk, memory: &Path) {
     for entry in disk.read_dir(memory).unwrap_or_default() {
         let path = memory.join(&entry.name);
-        if !entry.is_dir && whereabouts_in(disk, &path).is_some_and(|whereabouts| disk.is_gone(&path, &whereabouts)) {
+        if !entry.is_dir && location_in(disk, &path).is_some_and(|location| disk.is_gone(&path, &location)) {
             tracing::info!(path = %path.display(), "removing the witness file of a log directory that no longer exists");
             let _ = disk.remove_side_file(&path);
         }
     }
 }
 
-fn whereabouts_in(disk: &dyn Disk, path: &Path) -> Option<String> {
+fn location_in(disk: &dyn Disk, path: &Path) -> Option<String> {
     let mut head = [0; HEAD_BYTES];
     let n = disk.open(path, OpenMode::Read).and_then(|file| file.read_at(&mut head, 0)).ok()?;
-    let whereabouts = head.get(..n)?.split(|byte| *byte == 0).nth(1)?;
-    String::from_utf8(whereabouts.to_vec()).ok().filter(|text| !text.is_empty())
+    let location = head.get(..n)?.split(|byte| *byte == 0).nth(1)?;
+    String::from_utf8(location.to_vec()).ok().filter(|text| !text.is_empty())
 }
 
 fn slot((topic, partition): LogKey, log_end: LogEnd) -> [u8; SLOT_BYTES] {
@@ -247,7 +247,7 @@ mod tests {
         assert_eq!(missing, [None, None, Some(key(2)), Some(key(2))]);
 
         assert_eq!(Witness::of(&disk, dir, Uuid([2; 16])).1, None, "a directory that was reformatted");
-        let path = disk.memory_of(dir).expect("memory");
+        let path = disk.witness_path(dir).expect("memory");
         disk.resize_side_file(&path, HEAD_BYTES as u64 - 1, HEAD_BYTES as u64 - 1).expect("memory");
         assert_eq!(Witness::of(&disk, dir, id).1, None);
         witness.forget();

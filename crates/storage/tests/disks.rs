@@ -172,7 +172,7 @@ fn memory(disk: &dyn Disk, dir: &Path) {
     let of = |name: &str| {
         let dir = dir.join(name);
         disk.create_dir_all(&dir).expect("a directory");
-        disk.memory_of(&dir)
+        disk.witness_path(&dir)
     };
     // Not every machine has shared memory.
     if let (Some(a), Some(b)) = (of("a"), of("b")) {

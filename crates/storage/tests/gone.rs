@@ -20,7 +20,7 @@ fn begin(disk: &DiskRef, dir: &Path) -> Option<PathBuf> {
     meta.write(&**disk, dir).expect("a writable target directory");
     let mut log_dir = LogDir::open(disk.clone(), dir).expect("the directory is not locked");
     log_dir.note_start(Uuid::from_random([8; 16]), BTreeMap::new()).expect("memory");
-    disk.memory_of(dir)
+    disk.witness_path(dir)
 }
 
 /// Makes the witness look as if a process that no longer exists had written it.

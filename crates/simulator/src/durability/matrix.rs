@@ -104,7 +104,7 @@ impl Fixture {
     fn targets(&self) -> Vec<PathBuf> {
         let disk = self.rig.disk(self.victim);
         let mut targets = vec![self.log_dir().to_owned(), self.dir.clone()];
-        targets.extend(disk.memory_of(self.log_dir()).filter(|witness| disk.exists(witness)));
+        targets.extend(disk.witness_path(self.log_dir()).filter(|witness| disk.exists(witness)));
         for files in by_kind(&disk, self.log_dir()).into_values().chain(by_kind(&disk, &self.dir).into_values()) {
             let is_chosen = |i: &usize| [0, 1, files.len() / 2, files.len() - 1].contains(i);
             targets.extend((0..files.len()).filter(is_chosen).map(|i| files[i].clone()));

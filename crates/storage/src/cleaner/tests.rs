@@ -349,8 +349,8 @@ impl Disk for DyingDisk {
     fn set_modified(&self, path: &Path, modified_ms: i64) -> io::Result<()> {
         self.disk.set_modified(path, modified_ms)
     }
-    fn memory_of(&self, dir: &Path) -> Option<PathBuf> {
-        self.disk.memory_of(dir)
+    fn witness_path(&self, dir: &Path) -> Option<PathBuf> {
+        self.disk.witness_path(dir)
     }
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         self.disk.lock(path)
