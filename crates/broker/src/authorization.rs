@@ -7,7 +7,7 @@ use metadata::MetadataImage;
 use metadata::config::NodeConfig;
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
-use security::acl::{CLUSTER_NAME, Caller, Judge, Operation, PatternType, Reason, ResourceType};
+use security::acl::{AuditLine, CLUSTER_NAME, Caller, Judge, Operation, PatternType, ResourceType, Verdict};
 
 use crate::gateway::Context;
 use crate::loggers::AUTHORIZER_LOGGER;
@@ -105,17 +105,17 @@ impl<'a> Rights<'a> {
         let verdict = judge.decide(operation, kind, name);
         if verdict.is_allowed {
             if tracing::enabled!(target: AUTHORIZER_LOGGER, tracing::Level::DEBUG) {
-                asker.log(true, operation, (kind, name), &verdict.reason);
+                asker.log(&verdict, operation, (kind, name));
             }
         } else if is_told {
             self.denials.set(self.denials.get() + 1);
             match self.denials.get() {
-                ..=DENIALS_LOGGED_MAX => asker.log(false, operation, (kind, name), &verdict.reason),
+                ..=DENIALS_LOGGED_MAX => asker.log(&verdict, operation, (kind, name)),
                 AFTER_LOGGED => tracing::info!(
                     target: AUTHORIZER_LOGGER,
                     principal = %asker.caller.principal,
                     request = asker.request.name(),
-                    "more is denied to this request, and not logged"
+                    "further denials of this request are not logged"
                 ),
                 _ => {}
             }
@@ -125,16 +125,20 @@ impl<'a> Rights<'a> {
 }
 
 impl Asker {
-    /// The audit log, under the name that it has in Apache Kafka.
-    fn log(&self, is_allowed: bool, operation: Operation, (kind, name): (ResourceType, &str), rule: &Reason) {
+    /// Writes the audit line. Its logger and message are Apache Kafka's, because SIEM rules parse them.
+    fn log(&self, verdict: &Verdict, operation: Operation, (kind, name): (ResourceType, &str)) {
         let (principal, host, request) = (&self.caller.principal, self.caller.address, self.request.name());
+        let line = AuditLine { caller: &self.caller, verdict, operation, resource: (kind, name), request };
         let operation = Operation::name_of(operation as i8);
         let literal = PatternType::name_of(PatternType::Literal as i8);
         let resource = format_args!("{}:{literal}:{name}", ResourceType::name_of(kind as i8));
-        if is_allowed {
-            tracing::debug!(target: AUTHORIZER_LOGGER, %principal, %host, operation, %resource, request, %rule, "allowed");
+        let rule = &verdict.reason;
+        if verdict.is_allowed {
+            let decision = "allowed";
+            tracing::debug!(target: AUTHORIZER_LOGGER, decision, %principal, %host, operation, %resource, request, %rule, "{line}");
         } else {
-            tracing::info!(target: AUTHORIZER_LOGGER, %principal, %host, operation, %resource, request, %rule, "denied");
+            let decision = "denied";
+            tracing::info!(target: AUTHORIZER_LOGGER, decision, %principal, %host, operation, %resource, request, %rule, "{line}");
         }
     }
 }

@@ -3,9 +3,8 @@
 
 use std::fmt;
 
-use regex_lite::Regex;
-
-use crate::mapping::{Case, expand};
+use crate::java_regex::{Pattern, Replacement};
+use crate::mapping::Case;
 
 /// Messages are neither signed nor encrypted after the log-in: TLS does that.
 const NO_LAYER: u8 = 1;
@@ -66,7 +65,7 @@ pub struct ShortNames(Vec<Rule>);
 enum Rule {
     /// Whoever is of the realm of this system goes by the first part of its name.
     Default,
-    Made(Made),
+    Made(Box<Made>),
 }
 
 /// `RULE:[parts:format](is)s/from/to/`
@@ -74,7 +73,7 @@ struct Made {
     /// Of how many parts a name has to be, without its realm.
     parts: usize,
     format: Vec<Piece>,
-    is: Option<Regex>,
+    is: Option<Pattern>,
     replace: Option<Replace>,
     case: Case,
 }
@@ -86,9 +85,9 @@ enum Piece {
 }
 
 struct Replace {
-    from: Regex,
-    to: String,
-    is_everywhere: bool,
+    from: Pattern,
+    to: Replacement,
+    is_global: bool,
 }
 
 impl fmt::Debug for Rule {
@@ -106,7 +105,9 @@ impl ShortNames {
         let rules = text.split(',').map(str::trim).map(|rule| match rule.strip_prefix("RULE:") {
             None if rule == "DEFAULT" => Ok(Rule::Default),
             None => Err(format!("{rule:?} is neither DEFAULT nor RULE:[n:format](pattern)s/pattern/replacement/g")),
-            Some(made) => Made::parse(made).map(Rule::Made).map_err(|why| format!("the rule {rule} {why}")),
+            Some(made) => {
+                Made::parse(made).map(Box::new).map(Rule::Made).map_err(|why| format!("the rule {rule} {why}"))
+            }
         });
         rules.collect::<Result<_, _>>().map(ShortNames)
     }
@@ -116,10 +117,10 @@ impl ShortNames {
         let name = Name::parse(principal).ok_or("its name has more parts than a service and a host")?;
         let parts = name.parts();
         let made = self.0.iter().find_map(|rule| match rule {
-            Rule::Default => (name.realm == own_realm).then(|| (name.name.to_owned(), Case::Kept)),
-            Rule::Made(rule) => rule.apply(&parts).map(|made| (made, rule.case)),
+            Rule::Default => (name.realm == own_realm).then(|| Ok((name.name.to_owned(), Case::Kept))),
+            Rule::Made(rule) => Some(rule.apply(&parts).transpose()?.map(|made| (made, rule.case))),
         });
-        match made {
+        match made.transpose()? {
             None => Err("no rule of sasl.kerberos.principal.to.local.rules is for it"),
             Some((made, _)) if made.is_empty() || made.contains(['/', '@']) => {
                 Err("what sasl.kerberos.principal.to.local.rules makes of it is no simple name")
@@ -138,7 +139,7 @@ impl Made {
         let format = pieces(format, parts)?;
         let mut is = None;
         if let Some((pattern, after)) = rest.strip_prefix('(').and_then(|rest| rest.split_once(')')) {
-            (is, rest) = (Some(compile(&format!("^(?:{pattern})$"))?), after);
+            (is, rest) = (Some(compile(pattern)?), after);
         }
         let mut replace = None;
         if let Some(text) = rest.strip_prefix("s/") {
@@ -147,9 +148,10 @@ impl Made {
                 return Err("has s/pattern/replacement without its last slash".to_owned());
             };
             let from = compile(from)?;
-            check_references(to, from.captures_len())?;
+            // Kafka notices an invalid replacement only when a client logs in.
+            let to = from.replacement(to, false).map_err(|why| format!("is invalid: {why}"))?;
             let after_g = after.strip_prefix('g');
-            replace = Some(Replace { from, to: to.to_owned(), is_everywhere: after_g.is_some() });
+            replace = Some(Replace { from, to, is_global: after_g.is_some() });
             rest = after_g.unwrap_or(after);
         }
         let case = match rest.strip_prefix('/').unwrap_or(rest) {
@@ -161,43 +163,27 @@ impl Made {
         Ok(Made { parts, format, is, replace, case })
     }
 
-    fn apply(&self, parts: &[&str]) -> Option<String> {
+    fn apply(&self, parts: &[&str]) -> Result<Option<String>, &'static str> {
         if parts.len() != self.parts + 1 {
-            return None;
+            return Ok(None);
         }
         let pieces = self.format.iter().map(|piece| match piece {
             Piece::Text(text) => text.as_str(),
             Piece::Part(at) => parts[*at],
         });
         let text: String = pieces.collect();
-        if self.is.as_ref().is_some_and(|is| !is.is_match(&text)) {
-            return None;
+        if !self.is.as_ref().map_or(Ok(true), |is| is.matches(&text))? {
+            return Ok(None);
         }
-        Some(self.replace.as_ref().map_or_else(|| text.clone(), |replace| replace.apply(&text)))
+        match &self.replace {
+            Some(Replace { from, to, is_global }) => from.replace(&text, to, *is_global).map(Some),
+            None => Ok(Some(text)),
+        }
     }
 }
 
-impl Replace {
-    /// As Java goes on: also with nothing right behind a match, which Rust's own way passes over.
-    fn apply(&self, text: &str) -> String {
-        let (mut out, mut copied, mut at) = (String::new(), 0, 0);
-        while let Some(groups) = (at <= text.len()).then(|| self.from.captures_at(text, at)).flatten() {
-            let found = groups.get(0).expect("the whole match").range();
-            out += &text[copied..found.start];
-            out += &expand(&self.to, &groups);
-            copied = found.end;
-            let next = text[found.end..].chars().next().map_or(1, char::len_utf8);
-            at = if found.is_empty() { found.end + next } else { found.end };
-            if !self.is_everywhere {
-                break;
-            }
-        }
-        out + &text[copied..]
-    }
-}
-
-fn compile(pattern: &str) -> Result<Regex, String> {
-    Regex::new(pattern).map_err(|error| format!("has a pattern that cannot be used: {error}"))
+fn compile(pattern: &str) -> Result<Pattern, String> {
+    Pattern::compile(pattern).map_err(|why| format!("has an invalid pattern: {why}"))
 }
 
 /// `$0` is the realm, `$1` the first part of a name.
@@ -211,22 +197,6 @@ fn pieces(format: &str, parts: usize) -> Result<Vec<Piece>, String> {
         pieces.push(Piece::Text(text[digits..].to_owned()));
     }
     Ok(pieces)
-}
-
-/// Java finds out when somebody logs in.
-fn check_references(to: &str, groups: usize) -> Result<(), String> {
-    let mut chars = to.chars();
-    while let Some(c) = chars.next() {
-        let is_right = match c {
-            '\\' => chars.next().is_some(),
-            '$' => chars.next().and_then(|c| c.to_digit(10)).is_some_and(|group| (group as usize) < groups),
-            _ => true,
-        };
-        if !is_right {
-            return Err("has a replacement that names a group which the pattern does not have".to_owned());
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -259,6 +229,7 @@ mod tests {
             ("RULE:[1:$1]s/b$/\\$/g", "ab@R", Some("a$")),
             ("RULE:[1:$1]s/A/É/L", "Ab@R", Some("éb")),
             ("RULE:[2:$1](kafka)s/.*/admin/g", "kafka/h@R", Some("adminadmin")),
+            ("RULE:[1:$1]s/(?<first>\\w)\\.(?=\\w)/${first}/", "a.b@R", Some("ab")),
             ("RULE:[1:$1]s//x/", "ab@R", Some("xab")),
             ("RULE:[1:$1]s/a/b//", "ab@R", Some("bb")),
         ] {

@@ -4,6 +4,8 @@
 pub mod acl;
 pub mod bearer;
 pub mod jaas;
+mod java_regex;
+pub mod jvm;
 pub mod kerberos;
 mod mapping;
 mod nonce;

@@ -1,20 +1,21 @@
-//! `ssl.principal.mapping.rules`: what is made of the name in a client's certificate.
+//! `ssl.principal.mapping.rules`: turns the subject of a client's certificate into a user name.
 
 use std::fmt;
 
-use regex_lite::{Captures, Regex};
+use crate::java_regex::{Pattern, Replacement};
 
-/// Tried in their order; the first whose pattern is the whole name says what becomes of it.
+/// The first rule whose pattern matches the whole subject applies.
 #[derive(Clone)]
 pub struct PrincipalRules(Vec<Rule>);
 
 #[derive(Clone)]
 enum Rule {
-    /// The name stays as it is.
+    /// Keeps the subject.
     Default,
     Replace {
-        pattern: Regex,
-        by: String,
+        pattern: Box<Pattern>,
+        /// Kafka starts with an invalid replacement, and rejects the clients that the pattern matches.
+        replacement: Result<Replacement, String>,
         case: Case,
     },
 }
@@ -43,10 +44,10 @@ impl fmt::Debug for PrincipalRules {
 }
 
 impl PrincipalRules {
-    /// `RULE:pattern/replacement/`, `RULE:pattern/replacement/L` or `/U`, and `DEFAULT`, between commas or lines.
+    /// Parses `RULE:pattern/replacement/[LU]` and `DEFAULT`, separated by commas or line breaks.
     pub fn parse(text: &str) -> Result<PrincipalRules, String> {
         let mut rules = Vec::new();
-        let mut rest = text.trim();
+        let mut rest = text.trim().trim_start_matches([',', '\n', ' ', '\t']);
         while !rest.is_empty() {
             rest = match rest.strip_prefix("RULE:") {
                 Some(from) => {
@@ -57,10 +58,12 @@ impl PrincipalRules {
                         Some(b'U') => (Case::Upper, &from[1..]),
                         _ => (Case::Kept, from),
                     };
-                    let whole = Regex::new(&format!("^(?:{pattern})$"));
-                    let pattern =
-                        whole.map_err(|error| format!("has a pattern that cannot be used, {pattern}: {error}"))?;
-                    rules.push(Rule::Replace { pattern, by: by.to_owned(), case });
+                    let compiled = Pattern::compile(pattern);
+                    let compiled = compiled.map_err(|why| format!("has the invalid pattern {pattern}: {why}"))?;
+                    let replacement = compiled.replacement(by, true).map_err(|why| {
+                        format!("the rule for {pattern} rejects every client that it matches, because {why}")
+                    });
+                    rules.push(Rule::Replace { pattern: Box::new(compiled), replacement, case });
                     from
                 }
                 None => {
@@ -78,16 +81,29 @@ impl PrincipalRules {
         Ok(PrincipalRules(rules))
     }
 
-    /// `None` if no rule is for this name: then nobody comes in by it.
-    pub fn apply(&self, name: &str) -> Option<String> {
-        self.0.iter().find_map(|rule| match rule {
-            Rule::Default => Some(name.to_owned()),
-            Rule::Replace { pattern, by, case } => Some(case.of(expand(by, &pattern.captures(name)?))),
+    /// Describes the rules that can never produce a name.
+    pub fn warnings(&self) -> impl Iterator<Item = &String> {
+        self.0.iter().filter_map(|rule| match rule {
+            Rule::Default => None,
+            Rule::Replace { replacement, .. } => replacement.as_ref().err(),
         })
+    }
+
+    /// Returns `None` if no rule matches or a rule fails. The client is then rejected: a later rule might give it a name
+    /// that it must not have.
+    pub fn apply(&self, subject: &str) -> Option<String> {
+        for rule in &self.0 {
+            let Rule::Replace { pattern, replacement, case } = rule else { return Some(subject.to_owned()) };
+            if pattern.matches(subject).ok()? {
+                // Kafka then calls `replaceAll`, which searches anew and may match only parts of the subject.
+                return pattern.replace(subject, replacement.as_ref().ok()?, true).ok().map(|name| case.of(name));
+            }
+        }
+        None
     }
 }
 
-/// Up to the next slash without a backslash before it, and what follows that.
+/// Splits at the first slash that is not escaped.
 fn part(text: &str) -> Result<(&str, &str), String> {
     let mut is_escaped = false;
     for (at, c) in text.char_indices() {
@@ -99,31 +115,6 @@ fn part(text: &str) -> Result<(&str, &str), String> {
         }
     }
     Err("has a rule without its slashes; write RULE:pattern/replacement/".to_owned())
-}
-
-/// `$1` is the first group; a number takes as many digits as there are groups for it, as in Java.
-pub(crate) fn expand(by: &str, groups: &Captures<'_>) -> String {
-    let mut out = String::new();
-    let mut chars = by.chars().peekable();
-    while let Some(c) = chars.next() {
-        match c {
-            '\\' => out.extend(chars.next()),
-            '$' if chars.peek().is_some_and(char::is_ascii_digit) => {
-                let mut group = 0;
-                while let Some(digit) = chars.peek().and_then(|c| c.to_digit(10)) {
-                    let longer = group * 10 + digit as usize;
-                    if group > 0 && longer >= groups.len() {
-                        break;
-                    }
-                    group = longer;
-                    chars.next();
-                }
-                out.push_str(groups.get(group).map_or("", |found| found.as_str()));
-            }
-            _ => out.push(c),
-        }
-    }
-    out
 }
 
 #[cfg(test)]
@@ -148,8 +139,35 @@ mod tests {
         assert_eq!((only.apply("CN=ab"), only.apply("CN=abc")), (Some("BA0-$1".to_owned()), None));
     }
 
+    /// The results are those of Apache Kafka 4.3.1.
     #[test]
-    fn what_is_no_rule_is_refused() {
+    fn a_matching_rule_works_like_replace_all() {
+        for (rules, name) in [
+            ("RULE:.*/x/", Some("xx")),
+            ("RULE:CN=(.*?)/$1/", Some("ab")),
+            ("RULE:CN=a|CN=ab/x/", Some("xb")),
+            ("RULE:CN=(a)(b)/$2$10-$4/U", Some("BA0-$4")),
+            ("RULE:CN=(x)?(a)b/$1$02$0/L", Some("acn=ab")),
+            ("RULE:CN=(?<n>a)b/${n}\\//", Some("a/")),
+            ("RULE:^CN=(?!a)(.*)$/$1/,RULE:^CN=(?!admin)(.*)$/$1!/", Some("ab!")),
+            (",DEFAULT,", Some("CN=ab")),
+            ("RULE:CN=ab/$1/,DEFAULT", None),
+            ("RULE:CN=(a)b/${x}/,DEFAULT", None),
+        ] {
+            let parsed = PrincipalRules::parse(rules).expect(rules);
+            assert_eq!(parsed.apply("CN=ab").as_deref(), name, "{rules}");
+            assert_eq!(parsed.warnings().count(), usize::from(name.is_none()), "{rules}");
+        }
+    }
+
+    #[test]
+    fn a_rule_that_backtracks_without_end_rejects_the_client() {
+        let rules = PrincipalRules::parse("RULE:(a*)*\\1b/x/,DEFAULT").expect("valid");
+        assert_eq!(rules.apply(&"a".repeat(64)), None);
+    }
+
+    #[test]
+    fn malformed_rules_are_refused() {
         for text in ["RULE:a", "RULE:a/b", "DEFAULTS", "default", "RULE:(/x/", "RULE:a/b/LDEFAULT"] {
             assert!(PrincipalRules::parse(text).is_err(), "{text}");
         }

@@ -11,7 +11,21 @@ use subtle::ConstantTimeEq;
 use crate::secret::Secret;
 
 pub const ITERATIONS_MIN: i32 = 4096;
+/// The limit for new credentials.
 pub const ITERATIONS_MAX: i32 = 16384;
+/// Credentials from the time of ZooKeeper may have any number of iterations.
+// DIFFERS: Kafka's SCRAM client has no upper limit for iterations. Zwirn's stops at 1,000,000, so that a server cannot
+// keep it busy for minutes.
+const CLIENT_ITERATIONS_MAX: i32 = 1_000_000;
+
+/// Zwirn accepts any UTF-8 name, as RFC 5802 does. Apache Kafka stores such a user but cannot parse its login.
+// DIFFERS: SCRAM users with non-ASCII names can log in. Kafka rejects them, so Zwirn warns when one is created.
+pub fn is_name_portable(user: &str) -> bool {
+    user.is_ascii()
+}
+
+/// Explains the consequence of a name that is not [portable](is_name_portable).
+pub const NAME_WARNING: &str = "a SCRAM user with a non-ASCII name can log in to Zwirn, but not to Apache Kafka";
 
 /// What a client says to log in with a delegation token.
 const BY_TOKEN: (&str, &str) = ("tokenauth", "true");
@@ -228,9 +242,9 @@ impl Client {
         if !nonce.starts_with(&self.nonce) || nonce.len() == self.nonce.len() {
             return Err("the server's message belongs to another exchange");
         }
-        // Few would give the password away to whoever pretends to be a server; many would keep this node busy.
-        if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&iterations) {
-            return Err("the server wants too few or too many iterations");
+        // With too few iterations, a fake server could guess the password from the proof.
+        if !(ITERATIONS_MIN..=CLIENT_ITERATIONS_MAX).contains(&iterations) {
+            return Err("the server asks for fewer than 4,096 or more than 1,000,000 iterations");
         }
         let mechanism = self.mechanism;
         let salted = password.salted(mechanism, &salt, iterations);
@@ -299,6 +313,12 @@ mod tests {
     }
 
     #[test]
+    fn a_client_accepts_more_iterations_than_new_credentials_may_have() {
+        let (mut client, _) = Client::new(Mechanism::Sha256, "a", false, "x");
+        assert!(matches!(client.answer(b"r=xy,s=YQ==,i=20000", &mut Password::new("p".into())), Ok(Some(_))));
+    }
+
+    #[test]
     fn who_lacks_the_password_stays_out_on_either_side() {
         let talk = |theirs: &str, ours: &str| {
             let (mut client, first) = Client::new(Mechanism::Sha512, "a,b=c", true, "x");
@@ -316,8 +336,7 @@ mod tests {
             assert!(Hello::read(message.as_bytes()).is_err(), "{message}");
         }
         let mut password = Password::new("p".into());
-        for question in ["r=x,s=YQ==,i=4096", "r=xy,s=YQ==,i=1", "r=xy,s=YQ==,i=2000000000", "r=zy,s=YQ==,i=4096", "v="]
-        {
+        for question in ["r=x,s=YQ==,i=4096", "r=xy,s=YQ==,i=1", "r=xy,s=YQ==,i=1000001", "r=zy,s=YQ==,i=4096", "v="] {
             let (mut client, _) = Client::new(Mechanism::Sha256, "a", false, "x");
             assert!(client.answer(question.as_bytes(), &mut password).is_err(), "{question}");
         }

@@ -7,7 +7,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::alter_user_scram_credentials_request::{ScramCredentialDeletion, ScramCredentialUpsertion};
 use protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use protocol::messages::*;
-use security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, Mechanism};
+use security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, Mechanism, NAME_WARNING, is_name_portable};
 
 use super::{ApiError, Controller, ControllerResult, Record, outcome, own};
 
@@ -82,6 +82,9 @@ impl Controller {
         // the field.
         if upsertion.salted_password.is_empty() {
             return unacceptable("the salted password is empty");
+        }
+        if !is_name_portable(&upsertion.name) {
+            tracing::warn!(user = %upsertion.name, "{NAME_WARNING}");
         }
         let (stored_key, server_key) = mechanism.keys(&upsertion.salted_password);
         Ok(MetadataRecord::UserScramCredential(UserScramCredentialRecord {

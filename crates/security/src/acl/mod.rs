@@ -1,5 +1,6 @@
 //! Access control lists: what an ACL says, which ones a filter means, and what they add up to for a caller.
 
+mod audit;
 mod authorizer;
 mod filter;
 mod index;
@@ -10,6 +11,7 @@ mod tests;
 use std::fmt;
 use std::net::IpAddr;
 
+pub use audit::AuditLine;
 pub use authorizer::{Authorizer, Caller, Judge, Reason, Verdict};
 pub use filter::{ANY, AclFilter, MATCH};
 pub use index::AclIndex;

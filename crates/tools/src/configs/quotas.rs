@@ -1,6 +1,6 @@
 //! Quotas of users, clients and addresses: not configurations to the cluster, but set and shown by the same tool.
 
-use security::scram::Mechanism;
+use security::scram::{Mechanism, NAME_WARNING, is_name_portable};
 
 use crate::client::Client;
 use crate::client::quotas::{Entity, Filter, Quota, QuotaEntry};
@@ -97,6 +97,9 @@ pub fn alter(
         let named = scram_set.iter().filter_map(|(name, text)| Some((Mechanism::of_name(name)?, text)));
         let set = named.map(|(mechanism, text)| credential(mechanism, text)).collect::<Result<Vec<_>, _>>();
         client.alter_scram(&entities.names[0], &delete, &set.map_err(Failure::Message)?)?;
+        if !scram_set.is_empty() && !is_name_portable(&entities.names[0]) {
+            terminal.error(format_args!("Warning: {NAME_WARNING}."));
+        }
     }
     match entities.names[0].as_str() {
         "" => terminal.line(format_args!("Completed updating default config for {plural} in the cluster.")),

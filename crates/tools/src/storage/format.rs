@@ -187,6 +187,9 @@ pub fn format(formatting: &Formatting, terminal: &mut Terminal<'_>) -> Result<()
     if !formatting.scram.is_empty() && !formatting.release.has_scram() {
         return Err("SCRAM is only supported in metadata.version 3.5-IV2 or later.".to_owned());
     }
+    if formatting.scram.iter().any(|user| !security::scram::is_name_portable(&user.name)) {
+        terminal.error(format_args!("Warning: {}.", security::scram::NAME_WARNING));
+    }
     let mut empty: Vec<String> = Vec::new();
     let mut formatted = None;
     for dir in &formatting.directories {
