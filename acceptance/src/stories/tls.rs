@@ -63,7 +63,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
 
     // In the clear, at the wrong door.
     expect(wire::metadata(ports[0], TOPIC).is_err(), || "a listener with TLS answers plain text".to_owned())?;
-    cluster.wait_until_said("it speaks plain text")?;
+    cluster.wait_until_said("the peer sends plain text")?;
     let clients = if has_kcat { "Java's client and librdkafka" } else { "Java's client" };
     notes.push(format!("{clients}, a killed leader, a broken and a new key store"));
     cluster.done();

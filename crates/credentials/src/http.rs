@@ -1,28 +1,34 @@
-//! One question to a server outside of the cluster: bounded in time and size, and never led elsewhere.
+//! HTTP requests to an OAuth server. Each is bounded in time and size, and follows no redirect.
 
 use std::fmt;
-use std::io::{self, ErrorKind, Read};
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use security::Secret;
 use security::vouched::Settings;
-use tls::{Client, Session};
-use ureq::unversioned::resolver::DefaultResolver;
+use tls::{Client, Session, WIRE_BYTES};
+use ureq::config::Config;
+use ureq::http::Uri;
+use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{
-    Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, TcpConnector, Transport, TransportAdapter,
+    Buffers, ConnectProxyConnector, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, TcpConnector,
+    Transport, TransportAdapter,
 };
-use ureq::{Agent, Error};
+use ureq::{Agent, Error, Proxy};
 
-/// Where the file says nothing. DIFFERS: Apache Kafka waits for ever.
+use crate::proxy;
+
+/// DIFFERS: without `sasl.login.connect.timeout.ms` and `sasl.login.read.timeout.ms`, Apache Kafka waits for an OAuth
+/// server without limit. Zwirn waits 10 s for each.
 const CONNECT_TIMEOUT_MS: u64 = 10_000;
 const READ_TIMEOUT_MS: u64 = 10_000;
-/// Sets of keys and tokens have some thousand bytes.
+/// Key sets and tokens have a few kilobytes.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
-/// Two records of TLS at their longest.
-const WIRE_BYTES: usize = 40 * 1024;
 
 pub struct Http {
     agent: Agent,
+    /// Its `host:port`, for error messages.
+    proxy: Option<String>,
 }
 
 pub struct Answer {
@@ -31,7 +37,7 @@ pub struct Answer {
 }
 
 impl Http {
-    /// For `https:` the options of the JAAS entry say whom to trust, as the `ssl.*` keys do elsewhere.
+    /// For `https:`, the `ssl.*` options of the JAAS entry name the trust store, or else the JVM's properties do.
     pub fn new(settings: &Settings, url: &str) -> Result<Http, String> {
         let ms = |key, default: u64| settings.number(key, default).map(|ms| Duration::from_millis(ms.max(1)));
         let connect = ms("sasl.login.connect.timeout.ms", CONNECT_TIMEOUT_MS)?;
@@ -40,26 +46,46 @@ impl Http {
             .timeout_connect(Some(connect))
             .timeout_global(Some(connect + read))
             .http_status_as_error(false)
-            // DIFFERS: Apache Kafka follows, also to what is not among the allowed URLs.
+            // DIFFERS: Apache Kafka follows an OAuth server's redirects, even to URLs that are not allowed. Zwirn follows none.
             .max_redirects(0)
             .max_redirects_will_error(false)
             .proxy(None)
             .max_idle_connections(0)
-            .user_agent("zwirn")
-            .build();
-        let tls = match url.starts_with("https:") {
-            true => Some(Client::load(&|key| settings.options.get(key).map(|value| value.reveal().clone()))?),
-            false => None,
+            .user_agent("zwirn");
+        let uri: Uri = url.parse().map_err(|error| format!("{url} is not a valid URL: {error}"))?;
+        let is_https = uri.scheme_str() == Some("https");
+        let ssl_key = |key: &str| {
+            let option = settings.options.get(key).map(|value| value.reveal().clone());
+            option.or_else(|| settings.system.get(key).filter(|_| key.starts_with("javax.")).cloned())
         };
-        let connector = TcpConnector::default().chain(Encrypt(tls));
-        Ok(Http { agent: Agent::with_parts(config, connector, DefaultResolver::default()) })
+        let tls = is_https.then(|| Client::load(&ssl_key)).transpose()?;
+        let proxy = proxy::select(&settings.system, is_https, uri.host().unwrap_or_default());
+        let proxy_url = proxy.as_ref().map(|address| format!("http://{address}"));
+        let proxy_url = proxy_url.map(|url| Proxy::new(&url).map_err(|_| format!("the proxy {url} is not valid")));
+        let agent = match proxy_url.transpose()? {
+            Some(proxy) if !is_https => {
+                let authority = uri.authority().and_then(|authority| authority.as_str().rsplit('@').next());
+                let origin = format!("http://{}", authority.unwrap_or_default());
+                let forwarder = Forwarder { proxy: proxy.uri().clone(), origin };
+                Agent::with_parts(config.build(), TcpConnector::default().chain(forwarder.clone()), forwarder)
+            }
+            tunnel => {
+                let connector = ().chain(ConnectProxyConnector::default()).chain(TcpConnector::default());
+                Agent::with_parts(
+                    config.proxy(tunnel).build(),
+                    connector.chain(Encrypt(tls)),
+                    DefaultResolver::default(),
+                )
+            }
+        };
+        Ok(Http { agent, proxy })
     }
 
     pub fn get(&self, url: &str) -> Result<Answer, String> {
-        read(self.agent.get(url).header("Accept", "application/json").call())
+        self.read(self.agent.get(url).header("Accept", "application/json").call())
     }
 
-    /// `form` is encoded already.
+    /// `form` must be encoded already.
     pub fn post(&self, url: &str, authorization: Option<&Secret>, form: &Secret) -> Result<Answer, String> {
         let request = self.agent.post(url).header("Accept", "application/json").header("Cache-Control", "no-cache");
         let request = request.header("Content-Type", "application/x-www-form-urlencoded");
@@ -67,26 +93,84 @@ impl Http {
             Some(value) => request.header("Authorization", value.reveal()),
             None => request,
         };
-        read(request.send(form.reveal()))
+        self.read(request.send(form.reveal()))
+    }
+
+    fn read(&self, response: Result<ureq::http::Response<ureq::Body>, Error>) -> Result<Answer, String> {
+        let mut response = response.map_err(|error| self.describe(error))?;
+        let body = response.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_string();
+        let body = body.map_err(|error| self.describe(error))?;
+        Ok(Answer { status: response.status().as_u16(), body: Secret::new(body) })
+    }
+
+    fn describe(&self, error: Error) -> String {
+        let why = match error {
+            Error::Timeout(_) => "the request timed out (sasl.login.read.timeout.ms)".to_owned(),
+            Error::Io(error) => error.to_string(),
+            error => error.to_string(),
+        };
+        self.proxy.iter().fold(why, |why, proxy| format!("{why} (through the proxy {proxy})"))
     }
 }
 
-fn read(response: Result<ureq::http::Response<ureq::Body>, Error>) -> Result<Answer, String> {
-    let mut response = response.map_err(told)?;
-    let body = response.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_string();
-    let body = body.map_err(told)?;
-    Ok(Answer { status: response.status().as_u16(), body: Secret::new(body) })
+/// Sends `http:` requests to a proxy with the whole URL in the request line, as Java does. ureq would open a tunnel, and
+/// most proxies allow that only for port 443.
+#[derive(Clone, Debug)]
+struct Forwarder {
+    proxy: Uri,
+    /// The scheme and authority of the URL.
+    origin: String,
 }
 
-fn told(error: Error) -> String {
-    match error {
-        Error::Timeout(_) => "it does not answer in time (sasl.login.read.timeout.ms)".to_owned(),
-        Error::Io(error) => error.to_string(),
-        error => error.to_string(),
+impl Resolver for Forwarder {
+    fn resolve(&self, _: &Uri, config: &Config, timeout: NextTimeout) -> Result<ResolvedSocketAddrs, Error> {
+        DefaultResolver::default().resolve(&self.proxy, config, timeout)
     }
 }
 
-/// Speaks TLS over the connection that there is, where the URL wants it.
+impl<In: Transport> Connector<In> for Forwarder {
+    type Out = Forwarded<In>;
+
+    fn connect(&self, _: &ConnectionDetails<'_>, chained: Option<In>) -> Result<Option<Self::Out>, Error> {
+        Ok(chained.map(|inner| Forwarded { inner, origin: Some(self.origin.clone()) }))
+    }
+}
+
+/// A connection to a proxy. It carries one request, because the agent keeps no idle connections.
+#[derive(Debug)]
+struct Forwarded<T> {
+    inner: T,
+    /// `None` once the request line is sent.
+    origin: Option<String>,
+}
+
+impl<T: Transport> Transport for Forwarded<T> {
+    fn buffers(&mut self) -> &mut dyn Buffers {
+        self.inner.buffers()
+    }
+
+    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
+        let Some(origin) = self.origin.take() else { return self.inner.transmit_output(amount, timeout) };
+        let output = self.inner.buffers().output();
+        let path_at = output[..amount].iter().position(|byte| *byte == b' ').map_or(0, |space| space + 1);
+        let request = [&output[..path_at], origin.as_bytes(), &output[path_at..amount]].concat();
+        for piece in request.chunks(output.len()) {
+            self.inner.buffers().output()[..piece.len()].copy_from_slice(piece);
+            self.inner.transmit_output(piece.len(), timeout)?;
+        }
+        Ok(())
+    }
+
+    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
+        self.inner.await_input(timeout)
+    }
+
+    fn is_open(&mut self) -> bool {
+        self.inner.is_open()
+    }
+}
+
+/// Adds TLS to the connection of an `https:` URL.
 struct Encrypt(Option<Client>);
 
 impl fmt::Debug for Encrypt {
@@ -106,30 +190,9 @@ impl<In: Transport> Connector<In> for Encrypt {
         let mut socket = TransportAdapter::new(transport.boxed(), details.current_time.clone());
         socket.set_timeout(details.timeout);
         let host = details.uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let session = shake_hands(&mut socket, client, host)?;
+        let session = Session::connect(client, host, &mut socket)?;
         let buffers = LazyBuffers::new(details.config.input_buffer_size(), details.config.output_buffer_size());
         Ok(Some(Either::B(Encrypted { session, socket, wire: vec![0; WIRE_BYTES], buffers })))
-    }
-}
-
-fn shake_hands(socket: &mut TransportAdapter, client: &Client, host: &str) -> io::Result<Session> {
-    let untrusted = |why: String| io::Error::new(ErrorKind::InvalidData, why);
-    let mut session = Session::client(client, host).map_err(untrusted)?;
-    let mut received = vec![0; WIRE_BYTES];
-    let mut len = 0;
-    loop {
-        let shaken = session.shake(&received[..len]);
-        // An alert, too.
-        let flushed = session.flush(socket);
-        shaken.map_err(untrusted)?;
-        flushed?;
-        if !session.is_handshaking() {
-            return Ok(session);
-        }
-        len = socket.read(&mut received)?;
-        if len == 0 {
-            return Err(io::Error::new(ErrorKind::UnexpectedEof, "it closed the connection when TLS began"));
-        }
     }
 }
 
@@ -143,6 +206,12 @@ struct Encrypted {
 impl fmt::Debug for Encrypted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Encrypted")
+    }
+}
+
+impl Drop for Encrypted {
+    fn drop(&mut self) {
+        self.session.close(&mut self.socket);
     }
 }
 
@@ -166,7 +235,7 @@ impl Transport for Encrypted {
                     self.buffers.input_appended(read);
                     return Ok(read > 0);
                 }
-                // A record has not come whole.
+                // The rest of a record has not arrived yet.
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error.into()),
             }

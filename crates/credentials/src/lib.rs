@@ -4,6 +4,7 @@
 mod http;
 pub mod kerberos;
 pub mod oauth;
+mod proxy;
 
 use std::sync::Arc;
 

@@ -198,6 +198,15 @@ impl Channel {
     }
 }
 
+impl Drop for Channel {
+    /// OpenSSL and Java report a TLS connection that ends without close_notify as an error.
+    fn drop(&mut self) {
+        if let Secrecy::Session(session) = &mut self.secrecy {
+            session.close(&mut self.stream);
+        }
+    }
+}
+
 /// What one read has brought.
 #[derive(Debug, Default)]
 pub struct Received {

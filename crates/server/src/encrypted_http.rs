@@ -8,32 +8,33 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpStream;
 use rustix::event::{PollFd, PollFlags, poll};
-use tls::{Server, Session};
+use tls::{Server, Session, WIRE_BYTES};
 
 use crate::http::HttpStream;
 
 /// A client that neither sends nor reads for this long is disconnected.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
-/// A session needs room for two TLS records of the maximum size.
-const WIRE_BYTES: usize = 40 * 1024;
 
 pub fn begin(socket: TcpStream, server: Option<&Server>) -> io::Result<HttpStream> {
     let server = server.ok_or_else(|| io::Error::other("the listener's keys are not loaded"))?;
-    let session = Session::server(server).map_err(io::Error::other)?;
+    let mut session = Session::server(server).map_err(io::Error::other)?;
     let socket = std::net::TcpStream::from(socket);
     socket.set_nonblocking(false)?;
     socket.set_read_timeout(Some(IO_TIMEOUT))?;
     socket.set_write_timeout(Some(IO_TIMEOUT))?;
     let (inner, outer) = UnixStream::pair()?;
     // An error closes both sockets, which the client and the endpoint notice.
-    let relay = move || drop(relay(&socket, session, &outer));
+    let relay = move || {
+        let _ = relay(&socket, &mut session, &outer);
+        session.close(&mut &socket);
+    };
     std::thread::Builder::new().name("http-tls".to_owned()).spawn(relay)?;
     inner.set_nonblocking(true)?;
     let stream = TcpStream::from_std(std::net::TcpStream::from(OwnedFd::from(inner)));
     Ok(HttpStream { stream, is_encrypted: true })
 }
 
-fn relay(mut network: &std::net::TcpStream, mut session: Session, mut endpoint: &UnixStream) -> io::Result<()> {
+fn relay(mut network: &std::net::TcpStream, session: &mut Session, mut endpoint: &UnixStream) -> io::Result<()> {
     let (mut received, mut wire, mut room) = (vec![0; WIRE_BYTES], vec![0; WIRE_BYTES], vec![0; WIRE_BYTES]);
     // The whole handshake has a deadline. Otherwise a client that trickles bytes would keep a thread after the endpoint
     // has stopped counting its connection.

@@ -113,8 +113,8 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
         for warning in &warnings {
             say(&format!("warning: {warning}"));
         }
-        for (listener, ending) in secured.endings().filter(|(_, ending)| ending.is_over(clock::now().wall_ms)) {
-            say(&format!("warning: TLS of the listener {listener}: the certificate has ended: {}", ending.subject));
+        for warning in secured.check_for_operator(&config)? {
+            say(&format!("warning: {warning}"));
         }
         say(&format!("{}: valid for node {}", args.file, config.node_id));
         return Ok(None);
@@ -125,6 +125,7 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
     }
     // These log warnings, so logging has to start first.
     let secured = (Secured::open(&config)?, Vouchers::open(&config)?);
+    Secured::log_findings(&config);
     for line in before_start(&config)? {
         tracing::info!("{line}");
     }

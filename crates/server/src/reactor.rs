@@ -349,8 +349,9 @@ impl Reactor {
         let id = ConnId(token.0 as u64);
         let purpose = Purpose::Conn { id, listener: by, peer };
         let frame_max = Limit(self.config.socket_request_max_bytes.max(0) as usize, "socket.request.max.bytes");
-        let channel = Channel::new(stream, purpose, frame_max, clock::now().mono_ms);
-        self.channels.insert(token, Channel { secrecy, ..channel });
+        let mut channel = Channel::new(stream, purpose, frame_max, clock::now().mono_ms);
+        channel.secrecy = secrecy;
+        self.channels.insert(token, channel);
         *self.per_ip.entry(peer).or_default() += 1;
         self.listening.open[at].connected();
         self.metrics.accepted += 1;
@@ -668,7 +669,7 @@ impl Reactor {
         self.note_growth(now.mono_ms);
         self.close_endless_handshakes(now.mono_ms);
         self.secured.keep(&self.config, &self.workers, now.mono_ms, false);
-        self.secured.warn_of_endings(now.wall_ms);
+        self.secured.warn_of_expiries(now.wall_ms);
         self.expire_dials(now);
         for token in self.channels.idle(self.config.connections_max_idle_ms, now.mono_ms) {
             self.on_closed(token, now);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use metadata::config::{NodeConfig, Tls, TlsListener};
-use tls::{Client, Ending, Server};
+use tls::{Client, Expiry, Finding, Peers, Server};
 
 use crate::clock;
 use crate::workers::{Job, Workers};
@@ -27,7 +27,9 @@ pub struct Source {
 
 impl Source {
     fn of(keys: &Arc<TlsListener>) -> Source {
-        let paths = ["ssl.keystore.location", "ssl.truststore.location"].into_iter().filter_map(|key| keys.get(key));
+        let paths = ["ssl.keystore.location", "ssl.truststore.location", "javax.net.ssl.trustStore"]
+            .into_iter()
+            .filter_map(|key| keys.get(key));
         let stamp = |path| {
             let of_file = std::fs::metadata(path).ok()?;
             Some((of_file.len(), of_file.modified().ok()?))
@@ -46,17 +48,17 @@ pub struct Loaded {
 }
 
 impl Loaded {
-    /// A certificate that has ended does not take the place of one that has not.
-    fn check_ending(&self, old: &Loaded, listener: &str, keys: &TlsListener) -> Result<(), String> {
+    /// A certificate that has expired does not take the place of one that has not.
+    fn check_expiry(&self, old: &Loaded, listener: &str, keys: &TlsListener) -> Result<(), String> {
         let wall_ms = clock::now().wall_ms;
         let ended = |loaded: &Loaded| {
-            let mut endings = loaded.server.iter().flat_map(|server| &server.endings);
-            endings.find(|ending| ending.is_over(wall_ms)).map(|ending| ending.subject.clone())
+            let mut expiries = loaded.server.iter().flat_map(|server| &server.expiries);
+            expiries.find(|expiry| expiry.has_passed(wall_ms)).map(|expiry| expiry.subject.clone())
         };
         match (ended(self), ended(old)) {
             (Some(subject), None) => {
                 let place = keys.get("ssl.keystore.location").unwrap_or("ssl.keystore.certificate.chain");
-                Err(format!("TLS of the listener {listener}: {place} has a certificate that has ended: {subject}"))
+                Err(format!("TLS of the listener {listener}: {place} has a certificate that has expired: {subject}"))
             }
             _ => Ok(()),
         }
@@ -116,7 +118,7 @@ impl NewKeys {
     pub fn check(&self) -> Result<(), String> {
         let new = load(&self.listener, &self.keys, self.is_own, false)?;
         let Some(old) = &self.old else { return Ok(()) };
-        new.check_ending(old, &self.listener, &self.keys)?;
+        new.check_expiry(old, &self.listener, &self.keys)?;
         if !self.is_between {
             return Ok(());
         }
@@ -151,6 +153,41 @@ impl Secured {
             secured.tried.insert(found.name, found.source);
         }
         Ok(secured)
+    }
+
+    /// Verifies each listener's certificates as a peer would, and returns what would fail.
+    fn findings(config: &NodeConfig) -> Result<Vec<Finding>, String> {
+        let mut findings = Vec::new();
+        for (name, keys) in &config.tls {
+            let of_listener = |why: String| format!("TLS of the listener {name}: {why}");
+            let is_own = config.listeners.iter().any(|listener| listener.name == *name);
+            let peers = config.tls_peers(name).map(|(host, are_certain)| Peers { host, are_certain });
+            let found =
+                tls::check_listener(&|key| keys.get(key).map(str::to_owned), is_own, peers).map_err(of_listener)?;
+            findings.extend(found.into_iter().map(|found| Finding { message: of_listener(found.message), ..found }));
+        }
+        Ok(findings)
+    }
+
+    /// For `--check`: fails if the certificates cannot work, and returns warnings otherwise.
+    pub fn check_for_operator(&self, config: &NodeConfig) -> Result<Vec<String>, String> {
+        let (fatal, warnings): (Vec<_>, Vec<_>) =
+            Secured::findings(config)?.into_iter().partition(|found| found.is_fatal);
+        if !fatal.is_empty() {
+            return Err(fatal.into_iter().map(|found| found.message).collect::<Vec<_>>().join("\n  "));
+        }
+        let expired = self.expiries().filter(|(_, expiry)| expiry.has_passed(clock::now().wall_ms));
+        let expired = expired.map(|(name, expiry)| {
+            format!("TLS of the listener {name}: the certificate has expired: {}", expiry.subject)
+        });
+        Ok(warnings.into_iter().map(|found| found.message).chain(expired).collect())
+    }
+
+    /// A start only warns, because the operator may replace the files while the node runs.
+    pub fn log_findings(config: &NodeConfig) {
+        for finding in Secured::findings(config).unwrap_or_default() {
+            tracing::warn!("{}", finding.message);
+        }
     }
 
     fn look(&self, config: &NodeConfig) -> Look {
@@ -188,7 +225,7 @@ impl Secured {
         self.is_looking = false;
         for Found { name, source, loaded } in found {
             let old = self.loaded.get(&name);
-            let is_good = |new: &Loaded| old.map_or(Ok(()), |old| new.check_ending(old, &name, &source.keys));
+            let is_good = |new: &Loaded| old.map_or(Ok(()), |old| new.check_expiry(old, &name, &source.keys));
             match loaded.and_then(|new| is_good(&new).map(|()| new)) {
                 Ok(loaded) => {
                     tracing::info!(listener = name, "keys and certificates are loaded anew");
@@ -216,29 +253,29 @@ impl Secured {
     }
 
     /// Certificates that this node shows, by listener.
-    pub fn endings(&self) -> impl Iterator<Item = (&str, &Ending)> {
+    pub fn expiries(&self) -> impl Iterator<Item = (&str, &Expiry)> {
         let servers = self.loaded.iter().filter_map(|(name, loaded)| Some((name, loaded.server.as_ref()?)));
-        servers.flat_map(|(name, server)| server.endings.iter().map(move |ending| (name.as_str(), ending)))
+        servers.flat_map(|(name, server)| server.expiries.iter().map(move |expiry| (name.as_str(), expiry)))
     }
 
     /// Once a day.
-    pub fn warn_of_endings(&mut self, wall_ms: i64) {
+    pub fn warn_of_expiries(&mut self, wall_ms: i64) {
         if wall_ms < self.warn_ms {
             return;
         }
         self.warn_ms = wall_ms + DAY_MS;
-        for (listener, Ending { subject, not_after }) in self.endings() {
+        for (listener, Expiry { subject, not_after }) in self.expiries() {
             let days = (not_after * 1000 - wall_ms).div_euclid(DAY_MS);
             match days {
                 ..0 => {
-                    tracing::error!(listener, subject, "the certificate has ended; put a new one into its key store")
+                    tracing::error!(listener, subject, "the certificate has expired; put a new one into its key store")
                 }
                 0..WARN_DAYS => {
                     tracing::warn!(
                         listener,
                         subject,
                         days,
-                        "the certificate ends soon; put a new one into its key store"
+                        "the certificate expires soon; put a new one into its key store"
                     );
                 }
                 _ => {}
@@ -289,6 +326,6 @@ mod tests {
         let ended = Validity { from_ms: 1_600_000_000_000, days: 1 };
         let ended = Authority::make("ended", ended).expect("made");
         let ended = [("keystore.key", ended.key.as_str()), ("keystore.certificate.chain", &ended.certificate)];
-        assert!(check("others", &ended).expect_err("nobody would come").contains("has ended: CN=ended"));
+        assert!(check("others", &ended).expect_err("nobody would come").contains("has expired: CN=ended"));
     }
 }

@@ -1,20 +1,30 @@
-//! TLS as the `ssl.*` keys describe it: stores of keys and certificates, what is made of them for either side of a
-//! connection, and a connection's own state, which is given bytes and gives bytes. No other crate sees rustls.
+//! TLS as the `ssl.*` keys describe it: key stores and trust stores, the configuration of either side of a connection,
+//! and the state of one connection, which consumes and produces bytes. No other crate uses rustls.
 //!
 //! Start at [`Server::load`], [`Client::load`] and [`Session`].
 
 mod certificate;
+mod chain;
 mod config;
+mod constraints;
+mod der;
+mod hostname;
 pub mod issue;
 mod jks;
+mod name;
+mod p521_key;
+mod self_check;
 mod session;
+mod signatures;
 mod store;
 mod verify;
 
-pub use certificate::{Ending, subject_of};
+pub use certificate::{Expiry, subject_of};
 pub use config::{Client, Server};
-pub use session::{Session, check_trust};
+pub use self_check::{Finding, Peers, check_listener};
+pub use session::{Session, WIRE_BYTES, check_trust};
 pub use store::{Store, private_key, read as read_store};
 
-/// How the value of an `ssl.*` key is found. Keys are asked for by their plain names, without a listener's prefix.
+/// Returns the value of an `ssl.*` key, by its name without a listener's prefix. It is also asked for
+/// `zwirn.tls.legacy.certificates.enable` and for the JVM's `javax.net.ssl.trustStore*` properties.
 pub type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;

@@ -1,24 +1,24 @@
-//! One connection's TLS: bytes of the network in, bytes for the network out, and what they mean in between.
+//! The TLS state of one connection. It turns bytes from the network into plaintext, and plaintext into bytes to send.
 //!
-//! Records are decrypted where they lie. What a session owns is bounded: the beginning of a record or of a handshake
-//! message, what was decrypted and had no room, and what is encrypted and has not left.
+//! Records are decrypted in place. A session's own memory is bounded: it holds the start of a record or handshake message,
+//! plaintext that did not fit the caller's buffer, and encrypted bytes that are not sent yet.
 
 use std::io::{self, ErrorKind, Read, Write};
 
 use rustls::client::UnbufferedClientConnection;
-use rustls::pki_types::{ServerName, UnixTime};
+use rustls::pki_types::ServerName;
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, UnbufferedStatus};
 use rustls::{AlertDescription, CertificateError, Error};
-use x509_parser::time::ASN1Time;
 
 use crate::certificate::subject_of;
 use crate::{Client, Server};
 
-/// A record at its longest.
-pub const RECORD_BYTES_MAX: usize = 16 * 1024 + 2048 + 5;
+/// The size of the buffer that [`Session::read`] works in: two records of the maximum size.
+pub const WIRE_BYTES: usize = 40 * 1024;
+const RECORD_BYTES_MAX: usize = 16 * 1024 + 2048 + 5;
 const PLAIN_BYTES_MAX: usize = 16 * 1024;
-/// What encryption adds to a record, at most.
+/// The most that encryption adds to a record.
 const RECORD_OVERHEAD: usize = 64;
 /// A chain of certificates is a handshake message of 64 KiB at most.
 const KEPT_BYTES_MAX: usize = 128 * 1024;
@@ -29,15 +29,15 @@ enum Side {
 }
 
 impl Side {
-    /// Then a step only gives that.
-    fn has_to_say(&self) -> bool {
+    /// If this is true, the next step only produces output.
+    fn wants_write(&self) -> bool {
         match self {
             Side::Client(connection) => connection.wants_write(),
             Side::Server(connection) => connection.wants_write(),
         }
     }
 
-    /// Does the next thing that `bytes` ask for; returns how many of them are done with.
+    /// Advances the connection by one step, and returns how many of `bytes` it consumed.
     fn step(&mut self, bytes: &mut [u8], sink: &mut Sink<'_>, output: &mut Vec<u8>) -> (usize, Result<Step, Error>) {
         match self {
             Side::Client(connection) => step(connection.process_tls_records(bytes), sink, output),
@@ -49,19 +49,19 @@ impl Side {
 /// Not `Debug`: it holds secrets.
 pub struct Session {
     side: Side,
-    /// Received, and not yet a whole record.
+    /// The start of a record whose rest has not arrived.
     kept: Vec<u8>,
     plain: Buffer,
     output: Buffer,
-    has_heard: bool,
+    has_received: bool,
     has_answered: bool,
     is_ended: bool,
     is_broken: bool,
-    /// The last read took everything that had come.
+    /// The last read emptied the socket.
     is_drained: bool,
 }
 
-/// Bytes on their way through.
+/// A queue of bytes.
 #[derive(Default)]
 struct Buffer {
     bytes: Vec<u8>,
@@ -81,7 +81,7 @@ impl Buffer {
     }
 }
 
-/// Where decrypted bytes go: into the room that there is, the rest aside.
+/// Receives plaintext: it fills the caller's buffer and keeps the excess.
 struct Sink<'a> {
     room: &'a mut [u8],
     filled: usize,
@@ -103,11 +103,34 @@ impl Session {
         Ok(Session::new(Side::Server(connection)))
     }
 
-    /// `host` is the name or address that was dialled, which the other side's certificate must be for.
+    /// `host` is the name or address that the server's certificate must be valid for.
     pub fn client(of: &Client, host: &str) -> Result<Session, String> {
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| format!("{host} is no name of a host"))?;
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| format!("{host} is not a valid host name"))?;
         let connection = UnbufferedClientConnection::new(of.config.clone(), name).map_err(|error| error.to_string())?;
         Ok(Session::new(Side::Client(connection)))
+    }
+
+    /// Performs a client's handshake over a blocking stream. The stream's own timeouts bound each wait.
+    pub fn connect(client: &Client, host: &str, stream: &mut (impl Read + Write)) -> io::Result<Session> {
+        let invalid = |why: String| io::Error::new(ErrorKind::InvalidData, why);
+        let mut session = Session::client(client, host).map_err(invalid)?;
+        let mut received = vec![0; WIRE_BYTES];
+        let mut len = 0;
+        loop {
+            let advanced = session.shake(&received[..len]);
+            // A failed handshake still sends its alert.
+            let flushed = session.flush(stream);
+            advanced.map_err(invalid)?;
+            flushed?;
+            if !session.is_handshaking() {
+                return Ok(session);
+            }
+            len = stream.read(&mut received)?;
+            if len == 0 {
+                let why = "the server closed the connection during the TLS handshake; it may expect plain text";
+                return Err(io::Error::new(ErrorKind::UnexpectedEof, why));
+            }
+        }
     }
 
     fn new(side: Side) -> Session {
@@ -117,7 +140,7 @@ impl Session {
             kept: Vec::new(),
             plain,
             output,
-            has_heard: false,
+            has_received: false,
             has_answered: false,
             is_ended: false,
             is_broken: false,
@@ -132,12 +155,12 @@ impl Session {
         }
     }
 
-    /// Whether the other side's hello has been answered, which is most of the work.
+    /// Whether the peer's hello has been answered, which is most of a handshake's work.
     pub fn has_answered(&self) -> bool {
         self.has_answered
     }
 
-    /// Whose certificate the other side has shown, if it has.
+    /// Returns the subject of the peer's certificate, if it sent one.
     pub fn peer(&self) -> Option<String> {
         let chain = match &self.side {
             Side::Client(connection) => connection.peer_certificates(),
@@ -146,20 +169,20 @@ impl Session {
         subject_of(chain?.first()?)
     }
 
-    /// Goes on with the handshake by what the other side has sent; may take a millisecond or two. What is to be answered,
-    /// an alert too, waits for `flush`.
+    /// Advances the handshake with bytes from the peer, which may take a millisecond or two. The reply, which may be an
+    /// alert, waits for `flush`.
     pub fn shake(&mut self, received: &[u8]) -> Result<(), String> {
         let mut bytes = std::mem::take(&mut self.kept);
         bytes.extend_from_slice(received);
         if bytes.len() > KEPT_BYTES_MAX {
-            return Err("a handshake message that is too long".to_owned());
+            return Err("a TLS handshake message is too long".to_owned());
         }
         let result = self.take(&mut bytes, &mut []).map(drop);
         self.has_answered |= self.has_output();
         result
     }
 
-    /// Like `Read::read`, but that the network is read through `wire`, a buffer of at least two records.
+    /// Works like `Read::read`. It reads the network through `wire`, which needs at least [`WIRE_BYTES`].
     pub fn read(&mut self, network: &mut impl Read, wire: &mut [u8], room: &mut [u8]) -> io::Result<usize> {
         let ready = self.plain.rest();
         if !ready.is_empty() {
@@ -170,10 +193,10 @@ impl Session {
         }
         while !self.is_ended {
             let kept = self.kept.len();
-            // Little more than there is room for, so that little must be put aside.
+            // Reading little more than the caller's buffer holds keeps the excess small.
             let end = wire.len().min(kept + room.len().max(RECORD_BYTES_MAX));
             if end <= kept {
-                return Err(io::Error::new(ErrorKind::InvalidData, "a TLS message that is too long"));
+                return Err(io::Error::new(ErrorKind::InvalidData, "a TLS message is too long"));
             }
             let n = network.read(&mut wire[kept..end])?;
             if n == 0 {
@@ -194,18 +217,18 @@ impl Session {
         Ok(0)
     }
 
-    /// Nothing more can be read until the network has more.
+    /// Whether the next read needs new bytes from the network.
     pub fn is_drained(&self) -> bool {
         self.is_drained && self.plain.rest().is_empty()
     }
 
-    /// Works through `bytes`, keeps what is no whole record, and returns how much was put into `room`.
+    /// Processes `bytes`, keeps an incomplete last record, and returns the number of bytes written to `room`.
     fn take(&mut self, bytes: &mut [u8], room: &mut [u8]) -> Result<usize, String> {
         if self.is_broken {
             return Err("the connection has failed before".to_owned());
         }
-        let first = bytes.first().copied().filter(|_| !self.has_heard);
-        self.has_heard |= !bytes.is_empty();
+        let first = bytes.first().copied().filter(|_| !self.has_received);
+        self.has_received |= !bytes.is_empty();
         let mut sink = Sink { room, filled: 0, beyond: &mut self.plain.bytes };
         let mut at = 0;
         let result = loop {
@@ -220,9 +243,9 @@ impl Session {
         };
         let filled = sink.filled;
         if let Err(error) = result {
-            // The alert for the other side. Beyond that rustls must not be asked again: it would find the same fault, and
-            // panic because it has spoken of it already.
-            while self.side.has_to_say() {
+            // This collects the alert for the peer. rustls must not be called after that: it would find the same error
+            // and panic, because it has already sent an alert.
+            while self.side.wants_write() {
                 let _ = self.side.step(&mut bytes[at..], &mut sink, &mut self.output.bytes);
             }
             self.is_broken = true;
@@ -232,14 +255,14 @@ impl Session {
         Ok(filled)
     }
 
-    /// Encrypts `bytes`, which then wait for `flush`. Not before the handshake is done.
+    /// Encrypts `bytes`, which then wait for `flush`. The handshake must be complete.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.is_broken {
             return Err(ErrorKind::NotConnected.into());
         }
         let mut is_written = false;
         while !is_written {
-            // The beginning of a record may be kept, and rustls remembers how far it has looked at it.
+            // rustls remembers how far it has parsed an incomplete record, so it needs those bytes again.
             let (side, output) = (&mut self.side, &mut self.output.bytes);
             is_written = match side {
                 Side::Client(connection) => encrypt(connection.process_tls_records(&mut self.kept), bytes, output),
@@ -249,12 +272,28 @@ impl Session {
         Ok(())
     }
 
-    /// Whether something waits for `flush`.
+    /// Sends close_notify if the network takes it, so that the peer can tell an orderly close from a truncation. The
+    /// session cannot be used afterwards.
+    pub fn close(&mut self, network: &mut impl Write) {
+        let was_broken = std::mem::replace(&mut self.is_broken, true);
+        if was_broken || self.is_handshaking() {
+            return;
+        }
+        let output = &mut self.output.bytes;
+        match &mut self.side {
+            Side::Client(connection) => queue_close_notify(connection.process_tls_records(&mut self.kept), output),
+            Side::Server(connection) => queue_close_notify(connection.process_tls_records(&mut self.kept), output),
+        }
+        // The peer may be gone already.
+        let _ = self.flush(network);
+    }
+
+    /// Whether output waits for `flush`.
     pub fn has_output(&self) -> bool {
         !self.output.rest().is_empty()
     }
 
-    /// Sends what waits, as far as the network takes it; an error of the kind `WouldBlock` if not everything went.
+    /// Sends pending output. It fails with `WouldBlock` if the network did not take all of it.
     pub fn flush(&mut self, network: &mut impl Write) -> io::Result<()> {
         while self.has_output() {
             match network.write(self.output.rest()) {
@@ -268,9 +307,9 @@ impl Session {
     }
 }
 
-/// Whether these two would talk to each other, whatever their names are: by a handshake in memory.
+/// Runs a handshake in memory between the two configurations, without checking host names.
 pub fn check_trust(client: &Client, server: &Server) -> Result<(), String> {
-    let mut sides = [Session::client(&client.of_anybody(), "localhost")?, Session::server(server)?];
+    let mut sides = [Session::client(&client.without_name_check(), "localhost")?, Session::server(server)?];
     sides[0].shake(&[])?;
     while sides.iter().any(|side| side.is_handshaking() || side.has_output()) {
         let mut is_silent = true;
@@ -281,7 +320,7 @@ pub fn check_trust(client: &Client, server: &Server) -> Result<(), String> {
             sides[to].shake(&wire)?;
         }
         if is_silent {
-            return Err("each waits for the other".to_owned());
+            return Err("the handshake stalls".to_owned());
         }
     }
     Ok(())
@@ -289,9 +328,9 @@ pub fn check_trust(client: &Client, server: &Server) -> Result<(), String> {
 
 enum Step {
     Again,
-    /// The other side will send no more.
+    /// The peer has sent close_notify.
     Ended,
-    /// For more bytes of the other side, or for something to send.
+    /// The connection needs more bytes from the peer, or plaintext to send.
     Waits,
 }
 
@@ -332,7 +371,15 @@ fn step<D>(
     (discard, step)
 }
 
-/// Whether `bytes` are in `output` now; before them goes what rustls itself has to say.
+fn queue_close_notify<D>(status: UnbufferedStatus<'_, '_, D>, output: &mut Vec<u8>) {
+    if let Ok(ConnectionState::WriteTraffic(mut traffic)) = status.state {
+        let mut record = [0; 4 * RECORD_OVERHEAD];
+        let len = traffic.queue_close_notify(&mut record).unwrap_or(0);
+        output.extend_from_slice(&record[..len]);
+    }
+}
+
+/// Returns whether `bytes` are in `output` now. If not, rustls had records of its own to send first.
 fn encrypt<D>(status: UnbufferedStatus<'_, '_, D>, bytes: &[u8], output: &mut Vec<u8>) -> io::Result<bool> {
     let mut traffic = match status.state {
         Ok(ConnectionState::WriteTraffic(traffic)) => traffic,
@@ -354,47 +401,34 @@ fn encrypt<D>(status: UnbufferedStatus<'_, '_, D>, bytes: &[u8], output: &mut Ve
                 output.truncate(from + n);
                 return Ok(true);
             }
-            // New keys are announced in the same breath.
+            // A key update needs extra space.
             Err(EncryptError::InsufficientSize(needed)) if needed.required_size > size => size = needed.required_size,
             Err(error) => return Err(io::Error::other(error)),
         }
     }
 }
 
-fn date(time: UnixTime) -> String {
-    ASN1Time::from_timestamp(time.as_secs() as i64).map_or_else(|_| String::new(), |time| time.to_string())
-}
-
-/// What went wrong, and what to do about it, for the operator of this side.
+/// Describes a failure and its remedy for the operator of this side. `first` is the first byte that the peer sent.
 fn explain(error: &Error, first: Option<u8>) -> String {
     let remedy = match error {
-        // Neither a handshake nor an alert.
+        // The byte starts neither a handshake record nor an alert.
         Error::InvalidMessage(_) if first.is_some_and(|first| first != 0x16 && first != 0x15) => {
-            return "it speaks plain text, and this is TLS; set security.protocol=SSL there".to_owned();
+            return "the peer sends plain text on a TLS connection; set security.protocol=SSL there".to_owned();
+        }
+        Error::InvalidCertificate(CertificateError::Other(rejection)) => {
+            return format!("invalid peer certificate: {rejection}");
         }
         Error::AlertReceived(
             AlertDescription::UnknownCA | AlertDescription::CertificateUnknown | AlertDescription::BadCertificate,
-        ) => "; it does not trust the certificate of ssl.keystore.location, or that is for other hosts",
-        Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "; ssl.truststore.location has nobody who signed it"
-        }
-        Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. }) => {
-            "; dial a name that it has, or get one with this name (ssl.endpoint.identification.algorithm)"
-        }
-        Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
-            return format!("the other side's certificate has ended: {}", date(*not_after));
-        }
-        Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => {
-            return format!("the other side's certificate begins later: {}; is this clock right?", date(*not_before));
-        }
+        ) => "; the peer rejects the certificate of ssl.keystore.location: it is untrusted, expired or for other hosts",
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
-            "; the certificate of ssl.keystore.location has ended, or one of the clocks is wrong"
+            "; the certificate of ssl.keystore.location has expired, or one of the clocks is wrong"
         }
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
-            "; the other side asks for a certificate: set ssl.keystore.location"
+            "; the peer requires a certificate: set ssl.keystore.location"
         }
-        Error::NoCertificatesPresented => "; ssl.client.auth=required asks for one",
-        Error::PeerIncompatible(_) => "; see ssl.enabled.protocols and ssl.cipher.suites on both sides",
+        Error::NoCertificatesPresented => "; ssl.client.auth=required needs one",
+        Error::PeerIncompatible(_) => "; compare ssl.enabled.protocols and ssl.cipher.suites on both sides",
         _ => "",
     };
     format!("{error}{remedy}")

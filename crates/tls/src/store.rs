@@ -6,6 +6,7 @@ use p12_keystore::{KeyStore, KeyStoreEntry, Pkcs12Archive, Pkcs12ImportPolicy};
 use rustls::pki_types::pem::{self, PemObject, SectionKind};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
+use crate::der::element;
 use crate::jks;
 
 /// A store that somebody keeps by hand has some kilobytes.
@@ -180,23 +181,10 @@ fn as_pkcs12(encrypted: &[u8]) -> Vec<u8> {
     const DATA: [u8; 11] = [0x06, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 1];
     /// 1.2.840.113549.1.12.10.1.2
     const SHROUDED_KEY: [u8; 13] = [0x06, 11, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 12, 10, 1, 2];
-    let data = |bytes: Vec<u8>| der(SEQUENCE, &[&DATA, &der(EXPLICIT, &[&der(OCTETS, &[&bytes])])]);
-    let bag = der(SEQUENCE, &[&SHROUDED_KEY, &der(EXPLICIT, &[encrypted])]);
-    let safe = data(der(SEQUENCE, &[&bag]));
-    der(SEQUENCE, &[&VERSION, &data(der(SEQUENCE, &[&safe]))])
-}
-
-fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
-    let inside = parts.concat();
-    let length = (inside.len() as u32).to_be_bytes();
-    let length = match inside.len() {
-        short @ 0..0x80 => vec![short as u8],
-        _ => {
-            let digits = &length[length.iter().take_while(|byte| **byte == 0).count()..];
-            [&[0x80 | digits.len() as u8], digits].concat()
-        }
-    };
-    [&[tag], &length[..], &inside].concat()
+    let data = |bytes: Vec<u8>| element(SEQUENCE, &[&DATA, &element(EXPLICIT, &[&element(OCTETS, &[&bytes])])]);
+    let bag = element(SEQUENCE, &[&SHROUDED_KEY, &element(EXPLICIT, &[encrypted])]);
+    let safe = data(element(SEQUENCE, &[&bag]));
+    element(SEQUENCE, &[&VERSION, &data(element(SEQUENCE, &[&safe]))])
 }
 
 /// The only private key of a PEM text, as PKCS #8.

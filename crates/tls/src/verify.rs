@@ -1,47 +1,179 @@
-//! Whom to trust: who has a certificate of the trust store, or one that an authority in it has signed.
+//! Decides whether a peer's certificate is trusted. Connections and the configuration checks use the same [`Verifier`].
 
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme};
+use webpki::{EndEntityCert, KeyUsage};
+use x509_parser::prelude::X509Certificate;
 
-use crate::certificate::{is_for, names_of};
+use crate::certificate::parse;
+use crate::chain::{Anchor, PathBuilder, Purpose, Rejection, check_anchor, describe};
+use crate::hostname::{self, Wildcards};
+use crate::name::CanonicalName;
+use crate::signatures::{self, RSA_BITS_MIN, STANDARD};
 
-/// Certificates that were put into the trust store for themselves. Java trusts them as they are, and so do we: many
-/// clusters have nothing but a self-signed one per node.
-#[derive(Clone, Debug)]
-pub struct Trusted {
-    roots: Arc<RootCertStore>,
-    themselves: Vec<CertificateDer<'static>>,
+#[derive(Debug)]
+pub struct Verifier {
+    anchors: Vec<Anchor>,
+    /// The anchors that may issue certificates, in webpki's form.
+    authorities: Vec<TrustAnchor<'static>>,
+    /// A server names these when it asks for a client's certificate.
+    subjects: Vec<DistinguishedName>,
+    wildcards: Wildcards,
+    allows_legacy: bool,
 }
 
-impl Trusted {
-    pub fn new(certificates: Vec<CertificateDer<'static>>) -> Trusted {
-        let mut roots = RootCertStore::empty();
-        // One that makes no authority may still be trusted for itself.
-        roots.add_parsable_certificates(certificates.iter().cloned());
-        Trusted { roots: Arc::new(roots), themselves: certificates }
+impl Verifier {
+    pub fn new(trusted: &[CertificateDer<'static>], wildcards: Wildcards, allows_legacy: bool) -> Verifier {
+        let (anchors, authorities, subjects) = Default::default();
+        let mut verifier = Verifier { anchors, authorities, subjects, wildcards, allows_legacy };
+        for der in trusted {
+            let Some(certificate) = parse(der) else { continue };
+            verifier.anchors.push(Anchor { der: der.to_vec(), subject: CanonicalName::new(certificate.subject()) });
+            verifier.subjects.push(certificate.subject().as_raw().to_vec().into());
+            // webpki would let any anchor issue certificates.
+            if check_anchor(&certificate).is_ok() {
+                verifier.authorities.extend(webpki::anchor_from_trusted_cert(der).map(|anchor| anchor.to_owned()));
+            }
+        }
+        verifier
     }
 
-    fn has(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.themselves.iter().any(|own| own.as_ref() == certificate.as_ref())
+    /// Verifies a peer's certificate, and that it is valid for `host` if one is given.
+    pub fn verify(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
+        host: Option<&str>,
+        now: UnixTime,
+    ) -> Result<(), Rejection> {
+        let leaf = parse(certificate).ok_or_else(|| Rejection::Invalid("the certificate is malformed".to_owned()))?;
+        if let Some(bits) = signatures::short_rsa_bits(leaf.public_key()) {
+            let what = format!("has an RSA key of {bits} bits, and a peer's own key needs {RSA_BITS_MIN}");
+            return Err(Rejection::Unsupported(describe(&leaf, &what)));
+        }
+        // Java trusts a certificate in the trust store without further checks. Many clusters have only a self-signed
+        // certificate for each node.
+        let is_pinned = self.anchors.iter().any(|anchor| anchor.der == certificate.as_ref());
+        if !is_pinned && !self.passes_webpki(&leaf, intermediates, purpose, now) {
+            let (anchors, allows_legacy) = (&self.anchors, self.allows_legacy);
+            let builder = PathBuilder { anchors, purpose, now: now.as_secs() as i64, allows_legacy };
+            builder.verify(&leaf, &intermediates.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
+        }
+        match host.filter(|host| !hostname::is_valid_for(&leaf, host, self.wildcards)) {
+            None => Ok(()),
+            Some(host) => {
+                let what = format!(
+                    "is valid for {}, not for {host}; connect to one of its names, or add this name to it \
+                     (ssl.endpoint.identification.algorithm)",
+                    hostname::describe(&leaf)
+                );
+                Err(Rejection::WrongHost(describe(&leaf, &what)))
+            }
+        }
+    }
+
+    fn passes_webpki(
+        &self,
+        leaf: &X509Certificate<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> bool {
+        let der = CertificateDer::from(leaf.as_raw());
+        let Ok(certificate) = EndEntityCert::try_from(&der) else { return false };
+        let usage = if purpose == Purpose::Server { KeyUsage::server_auth() } else { KeyUsage::client_auth() };
+        let path = certificate.verify_for_usage(&STANDARD, &self.authorities, intermediates, now, usage, None, None);
+        let Ok(path) = path else { return false };
+        // webpki ignores an intermediate's key usage. It also does not apply name constraints to the common name, which
+        // here may serve as the host's name.
+        let names_host = purpose == Purpose::Server && !hostname::has_dns_name(leaf);
+        let is_settled = |issuer: X509Certificate<'_>| {
+            check_anchor(&issuer).is_ok() && (!names_host || matches!(issuer.name_constraints(), Ok(None)))
+        };
+        (!names_host || path.anchor().name_constraints.is_none())
+            && path.intermediate_certificates().all(|issuer| parse(&issuer.der()).is_some_and(is_settled))
+    }
+
+    /// Explains, for each authority in the trust store, why the certificates that it signs cannot be accepted. The item
+    /// is `None` for a usable one.
+    pub fn unusable_authorities(&self) -> impl Iterator<Item = Option<Rejection>> {
+        self.anchors.iter().filter_map(|anchor| parse(&anchor.der)).map(|anchor| {
+            match signatures::short_rsa_bits(anchor.public_key()) {
+                Some(1024..) if self.allows_legacy && check_anchor(&anchor).is_ok() => None,
+                Some(bits) => {
+                    let why = describe(&anchor, &format!("in the trust store has an RSA key of {bits} bits"));
+                    let is_legacy = bits >= 1024 && check_anchor(&anchor).is_ok();
+                    Some(if is_legacy { Rejection::Legacy(why) } else { Rejection::Unsupported(why) })
+                }
+                None if signatures::is_known_key(anchor.public_key()) => None,
+                None => {
+                    let what = "in the trust store has a key that is not RSA, P-256, P-384, P-521 or Ed25519";
+                    Some(Rejection::Unsupported(describe(&anchor, what)))
+                }
+            }
+        })
     }
 }
 
+/// The peer gets the alert certificate_unknown, as it does from Java, and `Session` reports the reason.
+fn to_error(rejection: Rejection) -> Error {
+    CertificateError::Other(OtherError(Arc::new(rejection))).into()
+}
+
+fn verify_handshake(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    is_tls_13: bool,
+) -> Result<HandshakeSignatureValid, Error> {
+    let certificate = parse(certificate).ok_or(CertificateError::BadEncoding)?;
+    match signatures::verify_handshake(certificate.public_key(), signed.scheme, is_tls_13, message, signed.signature())
+    {
+        true => Ok(HandshakeSignatureValid::assertion()),
+        false => Err(CertificateError::BadSignature.into()),
+    }
+}
+
+/// The methods that rustls' two verifier traits have in common.
+macro_rules! handshake_signature_methods {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_handshake(message, certificate, signed, false)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_handshake(message, certificate, signed, true)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            signatures::handshake_schemes()
+        }
+    };
+}
+
 #[derive(Clone, Debug)]
-pub struct OfServers {
-    pub trusted: Trusted,
-    pub provider: Arc<CryptoProvider>,
+pub struct ServerVerifier {
+    pub verifier: Arc<Verifier>,
     /// `ssl.endpoint.identification.algorithm` is not empty.
     pub checks_names: bool,
 }
 
-impl ServerCertVerifier for OfServers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -50,63 +182,28 @@ impl ServerCertVerifier for OfServers {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.trusted.has(certificate) {
-            let algorithms = self.provider.signature_verification_algorithms.all;
-            let parsed = ParsedCertificate::try_from(certificate)?;
-            verify_server_cert_signed_by_trust_anchor(&parsed, &self.trusted.roots, intermediates, now, algorithms)?;
-        }
-        if self.checks_names && !is_for(certificate, &server.to_str()) {
-            let (expected, presented) = (server.to_owned(), names_of(certificate));
-            return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
-        }
+        let host = self.checks_names.then(|| server.to_str());
+        self.verifier.verify(certificate, intermediates, Purpose::Server, host.as_deref(), now).map_err(to_error)?;
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
+    handshake_signature_methods!();
 }
 
 #[derive(Debug)]
-pub struct OfClients {
-    trusted: Trusted,
-    by_authority: Arc<dyn ClientCertVerifier>,
+pub struct ClientVerifier {
+    pub verifier: Verifier,
+    /// `ssl.client.auth=required`: a client without a certificate is rejected.
+    pub is_required: bool,
 }
 
-impl OfClients {
-    /// `is_required`: who has no certificate is turned away.
-    pub fn new(trusted: Trusted, provider: Arc<CryptoProvider>, is_required: bool) -> Result<OfClients, String> {
-        let builder = WebPkiClientVerifier::builder_with_provider(trusted.roots.clone(), provider);
-        let builder = if is_required { builder } else { builder.allow_unauthenticated() };
-        Ok(OfClients { by_authority: builder.build().map_err(|error| error.to_string())?, trusted })
-    }
-}
-
-impl ClientCertVerifier for OfClients {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
-        self.by_authority.client_auth_mandatory()
+        self.is_required
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.by_authority.root_hint_subjects()
+        &self.verifier.subjects
     }
 
     fn verify_client_cert(
@@ -115,31 +212,9 @@ impl ClientCertVerifier for OfClients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        match self.trusted.has(certificate) {
-            true => Ok(ClientCertVerified::assertion()),
-            false => self.by_authority.verify_client_cert(certificate, intermediates, now),
-        }
+        self.verifier.verify(certificate, intermediates, Purpose::Client, None, now).map_err(to_error)?;
+        Ok(ClientCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.by_authority.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.by_authority.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.by_authority.supported_verify_schemes()
-    }
+    handshake_signature_methods!();
 }

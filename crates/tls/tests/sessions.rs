@@ -124,11 +124,11 @@ fn bytes_arrive_however_they_were_cut() {
 fn who_cannot_be_trusted_is_told_apart() {
     let client = |more: &str| keys(&format!("truststore.location=DATA/ca.pem\n{more}"));
     let why = |server: &Keys, client: &Keys, host| meet(server, client, host).err().expect("refused");
-    assert!(why(&server(""), &client(""), "other.example").contains("dial a name that it has"));
+    assert!(why(&server(""), &client(""), "other.example").contains("connect to one of its names"));
     assert!(meet(&server(""), &client("endpoint.identification.algorithm="), "other.example").is_ok());
     assert!(why(&server("client.auth=required"), &client(""), "broker.example").contains("ssl.client.auth=required"));
     let foreign = keys("truststore.location=DATA/client.pem\nkey.password=secret");
-    assert!(why(&server(""), &foreign, "broker.example").contains("nobody who signed it"));
+    assert!(why(&server(""), &foreign, "broker.example").contains("is not in the trust store"));
     assert!(
         why(&server("enabled.protocols=TLSv1.2"), &client("enabled.protocols=TLSv1.3"), "broker.example")
             .contains("ssl.enabled.protocols")
@@ -149,7 +149,7 @@ fn nodes_trust_each_other_whatever_they_are_called() {
     assert_eq!(trust(&node, &node), Ok(()));
     assert!(trust(&keys("truststore.location=DATA/ca.pem"), &node).expect_err("unknown").contains("ssl.client.auth"));
     let foreign = keys("truststore.location=DATA/client.pem\nkey.password=secret");
-    assert!(trust(&foreign, &node).expect_err("of another authority").contains("nobody who signed it"));
+    assert!(trust(&foreign, &node).expect_err("of another authority").contains("is not in the trust store"));
 }
 
 #[test]
@@ -192,4 +192,22 @@ fn an_authority_of_ones_own_is_trusted_with_the_names_that_it_signed() {
     let mixed = keys(&[("keystore.key", &node.key), ("keystore.certificate.chain", &made.certificate)]);
     let error = Server::load(&|key| mixed.get(key).cloned()).err().expect("refused");
     assert!(error.starts_with("ssl.keystore.key and") && error.contains("does not belong"), "{error}");
+}
+
+#[test]
+fn a_closed_session_sends_close_notify() {
+    for version in ["TLSv1.2", "TLSv1.3"] {
+        let client = keys(&format!("truststore.location=DATA/ca.pem\nenabled.protocols={version}"));
+        let (mut server, mut client) = meet(&server(""), &client, "broker.example").expect("it is trusted");
+        let (mut buffer, mut room) = (vec![0; tls::WIRE_BYTES], [0; 16]);
+        // `Wire` never reports the end of its stream, so only close_notify can end a read with 0.
+        let mut wire = Wire(Vec::new(), usize::MAX);
+        server.write(b"last").expect("the handshake is done");
+        server.close(&mut wire.0);
+        assert_eq!(client.read(&mut wire, &mut buffer, &mut room).ok(), Some(4));
+        assert_eq!(client.read(&mut wire, &mut buffer, &mut room).ok(), Some(0));
+        assert!(server.write(b"more").is_err());
+        client.close(&mut wire.0);
+        assert!(!wire.0.is_empty(), "the other side answers with its own");
+    }
 }

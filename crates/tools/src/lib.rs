@@ -52,7 +52,7 @@ mod verifiable_consumer;
 mod verifiable_producer;
 pub mod why;
 
-pub use credentials::kerberos::follow_java;
+pub use credentials::kerberos::apply_jvm_options;
 pub use jopt::KAFKA_VERSION;
 use metadata::config::NodeConfig;
 use terminal::Terminal;

@@ -25,8 +25,8 @@ use tools::terminal::Terminal;
 
 fn main() -> ExitCode {
     // This sets environment variables, so it must run before any other thread starts.
-    if let Err(why) = tools::follow_java(&std::env::var("KAFKA_OPTS").unwrap_or_default()) {
-        complain!("KAFKA_OPTS: {why}");
+    if let Err(why) = tools::apply_jvm_options() {
+        complain!("{why}");
     }
     let mut args = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned());
     let called = args.next().unwrap_or_default();

@@ -1,6 +1,10 @@
 //! The entry of `Krb5LoginModule`: who somebody is, and where the keys or tickets for that are.
 
+use std::path::Path;
+
 use security::vouched::Settings;
+
+use super::library;
 
 pub const EXAMPLE: &str = "com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true \
                            keyTab=\"/etc/kafka/kafka.keytab\" principal=\"kafka/HOST@REALM\";";
@@ -38,8 +42,24 @@ pub fn keytab(settings: &Settings) -> Result<Option<KeyTab>, String> {
     if !is_set(settings, "useKeyTab") {
         return Ok(None);
     }
-    let option = |name: &str| settings.option(name).ok_or_else(|| format!("{name} is missing: write {EXAMPLE}"));
-    Ok(Some(KeyTab { principal: option("principal")?.to_owned(), path: option("keyTab")?.to_owned() }))
+    let principal = settings.option("principal").ok_or_else(|| format!("principal is missing: write {EXAMPLE}"))?;
+    let path = match settings.option("keyTab") {
+        Some(path) => path.to_owned(),
+        None => {
+            let home = settings.system.get("user.home").cloned().or_else(|| std::env::var("HOME").ok());
+            choose_default(&library::default_keytab()?, home.as_deref(), &|path| Path::new(path).exists())
+        }
+    };
+    Ok(Some(KeyTab { principal: principal.to_owned(), path }))
+}
+
+/// Java uses the first existing file of `default_keytab_name`, and `~/krb5.keytab` if that is not set. `configured` is
+/// the library's answer, which is `/etc/krb5.keytab` in the latter case.
+fn choose_default(configured: &str, home: Option<&str>, exists: &dyn Fn(&str) -> bool) -> String {
+    let paths = configured.split(' ').map(|name| name.trim_start_matches("ANY:").trim_start_matches("FILE:"));
+    let in_home = home.filter(|_| configured == "FILE:/etc/krb5.keytab").map(|home| format!("{home}/krb5.keytab"));
+    let found = in_home.as_deref().into_iter().chain(paths).find(|path| exists(path));
+    found.unwrap_or(configured).to_owned()
 }
 
 pub fn cache(settings: &Settings) -> Option<Cache> {
@@ -85,12 +105,20 @@ mod tests {
     }
 
     #[test]
+    fn the_default_keytab_is_the_one_that_java_would_use() {
+        let choose =
+            |configured, files: &[&str]| choose_default(configured, Some("/home"), &|path| files.contains(&path));
+        assert_eq!(choose("FILE:/a FILE:/b", &["/b", "/home/krb5.keytab"]), "/b");
+        assert_eq!(choose("FILE:/a", &["/home/krb5.keytab"]), "FILE:/a");
+        assert_eq!(choose("FILE:/etc/krb5.keytab", &["/etc/krb5.keytab", "/home/krb5.keytab"]), "/home/krb5.keytab");
+        assert_eq!(choose("FILE:/etc/krb5.keytab", &["/etc/krb5.keytab"]), "/etc/krb5.keytab");
+    }
+
+    #[test]
     fn what_is_missing_is_named() {
-        for (options, name) in [
-            ("useKeyTab=true keyTab=/k", "principal is missing"),
-            ("useKeyTab=true principal=a", "keyTab is missing"),
-            ("useFirstPass=true", "useFirstPass"),
-        ] {
+        for (options, name) in
+            [("useKeyTab=true keyTab=/k", "principal is missing"), ("useFirstPass=true", "useFirstPass")]
+        {
             let why = keytab(&settings(options, None)).expect_err(options);
             assert!(why.contains(name), "{why}");
         }

@@ -8,7 +8,7 @@
 #![allow(unsafe_code)] // a C library
 
 use std::error::Error;
-use std::ffi::{CString, c_char, c_int, c_void};
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::ptr::{null, null_mut};
 use std::sync::{Arc, OnceLock};
 
@@ -113,6 +113,10 @@ functions! {
     gss_release_name: Release,
     gss_release_cred: Release,
     gss_delete_sec_context: unsafe extern "C" fn(*mut u32, *mut Handle, *mut Buffer) -> Status,
+    // These are in libkrb5, which the library loads.
+    krb5_init_context: unsafe extern "C" fn(*mut Handle) -> i32,
+    krb5_kt_default_name: unsafe extern "C" fn(Handle, *mut c_char, c_int) -> i32,
+    krb5_free_context: unsafe extern "C" fn(Handle),
 }
 
 /// Why the library did not do it.
@@ -152,6 +156,25 @@ fn functions() -> Result<&'static Functions, String> {
 /// Whether there is a library to log in by.
 pub fn load() -> Result<(), String> {
     functions().map(drop)
+}
+
+/// Returns the keytab that `KRB5_KTNAME` or `default_keytab_name` in krb5.conf names, or the library's built-in one.
+pub fn default_keytab() -> Result<String, String> {
+    let functions = functions()?;
+    let (mut context, mut name) = (null_mut(), [0_u8; 4096]);
+    // SAFETY: the context is used only if it was created, and freed once. The library writes at most the given length.
+    let code = unsafe {
+        let mut code = (functions.krb5_init_context)(&mut context);
+        if code == 0 {
+            code = (functions.krb5_kt_default_name)(context, name.as_mut_ptr().cast(), name.len() as c_int);
+            (functions.krb5_free_context)(context);
+        }
+        code
+    };
+    match CStr::from_bytes_until_nul(&name) {
+        Ok(name) if code == 0 => Ok(name.to_string_lossy().into_owned()),
+        _ => Err(format!("keyTab is missing, and the default keytab cannot be read from krb5.conf (error {code})")),
+    }
 }
 
 impl Functions {

@@ -214,9 +214,9 @@ impl ClientExchange {
     }
 }
 
-/// Has the library read the configuration that Java's options name. To be called first of all.
-pub fn follow_java(options: &str) -> Result<(), String> {
-    let properties = security::jaas::properties(options);
+/// Points the library at the file that `java.security.krb5.conf` names. It must be called before any thread is started.
+pub fn apply_jvm_options() -> Result<(), String> {
+    let properties = security::jvm::system_properties(&|name| std::env::var(name).ok());
     match properties.get(CONFIGURATION) {
         Some(path) => library::use_configuration(path).map_err(|why| format!("{CONFIGURATION}={path}: {why}")),
         None => Ok(()),

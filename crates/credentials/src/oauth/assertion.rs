@@ -61,7 +61,9 @@ impl Assertion {
             claims: claims.collect(),
             lasts_s: settings.number("sasl.oauthbearer.assertion.claim.exp.seconds", 300)?,
             begins_before_s: settings.number("sasl.oauthbearer.assertion.claim.nbf.seconds", 60)?,
-            has_id: settings.key("sasl.oauthbearer.assertion.claim.jti.include") == Some("true"),
+            has_id: settings
+                .key("sasl.oauthbearer.assertion.claim.jti.include")
+                .is_some_and(|v| v.eq_ignore_ascii_case("true")),
         };
         signed.make().map(|_| Assertion::Signed(Box::new(signed)))
     }

@@ -17,13 +17,14 @@ pub const URL: &str = "sasl.oauthbearer.token.endpoint.url";
 const CLIENT_ID: &str = "sasl.oauthbearer.client.credentials.client.id";
 const CLIENT_SECRET: &str = "sasl.oauthbearer.client.credentials.client.secret";
 /// Asking again changes nothing after these.
-const FINAL: [u16; 17] = [400, 401, 402, 403, 404, 405, 406, 407, 409, 410, 411, 413, 414, 415, 501, 505, 302];
+const FINAL: [u16; 18] = [400, 401, 402, 403, 404, 405, 406, 407, 409, 410, 411, 412, 413, 414, 415, 501, 505, 302];
 const REASON_CHARS_MAX: usize = 300;
 
 pub struct Endpoint {
     http: Http,
     url: String,
     grant: Grant,
+    /// As it is sent.
     scope: Option<String>,
     backoff: Duration,
     backoff_max: Duration,
@@ -46,6 +47,8 @@ impl Endpoint {
         let either = |key: &str, option: &str| settings.key(key).or_else(|| settings.option(option)).map(str::to_owned);
         let client = either(CLIENT_ID, "clientId");
         let has_assertion = [assertion::FILE, assertion::ISSUER].iter().any(|key| settings.key(key).is_some());
+        let urlencodes =
+            settings.key("sasl.oauthbearer.header.urlencode").is_some_and(|v| v.eq_ignore_ascii_case("true"));
         let grant = match () {
             () if is_bearer => Grant::Bearer(Assertion::new(settings)?),
             () if has_assertion => Grant::Assertion { client, assertion: Assertion::new(settings)? },
@@ -53,19 +56,22 @@ impl Endpoint {
                 let secret =
                     either(CLIENT_SECRET, "clientSecret").ok_or_else(|| format!("{CLIENT_SECRET} is missing"))?;
                 let client = client.ok_or_else(|| format!("{CLIENT_ID} is missing"))?;
-                let pair = match settings.key("sasl.oauthbearer.header.urlencode") {
-                    Some("true") => format!("{}:{}", encode(&client), encode(&secret)),
-                    _ => format!("{client}:{secret}"),
+                let pair = match urlencodes {
+                    true => format!("{}:{}", encode(&client), encode(&secret)),
+                    false => format!("{client}:{secret}"),
                 };
                 Grant::Secret(Secret::new(format!("Basic {}", BASE64.encode(pair))))
             }
         };
+        // With a client secret Kafka sends the scope as it is, so existing configurations may have encoded it themselves.
+        let is_raw = matches!(grant, Grant::Secret(_)) && !urlencodes;
+        let scope = either("sasl.oauthbearer.scope", "scope").map(|scope| if is_raw { scope } else { encode(&scope) });
         let ms = |key, default: u64| settings.number(key, default).map(Duration::from_millis);
         Ok(Endpoint {
             http: Http::new(settings, url)?,
             url: url.to_owned(),
             grant,
-            scope: either("sasl.oauthbearer.scope", "scope"),
+            scope,
             backoff: ms("sasl.login.retry.backoff.ms", 100)?.max(Duration::from_millis(1)),
             backoff_max: ms("sasl.login.retry.backoff.max.ms", 10_000)?,
         })
@@ -108,13 +114,14 @@ impl Endpoint {
                 form.push(("assertion", assertion.make()?));
             }
         }
-        form.extend(self.scope.clone().map(|scope| ("scope", scope)));
-        let form: Vec<String> = form.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
+        let mut form: Vec<String> = form.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
+        form.extend(self.scope.iter().map(|scope| format!("scope={scope}")));
         let answer = match self.http.post(&self.url, authorization, &Secret::new(form.join("&"))) {
             Ok(answer) => answer,
             Err(why) => return Ok(Err(why)),
         };
         match answer.status {
+            200 | 201 if answer.body.reveal().is_empty() => Ok(Err("the response is empty".to_owned())),
             200 | 201 => token_of(&answer).map(Ok).map_err(|why| format!("{}: {why}", self.url)),
             status => {
                 let why = format!("it answers with status {status}{}", reason(&answer));

@@ -29,6 +29,7 @@ pub enum Jwks {
 pub struct Fetched {
     state: Mutex<State>,
     changed: Condvar,
+    started: Instant,
 }
 
 #[derive(Default)]
@@ -65,7 +66,7 @@ impl Jwks {
             backoff: ms("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms", 100)?,
             backoff_max: ms("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms", 10_000)?,
         };
-        let fetched = Arc::new(Fetched { state: Mutex::default(), changed: Condvar::new() });
+        let fetched = Arc::new(Fetched { state: Mutex::default(), changed: Condvar::new(), started: Instant::now() });
         let theirs = Arc::downgrade(&fetched);
         let spawned = thread::Builder::new().name("jwks".to_owned()).spawn(move || fetcher.run(&theirs));
         spawned.map_err(|error| format!("a thread cannot be started: {error}"))?;
@@ -88,8 +89,13 @@ impl Jwks {
                 Ok(keys)
             }
             Jwks::Url(fetched) => {
-                let none = |state: &mut State| state.keys.is_none() && state.why.is_none();
-                let waited = fetched.changed.wait_timeout_while(lock(&fetched.state), FIRST_WAIT, none);
+                // The OAuth server or its proxy may start together with the node, so an early failure is not final.
+                let grace = FIRST_WAIT.saturating_sub(fetched.started.elapsed());
+                let waited =
+                    fetched.changed.wait_timeout_while(lock(&fetched.state), grace, |state| state.keys.is_none());
+                let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+                let is_pending = |state: &mut State| state.keys.is_none() && state.why.is_none();
+                let waited = fetched.changed.wait_timeout_while(state, FIRST_WAIT, is_pending);
                 let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
                 let why = || state.why.clone().unwrap_or_else(|| format!("{URL} has not answered yet"));
                 state.keys.clone().ok_or_else(why)

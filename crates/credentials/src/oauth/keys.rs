@@ -2,6 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use p521::ecdsa::signature::Verifier;
+use p521::ecdsa::{Signature, VerifyingKey};
 use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 use serde_json::{Map, Value};
 
@@ -18,6 +20,7 @@ enum Key {
     /// An uncompressed point.
     P256(Vec<u8>),
     P384(Vec<u8>),
+    P521(Vec<u8>),
     Ed25519(Vec<u8>),
 }
 
@@ -47,7 +50,7 @@ impl KeySet {
         }
         let keys: Vec<Named> = keys.iter().filter_map(Value::as_object).filter_map(named).collect();
         match keys.is_empty() {
-            true => Err("has no public key for signatures by RSA, P-256, P-384 or Ed25519"),
+            true => Err("has no public key for signatures by RSA, P-256, P-384, P-521 or Ed25519"),
             false => Ok(KeySet(keys)),
         }
     }
@@ -55,9 +58,10 @@ impl KeySet {
     pub fn verify(&self, token: &Token<'_>) -> Result<(), Fault> {
         let algorithm = token.header("alg").filter(|name| ALGORITHMS.contains(name)).ok_or(Fault::Algorithm)?;
         let id = token.header("kid");
+        // Servers often label an RSA key RS256 and sign with another hash. Kafka's validator accepts that.
         let fits = |named: &&Named| {
             (id.is_none() || named.id.as_deref() == id)
-                && named.algorithm.as_deref().is_none_or(|only| only == algorithm)
+                && named.algorithm.as_deref().is_none_or(|named| named == algorithm || is_rsa(named))
                 && named.key.can(algorithm)
         };
         let mut keys = self.0.iter().filter(fits).peekable();
@@ -87,6 +91,7 @@ fn named(key: &Map<String, Value>) -> Option<Named> {
         }
         ("EC", Some("P-256")) => Key::P256(point(32)?),
         ("EC", Some("P-384")) => Key::P384(point(48)?),
+        ("EC", Some("P-521")) => Key::P521(point(66)?),
         ("OKP", Some("Ed25519")) => Key::Ed25519(bytes("x")?),
         _ => return None,
     };
@@ -94,14 +99,20 @@ fn named(key: &Map<String, Value>) -> Option<Named> {
 }
 
 /// Never `none`, and none by a secret that the server would have to publish.
-const ALGORITHMS: [&str; 9] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"];
+const ALGORITHMS: [&str; 10] =
+    ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"];
+
+fn is_rsa(algorithm: &str) -> bool {
+    ALGORITHMS[..6].contains(&algorithm)
+}
 
 impl Key {
     fn can(&self, algorithm: &str) -> bool {
         match self {
-            Key::Rsa { .. } => algorithm.starts_with("RS") || algorithm.starts_with("PS"),
+            Key::Rsa { .. } => is_rsa(algorithm),
             Key::P256(_) => algorithm == "ES256",
             Key::P384(_) => algorithm == "ES384",
+            Key::P521(_) => algorithm == "ES512",
             Key::Ed25519(_) => algorithm == "EdDSA",
         }
     }
@@ -126,6 +137,9 @@ impl Key {
             }
             Key::P256(point) => by(&signature::ECDSA_P256_SHA256_FIXED, point),
             Key::P384(point) => by(&signature::ECDSA_P384_SHA384_FIXED, point),
+            Key::P521(point) => VerifyingKey::from_sec1_bytes(point)
+                .and_then(|key| key.verify(signed, &Signature::from_slice(signature)?))
+                .is_ok(),
             Key::Ed25519(key) => by(&signature::ED25519, key),
         }
     }
@@ -155,6 +169,21 @@ mod tests {
         assert_eq!(verify(r#"{"alg":"HS256"}"#, BY_ELLIPTIC), Err(Fault::Algorithm));
         assert_eq!(verify(r#"{"alg":"RS256"}"#, BY_ELLIPTIC), Err(Fault::NoKey));
         assert_eq!(verify(r#"{"alg":"ES256","kid":"f"}"#, BY_ELLIPTIC), Err(Fault::NoKey));
+    }
+
+    /// OpenSSL signed the file's tokens: one by RS512 with a key labelled RS256, and one by ES512.
+    #[test]
+    fn an_rsa_key_verifies_any_hash_and_p521_is_supported() {
+        let text = include_str!("../../tests/data/signed.json");
+        let verify =
+            |keys: &str, token: &str| KeySet::read(keys).expect("valid").verify(&Token::read(token).expect("a token"));
+        let file: Value = serde_json::from_str(text).expect("JSON");
+        let tokens = [0, 1].map(|at| file["tokens"][at].as_str().expect("a token"));
+        for token in tokens {
+            assert_eq!(verify(text, token), Ok(()));
+            assert_eq!(verify(text, &token.replace(".e30.", ".eyB9.")), Err(Fault::Signature));
+        }
+        assert_eq!(verify(&text.replace("RS256", "RSA-OAEP"), tokens[0]), Err(Fault::NoKey), "a key for encryption");
     }
 
     #[test]

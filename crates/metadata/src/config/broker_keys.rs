@@ -20,8 +20,16 @@ use super::keys::{ConfigKey, internal, key};
 use super::settings::{Setting, table};
 
 /// What a node that Apache Kafka ran before may be told to go on without.
-pub const TAKEOVER_LOSSES: &[&str] =
-    &["assignors", "principal-builder", "share-groups", "streams-groups", "tiered-topics", "zookeeper-migration"];
+pub const TAKEOVER_LOSSES: &[&str] = &[
+    "assignors",
+    "cruise-control",
+    "dynamic-logins",
+    "principal-builder",
+    "share-groups",
+    "streams-groups",
+    "tiered-topics",
+    "zookeeper-migration",
+];
 
 const PLUGIN: &str = "Java classes cannot be loaded: a node does not start with it.";
 const PURGATORY: &str = "What waits is forgotten as soon as it is answered; there is nothing to purge.";
@@ -411,5 +419,6 @@ table! {
     internal("zwirn.network.threads.min", Int, Is("1"), AtLeast(1), ReadOnly, Nodes, "So many of the threads of num.network.threads and num.io.threads begin when there is work for them, even if all processors are busy. A key of Zwirn's own.") => zwirn_network_threads_min: i32,
     internal("zwirn.quarantine.max.bytes", Long, Is("10737418240"), AtLeast(0), ClusterWide, Brokers, "The most bytes that the quarantine keeps in each log directory. Above it the broker evicts the oldest entries, routine ones first: see docs/quarantine.md. A key of Zwirn's own.") => zwirn_quarantine_max_bytes: i64,
     internal("zwirn.takeover.accept", List, Is(""), ListOf(TAKEOVER_LOSSES, true), ReadOnly, Nodes, "What may be lost when the node takes over directories of Apache Kafka: see docs/takeover.md. A key of Zwirn's own."),
+    internal("zwirn.tls.legacy.certificates.enable", Boolean, Is("false"), Any, ReadOnly, Nodes, "Whether the node accepts peers' certificates that are signed with SHA-1 or by a 1024-bit RSA key, as Java does: see docs/security.md. A key of Zwirn's own."),
     internal("zwirn.transaction.orphans.abort.enable", Boolean, Is("true"), Any, ReadOnly, Brokers, "Whether the leader of a partition aborts a transaction that has been open for longer than transaction.max.timeout.ms and that no coordinator knows. Off, it stays until it is ended by hand. A key of Zwirn's own.") => zwirn_transaction_orphans_abort_enable: bool,
 }

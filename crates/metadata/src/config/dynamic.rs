@@ -25,7 +25,7 @@ const THREADS: &[&str] = &[
     "remote.log.manager.follower.thread.pool.size",
     "remote.log.reader.threads",
 ];
-const JMX_REPORTER: &str = "org.apache.kafka.common.metrics.JmxReporter";
+pub(super) const JMX_REPORTER: &str = "org.apache.kafka.common.metrics.JmxReporter";
 
 impl NodeConfig {
     /// The configuration that holds now. Values that are wrong, and keys that may not change, are passed over: a record

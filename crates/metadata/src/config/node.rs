@@ -14,6 +14,7 @@ use crate::image::Endpoint;
 use super::Settings;
 use super::authorizer;
 use super::classes;
+use super::dynamic::JMX_REPORTER;
 use super::keys::{broker_key, nearest_broker_key};
 use super::listeners::{self, Listener, ListenerLimits, Network, SecurityProtocol, own_key, split_host_port};
 use super::properties::parse_properties;
@@ -401,7 +402,7 @@ fn warn_unknown(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) {
             problems.warn(name, "is not a known key and is ignored");
         }
     }
-    let known = |value: &str| [LEADER_SELECTOR, RACK_AWARE_SELECTOR].contains(&value);
+    let known = |value: &str| [LEADER_SELECTOR, RACK_AWARE_SELECTOR, JMX_REPORTER].contains(&value);
     for name in ["metric.reporters", "kafka.metrics.reporters", "replica.selector.class"] {
         if values.get(name).map(|value| value.trim()).is_some_and(|value| !value.is_empty() && !known(value)) {
             problems.warn(name, "names a Java class and is ignored");

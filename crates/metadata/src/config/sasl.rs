@@ -50,7 +50,7 @@ pub struct Sasl {
     file: Arc<LoginFile>,
 }
 
-/// What `KAFKA_OPTS` has to say.
+/// The JVM's system properties, and the JAAS file that they name.
 #[derive(Debug)]
 pub(super) struct LoginFile {
     /// Of the file that it names, or why there are none.
@@ -69,11 +69,15 @@ impl Sasl {
     pub(super) fn with_file(file: LoginFile) -> Sasl {
         Sasl { file: Arc::new(file), ..Sasl::default() }
     }
+
+    pub(super) fn jvm_properties(&self) -> &BTreeMap<String, String> {
+        &self.file.properties
+    }
 }
 
 impl LoginFile {
     pub(super) fn read(outside: &Outside<'_>) -> LoginFile {
-        let properties = jaas::properties(&(outside.env)("KAFKA_OPTS").unwrap_or_default());
+        let properties = security::jvm::system_properties(outside.env);
         let sections = jaas::file_of(&properties).map_or(Ok(BTreeMap::new()), |path| {
             let text = (outside.file)(path).map_err(|error| error.to_string());
             text.and_then(|text| jaas::parse_file(&text)).map_err(|error| format!("{path}: {error}"))
@@ -140,7 +144,7 @@ impl At<'_, '_> {
         let key = self.key(JAAS);
         let has_file = self.file.sections.as_ref().is_ok_and(|sections| !sections.is_empty());
         let is_lost = has_file && self.section().is_none() && !self.values.contains_key(key.as_str());
-        let of_file = if is_lost { " (the file that KAFKA_OPTS names has no section KafkaServer)" } else { "" };
+        let of_file = if is_lost { " (the JAAS file has no section KafkaServer)" } else { "" };
         self.problems.error(&key, &format!("{what}{of_file}"));
     }
 
@@ -384,7 +388,8 @@ mod tests {
         let text = format!("{NODE}sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512\n");
         let sections = "KafkaServer { org.apache.kafka.common.security.plain.PlainLoginModule required user_a=\"b\";\n\
              org.apache.kafka.common.security.scram.ScramLoginModule required username=\"n\" password=\"p\"; };";
-        let named = |_: &str| Some("-Xmx1g -Djava.security.auth.login.config=/etc/jaas.conf".to_owned());
+        let option = "-Xmx1g -Djava.security.auth.login.config=/etc/jaas.conf";
+        let named = |name: &str| (name == "KAFKA_HEAP_OPTS").then(|| option.to_owned());
         let read = |path: &str| match path {
             "/etc/jaas.conf" => Ok(sections.to_owned()),
             _ => Err(std::io::Error::other("no such file")),

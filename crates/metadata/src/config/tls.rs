@@ -14,6 +14,7 @@ use super::node::{NodeConfig, Problems};
 use super::validate::check;
 
 const CLIENT_AUTH: &str = "ssl.client.auth";
+const LEGACY: &str = "zwirn.tls.legacy.certificates.enable";
 const PRINCIPALS: &str = "ssl.principal.mapping.rules";
 
 /// What holds for one listener.
@@ -57,7 +58,7 @@ pub(super) fn read(values: &BTreeMap<&str, &str>, config: &NodeConfig, problems:
     for name in own.chain(dialled) {
         let protocol = config.protocols.get(name).copied();
         if let Some(protocol) = protocol.filter(|protocol| protocol.has_tls() && !tls.contains_key(name)) {
-            tls.insert(name.clone(), Arc::new(read_listener(name, protocol, values, problems)));
+            tls.insert(name.clone(), Arc::new(read_listener(name, protocol, values, config, problems)));
         }
     }
     tls
@@ -67,10 +68,12 @@ fn read_listener(
     name: &str,
     protocol: SecurityProtocol,
     values: &BTreeMap<&str, &str>,
+    config: &NodeConfig,
     problems: &mut Problems<'_>,
 ) -> TlsListener {
-    let mut keys = BTreeMap::new();
-    for (key, value) in values.iter().filter(|(key, _)| key.starts_with("ssl.")) {
+    let mut keys = config.sasl.jvm_properties().clone();
+    keys.retain(|key, _| key.starts_with("javax.net.ssl.trustStore"));
+    for (key, value) in values.iter().filter(|(key, _)| key.starts_with("ssl.") || **key == LEGACY) {
         keys.insert((*key).to_owned(), value.trim().to_owned());
     }
     // Who logs in by SASL needs no certificate, unless the listener itself asks for one (KIP-684).
@@ -92,7 +95,36 @@ fn read_listener(
         problems.error(PRINCIPALS, &why);
         PrincipalRules::parse("DEFAULT").expect("a rule")
     });
+    principals.warnings().for_each(|warning| problems.warn(PRINCIPALS, warning));
     TlsListener { keys, principals }
+}
+
+impl NodeConfig {
+    /// Returns `None` for a listener that only clients use. For one between nodes, it returns this node's advertised host
+    /// if the configuration names one, and whether the cluster certainly has other nodes.
+    pub fn tls_peers(&self, listener: &str) -> Option<(Option<&str>, bool)> {
+        let is_for_controllers = self.controller_listener_names.first().is_some_and(|name| name == listener);
+        if !is_for_controllers && !(self.roles.broker && self.inter_broker_listener_name == listener) {
+            return None;
+        }
+        let voters = &self.controller_quorum_voters;
+        let as_voter =
+            voters.iter().find(|(id, ..)| is_for_controllers && *id == self.node_id).map(|(_, host, _)| host);
+        let mut endpoints = self.advertised_listeners.iter().chain(&self.controller_advertised);
+        let host = as_voter.or_else(|| endpoints.find(|endpoint| endpoint.name == listener).map(|found| &found.host));
+        // A listener without a host gets a placeholder until the server has looked up the machine's name.
+        let is_written = |host: &str| {
+            let texts = ["listeners", "advertised.listeners"].iter().filter_map(|key| self.properties.get(*key));
+            texts
+                .map(|text| text.to_uppercase())
+                .any(|text| text.contains(&format!("{listener}://{host}").to_uppercase()))
+        };
+        let is_named = |host: &&str| {
+            !["", "0.0.0.0", "::"].contains(host) && (*host != self.host_name || as_voter.is_some() || is_written(host))
+        };
+        let has_others = voters.len().max(self.controller_quorum_bootstrap_servers.len()) > 1;
+        Some((host.map(String::as_str).filter(is_named), has_others))
+    }
 }
 
 /// Whether a listener's own key is one of those that are read here.
@@ -137,6 +169,19 @@ mod tests {
         // The same again: the file may be another.
         assert!(tried(then, &[]).is_empty());
         assert_eq!(tried(then, &own.keys().cloned().collect::<Vec<_>>()), ["SSL"]);
+    }
+
+    #[test]
+    fn only_listeners_between_nodes_have_peers() {
+        let config = read("").expect("valid");
+        assert_eq!(
+            ["SSL", "CONTROLLER", "LOGIN"].map(|name| config.tls_peers(name)),
+            [Some((None, false)), Some((None, false)), None]
+        );
+        let more = "advertised.listeners=SSL://localhost:9092\ncontroller.quorum.voters=2@h:9093,3@i:9093\n";
+        assert_eq!(read(more).expect("valid").tls_peers("SSL"), Some((Some("localhost"), true)));
+        let legacy = read(&format!("{LEGACY}=true\n")).expect("valid");
+        assert_eq!(legacy.tls["CONTROLLER"].get(LEGACY), Some("true"));
     }
 
     #[test]

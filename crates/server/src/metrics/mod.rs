@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use broker::{ClusterStatus, GroupStatus, LogIns, NodeStatus, Origin, Traffic};
 use protocol::api::ApiKey;
-use tls::Ending;
+use tls::Expiry;
 
 pub use measures::Growth;
 use measures::{Spread, Times};
@@ -158,7 +158,7 @@ pub struct Facts {
     /// How fast the metadata log grows here.
     pub metadata_per_second: Option<f64>,
     /// By listener.
-    pub certificates: Vec<(String, Ending)>,
+    pub certificates: Vec<(String, Expiry)>,
     pub uptime_ms: i64,
     /// Since 1970.
     pub now_ms: i64,

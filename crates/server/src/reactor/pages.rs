@@ -152,7 +152,7 @@ impl Reactor {
             receive_bytes: self.channels.receive_bytes(),
             idle: self.node.shared_ref().idle(),
             metadata_per_second: self.metrics_page.growth.per_second(),
-            certificates: self.secured.endings().map(|(name, ending)| (name.to_owned(), ending.clone())).collect(),
+            certificates: self.secured.expiries().map(|(name, ending)| (name.to_owned(), ending.clone())).collect(),
             uptime_ms: now.mono_ms - self.started_ms,
             now_ms: now.wall_ms,
             process: Process::default(),

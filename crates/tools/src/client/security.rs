@@ -1,5 +1,6 @@
 //! How a client protects its connections and shows who it is: `security.protocol`, `ssl.*` and `sasl.*` of its properties.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use metadata::config::SecurityProtocol;
@@ -53,8 +54,11 @@ impl Security {
         if let Some(key) = CLASSES.iter().find(|key| props.get(key).is_some_and(is_foreign)) {
             return Err(format!("{key}: Java classes cannot be loaded; leave it out"));
         }
-        let tls =
-            protocol.has_tls().then(|| tls::Client::load(&|key| props.get(key).map(str::to_owned))).transpose()?;
+        let jvm = jvm_properties();
+        let key = |key: &str| {
+            if key.starts_with("javax.") { jvm.get(key).cloned() } else { props.get(key).map(str::to_owned) }
+        };
+        let tls = protocol.has_tls().then(|| tls::Client::load(&key)).transpose()?;
         let (login, vouched) = protocol.has_login().then(|| login(props)).transpose()?.unzip();
         Ok(Security { tls, login, vouched: vouched.flatten() })
     }
@@ -111,7 +115,7 @@ fn login(props: &Props) -> Result<(Login, Option<credentials::Client>), String> 
         let settings = Settings {
             keys: keys.map(|(key, value)| (key.to_owned(), Secret::from(value))).collect(),
             options: entry.options,
-            system: jaas::properties(&std::env::var("KAFKA_OPTS").unwrap_or_default()),
+            system: jvm_properties(),
         };
         let client = credentials::Client::new(mechanism, &settings)?;
         return match client.lack() {
@@ -129,13 +133,17 @@ fn login(props: &Props) -> Result<(Login, Option<credentials::Client>), String> 
     Ok((Login { mechanism, user, password: Password::new(password), by_token }, None))
 }
 
+fn jvm_properties() -> BTreeMap<String, String> {
+    security::jvm::system_properties(&|name| std::env::var(name).ok())
+}
+
 fn one_of(entries: Vec<Entry>, mechanism: Mechanism) -> Option<Entry> {
     entries.into_iter().find(|entry| entry.short_module() == mechanism.login_module())
 }
 
-/// The section `KafkaClient` of the file that `java.security.auth.login.config` names in `KAFKA_OPTS`.
+/// The section `KafkaClient` of the file that `java.security.auth.login.config` names.
 fn of_file(mechanism: Mechanism) -> Result<Option<Entry>, String> {
-    let properties = jaas::properties(&std::env::var("KAFKA_OPTS").unwrap_or_default());
+    let properties = jvm_properties();
     let Some(path) = jaas::file_of(&properties) else { return Ok(None) };
     let text = crate::files::read_text(path).map_err(|error| format!("{path}: {error}"))?;
     let mut sections = jaas::parse_file(&text).map_err(|why| format!("{path}: {why}"))?;

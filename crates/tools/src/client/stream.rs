@@ -1,16 +1,14 @@
-//! The bytes of a connection, encrypted or not. One half is written, the other read, by another thread if need be.
+//! The two halves of a connection, with or without TLS. Different threads may read and write.
 
 use std::io::{self, BufReader, ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use tls::Session;
+use tls::{Session, WIRE_BYTES};
 
-/// Two records of TLS at their longest, which is what a session wants to work in.
-const WIRE_BYTES: usize = 40 * 1024;
-
-/// `fill_buf` says whether something has come, and leaves it there.
+/// `fill_buf` tells whether bytes have arrived without consuming them.
 pub type Reader = BufReader<Incoming>;
 
 pub struct Incoming {
@@ -20,9 +18,9 @@ pub struct Incoming {
 
 struct Decrypting {
     session: Arc<Mutex<Session>>,
-    /// From the network.
+    /// Encrypted bytes from the socket.
     received: Vec<u8>,
-    /// What of it the session has not had.
+    /// The part of `received` that the session has not consumed.
     rest: Range<usize>,
     wire: Vec<u8>,
 }
@@ -32,12 +30,12 @@ pub struct Writer {
     session: Option<Arc<Mutex<Session>>>,
 }
 
-/// Shakes hands first if `tls` says how. The socket's timeouts bound each wait.
+/// Performs the handshake if `tls` is given. The socket's timeouts bound each wait.
 pub fn open(socket: TcpStream, tls: Option<&tls::Client>, host: &str) -> io::Result<(Reader, Writer)> {
     let socket = Arc::new(socket);
     let session = match tls {
         None => None,
-        Some(tls) => Some(Arc::new(Mutex::new(shake_hands(&socket, tls, host)?))),
+        Some(tls) => Some(Arc::new(Mutex::new(Session::connect(tls, host, &mut &*socket).map_err(name_key)?))),
     };
     let decrypting = session.clone().map(|session| Decrypting {
         session,
@@ -49,33 +47,14 @@ pub fn open(socket: TcpStream, tls: Option<&tls::Client>, host: &str) -> io::Res
     Ok((reader, Writer { socket, session }))
 }
 
-fn untrusted(why: String) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, why)
-}
-
-fn shake_hands(mut socket: &TcpStream, tls: &tls::Client, host: &str) -> io::Result<Session> {
-    let mut session = Session::client(tls, host).map_err(untrusted)?;
-    let mut received = vec![0; WIRE_BYTES];
-    let mut len = 0;
-    loop {
-        let shaken = session.shake(&received[..len]);
-        // An alert, too.
-        let flushed = session.flush(&mut socket);
-        shaken.map_err(untrusted)?;
-        flushed?;
-        if !session.is_handshaking() {
-            return Ok(session);
-        }
-        len = socket.read(&mut received)?;
-        if len == 0 {
-            let why = "the other side closed the connection when TLS began; does that listener speak plain text? \
-                       (security.protocol)";
-            return Err(io::Error::new(ErrorKind::UnexpectedEof, why));
-        }
+fn name_key(error: io::Error) -> io::Error {
+    match error.kind() {
+        ErrorKind::UnexpectedEof => io::Error::new(error.kind(), format!("{error} (security.protocol)")),
+        _ => error,
     }
 }
 
-/// No thread that holds it panics: the process would end.
+/// A panic ends the process, so the lock is never poisoned.
 fn lock(session: &Mutex<Session>) -> MutexGuard<'_, Session> {
     session.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -87,7 +66,7 @@ impl Incoming {
 }
 
 impl Read for Incoming {
-    /// The network is waited for without the session, which a writer may want meanwhile.
+    /// It waits for the socket without the session's lock, which a writer may need meanwhile.
     fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
         let mut socket = &*self.socket;
         let Some(tls) = &mut self.tls else { return socket.read(room) };
@@ -108,7 +87,7 @@ impl Read for Incoming {
     }
 }
 
-/// What has come from the network; behind it comes more.
+/// Received bytes. After them a read fails with `WouldBlock` instead of reporting the end of the stream.
 struct Piece<'a>(&'a [u8]);
 
 impl Read for Piece<'_> {
@@ -130,8 +109,28 @@ impl Writer {
             session.write(bytes)?;
             session.flush(&mut encrypted)?;
         }
-        // Without the session: whoever reads must go on if the other side waits for that.
+        // The lock is released here: the peer may not read until our reader has taken its responses.
         socket.write_all(&encrypted)
+    }
+
+    /// Closes both directions, which wakes a thread that waits in a read.
+    pub fn shut_down(&mut self) {
+        self.send_close_notify();
+        let _ = self.socket.shutdown(Shutdown::Both);
+    }
+
+    fn send_close_notify(&mut self) {
+        let Some(session) = &self.session else { return };
+        // A peer that has stopped reading must not delay the close.
+        if self.socket.set_write_timeout(Some(Duration::from_millis(1))).is_ok() {
+            lock(session).close(&mut &*self.socket);
+        }
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.send_close_notify();
     }
 }
 
@@ -148,7 +147,7 @@ mod tests {
         |key| pairs.iter().find(|(name, _)| *name == key).map(|(_, value)| value.replace("DATA", DATA))
     }
 
-    /// Sends back what it is sent, and reads on only when that has gone.
+    /// Echoes its input, and reads more only after the echo is sent.
     fn echo(listener: &TcpListener) -> io::Result<()> {
         let keys = keys(&[("ssl.keystore.location", "DATA/node.jks"), ("ssl.keystore.password", "changeit")]);
         let mut session = Session::server(&tls::Server::load(&keys).expect("a key")).expect("a session");
@@ -156,7 +155,7 @@ mod tests {
         let (mut wire, mut room) = (vec![0; WIRE_BYTES], vec![0; WIRE_BYTES]);
         while session.is_handshaking() {
             let len = (&socket).read(&mut wire)?;
-            session.shake(&wire[..len]).map_err(untrusted)?;
+            session.shake(&wire[..len]).map_err(io::Error::other)?;
             session.flush(&mut &socket)?;
         }
         loop {
@@ -191,7 +190,7 @@ mod tests {
         });
         sent.chunks(1 << 20).for_each(|chunk| writer.write_all(chunk).expect("the other side reads"));
         reading.join().expect("the same");
-        writer.socket.shutdown(std::net::Shutdown::Both).expect("open");
+        writer.shut_down();
         server.join().expect("no panic").expect("no fault");
     }
 }

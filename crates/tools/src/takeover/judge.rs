@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use metadata::features::{self, METADATA_VERSION, METADATA_VERSIONS, MetadataVersion};
 
 use super::keys::{self, Finding};
+use super::logins;
 use super::running::Facts;
+use crate::client::ConfigDescription;
 use crate::storage::check::Report;
 
 /// A voter that has not caught up for this long would not be missed, and does not help.
@@ -193,6 +195,7 @@ fn security(facts: &Facts, report: &mut Report) {
     if facts.acls > 0 {
         report.ok("access control", format!("{} ACLs", facts.acls));
     }
+    report.note_scram_names(facts.scram_users.iter().map(String::as_str));
     if facts.metric_subscriptions > 0 {
         let what = format!("{}: set zwirn.client.telemetry.enable=true to serve them", facts.metric_subscriptions);
         report.note("client metrics", what);
@@ -204,7 +207,7 @@ fn settings(facts: &Facts, report: &mut Report) {
     let mut found: Vec<(Finding, Vec<i32>)> = Vec::new();
     for (id, broker) in &facts.brokers {
         let configs = broker.configs.iter().filter_map(|config| Some((config.name.as_str(), config.value.as_deref()?)));
-        for finding in keys::judge(&configs.collect()) {
+        for finding in keys::judge(&configs.collect()).into_iter().chain(dormant_logins(&broker.configs)) {
             match found.iter_mut().find(|(known, _)| *known == finding) {
                 Some((_, ids)) => ids.push(*id),
                 None => found.push((finding, vec![*id])),
@@ -214,6 +217,22 @@ fn settings(facts: &Facts, report: &mut Report) {
     for (finding, ids) in found {
         finding.tell(nodes_named(&ids), report);
     }
+}
+
+fn dormant_logins(configs: &[ConfigDescription]) -> Option<Finding> {
+    /// The sources that DescribeConfigs reports: one broker's dynamic keys, all brokers' dynamic keys, and the file.
+    const DYNAMIC: [i8; 2] = [2, 3];
+    const FILE: i8 = 4;
+    let in_file = |config: &ConfigDescription| {
+        let synonym = config.synonyms.iter().find(|(source, name, _)| *source == FILE && *name == config.name);
+        synonym.and_then(|(.., value)| value.clone())
+    };
+    let listeners = configs.iter().find(|config| config.name == "listeners");
+    let listeners = listeners.and_then(|config| in_file(config).or_else(|| config.value.clone()));
+    // A broker hides the value of a JAAS entry, so that one counts as changed.
+    let is_changed = |config: &&ConfigDescription| config.value.is_none() || config.value != in_file(config);
+    let changed = configs.iter().filter(|config| DYNAMIC.contains(&config.source)).filter(is_changed);
+    logins::dormant_keys(changed.map(|config| config.name.as_str()), &listeners.unwrap_or_default())
 }
 
 fn nodes_named(ids: &[i32]) -> String {

@@ -75,12 +75,6 @@ const RULES: &[Rule] = &[
         "metrics would be found at /metrics only (--http-listen)",
     ),
     rule("kafka.metrics.reporters", &[], Comfort, "metrics would be found at /metrics only (--http-listen)"),
-    rule(
-        "config.providers",
-        &["env", "file", "directory"],
-        Comfort,
-        "environment, files and directories are read; a node with other classes is refused (takeover check --config)",
-    ),
 ];
 
 /// Assignors of consumer groups, by their names and by Kafka's classes.
@@ -138,12 +132,44 @@ pub fn judge(values: &BTreeMap<&str, &str>) -> Vec<Finding> {
             loss: Some("assignors"),
         });
     }
+    if let Some(finding) = cruise_control(get("metric.reporters")) {
+        findings.retain(|other| other.key != finding.key);
+        findings.push(finding);
+    }
+    findings.extend(providers(values));
     findings.extend(mechanisms(
         get("sasl.enabled.mechanisms"),
         get("listeners"),
         get("listener.security.protocol.map"),
     ));
     findings
+}
+
+/// Cruise Control reads the brokers' load from a topic that its reporter writes from inside each JVM.
+fn cruise_control(reporters: &str) -> Option<Finding> {
+    let class = items(reporters).find(|class| class.ends_with(".CruiseControlMetricsReporter"))?;
+    let detail = format!(
+        "metric.reporters has {class}: Zwirn does not write Cruise Control's metrics topic, so Cruise Control would stop \
+         balancing the cluster"
+    );
+    Some(Finding {
+        key: "metric.reporters".to_owned(),
+        verdict: Verdict::Refused,
+        detail,
+        loss: Some("cruise-control"),
+    })
+}
+
+/// Judges `config.providers` of a running broker. The names are aliases, and a broker usually hides their classes.
+/// `takeover check --config` sees them, and refuses a class that is not built in.
+fn providers(values: &BTreeMap<&str, &str>) -> Option<Finding> {
+    let names = items(values.get("config.providers")?);
+    let mut classes = names.filter_map(|name| values.get(format!("config.providers.{name}.class").as_str()));
+    let class = classes.find(|class| !class.trim().starts_with("org.apache.kafka.common.config.provider."))?;
+    let detail = format!(
+        "config.providers uses {class}: only Kafka's providers for variables, files and directories are built in"
+    );
+    Some(Finding { key: "config.providers".to_owned(), verdict: Verdict::Refused, detail, loss: None })
 }
 
 fn items(text: &str) -> impl Iterator<Item = &str> {
@@ -214,6 +240,21 @@ mod tests {
     }
 
     #[test]
+    fn cruise_control_is_a_loss_and_built_in_providers_are_not_mentioned() {
+        let reporters = "org.apache.kafka.common.metrics.JmxReporter,\
+                         com.linkedin.kafka.cruisecontrol.metricsreporter.CruiseControlMetricsReporter";
+        let found = of(&[("metric.reporters", reporters)]);
+        assert!(
+            matches!(&found[..], [(Verdict::Refused, Some(loss), _)] if TAKEOVER_LOSSES.contains(loss)),
+            "{found:?}"
+        );
+        let provider = |class| of(&[("config.providers", "secrets"), ("config.providers.secrets.class", class)]);
+        assert_eq!(provider("org.apache.kafka.common.config.provider.FileConfigProvider"), []);
+        assert_eq!(of(&[("config.providers", "secrets")]), []);
+        assert!(matches!(&provider("com.example.Vault")[..], [(Verdict::Refused, None, _)]));
+    }
+
+    #[test]
     fn each_key_has_its_weight() {
         for key in ["authorizer.class.name", "create.topic.policy.class.name", "remote.log.storage.system.enable"] {
             let value = if key.ends_with(".enable") { "true" } else { "com.example.X" };
@@ -233,7 +274,7 @@ mod tests {
         let engine = ("ssl.engine.factory.class", "com.example.X");
         assert_eq!(of(&[engine, ("listeners", "PLAINTEXT://:9092")]), []);
         assert_eq!(of(&[engine, ("listeners", "SSL://:9092")]).len(), 1);
-        for key in ["replica.selector.class", "metric.reporters", "kafka.metrics.reporters", "config.providers"] {
+        for key in ["replica.selector.class", "metric.reporters", "kafka.metrics.reporters"] {
             let found = of(&[(key, "com.example.X")]);
             assert!(matches!(&found[..], [(Verdict::Note, None, _)]), "{found:?}");
         }

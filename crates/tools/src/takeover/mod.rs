@@ -4,6 +4,7 @@
 
 mod judge;
 mod keys;
+mod logins;
 mod node;
 mod plan;
 mod running;

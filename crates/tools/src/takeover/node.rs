@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use metadata::config::NodeConfig;
+use metadata::config::{NodeConfig, TlsListener};
 
-use super::{accepted, keys, plan};
+use super::{accepted, keys, plan, start};
 use crate::props::Props;
-use crate::storage::check::{self, Asked, Report, Verdict};
+use crate::storage::check::{self, Asked, Cluster, Report, Verdict};
 use crate::storage::directories;
 use crate::terminal::{Terminal, wall_ms};
 
@@ -17,20 +17,26 @@ pub fn check(path: &str, more: &[String], terminal: &mut Terminal<'_>) -> Result
     let text = crate::files::read_node_properties(path).map_err(|error| format!("{path}: {error}"))?;
     let props = Props::parse(&text);
     let mut report = Report::default();
-    let findings = keys::judge(&props.iter().collect());
-    let judged: Vec<String> = findings.iter().map(|finding| finding.key.clone()).collect();
-    let config = match crate::storage::read(&text, path) {
+    let read = crate::storage::read(&text, path);
+    let cluster = read.as_ref().ok().map(|(config, _)| Cluster::read(&config.metadata_log_dir, false));
+    let findings = match (&read, &cluster) {
+        (Ok((config, _)), Some(cluster)) => start::judge_keys(config, cluster),
+        _ => keys::judge(&props.iter().collect()),
+    };
+    let is_judged = |key: &String| findings.iter().any(|finding| finding.key == *key);
+    let config = match read {
         Ok((config, warnings)) => {
             report.ok("keys", "a node starts with them");
-            certificates(&config, &mut report);
+            let dynamic = cluster.as_ref().map(|cluster| start::dynamic_keys(&config, cluster)).unwrap_or_default();
+            certificates(&config, &config.with_dynamic(dynamic), &mut report);
             log_ins(&config, &mut report);
-            for warning in warnings.iter().filter(|warning| !judged.contains(&warning.0.key)) {
+            for warning in warnings.iter().filter(|warning| !is_judged(&warning.0.key)) {
                 report.note(warning.0.key.clone(), warning.to_string());
             }
             Some(config)
         }
         Err(errors) => {
-            for error in errors.iter().filter(|error| !judged.contains(&error.key)) {
+            for error in errors.iter().filter(|error| !is_judged(&error.key)) {
                 report.refuse(error.key.clone(), error.to_string());
             }
             None
@@ -55,20 +61,34 @@ pub fn check(path: &str, more: &[String], terminal: &mut Terminal<'_>) -> Result
     Ok(check::conclude(worst, terminal))
 }
 
-/// What the node reads at its start where it speaks TLS.
-fn certificates(config: &NodeConfig, report: &mut Report) {
-    for (name, keys) in &config.tls {
-        let look_up = |key: &str| keys.get(key).map(str::to_owned);
-        let is_own = config.listeners.iter().any(|listener| listener.name == *name);
-        let own = is_own.then(|| tls::Server::load(&look_up)).transpose();
-        let what = format!("TLS of {name}");
-        match own.and_then(|own| tls::Client::load(&look_up).map(|_| own)) {
-            Ok(own) => match own.iter().flat_map(|own| &own.endings).find(|ending| ending.is_over(wall_ms())) {
-                Some(ending) => report.note(what, format!("the certificate has ended: {}", ending.subject)),
-                None => report.ok(what, "its keys and certificates can be used"),
-            },
-            Err(why) => report.refuse(what, why),
-        }
+/// The node starts with the stores of its `file`, and then switches to those of the `effective` configuration.
+fn certificates(file: &NodeConfig, effective: &NodeConfig, report: &mut Report) {
+    for (name, keys) in &file.tls {
+        check_tls(file, name, keys, format!("TLS of {name}"), report);
+    }
+    for (name, keys) in effective.tls.iter().filter(|(name, keys)| file.tls.get(*name) != Some(keys)) {
+        check_tls(effective, name, keys, format!("TLS of {name} with its dynamic keys"), report);
+    }
+}
+
+fn check_tls(config: &NodeConfig, name: &str, keys: &TlsListener, what: String, report: &mut Report) {
+    let look_up = |key: &str| keys.get(key).map(str::to_owned);
+    let is_own = config.listeners.iter().any(|listener| listener.name == name);
+    let peers = config.tls_peers(name).map(|(host, are_certain)| tls::Peers { host, are_certain });
+    let findings = match tls::check_listener(&look_up, is_own, peers) {
+        Ok(findings) => findings,
+        Err(why) => return report.refuse(what, why),
+    };
+    let before = report.lines.len();
+    for finding in findings {
+        report.add(&what, if finding.is_fatal { Verdict::Refused } else { Verdict::Note }, finding.message);
+    }
+    let expiries = tls::Server::load(&look_up).map(|server| server.expiries).unwrap_or_default();
+    for expiry in expiries.iter().filter(|expiry| expiry.has_passed(wall_ms())) {
+        report.note(&what, format!("the certificate has expired: {}", expiry.subject));
+    }
+    if report.lines.len() == before {
+        report.ok(what, "its keys and certificates can be used");
     }
 }
 

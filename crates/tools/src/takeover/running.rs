@@ -27,6 +27,7 @@ pub struct Facts {
     pub moving: usize,
     pub groups: Vec<GroupListing>,
     pub acls: usize,
+    pub scram_users: Vec<String>,
     pub metric_subscriptions: usize,
     /// What was not answered, and why: nothing is known of it.
     pub unanswered: Vec<(&'static str, String)>,
@@ -61,6 +62,8 @@ pub fn ask(client: &mut Client) -> Result<Facts, ClientError> {
     let moving = keep(&mut unanswered, "reassignments", client.reassignments()).len();
     let groups = keep(&mut unanswered, "groups", client.list_groups(&[], &[]));
     let acls = keep(&mut unanswered, "access control", acls(client));
+    // The names only lead to a note, and a cluster below metadata.version 3.5 has no SCRAM.
+    let scram_users = client.describe_scram(&[]).unwrap_or_default().into_iter().map(|(user, _)| user).collect();
     // Brokers before 3.7 have none.
     let metric_subscriptions = client.config_resources(Resource::CLIENT_METRICS).map_or(0, |names| names.len());
     Ok(Facts {
@@ -72,6 +75,7 @@ pub fn ask(client: &mut Client) -> Result<Facts, ClientError> {
         moving,
         groups,
         acls,
+        scram_users,
         metric_subscriptions,
         unanswered,
     })

@@ -10,7 +10,8 @@ use metadata::config::{DynamicConfigs, NodeConfig};
 use storage::real::RealDisk;
 use storage::{Disk, MetaProperties};
 
-use super::keys;
+use super::keys::{self, Finding};
+use super::logins;
 use super::node::ACCEPT;
 use crate::storage::check::{self, CLEAN_SHUTDOWN, Cluster, Groups, METADATA_DIR, Report, Verdict};
 use crate::storage::directories;
@@ -31,11 +32,7 @@ pub fn before_start(config: &NodeConfig) -> Result<Option<String>, String> {
     let cluster = Cluster::read(dir, dir.join(CLEAN_SHUTDOWN).exists());
     let mut report = Report::default();
     cluster.report(&Groups::read(&dirs), &mut report);
-    // What was set while the node ran counts as much as its file.
-    let own = ConfigResource { kind: ConfigResource::BROKER, name: config.node_id.to_string() };
-    let configs = &cluster.image.configs;
-    let set = DynamicConfigs { broker: configs.get(&own), cluster: configs.get(&ConfigResource::all_brokers()) };
-    for finding in keys::judge(&config.values_with(set)) {
+    for finding in judge_keys(config, &cluster) {
         let key = finding.key.clone();
         finding.tell(key, &mut report);
     }
@@ -57,6 +54,23 @@ pub fn before_start(config: &NodeConfig) -> Result<Option<String>, String> {
     }
     text.push_str("zwirn takeover check --config FILE shows all of it.");
     Err(text)
+}
+
+/// Returns the keys that were set for this node with `kafka-configs`.
+pub fn dynamic_keys<'a>(config: &NodeConfig, cluster: &'a Cluster) -> DynamicConfigs<'a> {
+    let own = ConfigResource { kind: ConfigResource::BROKER, name: config.node_id.to_string() };
+    let configs = &cluster.image.configs;
+    DynamicConfigs { broker: configs.get(&own), cluster: configs.get(&ConfigResource::all_brokers()) }
+}
+
+/// Judges the node's file together with its dynamic keys.
+pub fn judge_keys(config: &NodeConfig, cluster: &Cluster) -> Vec<Finding> {
+    let values = config.values_with(dynamic_keys(config, cluster));
+    let in_file = |key: &str| config.properties.get(key).map(|value| value.trim());
+    let changed = values.iter().filter(|(key, value)| in_file(key) != Some(value.trim())).map(|(key, _)| *key);
+    let mut findings = keys::judge(&values);
+    findings.extend(logins::dormant_keys(changed, in_file("listeners").unwrap_or_default()));
+    findings
 }
 
 /// A directory that is not formatted is none of ours to judge here; nor one that is damaged, as long as another is left:

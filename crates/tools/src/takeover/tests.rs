@@ -59,6 +59,7 @@ fn facts() -> Facts {
         moving: 0,
         groups: vec![group("c", "Classic"), group("n", "Consumer")],
         acls: 0,
+        scram_users: vec!["alice".into()],
         metric_subscriptions: 0,
         unanswered: vec![],
     };
@@ -138,6 +139,44 @@ fn what_would_be_lost_is_refused() {
         &set_all("listener.name.a.principal.builder.class", "x.Y"),
         &["REFUSED brokers 1, 2, 3: listener.name.a.principal"],
     );
+}
+
+#[test]
+fn logins_that_would_change_are_reported() {
+    let with_key = |name: &'static str, source| {
+        lines(move |facts| {
+            set(facts, 1, "listeners", Some("CLIENTS://:9092"), 4);
+            set(facts, 1, name, None, source);
+        })
+    };
+    let jaas = "listener.name.clients.plain.sasl.jaas.config";
+    says(
+        &with_key(jaas, 2),
+        &["REFUSED broker 1: listener.name.clients.plain.sasl.jaas.config set with kafka-configs"],
+    );
+    says(&with_key(jaas, 4), &[]);
+    says(
+        &lines(|facts| facts.scram_users.push("zoë".into())),
+        &["note SCRAM users: zoë: a SCRAM user with a non-ASCII"],
+    );
+}
+
+#[test]
+fn a_server_refuses_login_settings_that_kafka_ignored() {
+    let key = "listener.name.plaintext.sasl.enabled.mechanisms";
+    let dir = Copy::new("start-logins");
+    dir.add_metadata(&MetadataRecord::Config(ConfigRecord {
+        resource_type: ConfigResource::BROKER,
+        resource_name: "1".into(),
+        name: key.into(),
+        value: Some("PLAIN".into()),
+        ..Default::default()
+    }));
+    let why = before_start(&config(&dir, "")).unwrap_err();
+    assert!(why.contains(key) && why.contains("zwirn.takeover.accept=dynamic-logins"), "{why}");
+    for more in ["zwirn.takeover.accept=dynamic-logins\n".to_owned(), format!("{key}=PLAIN\n")] {
+        assert!(before_start(&config(&dir, &more)).unwrap().is_some(), "{more}");
+    }
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! A connection that is written here and read by a thread of its own.
 
 use std::collections::VecDeque;
-use std::net::Shutdown;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
@@ -87,6 +86,6 @@ impl Link {
 impl Drop for Link {
     /// Wakes the reading thread, which ends.
     fn drop(&mut self) {
-        let _ = self.writer.socket.shutdown(Shutdown::Both);
+        self.writer.shut_down();
     }
 }

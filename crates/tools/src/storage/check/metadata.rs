@@ -312,6 +312,7 @@ impl Cluster {
             let what = format!("{} ACLs, which count where authorizer.class.name is set", image.acls.len());
             report.note("access control", what);
         }
+        report.note_scram_names(image.scram.keys().map(|(user, _)| user.as_str()));
         if !image.tokens.is_empty() {
             let what = format!("{}, which count where delegation.token.secret.key is set", image.tokens.len());
             report.note("delegation tokens", what);

@@ -106,6 +106,16 @@ impl Report {
         self.add(what, Verdict::Refused, detail);
     }
 
+    /// Notes the SCRAM users who could not log in to Apache Kafka.
+    pub fn note_scram_names<'a>(&mut self, users: impl Iterator<Item = &'a str>) {
+        let users: BTreeSet<&str> = users.filter(|user| !security::scram::is_name_portable(user)).collect();
+        if !users.is_empty() {
+            let names: Vec<String> = users.iter().take(10).map(|user| user.escape_debug().to_string()).collect();
+            let more = if users.len() > names.len() { ", …" } else { "" };
+            self.note("SCRAM users", format!("{}{more}: {}", names.join(", "), security::scram::NAME_WARNING));
+        }
+    }
+
     pub fn worst(&self) -> Verdict {
         self.lines.iter().map(|line| line.verdict).max().unwrap_or(Verdict::Ok)
     }
@@ -185,6 +195,12 @@ fn directory(dir: &Path, cluster: Option<&Cluster>, report: &mut Report) -> Opti
     let was_clean = dir.join(CLEAN_SHUTDOWN).exists();
     if was_clean {
         report.ok("last stop", "in order");
+    } else if dir.join(METADATA_DIR).exists()
+        && !OFFSET_CHECKPOINTS.iter().any(|name| dir.join(name).exists())
+        && logs_in(&RealDisk, dir).is_ok_and(|logs| logs.iter().all(|log| log == METADATA_DIR))
+    {
+        // Only a broker's log manager writes the marker.
+        report.ok("last stop", "is not recorded in a directory that holds only the metadata log");
     } else {
         report.note("last stop", "not in order, or it never ran: what may be damaged is looked at again at the start");
     }

@@ -312,3 +312,15 @@ fn links_are_followed_and_dangling_ones_refused() {
         assert!(code == 1 && (name == LOG || text.contains("dangling link")), "{name}: {text}");
     }
 }
+
+#[test]
+fn a_controller_needs_no_shutdown_marker() {
+    let dir = Copy::new("controller");
+    assert!(dir.line("last stop").1.starts_with("note"), "a broker without the marker has crashed");
+    for entry in fs::read_dir(&dir.0).unwrap().flatten() {
+        if ![METADATA_DIR, "meta.properties", BOOTSTRAP_CHECKPOINT].iter().any(|name| entry.file_name() == *name) {
+            fs::remove_dir_all(entry.path()).or_else(|_| fs::remove_file(entry.path())).unwrap();
+        }
+    }
+    assert!(dir.line("last stop").1.starts_with("ok"));
+}
