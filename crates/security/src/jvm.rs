@@ -17,7 +17,7 @@ pub const OPTION_VARIABLES: [&str; 10] = [
     "_JAVA_OPTIONS",
 ];
 
-/// Returns the `-Dname=value` options of all [`OPTION_VARIABLES`].
+/// Returns the `-Dname=value` options of all [`OPTION_VARIABLES`], and the default of `user.home`.
 pub fn system_properties(env: &dyn Fn(&str) -> Option<String>) -> BTreeMap<String, String> {
     let options = OPTION_VARIABLES.iter().filter_map(|name| Some(split(&env(name)?, name.contains("JAVA_")))).flatten();
     let property = |option: String| {
@@ -25,7 +25,8 @@ pub fn system_properties(env: &dyn Fn(&str) -> Option<String>) -> BTreeMap<Strin
         let (name, value) = property.split_once('=').unwrap_or((property, ""));
         Some((name.to_owned(), value.to_owned()))
     };
-    options.filter_map(property).collect()
+    let home = env("HOME").map(|home| ("user.home".to_owned(), home));
+    home.into_iter().chain(options.filter_map(property)).collect()
 }
 
 /// Splits options at white space. The JVM honours quotes in its own variables; a shell that expands a variable does not.

@@ -98,12 +98,8 @@ fn list(text: &str) -> Vec<&str> {
 }
 
 #[expect(deprecated, reason = "post-quantum key exchange is only in aws-lc, which takes too long to build")]
-pub fn default_provider() -> CryptoProvider {
-    ring::default_provider()
-}
-
 fn provider(keys: Lookup<'_>) -> Result<Arc<CryptoProvider>, String> {
-    let mut provider = default_provider();
+    let mut provider = ring::default_provider();
     let text = keys("ssl.cipher.suites").unwrap_or_default();
     let wanted = list(&text);
     if !wanted.is_empty() {

@@ -1,7 +1,5 @@
 //! Signature algorithms: those of ring, and the others that Java accepts.
 
-use std::sync::LazyLock;
-
 use p521::ecdsa::signature::hazmat::PrehashVerifier;
 use ring::digest::{self, SHA1_FOR_LEGACY_USE_ONLY as SHA1, SHA256, SHA384, SHA512};
 use ring::signature::{self as rsa, RsaParameters, UnparsedPublicKey};
@@ -21,17 +19,27 @@ const RSA_SHA1: AlgorithmIdentifier =
 const ECDSA_SHA1: AlgorithmIdentifier = AlgorithmIdentifier::from_slice(&[6, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 1]);
 
 /// The algorithms that are always accepted.
-pub static STANDARD: LazyLock<Vec<&dyn SignatureVerificationAlgorithm>> = LazyLock::new(|| {
-    static BEYOND_RING: [Algorithm; 5] = [
-        Algorithm(Method::P256(&SHA512), id::ECDSA_SHA512),
-        Algorithm(Method::P384(&SHA512), id::ECDSA_SHA512),
-        Algorithm(Method::P521(&SHA256), id::ECDSA_SHA256),
-        Algorithm(Method::P521(&SHA384), id::ECDSA_SHA384),
-        Algorithm(Method::P521(&SHA512), id::ECDSA_SHA512),
-    ];
-    let of_ring = crate::config::default_provider().signature_verification_algorithms.all;
-    of_ring.iter().copied().chain(BEYOND_RING.iter().map(|algorithm| algorithm as _)).collect()
-});
+pub static STANDARD: [&dyn SignatureVerificationAlgorithm; 19] = [
+    webpki::ring::ECDSA_P256_SHA256,
+    webpki::ring::ECDSA_P256_SHA384,
+    webpki::ring::ECDSA_P384_SHA256,
+    webpki::ring::ECDSA_P384_SHA384,
+    webpki::ring::ED25519,
+    webpki::ring::RSA_PSS_2048_8192_SHA256_LEGACY_KEY,
+    webpki::ring::RSA_PSS_2048_8192_SHA384_LEGACY_KEY,
+    webpki::ring::RSA_PSS_2048_8192_SHA512_LEGACY_KEY,
+    webpki::ring::RSA_PKCS1_2048_8192_SHA256,
+    webpki::ring::RSA_PKCS1_2048_8192_SHA384,
+    webpki::ring::RSA_PKCS1_2048_8192_SHA512,
+    webpki::ring::RSA_PKCS1_2048_8192_SHA256_ABSENT_PARAMS,
+    webpki::ring::RSA_PKCS1_2048_8192_SHA384_ABSENT_PARAMS,
+    webpki::ring::RSA_PKCS1_2048_8192_SHA512_ABSENT_PARAMS,
+    &Algorithm(Method::P256(&SHA512), id::ECDSA_SHA512),
+    &Algorithm(Method::P384(&SHA512), id::ECDSA_SHA512),
+    &Algorithm(Method::P521(&SHA256), id::ECDSA_SHA256),
+    &Algorithm(Method::P521(&SHA384), id::ECDSA_SHA384),
+    &Algorithm(Method::P521(&SHA512), id::ECDSA_SHA512),
+];
 
 /// SHA-1, and RSA keys from 1024 bits. They count only on certificates, never on a handshake.
 pub static LEGACY: [&dyn SignatureVerificationAlgorithm; 6] = [

@@ -25,7 +25,7 @@ use tools::terminal::Terminal;
 
 fn main() -> ExitCode {
     // This sets environment variables, so it must run before any other thread starts.
-    if let Err(why) = tools::apply_jvm_options() {
+    if let Err(why) = tools::apply_jvm_options(&|name| std::env::var(name).ok()) {
         complain!("{why}");
     }
     let mut args = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned());

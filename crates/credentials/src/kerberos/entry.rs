@@ -46,8 +46,8 @@ pub fn keytab(settings: &Settings) -> Result<Option<KeyTab>, String> {
     let path = match settings.option("keyTab") {
         Some(path) => path.to_owned(),
         None => {
-            let home = settings.system.get("user.home").cloned().or_else(|| std::env::var("HOME").ok());
-            choose_default(&library::default_keytab()?, home.as_deref(), &|path| Path::new(path).exists())
+            let home = settings.system.get("user.home").map(String::as_str);
+            choose_default(&library::default_keytab()?, home, &|path| Path::new(path).exists())
         }
     };
     Ok(Some(KeyTab { principal: principal.to_owned(), path }))
@@ -107,10 +107,10 @@ mod tests {
     #[test]
     fn the_default_keytab_is_the_one_that_java_would_use() {
         let choose =
-            |configured, files: &[&str]| choose_default(configured, Some("/home"), &|path| files.contains(&path));
-        assert_eq!(choose("FILE:/a FILE:/b", &["/b", "/home/krb5.keytab"]), "/b");
-        assert_eq!(choose("FILE:/a", &["/home/krb5.keytab"]), "FILE:/a");
-        assert_eq!(choose("FILE:/etc/krb5.keytab", &["/etc/krb5.keytab", "/home/krb5.keytab"]), "/home/krb5.keytab");
+            |configured, files: &[&str]| choose_default(configured, Some("/kafka"), &|path| files.contains(&path));
+        assert_eq!(choose("FILE:/a FILE:/b", &["/b", "/kafka/krb5.keytab"]), "/b");
+        assert_eq!(choose("FILE:/a", &["/kafka/krb5.keytab"]), "FILE:/a");
+        assert_eq!(choose("FILE:/etc/krb5.keytab", &["/etc/krb5.keytab", "/kafka/krb5.keytab"]), "/kafka/krb5.keytab");
         assert_eq!(choose("FILE:/etc/krb5.keytab", &["/etc/krb5.keytab"]), "/etc/krb5.keytab");
     }
 

@@ -215,8 +215,8 @@ impl ClientExchange {
 }
 
 /// Points the library at the file that `java.security.krb5.conf` names. It must be called before any thread is started.
-pub fn apply_jvm_options() -> Result<(), String> {
-    let properties = security::jvm::system_properties(&|name| std::env::var(name).ok());
+pub fn apply_jvm_options(env: &dyn Fn(&str) -> Option<String>) -> Result<(), String> {
+    let properties = security::jvm::system_properties(env);
     match properties.get(CONFIGURATION) {
         Some(path) => library::use_configuration(path).map_err(|why| format!("{CONFIGURATION}={path}: {why}")),
         None => Ok(()),
