@@ -237,8 +237,8 @@ impl Realm {
         refused(&self.of_keytab("guest/localhost", &guest)?, invalid)?;
         self.kdc.change_keys(BROKER)?;
         refused(&self.of_keytab("alice", &self.alice)?, invalid)?;
-        cluster.wait_until_said("no rule of sasl.kerberos.principal.to.local.rules is for it")?;
-        cluster.wait_until_said("write it anew (kadmin: ktadd)")
+        cluster.wait_until_said("no rule of sasl.kerberos.principal.to.local.rules matches the principal")?;
+        cluster.wait_until_said("export it again (kadmin: ktadd)")
     }
 
     /// A file of that name that is no library comes first.

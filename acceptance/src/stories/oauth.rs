@@ -73,7 +73,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         let refused = ask(&config)?;
         expect(refused.stderr.contains("invalid_token"), || refused.complaint("it should be refused"))?;
     }
-    for why in ["its token is for [\"others\"]", "its token is signed by \"none\", which is not taken"] {
+    for why in ["the token is for [\"others\"]", "the token is signed by \"none\", which is not supported"] {
         cluster.wait_until_said(why)?;
     }
     let said = (1..=3).map(|id| cluster.output_of(id)).collect::<String>();

@@ -55,7 +55,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     cluster.wait_for_isr(TOPIC, 3, SOON)?;
     is_read("one\ntwo\nthree\n")?;
 
-    replace(&cluster, &key_store, b"no store", "what was loaded before stays in force")?;
+    replace(&cluster, &key_store, b"no store", "the previous keys stay in use")?;
     is_read("one\ntwo\nthree\n")?;
     let good = fs::read(format!("{STORES}/node.jks")).map_err(|e| e.to_string())?;
     replace(&cluster, &key_store, &good, "keys and certificates are loaded anew")?;

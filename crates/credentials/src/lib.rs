@@ -1,5 +1,5 @@
-//! Log-ins that others vouch for: tokens of an OAuth server, tickets of a Kerberos KDC. Both sides, one message at a time; a step may ask that server,
-//! and so may take as long as it does. Whoever has other things to do has a thread of its own take it.
+//! SASL mechanisms that rely on an external service: OAUTHBEARER and GSSAPI. This crate has both sides and handles one
+//! message at a time. A step may block on the OAuth server or the KDC, so a node runs it on a worker thread.
 
 mod http;
 pub mod kerberos;
@@ -11,37 +11,37 @@ use std::sync::Arc;
 use security::sasl::Mechanism;
 use security::vouched::{Settings, Verdict};
 
-/// What a listener needs.
+/// A listener's state for one mechanism.
 #[derive(Clone)]
 pub enum Server {
     OAuth(Arc<oauth::Validator>),
     Kerberos(Arc<kerberos::Keys>),
 }
 
-/// What a connection needs that this side opens.
+/// The credentials for outgoing connections.
 #[derive(Clone)]
 pub enum Client {
     OAuth(Arc<oauth::Bearer>),
     Kerberos(Arc<kerberos::Tickets>),
 }
 
-/// One client's log-in, seen from the server.
+/// The server's side of one login.
 pub enum ServerExchange {
     OAuth(oauth::ServerExchange),
     Kerberos(kerberos::ServerExchange),
 }
 
-/// One log-in of our own.
+/// The client's side of one login.
 pub enum ClientExchange {
     OAuth(oauth::ClientExchange),
     Kerberos(kerberos::ClientExchange),
 }
 
-/// Why this side cannot say who it is.
+/// Why the client cannot produce its next message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
     pub why: String,
-    /// The same may do in a moment.
+    /// A retry may succeed.
     pub is_passing: bool,
 }
 
@@ -52,16 +52,17 @@ impl<T: Into<String>> From<T> for Denial {
 }
 
 impl Server {
-    /// The message names the key.
+    /// An error names the configuration key.
     pub fn new(mechanism: Mechanism, settings: &Settings) -> Result<Server, String> {
         match mechanism {
             Mechanism::OAuthBearer => oauth::Validator::new(settings).map(Arc::new).map(Server::OAuth),
             Mechanism::Gssapi => kerberos::Keys::new(settings).map(Arc::new).map(Server::Kerberos),
-            Mechanism::Plain | Mechanism::Scram(_) => Err(format!("{} needs nobody else", mechanism.name())),
+            Mechanism::Plain | Mechanism::Scram(_) => Err(format!("{} uses no external service", mechanism.name())),
         }
     }
 
-    /// Why nobody can log in now, though the settings are right. May ask whoever vouches for clients.
+    /// Explains why no client can log in at the moment, although the settings are valid. It may wait for the OAuth
+    /// server.
     pub fn lack(&self) -> Option<String> {
         match self {
             Server::OAuth(validator) => validator.lack(),
@@ -87,16 +88,16 @@ impl ServerExchange {
 }
 
 impl Client {
-    /// The message names the key.
+    /// An error names the configuration key.
     pub fn new(mechanism: Mechanism, settings: &Settings) -> Result<Client, String> {
         match mechanism {
             Mechanism::OAuthBearer => oauth::Bearer::new(settings).map(Arc::new).map(Client::OAuth),
             Mechanism::Gssapi => kerberos::Tickets::new(settings).map(Arc::new).map(Client::Kerberos),
-            Mechanism::Plain | Mechanism::Scram(_) => Err(format!("{} needs nobody else", mechanism.name())),
+            Mechanism::Plain | Mechanism::Scram(_) => Err(format!("{} uses no external service", mechanism.name())),
         }
     }
 
-    /// Why it will never be let in, whatever others say: it has nothing to show.
+    /// Explains why this client has no credentials at all.
     pub fn lack(&self) -> Option<&str> {
         match self {
             Client::OAuth(bearer) => bearer.lack(),
@@ -104,7 +105,7 @@ impl Client {
         }
     }
 
-    /// `host`: as the other side is dialled.
+    /// `host` is the server's name as the client connects to it.
     pub fn begin(&self, host: &str) -> ClientExchange {
         match self {
             Client::OAuth(bearer) => ClientExchange::OAuth(oauth::ClientExchange::new(bearer.clone())),
@@ -114,7 +115,7 @@ impl Client {
 }
 
 impl ClientExchange {
-    /// What to say next, `None` when both sides are content. The first message answers nobody.
+    /// Returns the next message, or `None` when the login is complete. The first call has no `message`.
     pub fn step(&mut self, message: Option<&[u8]>) -> Result<Option<Vec<u8>>, Denial> {
         match self {
             ClientExchange::OAuth(exchange) => Ok(exchange.step(message)?),

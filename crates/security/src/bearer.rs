@@ -1,49 +1,49 @@
-//! OAUTHBEARER (RFC 7628): a client's only message, which carries its token and whatever else it has to say (SASL extensions).
+//! OAUTHBEARER (RFC 7628): the client's only message, with its token and its SASL extensions.
 
 use std::collections::BTreeMap;
 
 use crate::secret::Secret;
 
-/// Between the parts of the message, and all that a client says to a refusal.
+/// Separates the parts of the message. A client also acknowledges a rejection with it.
 pub const SEPARATOR: char = '\u{1}';
 
-/// Tells the client who is to be told more. Kafka's clients show it.
+/// The server's error responses. Kafka's clients display them.
 pub const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
 pub const INSUFFICIENT_SCOPE: &str = r#"{"status":"insufficient_scope"}"#;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     pub token: Secret,
-    /// The user that it wants to act as, empty for itself.
+    /// The authorization id, or empty.
     pub acts_as: String,
     pub extensions: BTreeMap<String, String>,
 }
 
 impl Message {
     pub fn read(message: &[u8]) -> Result<Message, &'static str> {
-        let text = std::str::from_utf8(message).map_err(|_| "its message is no text")?;
-        let (header, pairs) = text.split_once(SEPARATOR).ok_or("its message has no parts")?;
+        let text = std::str::from_utf8(message).map_err(|_| "the message is not UTF-8")?;
+        let (header, pairs) = text.split_once(SEPARATOR).ok_or("the message has no separator")?;
         let acts_as = header.strip_prefix("n,").and_then(|rest| rest.strip_suffix(','));
-        let acts_as = acts_as.ok_or("its message begins with no header, or asks for channel binding")?;
+        let acts_as = acts_as.ok_or("the message has no GS2 header, or asks for channel binding")?;
         let acts_as = match acts_as.strip_prefix("a=") {
             Some(name) if !name.is_empty() => name.replace("=2C", ",").replace("=3D", "="),
             None if acts_as.is_empty() => String::new(),
-            _ => return Err("its message names nobody to act as"),
+            _ => return Err("the message has an invalid authorization id"),
         };
         let pairs = pairs.strip_suffix(SEPARATOR).filter(|pairs| pairs.is_empty() || pairs.ends_with(SEPARATOR));
-        let pairs = pairs.ok_or("its message does not end")?;
+        let pairs = pairs.ok_or("the message is not terminated")?;
         let mut extensions = BTreeMap::new();
         for pair in pairs.split_terminator(SEPARATOR) {
-            let (key, value) = pair.split_once('=').ok_or("a part of its message has no value")?;
+            let (key, value) = pair.split_once('=').ok_or("a part of the message has no value")?;
             check(key, value)?;
             extensions.insert(key.to_owned(), value.to_owned());
         }
-        let auth = extensions.remove("auth").ok_or("its message has no token")?;
-        let (scheme, token) = auth.split_once(' ').ok_or("its token has no scheme")?;
+        let auth = extensions.remove("auth").ok_or("the message has no token")?;
+        let (scheme, token) = auth.split_once(' ').ok_or("the token has no scheme")?;
         let token = token.trim_start_matches(' ');
         let is_part = |c: char| c.is_ascii_alphanumeric() || "-_~+/.=".contains(c);
         if !scheme.eq_ignore_ascii_case("bearer") || token.is_empty() || !token.chars().all(is_part) {
-            return Err("what it shows is no bearer token");
+            return Err("the message does not hold a bearer token");
         }
         Ok(Message { token: token.into(), acts_as, extensions })
     }
@@ -56,15 +56,15 @@ impl Message {
     }
 }
 
-/// Whether something can be said in this form.
+/// Checks that a key and a value fit the message's grammar.
 pub fn check(key: &str, value: &str) -> Result<(), &'static str> {
     if key.is_empty() || !key.chars().all(|c| c.is_ascii_alphabetic()) {
-        return Err("the name of an extension has letters only");
+        return Err("the name of an extension must consist of letters");
     }
     let is_allowed = |c: char| c.is_ascii_graphic() || " \t\r\n".contains(c);
     match !value.is_empty() && value.chars().all(is_allowed) {
         true => Ok(()),
-        false => Err("the value of an extension is empty, or no plain text"),
+        false => Err("the value of an extension is empty or not printable ASCII"),
     }
 }
 
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn a_message_round_trips() {
         let extensions = BTreeMap::from([("traceId".to_owned(), "a=b 7".to_owned())]);
         let message = Message { token: "e30.e30.x-_".into(), acts_as: String::new(), extensions };
         assert_eq!(message.write(), b"n,,\x01auth=Bearer e30.e30.x-_\x01traceId=a=b 7\x01\x01");
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_refused() {
+    fn malformed_messages_are_refused() {
         for text in [
             "",
             "\u{1}",

@@ -1,5 +1,5 @@
-//! Log-in modules as Java's files name them (JAAS): `sasl.jaas.config` has one, a file sections of several. Only the text
-//! is read here; no class is loaded.
+//! Parses JAAS configuration. `sasl.jaas.config` holds one entry, and a file holds sections of entries. No class is
+//! loaded.
 
 use std::collections::BTreeMap;
 
@@ -24,22 +24,23 @@ impl Entry {
     }
 }
 
-/// Java's properties, out of options such as `KAFKA_OPTS` has them; the last of each counts.
+/// Returns the `-D` properties in one string of options. The last value of each wins. See [`crate::jvm`] for all
+/// variables.
 pub fn properties(options: &str) -> BTreeMap<String, String> {
     let named = options.split_whitespace().filter_map(|option| option.strip_prefix("-D")?.split_once('='));
     named.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-/// The file that they name.
+/// Returns the path of the JAAS file.
 pub fn file_of(properties: &BTreeMap<String, String>) -> Option<&str> {
-    // Java takes a second = for "this file and no other".
+    // In Java, a second `=` means that no other file is read.
     let path = properties.get("java.security.auth.login.config")?.trim_start_matches('=');
     Some(path.strip_prefix("file:").unwrap_or(path))
 }
 
 const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
 
-/// The entries of one property. Errors say what is missing, and never a value.
+/// Parses the entries of one property. An error never contains a value.
 pub fn parse_entries(text: &str) -> Result<Vec<Entry>, String> {
     let mut tokens = Tokens::new(text);
     let mut entries = Vec::new();
@@ -49,9 +50,9 @@ pub fn parse_entries(text: &str) -> Result<Vec<Entry>, String> {
     Ok(entries)
 }
 
-/// `Name { entry … }; …`, by name.
+/// Parses sections of the form `Name { entry … };`.
 pub fn parse_file(text: &str) -> Result<BTreeMap<String, Vec<Entry>>, String> {
-    // Editors of Windows begin with a byte-order mark.
+    // Windows editors add a byte-order mark.
     let mut tokens = Tokens::new(text.strip_prefix('\u{feff}').unwrap_or(text));
     let mut sections = BTreeMap::new();
     while let Some(token) = tokens.next()? {
@@ -71,7 +72,7 @@ pub fn parse_file(text: &str) -> Result<BTreeMap<String, Vec<Entry>>, String> {
     Ok(sections)
 }
 
-/// Where quotes are missing or too many, any word may be a piece of a password: none is shown before its place is certain.
+/// With unbalanced quotes any word may be part of a password, so an error shows a word only if its role is certain.
 fn entry(first: Token, tokens: &mut Tokens<'_>) -> Result<Entry, String> {
     let Token::Word(module) = first else { return Err(tokens.error("the class of a login module is missing")) };
     match tokens.next()? {
@@ -168,7 +169,7 @@ impl<'a> Tokens<'a> {
         }
     }
 
-    /// With the escapes that Java's tokenizer knows.
+    /// Handles the escapes of Java's tokenizer.
     fn quoted(&mut self, quote: char) -> Result<String, String> {
         let mut out = String::new();
         let mut chars = self.rest.char_indices().skip(1).peekable();

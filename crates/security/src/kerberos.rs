@@ -1,5 +1,5 @@
-//! What is said by GSSAPI once both sides know each other (RFC 4752), and what a principal of Kerberos is called here
-//! (`sasl.kerberos.principal.to.local.rules`). Who the other side is, the system's library finds out.
+//! The security layer negotiation of GSSAPI (RFC 4752), and the mapping of Kerberos principals to user names
+//! (`sasl.kerberos.principal.to.local.rules`). The system's library does the authentication.
 
 use std::fmt;
 
@@ -8,30 +8,30 @@ use crate::mapping::Case;
 
 /// Messages are neither signed nor encrypted after the log-in: TLS does that.
 const NO_LAYER: u8 = 1;
-/// The layer, and how long a message may be in it.
+/// One byte for the layer, and three for its maximum message size.
 const CHOICE_BYTES: usize = 4;
 
-/// What a server has to offer.
+/// The server's offer.
 pub const OFFER: [u8; CHOICE_BYTES] = [NO_LAYER, 0, 0, 0];
-/// What a client takes.
+/// The client's choice.
 pub const CHOICE: [u8; CHOICE_BYTES] = OFFER;
 
-/// Of a client: whether it can do with what the server has.
+/// Checks on the client that the server allows no security layer.
 pub fn check_offer(message: &[u8]) -> Result<(), &'static str> {
     match message {
         [layers, _, _, _] if layers & NO_LAYER != 0 => Ok(()),
-        [_, _, _, _] => Err("it wants messages signed or encrypted after the log-in, which no Kafka does"),
-        _ => Err("its offer of security layers has not four bytes"),
+        [_, _, _, _] => Err("the peer requires a SASL security layer, which Kafka does not use"),
+        _ => Err("the offer of security layers does not have four bytes"),
     }
 }
 
-/// Of a server. Behind the choice a client may say whom it wants to act for; it speaks for itself all the same, as it does
-/// with Apache Kafka.
+/// Checks the client's choice on the server. An authorization id may follow it, which Zwirn ignores as Apache Kafka
+/// does.
 pub fn check_choice(message: &[u8]) -> Result<(), &'static str> {
     match message.first_chunk::<CHOICE_BYTES>() {
         Some([NO_LAYER, ..]) => Ok(()),
-        Some(_) => Err("it wants messages signed or encrypted after the log-in, which no Kafka does"),
-        None => Err("its choice of a security layer is too short"),
+        Some(_) => Err("the peer requires a SASL security layer, which Kafka does not use"),
+        None => Err("the choice of a security layer is too short"),
     }
 }
 
@@ -44,7 +44,7 @@ struct Name<'a> {
 
 impl<'a> Name<'a> {
     fn parse(text: &'a str) -> Option<Name<'a>> {
-        // A backslash goes before a character that would divide it.
+        // A backslash escapes a separator, and such names are rejected.
         let (names, realm) = text.split_once('@').filter(|_| !text.contains('\\'))?;
         let (name, host) = names.split_once('/').map_or((names, None), |(name, host)| (name, Some(host)));
         let is_plain = |part: &str| !part.contains(['/', '@']);
@@ -52,25 +52,25 @@ impl<'a> Name<'a> {
         (!name.is_empty() && parts.into_iter().all(is_plain)).then_some(Name { name, host, realm })
     }
 
-    /// The realm is the first: `$0` in a rule.
+    /// The realm comes first, as `$0` in a rule.
     fn parts(&self) -> Vec<&'a str> {
         [self.realm, self.name].into_iter().chain(self.host.filter(|host| !host.is_empty())).collect()
     }
 }
 
-/// Tried in their order; the first that is for a principal says what it is called.
+/// The first rule that matches a principal gives its user name.
 #[derive(Debug)]
 pub struct ShortNames(Vec<Rule>);
 
 enum Rule {
-    /// Whoever is of the realm of this system goes by the first part of its name.
+    /// A principal of the default realm gets its first component.
     Default,
-    Made(Box<Made>),
+    NameRule(Box<NameRule>),
 }
 
 /// `RULE:[parts:format](is)s/from/to/`
-struct Made {
-    /// Of how many parts a name has to be, without its realm.
+struct NameRule {
+    /// The number of components that a principal must have, without its realm.
     parts: usize,
     format: Vec<Piece>,
     is: Option<Pattern>,
@@ -94,48 +94,49 @@ impl fmt::Debug for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Rule::Default => "DEFAULT",
-            Rule::Made(_) => "RULE",
+            Rule::NameRule(_) => "RULE",
         })
     }
 }
 
 impl ShortNames {
-    /// `DEFAULT` and `RULE:[n:format](pattern)s/pattern/replacement/g`, which may end with `/L` or `/U`, between commas.
+    /// Parses `DEFAULT` and `RULE:[n:format](pattern)s/pattern/replacement/g`, separated by commas. A rule may end with
+    /// `/L` or `/U`.
     pub fn parse(text: &str) -> Result<ShortNames, String> {
         let rules = text.split(',').map(str::trim).map(|rule| match rule.strip_prefix("RULE:") {
             None if rule == "DEFAULT" => Ok(Rule::Default),
             None => Err(format!("{rule:?} is neither DEFAULT nor RULE:[n:format](pattern)s/pattern/replacement/g")),
             Some(made) => {
-                Made::parse(made).map(Box::new).map(Rule::Made).map_err(|why| format!("the rule {rule} {why}"))
+                NameRule::parse(made).map(Box::new).map(Rule::NameRule).map_err(|why| format!("the rule {rule} {why}"))
             }
         });
         rules.collect::<Result<_, _>>().map(ShortNames)
     }
 
-    /// What a principal is called; an error is for the operator.
+    /// Returns a principal's user name. An error is meant for the log.
     pub fn apply(&self, principal: &str, own_realm: &str) -> Result<String, &'static str> {
-        let name = Name::parse(principal).ok_or("its name has more parts than a service and a host")?;
+        let name = Name::parse(principal).ok_or("the principal has more components than a service and a host")?;
         let parts = name.parts();
         let made = self.0.iter().find_map(|rule| match rule {
             Rule::Default => (name.realm == own_realm).then(|| Ok((name.name.to_owned(), Case::Kept))),
-            Rule::Made(rule) => Some(rule.apply(&parts).transpose()?.map(|made| (made, rule.case))),
+            Rule::NameRule(rule) => Some(rule.apply(&parts).transpose()?.map(|made| (made, rule.case))),
         });
         match made.transpose()? {
-            None => Err("no rule of sasl.kerberos.principal.to.local.rules is for it"),
+            None => Err("no rule of sasl.kerberos.principal.to.local.rules matches the principal"),
             Some((made, _)) if made.is_empty() || made.contains(['/', '@']) => {
-                Err("what sasl.kerberos.principal.to.local.rules makes of it is no simple name")
+                Err("the result of sasl.kerberos.principal.to.local.rules is not a simple name")
             }
             Some((made, case)) => Ok(case.of(made)),
         }
     }
 }
 
-impl Made {
-    fn parse(text: &str) -> Result<Made, String> {
+impl NameRule {
+    fn parse(text: &str) -> Result<NameRule, String> {
         let head = text.strip_prefix('[').and_then(|text| text.split_once(']'));
         let (head, mut rest) = head.ok_or("does not begin with [n:format]")?;
         let (parts, format) = head.split_once(':').ok_or("does not begin with [n:format]")?;
-        let parts: usize = parts.parse().map_err(|_| "does not say of how many parts a name has to be")?;
+        let parts: usize = parts.parse().map_err(|_| "lacks the number of components")?;
         let format = pieces(format, parts)?;
         let mut is = None;
         if let Some((pattern, after)) = rest.strip_prefix('(').and_then(|rest| rest.split_once(')')) {
@@ -160,7 +161,7 @@ impl Made {
             "U" => Case::Upper,
             other => return Err(format!("has {other:?} at its end, where L or U may be")),
         };
-        Ok(Made { parts, format, is, replace, case })
+        Ok(NameRule { parts, format, is, replace, case })
     }
 
     fn apply(&self, parts: &[&str]) -> Result<Option<String>, &'static str> {
@@ -203,7 +204,7 @@ fn pieces(format: &str, parts: usize) -> Result<Vec<Piece>, String> {
 mod tests {
     use super::*;
 
-    /// What Apache Kafka 4.3.1 makes of the same.
+    /// The results are those of Apache Kafka 4.3.1.
     #[test]
     fn principals_are_called_as_kafka_calls_them() {
         for (rules, principal, called) in [
@@ -236,12 +237,12 @@ mod tests {
             let names = ShortNames::parse(rules).expect(rules);
             assert_eq!(names.apply(principal, "R").ok().as_deref(), called, "{principal} by {rules}");
         }
-        // A slash that divides nothing is none to take for a host.
+        // An escaped slash does not start a host.
         assert!(ShortNames::parse("DEFAULT").expect("valid").apply("a\\/b@R", "R").is_err());
     }
 
     #[test]
-    fn what_is_no_rule_is_refused() {
+    fn malformed_rules_are_refused() {
         for rules in [
             "",
             "default",
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_gets_a_layer() {
+    fn no_security_layer_is_negotiated() {
         assert_eq!(check_offer(&OFFER), Ok(()));
         assert_eq!(check_offer(&[7, 1, 0, 0]), Ok(()));
         assert!(check_offer(&[6, 1, 0, 0]).is_err() && check_offer(&[1, 0, 0]).is_err());

@@ -1,5 +1,5 @@
-//! Who speaks, how they prove it, and what they may do. Plain values and state machines: no socket, file, clock or random
-//! number of their own.
+//! Principals, authentication and authorization. The crate has only values and state machines: it uses no sockets,
+//! files, clocks or random numbers.
 
 pub mod acl;
 pub mod bearer;

@@ -1,4 +1,4 @@
-//! Words that nobody can foretell and that never come twice, made of a secret that never leaves.
+//! Unpredictable and unique values, derived from a secret key and a counter.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -17,12 +17,12 @@ impl Nonces {
         Nonces { key: Secret::new(key), count: 0 }
     }
 
-    /// A secret for somebody else.
+    /// Derives the key for another generator.
     pub fn split(&mut self) -> [u8; 32] {
         self.bytes()
     }
 
-    /// 24 letters of base64, none of them a comma.
+    /// Returns 24 base64 characters, which never include a comma.
     pub fn draw(&mut self) -> String {
         BASE64.encode(&self.bytes()[..18])
     }

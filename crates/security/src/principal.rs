@@ -1,13 +1,13 @@
-//! Whom a connection speaks for.
+//! The identity of a connection.
 
 use std::fmt;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Principal {
-    /// `User`, unless someone's own principal builder made it.
+    /// This is `User`, unless a custom principal builder made the principal.
     pub kind: String,
     pub name: String,
-    /// Logged in with a delegation token.
+    /// The client logged in with a delegation token.
     pub by_token: bool,
 }
 
@@ -16,12 +16,12 @@ impl Principal {
         Principal { kind: "User".to_owned(), name: name.to_owned(), by_token: false }
     }
 
-    /// Of a connection without a log-in.
+    /// Returns the principal of an unauthenticated connection.
     pub fn anonymous() -> Principal {
         Principal::user("ANONYMOUS")
     }
 
-    /// `User:alice`; the name may have colons of its own.
+    /// Parses `User:alice`. The name may contain colons.
     pub fn parse(text: &str) -> Option<Principal> {
         let (kind, name) = text.split_once(':')?;
         let is_named = !kind.is_empty() && !name.is_empty();

@@ -1,4 +1,4 @@
-//! Logging in by SASL (RFC 4422), both sides, one message at a time. How the messages travel is the caller's business.
+//! Both sides of a SASL login (RFC 4422), one message at a time. The caller transports the messages.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub enum Mechanism {
     Gssapi,
 }
 
-/// [`Mechanism::ALL`], for those who are to choose.
+/// The names of [`Mechanism::ALL`], for error messages.
 pub const OFFERED: &str = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, GSSAPI";
 
 impl Mechanism {
@@ -39,12 +39,12 @@ impl Mechanism {
         }
     }
 
-    /// Others have a say in it, who are no part of the cluster: see [`crate::vouched`].
+    /// Whether the mechanism relies on an external service: see [`crate::vouched`].
     pub fn is_vouched(self) -> bool {
         matches!(self, Mechanism::OAuthBearer | Mechanism::Gssapi)
     }
 
-    /// The Java class that a JAAS entry for it names, without its package.
+    /// Returns the class that a JAAS entry names for this mechanism, without its package.
     pub fn login_module(self) -> &'static str {
         match self {
             Mechanism::Plain => "PlainLoginModule",
@@ -55,16 +55,16 @@ impl Mechanism {
     }
 }
 
-/// Those who may log in.
+/// The users who may log in.
 pub struct Users<'a> {
     pub plain: &'a BTreeMap<String, Secret>,
-    /// An error is why nobody can log in as that user; so it is with tokens.
+    /// An error explains why that user cannot log in. The same holds for tokens.
     pub scram: &'a dyn Fn(scram::Mechanism, &str) -> Result<Credential, &'static str>,
-    /// By a delegation token's id.
+    /// Looks up a delegation token by its id.
     pub tokens: &'a dyn Fn(scram::Mechanism, &str) -> Result<TokenUser, &'static str>,
 }
 
-/// For whom a delegation token speaks, and how one shows to have it.
+/// A delegation token's owner and SCRAM credential.
 pub struct TokenUser {
     pub owner: String,
     pub credential: Credential,
@@ -73,10 +73,10 @@ pub struct TokenUser {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
     Ask(Vec<u8>),
-    /// The password is right, and this is the last thing to say.
+    /// The login has succeeded, and `answer` is the server's final message.
     Welcome {
         user: String,
-        /// The delegation token that it has shown, which speaks for the user.
+        /// The id of the delegation token that the client used.
         token: Option<String>,
         answer: Vec<u8>,
     },
@@ -84,15 +84,15 @@ pub enum Step {
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// As the client calls itself, as far as it came.
+    /// The name that the client claimed, if it got that far.
     pub user: Option<String>,
-    /// For the operator.
+    /// The reason for the log.
     pub why: &'static str,
-    /// For the client, where it may know more than that its credentials are wrong.
+    /// The reason for the client, if it may learn more than that its credentials are wrong.
     pub told: Option<&'static str>,
 }
 
-/// The server's side of one log-in.
+/// The server's side of one login.
 pub enum Server {
     New(Mechanism),
     Asked { user: String, token: Option<String>, scram: Box<scram::Server> },
@@ -100,7 +100,7 @@ pub enum Server {
 }
 
 impl Server {
-    /// `nonce` is fresh, printable, without commas and used for nothing else.
+    /// `nonce` must be unique, printable and free of commas.
     pub fn step(&mut self, message: &[u8], nonce: &str, users: &Users<'_>) -> Result<Step, Refusal> {
         match std::mem::replace(self, Server::Over) {
             Server::New(Mechanism::Plain) => plain(message, users.plain),
@@ -132,32 +132,36 @@ impl Server {
                 }
                 Err(why) => Err(Refusal { user: Some(user), why, told: None }),
             },
-            Server::New(Mechanism::OAuthBearer | Mechanism::Gssapi) => {
-                Err(Refusal { user: None, why: "others have to vouch for it, and nobody asked them", told: None })
+            Server::New(Mechanism::OAuthBearer | Mechanism::Gssapi) => Err(Refusal {
+                user: None,
+                why: "the mechanism needs an external service, which was not asked",
+                told: None,
+            }),
+            Server::Over => {
+                Err(Refusal { user: None, why: "the client sent a message after the login ended", told: None })
             }
-            Server::Over => Err(Refusal { user: None, why: "it goes on after the end", told: None }),
         }
     }
 }
 
-const ACTS_AS_OTHER: &str = "it asks to act as another user";
+const ACTS_AS_OTHER: &str = "the client asks to act as another user";
 const TOLD_ACTS_AS_OTHER: &str =
     "Authentication failed: Client requested an authorization id that is different from username";
 
-/// RFC 4616. Clients know the sentences that Kafka has for each case.
+/// Implements RFC 4616. The messages for clients are Kafka's, because clients match on them.
 fn plain(message: &[u8], users: &BTreeMap<String, Secret>) -> Result<Step, Refusal> {
     let text = std::str::from_utf8(message);
-    let text = text.map_err(|_| Refusal { user: None, why: "its message is no text", told: None })?;
+    let text = text.map_err(|_| Refusal { user: None, why: "the message is not UTF-8", told: None })?;
     let parts: Vec<&str> = text.splitn(4, '\0').collect();
     let [acts_as, user, password] = parts[..] else {
-        return Err(Refusal { user: None, why: "its message has not three parts", told: None });
+        return Err(Refusal { user: None, why: "the message does not have three parts", told: None });
     };
     let refused = |why, told| Err(Refusal { user: Some(user.to_owned()), why, told: Some(told) });
     if user.is_empty() {
-        return refused("it names no user", "Authentication failed: username not specified");
+        return refused("the user name is empty", "Authentication failed: username not specified");
     }
     if password.is_empty() {
-        return refused("it has no password", "Authentication failed: password not specified");
+        return refused("the password is empty", "Authentication failed: password not specified");
     }
     if !acts_as.is_empty() && acts_as != user {
         return refused(ACTS_AS_OTHER, TOLD_ACTS_AS_OTHER);
@@ -172,35 +176,35 @@ fn plain(message: &[u8], users: &BTreeMap<String, Secret>) -> Result<Step, Refus
     }
 }
 
-/// By what a client logs in. Where others vouch for it, only the mechanism is known here.
+/// A client's credentials. For an external mechanism only the mechanism is set.
 #[derive(Clone, Debug)]
 pub struct Login {
     pub mechanism: Mechanism,
     pub user: String,
     pub password: Password,
-    /// The user is the id of a delegation token, the password its key.
+    /// `user` is the id of a delegation token, and the password is its key.
     pub by_token: bool,
 }
 
-/// The client's side of one log-in.
+/// The client's side of one login.
 pub enum Client {
     Plain,
     Scram(scram::Client),
-    /// Somebody else finds out what it says: whoever asks others, or has the time for an [`Answering`].
+    /// A worker produces the next message: it asks an external service, or runs an [`Answering`].
     Away,
 }
 
-/// A client's answer that takes thousands of rounds of a hash: nothing for a thread that others wait for.
+/// A SCRAM proof to compute. It takes thousands of hash rounds, so it runs on a worker.
 pub struct Answering {
     client: Client,
     login: Login,
     message: Vec<u8>,
 }
 
-/// What became of it.
+/// The result of an [`Answering`].
 pub struct Answered {
     pub client: Client,
-    /// Remembers what was reckoned.
+    /// It now caches the salted password.
     pub login: Login,
     pub next: Result<Option<Vec<u8>>, &'static str>,
 }
@@ -214,7 +218,7 @@ impl Answering {
 }
 
 impl Login {
-    /// Whether both speak for the same user by the same password.
+    /// Whether both have the same mechanism, user and password.
     pub fn is_same(&self, other: &Login) -> bool {
         (self.mechanism, &self.user, self.by_token, &self.password.text)
             == (other.mechanism, &other.user, other.by_token, &other.password.text)
@@ -224,7 +228,7 @@ impl Login {
         Login::nobody(mechanism)
     }
 
-    /// For one that asks for a password, where none is known.
+    /// Returns a login without credentials.
     pub fn nobody(mechanism: Mechanism) -> Login {
         Login { mechanism, user: String::new(), password: Password::new(Secret::default()), by_token: false }
     }
@@ -233,7 +237,7 @@ impl Login {
         self.user.is_empty() && !self.mechanism.is_vouched()
     }
 
-    /// The client's first message, too. For `nonce` see [`Server::step`].
+    /// Returns the client and its first message. For `nonce` see [`Server::step`].
     pub fn begin(&self, nonce: &str) -> (Client, Vec<u8>) {
         match self.mechanism {
             Mechanism::Plain => {
@@ -250,7 +254,7 @@ impl Login {
 }
 
 impl Client {
-    /// Takes the client away if its answer takes long.
+    /// Moves the client into a job if its next step is expensive.
     pub fn answering(&mut self, login: &Login, message: &[u8]) -> Option<Answering> {
         let takes_long = matches!(self, Client::Scram(client) if client.has_to_prove());
         takes_long.then(|| Answering {
@@ -260,7 +264,7 @@ impl Client {
         })
     }
 
-    /// What to say next; `None` when both sides are content.
+    /// Returns the next message, or `None` when the login is complete.
     pub fn step(&mut self, login: &mut Login, message: &[u8]) -> Result<Option<Vec<u8>>, &'static str> {
         match self {
             Client::Plain | Client::Away => Ok(None),

@@ -1,5 +1,5 @@
-//! SCRAM (RFC 5802): the keys that are made of a password, and both sides of the exchange. A server keeps keys by which it
-//! knows who has the password, and which do not tell it.
+//! SCRAM (RFC 5802): key derivation and both sides of the exchange. A server stores keys that verify a password without
+//! revealing it.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub fn is_name_portable(user: &str) -> bool {
 /// Explains the consequence of a name that is not [portable](is_name_portable).
 pub const NAME_WARNING: &str = "a SCRAM user with a non-ASCII name can log in to Zwirn, but not to Apache Kafka";
 
-/// What a client says to log in with a delegation token.
+/// A client sends this extension to log in with a delegation token.
 const BY_TOKEN: (&str, &str) = ("tokenauth", "true");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +37,7 @@ pub enum Mechanism {
 }
 
 impl Mechanism {
-    /// As requests and records number it.
+    /// Looks up the code that requests and records use.
     pub fn of_number(number: i8) -> Option<Mechanism> {
         [Mechanism::Sha256, Mechanism::Sha512].into_iter().find(|mechanism| *mechanism as i8 == number)
     }
@@ -80,7 +80,7 @@ fn xor(out: &mut [u8], with: &[u8]) {
     out.iter_mut().zip(with).for_each(|(out, byte)| *out ^= byte);
 }
 
-/// What a server knows of a user.
+/// What a server stores for a user.
 #[derive(Clone)]
 pub struct Credential {
     pub salt: Vec<u8>,
@@ -93,21 +93,21 @@ pub struct Credential {
 pub struct Hello {
     pub user: String,
     pub by_token: bool,
-    /// The user that it wants to act as, empty for itself.
+    /// The authorization id, or empty.
     pub acts_as: String,
     nonce: String,
-    /// Tells how the message came, and the last one has to repeat it.
+    /// The GS2 header, which the client's final message must repeat.
     header: String,
     bare: String,
 }
 
 impl Hello {
     pub fn read(message: &[u8]) -> Result<Hello, &'static str> {
-        let text = std::str::from_utf8(message).map_err(|_| "the first message is no text")?;
+        let text = std::str::from_utf8(message).map_err(|_| "the first message is not UTF-8")?;
         let mut parts = text.splitn(3, ',');
         let (binding, acts_as, bare) = (parts.next(), parts.next(), parts.next());
         let (Some(binding @ ("n" | "y")), Some(acts_as), Some(bare)) = (binding, acts_as, bare) else {
-            return Err("the first message begins with no header, or asks for channel binding");
+            return Err("the first message has no GS2 header, or asks for channel binding");
         };
         let mut fields = bare.split(',');
         let user = fields.next().and_then(|field| field.strip_prefix("n=")).and_then(name_of);
@@ -131,14 +131,14 @@ pub struct Server {
     credential: Credential,
     nonce: String,
     header: String,
-    /// What both have said so far.
+    /// The start of the AuthMessage.
     said: String,
 }
 
 pub const WRONG_PASSWORD: &str = "the password is wrong";
 
 impl Server {
-    /// `nonce` is this side's half, printable and without commas. Returns the question, too.
+    /// `nonce` is the server's half, printable and without commas. It also returns the server's first message.
     pub fn new(mechanism: Mechanism, hello: Hello, credential: Credential, nonce: &str) -> (Server, Vec<u8>) {
         let nonce = format!("{}{nonce}", hello.nonce);
         let question = format!("r={nonce},s={},i={}", BASE64.encode(&credential.salt), credential.iterations);
@@ -146,9 +146,9 @@ impl Server {
         (Server { mechanism, credential, nonce, header: hello.header, said }, question.into_bytes())
     }
 
-    /// Whether the client has the password; it is told something that only who knows the user can say.
+    /// Verifies the client's proof, and returns the server's signature.
     pub fn check(self, answer: &[u8]) -> Result<Vec<u8>, &'static str> {
-        let text = std::str::from_utf8(answer).map_err(|_| "the last message is no text")?;
+        let text = std::str::from_utf8(answer).map_err(|_| "the last message is not UTF-8")?;
         let (without_proof, proof) = text.rsplit_once(",p=").ok_or("the last message has no proof")?;
         let mut fields = without_proof.split(',');
         let header = fields.next().and_then(|field| field.strip_prefix("c=")).and_then(|c| BASE64.decode(c).ok());
@@ -156,15 +156,15 @@ impl Server {
         if header.as_deref() != Some(self.header.as_bytes()) {
             return Err("the last message belongs to another exchange");
         }
-        // RFC 5802 wants it back as it was; Apache Kafka insists on that since CVE-2024-56128.
+        // RFC 5802 requires the same nonce. Apache Kafka enforces that since CVE-2024-56128.
         if nonce != Some(self.nonce.as_str()) {
-            return Err("it does not repeat the nonce that it was given; librdkafka does so from 2.6.1 on");
+            return Err("the client does not repeat the nonce; librdkafka does so from 2.6.1 on");
         }
         let mut client_key = BASE64.decode(proof).map_err(|_| "the proof is not in base64")?;
         let said = format!("{},{without_proof}", self.said);
         let signature = self.mechanism.mac(&self.credential.stored_key, &[said.as_bytes()]);
         if client_key.len() != signature.len() {
-            return Err("the proof is of another length");
+            return Err("the proof has the wrong length");
         }
         xor(&mut client_key, &signature);
         if !bool::from(self.mechanism.hash().of(&client_key).ct_eq(&self.credential.stored_key)) {
@@ -175,8 +175,8 @@ impl Server {
     }
 }
 
-/// A user's password, and what was last made of it: that takes thousands of rounds, and servers of one cluster ask for
-/// the same.
+/// A password and its last salted form. Salting takes thousands of rounds, and the servers of a cluster use the same
+/// salt.
 #[derive(Clone, Debug)]
 pub struct Password {
     pub text: Secret,
@@ -199,7 +199,7 @@ impl Password {
     }
 }
 
-/// A client that waits for the server's question, then for its signature.
+/// A client that waits for the server's first message, and then for its signature.
 pub struct Client {
     mechanism: Mechanism,
     nonce: String,
@@ -210,7 +210,7 @@ pub struct Client {
 const HEADER: &str = "n,,";
 
 impl Client {
-    /// Returns the first message, too.
+    /// Returns the client and its first message.
     pub fn new(mechanism: Mechanism, user: &str, by_token: bool, nonce: &str) -> (Client, Vec<u8>) {
         let name = user.replace('=', "=3D").replace(',', "=2C");
         let extension = if by_token { format!(",{}={}", BY_TOKEN.0, BY_TOKEN.1) } else { String::new() };
@@ -219,14 +219,14 @@ impl Client {
         (Client { mechanism, nonce: nonce.to_owned(), bare, signature: None }, first)
     }
 
-    /// The server's question comes next.
+    /// Whether the next step computes the proof.
     pub fn has_to_prove(&self) -> bool {
         self.signature.is_none()
     }
 
-    /// What to answer; `None` once the server has shown that it knows the user.
+    /// Returns the next message, or `None` once the server's signature is verified.
     pub fn answer(&mut self, message: &[u8], password: &mut Password) -> Result<Option<Vec<u8>>, &'static str> {
-        let text = std::str::from_utf8(message).map_err(|_| "the server's message is no text")?;
+        let text = std::str::from_utf8(message).map_err(|_| "the server's message is not UTF-8")?;
         if let Some(expected) = &self.signature {
             let signature = text.strip_prefix("v=").and_then(|text| BASE64.decode(text).ok());
             let is_right = signature.is_some_and(|signature| bool::from(signature.ct_eq(expected)));
@@ -238,7 +238,7 @@ impl Client {
             return Err("the server's message has no nonce, salt and iterations");
         };
         let salt = BASE64.decode(salt).map_err(|_| "the salt is not in base64")?;
-        let iterations: i32 = iterations.parse().map_err(|_| "the iterations are no number")?;
+        let iterations: i32 = iterations.parse().map_err(|_| "the iteration count is not a number")?;
         if !nonce.starts_with(&self.nonce) || nonce.len() == self.nonce.len() {
             return Err("the server's message belongs to another exchange");
         }
@@ -259,7 +259,7 @@ impl Client {
     }
 }
 
-/// A name as it stands in a message.
+/// Decodes a `saslname`.
 fn name_of(text: &str) -> Option<String> {
     let name = text.replace("=2C", ",").replace("=3D", "\0");
     (!name.is_empty() && !name.contains('=')).then(|| name.replace('\0', "="))
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn both_sides_say_what_the_example_says() {
+    fn both_sides_reproduce_the_rfc_example() {
         let (mut client, first) = Client::new(Mechanism::Sha256, "user", false, "rOprNGfwEbeRWgbNEkqO");
         assert_eq!(first, b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO");
         let hello = Hello::read(&first).expect("valid");
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn who_lacks_the_password_stays_out_on_either_side() {
+    fn either_side_fails_without_the_password() {
         let talk = |theirs: &str, ours: &str| {
             let (mut client, first) = Client::new(Mechanism::Sha512, "a,b=c", true, "x");
             let hello = Hello::read(&first).expect("valid");

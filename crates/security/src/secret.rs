@@ -1,4 +1,4 @@
-//! Values that no log line, error or debugger's page may show.
+//! Values that logs, errors and debug output must not show.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ impl<T> Secret<T> {
 }
 
 impl Secret {
-    /// How long it takes tells nothing of the secret, not even its length.
+    /// Compares in a time that reveals nothing about the secret, not even its length.
     pub fn is(&self, text: &str) -> bool {
         hashing::sha256(self.0.as_bytes()).ct_eq(&hashing::sha256(text.as_bytes())).into()
     }

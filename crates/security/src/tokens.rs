@@ -1,5 +1,5 @@
-//! Delegation tokens (KIP-48): passwords that the cluster itself gives out. A token's key is made of its id and of a secret
-//! that all nodes have, so that the metadata need not hold it.
+//! Delegation tokens (KIP-48) are passwords that the cluster issues. A token's key is derived from its id and a secret
+//! that all nodes share, so the metadata does not hold it.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -17,29 +17,29 @@ impl TokenSecret {
         TokenSecret(secret)
     }
 
-    /// The token's key, its "HMAC" to users.
+    /// Returns the token's key, which users know as its HMAC.
     pub fn key_of(&self, token: &str) -> Vec<u8> {
         Hash::Sha512.mac(self.0.reveal().as_bytes(), &[token.as_bytes()])
     }
 
-    /// What a server has to know before somebody can log in with the token.
+    /// Prepares the SCRAM credential that a server needs before a client can log in with the token.
     pub fn work_for(&self, token: &str, mechanism: Mechanism, salt: String) -> CredentialWork {
         let password = password_of(&self.key_of(token));
         CredentialWork { token: token.to_owned(), mechanism, password, salt: salt.into_bytes() }
     }
 }
 
-/// What its holder's password is.
+/// Returns the password of a token with this key.
 pub fn password_of(key: &[u8]) -> Secret {
     Secret::new(BASE64.encode(key))
 }
 
-/// By which a key is looked for: how long that takes tells nothing of the key.
+/// Tokens are looked up by this hash, so that the time of a lookup reveals nothing about the key.
 pub fn hash_of(key: &[u8]) -> [u8; 32] {
     hashing::sha256(key)
 }
 
-/// Thousands of rounds, which take milliseconds.
+/// A key derivation, which takes milliseconds.
 #[derive(Debug)]
 pub struct CredentialWork {
     pub token: String,

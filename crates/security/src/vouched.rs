@@ -1,42 +1,42 @@
-//! Log-ins in which others have a say, who are no part of the cluster: what the configuration tells of them, and what they
-//! make of a client. Whoever drives the node asks them.
+//! The settings and results of logins that rely on an external service, an OAuth server or a KDC. The node's driver
+//! talks to that service.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use crate::secret::Secret;
 
-/// Kafka's own Java classes that do what is done here: keys may name them.
+/// Keys may name these classes of Kafka, because Zwirn implements their behaviour.
 pub const KNOWN_CLASSES: [&str; 6] = [
     "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginCallbackHandler",
     "org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler",
-    // As 3.9 called them.
+    // These are their names in Kafka 3.9.
     "org.apache.kafka.common.security.oauthbearer.secured.OAuthBearerLoginCallbackHandler",
     "org.apache.kafka.common.security.oauthbearer.secured.OAuthBearerValidatorCallbackHandler",
     "org.apache.kafka.common.security.oauthbearer.internals.unsecured.OAuthBearerUnsecuredLoginCallbackHandler",
     "org.apache.kafka.common.security.oauthbearer.internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler",
 ];
 
-/// All that is said of one mechanism at one listener, or of one client.
+/// The settings of one mechanism on one listener, or of one client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// Keys of the configuration, by their plain names.
+    /// The configuration keys, without their prefixes.
     pub keys: BTreeMap<String, Secret>,
-    /// Of the JAAS entry.
+    /// The options of the JAAS entry.
     pub options: BTreeMap<String, Secret>,
-    /// Java's own properties, as `KAFKA_OPTS` has them.
+    /// The JVM's system properties.
     pub system: BTreeMap<String, String>,
 }
 
 impl Settings {
-    /// `None` for a blank one, too.
+    /// A blank value counts as missing.
     pub fn key(&self, name: &str) -> Option<&str> {
         self.keys.get(name).map(|value| value.reveal().trim()).filter(|value| !value.is_empty())
     }
 
-    /// The default where it is left out.
+    /// Returns `default` if the key is missing.
     pub fn number<T: FromStr>(&self, name: &str, default: T) -> Result<T, String> {
-        self.key(name).map_or(Ok(default), str::parse).map_err(|_| format!("{name} is no such number"))
+        self.key(name).map_or(Ok(default), str::parse).map_err(|_| format!("{name} is not a valid number"))
     }
 
     pub fn option(&self, name: &str) -> Option<&str> {
@@ -44,26 +44,26 @@ impl Settings {
     }
 }
 
-/// What is made of a client's message.
+/// The outcome of a client's message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Ask(Vec<u8>),
     Welcome {
         user: String,
-        /// The last thing to say.
+        /// The server's final message.
         answer: Vec<u8>,
-        /// Until when they vouch for the client, by the clock on the wall.
+        /// When the credential expires, in wall-clock time.
         ends_ms: Option<i64>,
     },
     Refused {
         user: Option<String>,
-        /// For the operator.
+        /// The reason for the log.
         why: String,
-        /// For the client, where it may know more than that its credentials are wrong.
+        /// The reason for the client, if it may learn more than that its credentials are wrong.
         told: Option<String>,
     },
-    /// Nobody is to blame, and the same may do in a moment. The client hears nothing and loses the connection, which clients
-    /// of Apache Kafka take for a reason to try again.
+    /// The failure is transient. The server closes the connection without a response, which makes Kafka's clients
+    /// retry.
     Later {
         why: String,
     },

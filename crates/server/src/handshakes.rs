@@ -1,30 +1,30 @@
-//! In which order TLS handshakes go on while more clients are at the door than processors can serve.
+//! Orders TLS handshakes when more clients connect than the CPUs can serve.
 //!
-//! Whoever has had an answer comes before those who have none: else nobody is in before everybody has begun, and a crowd
-//! that takes longer than a client's patience gets nowhere at all. Only a few are with the workers at a time; the others
-//! wait here, where an order can be kept and those who have left meanwhile cost nothing.
+//! Handshakes that have begun go before new ones. Otherwise none would finish until all had begun, and in a large crowd
+//! every client would time out. Only a few are with the workers at a time. The others wait here, where they can be
+//! ordered and where a client that leaves costs nothing.
 
 use std::collections::VecDeque;
 
 use mio::Token;
 use tls::Session;
 
-/// Enough for all workers until the loop looks again.
+/// This keeps all workers busy until the loop's next turn.
 const AT_WORK_MAX: usize = 16;
 
-/// Who comes before whom.
+/// The priority of a handshake, highest first.
 #[derive(Clone, Copy, Debug)]
 pub enum Rank {
-    /// What was done for it must not be in vain.
+    /// The server has answered the hello, and that work should not be wasted.
     Answered,
-    /// A crowd of clients must not keep the nodes of the cluster apart.
+    /// A crowd of clients must not keep nodes from connecting to each other.
     OfCluster,
     Other,
 }
 
 /// `S` is a [`Session`].
 pub struct Handshakes<S = Box<Session>> {
-    /// By rank.
+    /// There is one queue for each rank.
     waiting: [VecDeque<(Token, S)>; 3],
     at_work: usize,
 }
@@ -40,7 +40,7 @@ impl<S> Handshakes<S> {
         self.waiting[rank as usize].push_back((token, session));
     }
 
-    /// Whose turn it is, if the workers have room.
+    /// Returns the next handshake, if the workers have capacity.
     pub fn next(&mut self) -> Option<(Token, S)> {
         if self.at_work >= AT_WORK_MAX {
             return None;
@@ -48,7 +48,7 @@ impl<S> Handshakes<S> {
         self.waiting.iter_mut().find_map(VecDeque::pop_front)
     }
 
-    /// A worker has one more.
+    /// Counts a handshake that was given to a worker.
     pub fn sent(&mut self) {
         self.at_work += 1;
     }
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_begun_is_in_before_the_next_begins() {
+    fn started_handshakes_finish_before_new_ones_begin() {
         let mut handshakes = Handshakes::default();
         (0..100).for_each(|client| handshakes.wait(Token(client), (), Rank::Other));
         let (mut order, mut at_work) = (Vec::new(), VecDeque::new());
@@ -75,7 +75,7 @@ mod tests {
             assert!(at_work.len() <= AT_WORK_MAX);
             let Some(client) = at_work.pop_front() else { break };
             handshakes.came_back();
-            // The first time it has an answer and comes again at once, the second time it is in.
+            // Each client needs two steps, and sends its second at once.
             order.push(client);
             if order.iter().filter(|other| **other == client).count() == 1 {
                 handshakes.wait(Token(client), (), Rank::Answered);

@@ -1,5 +1,5 @@
-//! Keys and certificates of the listeners that speak TLS, and of those that this node dials: loaded at the start, and anew
-//! whenever a key of the configuration or a file has changed. What cannot be loaded leaves what was there in force.
+//! The keys and certificates of the TLS listeners that this node serves or connects to. They are loaded at the start,
+//! and again when a key or a file changes. If a reload fails, the previous ones stay in use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use tls::{Client, Expiry, Finding, Peers, Server};
 use crate::clock;
 use crate::workers::{Job, Workers};
 
-/// How often files are looked at.
+/// How often the files are checked for changes.
 const LOOK_MS: i64 = 5_000;
 const DAY_MS: i64 = 24 * 3_600_000;
 const WARN_DAYS: i64 = 30;
 const CLIENT_AUTH: &str = "ssl.client.auth";
 
-/// What a listener's TLS was made of; the same again is not loaded again.
+/// The keys and file versions that a listener was loaded from. A reload is skipped if they are unchanged.
 #[derive(Clone, PartialEq)]
 pub struct Source {
     keys: Arc<TlsListener>,
-    /// Of each file: length and time of its last change.
+    /// The length and modification time of each file.
     files: Vec<Option<(u64, SystemTime)>>,
 }
 
@@ -40,15 +40,16 @@ impl Source {
 
 #[derive(Clone)]
 pub struct Loaded {
-    /// `None` for a listener that only others have.
+    /// This is `None` for a listener that the node only connects to.
     server: Option<Server>,
     client: Client,
-    /// For the HTTP endpoint, if it shows this listener's certificate: nobody there is asked for one.
+    /// The configuration for the HTTP endpoint, if it uses this listener's certificate. It asks for no client
+    /// certificate.
     pages: Option<Server>,
 }
 
 impl Loaded {
-    /// A certificate that has expired does not take the place of one that has not.
+    /// An expired certificate must not replace a valid one.
     fn check_expiry(&self, old: &Loaded, listener: &str, keys: &TlsListener) -> Result<(), String> {
         let wall_ms = clock::now().wall_ms;
         let ended = |loaded: &Loaded| {
@@ -65,7 +66,7 @@ impl Loaded {
     }
 }
 
-/// A look at one listener that found something new.
+/// The result of reloading a listener whose source has changed.
 pub struct Found {
     name: String,
     source: Source,
@@ -73,9 +74,9 @@ pub struct Found {
 }
 
 pub struct Look {
-    /// Name, keys, what it was made of last, and whether this node listens there.
+    /// Each listener's name, keys and last source, and whether this node serves it.
     listeners: Vec<(String, Arc<TlsListener>, Option<Source>, bool)>,
-    /// The name of the one whose certificate the HTTP endpoint shows.
+    /// The listener whose certificate the HTTP endpoint uses.
     of_pages: String,
 }
 
@@ -104,13 +105,13 @@ fn load(name: &str, keys: &TlsListener, is_own: bool, is_of_pages: bool) -> Resu
     loaded.map_err(|why| format!("TLS of the listener {name}: {why}"))
 }
 
-/// What a listener is to have from now on, before anybody relies on it.
+/// A listener's new settings, which are validated before the change is accepted.
 pub struct NewKeys {
     listener: String,
     keys: Arc<TlsListener>,
     is_own: bool,
     old: Option<Loaded>,
-    /// By this listener brokers ask each other.
+    /// This is the inter-broker listener.
     is_between: bool,
 }
 
@@ -122,7 +123,7 @@ impl NewKeys {
         if !self.is_between {
             return Ok(());
         }
-        // Brokers are changed one after another, so that those with new keys have to get on with those with old ones.
+        // Brokers change one at a time, so old and new keys must trust each other.
         for (client, server) in [(&new, old), (old, &new)] {
             let Some(server) = &server.server else { continue };
             tls::check_trust(&client.client, server).map_err(|why| {
@@ -136,7 +137,7 @@ impl NewKeys {
 
 #[derive(Default)]
 pub struct Secured {
-    /// By the names of listeners.
+    /// The keys are listener names.
     loaded: BTreeMap<String, Loaded>,
     tried: BTreeMap<String, Source>,
     is_looking: bool,
@@ -145,7 +146,7 @@ pub struct Secured {
 }
 
 impl Secured {
-    /// At the start, where everything has to be right.
+    /// Loads all listeners at the start, where any error is fatal.
     pub fn open(config: &NodeConfig) -> Result<Secured, String> {
         let mut secured = Secured::default();
         for found in secured.look(config).run() {
@@ -198,10 +199,10 @@ impl Secured {
         Look { listeners: listeners.collect(), of_pages: config.zwirn_http_tls_listener.to_uppercase() }
     }
 
-    /// Now and then; `is_urgent` when the configuration has changed.
+    /// Schedules the periodic check. `is_urgent` is set after a configuration change.
     pub fn keep(&mut self, config: &NodeConfig, workers: &Workers, now_ms: i64, is_urgent: bool) {
         if config.tls.is_empty() || self.is_looking || (now_ms < self.look_ms && !is_urgent) {
-            // Who comes while a worker looks is not forgotten.
+            // An urgent request during a running check makes the next one due at once.
             self.look_ms = if is_urgent { now_ms } else { self.look_ms };
             return;
         }
@@ -214,7 +215,7 @@ impl Secured {
         let new = new.into_iter().map(|(listener, keys)| {
             let is_between = config.roles.broker && listener == config.inter_broker_listener_name;
             let old = self.loaded.get(&listener).cloned();
-            // One that is dialled only is in the configuration's map, and not among its listeners.
+            // A listener that the node only connects to has TLS settings but is not among its listeners.
             let is_own = !config.tls.contains_key(&listener) || config.listeners.iter().any(|own| own.name == listener);
             NewKeys { listener, keys, is_own, old, is_between }
         });
@@ -232,7 +233,7 @@ impl Secured {
                     self.loaded.insert(name.clone(), loaded);
                     self.warn_ms = 0;
                 }
-                Err(why) => tracing::error!("{why}; what was loaded before stays in force"),
+                Err(why) => tracing::error!("{why}; the previous keys stay in use"),
             }
             self.tried.insert(name, source);
         }
@@ -242,23 +243,23 @@ impl Secured {
         self.loaded.get(listener)?.server.as_ref()
     }
 
-    /// What the HTTP endpoint shows.
+    /// Returns the configuration of the HTTP endpoint.
     pub fn of_pages(&self) -> Option<&Server> {
         self.loaded.values().find_map(|loaded| loaded.pages.as_ref())
     }
 
-    /// A controller has no listener of brokers, and asks them with what it has for its own.
+    /// A controller has no inter-broker listener, so it connects to brokers with the settings of its own.
     pub fn client(&self, listener: &str) -> Option<&Client> {
         self.loaded.get(listener).or_else(|| self.loaded.values().next()).map(|loaded| &loaded.client)
     }
 
-    /// Certificates that this node shows, by listener.
+    /// Returns the expiry of this node's certificates, by listener.
     pub fn expiries(&self) -> impl Iterator<Item = (&str, &Expiry)> {
         let servers = self.loaded.iter().filter_map(|(name, loaded)| Some((name, loaded.server.as_ref()?)));
         servers.flat_map(|(name, server)| server.expiries.iter().map(move |expiry| (name.as_str(), expiry)))
     }
 
-    /// Once a day.
+    /// Warns at most once a day.
     pub fn warn_of_expiries(&mut self, wall_ms: i64) {
         if wall_ms < self.warn_ms {
             return;
@@ -318,7 +319,7 @@ mod tests {
         assert_eq!(check("between", &[("truststore.location", "STORES/./ca.pem")]), Ok(()));
         let missing = check("others", &[("keystore.location", "STORES/none")]);
         assert!(missing.expect_err("no such file").contains("cannot be read"));
-        // Whoever has these knows no other broker any more.
+        // With these stores, a broker would trust no other broker.
         let own = "STORES/client.pem";
         let alone = [("keystore.location", own), ("key.password", "secret"), ("truststore.location", own)];
         assert!(check("between", &alone).expect_err("a rift").contains("would not trust each other"));

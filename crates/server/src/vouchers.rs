@@ -1,5 +1,5 @@
-//! Those who vouch for clients and for this node: OAuth servers and Kerberos. A worker asks them; what has been said over a connection
-//! waits here for the next message.
+//! The logins that rely on an OAuth server or on Kerberos, of clients and of this node. A worker runs each step, and
+//! the state of an exchange waits here for the next message.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
@@ -10,40 +10,40 @@ use metadata::config::NodeConfig;
 use security::sasl::Mechanism;
 use security::vouched::{Settings, Verdict};
 
-/// What is made of some settings, by who needs it first: that may take files and time.
-pub struct Made<T> {
+/// A provider that is built from its settings on first use, because that may read files and block.
+pub struct LazyProvider<T> {
     mechanism: Mechanism,
     settings: Arc<Settings>,
     made: OnceLock<Result<T, String>>,
 }
 
-impl<T> Made<T> {
-    /// Whoever needed it tells why there is none.
+impl<T> LazyProvider<T> {
+    /// The caller reports an error.
     fn get(&self, make: fn(Mechanism, &Settings) -> Result<T, String>) -> Result<&T, String> {
         self.made.get_or_init(|| make(self.mechanism, &self.settings)).as_ref().map_err(Clone::clone)
     }
 }
 
-type All<K, T> = BTreeMap<K, Arc<Made<T>>>;
+type All<K, T> = BTreeMap<K, Arc<LazyProvider<T>>>;
 
 #[derive(Default)]
 pub struct Vouchers {
-    /// By the names of listeners.
+    /// The keys are listener names.
     servers: All<(String, Mechanism), Server>,
     clients: All<String, Client>,
     by_clients: HashMap<ConnId, ServerExchange>,
     by_us: HashMap<LinkId, ClientExchange>,
 }
 
-/// For a worker.
+/// A step of a client's login, which a worker runs.
 pub struct Vouching {
-    server: Arc<Made<Server>>,
+    server: Arc<LazyProvider<Server>>,
     exchange: Option<ServerExchange>,
     message: Vec<u8>,
 }
 
 pub struct Presenting {
-    client: Arc<Made<Client>>,
+    client: Arc<LazyProvider<Client>>,
     host: String,
     exchange: Option<ClientExchange>,
     message: Option<Vec<u8>>,
@@ -67,7 +67,7 @@ impl Presenting {
         let begin = || self.client.get(Client::new).map(|client| client.begin(&self.host));
         match self.exchange.map_or_else(begin, Ok) {
             Ok(mut exchange) => {
-                // A node tries again, whatever it was.
+                // A node retries after any failure.
                 let next = exchange.step(self.message.as_deref()).map_err(|denial| denial.why);
                 (Some(exchange), next)
             }
@@ -77,7 +77,7 @@ impl Presenting {
 }
 
 impl Vouchers {
-    /// At the start, where everything has to be right.
+    /// Builds all providers at the start, where any error is fatal.
     pub fn open(config: &NodeConfig) -> Result<Vouchers, String> {
         let mut vouchers = Vouchers::default();
         vouchers.follow(config);
@@ -88,7 +88,7 @@ impl Vouchers {
             let failed = |why: &str| format!("this node cannot log in to {listener}: {why}");
             match client.get(Client::new).map_err(|why| failed(&why))?.lack() {
                 Some(why) if config.controller_listener_names.contains(listener) => return Err(failed(why)),
-                // A cluster of one broker never has to.
+                // A single broker never logs in to others.
                 Some(why) => tracing::warn!("{}", failed(why)),
                 None => {}
             }
@@ -96,7 +96,7 @@ impl Vouchers {
         Ok(vouchers)
     }
 
-    /// What has not changed stays, and with it keys and tokens.
+    /// Applies a new configuration. An unchanged provider keeps its keys and tokens.
     pub fn follow(&mut self, config: &NodeConfig) {
         let listeners = config.sasl.listeners.iter();
         let servers = listeners.flat_map(|(name, listener)| {
@@ -119,14 +119,14 @@ impl Vouchers {
         Some(Vouching { server: self.servers.get(&of)?.clone(), exchange: self.by_clients.remove(&conn), message })
     }
 
-    /// Whoever logs in again begins anew.
+    /// Keeps the exchange only while it continues, so a re-authentication starts a new one.
     pub fn vouched(&mut self, conn: ConnId, exchange: Option<ServerExchange>, verdict: &Verdict) {
         if let (Some(exchange), Verdict::Ask(_)) = (exchange, verdict) {
             self.by_clients.insert(conn, exchange);
         }
     }
 
-    /// `host`: as the other side of the link is dialled.
+    /// `host` is the peer's name as the link connects to it.
     pub fn presenting(
         &mut self,
         link: LinkId,
@@ -160,7 +160,7 @@ impl Vouchers {
 fn kept<'a, K: Ord, T>(old: &All<K, T>, wanted: impl Iterator<Item = (K, Mechanism, &'a Arc<Settings>)>) -> All<K, T> {
     let made = wanted.map(|(key, mechanism, settings)| {
         let same = old.get(&key).filter(|made| made.mechanism == mechanism && made.settings == *settings);
-        let new = || Arc::new(Made { mechanism, settings: settings.clone(), made: OnceLock::new() });
+        let new = || Arc::new(LazyProvider { mechanism, settings: settings.clone(), made: OnceLock::new() });
         (key, same.cloned().unwrap_or_else(new))
     });
     made.collect()

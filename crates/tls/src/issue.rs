@@ -1,4 +1,4 @@
-//! Certificates of one's own, where nobody else gives them out: an authority, and what it signs for nodes. All in PEM.
+//! Creates a certificate authority and node certificates, in PEM, for clusters that have no authority.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use rcgen::{
 use rustls::pki_types::ServerName;
 
 const DAY: Duration = Duration::from_secs(86_400);
-/// Peers whose clocks are behind are to take it, too.
+/// Backdating lets peers with a slow clock accept a new certificate.
 const BACKDATED: Duration = DAY;
 
 pub struct Issued {
@@ -18,7 +18,7 @@ pub struct Issued {
 
 pub struct Authority(Issuer<'static, KeyPair>);
 
-/// From when on, in milliseconds since 1970, and for how many days.
+/// A certificate's start, in milliseconds since 1970, and its lifetime.
 #[derive(Clone, Copy)]
 pub struct Validity {
     pub from_ms: u64,
@@ -35,18 +35,18 @@ fn params(name: &str, hosts: &[String], validity: Validity) -> Result<Certificat
     Ok(params)
 }
 
-/// The curve that costs least where it is used.
+/// P-256 has the cheapest handshakes.
 fn fresh_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
-/// Other parsers than ours are content with either.
+/// Removes carriage returns. Every parser accepts plain line feeds.
 fn with_plain_lines(pem: &str) -> String {
     pem.replace('\r', "")
 }
 
 impl Authority {
-    /// The authority itself, to be kept; only `certificate` is for others.
+    /// Creates an authority. Only `certificate` may be shared.
     pub fn make(name: &str, validity: Validity) -> Result<Issued, String> {
         let make = || {
             let mut params = params(name, &[], validity)?;
@@ -56,7 +56,7 @@ impl Authority {
             let certificate = with_plain_lines(&params.self_signed(&key)?.pem());
             Ok(Issued { certificate, key: with_plain_lines(&key.serialize_pem()) })
         };
-        make().map_err(|error: rcgen::Error| format!("no authority can be made: {error}"))
+        make().map_err(|error: rcgen::Error| format!("cannot create the authority: {error}"))
     }
 
     pub fn read(issued: &Issued) -> Result<Authority, String> {
@@ -65,12 +65,12 @@ impl Authority {
         issuer.map(Authority).map_err(|error| format!("the authority's certificate: {error}"))
     }
 
-    /// For a node that is reached by these names and addresses, and that itself connects to others.
+    /// Issues a certificate that is valid for a server with these names and addresses, and for a client.
     pub fn sign(&self, hosts: &[String], validity: Validity) -> Result<Issued, String> {
         let name = hosts.first().ok_or("a certificate needs a host")?;
         let is_host = |host: &&String| ServerName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_ok();
         if let Some(other) = hosts.iter().find(|host| !is_host(host)) {
-            return Err(format!("{other:?} is neither a host's name nor an address; ports do not belong to it"));
+            return Err(format!("{other:?} is not a host name or an address; leave out the port"));
         }
         let sign = || {
             let mut params = params(name, hosts, validity)?;
@@ -81,6 +81,6 @@ impl Authority {
             let certificate = with_plain_lines(&params.signed_by(&key, &self.0)?.pem());
             Ok(Issued { certificate, key: with_plain_lines(&key.serialize_pem()) })
         };
-        sign().map_err(|error: rcgen::Error| format!("no certificate can be made for {}: {error}", hosts.join(", ")))
+        sign().map_err(|error: rcgen::Error| format!("cannot create a certificate for {}: {error}", hosts.join(", ")))
     }
 }

@@ -1,5 +1,5 @@
-//! The JKS format of Java's key stores: entries one after another, keys hidden by a stream of SHA-1, and a digest of
-//! everything that the password goes into.
+//! Reads Java's JKS format: a list of entries, keys encrypted with a SHA-1 key stream, and a digest of the password and
+//! the whole file.
 
 use pkcs8::der::asn1::{AnyRef, OctetStringRef};
 use pkcs8::der::{self, Reader, SliceReader};
@@ -11,10 +11,10 @@ pub const MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
 const DIGEST_BYTES: usize = 20;
 const KEY_TAG: u32 = 1;
 const CERTIFICATE_TAG: u32 = 2;
-/// Part of the digest, for whatever reason Java had.
+/// Java mixes this constant into the digest.
 const SALT: &[u8] = b"Mighty Aphrodite";
 
-/// `password` of the whole is checked if there is one, `key_password` opens the keys.
+/// `password` verifies the file's digest if it is given. `key_password` decrypts the keys.
 pub fn read(bytes: &[u8], password: Option<&str>, key_password: &str) -> Result<Store, String> {
     let Some((body, digest)) = bytes.split_last_chunk::<DIGEST_BYTES>() else { return Err(cut_off()) };
     if let Some(password) = password {
@@ -27,7 +27,7 @@ pub fn read(bytes: &[u8], password: Option<&str>, key_password: &str) -> Result<
     take(&mut rest, MAGIC.len())?;
     let version = number(&mut rest)?;
     if version != 1 && version != 2 {
-        return Err(format!("is a JKS file of version {version}, which nobody knows"));
+        return Err(format!("is a JKS file of the unknown version {version}"));
     }
     let mut store = Store::default();
     for _ in 0..number(&mut rest)? {
@@ -41,7 +41,7 @@ pub fn read(bytes: &[u8], password: Option<&str>, key_password: &str) -> Result<
                 for _ in 0..number(&mut rest)? {
                     chain.push(certificate(&mut rest, version)?);
                 }
-                store.add_key(uncover(hidden, key_password)?, chain)?;
+                store.add_key(decrypt(hidden, key_password)?, chain)?;
             }
             CERTIFICATE_TAG => store.trusted.push(certificate(&mut rest, version)?.into()),
             _ => return Err(format!("has an entry of the unknown kind {tag}")),
@@ -85,8 +85,9 @@ fn utf16(password: &str) -> Vec<u8> {
     password.encode_utf16().flat_map(u16::to_be_bytes).collect()
 }
 
-/// The private key: between a salt and a digest, under a stream in which each block is the digest of the one before.
-fn uncover(hidden: &[u8], password: &str) -> Result<Vec<u8>, String> {
+/// Decrypts a private key, which lies between a salt and a digest. Each block of the key stream is the digest of the
+/// password and the previous block.
+fn decrypt(hidden: &[u8], password: &str) -> Result<Vec<u8>, String> {
     let octets = |bytes| -> der::Result<&[u8]> {
         SliceReader::new(bytes)?.sequence(|reader| {
             reader.decode::<AnyRef<'_>>()?;

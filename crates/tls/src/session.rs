@@ -46,7 +46,7 @@ impl Side {
     }
 }
 
-/// Not `Debug`: it holds secrets.
+/// This type is not `Debug`, because it holds secrets.
 pub struct Session {
     side: Side,
     /// The start of a record whose rest has not arrived.

@@ -1,5 +1,5 @@
-//! Keys and certificates out of whatever holds them: JKS, PKCS12 and PEM are told apart by their first bytes, as Java
-//! does it for the first two, whatever the type says.
+//! Reads key stores and trust stores. The first bytes tell JKS, PKCS12 and PEM apart, whatever `…store.type` says. Java
+//! does the same for the first two.
 
 use p12_keystore::error::Error;
 use p12_keystore::{KeyStore, KeyStoreEntry, Pkcs12Archive, Pkcs12ImportPolicy};
@@ -9,15 +9,15 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use crate::der::element;
 use crate::jks;
 
-/// A store that somebody keeps by hand has some kilobytes.
+/// Real stores have a few kilobytes.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 pub const WRONG_PASSWORD: &str = "does not open: its password is wrong, or the file is damaged";
 const JCEKS_MAGIC: [u8; 4] = [0xce, 0xce, 0xce, 0xce];
 
-/// Not `Debug`: it holds private keys.
+/// This type is not `Debug`, because it holds private keys.
 #[derive(Default)]
 pub struct Store {
-    /// Each with its certificate and those of its issuers.
+    /// Each key comes with its certificate chain.
     pub keys: Vec<(PrivateKeyDer<'static>, Vec<CertificateDer<'static>>)>,
     pub trusted: Vec<CertificateDer<'static>>,
 }
@@ -32,19 +32,19 @@ impl Store {
         Ok(())
     }
 
-    /// What a trust store vouches for: its certificates, and, as in Java, those of its own keys.
+    /// Returns the certificates that a trust store trusts. As in Java, they include those of its own keys.
     pub fn into_trusted(self) -> Vec<CertificateDer<'static>> {
         let own = self.keys.into_iter().filter_map(|(_, chain)| chain.into_iter().next());
         self.trusted.into_iter().chain(own).collect()
     }
 }
 
-/// The message follows the file's name.
+/// An error is worded to follow the file's name.
 pub fn read_file(path: &str, password: Option<&str>, key_password: Option<&str>) -> Result<Store, String> {
     let of_system = |error: std::io::Error| format!("cannot be read: {error}");
     let size = std::fs::metadata(path).map_err(of_system)?.len();
     if size > FILE_BYTES_MAX {
-        return Err(format!("has {size} bytes, which no store of keys has"));
+        return Err(format!("has {size} bytes, which is too large for a key store"));
     }
     read(&std::fs::read(path).map_err(of_system)?, password, key_password)
 }
@@ -55,13 +55,13 @@ pub fn read(bytes: &[u8], password: Option<&str>, key_password: Option<&str>) ->
         [] => Err("is empty".to_owned()),
         _ if bytes.starts_with(&jks::MAGIC) => jks::read(bytes, password, key_password.unwrap_or_default()),
         _ if bytes.starts_with(&JCEKS_MAGIC) => {
-            let how = "keytool -importkeystore -deststoretype PKCS12 makes one of it that can be read";
+            let how = "keytool -importkeystore -deststoretype PKCS12 converts it to a supported type";
             Err(format!("is a JCEKS store; {how}"))
         }
         [0x30, ..] => read_pkcs12(bytes, password.unwrap_or_default()),
         _ => match text::decode_text(bytes) {
             text if text.contains("-----BEGIN ") => read_pem(&text, key_password),
-            _ => Err("is none of JKS, PKCS12 and PEM".to_owned()),
+            _ => Err("is not JKS, PKCS12 or PEM".to_owned()),
         },
     }
 }
@@ -85,7 +85,7 @@ fn read_pkcs12(bytes: &[u8], password: &str) -> Result<Store, String> {
     Ok(store)
 }
 
-/// At most one private key, and certificates: its own chain, or those to be trusted.
+/// Reads at most one private key. The certificates are its chain, or trusted certificates if there is no key.
 pub fn read_pem(text: &str, key_password: Option<&str>) -> Result<Store, String> {
     let mut key = None;
     let mut certificates = Vec::new();
@@ -112,15 +112,15 @@ pub fn read_pem(text: &str, key_password: Option<&str>) -> Result<Store, String>
 fn no_pem(error: pem::Error) -> String {
     match error {
         pem::Error::MissingSectionEnd { .. } => {
-            "ends within a section of its PEM; where that stands in a .properties file, each line but the last needs a \
+            "ends inside a PEM section; in a .properties file, each line but the last needs a \
              backslash at its end"
                 .to_owned()
         }
-        error => format!("is no valid PEM: {error}"),
+        error => format!("is not valid PEM: {error}"),
     }
 }
 
-/// Where a value stands in a properties file, its lines have become one.
+/// Restores the line breaks that a properties file has removed from a PEM value.
 fn in_lines(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 64);
     let mut rest = text;
@@ -147,23 +147,23 @@ fn in_lines(text: &str) -> String {
     out
 }
 
-/// A section that rustls' reader passes over.
+/// Extracts an encrypted key, which rustls' PEM reader skips.
 fn encrypted_key(text: &str) -> Result<Option<Vec<u8>>, String> {
     const NAMES: [&str; 2] = ["-----BEGIN ENCRYPTED PRIVATE KEY-----", "-----END ENCRYPTED PRIVATE KEY-----"];
     let Some((_, from)) = text.split_once(NAMES[0]) else { return Ok(None) };
     let Some((inside, _)) = from.split_once(NAMES[1]) else { return Err("ends within its private key".to_owned()) };
-    // Under another name the reader takes it, and gives the bytes.
+    // The reader decodes the section if it has another label.
     let other = format!("-----BEGIN PRIVATE KEY-----{inside}-----END PRIVATE KEY-----\n");
     let key = PrivatePkcs8KeyDer::from_pem_slice(in_lines(&other).as_bytes());
     key.map(|key| Some(key.secret_pkcs8_der().to_vec())).map_err(no_pem)
 }
 
-/// By the reader of PKCS #12, which knows the ciphers of that standard as well: keys for Java are often under one of them.
+/// Decrypts with the PKCS #12 reader. It also knows that standard's ciphers, which keys for Java often use.
 fn decrypt(encrypted: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, String> {
     let archive = Pkcs12Archive::from_pkcs12(&as_pkcs12(encrypted), password);
     let key = archive.map(|archive| archive.keys.into_iter().next()).map_err(|error| match error {
         Error::DerError(_) | Error::UnsupportedEncryptionScheme | Error::InvalidParameters => {
-            "has a private key under a cipher that is not known; openssl pkcs8 -topk8 -v2 aes-256-cbc makes one that is"
+            "has a private key with an unsupported cipher; convert it with openssl pkcs8 -topk8 -v2 aes-256-cbc"
         }
         _ => "has a private key that ssl.key.password does not open",
     })?;
@@ -171,7 +171,7 @@ fn decrypt(encrypted: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, S
     Ok(PrivatePkcs8KeyDer::from(key.key.as_der().to_vec()).into())
 }
 
-/// A store with nothing in it but this key: its PFX, version 3, with one safe, and one bag in that.
+/// Wraps the key in a minimal store: a version 3 PFX with one safe that holds one bag.
 fn as_pkcs12(encrypted: &[u8]) -> Vec<u8> {
     const SEQUENCE: u8 = 0x30;
     const EXPLICIT: u8 = 0xa0;
@@ -187,7 +187,7 @@ fn as_pkcs12(encrypted: &[u8]) -> Vec<u8> {
     element(SEQUENCE, &[&VERSION, &data(element(SEQUENCE, &[&safe]))])
 }
 
-/// The only private key of a PEM text, as PKCS #8.
+/// Returns the private key of a PEM text as PKCS #8.
 pub fn private_key(text: &str, password: Option<&str>) -> Result<Vec<u8>, String> {
     match encrypted_key(text)? {
         Some(encrypted) => match decrypt(&encrypted, password.unwrap_or_default())? {
@@ -197,7 +197,7 @@ pub fn private_key(text: &str, password: Option<&str>) -> Result<Vec<u8>, String
         None => {
             let key = PrivatePkcs8KeyDer::from_pem_slice(in_lines(text).as_bytes());
             key.map(|key| key.secret_pkcs8_der().to_vec())
-                .map_err(|_| "has no \"BEGIN PRIVATE KEY\"; openssl pkcs8 -topk8 -nocrypt makes one".to_owned())
+                .map_err(|_| "has no \"BEGIN PRIVATE KEY\"; convert it with openssl pkcs8 -topk8 -nocrypt".to_owned())
         }
     }
 }

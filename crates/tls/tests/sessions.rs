@@ -1,4 +1,4 @@
-//! Both sides of a connection over memory, with stores that keytool and openssl have made.
+//! Connects both sides in memory, with stores made by keytool and openssl.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -24,7 +24,7 @@ fn server(more: &str) -> Keys {
     ))
 }
 
-/// Takes both as far as they get; returns who the client is to the server.
+/// Runs the handshake, and returns the server's and the client's session.
 fn meet(server: &Keys, client: &Keys, host: &str) -> Result<(Session, Session), String> {
     let server = Server::load(&|key| server.get(key).cloned())?;
     let client = Client::load(&|key| client.get(key).cloned())?;
@@ -65,7 +65,8 @@ fn keys_and_certificates_come_from_every_kind_of_store() {
     }
 }
 
-/// PKCS #12's with triple DES and RC2, PKCS #5's with AES under SHA-1, scrypt and SHA-512, as openssl pkcs8 has made them.
+/// `openssl pkcs8` made the keys: PKCS #12 with triple DES and RC2, and PKCS #5 with AES under SHA-1, scrypt and
+/// SHA-512.
 #[test]
 fn a_key_is_opened_whatever_it_is_encrypted_by() {
     const END: &str = "-----END ENCRYPTED PRIVATE KEY-----";
@@ -85,7 +86,7 @@ fn a_key_is_opened_whatever_it_is_encrypted_by() {
     }
 }
 
-/// Gives what it has in pieces.
+/// Returns its bytes in pieces of a given size.
 struct Wire(Vec<u8>, usize);
 
 impl Read for Wire {
@@ -121,7 +122,7 @@ fn bytes_arrive_however_they_were_cut() {
 }
 
 #[test]
-fn who_cannot_be_trusted_is_told_apart() {
+fn each_handshake_failure_has_its_own_message() {
     let client = |more: &str| keys(&format!("truststore.location=DATA/ca.pem\n{more}"));
     let why = |server: &Keys, client: &Keys, host| meet(server, client, host).err().expect("refused");
     assert!(why(&server(""), &client(""), "other.example").contains("connect to one of its names"));
@@ -145,7 +146,7 @@ fn nodes_trust_each_other_whatever_they_are_called() {
         check_trust(&client, &Server::load(&|key| of_server.get(key).cloned()).expect("valid"))
     };
     let node = server("client.auth=required");
-    // Its certificate is for broker.example, which nobody asks for here.
+    // The certificate is for broker.example, and this check ignores host names.
     assert_eq!(trust(&node, &node), Ok(()));
     assert!(trust(&keys("truststore.location=DATA/ca.pem"), &node).expect_err("unknown").contains("ssl.client.auth"));
     let foreign = keys("truststore.location=DATA/client.pem\nkey.password=secret");
@@ -188,7 +189,7 @@ fn an_authority_of_ones_own_is_trusted_with_the_names_that_it_signed() {
     assert!(meet(&server, &keys(&own), "10.0.0.1").is_ok());
     assert!(meet(&server, &keys(&own), "b-2.example.com").is_err());
     assert!(Authority::read(&made).expect("it is whole").sign(&["b-1:9092".to_owned()], validity).is_err());
-    // The wrong key, or certificates in the wrong order: nobody would get in.
+    // With the wrong key or the wrong order of certificates, no handshake could succeed.
     let mixed = keys(&[("keystore.key", &node.key), ("keystore.certificate.chain", &made.certificate)]);
     let error = Server::load(&|key| mixed.get(key).cloned()).err().expect("refused");
     assert!(error.starts_with("ssl.keystore.key and") && error.contains("does not belong"), "{error}");

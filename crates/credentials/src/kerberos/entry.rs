@@ -1,4 +1,4 @@
-//! The entry of `Krb5LoginModule`: who somebody is, and where the keys or tickets for that are.
+//! Reads the JAAS entry of `Krb5LoginModule`: the principal, and where its keys or tickets are.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ pub const EXAMPLE: &str = "com.sun.security.auth.module.Krb5LoginModule required
                            keyTab=\"/etc/kafka/kafka.keytab\" principal=\"kafka/HOST@REALM\";";
 const SERVICE: &str = "sasl.kerberos.service.name";
 
-/// By name, the file where it is not the system's.
+/// A principal and the keytab that holds its keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyTab {
     pub principal: String,
@@ -27,7 +27,7 @@ fn is_set(settings: &Settings, name: &str) -> bool {
     settings.option(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
 }
 
-/// What would take a person, or a Java program around this, to answer.
+/// Rejects options that need a password from a person or from another login module.
 fn check(settings: &Settings) -> Result<(), String> {
     match ["useFirstPass", "tryFirstPass"].into_iter().find(|name| is_set(settings, name)) {
         Some(name) => {
@@ -67,7 +67,7 @@ pub fn cache(settings: &Settings) -> Option<Cache> {
     is_set(settings, "useTicketCache").then(|| Cache { principal: text("principal"), path: text("ticketCache") })
 }
 
-/// The first part of the principal that the other side has.
+/// Returns the first component of the server's principal.
 pub fn service(settings: &Settings) -> Result<String, String> {
     match (settings.option("serviceName"), settings.key(SERVICE)) {
         (Some(of_entry), Some(key)) if of_entry != key => {

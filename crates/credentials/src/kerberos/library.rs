@@ -1,10 +1,10 @@
-//! MIT's Kerberos library (RFC 2744), found when GSSAPI is asked for. All that is unsafe is here.
+//! Bindings to MIT's Kerberos library (RFC 2744), which is loaded when GSSAPI is configured. All unsafe code of the
+//! crate is here, and it relies on these facts:
 //!
-//! - The library is never unloaded, so that its functions are there for ever.
-//! - Their types are those of its headers, which its name promises: `.so.2` has had them since release 1.11.
-//! - It may be called from several threads at once. Names and credentials are shared, for it locks what it changes in them;
-//!   a context has one owner, who says `&mut`.
-//! - What it hands out is given back once, by `Drop`. Buffers are copied before that.
+//! - The library is never unloaded, so its function pointers stay valid.
+//! - The types match its headers, which have not changed for `.so.2` since release 1.11.
+//! - It is thread-safe. Names and credentials may be shared, because it locks them. A context is used through `&mut`.
+//! - `Drop` releases each handle and buffer exactly once. Buffers are copied before that.
 #![allow(unsafe_code)] // a C library
 
 use std::error::Error;
@@ -14,20 +14,20 @@ use std::sync::{Arc, OnceLock};
 
 use libloading::Library;
 
-/// Of MIT: Heimdal's is called otherwise, and cannot be told where keys are.
+/// This is MIT's file name. Heimdal's library has another, and cannot be given a keytab.
 #[cfg(not(all(target_os = "macos", target_arch = "aarch64")))]
 const FILE: &str = "libgssapi_krb5.so.2";
 /// Homebrew's build, because macOS itself ships Heimdal. On Intel Macs its structures are packed differently.
 #[cfg(all(target_os = "macos", target_arch = "aarch64"))]
 const FILE: &str = "/opt/homebrew/opt/krb5/lib/libgssapi_krb5.dylib";
 
-/// A message that is longer is none of Kerberos, not even with all groups of a user in it.
+/// Real Kerberos messages are shorter, even with all of a user's groups.
 const TOKEN_BYTES_MAX: usize = 256 << 10;
 const TEXTS_MAX: usize = 8;
 
 const INITIATE: c_int = 1;
 const ACCEPT: c_int = 2;
-/// The other side shows who it is as well.
+/// The server authenticates itself too.
 const MUTUAL: u32 = 2;
 const CONTINUE_NEEDED: u32 = 1;
 /// Errors are in the upper half of a status.
@@ -73,7 +73,7 @@ const KRB5: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x12, 1, 2, 2];
 const PRINCIPAL: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x12, 1, 2, 2, 1];
 const SERVICE: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x12, 1, 2, 1, 4];
 
-/// What the library has made, of whatever kind.
+/// An opaque object of the library.
 type Handle = *mut c_void;
 type Status = u32;
 type Release = unsafe extern "C" fn(*mut u32, *mut Handle) -> Status;
@@ -119,10 +119,10 @@ functions! {
     krb5_free_context: unsafe extern "C" fn(Handle),
 }
 
-/// Why the library did not do it.
+/// An error of the library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Of Kerberos itself, as its headers number them.
+    /// The Kerberos error code, as the library's headers define it.
     pub code: i32,
     pub text: String,
 }
@@ -131,11 +131,11 @@ fn functions() -> Result<&'static Functions, String> {
     static LOADED: OnceLock<Result<Functions, String>> = OnceLock::new();
     let load = || {
         if cfg!(target_feature = "crt-static") {
-            let why = "Kerberos needs a library of the system, and this static binary can load none; take one of the \
+            let why = "Kerberos needs a system library, which this static binary cannot load; use one of the \
                        packages, or build it without --target …-musl";
             return Err(why.to_owned());
         }
-        // SAFETY: a system's library, which does nothing when it is loaded but set itself up.
+        // SAFETY: loading this system library only runs its own initialization.
         let library = unsafe { Library::new(FILE) };
         let functions = library.and_then(|library| {
             let functions = Functions::find(&library);
@@ -153,7 +153,7 @@ fn functions() -> Result<&'static Functions, String> {
     LOADED.get_or_init(load).as_ref().map_err(Clone::clone)
 }
 
-/// Whether there is a library to log in by.
+/// Loads the library, or explains why it cannot be loaded.
 pub fn load() -> Result<(), String> {
     functions().map(drop)
 }
@@ -191,7 +191,7 @@ impl Functions {
         let (mut texts, mut minor, mut more) = (Vec::new(), 0, 0);
         for _ in 0..if of == 0 { 0 } else { TEXTS_MAX } {
             let mut text = Out::new(self);
-            // SAFETY: all pointers are to what lives here.
+            // SAFETY: all pointers refer to local values.
             let status =
                 unsafe { (self.gss_display_status)(&mut minor, of, kind, &oid(KRB5), &mut more, &mut text.buffer) };
             if status & ERRORS == 0 {
@@ -205,7 +205,7 @@ impl Functions {
     }
 }
 
-/// A buffer that the library fills, and takes back.
+/// A buffer that the library fills and releases.
 struct Out<'a> {
     functions: &'a Functions,
     buffer: Buffer,
@@ -220,7 +220,7 @@ impl<'a> Out<'a> {
         if self.buffer.value.is_null() {
             return Vec::new();
         }
-        // SAFETY: the library has filled it, and has it back only when this is dropped.
+        // SAFETY: the library has filled the buffer, and it is released only on drop.
         unsafe { std::slice::from_raw_parts(self.buffer.value.cast::<u8>(), self.buffer.length) }.to_vec()
     }
 }
@@ -232,12 +232,12 @@ impl Drop for Out<'_> {
     }
 }
 
-/// The library only reads it.
+/// Wraps input that the library only reads.
 fn buffer(bytes: &[u8]) -> Buffer {
     Buffer { length: bytes.len(), value: bytes.as_ptr().cast_mut().cast() }
 }
 
-/// Something that the library has made.
+/// An owned handle of the library.
 struct Owned {
     handle: Handle,
     release: Release,
@@ -250,7 +250,7 @@ unsafe impl Sync for Owned {}
 
 impl Drop for Owned {
     fn drop(&mut self) {
-        // SAFETY: whoever made this handed over the only handle, with the function for its kind.
+        // SAFETY: this is the only copy of the handle, and `release` is the function for its type.
         unsafe { (self.release)(&mut 0, &mut self.handle) };
     }
 }
@@ -258,12 +258,12 @@ impl Drop for Owned {
 pub struct Name(Owned);
 
 impl Name {
-    /// `name@REALM`; without a realm that of this system.
+    /// Parses `name@REALM`. A name without a realm gets the default one.
     pub fn principal(text: &str) -> Result<Name, Failure> {
         Name::import(text, PRINCIPAL)
     }
 
-    /// The realm and the host's full name are found as `krb5.conf` says, which may ask name servers.
+    /// `krb5.conf` determines the realm and the host's canonical name, which may need DNS lookups.
     pub fn service(service: &str, host: &str) -> Result<Name, Failure> {
         Name::import(&format!("{service}@{host}"), SERVICE)
     }
@@ -278,7 +278,7 @@ impl Name {
         functions.check(status, code).map(|()| name)
     }
 
-    /// As Kerberos writes it, with its realm.
+    /// Returns the canonical name with its realm.
     pub fn text(&self) -> Result<String, Failure> {
         let functions = functions()?;
         let mut full = Name(Owned { handle: null_mut(), release: functions.gss_release_name });
@@ -290,28 +290,28 @@ impl Name {
         // SAFETY: the same.
         let status = unsafe { (functions.gss_display_name)(&mut code, full.0.handle, &mut text.buffer, null_mut()) };
         functions.check(status, code)?;
-        String::from_utf8(text.copy()).map_err(|_| Failure::from("the name is no text".to_owned()))
+        String::from_utf8(text.copy()).map_err(|_| Failure::from("the name is not UTF-8".to_owned()))
     }
 }
 
-/// Keys to know others by, or tickets to be known by.
+/// A server's keys or a client's tickets.
 pub struct Credential(Owned);
 
 impl Credential {
-    /// Of a server: the keys of `principal` in the file.
+    /// Returns a server's keys for `principal` from the keytab.
     pub fn keys(principal: &Name, keytab: &str) -> Result<Credential, Failure> {
         Credential::acquire(Some(principal), ACCEPT, &[("keytab", keytab)]).map(|(credential, _)| credential)
     }
 
-    /// Of a client: what `store` holds (`ccache`), or gets from the KDC by the keys in it (`client_keytab`). Tells for how
-    /// many seconds that holds.
+    /// Returns a client's tickets from a cache (`ccache`) or from the KDC (`client_keytab`), and their lifetime in
+    /// seconds.
     pub fn tickets(principal: Option<&Name>, store: &[(&str, &str)]) -> Result<(Credential, u32), Failure> {
         Credential::acquire(principal, INITIATE, store)
     }
 
     fn acquire(principal: Option<&Name>, usage: c_int, store: &[(&str, &str)]) -> Result<(Credential, u32), Failure> {
         let functions = functions()?;
-        let text = |text: &str| CString::new(text).map_err(|_| Failure::from("a path has a zero in it".to_owned()));
+        let text = |text: &str| CString::new(text).map_err(|_| Failure::from("a path contains a NUL byte".to_owned()));
         let texts =
             store.iter().map(|(key, value)| Ok((text(key)?, text(value)?))).collect::<Result<Vec<_>, Failure>>()?;
         let elements: Vec<StoreElement> =
@@ -340,7 +340,7 @@ impl Credential {
     }
 }
 
-/// One log-in, from either side.
+/// The security context of one login, on either side.
 pub struct Context {
     functions: &'static Functions,
     handle: Handle,
@@ -352,7 +352,7 @@ enum Side {
     Server { keys: Arc<Credential>, client: Option<Name> },
 }
 
-// SAFETY: a context belongs to no thread, and whoever uses it says `&mut`.
+// SAFETY: a context is not bound to a thread, and it is only used through `&mut`.
 unsafe impl Send for Context {}
 
 impl Drop for Context {
@@ -362,7 +362,7 @@ impl Drop for Context {
     }
 }
 
-/// What to say, and whether the other side is known now.
+/// The next message, and whether the peer is now authenticated.
 pub struct Said {
     pub token: Vec<u8>,
     pub is_complete: bool,
@@ -377,7 +377,7 @@ impl Context {
         Ok(Context { functions: functions()?, handle: null_mut(), side: Side::Server { keys, client: None } })
     }
 
-    /// `token` is what the other side said; a client begins with an empty one.
+    /// `token` is the peer's message. A client starts with an empty one.
     pub fn step(&mut self, token: &[u8]) -> Result<Said, Failure> {
         check_length(token)?;
         let (functions, mut code, mut said) = (self.functions, 0, Out::new(self.functions));
@@ -427,15 +427,15 @@ impl Context {
         Ok(Said { token: said.copy(), is_complete: status & CONTINUE_NEEDED == 0 })
     }
 
-    /// Who the client is; of a server's side, once it is complete.
+    /// Returns the client's principal. It needs a server's complete context.
     pub fn peer(&self) -> Result<String, Failure> {
         match &self.side {
             Side::Server { client: Some(client), .. } => client.text(),
-            _ => Err(Failure::from("nobody has shown who it is".to_owned())),
+            _ => Err(Failure::from("the client is not authenticated yet".to_owned())),
         }
     }
 
-    /// Signed, so that nobody on the way can change it.
+    /// Signs a message against tampering.
     pub fn wrap(&mut self, message: &[u8]) -> Result<Vec<u8>, Failure> {
         let (mut code, mut out) = (0, Out::new(self.functions));
         // SAFETY: the context is complete, or the library says that it is not; the message lives until the call is over.
@@ -476,8 +476,8 @@ impl From<String> for Failure {
     }
 }
 
-/// The library looks for its configuration where the environment says, Java where a property does. To be called before there
-/// are other threads. What the environment says already stays.
+/// Sets `KRB5_CONFIG`, where the library looks for its configuration, unless it is set already. It must be called
+/// before any thread is started.
 pub fn use_configuration(path: &str) -> Result<(), String> {
     const VARIABLE: &str = "KRB5_CONFIG";
     if std::env::var_os(VARIABLE).is_some() {
@@ -488,7 +488,7 @@ pub fn use_configuration(path: &str) -> Result<(), String> {
     if threads.count() != 1 {
         return Err(format!("set {VARIABLE} instead: there are other threads already"));
     }
-    // SAFETY: nobody else can look at the environment, for this is the only thread.
+    // SAFETY: this is the only thread, so nothing reads the environment concurrently.
     unsafe { std::env::set_var(VARIABLE, path) };
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! GSSAPI: clients and nodes show each other tickets of a Kerberos KDC. MIT's library makes and reads them; it is looked for
-//! when somebody asks for this mechanism, so that one binary runs with it and without.
+//! GSSAPI: clients and nodes authenticate with Kerberos tickets. MIT's library creates and reads them. It is loaded
+//! only when the mechanism is configured, so the same binary also runs without it.
 
 mod entry;
 mod library;
@@ -20,12 +20,12 @@ pub use tickets::Tickets;
 const RULES: &str = "sasl.kerberos.principal.to.local.rules";
 const CONFIGURATION: &str = "java.security.krb5.conf";
 
-/// What a listener knows clients by.
+/// The keys with which a listener authenticates clients.
 pub struct Keys {
     keys: Arc<Credential>,
     names: ShortNames,
     own_realm: String,
-    /// For whom, and in which file.
+    /// The principal and its keytab, for error messages.
     of: String,
 }
 
@@ -34,66 +34,63 @@ impl Keys {
         prepare(settings)?;
         let names =
             ShortNames::parse(settings.key(RULES).unwrap_or("DEFAULT")).map_err(|why| format!("{RULES}: {why}"))?;
-        let keytab = entry::keytab(settings)?.ok_or_else(|| {
-            format!("there is no keytab to know clients by: write {EXAMPLE} or name another mechanism")
-        })?;
+        let keytab = entry::keytab(settings)?
+            .ok_or_else(|| format!("a listener needs a keytab: write {EXAMPLE} or name another mechanism"))?;
         let of = format!("{} in {}", keytab.principal, keytab.path);
         let read = |failure: Failure| format!("no key of {of}: {}{}", failure.text, remedy(&failure));
         let keys =
             Name::principal(&keytab.principal).and_then(|name| Credential::keys(&name, &keytab.path)).map_err(read)?;
-        // Whatever has no realm gets that of this system. There may be none: then DEFAULT is for nobody.
+        // A name without a realm gets the default realm. If there is none, the rule DEFAULT matches no client.
         let anybody = Name::principal("anybody").and_then(|name| name.text()).unwrap_or_default();
         let own_realm = anybody.split_once('@').map_or("", |(_, realm)| realm).to_owned();
         Ok(Keys { keys: Arc::new(keys), names, own_realm, of })
     }
 }
 
-/// There is a library, and nothing is said that it could not follow.
+/// Loads the library, and rejects JVM properties that it cannot follow.
 fn prepare(settings: &Settings) -> Result<(), String> {
     for name in ["java.security.krb5.realm", "java.security.krb5.kdc"] {
         if settings.system.contains_key(name) && !settings.system.contains_key(CONFIGURATION) {
-            return Err(format!(
-                "-D{name} in KAFKA_OPTS cannot be followed; write a krb5.conf and name it by -D{CONFIGURATION}"
-            ));
+            return Err(format!("-D{name} is not supported; write a krb5.conf and name it with -D{CONFIGURATION}"));
         }
     }
     library::load()
 }
 
-/// MIT's numbers begin here, with those of RFC 4120.
+/// MIT's error codes start here, with those of RFC 4120.
 const ERRORS: i32 = -1_765_328_384;
 const UNKNOWN_SERVER: i32 = ERRORS + 7;
 const NO_KDC: i32 = ERRORS + 156;
-/// Of the numbers that its GSSAPI has for itself.
+/// This is one of the codes of MIT's GSSAPI layer.
 const NOT_IN_KEYTAB: i32 = 39_756_033;
 
-/// The client is not valid yet, its ticket is not, or the same was said before: clocks that differ a little, and two messages
-/// within one tick of them. Apache Kafka has clients try again after these.
+/// Small clock differences cause these errors: a client or ticket that is not valid yet, and a false replay when two
+/// messages share a timestamp. Apache Kafka's clients retry after them.
 fn is_passing(failure: &Failure) -> bool {
     matches!(failure.code.wrapping_sub(ERRORS), 21 | 33 | 34)
 }
 
-/// What an operator can do about it.
+/// Returns advice to append to the error message.
 fn remedy(failure: &Failure) -> &'static str {
     if failure.code == NOT_IN_KEYTAB {
         return "; klist -k FILE shows whose keys are in it, and kadmin's ktadd adds one";
     }
     match failure.code.wrapping_sub(ERRORS) {
-        6 => "; make the principal (kadmin: addprinc), or name another in the JAAS entry",
+        6 => "; create the principal (kadmin: addprinc), or name another in the JAAS entry",
         7 => {
-            "; make the principal of that host (kadmin: addprinc), or dial the name that it has; \
+            "; create the principal of that host (kadmin: addprinc), or connect to the host that the principal names; \
               its first part is sasl.kerberos.service.name"
         }
-        24 | 31 | 44 => "; the keytab has another key than the KDC: write it anew (kadmin: ktadd)",
+        24 | 31 | 44 => "; the keytab's key differs from the KDC's: export it again (kadmin: ktadd)",
         35 => {
-            "; the client wants to speak with another principal: compare its sasl.kerberos.service.name and the host that it \
-               dials with the node's"
+            "; the client expects another principal: compare its sasl.kerberos.service.name and the host that it \
+               connects to with the node's"
         }
-        // Whoever knows that his ticket has ended does not show it.
-        21 | 32 | 33 | 37 => "; set the clocks of both sides by the same time server",
-        // The KDC cannot be reached, or nobody knows where it is.
-        154 | 156 => "; see that the KDC runs, and that krb5.conf names it",
-        213 => "; it is no keytab: write it anew (kadmin: ktadd)",
+        // A client does not send a ticket that it considers expired, so these point to the clocks.
+        21 | 32 | 33 | 37 => "; synchronize the clocks of both sides",
+        // The KDC is unreachable or not configured.
+        154 | 156 => "; check that the KDC runs, and that krb5.conf names it",
+        213 => "; the file is not a keytab: export it again (kadmin: ktadd)",
         135 | 136 | 224 => {
             "; krb5.conf is the file that KRB5_CONFIG names, or -Djava.security.krb5.conf in KAFKA_OPTS, or /etc/krb5.conf"
         }
@@ -101,18 +98,18 @@ fn remedy(failure: &Failure) -> &'static str {
     }
 }
 
-/// One client's log-in.
+/// The server's side of one login.
 pub struct ServerExchange {
     keys: Arc<Keys>,
     stage: Stage,
 }
 
 enum Stage {
-    /// Neither side, or only one, knows the other.
+    /// The security context is not established yet.
     Greeting(Option<Context>),
-    /// Both do, and the server is to say what it offers.
+    /// The context is established, and the server's offer of security layers is next.
     Known(Context),
-    /// That has been said.
+    /// The server has sent its offer.
     Offered(Context),
     Over,
 }
@@ -130,13 +127,15 @@ impl ServerExchange {
                 if is_passing(&failure) { Verdict::Later { why } } else { refused(why) }
             }),
             Stage::Known(context) => self.offer(context).unwrap_or_else(|failure| refused(failure.text)),
-            Stage::Offered(context) => self.let_in(context, message).unwrap_or_else(|failure| refused(failure.text)),
-            Stage::Over => refused("it goes on after the end".to_owned()),
+            Stage::Offered(context) => {
+                self.authenticate(context, message).unwrap_or_else(|failure| refused(failure.text))
+            }
+            Stage::Over => refused("the peer sent a message after the login ended".to_owned()),
         }
     }
 
     fn greet(&mut self, context: Option<Context>, message: &[u8]) -> Result<Verdict, Failure> {
-        // Kerberos needs one message of each side; who wants more gets no further.
+        // Kerberos needs one message from each side, so a longer exchange is rejected.
         let is_first = context.is_none();
         let mut context = context.map_or_else(|| Context::server(self.keys.keys.clone()), Ok)?;
         let Said { token, is_complete } = context.step(message)?;
@@ -144,7 +143,7 @@ impl ServerExchange {
             true if token.is_empty() => return self.offer(context),
             true => self.stage = Stage::Known(context),
             false if is_first => self.stage = Stage::Greeting(Some(context)),
-            false => return Err(Failure::from("it does not come to an end".to_owned())),
+            false => return Err(Failure::from("the Kerberos exchange has too many messages".to_owned())),
         }
         Ok(Verdict::Ask(token))
     }
@@ -155,7 +154,7 @@ impl ServerExchange {
         Ok(Verdict::Ask(offer))
     }
 
-    fn let_in(&self, mut context: Context, message: &[u8]) -> Result<Verdict, Failure> {
+    fn authenticate(&self, mut context: Context, message: &[u8]) -> Result<Verdict, Failure> {
         let principal = context.peer()?;
         let choice = context.unwrap(message)?;
         let user = check_choice(&choice).and_then(|()| self.keys.names.apply(&principal, &self.keys.own_realm));
@@ -166,7 +165,7 @@ impl ServerExchange {
     }
 }
 
-/// One log-in of our own.
+/// The client's side of one login.
 pub struct ClientExchange {
     tickets: Arc<Tickets>,
     host: String,
@@ -197,7 +196,7 @@ impl ClientExchange {
                 context.wrap(&CHOICE).map(Some).map_err(|failure| failure.text.into())
             }
             Stage::Over if message.is_empty() => Ok(None),
-            _ => Err("it goes on after the end".to_owned().into()),
+            _ => Err("the peer sent a message after the login ended".to_owned().into()),
         }
     }
 

@@ -1,5 +1,5 @@
-//! The tickets that this side is known by: from a file that somebody keeps, or from the KDC by the keys of a keytab, and
-//! then got anew in time.
+//! The client's tickets. They come from a ticket cache that another program maintains, or from the KDC with the keys of
+//! a keytab, and are then renewed before they expire.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,10 +12,10 @@ use super::entry::{self, Cache, EXAMPLE, KeyTab};
 use super::library::{Context, Credential, Failure, Name, Said};
 use super::{NO_KDC, UNKNOWN_SERVER, prepare};
 
-/// While a log-in goes on, its tickets stay where they are; the next ones come to another place. The first place is used
-/// again when what is there has long ended.
+/// New tickets go to another memory cache, so that logins in progress keep theirs. A cache is reused after this many
+/// renewals, when its tickets have long expired.
 const PLACES: u64 = 4;
-/// A KDC that gave no new tickets is left alone for so long, while the old ones hold.
+/// After a failed renewal, the client waits this long while the old tickets are still valid.
 const REST: Duration = Duration::from_secs(10);
 
 pub struct Tickets {
@@ -23,15 +23,15 @@ pub struct Tickets {
     cache: Option<Cache>,
     keytab: Option<KeyTab>,
     renewal: Renewal,
-    /// One asks the KDC, and the others wait for it.
-    held: Mutex<Option<Held>>,
-    /// Among all of this process.
+    /// One thread asks the KDC while the others wait for the lock.
+    held: Mutex<Option<CachedTickets>>,
+    /// This number is unique in the process.
     id: u64,
-    /// There has been a ticket.
+    /// The client has had a ticket at least once.
     has_begun: AtomicBool,
 }
 
-struct Held {
+struct CachedTickets {
     credential: Arc<Credential>,
     place: u64,
     renew: Instant,
@@ -52,7 +52,7 @@ impl Tickets {
         let (cache, keytab) = (entry::cache(settings), entry::keytab(settings)?);
         if cache.is_none() && keytab.is_none() {
             return Err(format!(
-                "nobody is there to type a password; write {EXAMPLE} or useTicketCache=true after kinit"
+                "Zwirn cannot prompt for a password; write {EXAMPLE} or useTicketCache=true after kinit"
             ));
         }
         let least_ms = settings.number("sasl.kerberos.min.time.before.relogin", 60_000)?;
@@ -71,7 +71,7 @@ impl Tickets {
         })
     }
 
-    /// The first thing to say to the service on that host.
+    /// Creates the first message for the service on `host`.
     pub fn greet(&self, host: &str) -> Result<(Context, Said), Failure> {
         let credential = self.credential()?;
         self.has_begun.store(true, Ordering::Relaxed);
@@ -80,24 +80,24 @@ impl Tickets {
             context.step(&[]).map(|said| (context, said))
         };
         greet(Name::service(&self.service, host)).or_else(|failure| match failure.code {
-            // Java asks nobody for the host's full name, and so the principal may have the one that is dialled.
+            // Java does not canonicalize the host, so the principal may contain the name as it is.
             UNKNOWN_SERVER => greet(Name::principal(&format!("{}/{host}@", self.service))).map_err(|_| failure),
             _ => Err(failure),
         })
     }
 
-    /// Whoever could log in before has not lost that for good if now the KDC is away, or a ticket has ended that somebody
-    /// else renews.
+    /// Whether a retry may succeed. A client that had a ticket may only have lost its KDC for a while, or be waiting
+    /// for another program to renew the cache.
     pub fn may_come_back(&self, failure: &Failure) -> bool {
         self.has_begun.load(Ordering::Relaxed) && matches!(failure.code, 0 | NO_KDC)
     }
 
-    /// Who this side is, for messages.
+    /// Describes the client's identity for error messages.
     pub fn owner(&self) -> String {
         match (&self.keytab, &self.cache) {
-            (Some(KeyTab { principal, path }), _) => format!("{principal}, by {path}"),
-            (None, Some(Cache { path: Some(path), .. })) => format!("whoever {path} speaks for"),
-            _ => "whoever the ticket cache speaks for".to_owned(),
+            (Some(KeyTab { principal, path }), _) => format!("{principal} from {path}"),
+            (None, Some(Cache { path: Some(path), .. })) => format!("the principal of {path}"),
+            _ => "the principal of the ticket cache".to_owned(),
         }
     }
 
@@ -121,7 +121,7 @@ impl Tickets {
             Ok(new) => Ok(held.insert(new).credential.clone()),
             Err(failure) => match held.as_mut().filter(|held| now < held.ends) {
                 Some(held) => {
-                    tracing::warn!(why = failure.text, "no new Kerberos ticket; the old one still holds");
+                    tracing::warn!(why = failure.text, "cannot renew the Kerberos ticket; the old one is still valid");
                     held.renew = now + REST;
                     Ok(held.credential.clone())
                 }
@@ -130,17 +130,22 @@ impl Tickets {
         }
     }
 
-    fn fetch(&self, keytab: &KeyTab, place: u64, now: Instant) -> Result<Held, Failure> {
+    fn fetch(&self, keytab: &KeyTab, place: u64, now: Instant) -> Result<CachedTickets, Failure> {
         let principal = Name::principal(&keytab.principal)?;
-        // Says what is wrong with the file; asked for tickets, the library only says that there are none.
+        // This call reports what is wrong with the keytab. A request for tickets would only report that there are none.
         Credential::keys(&principal, &keytab.path)?;
         let cache = format!("MEMORY:zwirn-{}-{}", self.id, place % PLACES);
         let (_, lasts_s) =
             Credential::tickets(Some(&principal), &[("client_keytab", &keytab.path), ("ccache", &cache)])?;
-        // Without the keys, so that the library gets no tickets by itself in the midst of a log-in.
+        // This credential has no keytab, so the library cannot contact the KDC in the middle of a login.
         let (credential, _) = Credential::tickets(Some(&principal), &[("ccache", &cache)])?;
         let lasts = Duration::from_secs(lasts_s.into());
-        Ok(Held { credential: Arc::new(credential), place, renew: now + self.renewal.after(lasts), ends: now + lasts })
+        Ok(CachedTickets {
+            credential: Arc::new(credential),
+            place,
+            renew: now + self.renewal.after(lasts),
+            ends: now + lasts,
+        })
     }
 }
 
@@ -149,13 +154,13 @@ fn from_cache(cache: &Cache) -> Result<Credential, Failure> {
     let store: Vec<(&str, &str)> = cache.path.iter().map(|path| ("ccache", path.as_str())).collect();
     let (credential, lasts_s) = Credential::tickets(principal.as_ref(), &store)?;
     match lasts_s {
-        0 => Err(Failure::from("the ticket has ended".to_owned())),
+        0 => Err(Failure::from("the ticket has expired".to_owned())),
         _ => Ok(credential),
     }
 }
 
 impl Renewal {
-    /// Not at the same time on all nodes, and not too often.
+    /// Adds jitter, and keeps the minimum time between logins.
     fn after(&self, lasts: Duration) -> Duration {
         let mut random = [0; 1];
         let _ = SystemRandom::new().fill(&mut random);
@@ -169,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tickets_are_got_anew_in_time() {
+    fn tickets_are_renewed_in_time() {
         let renewal = Renewal { window: 0.8, jitter: 0.0, least: Duration::from_secs(60) };
         for (lasts_s, after_s) in [(1000, 800), (70, 60), (30, 30)] {
             assert_eq!(renewal.after(Duration::from_secs(lasts_s)), Duration::from_secs(after_s));

@@ -1,4 +1,4 @@
-//! What a client signs to show who it is (RFC 7523), or what a file has that somebody else signed.
+//! A client's assertion (RFC 7523). The client signs it, or reads a signed one from a file.
 
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ const PASSPHRASE: &str = "sasl.oauthbearer.assertion.private.key.passphrase";
 const TEMPLATE: &str = "sasl.oauthbearer.assertion.template.file";
 
 pub enum Assertion {
-    /// Read each time: others write it anew before it ends.
+    /// The file is read for every request, because another program refreshes it.
     File(PathBuf),
     Signed(Box<Signed>),
 }
@@ -82,7 +82,7 @@ impl Signed {
         if let Some(path) = &self.template {
             let text = files::read(path)?;
             let template: Value =
-                serde_json::from_str(&text).map_err(|_| format!("{TEMPLATE}={} is no JSON", path.display()))?;
+                serde_json::from_str(&text).map_err(|_| format!("{TEMPLATE}={} is not JSON", path.display()))?;
             for (name, all) in [("header", &mut header), ("payload", &mut claims)] {
                 all.extend(template.get(name).and_then(Value::as_object).cloned().unwrap_or_default());
             }

@@ -1,4 +1,4 @@
-//! The token that this side shows: where it comes from, and when a new one is due.
+//! The client's token: its source, and when it is refreshed.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,30 +17,30 @@ use super::token::Token;
 use super::validator::now_ms;
 use super::{ALLOWED_URLS, check_allowed, check_classes, files};
 
-/// A server that gave no new token is left alone for so long, while the old one holds.
+/// After a failed refresh, the client waits this long while the old token is still valid.
 const REST_MS: i64 = 10_000;
 
 pub struct Bearer {
     source: Source,
     extensions: BTreeMap<String, String>,
     refresh: Refresh,
-    /// One asks for a token, and the others wait for it.
-    held: Mutex<Option<Held>>,
+    /// One thread fetches a token while the others wait for the lock.
+    held: Mutex<Option<CachedToken>>,
 }
 
 enum Source {
-    /// For tests: signed by nobody.
+    /// Unsigned tokens, for tests.
     Unsecured {
         claims: Map<String, Value>,
         lasts_s: f64,
     },
     File(PathBuf),
     Endpoint(Endpoint),
-    /// With what to do about it.
+    /// No source is configured. The text gives the remedy.
     Nowhere(String),
 }
 
-struct Held {
+struct CachedToken {
     token: Secret,
     refresh_ms: i64,
     ends_ms: i64,
@@ -82,7 +82,7 @@ impl Bearer {
         Ok(Bearer { source, extensions, refresh: Refresh::new(settings)?, held: Mutex::new(None) })
     }
 
-    /// Why it will never have a token.
+    /// Explains why no token source is configured.
     pub fn lack(&self) -> Option<&str> {
         if let Source::Nowhere(why) = &self.source { Some(why) } else { None }
     }
@@ -102,7 +102,7 @@ impl Bearer {
             Ok(new) => Ok(held.insert(new).token.clone()),
             Err(why) => match held.as_mut().filter(|held| now_ms < held.ends_ms) {
                 Some(held) => {
-                    tracing::warn!(why, "no new token; the old one still holds");
+                    tracing::warn!(why, "cannot refresh the token; the old one is still valid");
                     held.refresh_ms = now_ms + REST_MS;
                     Ok(held.token.clone())
                 }
@@ -111,7 +111,7 @@ impl Bearer {
         }
     }
 
-    fn fetch(&self) -> Result<Held, String> {
+    fn fetch(&self) -> Result<CachedToken, String> {
         let token = match &self.source {
             Source::Unsecured { claims, lasts_s } => Secret::new(unsigned(claims, *lasts_s)),
             Source::File(path) => Secret::new(files::read(path)?.trim().to_owned()),
@@ -119,15 +119,15 @@ impl Bearer {
             Source::Nowhere(why) => return Err(why.clone()),
         };
         let now_ms = now_ms();
-        let read = Token::read(token.reveal()).map_err(|why| format!("what there is, is no signed token: {why}"))?;
-        let ends_ms = read.time_ms("exp")?.ok_or("the token that there is has no end (exp)")?;
+        let read = Token::read(token.reveal()).map_err(|why| format!("the token is not a JWT: {why}"))?;
+        let ends_ms = read.time_ms("exp")?.ok_or("the token has no expiry (exp)")?;
         let begins_ms = read.time_ms("iat")?.unwrap_or(now_ms);
         let refresh_ms = match self.source {
-            // Whoever writes the file does so in time.
+            // The file is read for every login, because another program refreshes it.
             Source::File(_) => now_ms,
             _ => self.refresh.due_ms(begins_ms, ends_ms, now_ms),
         };
-        Ok(Held { token, refresh_ms, ends_ms })
+        Ok(CachedToken { token, refresh_ms, ends_ms })
     }
 }
 
@@ -142,8 +142,8 @@ impl Refresh {
         })
     }
 
-    /// Not at the same time on all nodes, not too often and not too late; tokens that are too short for that have their
-    /// window only.
+    /// Adds jitter, and keeps the minimum period and the buffer before expiry. A token that is too short for both uses
+    /// only the window factor.
     fn due_ms(&self, begins_ms: i64, ends_ms: i64, now_ms: i64) -> i64 {
         let mut random = [0; 1];
         let _ = SystemRandom::new().fill(&mut random);
@@ -164,13 +164,13 @@ fn unsecured(settings: &Settings) -> Result<Source, String> {
             continue;
         };
         if claim == "iat" || claim == "exp" {
-            return Err(format!("{name}: that claim is set by itself"));
+            return Err(format!("{name}: this claim is set automatically"));
         }
         let value = value.reveal();
         let value: Value = match kind {
             "String" => value.as_str().into(),
-            "Number" => value.trim().parse::<f64>().map_err(|_| format!("{name} is no number"))?.into(),
-            // The first letter is what the items are divided by.
+            "Number" => value.trim().parse::<f64>().map_err(|_| format!("{name} is not a number"))?.into(),
+            // The first character is the delimiter.
             "List" => match value.chars().next() {
                 Some(divider) => value[divider.len_utf8()..].split(divider).collect::<Vec<&str>>().into(),
                 None => Value::Array(Vec::new()),
@@ -187,7 +187,7 @@ fn unsecured(settings: &Settings) -> Result<Source, String> {
         )));
     }
     let lasts_s = option("LifetimeSeconds").map_or(Ok(3600.0), str::parse);
-    Ok(Source::Unsecured { claims, lasts_s: lasts_s.map_err(|_| format!("{PREFIX}LifetimeSeconds is no number"))? })
+    Ok(Source::Unsecured { claims, lasts_s: lasts_s.map_err(|_| format!("{PREFIX}LifetimeSeconds is not a number"))? })
 }
 
 fn unsigned(claims: &Map<String, Value>, lasts_s: f64) -> String {

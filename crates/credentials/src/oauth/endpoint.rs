@@ -1,5 +1,5 @@
-//! Tokens of an OAuth server's token endpoint: by client credentials (a secret, or an assertion instead of it) or by a signed
-//! assertion alone (RFC 7523).
+//! Requests tokens from an OAuth server: with client credentials (a secret or an assertion), or with a signed assertion
+//! alone (RFC 7523).
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::http::{Answer, Http};
 pub const URL: &str = "sasl.oauthbearer.token.endpoint.url";
 const CLIENT_ID: &str = "sasl.oauthbearer.client.credentials.client.id";
 const CLIENT_SECRET: &str = "sasl.oauthbearer.client.credentials.client.secret";
-/// Asking again changes nothing after these.
+/// A retry does not help after these status codes.
 const FINAL: [u16; 18] = [400, 401, 402, 403, 404, 405, 406, 407, 409, 410, 411, 412, 413, 414, 415, 501, 505, 302];
 const REASON_CHARS_MAX: usize = 300;
 
@@ -37,13 +37,13 @@ enum Grant {
         client: Option<String>,
         assertion: Assertion,
     },
-    /// The assertion is all there is.
+    /// The assertion is the grant itself.
     Bearer(Assertion),
 }
 
 impl Endpoint {
     pub fn new(settings: &Settings, url: &str, is_bearer: bool) -> Result<Endpoint, String> {
-        // The option's name is the older one.
+        // The JAAS options are the older way to set these keys.
         let either = |key: &str, option: &str| settings.key(key).or_else(|| settings.option(option)).map(str::to_owned);
         let client = either(CLIENT_ID, "clientId");
         let has_assertion = [assertion::FILE, assertion::ISSUER].iter().any(|key| settings.key(key).is_some());
@@ -77,7 +77,7 @@ impl Endpoint {
         })
     }
 
-    /// Tries again for a while where that may help.
+    /// Retries transient failures for up to `sasl.login.retry.backoff.max.ms`.
     pub fn token(&self) -> Result<Secret, String> {
         let until = Instant::now() + self.backoff_max;
         let mut wait = self.backoff;
@@ -89,13 +89,13 @@ impl Endpoint {
             if Instant::now() + wait > until {
                 return Err(format!("{}: {why}", self.url));
             }
-            tracing::debug!(url = self.url, why, "no token yet");
+            tracing::debug!(url = self.url, why, "the token request failed and will be retried");
             thread::sleep(wait);
             wait *= 2;
         }
     }
 
-    /// The inner error may pass.
+    /// The inner error is transient, and the outer one is final.
     fn ask(&self) -> Result<Result<Secret, String>, String> {
         let mut form = vec![("grant_type", "client_credentials".to_owned())];
         let mut authorization = None;
@@ -124,7 +124,7 @@ impl Endpoint {
             200 | 201 if answer.body.reveal().is_empty() => Ok(Err("the response is empty".to_owned())),
             200 | 201 => token_of(&answer).map(Ok).map_err(|why| format!("{}: {why}", self.url)),
             status => {
-                let why = format!("it answers with status {status}{}", reason(&answer));
+                let why = format!("the response has status {status}{}", reason(&answer));
                 if FINAL.contains(&status) { Err(format!("{}: {why}", self.url)) } else { Ok(Err(why)) }
             }
         }
@@ -132,13 +132,13 @@ impl Endpoint {
 }
 
 fn token_of(answer: &Answer) -> Result<Secret, String> {
-    let json: Value = serde_json::from_str(answer.body.reveal()).map_err(|_| "its answer is no JSON".to_owned())?;
+    let json: Value = serde_json::from_str(answer.body.reveal()).map_err(|_| "the response is not JSON".to_owned())?;
     let token = ["access_token", "id_token"].iter().find_map(|name| json.get(name)?.as_str().map(str::trim));
-    let token = token.filter(|token| !token.is_empty()).ok_or("its answer has no access_token")?;
+    let token = token.filter(|token| !token.is_empty()).ok_or("the response has no access_token")?;
     Ok(token.into())
 }
 
-/// As RFC 6749 has errors; anything else that it says may be no text for a log.
+/// Extracts the error fields of RFC 6749. The rest of the response may be unfit for a log.
 fn reason(answer: &Answer) -> String {
     let json: Value = serde_json::from_str(answer.body.reveal()).unwrap_or_default();
     let texts =
@@ -147,7 +147,7 @@ fn reason(answer: &Answer) -> String {
     texts.chars().take(REASON_CHARS_MAX).collect()
 }
 
-/// As forms have it.
+/// Encodes a value for `application/x-www-form-urlencoded`.
 pub fn encode(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {

@@ -1,4 +1,4 @@
-//! Files with keys and tokens, which others write anew while this runs.
+//! Reads key and token files, which other programs may replace at any time.
 
 use std::fs::File;
 use std::io::Read;
@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 const BYTES_MAX: u64 = 1 << 20;
 
-/// `file:` and a path, with or without slashes for a host in between.
+/// Returns the path of a `file:` URL, with or without `//`.
 pub fn path_of(url: &str) -> Option<PathBuf> {
     let rest = url
         .get(.."file:".len())

@@ -1,5 +1,5 @@
-//! Where the keys of an OAuth server come from, and how they stay the ones of today: a file is read anew when it has
-//! changed, a URL is asked by a thread of its own, which nobody waits for once there are keys.
+//! Keeps an OAuth server's keys up to date. A file is read again when it changes. A URL is polled by its own thread,
+//! and logins do not wait for it once there are keys.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,9 +14,9 @@ use super::keys::KeySet;
 use crate::http::Http;
 
 pub const URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
-/// The first clients after a start wait for the first keys.
+/// Logins after a start wait this long for the first keys.
 const FIRST_WAIT: Duration = Duration::from_secs(5);
-/// How long nobody asks again for a key that the server does not have, and for how many of them this is known.
+/// An unknown key id triggers at most one fetch in this time, and only this many ids are remembered.
 const MISSING: Duration = Duration::from_secs(60);
 const MISSING_MAX: usize = 16;
 const MISSING_CHARS_MAX: usize = 1000;
@@ -35,11 +35,11 @@ pub struct Fetched {
 #[derive(Default)]
 struct State {
     keys: Option<Arc<KeySet>>,
-    /// Why there are none.
+    /// Why the last fetch failed.
     why: Option<String>,
-    /// Ids that no key had, and until when that is believed.
+    /// Unknown key ids, each with the time at which it may trigger another fetch.
     missing: BTreeMap<String, Instant>,
-    /// Somebody needs newer keys.
+    /// A login needs newer keys.
     is_wanted: bool,
     is_over: bool,
 }
@@ -56,7 +56,7 @@ impl Jwks {
             return Ok(Jwks::File { path, read: Mutex::default() });
         }
         if !["http://", "https://"].iter().any(|scheme| url.starts_with(scheme)) {
-            return Err(format!("{URL}={url} begins with none of https:, http: and file:"));
+            return Err(format!("{URL}={url} must start with https:, http: or file:"));
         }
         let ms = |key, default: u64| settings.number(key, default).map(Duration::from_millis);
         let fetcher = Fetcher {
@@ -69,7 +69,7 @@ impl Jwks {
         let fetched = Arc::new(Fetched { state: Mutex::default(), changed: Condvar::new(), started: Instant::now() });
         let theirs = Arc::downgrade(&fetched);
         let spawned = thread::Builder::new().name("jwks".to_owned()).spawn(move || fetcher.run(&theirs));
-        spawned.map_err(|error| format!("a thread cannot be started: {error}"))?;
+        spawned.map_err(|error| format!("cannot start a thread: {error}"))?;
         Ok(Jwks::Url(fetched))
     }
 
@@ -103,7 +103,7 @@ impl Jwks {
         }
     }
 
-    /// Nobody has this key: the server may have a new one.
+    /// Reports an unknown key id. The server may have rotated its keys.
     pub fn miss(&self, id: &str) {
         let Jwks::Url(fetched) = self else { return };
         let mut state = lock(&fetched.state);
@@ -144,7 +144,7 @@ impl Fetcher {
             state.is_wanted = false;
             let rest = match keys {
                 Ok(keys) => {
-                    tracing::debug!(url = self.url, "the keys of the OAuth server are here");
+                    tracing::debug!(url = self.url, "fetched the OAuth server's keys");
                     (state.keys, state.why) = (Some(Arc::new(keys)), None);
                     wait = self.backoff;
                     self.refresh
@@ -153,10 +153,10 @@ impl Fetcher {
                     let why = format!("{}: {why}", self.url);
                     if state.why.as_ref() != Some(&why) {
                         let meanwhile = match state.keys {
-                            Some(_) => "those from before count",
-                            None => "nobody can log in by OAUTHBEARER before they are there",
+                            Some(_) => "the previous keys stay in use",
+                            None => "OAUTHBEARER logins fail until they arrive",
                         };
-                        tracing::warn!(why, "the keys of the OAuth server cannot be had; {meanwhile}");
+                        tracing::warn!(why, "cannot fetch the OAuth server's keys; {meanwhile}");
                     }
                     state.why = Some(why);
                     let rest = wait.max(Duration::from_millis(10));
@@ -177,8 +177,8 @@ impl Fetcher {
     fn fetch(&self) -> Result<KeySet, String> {
         let answer = self.http.get(&self.url)?;
         match answer.status {
-            200 => KeySet::read(answer.body.reveal()).map_err(|why| format!("its answer {why}")),
-            status => Err(format!("it answers with status {status}")),
+            200 => KeySet::read(answer.body.reveal()).map_err(|why| format!("the response {why}")),
+            status => Err(format!("the response has status {status}")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The public keys of an OAuth server (RFC 7517), and whether one of them has signed a token.
+//! The public keys of an OAuth server (RFC 7517), and the verification of a token's signature.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::token::Token;
 
-/// Servers have two or three.
+/// Real servers publish two or three keys.
 const KEYS_MAX: usize = 256;
 
 enum Key {
@@ -32,7 +32,7 @@ struct Named {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// No key could have signed it; a newer set may have one.
+    /// No key fits the token. A newer key set may have one.
     NoKey,
     Algorithm,
     Signature,
@@ -41,9 +41,9 @@ pub enum Fault {
 pub struct KeySet(Vec<Named>);
 
 impl KeySet {
-    /// Keys of other kinds and for other uses are left out.
+    /// Skips keys of unsupported types, and keys that are not for signatures.
     pub fn read(text: &str) -> Result<KeySet, &'static str> {
-        let set: Value = serde_json::from_str(text).map_err(|_| "is no JSON")?;
+        let set: Value = serde_json::from_str(text).map_err(|_| "is not JSON")?;
         let keys = set.get("keys").and_then(Value::as_array).ok_or("has no list \"keys\"")?;
         if keys.len() > KEYS_MAX {
             return Err("has too many keys");
@@ -85,7 +85,7 @@ fn named(key: &Map<String, Value>) -> Option<Named> {
     };
     let key = match (text("kty")?, text("crv")) {
         ("RSA", _) => {
-            // Some have a zero in front, which ring does not take.
+            // Some servers add a leading zero, which ring rejects.
             let stripped = |name| bytes(name).map(|b| b.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
             Key::Rsa { n: stripped("n")?, e: stripped("e")? }
         }
@@ -98,7 +98,7 @@ fn named(key: &Map<String, Value>) -> Option<Named> {
     Some(Named { id: text("kid").map(str::to_owned), algorithm: text("alg").map(str::to_owned), key })
 }
 
-/// Never `none`, and none by a secret that the server would have to publish.
+/// The list excludes `none`, and HMAC, whose secret the server would have to publish.
 const ALGORITHMS: [&str; 10] =
     ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"];
 
@@ -157,7 +157,7 @@ mod tests {
         "x":"f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU","y":"x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0"}]}"#;
 
     #[test]
-    fn who_has_signed_a_token() {
+    fn only_a_matching_key_and_signature_verify() {
         let keys = KeySet::read(KEYS).expect("valid");
         let verify = |header: &str, signature: &str| {
             let text = format!("{}.{CLAIMS}.{signature}", BASE64.encode(header));

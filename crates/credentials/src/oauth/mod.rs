@@ -1,4 +1,4 @@
-//! OAUTHBEARER: clients show a token that an OAuth server has signed.
+//! OAUTHBEARER: clients present a token that an OAuth server has signed.
 
 mod assertion;
 mod bearer;
@@ -19,11 +19,11 @@ pub use keys::KeySet;
 pub use token::Token;
 pub use validator::Validator;
 
-/// Of Java's properties: where keys and tokens may come from.
+/// These system properties list the URLs and files that keys and tokens may come from.
 const ALLOWED_URLS: &str = "org.apache.kafka.sasl.oauthbearer.allowed.urls";
 const ALLOWED_FILES: &str = "org.apache.kafka.sasl.oauthbearer.allowed.files";
 
-/// Whoever may write a configuration must not have this process ask any address or read any file.
+/// The right to change a configuration must not include making this process fetch any URL or read any file.
 fn check_allowed(settings: &Settings, property: &str, key: &str, value: &str) -> Result<(), String> {
     let allowed = settings.system.get(property).map_or("", String::as_str);
     match allowed.split(',').any(|one| one.trim() == value) {
@@ -32,7 +32,7 @@ fn check_allowed(settings: &Settings, property: &str, key: &str, value: &str) ->
     }
 }
 
-/// Java's classes for tokens cannot be loaded; those that Kafka ships do what is done here.
+/// Accepts only Kafka's own classes, whose behaviour this crate implements.
 fn check_class(settings: &Settings, key: &str, known: &[&str]) -> Result<(), String> {
     let package = "org.apache.kafka.common.security.oauthbearer.";
     let is_known = |class: &str| class.strip_prefix(package).is_some_and(|name| known.contains(&name));
@@ -50,10 +50,10 @@ fn check_classes(settings: &Settings) -> Result<(), String> {
     check_class(settings, "sasl.oauthbearer.jwt.validator.class", &validators)
 }
 
-/// One client's log-in.
+/// The server's side of one login.
 pub struct ServerExchange {
     validator: Arc<Validator>,
-    /// A refusal is told in two steps: the client has to acknowledge its reason first.
+    /// A rejection takes two steps, because the client must first acknowledge the reason.
     refused: Option<Verdict>,
 }
 
@@ -79,7 +79,7 @@ impl ServerExchange {
             Ok((user, _)) => {
                 let told = "Authentication failed: Client requested an authorization id that is different from the \
                             token's principal name";
-                refused(Some(user), "it asks to act as another user".to_owned(), Some(told))
+                refused(Some(user), "the client asks to act as another user".to_owned(), Some(told))
             }
             Err((user, (why, told))) => {
                 self.refused = Some(refused(user, why, Some(told)));
@@ -89,7 +89,7 @@ impl ServerExchange {
     }
 }
 
-/// One log-in of our own.
+/// The client's side of one login.
 pub struct ClientExchange {
     bearer: Arc<Bearer>,
 }
@@ -103,7 +103,7 @@ impl ClientExchange {
         match message {
             None => self.bearer.message().map(|message| Some(message.write())),
             Some([]) => Ok(None),
-            // The reason of a refusal, which comes again as an error once it is acknowledged.
+            // The server has sent the reason for a rejection. It repeats it as an error after this acknowledgement.
             Some(_) => Ok(Some(SEPARATOR.to_string().into_bytes())),
         }
     }

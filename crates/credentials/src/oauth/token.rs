@@ -1,16 +1,16 @@
-//! A signed token (RFC 7519) as text, and what it claims. Nothing of it is true before somebody has looked at the signature.
+//! Parses a JWT (RFC 7519). Its claims must not be trusted until the signature is verified.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use serde_json::{Map, Value};
 
-/// Providers that put whole lists of groups in have some kilobytes.
+/// Tokens with long lists of groups have a few kilobytes.
 const BYTES_MAX: usize = 256 * 1024;
 
 pub struct Token<'a> {
     header: Map<String, Value>,
     claims: Map<String, Value>,
-    /// What is signed.
+    /// The header and the claims, as the signature covers them.
     pub signed: &'a str,
     pub signature: Vec<u8>,
 }
@@ -18,16 +18,16 @@ pub struct Token<'a> {
 impl<'a> Token<'a> {
     pub fn read(text: &'a str) -> Result<Token<'a>, &'static str> {
         if text.len() > BYTES_MAX {
-            return Err("its token is too long");
+            return Err("the token is too long");
         }
         let parts =
             text.rsplit_once('.').and_then(|(signed, signature)| Some((signed, signed.split_once('.')?, signature)));
         let Some((signed, (header, claims), signature)) = parts.filter(|(_, (_, claims), _)| !claims.contains('.'))
         else {
-            return Err("its token has not three parts");
+            return Err("the token does not have three parts");
         };
-        let decode = |part: &str| BASE64.decode(part.trim_end_matches('=')).map_err(|_| "its token is not in base64");
-        let object = |part: &str| serde_json::from_slice(&decode(part)?).map_err(|_| "its token has no JSON object");
+        let decode = |part: &str| BASE64.decode(part.trim_end_matches('=')).map_err(|_| "the token is not in base64");
+        let object = |part: &str| serde_json::from_slice(&decode(part)?).map_err(|_| "the token has no JSON object");
         Ok(Token { header: object(header)?, claims: object(claims)?, signed, signature: decode(signature)? })
     }
 
@@ -35,7 +35,7 @@ impl<'a> Token<'a> {
         self.header.get(name)?.as_str()
     }
 
-    /// Of a header that only who understands it may pass over.
+    /// Whether the header lists extensions that a validator must understand.
     pub fn is_critical(&self) -> bool {
         self.header.contains_key("crit")
     }
@@ -48,16 +48,16 @@ impl<'a> Token<'a> {
         self.claim(name)?.as_str().map(str::trim).filter(|text| !text.is_empty())
     }
 
-    /// A claim that is a time in seconds, in milliseconds. An error if it is there and is none.
+    /// Returns a time claim in milliseconds. It fails if the claim is present but not a time.
     pub fn time_ms(&self, name: &str) -> Result<Option<i64>, String> {
         let Some(value) = self.claim(name) else { return Ok(None) };
         let seconds = value.as_f64().filter(|seconds| (0.0..1e14).contains(seconds));
         seconds
             .map(|seconds| Some((seconds * 1000.0) as i64))
-            .ok_or_else(|| format!("its token has {name} that is no time"))
+            .ok_or_else(|| format!("the token has a claim {name} that is not a time"))
     }
 
-    /// One text, or a list of them; an error is for what Kafka would not take.
+    /// Returns a claim that is a string or a list of strings. It fails where Kafka does.
     pub fn texts(&self, name: &str) -> Result<Vec<&str>, String> {
         let texts: Option<Vec<&str>> = match self.claim(name) {
             None => Some(Vec::new()),
@@ -67,7 +67,7 @@ impl<'a> Token<'a> {
         };
         texts
             .filter(|texts| texts.iter().all(|text| !text.is_empty()))
-            .ok_or_else(|| format!("its token has {name} that is no text"))
+            .ok_or_else(|| format!("the token has a claim {name} that is not a string"))
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a listener makes of a client's token.
+//! Validates a client's token on a listener.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -23,7 +23,7 @@ enum Kind {
         audiences: Vec<String>,
         issuer: Option<String>,
     },
-    /// For tests: whoever says that he is somebody is.
+    /// Signatures are not checked, so anyone can claim any identity. This is for tests.
     Unsecured {
         scope: Vec<String>,
     },
@@ -37,10 +37,10 @@ impl Validator {
     pub fn new(settings: &Settings) -> Result<Validator, String> {
         check_classes(settings)?;
         let Some(url) = settings.key(jwks::URL) else {
-            // Whoever names the class that checks signatures must not get the other one.
+            // A configuration that names the validating handler must not fall back to unsigned tokens.
             let handler = settings.key("sasl.server.callback.handler.class").unwrap_or_default();
             return match handler.ends_with(".OAuthBearerValidatorCallbackHandler") {
-                true => Err(format!("{} is missing: tokens are checked by the keys that are there", jwks::URL)),
+                true => Err(format!("{} is missing: the validator needs its keys to verify tokens", jwks::URL)),
                 false => Validator::unsecured(settings),
             };
         };
@@ -66,17 +66,17 @@ impl Validator {
             kind: Kind::Unsecured { scope: scope.split_whitespace().map(str::to_owned).collect() },
             sub_claim: settings.option("unsecuredValidatorPrincipalClaimName").unwrap_or("sub").to_owned(),
             scope_claim: settings.option("unsecuredValidatorScopeClaimName").unwrap_or("scope").to_owned(),
-            skew_ms: skew_ms.ok_or("unsecuredValidatorAllowableClockSkewMs is no number of milliseconds")?,
+            skew_ms: skew_ms.ok_or("unsecuredValidatorAllowableClockSkewMs is not a number of milliseconds")?,
         })
     }
 
-    /// Why nobody can log in now.
+    /// Explains why no client can log in at the moment.
     pub fn lack(&self) -> Option<String> {
         let Kind::Signed { keys, .. } = &self.kind else { return None };
         keys.keys().err()
     }
 
-    /// Whom the token speaks for, and until when; or whose it is, if that is certain, and why it is refused.
+    /// Returns the token's user and expiry. An error has the reason, and the user if the signature is valid.
     pub fn validate(&self, text: &str) -> Result<(String, i64), (Option<String>, Refused)> {
         let token = Token::read(text).map_err(|why| (None, invalid(why)))?;
         self.check_signer(&token).map_err(|refused| (None, refused))?;
@@ -87,7 +87,7 @@ impl Validator {
         match &self.kind {
             Kind::Signed { keys, .. } => check_signature(token, keys),
             Kind::Unsecured { .. } if token.header("alg") == Some("none") && token.signature.is_empty() => Ok(()),
-            Kind::Unsecured { .. } => Err(invalid(format!("its token is signed; set {} to check that", jwks::URL))),
+            Kind::Unsecured { .. } => Err(invalid(format!("the token is signed; set {} to check that", jwks::URL))),
         }
     }
 
@@ -98,26 +98,26 @@ impl Validator {
         }
         self.check_scope(token)?;
         let user = token.text(&self.sub_claim);
-        let user = user.ok_or_else(|| invalid(format!("its token names nobody by {}", self.sub_claim)))?;
+        let user = user.ok_or_else(|| invalid(format!("the token lacks the claim {}", self.sub_claim)))?;
         Ok((user.to_owned(), ends_ms))
     }
 
     fn check_times(&self, token: &Token<'_>, now_ms: i64) -> Result<i64, Refused> {
         let time = |name| token.time_ms(name).map_err(invalid);
-        let ends_ms = time("exp")?.ok_or_else(|| invalid("its token has no end (exp)"))?;
+        let ends_ms = time("exp")?.ok_or_else(|| invalid("the token has no expiry (exp)"))?;
         if now_ms - self.skew_ms >= ends_ms {
-            return Err(invalid("its token has ended"));
+            return Err(invalid("the token has expired"));
         }
         let begins = time("nbf")?.filter(|begins_ms| now_ms + self.skew_ms < *begins_ms);
         let issued = time("iat")?;
         match &self.kind {
-            _ if begins.is_some() => Err(invalid("its token does not hold yet")),
-            Kind::Signed { .. } if issued.is_none() => Err(invalid("its token does not say when it was issued (iat)")),
+            _ if begins.is_some() => Err(invalid("the token is not valid yet")),
+            Kind::Signed { .. } if issued.is_none() => Err(invalid("the token does not say when it was issued (iat)")),
             Kind::Unsecured { .. } if issued.is_some_and(|issued_ms| issued_ms > now_ms + self.skew_ms) => {
-                Err(invalid("its token is of the future"))
+                Err(invalid("the token was issued in the future"))
             }
             _ if issued.is_some_and(|issued_ms| issued_ms >= ends_ms) => {
-                Err(invalid("its token ends before it begins"))
+                Err(invalid("the token expires before it was issued"))
             }
             _ => Ok(ends_ms),
         }
@@ -132,14 +132,14 @@ impl Validator {
                 scopes.dedup();
                 match scopes.len() == count {
                     true => Ok(()),
-                    false => Err(invalid(format!("its token names a scope twice in {}", self.scope_claim))),
+                    false => Err(invalid(format!("the token names a scope twice in {}", self.scope_claim))),
                 }
             }
             Kind::Unsecured { scope } => {
                 let has =
                     |wanted: &String| scopes.iter().any(|scope| scope.split_whitespace().any(|one| one == wanted));
                 match scope.iter().find(|wanted| !has(wanted)) {
-                    Some(missing) => Err((format!("its token lacks the scope {missing}"), INSUFFICIENT_SCOPE)),
+                    Some(missing) => Err((format!("the token lacks the scope {missing}"), INSUFFICIENT_SCOPE)),
                     None => Ok(()),
                 }
             }
@@ -149,21 +149,21 @@ impl Validator {
 
 fn check_signature(token: &Token<'_>, keys: &Jwks) -> Result<(), Refused> {
     if token.is_critical() {
-        return Err(invalid("its token has a header that must be understood, and is not"));
+        return Err(invalid("the token has an unsupported critical header"));
     }
-    let set = keys.keys().map_err(|why| invalid(format!("there are no keys to check its token by: {why}")))?;
+    let set = keys.keys().map_err(|why| invalid(format!("there are no keys to verify the token: {why}")))?;
     set.verify(token).map_err(|fault| match fault {
         Fault::NoKey => {
             let id = token.header("kid").unwrap_or_default();
             keys.miss(id);
             let id: String = id.chars().take(100).collect();
-            invalid(format!("its token is signed by a key that is not known, {id:?}; a newer set of keys is asked for"))
+            invalid(format!("the token is signed by the unknown key {id:?}; the keys are being fetched again"))
         }
         Fault::Algorithm => {
             let name: String = token.header("alg").unwrap_or_default().chars().take(100).collect();
-            invalid(format!("its token is signed by {name:?}, which is not taken"))
+            invalid(format!("the token is signed by {name:?}, which is not supported"))
         }
-        Fault::Signature => invalid("its token is not signed by the OAuth server"),
+        Fault::Signature => invalid("the token is not signed by the OAuth server"),
     })
 }
 
@@ -172,12 +172,12 @@ fn check_source(token: &Token<'_>, audiences: &[String], issuer: Option<&str>) -
     let is_for_us = aud.iter().any(|aud| audiences.iter().any(|expected| expected == aud));
     let is_for_anybody = aud.is_empty() && audiences.is_empty();
     if !is_for_us && !is_for_anybody {
-        return Err(invalid(format!("its token is for {aud:?}; sasl.oauthbearer.expected.audience has {audiences:?}")));
+        return Err(invalid(format!("the token is for {aud:?}; sasl.oauthbearer.expected.audience has {audiences:?}")));
     }
     let iss = token.text("iss").unwrap_or_default();
     match issuer.is_none_or(|issuer| issuer == iss) {
         true => Ok(()),
-        false => Err(invalid(format!("its token is issued by {iss:?}, which is not sasl.oauthbearer.expected.issuer"))),
+        false => Err(invalid(format!("the token is issued by {iss:?}, which is not sasl.oauthbearer.expected.issuer"))),
     }
 }
 
@@ -193,8 +193,8 @@ mod tests {
         let validator = Validator::new(&Settings::default()).expect("one for tests");
         let refused = |claims: &str| {
             let token = format!("{}.{}.", BASE64.encode(r#"{"alg":"none"}"#), BASE64.encode(claims));
-            let (user, (why, _)) = validator.validate(&token).expect_err("it has ended");
-            assert_eq!(why, "its token has ended");
+            let (user, (why, _)) = validator.validate(&token).expect_err("it has expired");
+            assert_eq!(why, "the token has expired");
             user
         };
         assert_eq!(refused(r#"{"sub":"alice","exp":1}"#).as_deref(), Some("alice"));

@@ -1,4 +1,4 @@
-//! Who decides what callers may do: Apache Kafka's own authorizer, whose rules are the cluster's ACLs, or nobody.
+//! Reads the authorizer's settings. Only Kafka's `StandardAuthorizer` is supported.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ const CLASS: &str = "authorizer.class.name";
 const SUPER_USERS: &str = "super.users";
 const ALLOW_IF_NONE: &str = "allow.everyone.if.no.acl.found";
 
-/// Keys that the authorizer reads, and Kafka's own list of keys does not have.
+/// The authorizer reads these keys, which are not among Kafka's broker keys.
 pub(super) const KEYS: [&str; 2] = [SUPER_USERS, ALLOW_IF_NONE];
 
 pub(super) fn read(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) -> Option<Authorizer> {
@@ -34,14 +34,15 @@ pub(super) fn read(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) -
         match Principal::parse(user) {
             Some(principal) => {
                 if !user.starts_with("User:") || user.contains(",User:") {
-                    let what = format!("nobody is called {user}: write User:name, with ; between several");
+                    let what = format!("{user} matches no user: write User:name, and separate several with ;");
                     problems.warn(SUPER_USERS, &what);
                 }
                 super_users.push(principal);
             }
-            None => {
-                problems.error(SUPER_USERS, &format!("{user} is no principal: write User:name, with ; between several"))
-            }
+            None => problems.error(
+                SUPER_USERS,
+                &format!("{user} is not a principal: write User:name, and separate several with ;"),
+            ),
         }
     }
     let allows_if_none = get(ALLOW_IF_NONE);

@@ -1,5 +1,5 @@
-//! Java classes of an operator's own that would decide who gets in, by what name, and what is allowed. None can be loaded
-//! here, and to go on without one might open what it kept closed: a node does not start where one would count.
+//! Finds custom Java classes that would decide who gets in, under which name, and with which rights. Zwirn cannot load
+//! them, and ignoring one could open what it kept closed, so a node refuses to start if one would be used.
 
 use std::collections::BTreeMap;
 
@@ -9,34 +9,34 @@ use super::listeners::{SecurityProtocol, own_key};
 use super::node::Problems;
 use super::validate::list;
 
-/// What `zwirn.takeover.accept` calls the loss of a principal builder.
+/// The name under which `zwirn.takeover.accept` accepts the loss of a principal builder.
 const PRINCIPAL_BUILDER: &str = "principal-builder";
 
-/// A key, plain or of one listener, that names such a class.
+/// A key that names a custom class.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignClass {
     pub key: String,
     pub class: String,
-    /// What it would decide, and what to do instead.
+    /// What the class would decide, and the alternative.
     pub why: String,
-    /// By which name of `TAKEOVER_LOSSES` the operator may go on without it.
+    /// The name in `TAKEOVER_LOSSES` that lets the node start without the class.
     pub loss: Option<&'static str>,
 }
 
-/// Where a class would be asked.
+/// Which listeners would use a class.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Asked {
+enum Scope {
     Everywhere,
     ByTls,
     ByLogins,
     ByBoth,
 }
-use Asked::{ByBoth, ByLogins, ByTls, Everywhere};
+use Scope::{ByBoth, ByLogins, ByTls, Everywhere};
 
 struct Row {
     key: &'static str,
-    asked: Asked,
-    /// Those that do what is done here.
+    scope: Scope,
+    /// The classes whose behaviour Zwirn implements.
     known: &'static [&'static str],
     would: &'static str,
     instead: &'static str,
@@ -44,12 +44,12 @@ struct Row {
 
 const fn row(
     key: &'static str,
-    asked: Asked,
+    scope: Scope,
     known: &'static [&'static str],
     would: &'static str,
     instead: &'static str,
 ) -> Row {
-    Row { key, asked, known, would, instead }
+    Row { key, scope, known, would, instead }
 }
 
 const GETS_IN: &str = "who gets in";
@@ -58,7 +58,7 @@ const USERS: &str = "keep users in sasl.jaas.config (PLAIN) or in the metadata (
 const STORES: &str = "describe keys and certificates by ssl.keystore and ssl.truststore";
 const BUILT_IN: &str = "TLS and the mechanisms of SASL are built in";
 
-/// `authorizer.class.name` is read in `authorizer`, the classes of OAUTHBEARER by who validates tokens.
+/// The module `authorizer` checks `authorizer.class.name`, and the crate `credentials` checks the OAUTHBEARER classes.
 const ROWS: &[Row] = &[
     row(
         "create.topic.policy.class.name",
@@ -95,19 +95,19 @@ const ROWS: &[Row] = &[
     row("sasl.login.class", ByLogins, &[], GETS_IN, USERS),
     row("ssl.engine.factory.class", ByTls, &[], TRUSTED, STORES),
     row("ssl.provider", ByTls, &["SunJSSE"], TRUSTED, BUILT_IN),
-    // All that Java itself has. Others come from a provider of somebody's own.
+    // These are Java's built-in algorithms. Any other needs a custom provider.
     row("ssl.trustmanager.algorithm", ByTls, &["PKIX", "SunPKIX", "SunX509", "X509", "X.509"], TRUSTED, STORES),
     row("security.providers", ByBoth, &[], GETS_IN, BUILT_IN),
 ];
 
-/// `values` is what a node's file says, or what a broker says of itself.
+/// `values` comes from a node's file or from DescribeConfigs.
 pub fn foreign_classes(values: &BTreeMap<&str, &str>) -> Vec<ForeignClass> {
     let protocols = protocols(values);
     let (tls, logins) = (protocols.iter().any(|p| p.has_tls()), protocols.iter().any(|p| p.has_login()));
     let mut found = Vec::new();
     for (key, class) in values.iter().map(|(key, value)| (*key, value.trim())).filter(|(_, class)| !class.is_empty()) {
         let Some(row) = row_of(key) else { continue };
-        let counts = match row.asked {
+        let counts = match row.scope {
             Everywhere => true,
             ByTls => tls,
             ByLogins => logins,
@@ -130,13 +130,13 @@ pub fn foreign_classes(values: &BTreeMap<&str, &str>) -> Vec<ForeignClass> {
 
 fn row_of(key: &str) -> Option<&'static Row> {
     ROWS.iter().find(|row| match own_key(key) {
-        // The mechanism may stand before the rest.
+        // A mechanism may precede the key.
         Some((_, own)) => own.strip_suffix(row.key).is_some_and(|rest| rest.is_empty() || rest.ends_with('.')),
         None => key == row.key,
     })
 }
 
-/// Whether a listener's own key is one of those that are judged here.
+/// Whether this module checks the key, which has a listener prefix.
 pub(super) fn is_own_key(name: &str) -> bool {
     own_key(name).is_some() && row_of(name).is_some()
 }
@@ -156,7 +156,7 @@ pub(super) fn refuse(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>)
     }
 }
 
-/// By which this node is spoken with, and speaks with others.
+/// Returns the protocols of the listeners that this node serves or connects to.
 fn protocols(values: &BTreeMap<&str, &str>) -> Vec<SecurityProtocol> {
     let get = |key: &str| values.get(key).copied().unwrap_or_default();
     let map = list(get("listener.security.protocol.map"));
@@ -195,9 +195,9 @@ mod tests {
             for prefix in ["", "listener.name.clients."] {
                 let key = format!("{prefix}{}", row.key);
                 for (protocol, counts) in [
-                    ("PLAINTEXT", row.asked == Everywhere),
-                    ("SSL", row.asked != ByLogins),
-                    ("SASL_PLAINTEXT", row.asked != ByTls),
+                    ("PLAINTEXT", row.scope == Everywhere),
+                    ("SSL", row.scope != ByLogins),
+                    ("SASL_PLAINTEXT", row.scope != ByTls),
                     ("SASL_SSL", true),
                 ] {
                     let errors = errors(protocol, &format!("{key}=com.example.Own\n"));

@@ -739,8 +739,8 @@ mod tests {
         let standard = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n";
         for (more, why) in [
             ("listener.name.plaintexd.max.connections=5\n", "plaintexd is no listener"),
-            ("super.users=User:a,User:b\n", "nobody is called User:a,User:b"),
-            ("super.users=User:a;user:b\n", "nobody is called user:b"),
+            ("super.users=User:a,User:b\n", "User:a,User:b matches no user"),
+            ("super.users=User:a;user:b\n", "user:b matches no user"),
         ] {
             let (_, warnings) = with(&format!("{standard}{more}")).expect("valid");
             assert!(warnings.len() == 1 && warnings[0].to_string().contains(why), "{warnings:?}");

@@ -1,8 +1,8 @@
-//! Log-in by SASL: who may log in at this node's listeners, and by what the node itself logs in to others.
+//! SASL settings: who may log in on this node's listeners, and how the node logs in to others.
 //!
-//! What holds for one mechanism of one listener stands under `listener.name.<listener>.<mechanism>.`, in small letters.
-//! Where no `sasl.jaas.config` does, the section `<listener>.KafkaServer` or `KafkaServer` of the file counts that
-//! `java.security.auth.login.config` names in `KAFKA_OPTS`.
+//! The keys of one mechanism on one listener start with `listener.name.<listener>.<mechanism>.`, in lower case. Without
+//! `sasl.jaas.config`, the node uses the section `<listener>.KafkaServer` or `KafkaServer` of the file that
+//! `java.security.auth.login.config` names.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,26 +26,26 @@ const INTER_BROKER: &str = "sasl.mechanism.inter.broker.protocol";
 const CONTROLLER: &str = "sasl.mechanism.controller.protocol";
 /// Kafka's default for each of the mechanisms.
 const KERBEROS: &str = "GSSAPI";
-/// How keys begin that speak of those who vouch for others.
+/// The prefixes of the keys for external mechanisms.
 const OF_OTHERS: [&str; 3] = ["sasl.oauthbearer.", "sasl.login.", "sasl.kerberos."];
 /// How clients log in at one listener.
 #[derive(Clone, Debug)]
 pub struct SaslListener {
-    /// In the file's order, each with how long a session may last before its client logs in anew; 0 is without end.
+    /// The enabled mechanisms in their configured order, each with its session lifetime in ms. 0 means unlimited.
     pub mechanisms: Vec<(Mechanism, i64)>,
-    /// By PLAIN. Those of SCRAM are in the metadata.
+    /// The PLAIN users. SCRAM users are in the metadata.
     pub users: BTreeMap<String, Secret>,
-    /// What is said about mechanisms in which others have a say.
+    /// The settings of the external mechanisms.
     pub vouched: BTreeMap<Mechanism, Arc<Settings>>,
 }
 
-/// By listener names in capitals.
+/// The maps' keys are listener names in upper case.
 #[derive(Clone, Debug, Default)]
 pub struct Sasl {
     pub listeners: BTreeMap<String, Arc<SaslListener>>,
-    /// By what this node logs in to others.
+    /// This node's credentials for other nodes.
     pub logins: BTreeMap<String, Login>,
-    /// The same, where others vouch for it.
+    /// The settings for those logins that use an external mechanism.
     pub vouched: BTreeMap<String, Arc<Settings>>,
     file: Arc<LoginFile>,
 }
@@ -53,7 +53,7 @@ pub struct Sasl {
 /// The JVM's system properties, and the JAAS file that they name.
 #[derive(Debug)]
 pub(super) struct LoginFile {
-    /// Of the file that it names, or why there are none.
+    /// The sections of the JAAS file, or why it cannot be read.
     sections: Result<BTreeMap<String, Vec<Entry>>, String>,
     properties: BTreeMap<String, String>,
 }
@@ -65,7 +65,7 @@ impl Default for LoginFile {
 }
 
 impl Sasl {
-    /// Before anything but the file is known.
+    /// Returns settings that hold only the JAAS file.
     pub(super) fn with_file(file: LoginFile) -> Sasl {
         Sasl { file: Arc::new(file), ..Sasl::default() }
     }
@@ -86,7 +86,7 @@ impl LoginFile {
     }
 }
 
-/// One mechanism at one listener, and all that is said about it.
+/// Reads the settings of one mechanism on one listener.
 struct At<'a, 'p> {
     listener: &'a str,
     mechanism: Mechanism,
@@ -96,12 +96,12 @@ struct At<'a, 'p> {
 }
 
 impl At<'_, '_> {
-    /// As a key of its own begins.
+    /// Prefixes `name` with the listener and the mechanism.
     fn key(&self, name: &str) -> String {
         format!("listener.name.{}.{}.{name}", self.listener.to_lowercase(), self.mechanism.name().to_lowercase())
     }
 
-    /// The JAAS entry for this mechanism; what is wrong with it has been said.
+    /// Returns this mechanism's JAAS entry, and reports its errors.
     fn entry(&mut self) -> Option<Entry> {
         let key = self.key(JAAS);
         let entries = match self.values.get(key.as_str()) {
@@ -139,7 +139,7 @@ impl At<'_, '_> {
         sections.get(&own).or_else(|| sections.get("KafkaServer"))
     }
 
-    /// What is missing in the key may have been meant to stand in the file.
+    /// Reports a missing setting, with a hint if the JAAS file lacks the server's section.
     fn say_missing(&mut self, what: &str) {
         let key = self.key(JAAS);
         let has_file = self.file.sections.as_ref().is_ok_and(|sections| !sections.is_empty());
@@ -162,7 +162,7 @@ impl At<'_, '_> {
         users
     }
 
-    /// A cluster of one broker never has to log in to others, but needs an entry.
+    /// A single broker never logs in to others, but it still needs an entry.
     fn login(&mut self, is_of_controllers: bool) -> Option<Login> {
         let before = self.problems.count();
         let entry = self.entry();
@@ -186,13 +186,13 @@ impl At<'_, '_> {
         Some(Login::nobody(self.mechanism))
     }
 
-    /// For those whom this node asks about others, or about itself.
+    /// Collects the settings of an external mechanism.
     fn settings(&mut self) -> Arc<Settings> {
         let options = self.entry().map(|entry| entry.options).unwrap_or_default();
         let mut settings = Settings { options, system: self.file.properties.clone(), ..Settings::default() };
         let of_listener = format!("listener.name.{}.", self.listener.to_lowercase());
         let of_mechanism = self.key("");
-        // What is said more closely counts.
+        // A more specific prefix wins.
         for prefix in ["", of_listener.as_str(), of_mechanism.as_str()] {
             for (key, value) in self.values {
                 let Some(name) = key.strip_prefix(prefix).filter(|name| name.starts_with("sasl.")) else { continue };
@@ -205,15 +205,15 @@ impl At<'_, '_> {
         Arc::new(settings)
     }
 
-    /// Who gets in by OAUTHBEARER without having shown who he is.
+    /// Warns if OAUTHBEARER would accept unverified or foreign tokens.
     fn warn_of_trust(&mut self, settings: &Settings) {
         const KEYS: &str = "sasl.oauthbearer.jwks.endpoint.url";
         const ISSUER: &str = "sasl.oauthbearer.expected.issuer";
         if settings.key(KEYS).is_none() {
-            let what = "is not set: everybody can log in by OAUTHBEARER as anybody; that is for tests";
+            let what = "is not set: token signatures are not checked and anyone can claim any identity; use this only in tests";
             self.problems.warn(KEYS, what);
         } else if settings.key(ISSUER).is_none() {
-            self.problems.warn(ISSUER, "is not set: tokens of anybody who uses the same keys are taken");
+            self.problems.warn(ISSUER, "is not set: tokens of any issuer that uses the same keys are accepted");
         }
     }
 
@@ -230,7 +230,7 @@ impl At<'_, '_> {
     }
 }
 
-/// `config` knows its listeners, and the file beside its own.
+/// `config` must have its listeners and its JAAS file already.
 pub(super) fn read(values: &BTreeMap<&str, &str>, config: &NodeConfig, problems: &mut Problems<'_>) -> Sasl {
     let is_sasl = |name: &str| config.protocols.get(name).is_some_and(|protocol| protocol.has_login());
     let mut sasl = Sasl { file: config.sasl.file.clone(), ..Sasl::default() };
@@ -240,7 +240,7 @@ pub(super) fn read(values: &BTreeMap<&str, &str>, config: &NodeConfig, problems:
         sasl.listeners.insert(name.to_owned(), Arc::new(listener));
     }
     let controller = config.controller_listener_names.first().map(|name| (name, CONTROLLER));
-    // A mere controller has no need to speak with brokers, but notices sooner that one has gone if it can.
+    // A dedicated controller need not connect to brokers, but it detects a dead one sooner if it can.
     let own = format!("listener.name.{}.", config.inter_broker_listener_name.to_lowercase());
     let is_told = || values.keys().any(|key| key.starts_with(&own) && key.ends_with(JAAS));
     let broker = (config.roles.broker || is_told()).then_some((&config.inter_broker_listener_name, INTER_BROKER));
@@ -309,10 +309,10 @@ fn read_listener(
     listener
 }
 
-/// Whether a listener's own key is one of those that are read here.
+/// Whether this module reads the key, which has a listener prefix.
 pub(super) fn is_own_key(name: &str) -> bool {
     own_key(name).is_some_and(|(_, key)| {
-        // Behind the mechanism, if there is one.
+        // This skips the mechanism, if the key has one.
         let of_others = key.find("sasl.").map(|at| &key[at..]);
         [JAAS, ENABLED, MAX_REAUTH].iter().any(|own| key.ends_with(own))
             || of_others
@@ -320,7 +320,7 @@ pub(super) fn is_own_key(name: &str) -> bool {
     })
 }
 
-/// What Kafka passes over with a warning.
+/// Warns of a JAAS key without a mechanism, which Kafka ignores too.
 fn check_entry(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) {
     for key in values.keys().filter(|key| own_key(key).map_or(**key, |(_, name)| name) == JAAS) {
         let what = "has no effect without its listener and mechanism; \
@@ -360,7 +360,7 @@ mod tests {
         let login = &config.sasl.logins["CLIENTS"];
         assert_eq!((login.mechanism, login.user.as_str()), (sha512, "node"));
         assert!(!format!("{:?}", config.sasl).contains("hunter2"));
-        // While it runs, another user comes.
+        // A dynamic change adds another user.
         let own = BTreeMap::from([(
             "listener.name.clients.plain.sasl.jaas.config".to_owned(),
             PLAIN.split_once('=').expect("a property").1.replace("alice", "bob"),
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn who_need_not_log_in_to_others_may_not_know_how() {
+    fn a_single_broker_needs_no_credentials_of_its_own() {
         let entry = SCRAM.replace("username=\"node\" password=\"hunter2\"", "");
         let text = format!("{NODE}{entry}sasl.enabled.mechanisms=SCRAM-SHA-512\n");
         let (config, warnings) = NodeConfig::from_text(&text, "f", &[]).expect("one broker needs no more");
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_java_counts_where_the_properties_say_nothing() {
+    fn the_jaas_file_applies_without_a_jaas_key() {
         let text = format!("{NODE}sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512\n");
         let sections = "KafkaServer { org.apache.kafka.common.security.plain.PlainLoginModule required user_a=\"b\";\n\
              org.apache.kafka.common.security.scram.ScramLoginModule required username=\"n\" password=\"p\"; };";
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_an_oauth_server_is_handed_on() {
+    fn oauth_settings_reach_the_validator() {
         let module = "org.apache.kafka.common.security.oauthbearer";
         let text = format!(
             "{NODE}sasl.enabled.mechanisms=OAUTHBEARER\nsasl.mechanism.inter.broker.protocol=OAUTHBEARER\n\
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn whom_nobody_asks_who_he_is_is_warned_of() {
+    fn unverified_tokens_cause_a_warning() {
         let entry = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;";
         let text = format!(
             "{NODE}sasl.enabled.mechanisms=OAUTHBEARER\nsasl.mechanism.inter.broker.protocol=OAUTHBEARER\n\
@@ -443,7 +443,7 @@ mod tests {
             let (_, warnings) = NodeConfig::from_text(&format!("{text}{more}"), "f", &[]).expect("valid");
             warnings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
         };
-        assert!(warnings("").contains("everybody can log in by OAUTHBEARER as anybody"));
+        assert!(warnings("").contains("anyone can claim any identity"));
         let keys = "sasl.oauthbearer.jwks.endpoint.url=https://id/jwks\n";
         assert!(warnings(keys).contains("sasl.oauthbearer.expected.issuer"));
         assert_eq!(warnings(&format!("{keys}sasl.oauthbearer.expected.issuer=https://id\n")), "");

@@ -1,6 +1,6 @@
-//! TLS: what the `ssl.*` keys say for each listener that speaks it, of this node and of those that it dials.
+//! Collects the `ssl.*` keys of each TLS listener that this node serves or connects to.
 //!
-//! A listener's own key, `listener.name.<listener>.<key>`, goes before the plain one. Files are read by who uses them.
+//! `listener.name.<listener>.<key>` overrides the plain key. The `tls` crate reads the files.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,10 +17,10 @@ const CLIENT_AUTH: &str = "ssl.client.auth";
 const LEGACY: &str = "zwirn.tls.legacy.certificates.enable";
 const PRINCIPALS: &str = "ssl.principal.mapping.rules";
 
-/// What holds for one listener.
+/// The TLS settings of one listener.
 #[derive(Clone)]
 pub struct TlsListener {
-    /// By their plain names.
+    /// The keys have no listener prefix here.
     keys: BTreeMap<String, String>,
     pub principals: PrincipalRules,
 }
@@ -39,17 +39,17 @@ impl PartialEq for TlsListener {
 
 impl Eq for TlsListener {}
 
-/// Values may be passwords and private keys.
+/// Prints only the keys, because values may be passwords and private keys.
 impl fmt::Debug for TlsListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.keys.keys()).finish()
     }
 }
 
-/// By listener names in capitals.
+/// The map's keys are listener names in upper case.
 pub type Tls = BTreeMap<String, Arc<TlsListener>>;
 
-/// `config` knows its listeners already.
+/// `config` must have its listeners already.
 pub(super) fn read(values: &BTreeMap<&str, &str>, config: &NodeConfig, problems: &mut Problems<'_>) -> Tls {
     let own = config.listeners.iter().map(|listener| &listener.name);
     let dialled = config.controller_listener_names.first().into_iter();
@@ -76,7 +76,7 @@ fn read_listener(
     for (key, value) in values.iter().filter(|(key, _)| key.starts_with("ssl.") || **key == LEGACY) {
         keys.insert((*key).to_owned(), value.trim().to_owned());
     }
-    // Who logs in by SASL needs no certificate, unless the listener itself asks for one (KIP-684).
+    // A SASL client needs no certificate, unless the listener's own key asks for one (KIP-684).
     if protocol == SecurityProtocol::SaslSsl {
         keys.remove(CLIENT_AUTH);
     }
@@ -127,7 +127,7 @@ impl NodeConfig {
     }
 }
 
-/// Whether a listener's own key is one of those that are read here.
+/// Whether this module reads the key, which has a listener prefix.
 pub(super) fn is_own_key(name: &str) -> bool {
     own_key(name).is_some_and(|(_, key)| key.starts_with("ssl.") && broker_key(key).is_some())
 }
@@ -155,7 +155,7 @@ mod tests {
         let location =
             |config: &NodeConfig, name: &str| config.tls[name].get("ssl.keystore.location").map(str::to_owned);
         assert_eq!(location(&config, "SSL").as_deref(), Some("/b"));
-        // Of the controllers, which this node only dials.
+        // This node only connects to the controller listener.
         assert_eq!(location(&config, "CONTROLLER").as_deref(), Some("/a"));
         assert_eq!(config.tls["SSL"].get(CLIENT_AUTH), Some("required"));
         assert_eq!(config.tls["LOGIN"].get(CLIENT_AUTH), None);
@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(location(&config.with_dynamic(then), "SSL").as_deref(), Some("/c"));
         let tried = |now, keys: &[String]| config.tried_by(now, then, keys).tls.into_keys().collect::<Vec<_>>();
         assert_eq!(tried(DynamicConfigs::default(), &[]), ["SSL"]);
-        // The same again: the file may be another.
+        // Setting the same value again reloads the file, which may have changed.
         assert!(tried(then, &[]).is_empty());
         assert_eq!(tried(then, &own.keys().cloned().collect::<Vec<_>>()), ["SSL"]);
     }

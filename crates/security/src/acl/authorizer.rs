@@ -1,20 +1,20 @@
-//! Whether a caller may do something: what `StandardAuthorizer` of Apache Kafka decides.
+//! Decides whether a caller may perform an operation, as Apache Kafka's `StandardAuthorizer` does.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::index::Held;
+use super::index::PrincipalAcls;
 use super::{Acl, AclIndex, EVERYBODY, Operation, PatternType, Permission, ResourceType, WILDCARD};
 use crate::Principal;
 
-/// What a node's file says of it.
+/// The authorizer's settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Authorizer {
-    /// They may do everything (`super.users`).
+    /// The principals of `super.users`.
     super_users: BTreeSet<String>,
-    /// Where no ACL speaks of a resource, everybody may use it (`allow.everyone.if.no.acl.found`).
+    /// A resource without any ACL is open to all (`allow.everyone.if.no.acl.found`).
     allows_if_none: bool,
 }
 
@@ -24,16 +24,16 @@ pub struct Caller {
     pub address: IpAddr,
 }
 
-/// Why a caller may do something, or may not.
+/// The reason for a decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
     SuperUser,
     Acl(Arc<Acl>),
-    /// No ACL speaks of the resource.
+    /// The resource has no ACL.
     NoAcl,
-    /// ACLs speak of the resource, and none of them lets the caller.
+    /// The resource has ACLs, and none allows the operation.
     NoneAllows,
-    /// It is not known yet which ACLs there are.
+    /// The ACLs are not loaded yet.
     NotReady,
 }
 
@@ -61,8 +61,7 @@ impl Authorizer {
         Authorizer { super_users, allows_if_none }
     }
 
-    /// Answers for one caller, however many names it asks for. As long as it is not known which ACLs there are only super
-    /// users may do anything.
+    /// Prepares any number of decisions for one caller. Until the ACLs are loaded, only super users are allowed.
     pub fn judge<'a>(&self, acls: Option<&'a AclIndex>, caller: &Caller) -> Judge<'a> {
         let principal = caller.principal.to_string();
         Judge {
@@ -81,8 +80,8 @@ pub struct Judge<'a> {
     is_super_user: bool,
     allows_if_none: bool,
     address: IpAddr,
-    own: Option<&'a Held>,
-    everybodys: Option<&'a Held>,
+    own: Option<&'a PrincipalAcls>,
+    everybodys: Option<&'a PrincipalAcls>,
 }
 
 impl Judge<'_> {
@@ -97,10 +96,13 @@ impl Judge<'_> {
         let mut allowing = None;
         for acl in concerned.filter(|acl| acl.host.covers(self.address)) {
             let is_denial = acl.permission != Permission::Allow as i8;
-            if is_denial && speaks_of(acl, operation) {
+            if is_denial && covers_operation(acl, operation) {
                 return Verdict { is_allowed: false, reason: Reason::Acl(acl.clone()) };
             }
-            if !is_denial && allowing.is_none() && (speaks_of(acl, operation) || implies(acl.operation, operation)) {
+            if !is_denial
+                && allowing.is_none()
+                && (covers_operation(acl, operation) || implies(acl.operation, operation))
+            {
                 allowing = Some(acl);
             }
         }
@@ -111,15 +113,15 @@ impl Judge<'_> {
         }
     }
 
-    /// Whether there may be any resource of this type that the caller may use so (KIP-679).
+    /// Whether the caller may perform the operation on some resource of this type (KIP-679).
     pub fn may_somewhere(&self, operation: Operation, resource_type: ResourceType) -> bool {
-        /// Kafka looks at the rules for one name first; which one it is shows where a pattern covers it.
+        /// Kafka first tries this fixed name, which matters if a pattern covers it.
         const SOME_NAME: &str = "hardcode";
         if self.decide(operation, resource_type, SOME_NAME).is_allowed {
             return true;
         }
         let held = || self.own.into_iter().chain(self.everybodys).flat_map(|held| held.of_type(resource_type as i8));
-        let concerned = || held().filter(|acl| acl.host.covers(self.address) && speaks_of(acl, operation));
+        let concerned = || held().filter(|acl| acl.host.covers(self.address) && covers_operation(acl, operation));
         let is_prefixed = |acl: &Acl| acl.pattern_type == PatternType::Prefixed as i8;
         let denials = || concerned().filter(|acl| acl.permission == Permission::Deny as i8);
         let literal: BTreeSet<&str> =
@@ -139,18 +141,18 @@ impl Judge<'_> {
         concerned().filter(|acl| acl.permission == Permission::Allow as i8).any(is_open)
     }
 
-    /// The operations that the caller may do, as the bit field of KIP-430.
+    /// Returns the allowed operations as the bit field of KIP-430.
     pub fn operations(&self, resource_type: ResourceType, name: &str) -> i32 {
         let allowed = resource_type.operations().iter().filter(|op| self.decide(**op, resource_type, name).is_allowed);
         allowed.fold(0, |bits, operation| bits | 1 << *operation as i32)
     }
 }
 
-fn speaks_of(acl: &Acl, operation: Operation) -> bool {
+fn covers_operation(acl: &Acl, operation: Operation) -> bool {
     acl.operation == Operation::All as i8 || acl.operation == operation as i8
 }
 
-/// Who may do the one may also look; a denial implies nothing.
+/// The right to change a resource implies the right to describe it. A denial implies nothing.
 fn implies(held: i8, wanted: Operation) -> bool {
     use Operation::*;
     let by: &[Operation] = match wanted {

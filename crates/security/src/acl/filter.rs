@@ -1,13 +1,13 @@
-//! Which ACLs an administrator means.
+//! The filters of DescribeAcls and DeleteAcls.
 
 use super::{Acl, PatternType, WILDCARD};
 
-/// Leaves a field of a filter open.
+/// Matches any value of a field.
 pub const ANY: i8 = 1;
-/// Of patterns: every one that has a say for the name, whatever its type.
+/// As a pattern type, it matches every pattern that covers the name.
 pub const MATCH: i8 = 2;
 
-/// `None` and [`ANY`] leave a field open.
+/// `None` and [`ANY`] match any value.
 #[derive(Clone, Copy, Debug)]
 pub struct AclFilter<'a> {
     pub resource_type: i8,
@@ -30,7 +30,7 @@ impl<'a> AclFilter<'a> {
         permission: ANY,
     };
 
-    /// Of the same resources only what says the same as `acl`.
+    /// Keeps the filter's resources, and takes the principal, host, operation and permission from `acl`.
     pub fn saying(self, acl: &'a Acl) -> AclFilter<'a> {
         let (principal, host) = (Some(acl.principal.as_str()), Some(acl.host.as_str()));
         AclFilter { principal, host, operation: acl.operation, permission: acl.permission, ..self }

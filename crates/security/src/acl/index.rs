@@ -1,4 +1,4 @@
-//! ACLs, found by whom they concern and by the name that is asked for.
+//! Indexes ACLs by principal and by resource name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,14 +7,14 @@ use rustc_hash::FxHashMap;
 
 use super::{Acl, PatternType, WILDCARD};
 
-/// Something for each pattern of one resource type.
+/// Maps each pattern of one resource type to a value.
 ///
 /// Invariant: `lengths` counts the names of `prefixed`.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Patterns<T> {
     literal: FxHashMap<String, T>,
     prefixed: FxHashMap<String, T>,
-    /// How many prefixes are so many bytes long: only those beginnings of a name need to be looked up.
+    /// The number of prefixes of each length. A lookup tries only these lengths.
     lengths: BTreeMap<usize, usize>,
 }
 
@@ -54,7 +54,7 @@ impl<T: Default> Patterns<T> {
         self.literal.is_empty() && self.prefixed.is_empty()
     }
 
-    /// Of all patterns that cover `name`.
+    /// Returns the values of all patterns that cover `name`.
     fn covering(&self, name: &str) -> impl Iterator<Item = &T> {
         let wildcard = self.literal.get(WILDCARD).filter(|_| name != WILDCARD);
         let beginnings = self.lengths.range(..=name.len()).filter_map(|(length, _)| name.get(..*length));
@@ -67,11 +67,11 @@ fn is_prefixed(acl: &Acl) -> bool {
     acl.pattern_type == PatternType::Prefixed as i8
 }
 
-/// What concerns one principal, by resource type.
+/// The ACLs of one principal, by resource type.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Held(BTreeMap<i8, Patterns<Vec<Arc<Acl>>>>);
+pub(super) struct PrincipalAcls(BTreeMap<i8, Patterns<Vec<Arc<Acl>>>>);
 
-impl Held {
+impl PrincipalAcls {
     pub fn covering(&self, resource_type: i8, name: &str) -> impl Iterator<Item = &Arc<Acl>> {
         self.0.get(&resource_type).into_iter().flat_map(move |patterns| patterns.covering(name)).flatten()
     }
@@ -82,13 +82,13 @@ impl Held {
     }
 }
 
-/// All ACLs of a cluster. A question costs a look-up for the name, one for the wildcard and one for each length that
-/// prefixes have, however many ACLs there are.
+/// All ACLs of a cluster. A query needs one lookup for the name, one for the wildcard and one for each prefix length,
+/// regardless of the number of ACLs.
 ///
-/// Invariant: `counts` says how many ACLs a pattern has, whomever they concern; nothing is kept that is empty.
+/// Invariant: `counts` holds the number of ACLs of each pattern over all principals. No empty entry is kept.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AclIndex {
-    by_principal: FxHashMap<String, Held>,
+    by_principal: FxHashMap<String, PrincipalAcls>,
     counts: BTreeMap<i8, Patterns<usize>>,
 }
 
@@ -99,7 +99,7 @@ impl AclIndex {
         held.0.entry(acl.resource_type).or_default().change(&acl, |known| known.push(acl.clone()));
     }
 
-    /// One of those that say the same.
+    /// Removes one ACL that equals `acl`.
     pub fn remove(&mut self, acl: &Acl) {
         let Some(held) = self.by_principal.get_mut(&acl.principal) else { return };
         let Some(patterns) = held.0.get_mut(&acl.resource_type) else { return };
@@ -131,7 +131,7 @@ impl AclIndex {
         patterns.and_then(|patterns| patterns.of(acl)).is_some_and(|known| known.iter().any(|known| **known == *acl))
     }
 
-    pub(super) fn of(&self, principal: &str) -> Option<&Held> {
+    pub(super) fn of(&self, principal: &str) -> Option<&PrincipalAcls> {
         self.by_principal.get(principal)
     }
 

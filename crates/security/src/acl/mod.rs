@@ -1,4 +1,4 @@
-//! Access control lists: what an ACL says, which ones a filter means, and what they add up to for a caller.
+//! Access control lists: their content, filters over them, and the decision for a caller.
 
 mod audit;
 mod authorizer;
@@ -16,14 +16,14 @@ pub use authorizer::{Authorizer, Caller, Judge, Reason, Verdict};
 pub use filter::{ANY, AclFilter, MATCH};
 pub use index::AclIndex;
 
-/// What stands for every name, host or user.
+/// Matches every name, host or user.
 pub const WILDCARD: &str = "*";
-/// The principal of ACLs that concern everybody.
+/// The principal of ACLs that apply to all users.
 pub const EVERYBODY: &str = "User:*";
 /// The cluster is a resource with one name.
 pub const CLUSTER_NAME: &str = "kafka-cluster";
 
-/// Codes as they stand in requests and records. Those that are not listed come from newer versions; an ACL keeps them.
+/// Defines the codes of requests and records. Unlisted codes come from newer versions, and an ACL keeps them.
 macro_rules! codes {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $code:literal, $text:literal;)* }) => {
         $(#[$doc])*
@@ -34,7 +34,7 @@ macro_rules! codes {
         }
 
         impl $name {
-            /// As Kafka's tools and logs show it.
+            /// Returns the name that Kafka's tools and logs print.
             pub fn name_of(code: i8) -> &'static str {
                 match code {
                     $($code => $text,)*
@@ -95,7 +95,7 @@ codes! {
 }
 
 impl ResourceType {
-    /// The operations that make sense on such a resource; they are what a client is told of its rights (KIP-430).
+    /// Returns the operations that apply to this type. Clients are told their rights among these (KIP-430).
     pub fn operations(self) -> &'static [Operation] {
         use Operation::*;
         match self {
@@ -123,7 +123,7 @@ pub struct Acl {
     pub permission: i8,
 }
 
-/// Where a caller may come from.
+/// The address from which an ACL applies.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Host {
     text: String,
@@ -139,14 +139,14 @@ impl Host {
         &self.text
     }
 
-    /// DIFFERS: Kafka compares texts, and so a DENY for `::1` never meets anybody: it writes that address as
-    /// `0:0:0:0:0:0:0:1`. Here the address counts, however it is written.
+    /// DIFFERS: Kafka compares an ACL's host as text, so a DENY for `::1` never matches its `0:0:0:0:0:0:0:1`. Zwirn
+    /// compares addresses.
     fn covers(&self, address: IpAddr) -> bool {
         self.text == WILDCARD || self.address == Some(address)
     }
 }
 
-/// As Kafka's logs and its metadata shell show it.
+/// Formats the ACL as Kafka's logs and metadata shell do.
 impl fmt::Display for Acl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(

@@ -1,5 +1,5 @@
-//! Connections that are about to speak TLS. The loop reads and writes; what costs time, signatures above all, workers do,
-//! and nobody waits for anybody: a session goes to a worker with what has come, and comes back with what is to be said.
+//! Drives TLS handshakes. The loop reads and writes, and workers do the expensive parts, mainly signatures. Nothing
+//! blocks: a session goes to a worker with the received bytes and returns with the reply.
 
 use std::io::{self, ErrorKind, Read};
 
@@ -14,29 +14,29 @@ use crate::workers::Job;
 
 use super::Reactor;
 
-/// Who has let us wait for so long in all, and has not come to an end with the handshake, is sent away.
+/// A client is disconnected once the node has waited this long in total for its handshake.
 const PATIENCE_MS: i64 = 30_000;
-/// One step's share: hellos and certificates are shorter.
+/// The most that one step reads. Hellos and certificates are shorter.
 const STEP_BYTES_MAX: usize = 16 * 1024;
-/// How a record of a TLS handshake begins. Who sends something else is to be told of in the log.
+/// The first byte of a TLS handshake record. A client that sends anything else is logged.
 const HELLO: u8 = 22;
 
 impl Reactor {
-    /// Whoever connects to a listener with TLS has to begin with it.
+    /// A connection to a TLS listener starts with a handshake.
     pub(super) fn secrecy_of(&self, listener: &str) -> Result<Secrecy, String> {
         if !self.config.tls.contains_key(listener) {
             return Ok(Secrecy::None);
         }
-        let server = self.secured.server(listener).ok_or("its keys are not loaded")?;
+        let server = self.secured.server(listener).ok_or("the listener's keys are not loaded")?;
         Ok(Secrecy::shaking(Session::server(server)?, clock::now().mono_ms + PATIENCE_MS))
     }
 
-    /// The TCP connection of a link is there. Returns whether TLS has to come first.
+    /// Starts TLS on a newly connected link. Returns whether the link uses TLS.
     pub(super) fn begin_tls(&mut self, token: Token, link: LinkId) -> bool {
         let Some((listener, host)) = self.dials.target(link) else { return false };
         let needs_tls = self.config.protocols.get(listener).is_some_and(|protocol| protocol.has_tls());
         let Some(channel) = self.channels.get_mut(token).filter(|_| needs_tls) else { return false };
-        let client = self.secured.client(listener).ok_or_else(|| "no keys are loaded for it".to_owned());
+        let client = self.secured.client(listener).ok_or_else(|| "no keys are loaded for the listener".to_owned());
         let session = client.and_then(|client| Session::client(client, host));
         match session {
             Ok(session) => {
@@ -49,12 +49,12 @@ impl Reactor {
         true
     }
 
-    /// Something has come of a handshake: it goes on when it is its turn. Meanwhile nobody loses patience with the client;
-    /// `until_ms` is what was left of that.
+    /// Queues a handshake that has received bytes. The client's timeout pauses meanwhile, and `until_ms` holds the
+    /// remaining time.
     pub(super) fn shake(&mut self, token: Token) {
         let Some(channel) = self.channels.get_mut(token) else { return };
         let Secrecy::Shaking { session, until_ms } = &mut channel.secrecy else { return };
-        // It waits for its turn, or a worker has it, and this goes on when it comes back.
+        // The session is queued or with a worker, and reading resumes when it returns.
         let Some(taken) = session.take() else { return };
         *until_ms = until_ms.saturating_sub(clock::now().mono_ms);
         let rank = match taken.has_answered() {
@@ -66,7 +66,7 @@ impl Reactor {
         self.go_on_with_handshakes();
     }
 
-    /// By its listener, which may be that of clients as well.
+    /// Judges by the listener, which clients may share.
     fn is_of_cluster(&self, token: Token) -> bool {
         match self.channels.get(token).map(|channel| channel.purpose) {
             Some(Purpose::Conn { listener, .. }) => {
@@ -86,16 +86,18 @@ impl Reactor {
         }
     }
 
-    /// Reads what has come, and has a worker go on with it.
+    /// Reads the received bytes and hands them to a worker.
     fn read_handshake(&mut self, token: Token, session: Box<Session>) {
         let Some(channel) = self.channels.get_mut(token) else { return };
         let is_conn = matches!(channel.purpose, Purpose::Conn { .. });
         let mut received = vec![0; STEP_BYTES_MAX];
         match channel.stream.read(&mut received) {
-            // Whoever only looks whether the port is open is no news.
+            // A port probe is not worth a log line.
             Ok(0) if is_conn => self.on_closed(token, clock::now()),
-            Ok(0) => self.tls_failed(token, "it hung up during the handshake; it may speak plain text"),
-            // It has left while it waited, and would not hear our answer.
+            Ok(0) => {
+                self.tls_failed(token, "the peer closed the connection during the handshake; it may expect plain text")
+            }
+            // The client closed while it was queued, so a reply would be wasted.
             Ok(_) if is_conn && channel.hung_up && !session.has_answered() && received[0] == HELLO => {
                 self.on_closed(token, clock::now());
             }
@@ -112,7 +114,7 @@ impl Reactor {
                 if error.kind() == ErrorKind::Interrupted {
                     self.channels.is_readable(token);
                 }
-                // The socket may have had room again while it waited here.
+                // The socket may have become writable while the session was queued.
                 if has_output {
                     self.channels.is_dirty(token);
                 }
@@ -141,7 +143,7 @@ impl Reactor {
         }
         if session.is_handshaking() {
             give_back(channel, session);
-            // What came meanwhile was not read.
+            // Bytes that arrived in the meantime are still unread.
             return self.channels.is_readable(token);
         }
         self.metrics.handshakes += 1;
@@ -160,7 +162,7 @@ impl Reactor {
         }
     }
 
-    /// Sends what is left of a step of the handshake. Returns whether the connection is still at it.
+    /// Sends the rest of a handshake step. Returns whether the handshake is still in progress.
     pub(super) fn write_handshake(&mut self, token: Token) -> bool {
         let Some(channel) = self.channels.get_mut(token) else { return false };
         let Secrecy::Shaking { session, .. } = &mut channel.secrecy else { return false };
@@ -172,7 +174,7 @@ impl Reactor {
         true
     }
 
-    /// No connection comes of it. A link goes on with the next address, if there is one.
+    /// Handles a failed handshake. A link tries its next address, if it has one.
     fn tls_failed(&mut self, token: Token, why: &str) {
         self.metrics.handshakes_failed += 1;
         let now = clock::now();
@@ -197,7 +199,7 @@ impl Reactor {
         }
     }
 
-    /// Where SASL comes next, only its end tells that somebody is in.
+    /// On a SASL listener, only the end of the SASL login counts as a success.
     fn count_log_in(&mut self, listener: Token, is_successful: bool) {
         let Some(name) = self.listening.name(listener) else { return };
         let has_more = self.config.protocols.get(name).is_some_and(|protocol| protocol.has_login());
@@ -208,7 +210,7 @@ impl Reactor {
         }
     }
 
-    /// Why a client's connection is closed, unless the log has just heard it of the same peer.
+    /// Logs why a client's connection is closed, unless the same was just logged for that peer.
     pub(super) fn complain(&mut self, purpose: Purpose, why: &str) {
         let Purpose::Conn { peer, listener, .. } = purpose else { return };
         let listener = self.listening.name(listener).unwrap_or_default();
@@ -226,13 +228,13 @@ impl Reactor {
         for token in late.collect::<Vec<_>>() {
             self.tls_failed(
                 token,
-                "it took too long over the TLS handshake; it may speak plain text and wait for an answer",
+                "the TLS handshake timed out; the peer may have sent plain text and be waiting for a response",
             );
         }
     }
 }
 
-/// From here on we wait for the other side.
+/// Returns the session to its channel, and resumes the peer's timeout.
 fn give_back(channel: &mut Channel, session: Box<Session>) {
     if let Secrecy::Shaking { session: place, until_ms } = &mut channel.secrecy {
         *place = Some(session);

@@ -1,4 +1,4 @@
-//! Log-ins that take what this thread has no time for: thousands of rounds of a hash, or the word of somebody else.
+//! Hands login steps that may block on an external service to the workers.
 
 use std::net::Ipv4Addr;
 
@@ -14,7 +14,7 @@ use crate::workers::Job;
 
 use super::Reactor;
 
-/// Complaints about it are apart from those about listeners.
+/// Rate-limits these warnings separately from those of listeners.
 const LOG_IN: &str = "(log-in)";
 
 impl Reactor {
@@ -22,7 +22,7 @@ impl Reactor {
         match self.vouchers.vouching(conn, of, message) {
             Some(work) => self.workers.submit(Job::Vouch { conn, work }),
             None => {
-                let why = "the listener has changed meanwhile".to_owned();
+                let why = "the listener's configuration changed during the login".to_owned();
                 self.node.vouched(conn, Verdict::Refused { user: None, why, told: None }, clock::now());
             }
         }
@@ -43,7 +43,7 @@ impl Reactor {
         next: Result<Option<Vec<u8>>, String>,
     ) {
         let now = clock::now();
-        // Who vouches for this node may have taken longer than the link was kept: the reason is worth telling all the same.
+        // The external service may have outlasted the link. The failure is still worth logging.
         let token = self.node.shared_ref().links.get(&link).copied();
         let address = token.and_then(|token| self.channels.get(token)?.stream.peer_addr().ok());
         let ip = address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());

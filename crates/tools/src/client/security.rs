@@ -1,4 +1,4 @@
-//! How a client protects its connections and shows who it is: `security.protocol`, `ssl.*` and `sasl.*` of its properties.
+//! A tool's TLS and login, from `security.protocol`, `ssl.*` and `sasl.*` in its properties.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,10 +14,10 @@ use crate::props::Props;
 
 const PROTOCOL: &str = "security.protocol";
 const MECHANISM: &str = "sasl.mechanism";
-/// As Apache Kafka's clients have it.
+/// This is the default of Apache Kafka's clients.
 const DEFAULT_MECHANISM: &str = "GSSAPI";
 const JAAS: &str = "sasl.jaas.config";
-/// Java code that would decide whom to trust, or who this is.
+/// These keys name Java classes that would decide on trust or identity.
 const CLASSES: [&str; 6] = [
     "sasl.client.callback.handler.class",
     "sasl.login.callback.handler.class",
@@ -27,12 +27,12 @@ const CLASSES: [&str; 6] = [
     "ssl.provider",
 ];
 
-/// Without both, connections are plain and nobody logs in.
+/// The default has neither TLS nor a login.
 #[derive(Clone, Default)]
 pub struct Security {
     pub tls: Option<tls::Client>,
     pub login: Option<Login>,
-    /// Those who vouch for this client, where its mechanism asks for them.
+    /// The credential provider of an external mechanism.
     pub vouched: Option<credentials::Client>,
 }
 
@@ -64,7 +64,7 @@ impl Security {
     }
 }
 
-/// Somebody who has given a name and a password.
+/// A user name and a password.
 pub struct User<'a> {
     pub name: &'a str,
     pub password: &'a str,
@@ -72,7 +72,7 @@ pub struct User<'a> {
 }
 
 impl Security {
-    /// `keys` are the `ssl.*` ones, which count where the listener speaks TLS.
+    /// `keys` supplies the `ssl.*` settings, which apply if the protocol has TLS.
     pub fn of_user(
         protocol: SecurityProtocol,
         keys: &dyn Fn(&str) -> Option<String>,

@@ -1,4 +1,4 @@
-//! What a running cluster's answers mean for a takeover.
+//! Judges the facts of a running cluster for a takeover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use super::running::Facts;
 use crate::client::ConfigDescription;
 use crate::storage::check::Report;
 
-/// A voter that has not caught up for this long would not be missed, and does not help.
+/// A voter that has not caught up for this long does not help to form a majority.
 const CAUGHT_UP_WITHIN_MS: i64 = 10_000;
 
-/// Kinds of groups that nobody would coordinate: what they are called, and what would come of it.
+/// Group types without a coordinator in Zwirn: the type, the name of the loss, and the consequence.
 const WITHOUT_COORDINATOR: [(&str, &str, &str); 2] = [
     ("share", "share-groups", "their consumers would stop, and their state would stay where it is"),
     ("streams", "streams-groups", "their members would stop; applications with group.protocol=classic go on"),
@@ -21,7 +21,7 @@ const WITHOUT_COORDINATOR: [(&str, &str, &str); 2] = [
 
 pub fn judge(facts: &Facts, report: &mut Report) {
     for (what, why) in &facts.unanswered {
-        report.refuse(*what, format!("could not be looked at, so nothing is known of it: {why}"));
+        report.refuse(*what, format!("could not be checked: {why}"));
     }
     nodes(facts, report);
     levels(facts, report);
@@ -38,7 +38,7 @@ fn nodes(facts: &Facts, report: &mut Report) {
     let fenced: Vec<i32> = nodes.iter().filter(|node| node.fenced).map(|node| node.id).collect();
     report.ok("brokers", format!("{} alive", nodes.len() - fenced.len()));
     if !fenced.is_empty() {
-        let what = format!("not alive: {}; bring them back before a living one is stopped", nodes_named(&fenced));
+        let what = format!("not alive: {}; restart them before you stop another", nodes_named(&fenced));
         report.note("brokers", what);
     }
     let mut releases: BTreeMap<String, Vec<i32>> = BTreeMap::new();
@@ -55,9 +55,9 @@ fn nodes(facts: &Facts, report: &mut Report) {
     }
 }
 
-/// A node that is to join has to know every finalized level.
+/// A joining node must support every finalized level.
 fn levels(facts: &Facts, report: &mut Report) {
-    // Each broker says what it has heard of so far; the highest is the truth.
+    // A broker may lag behind, so the highest reported level counts.
     let mut finalized: BTreeMap<&str, i16> = BTreeMap::new();
     for (name, level) in facts.brokers.values().flat_map(|broker| &broker.features.finalized) {
         let known = finalized.entry(name).or_insert(*level);
@@ -74,7 +74,7 @@ fn levels(facts: &Facts, report: &mut Report) {
         match features::find(name) {
             Some(range) if (range.min..=range.max).contains(&level) => report.ok(name, shown),
             Some(range) => report.refuse(name, format!("{shown}; known are {} to {}", range.min, range.max)),
-            None => report.refuse(name, format!("level {level} of a feature that is not known")),
+            None => report.refuse(name, format!("level {level} of an unknown feature")),
         }
     }
 }
@@ -84,7 +84,7 @@ fn quorum(facts: &Facts, report: &mut Report) {
     let voters: Vec<i32> = quorum.voters.iter().map(|voter| voter.id).collect();
     let lag = quorum.voters.iter().map(|voter| quorum.high_watermark - voter.log_end_offset).max().unwrap_or(0);
     report.ok("quorum", format!("voters {voters:?}, node {} leads, the slowest lags by {}", quorum.leader, lag.max(0)));
-    // By the clock of the leader, which says of itself that it caught up just now.
+    // The leader's own last caught-up time serves as the current time.
     let now_ms = quorum.voters.iter().find(|voter| voter.id == quorum.leader).map_or(0, |v| v.last_caught_up_ms);
     let is_behind = |caught_up_ms: i64| caught_up_ms < now_ms - CAUGHT_UP_WITHIN_MS;
     let behind = quorum.voters.iter().filter(|voter| voter.id != quorum.leader && is_behind(voter.last_caught_up_ms));
@@ -94,12 +94,12 @@ fn quorum(facts: &Facts, report: &mut Report) {
             .refuse("quorum", format!("voters {} do not keep up: another stop may leave no majority", joined(&behind)));
     }
     if voters.len() < 3 {
-        report.note("quorum", "with fewer than three voters it stands still while one of them is replaced");
+        report.note("quorum", "with fewer than three voters, the quorum is unavailable while one is replaced");
     }
     let apart: Vec<i32> = voters.into_iter().filter(|id| !facts.cluster.nodes.iter().any(|n| n.id == *id)).collect();
     if !apart.is_empty() {
         let what =
-            format!("no brokers: nodes {}; only --config on their machines shows their keys and files", joined(&apart));
+            format!("nodes {} are dedicated controllers; check them with --config on their machines", joined(&apart));
         report.note("controllers", what);
     }
 }
@@ -122,15 +122,15 @@ fn topics(facts: &Facts, report: &mut Report) {
         report.refuse("replicas", format!("{thin} partitions are under-replicated: let them catch up first"));
     }
     if facts.moving > 0 {
-        report.refuse("replicas", format!("{} partitions are on the move: let them arrive first", facts.moving));
+        report.refuse("replicas", format!("{} partitions are being reassigned: wait until that is done", facts.moving));
     }
     if alone > 0 {
-        let what = format!("{alone} partitions have one replica: they are away while their node is replaced");
+        let what = format!("{alone} partitions have one replica: they are offline while their node is replaced");
         report.note("replicas", what);
     }
     if tight > 0 {
         let what = format!(
-            "{tight} partitions have no more replicas than min.insync.replicas: acks=all has to wait meanwhile"
+            "{tight} partitions have no more replicas than min.insync.replicas: acks=all fails while a replica is down"
         );
         report.note("replicas", what);
     }
@@ -153,13 +153,13 @@ fn directories(facts: &Facts, report: &mut Report) {
             if let Some(error) = dir.error {
                 report.refuse(
                     format!("broker {id}"),
-                    format!("{} is offline ({}): mend it first", dir.path, error.name()),
+                    format!("{} is offline ({}): repair it first", dir.path, error.name()),
                 );
             }
             bytes += dir.replicas.iter().filter(|replica| !replica.4).map(|replica| replica.2).sum::<i64>();
             let future = dir.replicas.iter().filter(|replica| replica.4).count();
             if future > 0 {
-                let what = format!("{}: {future} replicas are moving into it: let them arrive first", dir.path);
+                let what = format!("{}: {future} replicas are moving into it: wait until that is done", dir.path);
                 report.refuse(format!("broker {id}"), what);
             }
         }
@@ -171,7 +171,7 @@ fn directories(facts: &Facts, report: &mut Report) {
 fn groups(facts: &Facts, report: &mut Report) {
     let mut kinds: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for group in &facts.groups {
-        // Brokers before 3.8 know one kind and do not name it.
+        // Brokers before 3.8 have only classic groups and report no type.
         let kind = if group.kind.is_empty() { "classic".to_owned() } else { group.kind.to_lowercase() };
         kinds.entry(kind).or_default().insert(&group.group_id);
     }
@@ -186,7 +186,7 @@ fn groups(facts: &Facts, report: &mut Report) {
             None if kind == "classic" || kind == "consumer" => {
                 report.ok(format!("{kind} groups"), names.len().to_string())
             }
-            None => report.refuse(format!("{kind} groups"), format!("{}: a kind that is not known", names.len())),
+            None => report.refuse(format!("{kind} groups"), format!("{}: the group type is unknown", names.len())),
         }
     }
 }
@@ -202,7 +202,7 @@ fn security(facts: &Facts, report: &mut Report) {
     }
 }
 
-/// The same finding of many brokers is one line.
+/// Merges a finding that several brokers share into one line.
 fn settings(facts: &Facts, report: &mut Report) {
     let mut found: Vec<(Finding, Vec<i32>)> = Vec::new();
     for (id, broker) in &facts.brokers {

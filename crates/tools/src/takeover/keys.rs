@@ -1,4 +1,4 @@
-//! Keys of a node that mean something to a JVM only, or that nobody serves here so far: what their values would come to.
+//! Judges the keys that only a JVM can honour, or that Zwirn does not support yet.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use security::sasl::{Mechanism, OFFERED};
 
 use crate::storage::check::{Report, Verdict};
 
-/// What is to be said about one key.
+/// The verdict on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub key: String,
@@ -28,17 +28,17 @@ impl Finding {
 }
 
 enum Weight {
-    /// A node does not start with it.
+    /// A node refuses to start with it.
     Never,
-    /// Lost, unless the operator accepts it by this name.
+    /// The operator can accept the loss by this name.
     Loss(&'static str),
-    Comfort,
+    Note,
 }
-use Weight::{Comfort, Loss, Never};
+use Weight::{Loss, Never, Note};
 
 struct Rule {
     key: &'static str,
-    /// Values that mean the same here and there, beside none at all.
+    /// The values that Zwirn honours, in addition to an empty one.
     same: &'static [&'static str],
     weight: Weight,
     consequence: &'static str,
@@ -53,7 +53,7 @@ const RULES: &[Rule] = &[
         "authorizer.class.name",
         &["org.apache.kafka.metadata.authorizer.StandardAuthorizer"],
         Never,
-        "nobody would check what clients may do; the rules stay in the metadata",
+        "no access would be checked; the ACLs stay in the metadata",
     ),
     rule("remote.log.storage.system.enable", &["false"], Never, "records in remote storage could not be read"),
     rule(
@@ -65,19 +65,19 @@ const RULES: &[Rule] = &[
     rule(
         "replica.selector.class",
         &["org.apache.kafka.common.replica.LeaderSelector", "org.apache.kafka.common.replica.RackAwareReplicaSelector"],
-        Comfort,
+        Note,
         "consumers would read from leaders only",
     ),
     rule(
         "metric.reporters",
         &["org.apache.kafka.common.metrics.JmxReporter", "org.apache.kafka.server.metrics.JmxReporter"],
-        Comfort,
-        "metrics would be found at /metrics only (--http-listen)",
+        Note,
+        "metrics would only be available at /metrics (--http-listen)",
     ),
-    rule("kafka.metrics.reporters", &[], Comfort, "metrics would be found at /metrics only (--http-listen)"),
+    rule("kafka.metrics.reporters", &[], Note, "metrics would only be available at /metrics (--http-listen)"),
 ];
 
-/// Assignors of consumer groups, by their names and by Kafka's classes.
+/// The supported assignors of consumer groups, by name and by class.
 const ASSIGNORS: [&str; 4] = [
     "uniform",
     "range",
@@ -85,7 +85,7 @@ const ASSIGNORS: [&str; 4] = [
     "org.apache.kafka.coordinator.group.assignor.RangeAssignor",
 ];
 
-/// `values` is what the node's file, or DescribeConfigs, says.
+/// `values` comes from the node's file or from DescribeConfigs.
 pub fn judge(values: &BTreeMap<&str, &str>) -> Vec<Finding> {
     let get = |key: &str| values.get(key).map(|value| value.trim()).unwrap_or_default();
     let classes = foreign_classes(values).into_iter().map(|class| Finding {
@@ -107,7 +107,7 @@ pub fn judge(values: &BTreeMap<&str, &str>) -> Vec<Finding> {
         let (verdict, loss) = match rule.weight {
             Never => (Verdict::Refused, None),
             Loss(name) => (Verdict::Refused, Some(name)),
-            Comfort => (Verdict::Note, None),
+            Note => (Verdict::Note, None),
         };
         findings.push(Finding {
             key: rule.key.to_owned(),
@@ -125,10 +125,7 @@ pub fn judge(values: &BTreeMap<&str, &str>) -> Vec<Finding> {
         findings.push(Finding {
             key: "group.consumer.assignors".to_owned(),
             verdict: Verdict::Refused,
-            detail: format!(
-                "group.consumer.assignors names {}: groups would be assigned otherwise",
-                unknown.join(", ")
-            ),
+            detail: format!("group.consumer.assignors names {}: groups would get another assignor", unknown.join(", ")),
             loss: Some("assignors"),
         });
     }
@@ -176,7 +173,7 @@ fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-/// By which clients log in, where they have to: the key has a value where nobody does, too.
+/// Checks the mechanisms only if a listener uses SASL, because the key always has a default.
 fn mechanisms(enabled: &str, listeners: &str, map: &str) -> Option<Finding> {
     const KEY: &str = "sasl.enabled.mechanisms";
     let protocols: Vec<(&str, &str)> = items(map).filter_map(|item| item.split_once(':')).collect();
@@ -189,8 +186,7 @@ fn mechanisms(enabled: &str, listeners: &str, map: &str) -> Option<Finding> {
         return None;
     }
     let unknown: Vec<&str> = items(enabled).filter(|name| Mechanism::of_name(name).is_none()).collect();
-    let detail =
-        format!("{KEY} has {}: whoever logs in by that would stay out; {OFFERED} are there", unknown.join(", "));
+    let detail = format!("{KEY} has {}: its clients could not log in; Zwirn supports {OFFERED}", unknown.join(", "));
     (!unknown.is_empty()).then(|| Finding { key: KEY.to_owned(), verdict: Verdict::Refused, detail, loss: None })
 }
 
@@ -210,7 +206,7 @@ mod tests {
 
     #[test]
     fn what_a_plain_node_says_is_nothing() {
-        // As an Apache Kafka 4.3.1 without any wishes describes itself.
+        // These are the defaults that Apache Kafka 4.3.1 reports.
         let plain = of(&[
             ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
             ("group.consumer.assignors", "uniform,range"),
@@ -270,7 +266,7 @@ mod tests {
             let found = of(&[(key, "com.example.X")]);
             assert!(matches!(&found[..], [(Verdict::Refused, Some(name), _)] if *name == loss), "{found:?}");
         }
-        // By the listener that would ask it.
+        // The class counts only if a listener would use it.
         let engine = ("ssl.engine.factory.class", "com.example.X");
         assert_eq!(of(&[engine, ("listeners", "PLAINTEXT://:9092")]), []);
         assert_eq!(of(&[engine, ("listeners", "SSL://:9092")]).len(), 1);

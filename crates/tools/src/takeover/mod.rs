@@ -1,6 +1,6 @@
-//! `takeover`: nodes of Apache Kafka replaced where they stand. `check` says before anybody tries whether that will do: of
-//! one node by its properties file and what lies in its directories, or of a running cluster by what it says of itself.
-//! It changes nothing. [`before_start`] is the part of it that a server goes through by itself.
+//! `takeover` replaces Apache Kafka nodes in place. `check` predicts whether that will work, either for one node from
+//! its properties and directories, or for a running cluster from its responses. It changes nothing. A server runs part
+//! of the check by itself: see [`before_start`].
 
 mod judge;
 mod keys;
@@ -24,7 +24,7 @@ use crate::terminal::Terminal;
 
 const PROGRAM: Program = Program {
     name: "takeover",
-    about: "Says whether nodes of Apache Kafka can be replaced where they stand, and in which order.",
+    about: "Checks whether Apache Kafka nodes can be replaced in place, and in which order.",
     examples: &[
         "zwirn takeover check --bootstrap-server localhost:9092",
         "zwirn takeover check --config /etc/kafka/server.properties",
@@ -34,22 +34,22 @@ const PROGRAM: Program = Program {
     commands: &[
         Command {
             name: "check",
-            about: "Look at a running cluster, or at the files of a stopped node; exit 0 if nothing is lost by going on.",
+            about: "Check a running cluster or the files of a stopped node; exit with 0 if nothing would be lost.",
             options: &[
-                value("bootstrap-server", "", "Brokers of the cluster to look at."),
+                value("bootstrap-server", "", "Brokers of the cluster to check."),
                 value("command-config", "", "Properties file for the client."),
-                value("config", "-c", "A node's server.properties: its keys and its directories are looked at."),
-                value("accept", "", "What may be lost, by the names in brackets, separated by commas."),
+                value("config", "-c", "A node's server.properties: checks its keys, certificates and directories."),
+                value("accept", "", "The losses to accept: the names in brackets, separated by commas."),
             ],
             exclusive: &[],
         },
-        // It starts processes of the whole program, which therefore carries it out.
+        // The `zwirn` binary implements this command, because it starts servers.
         Command {
             name: "rehearse",
             about: "Replace three nodes of Apache Kafka on this machine, and put them back, under load.",
             options: &[
                 required("kafka-libs", "", "The directory with Apache Kafka's jars (libs of its distribution)."),
-                value("dir", "", "Where to work; kept at the end. A directory that is removed, if left out."),
+                value("dir", "", "A working directory, which is kept. The default is a temporary one."),
             ],
             exclusive: &[],
         },

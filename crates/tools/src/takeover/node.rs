@@ -1,4 +1,4 @@
-//! One node by its files: the keys of its properties, and what lies in the directories that they name.
+//! Checks one node: the keys in its properties, and the content of its directories.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use crate::storage::check::{self, Asked, Cluster, Report, Verdict};
 use crate::storage::directories;
 use crate::terminal::{Terminal, wall_ms};
 
-/// What `server.properties` asks to go on without.
+/// This key lists the losses that the operator accepts.
 pub const ACCEPT: &str = "zwirn.takeover.accept";
 
 pub fn check(path: &str, more: &[String], terminal: &mut Terminal<'_>) -> Result<u8, String> {
@@ -50,7 +50,7 @@ pub fn check(path: &str, more: &[String], terminal: &mut Terminal<'_>) -> Result
     accepted.extend_from_slice(more);
     report.accept(&accepted);
     check::print(path, &report, terminal);
-    // What is in the directories is worth seeing, whatever the keys say.
+    // The directories are checked even if the keys are refused.
     let dirs = config.as_ref().map_or_else(|| directories_of(&props), directories);
     let node_id = config.as_ref().map(|config| config.node_id);
     let node_id = node_id.or_else(|| props.get("node.id").or_else(|| props.get("broker.id"))?.trim().parse().ok());
@@ -92,7 +92,7 @@ fn check_tls(config: &NodeConfig, name: &str, keys: &TlsListener, what: String, 
     }
 }
 
-/// What the node needs at its start for mechanisms in which others have a say: keys of an OAuth server, a keytab.
+/// Checks what the external mechanisms need at the start: an OAuth server's keys, or a keytab.
 fn log_ins(config: &NodeConfig, report: &mut Report) {
     let listeners = config.sasl.listeners.iter();
     for (name, (mechanism, settings)) in
@@ -101,7 +101,7 @@ fn log_ins(config: &NodeConfig, report: &mut Report) {
         let what = format!("{} at {name}", mechanism.name());
         match credentials::Server::new(*mechanism, settings) {
             Ok(server) => match server.lack() {
-                Some(why) => report.note(what, format!("nobody can log in now: {why}")),
+                Some(why) => report.note(what, format!("no client can log in at the moment: {why}")),
                 None => report.ok(what, "clients can log in"),
             },
             Err(why) => report.refuse(what, why),
@@ -109,7 +109,7 @@ fn log_ins(config: &NodeConfig, report: &mut Report) {
     }
     for (name, settings) in &config.sasl.vouched {
         let Some(login) = config.sasl.logins.get(name) else { continue };
-        let what = format!("log-in to {name}");
+        let what = format!("login to {name}");
         match credentials::Client::new(login.mechanism, settings) {
             Err(why) => report.refuse(what, why),
             Ok(client) => match client.lack() {
@@ -121,7 +121,7 @@ fn log_ins(config: &NodeConfig, report: &mut Report) {
     }
 }
 
-/// As the file has them, without the rest of its keys.
+/// Reads the directories from a file whose other keys may be invalid.
 fn directories_of(props: &Props) -> Vec<PathBuf> {
     let logs = props.get("log.dirs").or_else(|| props.get("log.dir")).unwrap_or("/tmp/kafka-logs").split(',');
     let all = logs.chain(props.get("metadata.log.dir")).map(str::trim).filter(|dir| !dir.is_empty());

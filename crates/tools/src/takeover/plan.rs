@@ -1,10 +1,10 @@
-//! Which node goes when, and with which commands there and back.
+//! Prints the order of the roll, and the commands for each node.
 
 use super::running::Facts;
 use crate::terminal::Terminal;
 
-/// Voters that follow first, the active controller last among them, brokers alone at the end: so the quorum changes its
-/// leader once, and whoever leads it at any moment has seen the others at work.
+/// Orders the standby controllers first, then the active controller, then the brokers. The quorum then changes its
+/// leader only once, and to a node that has already been replaced.
 pub fn of_cluster(facts: &Facts, servers: &str, terminal: &mut Terminal<'_>) {
     let leader = facts.quorum.leader;
     let mut voters: Vec<i32> = facts.quorum.voters.iter().map(|voter| voter.id).collect();

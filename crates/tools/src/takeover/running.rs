@@ -1,4 +1,4 @@
-//! A running cluster, as its own answers describe it: asked first, judged in `judge`.
+//! Collects the facts of a running cluster. `judge` evaluates them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,24 +12,24 @@ use crate::client::{
     TopicDescription,
 };
 
-/// Topics that one request asks for.
+/// The number of topics in one request.
 const TOPICS_PER_REQUEST: usize = 500;
 
-/// Everything that was asked.
+/// The cluster's responses.
 pub struct Facts {
     pub cluster: Cluster,
     pub quorum: Quorum,
-    /// By broker that is alive.
+    /// The facts of each live broker.
     pub brokers: BTreeMap<i32, BrokerFacts>,
     pub topics: Vec<TopicDescription>,
     pub topic_configs: BTreeMap<String, Vec<ConfigEntry>>,
-    /// Partitions on the move between brokers.
+    /// The number of partitions that are being reassigned.
     pub moving: usize,
     pub groups: Vec<GroupListing>,
     pub acls: usize,
     pub scram_users: Vec<String>,
     pub metric_subscriptions: usize,
-    /// What was not answered, and why: nothing is known of it.
+    /// The requests that failed, each with its error.
     pub unanswered: Vec<(&'static str, String)>,
 }
 
@@ -40,7 +40,7 @@ pub struct BrokerFacts {
     pub log_dirs: Vec<LogDir>,
 }
 
-/// Answers that are needed to say anything end the look; without another one the rest is still worth seeing.
+/// A failure of an essential request ends the check. Other failures are recorded, and the check continues.
 pub fn ask(client: &mut Client) -> Result<Facts, ClientError> {
     let cluster = client.describe_cluster(true)?;
     let quorum = client.describe_quorum()?;
@@ -94,7 +94,7 @@ fn keep<T: Default, E: fmt::Display>(
     })
 }
 
-/// How many rules there are; none without an authorizer.
+/// Counts the ACLs. A cluster without an authorizer has none.
 fn acls(client: &mut Client) -> Result<usize, ClientError> {
     match client.describe_acls(&AclFilter::ALL) {
         Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => Ok(0),

@@ -1,6 +1,5 @@
-//! What a server looks at before it touches directories that Apache Kafka wrote to last: whether anything in them would be
-//! misread or lost. Only the metadata and the group coordinators' records are read; the replicas' own logs are looked at
-//! by recovery, as at any start.
+//! The check that a server runs before it touches directories that Apache Kafka used last. It reads only the metadata
+//! and the group coordinators' records. Recovery checks the other logs, as at any start.
 
 use std::fs;
 use std::path::Path;
@@ -16,8 +15,8 @@ use super::node::ACCEPT;
 use crate::storage::check::{self, CLEAN_SHUTDOWN, Cluster, Groups, METADATA_DIR, Report, Verdict};
 use crate::storage::directories;
 
-/// `Err` says in words for the operator what stands in the way; nothing has been written then. `Ok` has a line for the log
-/// if the directories are taken over.
+/// An error explains to the operator what prevents the takeover, and nothing has been written. `Ok` has a log line if
+/// the directories are being taken over.
 pub fn before_start(config: &NodeConfig) -> Result<Option<String>, String> {
     let mut dirs = directories(config);
     dirs.retain(|dir| config.roles.broker || *dir == config.metadata_log_dir);
@@ -50,9 +49,9 @@ pub fn before_start(config: &NodeConfig) -> Result<Option<String>, String> {
     if losses.len() == refused.len() {
         let mut losses = losses;
         losses.dedup();
-        text.push_str(&format!("To go on all the same set {ACCEPT}={}. ", losses.join(",")));
+        text.push_str(&format!("To proceed anyway, set {ACCEPT}={}. ", losses.join(",")));
     }
-    text.push_str("zwirn takeover check --config FILE shows all of it.");
+    text.push_str("zwirn takeover check --config FILE shows the full report.");
     Err(text)
 }
 
@@ -73,8 +72,8 @@ pub fn judge_keys(config: &NodeConfig, cluster: &Cluster) -> Vec<Finding> {
     findings
 }
 
-/// A directory that is not formatted is none of ours to judge here; nor one that is damaged, as long as another is left:
-/// the node knows what to do with it.
+/// Checks that a directory belongs to this node. The node itself handles an unformatted directory, and a damaged one
+/// other than the metadata directory.
 fn is_own(dir: &Path, config: &NodeConfig) -> Result<(), String> {
     let at = |what: String| format!("log.dirs: {}/meta.properties: {what}", dir.display());
     let is_metadata = *dir == config.metadata_log_dir;
@@ -109,12 +108,11 @@ fn is_free(dir: &Path, config: &NodeConfig) -> Result<(), String> {
     }
 }
 
-/// Whoever takes part in the quorum writes the file `quorum-state`: Zwirn with an end of its line, which Apache Kafka
-/// leaves out.
+/// Every member of the quorum writes `quorum-state`. Zwirn ends the file with a newline, and Apache Kafka does not.
 fn was_kafkas(metadata: &Path) -> bool {
     match fs::read(metadata.join("quorum-state")) {
         Ok(bytes) => !bytes.ends_with(b"\n"),
-        // It has never voted, but may have followed.
+        // The node has never voted, but it may have fetched the log.
         Err(_) => RealDisk
             .read_dir(metadata)
             .is_ok_and(|entries| entries.iter().any(|entry| entry.name.ends_with(".log") && entry.len > 0)),

@@ -1,4 +1,4 @@
-//! The verdicts on a running cluster, each kind by the values that make it; and what a server says of recorded files.
+//! Tests the verdicts on a running cluster, and the server's own check of recorded directories.
 
 use std::fs;
 
@@ -94,7 +94,7 @@ fn set_topic(facts: &mut Facts, name: &str, value: &str) {
     facts.topic_configs.insert("t".into(), vec![entry]);
 }
 
-/// The lines of a cluster with one thing changed, without those that are always there.
+/// Returns the lines that one change adds to the report.
 fn lines(change: impl FnOnce(&mut Facts)) -> Vec<String> {
     let told = |facts: &Facts| {
         let mut report = Report::default();
@@ -122,8 +122,8 @@ fn what_would_be_lost_is_refused() {
     let kinds = |kind: &'static str| lines(move |facts| facts.groups.push(group("g", kind)));
     says(&kinds("Share"), &["REFUSED share groups: 1 (g): their consumers would stop"]);
     says(&kinds("Streams"), &["REFUSED streams groups: 1 (g): their members would stop"]);
-    says(&kinds("Queue"), &["REFUSED queue groups: 1: a kind that is not known"]);
-    // Of a broker before 3.8.
+    says(&kinds("Queue"), &["REFUSED queue groups: 1: the group type is unknown"]);
+    // A broker before 3.8 reports no type.
     says(&kinds(""), &[]);
     says(
         &lines(|facts| set_topic(facts, "remote.storage.enable", "true")),
@@ -190,7 +190,7 @@ fn levels_that_are_not_known_are_refused() {
         })
     };
     says(&finalize("metadata.version", 31), &["REFUSED metadata.version: 31 (unknown); known are 7 to 30"]);
-    says(&finalize("queue.version", 1), &["REFUSED queue.version: level 1 of a feature that is not known"]);
+    says(&finalize("queue.version", 1), &["REFUSED queue.version: level 1 of an unknown feature"]);
     says(&finalize("share.version", 2), &["REFUSED share.version: 2; known are 0 to 1"]);
     says(&finalize("metadata.version", 29), &[]);
     let zookeeper = lines(|facts| facts.brokers.values_mut().for_each(|broker| broker.features.finalized.clear()));
@@ -207,14 +207,14 @@ fn a_cluster_that_is_not_whole_has_to_wait() {
         &partition(|p| (p.replicas, p.isr) = (vec![1, 2], vec![1, 2])),
         &["note replicas: 1 partitions have no more replicas than min.insync.replicas"],
     );
-    says(&lines(|facts| facts.moving = 2), &["REFUSED replicas: 2 partitions are on the move"]);
+    says(&lines(|facts| facts.moving = 2), &["REFUSED replicas: 2 partitions are being reassigned"]);
     says(&lines(|facts| facts.cluster.nodes[2].fenced = true), &["note brokers: not alive: broker 3"]);
     says(
         &lines(|facts| facts.quorum.voters[0].last_caught_up_ms = 900_000),
         &["REFUSED quorum: voters 1 do not keep up"],
     );
     says(&lines(|facts| facts.quorum.voters.truncate(2)), &["note quorum: with fewer than three"]);
-    says(&lines(|facts| facts.quorum.voters[2].id = 9), &["note controllers: no brokers: nodes 9"]);
+    says(&lines(|facts| facts.quorum.voters[2].id = 9), &["note controllers: nodes 9 are dedicated"]);
     let dir = |change: fn(&mut LogDir)| lines(move |facts| change(&mut facts.brokers.get_mut(&1).unwrap().log_dirs[0]));
     says(&dir(|dir| dir.error = Some(ErrorCode::KafkaStorageError)), &["REFUSED broker 1: /d is offline"]);
     says(&dir(|dir| dir.replicas[0].4 = true), &["REFUSED broker 1: /d: 1 replicas are moving into it"]);
@@ -223,7 +223,7 @@ fn a_cluster_that_is_not_whole_has_to_wait() {
 #[test]
 fn what_is_not_known_is_refused() {
     let denied = || ("groups", "Cluster authorization failed.".to_owned());
-    says(&lines(|facts| facts.unanswered.push(denied())), &["REFUSED groups: could not be looked at"]);
+    says(&lines(|facts| facts.unanswered.push(denied())), &["REFUSED groups: could not be checked"]);
     says(&lines(|facts| facts.acls = 3), &[]);
     says(&lines(|facts| facts.metric_subscriptions = 1), &["note client metrics: 1: set zwirn.client"]);
 }
@@ -242,7 +242,7 @@ fn a_server_takes_over_what_it_can_serve() {
     let dir = Copy::new("start");
     let line = before_start(&config(&dir, "")).unwrap().unwrap();
     assert!(line.contains("was last in use by Apache Kafka: metadata.version 30 (4.3-IV0), "), "{line}");
-    // Once the node has taken part in the quorum there is nothing to say any more.
+    // After the node has taken part in the quorum, the check no longer runs.
     dir.change("__cluster_metadata-0/quorum-state", |line| line.push(b'\n'));
     dir.change("__cluster_metadata-0/00000000000000000000.log", |log| log[5_000] ^= 1);
     assert_eq!(before_start(&config(&dir, "")), Ok(None));
@@ -259,7 +259,7 @@ fn a_server_refuses_what_it_would_lose() {
     let all = config(&dir, "zwirn.takeover.accept=share-groups,streams-groups\n");
     assert!(before_start(&all).unwrap().is_some());
 
-    // Set while Apache Kafka ran, so that the file says nothing of it.
+    // The key was set dynamically, so the file does not have it.
     let dir = Copy::new("start-class");
     dir.add_metadata(&MetadataRecord::Config(ConfigRecord {
         resource_type: ConfigResource::BROKER,
@@ -290,7 +290,7 @@ fn a_server_refuses_the_wrong_directory() {
     assert!(why.contains("meta.properties") && why.contains("node.id=1, the configuration says node.id=2"), "{why}");
     dir.change("meta.properties", |text| *text = b"version=0\nbroker.id=1\ncluster.id=x\n".to_vec());
     assert!(before_start(&config(&dir, "")).unwrap_err().contains("version=0 is of a broker with ZooKeeper"));
-    // Of a second directory only what is certain counts: that it is another node's.
+    // A second directory is refused only if it certainly belongs to another node.
     let first = Copy::new("start-owner-first");
     let both = |second: &Copy| {
         let dirs = format!("log.dirs={},{}\n", first.0.display(), second.0.display());
