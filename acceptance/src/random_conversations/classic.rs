@@ -48,7 +48,7 @@ fn anything(conversation: &mut Conversation<'_>, client: u64, state: u32) -> Res
         1 => sync(conversation, client),
         2 => say(conversation, client, "Heartbeat", &[2, 4], "GenerationId:$g"),
         3 => say(conversation, client, "Heartbeat", &[3], "GenerationId:77"),
-        // One that only has an id leaves without anybody noticing; see `crates/coordinator/src/leave.rs`.
+        // One that only has an id leaves without anybody noticing; see `crates/coordinator/src/classic/leave.rs`.
         4 | 5 if state != NAMED => leave(conversation, client),
         6 => commit(conversation, client),
         7 | 8 => super::groups::look(conversation, client),

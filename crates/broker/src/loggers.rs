@@ -227,11 +227,11 @@ mod tests {
         assert_eq!(of_module(&loggers, "raft::leader"), Debug);
         assert_eq!(of_module(&loggers, "broker::replicas"), Trace);
         assert_eq!(of_module(&loggers, "broker::quotas"), Error);
-        assert_eq!(of_module(&loggers, "coordinator::join"), Warn);
+        assert_eq!(of_module(&loggers, "coordinator::classic::join"), Warn);
         assert_eq!(of_module(&loggers, "another"), Warn);
         let loggers = with(&[("", Warn), ("raft", Debug)], &[("root", Info), ("org.apache.kafka", Error)]);
         assert_eq!(of_module(&loggers, "raft::leader"), Debug);
-        assert_eq!(of_module(&loggers, "coordinator::join"), Error);
+        assert_eq!(of_module(&loggers, "coordinator::classic::join"), Error);
         assert_eq!(of_module(&loggers, "broker::quotas"), Info);
         assert_eq!(of_module(&loggers, "another"), Info);
     }

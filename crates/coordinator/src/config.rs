@@ -1,8 +1,8 @@
-//! What the node's configuration says about groups.
+//! The group coordinator's part of the node configuration.
 
 use crate::assignor::Assignor;
 
-/// `group.consumer.migration.policy`: which way a group may go while it has members.
+/// `group.consumer.migration.policy`: the allowed conversions of a group that has members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MigrationPolicy {
     Disabled,
@@ -33,16 +33,16 @@ impl MigrationPolicy {
     }
 }
 
-/// Test-only: each breaks one rule on purpose, to prove that a checker notices. All off in any real node.
+/// Bugs that tests switch on to prove that a checker detects them. A real node has all of them off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedGroupFaults {
-    /// A partition is given to its next owner before the last one has let go.
+    /// A partition is assigned to its next owner before the previous owner has revoked it.
     pub share_partitions: bool,
-    /// Commits of offsets are answered before they are in the log.
+    /// Offset commits are acknowledged before they are replicated.
     pub answer_commits_early: bool,
-    /// The end of a transaction does nothing to its offsets but to forget them.
+    /// A committed transaction discards its offsets.
     pub lose_transactional_offsets: bool,
-    /// Offsets are told although the end of a transaction may still change them.
+    /// OffsetFetch returns offsets that an open transaction may still change.
     pub tell_unstable_offsets: bool,
 }
 
@@ -55,7 +55,7 @@ pub struct GroupConfig {
     pub initial_rebalance_delay_ms: i64,
     /// `group.max.size`
     pub size_max: usize,
-    /// `offset.metadata.max.bytes`, which counts no bytes but UTF-16 units, as Java does.
+    /// `offset.metadata.max.bytes`. Despite its name, Kafka counts UTF-16 code units.
     pub metadata_units_max: usize,
     /// `offsets.commit.timeout.ms`
     pub commit_timeout_ms: i64,
@@ -65,7 +65,7 @@ pub struct GroupConfig {
     pub retention_check_ms: i64,
     /// `group.consumer.max.size`
     pub consumer_size_max: usize,
-    /// `group.consumer.assignors`, as far as they are known here; the first is the default.
+    /// The supported entries of `group.consumer.assignors`. The first is the default.
     pub assignors: [Option<Assignor>; 2],
     pub migration: MigrationPolicy,
     /// `group.consumer.regex.refresh.interval.ms`
@@ -74,7 +74,7 @@ pub struct GroupConfig {
 }
 
 impl GroupConfig {
-    /// Whether an offset's metadata are more than may be stored with it.
+    /// Whether an offset's metadata exceeds `offset.metadata.max.bytes`.
     pub(crate) fn is_too_long(&self, metadata: &str) -> bool {
         metadata.len() > self.metadata_units_max && metadata.encode_utf16().count() > self.metadata_units_max
     }

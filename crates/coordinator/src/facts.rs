@@ -1,32 +1,32 @@
-//! What a coordinator must know of the cluster: topics, racks, configurations of groups. It is asked for with each call
-//! and never kept, so that there is nothing here that could be out of date.
+//! The cluster metadata that the group coordinator needs: topics, racks and group configurations. Each call passes it
+//! in, so the coordinator holds no copy that could become stale.
 
 use std::collections::BTreeSet;
 
 use protocol::wire::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The cluster as the broker's metadata has it now.
+/// The cluster according to the broker's current metadata.
 pub trait Facts {
-    /// Grows with every change of the metadata.
+    /// Increases with every metadata change.
     fn version(&self) -> i64;
     fn topic_id(&self, name: &str) -> Option<Uuid>;
     fn topic_name(&self, id: Uuid) -> Option<&str>;
     fn partition_count(&self, id: Uuid) -> Option<i32>;
-    /// The racks of a partition's replicas; a replica whose broker names none does not count.
+    /// The racks of a partition's replicas. Brokers without a rack are skipped.
     fn partition_racks(&self, id: Uuid, partition: i32) -> Vec<&str>;
     fn topic_names(&self) -> Box<dyn Iterator<Item = &str> + '_>;
     fn group_settings(&self, group: &str) -> GroupSettings;
 }
 
-/// What can be configured for a single group.
+/// The settings that can be configured per group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupSettings {
     /// `consumer.session.timeout.ms`
     pub session_timeout_ms: i64,
     /// `consumer.heartbeat.interval.ms`
     pub heartbeat_interval_ms: i32,
-    /// `consumer.assignment.interval.ms`: the least time between two assignments.
+    /// `consumer.assignment.interval.ms`: the minimum time between two assignments.
     pub assignment_interval_ms: i64,
 }
 
@@ -37,11 +37,11 @@ impl Default for GroupSettings {
     }
 }
 
-/// First byte of what a topic's hash is made of.
+/// The first byte of the input to a topic's hash.
 const HASH_FORMAT: u8 = 0;
 
-/// The hash of everything that an assignment depends on (`Utils.computeGroupHash`): a group whose hash differs from its
-/// topics' present one must be assigned anew. It is written down, and another broker compares it with its own.
+/// Hashes all metadata that an assignment depends on. A group needs a new assignment when the hash changes. The hash is
+/// stored in the log and compared by other brokers, so it must match Kafka's `Utils.computeGroupHash`.
 pub(crate) fn metadata_hash(topics: &BTreeSet<&str>, facts: &dyn Facts) -> i64 {
     let mut hashes = Vec::new();
     for name in topics {
@@ -52,7 +52,7 @@ pub(crate) fn metadata_hash(topics: &BTreeSet<&str>, facts: &dyn Facts) -> i64 {
     if hashes.is_empty() { 0 } else { xxh3_64(&hashes) as i64 }
 }
 
-/// Numbers are little-endian, texts UTF-16 followed by their length.
+/// Numbers are encoded little-endian. Strings are encoded as UTF-16, followed by their length.
 fn topic_hash(name: &str, id: Uuid, facts: &dyn Facts) -> u64 {
     let count = facts.partition_count(id).unwrap_or(0);
     let mut bytes = vec![HASH_FORMAT];

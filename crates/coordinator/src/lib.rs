@@ -1,43 +1,47 @@
-//! Coordination: who is in a group and what it has consumed, who speaks for a transactional id and what becomes of its
-//! transactions.
+//! The group coordinator and the transaction coordinator, as state machines.
 //!
-//! [`GroupShard`] is the state of one partition of `__consumer_offsets`, as a state machine: requests and the time go
-//! in, [`Output`]s come out. It never sees the partition: it asks for records to be written and hears when they are
-//! committed, and nothing that rests on a record is answered before. On another node it is the same after a replay.
+//! [`GroupShard`] holds the state of one partition of `__consumer_offsets`. It takes requests and the time, and returns
+//! [`Output`]s. It does no I/O: it asks its owner to write records and is told when they are committed. A response that
+//! depends on a record waits until then. Replaying the partition on another node rebuilds the same state.
+//!
+//! Each kind of group has its own module (`classic`, `consumer`). To add a kind, implement `GroupKind`, add a variant
+//! to `Group`, route its requests in `shard/requests.rs` and replay its records in `shard/replay.rs`.
 
 mod assignor;
+mod classic;
 mod config;
 mod consumer;
+mod context;
+mod embedded_protocol;
 mod facts;
 mod group;
-mod join;
-mod leave;
+mod kind;
 mod machine;
 mod news;
 mod offsets;
-mod pending;
 mod records;
 mod shard;
-mod sync;
 #[cfg(test)]
 mod tests;
 pub mod transactions;
 
 pub use assignor::{Assignor, MemberSpec};
+pub use classic::{CLASSIC, GroupState};
 pub use config::{GroupConfig, MigrationPolicy, PlantedGroupFaults};
-pub use consumer::{ConsumerGroupState, Partitions, Pattern};
+pub use consumer::{CONSUMER, ConsumerGroupState, Partitions, Pattern};
+pub use context::Response;
 pub use facts::{Facts, GroupSettings};
-pub use group::{ClientInfo, GroupState};
 pub use machine::{Output, Producer, Proof, Shard, Ticket, Token};
-pub use news::News;
+pub use news::{ClientInfo, News};
 pub use offsets::{CommittedOffset, OffsetTopic};
 pub use records::{Record, ReplayError};
-pub use shard::{CLASSIC, CONSUMER, GroupShard, Listed, Response};
+pub use shard::{GroupShard, Listed};
 
 /// The internal topic that holds groups and their offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// The partition that a group belongs to: Java's `String.hashCode`, as `Utils.abs` takes its absolute value.
+/// Returns the partition that holds a group or a transactional id. Like Kafka, it uses `Utils.abs` of Java's
+/// `String.hashCode`.
 pub fn partition_of(group: &str, partitions: i32) -> i32 {
     let hash = group.encode_utf16().fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
     let positive = if hash == i32::MIN { 0 } else { hash.abs() };

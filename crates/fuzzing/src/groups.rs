@@ -1,7 +1,7 @@
 //! Loads a group coordinator from arbitrary records. The input is `([key len u16][key][has value
 //! u8][value len u16][value])*`.
 
-use coordinator::{Facts, GroupConfig, GroupSettings, GroupShard, Token};
+use coordinator::{Facts, GroupConfig, GroupSettings, GroupShard, Shard, Token};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
@@ -55,7 +55,7 @@ pub fn run(data: &[u8]) {
         while !input.is_empty() {
             let key = input.sized();
             let value = (input.u8() != 0).then(|| input.sized());
-            let _ = shard.replay(key, value, NOW);
+            let _ = shard.replay(None, key, value, NOW);
         }
         shard.on_loaded(&OneTopic, NOW);
         shard.check();
@@ -89,7 +89,7 @@ fn commit(shard: &mut GroupShard, now: Now) {
             for record in records {
                 // The next coordinator must be able to replay whatever a shard writes.
                 let mut next = GroupShard::new(GroupConfig::default(), 1, now);
-                next.replay(&record.key, record.value.as_deref(), now).expect("our own record is valid");
+                next.replay(None, &record.key, record.value.as_deref(), now).expect("our own record is valid");
             }
             shard.on_committed(ticket, now);
         }

@@ -1,5 +1,6 @@
-//! The uniform assignor where members subscribe to different topics: what is unassigned goes to the least loaded
-//! subscriber, hardest topics first; then partitions move from loaded to less loaded subscribers as long as that helps.
+//! The uniform assignor for members with different subscriptions. It gives each unassigned partition to the least
+//! loaded subscriber, starting with the most constrained topics. It then moves partitions to less loaded subscribers
+//! while that improves the balance.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,22 +10,24 @@ use protocol::wire::Uuid;
 use super::MemberSpec;
 use crate::consumer::Partitions;
 
-/// Overlapping subscriptions may take many rounds to settle, each of which halves about half of what is left.
+/// Overlapping subscriptions can take many rounds to converge. Each round removes only a part of the remaining
+/// imbalance.
 const ROUNDS_MAX: usize = 16;
 
 struct Balance {
-    /// By topic: its subscribers, as places in the list of members.
+    /// The subscribers of each topic, as indexes into the member list.
     subscribers: BTreeMap<Uuid, Vec<usize>>,
-    /// By topic: the owner of each partition.
+    /// The owner of each partition, by topic.
     owners: BTreeMap<Uuid, Vec<Option<usize>>>,
-    /// By member: how many partitions it owns.
+    /// The number of partitions that each member owns.
     load: Vec<usize>,
 }
 
 pub(super) fn assign(members: &[MemberSpec<'_>], counts: &BTreeMap<Uuid, i32>) -> BTreeMap<String, Partitions> {
     let mut balance = Balance::new(members, counts);
     let mut topics: Vec<Uuid> = balance.subscribers.keys().copied().collect();
-    // Partitions per subscriber, most first; then few subscribers. Compared crosswise, to stay with whole numbers.
+    // Topics with the most partitions per subscriber come first, then those with fewer subscribers.
+    // Cross-multiplication keeps the comparison in integers.
     topics.sort_by(|one, other| {
         let of = |topic: &Uuid| {
             let partitions = balance.owners.get(topic).map_or(0, Vec::len) as u64;
@@ -93,14 +96,14 @@ impl Balance {
         }
     }
 
-    /// The subscribers of a topic, least loaded first. Their places in this list decide between equals from then on.
+    /// Returns the subscribers of a topic, least loaded first. The position in this list breaks later ties.
     fn subscribers_by_load(&self, topic: Uuid) -> Vec<usize> {
         let mut subscribers = self.subscribers.get(&topic).cloned().unwrap_or_default();
         subscribers.sort_by_key(|member| (self.load(*member), *member));
         subscribers
     }
 
-    /// Loads with their places in a list of members.
+    /// Returns each member's load with its position in `members`.
     fn loads(&self, members: &[usize]) -> BTreeSet<(usize, usize)> {
         members.iter().enumerate().map(|(place, member)| (self.load(*member), place)).collect()
     }
@@ -117,7 +120,8 @@ impl Balance {
         }
     }
 
-    /// Moves partitions of one topic until its subscribers differ by one at most, as far as this topic can do that.
+    /// Moves partitions of one topic until its subscribers' loads differ by at most one, or no move is left. Returns
+    /// whether it moved any.
     fn level(&mut self, topic: Uuid) -> bool {
         let mut subscribers = self.subscribers_by_load(topic);
         let mut loads = self.loads(&subscribers);
@@ -140,7 +144,7 @@ impl Balance {
                 loads.extend([(most - 1, from), (least + 1, to)]);
                 continue;
             }
-            // It has nothing of this topic to give. The last in the list takes its place, as in Kafka.
+            // This member has no partition of the topic. The last subscriber takes its position, as in Kafka.
             subscribers.swap_remove(from);
             if let Some(member) = subscribers.get(from) {
                 let load = self.load(*member);

@@ -1,5 +1,5 @@
-//! Who shall own which partition of a consumer group (KIP-848): pure functions of members, subscriptions and what is
-//! assigned already. As in Kafka 4.3 neither assignor looks at racks.
+//! The server-side assignors of consumer groups (KIP-848). They are pure functions of the members, their subscriptions
+//! and the previous assignment. As in Kafka 4.3, neither assignor considers racks.
 
 mod balance;
 mod range;
@@ -11,22 +11,22 @@ use protocol::wire::Uuid;
 
 use crate::consumer::Partitions;
 
-/// What an assignor is told of a member.
+/// An assignor's input for one member.
 #[derive(Clone, Debug)]
 pub struct MemberSpec<'a> {
     pub id: &'a str,
     pub instance: Option<&'a str>,
-    /// Topics that exist.
+    /// The subscribed topics that exist.
     pub topics: BTreeSet<Uuid>,
-    /// Its target so far.
+    /// The member's previous target assignment.
     pub assigned: &'a Partitions,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Assignor {
-    /// Balanced first, then as few moves as possible.
+    /// Balances the load first, and then moves as few partitions as possible.
     Uniform,
-    /// Neighbouring partitions of each topic, so that topics of the same size are assigned alike.
+    /// Assigns contiguous ranges, so that topics with the same partition count are co-partitioned.
     Range,
 }
 
@@ -46,7 +46,7 @@ impl Assignor {
         }
     }
 
-    /// An assignment for every member. `counts` has every topic that a member subscribes to.
+    /// Returns an assignment for every member. `counts` has the partition count of every subscribed topic.
     pub fn assign(self, members: &[MemberSpec<'_>], counts: &BTreeMap<Uuid, i32>) -> BTreeMap<String, Partitions> {
         let alike = members.windows(2).all(|pair| match pair {
             [one, other] => one.topics == other.topics,

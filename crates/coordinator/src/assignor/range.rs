@@ -1,4 +1,5 @@
-//! The range assignor: of each topic, every subscriber gets a range; the first ones one partition more if they must.
+//! The range assignor gives each subscriber a contiguous range of each topic. If the partitions do not divide evenly,
+//! the first subscribers get one more.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use crate::consumer::Partitions;
 
 pub(super) fn assign(members: &[MemberSpec<'_>], counts: &BTreeMap<Uuid, i32>) -> BTreeMap<String, Partitions> {
     let mut ordered: Vec<&MemberSpec<'_>> = members.iter().collect();
-    // Static members come first, by instance, so that a new member id moves nothing.
+    // Static members come first, ordered by instance id, so that a new member id moves no partitions.
     ordered.sort_by_key(|member| (member.instance.is_none(), member.instance, member.id));
     let mut subscribers: BTreeMap<Uuid, Vec<&str>> = BTreeMap::new();
     for member in ordered {

@@ -1,5 +1,5 @@
-//! The uniform assignor where all members subscribe to the same topics: everybody gets the same number of partitions, or
-//! one more, and keeps of its own what fits into that.
+//! The uniform assignor for members with identical subscriptions. Partition counts differ by at most one, and each
+//! member keeps as many of its partitions as its quota allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,8 @@ pub(super) fn assign(members: &[MemberSpec<'_>], counts: &BTreeMap<Uuid, i32>) -
     let quota = total / members.len();
     let mut extras = total % members.len();
     let kept: Vec<usize> = members.iter().map(|member| still_assigned(member).count()).collect();
-    // Who has more than the quota keeps one more; what is left of the extras goes to the last of the others.
+    // Members that are above the quota keep one extra partition. The remaining extras go to the last of the other
+    // members.
     let mut quotas: Vec<usize> = Vec::with_capacity(members.len());
     for kept in &kept {
         let more = extras > 0 && *kept > quota;
@@ -49,7 +50,7 @@ pub(super) fn assign(members: &[MemberSpec<'_>], counts: &BTreeMap<Uuid, i32>) -
     members.iter().zip(assigned).map(|(member, partitions)| (member.id.to_owned(), partitions)).collect()
 }
 
-/// What a member has of the topics that it still subscribes to.
+/// Returns the member's partitions of the topics that it still subscribes to.
 fn still_assigned<'a>(member: &'a MemberSpec<'_>) -> impl Iterator<Item = (Uuid, i32)> + 'a {
     let wanted = member.assigned.iter().filter(|(topic, _)| member.topics.contains(topic));
     wanted.flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition)))

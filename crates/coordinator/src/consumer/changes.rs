@@ -1,5 +1,5 @@
-//! Every change of a group's written state is one record. A handler makes changes, a replay reads them: both apply them
-//! here, so that what another coordinator reads is what this one had.
+//! Each change to a group's persistent state is one record. Request handlers and the replay apply changes through the
+//! same code, so a new coordinator rebuilds exactly the state that the old one had.
 
 use std::collections::BTreeMap;
 
@@ -8,22 +8,25 @@ use protocol::messages::consumer_group_member_metadata_value::{ClassicMemberMeta
 use protocol::messages::consumer_group_target_assignment_member_value::TopicPartition;
 use protocol::messages::*;
 
-use super::group::{About, ConsumerGroup, Current, LEAVE_EPOCH, Owned, Partitions, Resolved};
+use super::group::{
+    ConsumerGroup, CurrentAssignment, LEAVE_EPOCH, MemberInfo, OwnedPartitions, Partitions, ResolvedRegex,
+};
+use crate::context::{Context, OnCommit};
 use crate::records::{Record, record};
 
-/// `None` deletes.
+/// A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Change {
-    /// (epoch, metadata hash); without it the group is gone.
+    /// The group epoch and the metadata hash. The tombstone deletes the group.
     Group(Option<(i32, i64)>),
-    /// The PartitionMetadata of coordinators before 4.1: only its presence matters.
+    /// The PartitionMetadata record of coordinators before Kafka 4.1. Only its presence matters.
     OldMetadata(bool),
-    About(String, Option<About>),
-    /// (assignment epoch, time of the assignment)
+    MemberInfo(String, Option<MemberInfo>),
+    /// The assignment epoch and the time of the assignment.
     Assignment(Option<(i32, i64)>),
     Target(String, Option<Partitions>),
-    Current(String, Option<Current>),
-    Regex(String, Option<Resolved>),
+    CurrentAssignment(String, Option<CurrentAssignment>),
+    Regex(String, Option<ResolvedRegex>),
 }
 
 /// Records of one group, in the order in which their changes were made.
@@ -37,38 +40,42 @@ impl Changes {
         Self { group_id: group_id.to_owned(), records: Vec::new() }
     }
 
-    pub fn group_id(&self) -> &str {
-        &self.group_id
-    }
-
+    /// Applies a change to the group and adds its record.
     pub fn make(&mut self, group: &mut ConsumerGroup, change: Change) {
         self.records.push(change.to_record(&self.group_id));
         group.apply(change);
     }
 
-    /// A record whose effect is elsewhere.
+    /// Writes the records, if there are any.
+    pub fn write(self, cx: &mut Context) {
+        if !self.records.is_empty() {
+            cx.write(self.records, OnCommit::Nothing);
+        }
+    }
+
+    /// Adds a record without applying it.
     pub fn add(&mut self, change: &Change) {
         self.records.push(change.to_record(&self.group_id));
     }
 
-    /// Everything of a member, in the order that Kafka's replay asks for.
+    /// Deletes a member's records in the order that Kafka's replay requires.
     pub fn drop_member(&mut self, group: &mut ConsumerGroup, id: &str) {
-        self.make(group, Change::Current(id.to_owned(), None));
+        self.make(group, Change::CurrentAssignment(id.to_owned(), None));
         self.make(group, Change::Target(id.to_owned(), None));
-        self.make(group, Change::About(id.to_owned(), None));
+        self.make(group, Change::MemberInfo(id.to_owned(), None));
     }
 
-    /// Deletes all that is written of a group, in the order that Kafka's replay asks for.
+    /// Deletes all records of a group in the order that Kafka's replay requires.
     pub fn tombstones(&mut self, group: &ConsumerGroup) {
         for id in group.members.keys() {
-            self.add(&Change::Current(id.clone(), None));
+            self.add(&Change::CurrentAssignment(id.clone(), None));
         }
         for id in group.members.keys() {
             self.add(&Change::Target(id.clone(), None));
         }
         self.add(&Change::Assignment(None));
         for id in group.members.keys() {
-            self.add(&Change::About(id.clone(), None));
+            self.add(&Change::MemberInfo(id.clone(), None));
         }
         for regex in group.regexes.keys() {
             self.add(&Change::Regex(regex.clone(), None));
@@ -77,10 +84,10 @@ impl Changes {
         self.add(&Change::Group(None));
     }
 
-    /// Writes down a group that was made of a classic one.
-    pub fn whole(&mut self, group: &ConsumerGroup) {
+    /// Adds all records of a group that was converted from a classic group.
+    pub fn add_group(&mut self, group: &ConsumerGroup) {
         for (id, member) in &group.members {
-            self.add(&Change::About(id.clone(), Some(member.about.clone())));
+            self.add(&Change::MemberInfo(id.clone(), Some(member.info.clone())));
         }
         self.add(&Change::Group(Some((group.epoch, group.metadata_hash))));
         for (id, target) in &group.target {
@@ -88,7 +95,7 @@ impl Changes {
         }
         self.add(&Change::Assignment(Some((group.assignment_epoch, group.assigned_at_ms))));
         for (id, member) in &group.members {
-            self.add(&Change::Current(id.clone(), Some(member.current.clone())));
+            self.add(&Change::CurrentAssignment(id.clone(), Some(member.current.clone())));
         }
     }
 }
@@ -100,11 +107,11 @@ impl ConsumerGroup {
                 self.epoch = epoch;
                 self.metadata_hash = hash;
             }
-            // Whoever deletes a group drops it from its map.
+            // The shard removes a deleted group from its map.
             Change::Group(None) => {}
-            Change::OldMetadata(there) => self.has_old_metadata = there,
-            Change::About(id, Some(about)) => self.set_about(&id, about),
-            Change::About(id, None) => self.remove_member(&id),
+            Change::OldMetadata(is_present) => self.has_old_metadata = is_present,
+            Change::MemberInfo(id, Some(info)) => self.set_info(&id, info),
+            Change::MemberInfo(id, None) => self.remove_member(&id),
             Change::Assignment(assignment) => {
                 (self.assignment_epoch, self.assigned_at_ms) = assignment.unwrap_or((-1, 0));
             }
@@ -114,10 +121,14 @@ impl ConsumerGroup {
             Change::Target(id, None) => {
                 self.target.remove(&id);
             }
-            Change::Current(id, Some(current)) => self.set_current(&id, current),
-            Change::Current(id, None) => {
+            Change::CurrentAssignment(id, Some(current)) => self.set_current(&id, current),
+            Change::CurrentAssignment(id, None) => {
                 if self.members.contains_key(&id) {
-                    let gone = Current { epoch: LEAVE_EPOCH, previous_epoch: LEAVE_EPOCH, ..Current::default() };
+                    let gone = CurrentAssignment {
+                        epoch: LEAVE_EPOCH,
+                        previous_epoch: LEAVE_EPOCH,
+                        ..CurrentAssignment::default()
+                    };
                     self.set_current(&id, gone);
                 }
             }
@@ -132,6 +143,18 @@ impl ConsumerGroup {
 }
 
 impl Change {
+    pub fn is_tombstone(&self) -> bool {
+        match self {
+            Change::Group(value) => value.is_none(),
+            Change::OldMetadata(is_present) => !is_present,
+            Change::MemberInfo(_, value) => value.is_none(),
+            Change::Assignment(value) => value.is_none(),
+            Change::Target(_, value) => value.is_none(),
+            Change::CurrentAssignment(_, value) => value.is_none(),
+            Change::Regex(_, value) => value.is_none(),
+        }
+    }
+
     fn to_record(&self, group: &str) -> Record {
         match self {
             Change::Group(value) => {
@@ -146,9 +169,9 @@ impl Change {
                 let key = ConsumerGroupPartitionMetadataKey { group_id: group.into() };
                 record(&key, None::<&ConsumerGroupPartitionMetadataValue<'_>>, 0)
             }
-            Change::About(id, about) => {
+            Change::MemberInfo(id, info) => {
                 let key = ConsumerGroupMemberMetadataKey { group_id: group.into(), member_id: id.as_str().into() };
-                record(&key, about.as_ref().map(about_value).as_ref(), 0)
+                record(&key, info.as_ref().map(info_value).as_ref(), 0)
             }
             Change::Assignment(value) => {
                 let value =
@@ -175,7 +198,7 @@ impl Change {
                 });
                 record(&key, value.as_ref(), 0)
             }
-            Change::Current(id, current) => {
+            Change::CurrentAssignment(id, current) => {
                 let key =
                     ConsumerGroupCurrentMemberAssignmentKey { group_id: group.into(), member_id: id.as_str().into() };
                 record(&key, current.as_ref().map(current_value).as_ref(), 0)
@@ -197,17 +220,17 @@ impl Change {
     }
 }
 
-fn about_value(about: &About) -> ConsumerGroupMemberMetadataValue<'_> {
+fn info_value(info: &MemberInfo) -> ConsumerGroupMemberMetadataValue<'_> {
     ConsumerGroupMemberMetadataValue {
-        instance_id: about.instance.as_deref().map(Into::into),
-        rack_id: about.rack.as_deref().map(Into::into),
-        client_id: about.client.client_id.as_str().into(),
-        client_host: about.client.client_host.as_str().into(),
-        subscribed_topic_names: about.topics.iter().map(|topic| topic.as_str().into()).collect(),
-        subscribed_topic_regex: Some(about.regex.as_str().into()),
-        rebalance_timeout_ms: about.rebalance_timeout_ms,
-        server_assignor: about.assignor.as_deref().map(Into::into),
-        classic_member_metadata: about.classic.as_ref().map(|classic| ClassicMemberMetadata {
+        instance_id: info.instance.as_deref().map(Into::into),
+        rack_id: info.rack.as_deref().map(Into::into),
+        client_id: info.client.client_id.as_str().into(),
+        client_host: info.client.client_host.as_str().into(),
+        subscribed_topic_names: info.topics.iter().map(|topic| topic.as_str().into()).collect(),
+        subscribed_topic_regex: Some(info.regex.as_str().into()),
+        rebalance_timeout_ms: info.rebalance_timeout_ms,
+        server_assignor: info.assignor.as_deref().map(Into::into),
+        classic_member_metadata: info.classic.as_ref().map(|classic| ClassicMemberMetadata {
             session_timeout_ms: classic.session_timeout_ms,
             supported_protocols: classic
                 .protocols
@@ -224,8 +247,8 @@ fn about_value(about: &About) -> ConsumerGroupMemberMetadataValue<'_> {
     }
 }
 
-fn current_value(current: &Current) -> ConsumerGroupCurrentMemberAssignmentValue {
-    let partitions = |owned: &Owned| {
+fn current_value(current: &CurrentAssignment) -> ConsumerGroupCurrentMemberAssignmentValue {
+    let partitions = |owned: &OwnedPartitions| {
         let topic = |(topic, partitions): (&_, &BTreeMap<i32, i32>)| TopicPartitions {
             topic_id: *topic,
             partitions: partitions.keys().copied().collect(),
@@ -244,7 +267,7 @@ fn current_value(current: &Current) -> ConsumerGroupCurrentMemberAssignmentValue
     }
 }
 
-/// Partitions as a request or a record lists them; what is named twice counts once.
+/// Collects the partitions that a request or a record lists, without duplicates.
 pub(crate) fn partitions_of<'a>(listed: impl Iterator<Item = (protocol::wire::Uuid, &'a [i32])>) -> Partitions {
     let mut partitions = Partitions::new();
     for (topic, listed) in listed {

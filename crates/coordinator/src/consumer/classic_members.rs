@@ -1,61 +1,51 @@
-//! Members of a consumer group that speak the classic protocol: JoinGroup, SyncGroup, Heartbeat and LeaveGroup lead them
-//! through the same epochs as the others. None of them leads; the coordinator assigns.
+//! Members of a consumer group that use the classic protocol. JoinGroup, SyncGroup, Heartbeat and LeaveGroup take them
+//! through the same epochs as the other members. There is no leader, because the coordinator computes the assignment.
 
 use std::collections::BTreeSet;
 
 use protocol::error::ErrorCode;
-use protocol::messages::leave_group_response::MemberResponse;
-use protocol::messages::{
-    HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, SyncGroupRequest, SyncGroupResponse,
-};
+use protocol::messages::{HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, SyncGroupRequest, SyncGroupResponse};
 use protocol::time::Now;
 
 use super::changes::{Changes, partitions_of};
-use super::group::{About, ClassicAbout, ConsumerGroup, ConsumerMember, MemberState, Partitions};
-use super::heartbeat::Speaker;
-use super::migrate::{CONSUMER_PROTOCOL, assignment_bytes, protocol_version, read_subscription};
+use super::group::{ClassicMemberInfo, ConsumerGroup, ConsumerMember, MemberInfo, MemberState, Partitions};
+use super::heartbeat::MemberUpdate;
+use super::migrate::assignment_bytes;
+use crate::classic::{ClassicGroup, JoinError, LeavingMember, MEMBER_ID_REQUIRED_FROM};
 use crate::config::MigrationPolicy;
+use crate::context::{Context, Response};
+use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version, read_subscription};
 use crate::facts::Facts;
-use crate::group::ClientInfo;
-use crate::shard::{GroupShard, Response, Token};
+use crate::machine::Token;
+use crate::news::ClientInfo;
 
-/// From here on a new member is given its id before it joins (KIP-394).
-const MEMBER_ID_REQUIRED_FROM: i16 = 4;
-
-/// What becomes of a join that is not refused.
-struct Admitted {
-    member_id: String,
-    /// The last member that spoke the consumer protocol was replaced by this one.
-    downgrades: bool,
-}
-
-impl GroupShard {
-    /// JoinGroup to a consumer group that has members.
-    pub(crate) fn consumer_join(
+impl ConsumerGroup {
+    /// Handles JoinGroup. If a static member replaces the last member that used the consumer protocol, this returns the
+    /// classic group that must replace this one.
+    pub fn classic_join(
         &mut self,
         request: &JoinGroupRequest<'_>,
         version: i16,
         client: ClientInfo,
         facts: &dyn Facts,
         token: Token,
+        cx: &mut Context,
         now: Now,
-    ) -> Result<(), (ErrorCode, String)> {
-        let group_id = request.group_id.as_ref();
+    ) -> Result<Option<ClassicGroup>, JoinError> {
         let is_unknown = request.member_id.is_empty();
-        let member_id = if is_unknown { self.random_id().to_string() } else { request.member_id.clone().into_owned() };
+        let member_id = if is_unknown { cx.random_id().to_string() } else { request.member_id.clone().into_owned() };
         let fail = |code: ErrorCode| Err((code, String::new()));
-        let Some(group) = self.consumers.get(group_id) else { return fail(ErrorCode::UnknownMemberId) };
-        if self.config.migration == MigrationPolicy::Disabled || !supports(group, request) {
+        if cx.config.migration == MigrationPolicy::Disabled || !supports(self, request) {
             return fail(ErrorCode::InconsistentGroupProtocol);
         }
-        if group.members.len() >= self.config.consumer_size_max && !group.members.contains_key(&member_id) {
+        if self.members.len() >= cx.config.consumer_size_max && !self.members.contains_key(&member_id) {
             return fail(ErrorCode::GroupMaxSizeReached);
         }
         let instance = request.group_instance_id.as_deref();
         if is_unknown && instance.is_none() && version >= MEMBER_ID_REQUIRED_FROM {
             return Err((ErrorCode::MemberIdRequired, member_id));
         }
-        let replaces = match instance.map(|instance| group.static_member(instance)) {
+        let replaces = match instance.map(|instance| self.static_member(instance)) {
             None => None,
             Some(Some((known, _))) if is_unknown => Some(known.to_owned()),
             Some(None) if is_unknown => None,
@@ -63,92 +53,69 @@ impl GroupShard {
             Some(Some(_)) => return fail(ErrorCode::FencedInstanceId),
             Some(None) => return fail(ErrorCode::UnknownMemberId),
         };
-        let known = group.members.get(replaces.as_ref().unwrap_or(&member_id));
-        let known = known.map(|member| member.about.clone());
-        let Some((about, owned)) = read_join(request, known, client, facts) else {
+        let known = self.members.get(replaces.as_ref().unwrap_or(&member_id));
+        let known = known.map(|member| member.info.clone());
+        let Some((info, owned)) = read_join(request, known, client, facts) else {
             return fail(ErrorCode::InconsistentGroupProtocol);
         };
-        let speaker = Speaker { id: member_id, replaces, about, owned: Some(&owned) };
-        let admitted = self.admit_classic(group_id, &speaker, facts, now);
-        if admitted.downgrades {
-            self.downgrade_for(group_id, request, &admitted.member_id, facts, token, now);
-        } else {
-            self.answer_join(group_id, request, &admitted.member_id, token, now);
-        }
-        Ok(())
-    }
-
-    fn admit_classic(&mut self, group_id: &str, speaker: &Speaker<'_>, facts: &dyn Facts, now: Now) -> Admitted {
-        let mut group = self.consumers.remove(group_id).expect("the caller found it");
-        let mut changes = Changes::new(group_id);
-        self.admit(&mut group, speaker, facts, &mut changes, now);
-        let downgrades = speaker.replaces.is_some() && self.downgrades_without(&group, &BTreeSet::new());
-        self.put_consumer(group_id, group, i64::MAX, changes);
-        Admitted { member_id: speaker.id.clone(), downgrades }
-    }
-
-    /// The member does not wait for the others: it has its answer at once, and hears with its SyncGroup whether there is
-    /// a rebalance. There is none if everybody has what the last assignment gave them.
-    fn downgrade_for(
-        &mut self,
-        group_id: &str,
-        request: &JoinGroupRequest<'_>,
-        member_id: &str,
-        facts: &dyn Facts,
-        token: Token,
-        now: Now,
-    ) {
-        let Some(mut group) = self.consumers.remove(group_id) else { return };
-        let Some(member) = group.members.get_mut(member_id) else { return };
+        let update = MemberUpdate { id: member_id, replaces, info, owned: Some(owned) };
+        let mut changes = Changes::new(&self.id);
+        self.admit(&update, facts, &mut changes, cx, now);
+        changes.write(cx);
+        let downgrades = update.replaces.is_some() && self.downgrades_without(&BTreeSet::new(), &cx.config);
+        let member = self.members.get_mut(&update.id).expect("admitted above");
         member.session_end_ms = now.mono_ms + i64::from(request.session_timeout_ms);
-        let response = joined(request, member_id, member.current.epoch);
-        let has_arrived = |m: &ConsumerMember| m.current.state == MemberState::Stable && m.current.epoch == group.epoch;
-        if group.assignment_epoch == group.epoch && group.members.values().all(has_arrived) {
-            self.become_classic(group_id, &group, &BTreeSet::new(), facts, now);
+        let response = join_response(request, &update.id, member.current.epoch);
+        let downgraded = if downgrades {
+            Some(self.downgrade_after_join(facts, cx, now))
         } else {
-            self.downgrade(group_id, group, &BTreeSet::new(), facts, now);
+            member.join_until_ms = None;
+            member.sync_until_ms = Some(now.mono_ms + i64::from(member.info.rebalance_timeout_ms.max(0)));
+            let at_ms = member.deadline();
+            self.set_timer(at_ms, cx);
+            None
+        };
+        cx.respond_when_committed(token, Response::Join(response));
+        Ok(downgraded)
+    }
+
+    /// The joining member gets its response without waiting for the others, and learns of a rebalance from its SyncGroup.
+    /// No rebalance is needed if all members have reached the latest assignment.
+    fn downgrade_after_join(&self, facts: &dyn Facts, cx: &mut Context, now: Now) -> ClassicGroup {
+        let is_reconciled = |member: &ConsumerMember| member.current.is_reconciled_to(self.epoch);
+        let mut classic = self.downgrade(&BTreeSet::new(), facts, cx, now);
+        if self.assignment_epoch != self.epoch || !self.members.values().all(is_reconciled) {
+            classic.rebalance(cx, now);
         }
-        self.respond_settled(token, Response::Join(response));
+        classic
     }
 
-    fn answer_join(&mut self, group_id: &str, request: &JoinGroupRequest<'_>, member_id: &str, token: Token, now: Now) {
-        let Some(member) = self.consumers.get_mut(group_id).and_then(|g| g.members.get_mut(member_id)) else { return };
-        member.session_end_ms = now.mono_ms + i64::from(request.session_timeout_ms);
-        member.join_until_ms = None;
-        member.sync_until_ms = Some(now.mono_ms + i64::from(member.about.rebalance_timeout_ms.max(0)));
-        let at_ms = member.deadline();
-        let response = joined(request, member_id, member.current.epoch);
-        self.arm_consumer(group_id, at_ms);
-        self.respond_settled(token, Response::Join(response));
-    }
-
-    /// SyncGroup: the member's own assignment, as far as it is free.
-    pub(crate) fn consumer_sync(
+    /// Handles SyncGroup. The response has those of the member's target partitions that no other member still owns.
+    pub fn classic_sync(
         &mut self,
         request: &SyncGroupRequest<'_>,
         facts: &dyn Facts,
         token: Token,
+        cx: &mut Context,
         now: Now,
     ) -> Result<(), ErrorCode> {
-        let group_id = request.group_id.as_ref();
-        let group = self.consumers.get_mut(group_id).ok_or(ErrorCode::UnknownMemberId)?;
-        let assignment_epoch = group.assignment_epoch;
-        let id = classic_member(group, &request.member_id, request.group_instance_id.as_deref())?;
-        let member = group.members.get_mut(&id).ok_or(ErrorCode::UnknownMemberId)?;
-        let Some(classic) = &member.about.classic else { return Err(ErrorCode::UnknownMemberId) };
+        let assignment_epoch = self.assignment_epoch;
+        let id = classic_member(self, &request.member_id, request.group_instance_id.as_deref())?;
+        let member = self.members.get_mut(&id).ok_or(ErrorCode::UnknownMemberId)?;
+        let Some(classic) = &member.info.classic else { return Err(ErrorCode::UnknownMemberId) };
         if request.generation_id != member.current.epoch {
             return Err(ErrorCode::IllegalGeneration);
         }
         let (name, metadata) = classic.protocols.first().ok_or(ErrorCode::InconsistentGroupProtocol)?;
         let differs = request.protocol_type.as_deref().is_some_and(|kind| kind != CONSUMER_PROTOCOL)
-            || request.protocol_name.as_deref().is_some_and(|asked| asked != name);
+            || request.protocol_name.as_deref().is_some_and(|requested| requested != name);
         if differs {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
         if assignment_epoch > member.current.epoch && member.current.state != MemberState::UnrevokedPartitions {
             wait_for_join(member, now);
             let at_ms = member.deadline();
-            self.arm_consumer(group_id, at_ms);
+            self.set_timer(at_ms, cx);
             return Err(ErrorCode::RebalanceInProgress);
         }
         let version = protocol_version(metadata);
@@ -163,22 +130,20 @@ impl GroupShard {
             assignment: assignment_bytes(&assigned, version, facts).into(),
             ..Default::default()
         };
-        self.respond_settled(token, Response::Sync(response));
+        cx.respond_when_committed(token, Response::Sync(response));
         Ok(())
     }
 
-    /// Heartbeat: a member learns by REBALANCE_IN_PROGRESS that there is a step for it to take.
-    pub(crate) fn consumer_classic_heartbeat(&mut self, request: &HeartbeatRequest<'_>, now: Now) -> ErrorCode {
-        let group_id = request.group_id.as_ref();
-        let Some(group) = self.consumers.get_mut(group_id) else { return ErrorCode::UnknownMemberId };
-        let id = match classic_member(group, &request.member_id, request.group_instance_id.as_deref()) {
+    /// Handles Heartbeat. REBALANCE_IN_PROGRESS tells the member to rejoin for its next reconciliation step.
+    pub fn classic_heartbeat(&mut self, request: &HeartbeatRequest<'_>, cx: &mut Context, now: Now) -> ErrorCode {
+        let id = match classic_member(self, &request.member_id, request.group_instance_id.as_deref()) {
             Ok(id) => id,
             Err(code) => return code,
         };
-        let waits_for_others = group.waits_for_others(&id);
-        let assignment_epoch = group.assignment_epoch;
-        let Some(member) = group.members.get_mut(&id) else { return ErrorCode::UnknownMemberId };
-        let Some(classic) = &member.about.classic else { return ErrorCode::UnknownMemberId };
+        let waits_for_others = self.waits_for_others(&id);
+        let assignment_epoch = self.assignment_epoch;
+        let Some(member) = self.members.get_mut(&id) else { return ErrorCode::UnknownMemberId };
+        let Some(classic) = &member.info.classic else { return ErrorCode::UnknownMemberId };
         if request.generation_id != member.current.epoch {
             return ErrorCode::IllegalGeneration;
         }
@@ -190,53 +155,42 @@ impl GroupShard {
             wait_for_join(member, now);
         }
         let at_ms = member.deadline();
-        self.arm_consumer(group_id, at_ms);
+        self.set_timer(at_ms, cx);
         if must_join { ErrorCode::RebalanceInProgress } else { ErrorCode::None }
     }
 
-    /// LeaveGroup, also by an operator: of any member, whatever it speaks.
-    pub(crate) fn consumer_classic_leave(
+    /// Handles LeaveGroup, with which an admin client can remove members of either protocol. Returns one error code per
+    /// member, and the classic group that must replace this one after a downgrade.
+    pub fn classic_leave(
         &mut self,
-        request: &LeaveGroupRequest<'_>,
-        members: &[(String, Option<String>)],
+        members: &[LeavingMember<'_>],
         facts: &dyn Facts,
+        cx: &mut Context,
         now: Now,
-    ) -> Vec<MemberResponse<'static>> {
-        let group_id = request.group_id.as_ref();
+    ) -> (Vec<ErrorCode>, Option<ClassicGroup>) {
         let mut leaving = BTreeSet::new();
-        let mut answers = Vec::with_capacity(members.len());
-        for (member_id, instance) in members {
-            let found = match (self.consumers.get(group_id), instance) {
-                (None, _) => Err(ErrorCode::UnknownMemberId),
-                (Some(group), None) if group.members.contains_key(member_id) => Ok(member_id.clone()),
-                (Some(_), None) => Err(ErrorCode::UnknownMemberId),
-                (Some(group), Some(instance)) => match group.static_member(instance) {
-                    None => Err(ErrorCode::UnknownMemberId),
-                    Some((known, _)) if !member_id.is_empty() && known != member_id => Err(ErrorCode::FencedInstanceId),
-                    Some((known, _)) => Ok(known.to_owned()),
-                },
+        let mut codes = Vec::with_capacity(members.len());
+        for &(member_id, instance) in members {
+            let found = match instance.map(|instance| self.static_member(instance)) {
+                None if self.members.contains_key(member_id) => Ok(member_id),
+                None | Some(None) => Err(ErrorCode::UnknownMemberId),
+                Some(Some((known, _))) if !member_id.is_empty() && known != member_id => {
+                    Err(ErrorCode::FencedInstanceId)
+                }
+                Some(Some((known, _))) => Ok(known),
             };
-            answers.push(MemberResponse {
-                member_id: member_id.clone().into(),
-                group_instance_id: instance.clone().map(Into::into),
-                error_code: found.as_ref().err().copied().unwrap_or(ErrorCode::None).into(),
-                ..Default::default()
-            });
+            codes.push(found.err().unwrap_or(ErrorCode::None));
             if let Ok(id) = found {
-                tracing::info!(group = group_id, member = %id, "member leaves");
-                self.note(group_id, &id, "left");
-                leaving.insert(id);
+                tracing::info!(group = self.id, member = %id, "member leaves");
+                self.report_rebalance(id, "left", cx);
+                leaving.insert(id.to_owned());
             }
         }
-        if !leaving.is_empty() {
-            self.fence_members(group_id, &leaving, facts, now);
-        }
-        answers
+        let downgraded = if leaving.is_empty() { None } else { self.fence_members(&leaving, facts, cx, now) };
+        (codes, downgraded)
     }
-}
 
-impl ConsumerGroup {
-    /// Whether a partition that this member shall own still belongs to another.
+    /// Whether another member still owns one of this member's target partitions.
     fn waits_for_others(&self, id: &str) -> bool {
         let Some(member) = self.members.get(id) else { return false };
         let target = self.target.get(id).into_iter().flatten();
@@ -248,8 +202,8 @@ impl ConsumerGroup {
     }
 }
 
-/// Nobody leads: the answer to a join names no other member.
-fn joined(request: &JoinGroupRequest<'_>, member_id: &str, generation_id: i32) -> JoinGroupResponse<'static> {
+/// The group has no leader, so the response lists no members.
+fn join_response(request: &JoinGroupRequest<'_>, member_id: &str, generation_id: i32) -> JoinGroupResponse<'static> {
     let protocol = request.protocols.first().map(|p| p.name.clone().into_owned()).unwrap_or_default();
     JoinGroupResponse {
         generation_id,
@@ -260,7 +214,7 @@ fn joined(request: &JoinGroupRequest<'_>, member_id: &str, generation_id: i32) -
     }
 }
 
-/// The member that a classic request is from.
+/// Identifies the member that sent a classic request.
 fn classic_member(group: &ConsumerGroup, member_id: &str, instance: Option<&str>) -> Result<String, ErrorCode> {
     match instance {
         None if group.members.contains_key(member_id) => Ok(member_id.to_owned()),
@@ -274,24 +228,24 @@ fn classic_member(group: &ConsumerGroup, member_id: &str, instance: Option<&str>
 }
 
 fn wait_for_join(member: &mut ConsumerMember, now: Now) {
-    let until_ms = now.mono_ms + i64::from(member.about.rebalance_timeout_ms.max(0));
+    let until_ms = now.mono_ms + i64::from(member.info.rebalance_timeout_ms.max(0));
     member.join_until_ms.get_or_insert(until_ms);
 }
 
-/// A consumer, with a protocol that all classic members of the group know.
+/// Whether the request comes from a consumer and offers a protocol that all classic members support.
 fn supports(group: &ConsumerGroup, request: &JoinGroupRequest<'_>) -> bool {
-    let classic = group.members.values().filter_map(|member| member.about.classic.as_ref());
-    let known_by_all = |name: &str| classic.clone().all(|about| about.protocols.iter().any(|(known, _)| known == name));
+    let classic = group.members.values().filter_map(|member| member.info.classic.as_ref());
+    let known_by_all = |name: &str| classic.clone().all(|info| info.protocols.iter().any(|(known, _)| known == name));
     request.protocol_type == CONSUMER_PROTOCOL && request.protocols.iter().any(|p| known_by_all(&p.name))
 }
 
-/// What the member says of itself, and the partitions that it owns; `None` if that cannot be read.
+/// Returns the member's metadata and its owned partitions, or `None` if its subscription cannot be parsed.
 fn read_join(
     request: &JoinGroupRequest<'_>,
-    known: Option<About>,
+    known: Option<MemberInfo>,
     client: ClientInfo,
     facts: &dyn Facts,
-) -> Option<(About, Partitions)> {
+) -> Option<(MemberInfo, Partitions)> {
     let metadata = request.protocols.first().map(|p| p.metadata.as_ref())?;
     let (_, subscription) = read_subscription(metadata)?;
     let owned = subscription.owned_partitions.iter();
@@ -301,7 +255,7 @@ fn read_join(
     let rack = subscription.rack_id.as_deref().filter(|rack| !rack.is_empty()).map(str::to_owned);
     let timeout_ms = request.rebalance_timeout_ms;
     let protocols = request.protocols.iter().map(|p| (p.name.clone().into_owned(), p.metadata.to_vec()));
-    let about = About {
+    let info = MemberInfo {
         instance: request.group_instance_id.as_ref().map(|i| i.clone().into_owned()).or(known.instance),
         rack: rack.or(known.rack),
         client,
@@ -309,7 +263,10 @@ fn read_join(
         topics: subscription.topics.iter().map(|topic| topic.clone().into_owned()).collect(),
         regex: String::new(),
         assignor: known.assignor,
-        classic: Some(ClassicAbout { session_timeout_ms: request.session_timeout_ms, protocols: protocols.collect() }),
+        classic: Some(ClassicMemberInfo {
+            session_timeout_ms: request.session_timeout_ms,
+            protocols: protocols.collect(),
+        }),
     };
-    Some((about, owned))
+    Some((info, owned))
 }

@@ -1,21 +1,23 @@
-//! One group of the consumer protocol: its members, who owns which partition, who shall own which.
+//! The state of a consumer group: its members, their current assignments and their target assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
+use crate::context::Context;
 use crate::facts::{Facts, metadata_hash};
-use crate::group::ClientInfo;
+use crate::kind::GroupKind;
+use crate::news::{ClientInfo, News};
 
 /// Partitions by topic.
 pub type Partitions = BTreeMap<Uuid, BTreeSet<i32>>;
-/// Partitions by topic, each with the epoch in which its owner got it.
-pub(crate) type Owned = BTreeMap<Uuid, BTreeMap<i32, i32>>;
+/// Partitions by topic, each with the epoch in which it was assigned to its owner.
+pub(crate) type OwnedPartitions = BTreeMap<Uuid, BTreeMap<i32, i32>>;
 
-/// The epoch of a static member that will be back.
+/// The epoch of a static member that leaves temporarily.
 pub(crate) const STATIC_LEAVE_EPOCH: i32 = -2;
-/// The epoch of a member that is going.
+/// The epoch of a member that leaves.
 pub(crate) const LEAVE_EPOCH: i32 = -1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +29,7 @@ pub enum ConsumerGroupState {
 }
 
 impl ConsumerGroupState {
-    /// As ListGroups and ConsumerGroupDescribe say it.
+    /// The name that ListGroups and ConsumerGroupDescribe report.
     pub fn name(self) -> &'static str {
         match self {
             Self::Empty => "Empty",
@@ -42,11 +44,11 @@ impl ConsumerGroupState {
 pub(crate) enum MemberState {
     #[default]
     Stable,
-    /// It has been told to give up partitions and has not confirmed that it did.
+    /// The member was told to revoke partitions and has not confirmed it yet.
     UnrevokedPartitions,
-    /// Some of its partitions still belong to others.
+    /// Other members still own some of this member's target partitions.
     UnreleasedPartitions,
-    /// Written by a newer coordinator; only a member that owns nothing can go on from here.
+    /// A newer coordinator wrote this state. The member can continue only if it owns no partitions.
     Unknown,
 }
 
@@ -70,70 +72,70 @@ impl MemberState {
     }
 }
 
-/// What a member said of itself; one record.
+/// The metadata and subscription that a member reported. They are stored in one record.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct About {
+pub(crate) struct MemberInfo {
     pub instance: Option<String>,
     pub rack: Option<String>,
     pub client: ClientInfo,
     pub rebalance_timeout_ms: i32,
     pub topics: BTreeSet<String>,
-    /// Empty if there is none.
+    /// The subscribed regular expression, or an empty string.
     pub regex: String,
     pub assignor: Option<String>,
-    /// Of a member that speaks the classic protocol.
-    pub classic: Option<ClassicAbout>,
+    /// Set if the member uses the classic protocol.
+    pub classic: Option<ClassicMemberInfo>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct ClassicAbout {
+pub(crate) struct ClassicMemberInfo {
     pub session_timeout_ms: i32,
-    /// Preferred first.
+    /// The supported protocols with their metadata, in order of preference.
     pub protocols: Vec<(String, Vec<u8>)>,
 }
 
-/// How far a member has followed, and what it owns; one record.
+/// A member's epoch and the partitions that it owns. They are stored in one record.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Current {
+pub(crate) struct CurrentAssignment {
     pub epoch: i32,
     pub previous_epoch: i32,
     pub state: MemberState,
-    pub assigned: Owned,
-    pub revoking: Owned,
+    pub assigned: OwnedPartitions,
+    pub revoking: OwnedPartitions,
 }
 
-impl Default for Current {
+impl Default for CurrentAssignment {
     fn default() -> Self {
         Self {
             epoch: 0,
             previous_epoch: -1,
             state: MemberState::Stable,
-            assigned: Owned::new(),
-            revoking: Owned::new(),
+            assigned: OwnedPartitions::new(),
+            revoking: OwnedPartitions::new(),
         }
     }
 }
 
-impl Current {
+impl CurrentAssignment {
     pub fn is_reconciled_to(&self, epoch: i32) -> bool {
         self.state == MemberState::Stable && self.epoch == epoch
     }
 
-    /// The epoch in which the member got a partition that it still has.
+    /// Returns the epoch in which a partition was assigned to the member, if the member still owns it.
     pub fn epoch_of(&self, topic: Uuid, partition: i32) -> Option<i32> {
-        let of = |owned: &Owned| owned.get(&topic).and_then(|partitions| partitions.get(&partition)).copied();
+        let of = |owned: &OwnedPartitions| owned.get(&topic).and_then(|partitions| partitions.get(&partition)).copied();
         of(&self.assigned).or_else(|| of(&self.revoking))
     }
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConsumerMember {
-    pub about: About,
-    pub current: Current,
+    pub info: MemberInfo,
+    pub current: CurrentAssignment,
     pub session_end_ms: i64,
-    /// Until when partitions must have been given up, and the epoch that this is about.
+    /// The deadline for revoking partitions, and the member epoch to which it applies.
     pub revoke_until: Option<(i64, i32)>,
-    /// Until when a classic member must have joined again, or asked for its assignment.
+    /// The deadlines for a classic member's next JoinGroup and SyncGroup.
     pub join_until_ms: Option<i64>,
     pub sync_until_ms: Option<i64>,
 }
@@ -150,41 +152,43 @@ impl ConsumerMember {
     }
 }
 
-/// What a regular expression stands for.
+/// The topics that a regular expression matches.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Resolved {
+pub(crate) struct ResolvedRegex {
     pub topics: BTreeSet<String>,
     /// The version of the metadata that it was resolved against.
     pub version: i64,
     pub resolved_at_ms: i64,
 }
 
-/// Invariants: a partition is in the `assigned` or `revoking` of one member at most, and `owners` says of which; the
-/// assignment epoch is not larger than the group's; static members are members; there is a target for members only.
+/// Invariants: a partition is in the `assigned` or `revoking` set of at most one member, and `owners` names that
+/// member; the assignment epoch never exceeds the group epoch; `static_members` and `target` refer only to members.
 #[derive(Clone, Debug)]
 pub(crate) struct ConsumerGroup {
+    pub id: String,
     pub epoch: i32,
     pub metadata_hash: i64,
-    /// There is a PartitionMetadata record, of a coordinator before 4.1.
+    /// The log has a PartitionMetadata record, which coordinators before Kafka 4.1 wrote.
     pub has_old_metadata: bool,
     pub assignment_epoch: i32,
-    /// 0: never; the next assignment need not wait.
+    /// The time of the last assignment. Zero means that there was none, so the next one is not delayed.
     pub assigned_at_ms: i64,
     pub members: BTreeMap<String, ConsumerMember>,
     pub target: BTreeMap<String, Partitions>,
     /// Instance id → member id.
     pub static_members: BTreeMap<String, String>,
-    pub regexes: BTreeMap<String, Resolved>,
+    pub regexes: BTreeMap<String, ResolvedRegex>,
     owners: BTreeMap<Uuid, BTreeMap<i32, String>>,
-    /// The version of the topics that the metadata hash was last compared with.
-    pub topics_seen: Option<u64>,
-    /// When the group is looked at by [`crate::GroupShard::tick`]; not later than any member's deadline.
+    /// The context's `topics_version` when the metadata hash was last checked.
+    pub checked_topics_version: Option<u64>,
+    /// The time of the group's timer. It is never later than any member's deadline.
     pub wake_ms: i64,
 }
 
 impl ConsumerGroup {
-    pub fn new() -> Self {
+    pub fn new(id: &str) -> Self {
         Self {
+            id: id.to_owned(),
             epoch: 1,
             metadata_hash: 0,
             has_old_metadata: false,
@@ -195,7 +199,7 @@ impl ConsumerGroup {
             static_members: BTreeMap::new(),
             regexes: BTreeMap::new(),
             owners: BTreeMap::new(),
-            topics_seen: None,
+            checked_topics_version: None,
             wake_ms: i64::MAX,
         }
     }
@@ -216,14 +220,14 @@ impl ConsumerGroup {
         self.owners.get(&topic)?.get(&partition).map(String::as_str)
     }
 
-    pub fn set_about(&mut self, id: &str, about: About) {
-        if let Some(instance) = &about.instance {
+    pub fn set_info(&mut self, id: &str, info: MemberInfo) {
+        if let Some(instance) = &info.instance {
             self.static_members.insert(instance.clone(), id.to_owned());
         }
-        self.members.entry(id.to_owned()).or_default().about = about;
+        self.members.entry(id.to_owned()).or_default().info = info;
     }
 
-    pub fn set_current(&mut self, id: &str, current: Current) {
+    pub fn set_current(&mut self, id: &str, current: CurrentAssignment) {
         let member = self.members.entry(id.to_owned()).or_default();
         let before = std::mem::replace(&mut member.current, current);
         for (topic, partitions) in before.assigned.iter().chain(&before.revoking) {
@@ -238,7 +242,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Takes from the owners what belongs to this member.
+    /// Removes those of the partitions from `owners` that this member owns.
     fn disown(&mut self, id: &str, topic: Uuid, partitions: &BTreeMap<i32, i32>) {
         let Some(owners) = self.owners.get_mut(&topic) else { return };
         for partition in partitions.keys() {
@@ -251,8 +255,8 @@ impl ConsumerGroup {
         }
     }
 
-    /// The records may be another program's, and say that a partition has two owners: it is the last one's.
-    pub fn drop_disputed(&mut self) {
+    /// Records from another implementation may give a partition two owners. The member whose record came last keeps it.
+    pub fn drop_duplicate_owners(&mut self) {
         let owners = &self.owners;
         let is_of = |id: &str, topic: &Uuid, partition: &i32| {
             let owner = owners.get(topic).and_then(|partitions| partitions.get(partition));
@@ -266,20 +270,20 @@ impl ConsumerGroup {
                     !partitions.is_empty()
                 });
             }
-            // Named on both sides, it is to be given up.
+            // A partition that is in both sets counts as being revoked.
             let revoking = &current.revoking;
             current.assigned.retain(|topic, partitions| {
-                let given_up = revoking.get(topic);
-                partitions.retain(|partition, _| !given_up.is_some_and(|given_up| given_up.contains_key(partition)));
+                let revoked = revoking.get(topic);
+                partitions.retain(|partition, _| !revoked.is_some_and(|revoked| revoked.contains_key(partition)));
                 !partitions.is_empty()
             });
         }
     }
 
     pub fn remove_member(&mut self, id: &str) {
-        self.set_current(id, Current::default());
+        self.set_current(id, CurrentAssignment::default());
         if let Some(member) = self.members.remove(id) {
-            if let Some(instance) = member.about.instance {
+            if let Some(instance) = member.info.instance {
                 if self.static_members.get(&instance).is_some_and(|known| known == id) {
                     self.static_members.remove(&instance);
                 }
@@ -292,35 +296,30 @@ impl ConsumerGroup {
         Some((id, self.members.get(id)?))
     }
 
-    /// The topics that a member wants, by name or by regular expression.
-    pub fn topics_of<'a>(&'a self, about: &'a About) -> impl Iterator<Item = &'a str> {
-        let matched = self.regexes.get(&about.regex).into_iter().flat_map(|resolved| &resolved.topics);
-        about.topics.iter().chain(matched).map(String::as_str)
+    /// The topics that a member subscribes to, by name or by regular expression.
+    pub fn topics_of<'a>(&'a self, info: &'a MemberInfo) -> impl Iterator<Item = &'a str> {
+        let matched = self.regexes.get(&info.regex).into_iter().flat_map(|resolved| &resolved.topics);
+        info.topics.iter().chain(matched).map(String::as_str)
     }
 
-    pub fn subscribes(&self, about: &About, topic: &str) -> bool {
-        about.topics.contains(topic) || self.regexes.get(&about.regex).is_some_and(|r| r.topics.contains(topic))
+    pub fn subscribes(&self, info: &MemberInfo, topic: &str) -> bool {
+        info.topics.contains(topic) || self.regexes.get(&info.regex).is_some_and(|r| r.topics.contains(topic))
     }
 
-    /// Every topic that some member wants.
-    pub fn subscribed_topics(&self) -> BTreeSet<&str> {
-        self.members.values().flat_map(|member| self.topics_of(&member.about)).collect()
-    }
-
-    pub fn present_hash(&self, facts: &dyn Facts) -> i64 {
+    pub fn current_metadata_hash(&self, facts: &dyn Facts) -> i64 {
         metadata_hash(&self.subscribed_topics(), facts)
     }
 
     pub fn uses_regex(&self, regex: &str) -> bool {
-        self.members.values().any(|member| member.about.regex == regex)
+        self.members.values().any(|member| member.info.regex == regex)
     }
 
-    /// The assignor that most members ask for; `uniform` if as many ask for `range`.
-    // DIFFERS: where both have the same number of votes Kafka takes the one that a hash map has first, which depends on
-    // who asked first.
+    /// The assignor that most members prefer. `uniform` wins a tie with `range`.
+    // DIFFERS: if as many members prefer `uniform` as `range`, the group uses `uniform`. Kafka takes the first entry of
+    // a hash map, which depends on the order of the requests.
     pub fn preferred_assignor(&self) -> Option<&str> {
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
-        for assignor in self.members.values().filter_map(|member| member.about.assignor.as_deref()) {
+        for assignor in self.members.values().filter_map(|member| member.info.assignor.as_deref()) {
             *votes.entry(assignor).or_default() += 1;
         }
         votes.into_iter().max_by_key(|(_, count)| *count).map(|(name, _)| name)
@@ -330,23 +329,40 @@ impl ConsumerGroup {
         self.members.values().map(ConsumerMember::deadline).min().unwrap_or(i64::MAX)
     }
 
-    pub fn check(&self) {
+    /// Makes the group's timer fire no later than `at_ms`.
+    pub fn set_timer(&mut self, at_ms: i64, cx: &mut Context) {
+        cx.set_timer(&self.id, &mut self.wake_ms, at_ms);
+    }
+
+    /// Records that a member caused a rebalance. Call it while the member is still in the group.
+    pub fn report_rebalance(&self, member_id: &str, cause: &'static str, cx: &mut Context) {
+        let Some(member) = self.members.get(member_id) else { return };
+        cx.report_rebalance(News {
+            group: self.id.clone(),
+            generation: self.epoch,
+            member: member_id.to_owned(),
+            client: member.info.client.clone(),
+            cause,
+        });
+    }
+
+    pub fn check_invariants(&self) {
         let mut owned = 0;
         for (id, member) in &self.members {
             for (topic, partitions) in member.current.assigned.iter().chain(&member.current.revoking) {
                 owned += partitions.len();
                 for partition in partitions.keys() {
-                    assert_eq!(self.owner(*topic, *partition), Some(id.as_str()), "a partition with two owners");
+                    assert_eq!(self.owner(*topic, *partition), Some(id.as_str()), "a partition has two owners");
                 }
             }
-            assert!(self.wake_ms <= member.deadline(), "nobody would notice that {id} is gone");
+            assert!(self.wake_ms <= member.deadline(), "the timer would miss a deadline of {id}");
         }
-        assert_eq!(owned, self.owners.values().map(BTreeMap::len).sum::<usize>(), "an owner that does not know");
-        assert!(self.assignment_epoch <= self.epoch, "an assignment of an epoch to come");
+        assert_eq!(owned, self.owners.values().map(BTreeMap::len).sum::<usize>(), "the owner index has stale entries");
+        assert!(self.assignment_epoch <= self.epoch, "the assignment epoch exceeds the group epoch");
         for (instance, id) in &self.static_members {
             let member = self.members.get(id).expect("a static member is a member");
-            assert_eq!(member.about.instance.as_ref(), Some(instance));
+            assert_eq!(member.info.instance.as_ref(), Some(instance));
         }
-        assert!(self.target.keys().all(|id| self.members.contains_key(id)), "a target for nobody");
+        assert!(self.target.keys().all(|id| self.members.contains_key(id)), "a non-member has a target");
     }
 }

@@ -1,7 +1,7 @@
-//! ConsumerGroupHeartbeat: the one request of a member's life (`GroupMetadataManager.consumerGroupHeartbeat`).
+//! ConsumerGroupHeartbeat (Kafka's `GroupMetadataManager.consumerGroupHeartbeat`).
 //!
-//! A request is refused before anything has changed; from then on every change is a record, and the answer leaves when
-//! all of them are committed.
+//! All validation happens before the first change. Every change becomes a record, and the response is sent once all
+//! records are committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,22 +13,25 @@ use protocol::wire::Uuid;
 
 use super::changes::{Change, Changes, partitions_of};
 use super::group::{
-    About, ConsumerGroup, Current, LEAVE_EPOCH, MemberState, Owned, Partitions, Resolved, STATIC_LEAVE_EPOCH,
+    ConsumerGroup, CurrentAssignment, LEAVE_EPOCH, MemberInfo, MemberState, OwnedPartitions, Partitions, ResolvedRegex,
+    STATIC_LEAVE_EPOCH,
 };
-use super::reconcile::Step;
+use super::reconcile::ReconcileStep;
 use super::regex::Pattern;
 use crate::assignor::{Assignor, MemberSpec};
+use crate::classic::ClassicGroup;
+use crate::config::GroupConfig;
+use crate::context::Context;
 use crate::facts::Facts;
-use crate::group::{ClientInfo, GroupState};
-use crate::news::News;
-use crate::shard::{GroupShard, Response, Then, Token};
+use crate::kind::GroupKind;
+use crate::news::{ClientInfo, News};
 
-/// From here on members make their ids themselves.
+/// The first version in which members generate their own ids.
 const OWN_MEMBER_ID_FROM: i16 = 1;
-/// A group's expressions are not resolved again sooner, however many topics come.
+/// New topics cause a group's regular expressions to be resolved again at most this often.
 const REGEX_REFRESH_MIN_MS: i64 = 10_000;
 
-/// Why a request is refused.
+/// The error code and message for a refused request.
 pub(crate) struct Refusal(pub ErrorCode, pub String);
 
 impl From<ErrorCode> for Refusal {
@@ -41,221 +44,219 @@ pub(crate) fn refuse<T>(code: ErrorCode, message: impl Into<String>) -> Result<T
     Err(Refusal(code, message.into()))
 }
 
-/// A member that speaks, and what it brings.
-pub(crate) struct Speaker<'a> {
+/// The sender of a validated request and the state that it reports.
+pub(crate) struct MemberUpdate {
     pub id: String,
-    /// The static member that it takes the place of.
+    /// The id of the static member that the sender replaces.
     pub replaces: Option<String>,
-    pub about: About,
-    pub owned: Option<&'a Partitions>,
+    pub info: MemberInfo,
+    pub owned: Option<Partitions>,
 }
 
-impl GroupShard {
-    pub fn consumer_heartbeat(
-        &mut self,
+/// Runs the checks that do not depend on the group.
+pub(crate) fn validate_heartbeat(
+    request: &ConsumerGroupHeartbeatRequest<'_>,
+    version: i16,
+    config: &GroupConfig,
+) -> Result<(), Refusal> {
+    let invalid = |message: &str| refuse(ErrorCode::InvalidRequest, message);
+    let epoch = request.member_epoch;
+    let needs_id = version >= OWN_MEMBER_ID_FROM || epoch > 0 || epoch == LEAVE_EPOCH;
+    let is_blank = |text: &Option<protocol::wire::Str<'_>>| text.as_ref().is_some_and(|t| t.trim().is_empty());
+    if needs_id && request.member_id.trim().is_empty() {
+        return invalid("MemberId can't be empty.");
+    }
+    if request.group_id.trim().is_empty() {
+        return invalid("GroupId can't be empty.");
+    }
+    if is_blank(&request.instance_id) {
+        return invalid("InstanceId can't be empty.");
+    }
+    if is_blank(&request.rack_id) {
+        return invalid("RackId can't be empty.");
+    }
+    if epoch == 0 {
+        if request.rebalance_timeout_ms == -1 {
+            return invalid("RebalanceTimeoutMs must be provided in first request.");
+        }
+        if request.topic_partitions.as_ref().is_none_or(|owned| !owned.is_empty()) {
+            return invalid("TopicPartitions must be empty when (re-)joining.");
+        }
+        if request.subscribed_topic_names.is_none() && request.subscribed_topic_regex.is_none() {
+            return invalid("A member must subscribe to topic names or to a regular expression when it joins.");
+        }
+    } else if epoch == STATIC_LEAVE_EPOCH && request.instance_id.is_none() {
+        return invalid("InstanceId can't be null.");
+    } else if epoch < STATIC_LEAVE_EPOCH {
+        return invalid("MemberEpoch is invalid.");
+    }
+    if let Some(requested) = &request.server_assignor {
+        let known = config.assignors.iter().flatten();
+        if !known.clone().any(|known| known.name() == requested.as_ref()) {
+            let names: Vec<&str> = known.map(|known| known.name()).collect();
+            let message =
+                format!("ServerAssignor {requested} is not supported. Supported assignors: {}.", names.join(", "));
+            return refuse(ErrorCode::UnsupportedAssignor, message);
+        }
+    }
+    Ok(())
+}
+
+impl ConsumerGroup {
+    /// Creates a group for its first heartbeat. If a classic group has the same id, the new group takes over its members,
+    /// and the caller must replace it. After an error, the classic group is unchanged.
+    pub fn create(
         request: &ConsumerGroupHeartbeatRequest<'_>,
-        version: i16,
         client: ClientInfo,
+        classic: Option<&mut ClassicGroup>,
         facts: &dyn Facts,
-        token: Token,
+        cx: &mut Context,
         now: Now,
-    ) {
-        let checked = self.check_heartbeat(request, version);
-        let answer = checked.and_then(|()| match request.member_epoch {
-            LEAVE_EPOCH | STATIC_LEAVE_EPOCH => self.consumer_leave(request, facts, now),
-            _ => self.consumer_beat(request, client, facts, now),
-        });
-        let response = answer.unwrap_or_else(|Refusal(code, message)| ConsumerGroupHeartbeatResponse {
-            error_code: code.into(),
-            error_message: (!message.is_empty()).then(|| message.into()),
-            ..Default::default()
-        });
-        self.respond_settled(token, Response::ConsumerHeartbeat(response));
+    ) -> Result<(Self, ConsumerGroupHeartbeatResponse<'static>), Refusal> {
+        let id = member_id(request, cx);
+        let mut group = match classic.as_deref() {
+            Some(classic) if !classic.is_empty() => Self::upgrade(classic, facts, &cx.config)?,
+            _ => Self::new(&request.group_id),
+        };
+        let update = group.validate_member(request, id, client, &cx.config)?;
+        let mut changes = Changes::new(&group.id);
+        if let Some(classic) = classic {
+            group.replace_classic(classic, &mut changes, cx);
+        }
+        let (response, _) = group.apply_heartbeat(request, &update, facts, &mut changes, cx, now);
+        // The timer must also cover the members that came from the classic group.
+        group.set_timer(group.next_deadline(), cx);
+        changes.write(cx);
+        Ok((group, response))
     }
 
-    fn check_heartbeat(&self, request: &ConsumerGroupHeartbeatRequest<'_>, version: i16) -> Result<(), Refusal> {
-        let invalid = |message: &str| refuse(ErrorCode::InvalidRequest, message);
-        let epoch = request.member_epoch;
-        let needs_id = version >= OWN_MEMBER_ID_FROM || epoch > 0 || epoch == LEAVE_EPOCH;
-        let is_blank = |text: &Option<protocol::wire::Str<'_>>| text.as_ref().is_some_and(|t| t.trim().is_empty());
-        if needs_id && request.member_id.trim().is_empty() {
-            return invalid("MemberId can't be empty.");
-        }
-        if request.group_id.trim().is_empty() {
-            return invalid("GroupId can't be empty.");
-        }
-        if is_blank(&request.instance_id) {
-            return invalid("InstanceId can't be empty.");
-        }
-        if is_blank(&request.rack_id) {
-            return invalid("RackId can't be empty.");
-        }
-        if epoch == 0 {
-            if request.rebalance_timeout_ms == -1 {
-                return invalid("RebalanceTimeoutMs must be provided in first request.");
-            }
-            if request.topic_partitions.as_ref().is_none_or(|owned| !owned.is_empty()) {
-                return invalid("TopicPartitions must be empty when (re-)joining.");
-            }
-            if request.subscribed_topic_names.is_none() && request.subscribed_topic_regex.is_none() {
-                return invalid("A member must subscribe to topic names or to a regular expression when it joins.");
-            }
-        } else if epoch == STATIC_LEAVE_EPOCH && request.instance_id.is_none() {
-            return invalid("InstanceId can't be null.");
-        } else if epoch < STATIC_LEAVE_EPOCH {
-            return invalid("MemberEpoch is invalid.");
-        }
-        if let Some(asked) = &request.server_assignor {
-            let known = self.config.assignors.iter().flatten();
-            if !known.clone().any(|known| known.name() == asked.as_ref()) {
-                let names: Vec<&str> = known.map(|known| known.name()).collect();
-                let message =
-                    format!("ServerAssignor {asked} is not supported. Supported assignors: {}.", names.join(", "));
-                return refuse(ErrorCode::UnsupportedAssignor, message);
-            }
-        }
-        Ok(())
-    }
-
-    fn consumer_beat(
+    pub fn heartbeat(
         &mut self,
         request: &ConsumerGroupHeartbeatRequest<'_>,
         client: ClientInfo,
         facts: &dyn Facts,
+        cx: &mut Context,
         now: Now,
     ) -> Result<ConsumerGroupHeartbeatResponse<'static>, Refusal> {
-        let group_id = request.group_id.as_ref();
-        let joins = request.member_epoch == 0;
-        let owned = request
-            .topic_partitions
-            .as_ref()
-            .map(|listed| partitions_of(listed.iter().map(|t| (t.topic_id, t.partitions.as_slice()))));
-        if let Some(response) = self.quiet_beat(request, &client, facts, now) {
+        if let Some(response) = self.steady_heartbeat(request, &client, facts, cx, now) {
             return Ok(response);
         }
-        let fresh_id = if request.member_id.is_empty() { self.random_id().to_string() } else { String::new() };
-        let mut made = None;
-        let group = match self.consumers.get(group_id) {
-            Some(group) => group,
-            None => made.insert(self.make_consumer_group(group_id, joins, facts)?),
-        };
-        let speaker = self.find_speaker(group, request, fresh_id, client, owned.as_ref())?;
-        self.check_regex(group, &speaker)?;
+        let id = member_id(request, cx);
+        let update = self.validate_member(request, id, client, &cx.config)?;
+        let mut changes = Changes::new(&self.id);
+        let (response, deadline_ms) = self.apply_heartbeat(request, &update, facts, &mut changes, cx, now);
+        self.set_timer(deadline_ms, cx);
+        changes.write(cx);
+        Ok(response)
+    }
 
-        // From here on nothing is refused.
-        let is_made = made.is_some();
-        let mut changes = Changes::new(group_id);
-        let mut group = match made {
-            Some(group) => {
-                self.replace_classic(group_id, &group, &mut changes);
-                group
-            }
-            None => self.consumers.remove(group_id).expect("found above"),
-        };
-        let before = group.members.get(speaker.replaces.as_ref().unwrap_or(&speaker.id)).map(|m| m.current.clone());
+    /// Applies a validated heartbeat. Returns the response and the member's next deadline.
+    fn apply_heartbeat(
+        &mut self,
+        request: &ConsumerGroupHeartbeatRequest<'_>,
+        update: &MemberUpdate,
+        facts: &dyn Facts,
+        changes: &mut Changes,
+        cx: &mut Context,
+        now: Now,
+    ) -> (ConsumerGroupHeartbeatResponse<'static>, i64) {
+        let joins = request.member_epoch == 0;
+        let before = self.members.get(update.replaces.as_ref().unwrap_or(&update.id)).map(|m| m.current.clone());
         let is_full = request.rebalance_timeout_ms != -1
             && (request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some())
             && request.topic_partitions.is_some();
-        self.admit(&mut group, &speaker, facts, &mut changes, now);
-        let settings = facts.group_settings(group_id);
+        self.admit(update, facts, changes, cx, now);
+        let settings = facts.group_settings(&self.id);
         let session_end_ms = now.mono_ms + settings.session_timeout_ms;
-        let member = group.members.get_mut(&speaker.id).expect("admitted above");
+        let member = self.members.get_mut(&update.id).expect("admitted above");
         member.session_end_ms = session_end_ms;
         member.join_until_ms = None;
         member.sync_until_ms = None;
         let current = &member.current;
         let changed = before.is_none_or(|before| before.assigned != current.assigned);
         let response = ConsumerGroupHeartbeatResponse {
-            member_id: Some(speaker.id.clone().into()),
+            member_id: Some(update.id.clone().into()),
             member_epoch: current.epoch,
             heartbeat_interval_ms: settings.heartbeat_interval_ms,
             assignment: (joins || is_full || changed).then(|| assignment(&current.assigned)),
             ..Default::default()
         };
-        // A group that was a classic one has members whom nobody watches yet.
-        let at_ms = if is_made { group.next_deadline() } else { member.deadline() };
-        self.put_consumer(group_id, group, at_ms, changes);
-        Ok(response)
+        (response, member.deadline())
     }
 
-    /// Nearly every heartbeat: a member that has followed says that it lives, and there is nothing new for it.
-    fn quiet_beat(
+    /// The fast path for almost all heartbeats: the member is reconciled and nothing has changed on either side.
+    fn steady_heartbeat(
         &mut self,
         request: &ConsumerGroupHeartbeatRequest<'_>,
         client: &ClientInfo,
         facts: &dyn Facts,
+        cx: &mut Context,
         now: Now,
     ) -> Option<ConsumerGroupHeartbeatResponse<'static>> {
-        let group_id = request.group_id.as_ref();
-        let group = self.consumers.get(group_id)?;
-        let member = group.members.get(request.member_id.as_ref())?;
-        let says_nothing = request.rack_id.is_none()
+        let member = self.members.get_mut(request.member_id.as_ref())?;
+        let has_no_changes = request.rack_id.is_none()
             && request.rebalance_timeout_ms == -1
             && request.subscribed_topic_names.is_none()
             && request.subscribed_topic_regex.is_none()
             && request.server_assignor.is_none();
-        let is_itself = request.instance_id.as_deref() == member.about.instance.as_deref()
-            && member.about.client == *client
-            && member.about.classic.is_none();
+        let is_same_client = request.instance_id.as_deref() == member.info.instance.as_deref()
+            && member.info.client == *client
+            && member.info.classic.is_none();
         let epoch = request.member_epoch;
-        let has_followed = epoch > 0
-            && epoch == group.epoch
+        let is_reconciled = epoch > 0
+            && epoch == self.epoch
             && member.current.is_reconciled_to(epoch)
-            && group.assignment_epoch == epoch
-            && group.topics_seen == Some(self.topics_version);
-        let is_resolved = group.regexes.values().all(|known| !self.is_regex_due(known, now));
-        if !(says_nothing && is_itself && has_followed && is_resolved) {
+            && self.assignment_epoch == epoch
+            && self.checked_topics_version == Some(cx.topics_version);
+        let is_resolved = self.regexes.values().all(|known| !is_regex_due(known, cx, now));
+        if !(has_no_changes && is_same_client && is_reconciled && is_resolved) {
             return None;
         }
-        let settings = facts.group_settings(group_id);
+        let settings = facts.group_settings(&self.id);
         let response = ConsumerGroupHeartbeatResponse {
             member_id: Some(request.member_id.clone().into_owned().into()),
             member_epoch: epoch,
             heartbeat_interval_ms: settings.heartbeat_interval_ms,
             ..Default::default()
         };
-        let member = self.consumers.get_mut(group_id)?.members.get_mut(request.member_id.as_ref())?;
         member.session_end_ms = now.mono_ms + settings.session_timeout_ms;
         let at_ms = member.session_end_ms;
-        self.arm_consumer(group_id, at_ms);
+        self.set_timer(at_ms, cx);
         Some(response)
     }
 
-    /// Which member a heartbeat is from, and whether it may speak.
-    fn find_speaker<'a>(
+    /// Identifies the member that sent a heartbeat and checks that the group accepts the request.
+    fn validate_member(
         &self,
-        group: &ConsumerGroup,
         request: &ConsumerGroupHeartbeatRequest<'_>,
-        fresh_id: String,
+        id: String,
         client: ClientInfo,
-        owned: Option<&'a Partitions>,
-    ) -> Result<Speaker<'a>, Refusal> {
+        config: &GroupConfig,
+    ) -> Result<MemberUpdate, Refusal> {
         let joins = request.member_epoch == 0;
-        let asked = request.member_id.as_ref();
-        if group.members.len() >= self.config.consumer_size_max
-            && (asked.is_empty() || !group.members.contains_key(asked))
-        {
-            let max = self.config.consumer_size_max;
+        let max = config.consumer_size_max;
+        if self.members.len() >= max && (request.member_id.is_empty() || !self.members.contains_key(&id)) {
             let message = format!("The consumer group has reached its maximum capacity of {max} members.");
             return refuse(ErrorCode::GroupMaxSizeReached, message);
         }
-        let id = if asked.is_empty() { fresh_id } else { asked.to_owned() };
+        let listed = request.topic_partitions.as_ref();
+        let owned = listed.map(|listed| partitions_of(listed.iter().map(|t| (t.topic_id, t.partitions.as_slice()))));
         let mut replaces = None;
         let known = match request.instance_id.as_deref() {
-            None => match group.members.get(&id) {
+            None => match self.members.get(&id) {
                 None if !joins => {
                     let message = format!("Member {id} is not a member of group {}.", request.group_id);
                     return refuse(ErrorCode::UnknownMemberId, message);
                 }
                 known => known,
             },
-            Some(instance) => match (group.static_member(instance), joins) {
-                (None, true) => group.members.get(&id),
+            Some(instance) => match (self.static_member(instance), joins) {
+                (None, true) => self.members.get(&id),
                 (None, false) => {
                     return refuse(ErrorCode::UnknownMemberId, format!("Instance id {instance} is unknown."));
                 }
                 (Some((known_id, known)), true) => {
-                    if known.about.classic.is_none() && known.current.epoch != STATIC_LEAVE_EPOCH {
+                    if known.info.classic.is_none() && known.current.epoch != STATIC_LEAVE_EPOCH {
                         let message = format!(
                             "Static member {id} with instance id {instance} cannot join the group because the instance \
                              id is owned by {known_id} member."
@@ -275,21 +276,23 @@ impl GroupShard {
         };
         if let Some(known) = known {
             if replaces.is_none() {
-                check_epoch(&known.current, request.member_epoch, owned)?;
+                check_epoch(&known.current, request.member_epoch, owned.as_ref())?;
             }
-            if known.current.state == MemberState::Unknown && owned.is_none_or(|owned| !owned.is_empty()) {
+            if known.current.state == MemberState::Unknown && owned.as_ref().is_none_or(|owned| !owned.is_empty()) {
                 return refuse(ErrorCode::FencedMemberEpoch, "The member must abandon all its partitions and rejoin.");
             }
         }
-        let about =
-            known.map(|member| member.about.clone()).unwrap_or(About { rebalance_timeout_ms: -1, ..About::default() });
-        Ok(Speaker { id, replaces, about: updated(about, request, client), owned })
+        let info = known
+            .map(|member| member.info.clone())
+            .unwrap_or(MemberInfo { rebalance_timeout_ms: -1, ..MemberInfo::default() });
+        let info = updated(info, request, client);
+        self.check_regex(&info.regex)?;
+        Ok(MemberUpdate { id, replaces, info, owned })
     }
 
-    /// An expression that nobody has subscribed to yet must be one.
-    fn check_regex(&self, group: &ConsumerGroup, speaker: &Speaker<'_>) -> Result<(), Refusal> {
-        let regex = &speaker.about.regex;
-        if regex.is_empty() || group.uses_regex(regex) {
+    /// A regular expression that no member uses yet must compile.
+    fn check_regex(&self, regex: &str) -> Result<(), Refusal> {
+        if regex.is_empty() || self.uses_regex(regex) {
             return Ok(());
         }
         match Pattern::compile(regex) {
@@ -301,42 +304,42 @@ impl GroupShard {
         }
     }
 
-    /// Takes in what a member says of itself, bumps the epoch if that changes what must be assigned, assigns, and leads
-    /// the member one step on.
-    pub(crate) fn admit(
+    /// Stores the member's metadata, bumps the group epoch if the subscriptions changed, computes a new target assignment
+    /// if one is due, and reconciles the member by one step.
+    pub(super) fn admit(
         &mut self,
-        group: &mut ConsumerGroup,
-        speaker: &Speaker<'_>,
+        update: &MemberUpdate,
         facts: &dyn Facts,
         changes: &mut Changes,
+        cx: &mut Context,
         now: Now,
     ) {
-        if let Some(old) = &speaker.replaces {
-            replace_member(group, old, &speaker.id, changes);
+        if let Some(old) = &update.replaces {
+            replace_member(self, old, &update.id, changes);
         }
-        let before = group.members.get(&speaker.id).map(|member| member.about.clone());
+        let before = self.members.get(&update.id).map(|member| member.info.clone());
         let is_new = before.is_none();
         let before = before.unwrap_or_default();
         if is_new {
-            tracing::info!(group = changes.group_id(), member = %speaker.id, "member joins");
+            tracing::info!(group = self.id, member = %update.id, "member joins");
         }
-        let epoch_before = group.epoch;
-        if is_new || before != speaker.about {
-            changes.make(group, Change::About(speaker.id.clone(), Some(speaker.about.clone())));
+        let epoch_before = self.epoch;
+        if is_new || before != update.info {
+            changes.make(self, Change::MemberInfo(update.id.clone(), Some(update.info.clone())));
         }
-        let names_changed = before.topics != speaker.about.topics;
-        let regex_changed = before.regex != speaker.about.regex;
-        if regex_changed && !before.regex.is_empty() && !group.uses_regex(&before.regex) {
-            changes.make(group, Change::Regex(before.regex, None));
+        let names_changed = before.topics != update.info.topics;
+        let regex_changed = before.regex != update.info.regex;
+        if regex_changed && !before.regex.is_empty() && !self.uses_regex(&before.regex) {
+            changes.make(self, Change::Regex(before.regex, None));
         }
-        let resolved = self.resolve(group, facts, changes, now);
-        self.maybe_bump(group, names_changed || regex_changed || resolved, facts, changes);
-        if group.epoch != epoch_before {
-            self.news.push(News {
-                group: changes.group_id().to_owned(),
+        let resolved = self.resolve_regexes(facts, changes, cx, now);
+        self.maybe_bump_epoch(names_changed || regex_changed || resolved, facts, changes, cx);
+        if self.epoch != epoch_before {
+            cx.report_rebalance(News {
+                group: self.id.clone(),
                 generation: epoch_before,
-                member: speaker.id.clone(),
-                client: speaker.about.client.clone(),
+                member: update.id.clone(),
+                client: update.info.client.clone(),
                 cause: match (is_new, names_changed || regex_changed) {
                     (true, _) => "joined",
                     (false, true) => "subscribes to something else",
@@ -344,151 +347,128 @@ impl GroupShard {
                 },
             });
         }
-        self.maybe_assign(group, facts, changes, now);
-        let step = Step {
-            group,
-            member_id: &speaker.id,
-            target_epoch: group.assignment_epoch,
-            target: group.target.get(&speaker.id).unwrap_or(&NOTHING),
+        self.maybe_assign(facts, changes, &cx.config, now);
+        let step = ReconcileStep {
+            group: self,
+            member_id: &update.id,
+            target_epoch: self.assignment_epoch,
+            target: self.target.get(&update.id).unwrap_or(&NO_PARTITIONS),
             subscription_changed: names_changed || regex_changed,
-            owned: speaker.owned,
+            owned: update.owned.as_ref(),
             facts,
-            share_partitions: self.config.planted.share_partitions,
+            share_partitions: cx.config.planted.share_partitions,
         };
         if let Some(next) = step.next() {
-            changes.make(group, Change::Current(speaker.id.clone(), Some(next)));
-            set_revoke_timer(group, &speaker.id, now);
+            changes.make(self, Change::CurrentAssignment(update.id.clone(), Some(next)));
+            set_revoke_timer(self, &update.id, now);
         }
     }
 
-    /// Resolves expressions that are not yet, or that new topics may fit. Whether that changed what is subscribed to.
-    // DIFFERS: Kafka resolves a new expression after it has answered, and the member gets its partitions, under the next
-    // epoch, with a later heartbeat; here they are in the first answer.
-    fn resolve(&mut self, group: &mut ConsumerGroup, facts: &dyn Facts, changes: &mut Changes, now: Now) -> bool {
+    /// Resolves the regular expressions that are new or due for a refresh. Returns whether the matched topics changed.
+    // DIFFERS: a member that subscribes with a new regular expression gets its partitions in the first response. Kafka
+    // resolves the expression after it has responded, so the partitions arrive with a later heartbeat and the next
+    // epoch.
+    fn resolve_regexes(&mut self, facts: &dyn Facts, changes: &mut Changes, cx: &Context, now: Now) -> bool {
         let used: BTreeSet<String> =
-            group.members.values().filter(|m| !m.about.regex.is_empty()).map(|m| m.about.regex.clone()).collect();
+            self.members.values().filter(|m| !m.info.regex.is_empty()).map(|m| m.info.regex.clone()).collect();
         let mut changed = false;
         for regex in used {
-            if group.regexes.get(&regex).is_some_and(|known| !self.is_regex_due(known, now)) {
+            if self.regexes.get(&regex).is_some_and(|known| !is_regex_due(known, cx, now)) {
                 continue;
             }
             let pattern = Pattern::compile(&regex).ok();
             let topics = pattern.as_ref().and_then(|pattern| pattern.matching(facts.topic_names()));
             if topics.is_none() {
-                // Members are told when they subscribe; this one came with the log, or there are too many topics for it.
+                // An invalid expression is refused at subscription. This one came from the log, or is too slow for the
+                // number of topics.
                 tracing::warn!(
-                    group = changes.group_id(),
+                    group = self.id,
                     regex,
-                    "this pattern takes too long and stands for no topics"
+                    "regular expression is too expensive to evaluate and matches no topics"
                 );
             }
             let topics = topics.into_iter().flatten().map(str::to_owned).collect();
-            changed |= group.regexes.get(&regex).is_none_or(|known| known.topics != topics);
-            let resolved = Resolved { topics, version: facts.version(), resolved_at_ms: now.wall_ms };
-            changes.make(group, Change::Regex(regex, Some(resolved)));
+            changed |= self.regexes.get(&regex).is_none_or(|known| known.topics != topics);
+            let resolved = ResolvedRegex { topics, version: facts.version(), resolved_at_ms: now.wall_ms };
+            changes.make(self, Change::Regex(regex, Some(resolved)));
         }
         changed
     }
 
-    fn is_regex_due(&self, known: &Resolved, now: Now) -> bool {
-        let age_ms = now.wall_ms.saturating_sub(known.resolved_at_ms);
-        let has_news = known.version < self.new_topics_version && age_ms > REGEX_REFRESH_MIN_MS;
-        has_news || age_ms > self.config.regex_refresh_ms
-    }
-
-    /// A new group epoch, if there is a reason or the topics are not what the last one was for.
-    fn maybe_bump(&mut self, group: &mut ConsumerGroup, bump: bool, facts: &dyn Facts, changes: &mut Changes) {
-        if !bump && group.topics_seen == Some(self.topics_version) {
+    /// Bumps the group epoch if `bump` is set or the metadata of the subscribed topics has changed.
+    fn maybe_bump_epoch(&mut self, bump: bool, facts: &dyn Facts, changes: &mut Changes, cx: &Context) {
+        if !bump && self.checked_topics_version == Some(cx.topics_version) {
             return;
         }
-        let hash = group.present_hash(facts);
-        if bump || hash != group.metadata_hash {
-            let epoch = group.epoch.saturating_add(1);
-            tracing::info!(group = changes.group_id(), epoch, "group epoch is bumped");
-            changes.make(group, Change::Group(Some((epoch, hash))));
+        let hash = self.current_metadata_hash(facts);
+        if bump || hash != self.metadata_hash {
+            let epoch = self.epoch.saturating_add(1);
+            tracing::info!(group = self.id, epoch, "group epoch is bumped");
+            changes.make(self, Change::Group(Some((epoch, hash))));
         }
-        group.topics_seen = Some(self.topics_version);
-        if group.has_old_metadata {
-            changes.make(group, Change::OldMetadata(false));
+        self.checked_topics_version = Some(cx.topics_version);
+        if self.has_old_metadata {
+            changes.make(self, Change::OldMetadata(false));
         }
     }
 
-    fn maybe_assign(&mut self, group: &mut ConsumerGroup, facts: &dyn Facts, changes: &mut Changes, now: Now) {
-        if group.assignment_epoch >= group.epoch {
+    fn maybe_assign(&mut self, facts: &dyn Facts, changes: &mut Changes, config: &GroupConfig, now: Now) {
+        if self.assignment_epoch >= self.epoch {
             return;
         }
-        let interval_ms = facts.group_settings(changes.group_id()).assignment_interval_ms;
-        let age_ms = now.wall_ms.saturating_sub(group.assigned_at_ms);
-        if group.assigned_at_ms != 0 && (0..interval_ms).contains(&age_ms) {
+        let interval_ms = facts.group_settings(&self.id).assignment_interval_ms;
+        let age_ms = now.wall_ms.saturating_sub(self.assigned_at_ms);
+        if self.assigned_at_ms != 0 && (0..interval_ms).contains(&age_ms) {
             return;
         }
-        let asked = group.preferred_assignor().and_then(Assignor::from_name);
-        let assignor = asked.unwrap_or(self.config.default_assignor());
+        let requested = self.preferred_assignor().and_then(Assignor::from_name);
+        let assignor = requested.unwrap_or(config.default_assignor());
         let mut counts: BTreeMap<Uuid, i32> = BTreeMap::new();
         let nothing = Partitions::new();
-        let mut members = Vec::with_capacity(group.members.len());
-        for (id, member) in &group.members {
+        let mut members = Vec::with_capacity(self.members.len());
+        for (id, member) in &self.members {
             let mut topics = BTreeSet::new();
-            for topic in group.topics_of(&member.about).filter_map(|name| facts.topic_id(name)) {
+            for topic in self.topics_of(&member.info).filter_map(|name| facts.topic_id(name)) {
                 counts.entry(topic).or_insert_with(|| facts.partition_count(topic).unwrap_or(0));
                 topics.insert(topic);
             }
-            let assigned = group.target.get(id).unwrap_or(&nothing);
-            members.push(MemberSpec { id, instance: member.about.instance.as_deref(), topics, assigned });
+            let assigned = self.target.get(id).unwrap_or(&nothing);
+            members.push(MemberSpec { id, instance: member.info.instance.as_deref(), topics, assigned });
         }
         let assigned = assignor.assign(&members, &counts);
         for (id, target) in assigned {
-            if group.target.get(&id) != Some(&target) {
-                changes.make(group, Change::Target(id, Some(target)));
+            if self.target.get(&id) != Some(&target) {
+                changes.make(self, Change::Target(id, Some(target)));
             }
         }
-        let epoch = group.epoch;
-        changes.make(group, Change::Assignment(Some((epoch, now.wall_ms))));
+        let epoch = self.epoch;
+        changes.make(self, Change::Assignment(Some((epoch, now.wall_ms))));
         tracing::info!(
-            group = changes.group_id(),
+            group = self.id,
             epoch,
-            members = group.members.len(),
+            members = self.members.len(),
             assignor = assignor.name(),
             "partitions are assigned"
         );
     }
-
-    /// Puts a group that was taken out back, with what changed.
-    pub(crate) fn put_consumer(&mut self, group_id: &str, group: ConsumerGroup, at_ms: i64, changes: Changes) {
-        self.consumers.insert(group_id.to_owned(), group);
-        self.arm_consumer(group_id, at_ms);
-        if !changes.records.is_empty() {
-            self.write(changes.records, Then::Nothing);
-        }
-    }
-
-    /// The group that a first heartbeat finds: none, an empty classic one, or a classic one that becomes another.
-    fn make_consumer_group(&self, group_id: &str, joins: bool, facts: &dyn Facts) -> Result<ConsumerGroup, Refusal> {
-        match self.groups.get(group_id) {
-            None if joins => Ok(ConsumerGroup::new()),
-            None if self.offsets.contains_key(group_id) => {
-                refuse(ErrorCode::GroupIdNotFound, format!("Group {group_id} is not a consumer group."))
-            }
-            None => refuse(ErrorCode::GroupIdNotFound, format!("Consumer group {group_id} not found.")),
-            Some(_) if !joins => {
-                refuse(ErrorCode::GroupIdNotFound, format!("Group {group_id} is not a consumer group."))
-            }
-            Some(classic) if classic.state == GroupState::Empty => Ok(ConsumerGroup::new()),
-            Some(classic) => self.upgraded(group_id, classic, facts),
-        }
-    }
-
-    pub(crate) fn random_id(&mut self) -> Uuid {
-        let mut bytes = [0; 16];
-        self.rng.fill(&mut bytes);
-        Uuid::from_random(bytes)
-    }
 }
 
-pub(crate) static NOTHING: Partitions = Partitions::new();
+/// Returns the request's member id, or a new one if a version 0 client sent none.
+fn member_id(request: &ConsumerGroupHeartbeatRequest<'_>, cx: &mut Context) -> String {
+    if request.member_id.is_empty() { cx.random_id().to_string() } else { request.member_id.clone().into_owned() }
+}
 
-/// A member may be one epoch behind, if the answer that told it was lost, and owns nothing that it should not.
-fn check_epoch(current: &Current, epoch: i32, owned: Option<&Partitions>) -> Result<(), Refusal> {
+fn is_regex_due(known: &ResolvedRegex, cx: &Context, now: Now) -> bool {
+    let age_ms = now.wall_ms.saturating_sub(known.resolved_at_ms);
+    let has_new_topics = known.version < cx.new_topics_version && age_ms > REGEX_REFRESH_MIN_MS;
+    has_new_topics || age_ms > cx.config.regex_refresh_ms
+}
+
+pub(crate) static NO_PARTITIONS: Partitions = Partitions::new();
+
+/// A member may send its previous epoch if it missed a response, provided that it owns only partitions that are still
+/// assigned to it.
+fn check_epoch(current: &CurrentAssignment, epoch: i32, owned: Option<&Partitions>) -> Result<(), Refusal> {
     let known = current.epoch;
     if epoch == 0 || epoch == known {
         return Ok(());
@@ -510,53 +490,53 @@ fn check_epoch(current: &Current, epoch: i32, owned: Option<&Partitions>) -> Res
     refuse(ErrorCode::FencedMemberEpoch, message)
 }
 
-/// What a heartbeat leaves out stays as it is.
-fn updated(mut about: About, request: &ConsumerGroupHeartbeatRequest<'_>, client: ClientInfo) -> About {
+/// Fields that the heartbeat omits keep their values.
+fn updated(mut info: MemberInfo, request: &ConsumerGroupHeartbeatRequest<'_>, client: ClientInfo) -> MemberInfo {
     let text = |text: &protocol::wire::Str<'_>| text.clone().into_owned();
     if let Some(instance) = &request.instance_id {
-        about.instance = Some(text(instance));
+        info.instance = Some(text(instance));
     }
     if let Some(rack) = &request.rack_id {
-        about.rack = Some(text(rack));
+        info.rack = Some(text(rack));
     }
     if request.rebalance_timeout_ms != -1 {
-        about.rebalance_timeout_ms = request.rebalance_timeout_ms;
+        info.rebalance_timeout_ms = request.rebalance_timeout_ms;
     }
     if let Some(assignor) = &request.server_assignor {
-        about.assignor = Some(text(assignor));
+        info.assignor = Some(text(assignor));
     }
     if let Some(names) = &request.subscribed_topic_names {
-        about.topics = names.iter().map(text).collect();
+        info.topics = names.iter().map(text).collect();
     }
     if let Some(regex) = &request.subscribed_topic_regex {
-        about.regex = text(regex);
+        info.regex = text(regex);
     }
-    about.client = client;
-    about.classic = None;
-    about
+    info.client = client;
+    info.classic = None;
+    info
 }
 
-/// A static member comes back under another id: it takes over what the old one had.
+/// Moves a static member's state to the new id under which it has returned.
 fn replace_member(group: &mut ConsumerGroup, old: &str, new: &str, changes: &mut Changes) {
     let Some(member) = group.members.get(old).cloned() else { return };
     let target = group.target.get(old).cloned().unwrap_or_default();
-    tracing::info!(group = changes.group_id(), member = new, "static member is back");
+    tracing::info!(group = group.id, member = new, "static member is back");
     changes.drop_member(group, old);
-    changes.make(group, Change::About(new.to_owned(), Some(member.about)));
+    changes.make(group, Change::MemberInfo(new.to_owned(), Some(member.info)));
     changes.make(group, Change::Target(new.to_owned(), Some(target)));
-    let current = Current { epoch: 0, previous_epoch: 0, ..member.current };
-    changes.make(group, Change::Current(new.to_owned(), Some(current)));
+    let current = CurrentAssignment { epoch: 0, previous_epoch: 0, ..member.current };
+    changes.make(group, Change::CurrentAssignment(new.to_owned(), Some(current)));
 }
 
-/// A member that was told to give partitions up has its rebalance timeout to do so. (Classic members have another timer.)
+/// A member must revoke partitions within its rebalance timeout. Classic members use the join deadline instead.
 fn set_revoke_timer(group: &mut ConsumerGroup, id: &str, now: Now) {
-    let Some(member) = group.members.get_mut(id).filter(|member| member.about.classic.is_none()) else { return };
-    let until_ms = now.mono_ms + i64::from(member.about.rebalance_timeout_ms.max(0));
+    let Some(member) = group.members.get_mut(id).filter(|member| member.info.classic.is_none()) else { return };
+    let until_ms = now.mono_ms + i64::from(member.info.rebalance_timeout_ms.max(0));
     let waits = member.current.state == MemberState::UnrevokedPartitions;
     member.revoke_until = waits.then_some((until_ms, member.current.epoch));
 }
 
-fn assignment(owned: &Owned) -> Assignment {
+fn assignment(owned: &OwnedPartitions) -> Assignment {
     let topic = |(topic, partitions): (&Uuid, &BTreeMap<i32, i32>)| TopicPartitions {
         topic_id: *topic,
         partitions: partitions.keys().copied().collect(),

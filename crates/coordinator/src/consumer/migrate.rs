@@ -1,169 +1,149 @@
-//! Groups that change their protocol while they have members: a classic group of Java-style consumers becomes a consumer
-//! group with the first member that speaks the new protocol, and a classic one again when the last of those has gone.
+//! Online migration between the protocols. A classic group of consumers is upgraded when the first member joins with
+//! the consumer protocol, and is downgraded when the last such member leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
+use protocol::messages::ConsumerProtocolAssignment;
 use protocol::messages::consumer_protocol_assignment::TopicPartition;
-use protocol::messages::{ConsumerProtocolAssignment, ConsumerProtocolSubscription};
 use protocol::time::Now;
 use protocol::wire::Writer;
 
 use super::changes::{Changes, partitions_of};
-use super::group::{About, ClassicAbout, ConsumerGroup, ConsumerMember, Current, MemberState, Owned, Partitions};
+use super::group::{
+    ClassicMemberInfo, ConsumerGroup, ConsumerMember, CurrentAssignment, MemberInfo, MemberState, OwnedPartitions,
+    Partitions,
+};
 use super::heartbeat::{Refusal, refuse};
+use crate::classic::{ClassicGroup, GroupState, Member};
+use crate::config::GroupConfig;
+use crate::context::{Context, OnCommit};
+use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version, read_subscription};
 use crate::facts::Facts;
-use crate::group::{Group, GroupState, Member};
-use crate::records;
-use crate::shard::{GroupShard, Then};
+use crate::kind::GroupKind;
 
-/// The type of a classic group whose members are consumers.
-pub(crate) const CONSUMER_PROTOCOL: &str = "consumer";
-
-impl GroupShard {
-    /// A classic group with members, as a consumer group; it is not changed by this.
-    pub(crate) fn upgraded(
-        &self,
-        group_id: &str,
-        classic: &Group,
-        facts: &dyn Facts,
-    ) -> Result<ConsumerGroup, Refusal> {
+impl ConsumerGroup {
+    /// Builds the consumer group that corresponds to a classic group with members.
+    pub(super) fn upgrade(classic: &ClassicGroup, facts: &dyn Facts, config: &GroupConfig) -> Result<Self, Refusal> {
+        let group_id = classic.id.as_str();
         let cannot = |why: &str| {
             let message = format!("Cannot upgrade classic group {group_id} to consumer group because {why}.");
             tracing::info!(group = group_id, why, "classic group cannot become a consumer group");
             refuse(ErrorCode::GroupIdNotFound, message)
         };
-        if !self.config.migration.upgrades() {
+        if !config.migration.upgrades() {
             return cannot("online upgrade is disabled");
         }
         if classic.protocol_type.as_deref() != Some(CONSUMER_PROTOCOL) {
             return cannot("the group does not use the consumer embedded protocol");
         }
-        if classic.members.len() > self.config.consumer_size_max {
+        if classic.members.len() > config.consumer_size_max {
             return cannot("the group size exceeds the consumer group maximum size");
         }
-        let mut group = ConsumerGroup::new();
+        let mut group = ConsumerGroup::new(group_id);
         group.epoch = classic.generation;
         group.assignment_epoch = classic.generation;
         let protocol = classic.protocol.clone().unwrap_or_default();
         for (id, member) in &classic.members {
-            let (about, assigned) = match read_member(member, &protocol, facts) {
+            let (info, assigned) = match read_member(member, &protocol, facts) {
                 Ok(read) => read,
                 Err(why) => return cannot(why),
             };
             let owned = assigned.iter().map(|(topic, partitions)| {
                 (*topic, partitions.iter().map(|partition| (*partition, classic.generation)).collect())
             });
-            let current = Current {
+            let current = CurrentAssignment {
                 epoch: classic.generation,
                 previous_epoch: classic.generation,
                 state: MemberState::Stable,
                 assigned: owned.collect(),
-                revoking: Owned::new(),
+                revoking: OwnedPartitions::new(),
             };
-            group.set_about(id, about);
+            group.set_info(id, info);
             group.set_current(id, current);
             group.target.insert(id.clone(), assigned);
             if let Some(new) = group.members.get_mut(id) {
                 new.session_end_ms = member.session_end_ms;
             }
         }
-        group.metadata_hash = group.present_hash(facts);
+        group.metadata_hash = group.current_metadata_hash(facts);
         Ok(group)
     }
 
-    /// The classic group is no more; who waits in it is told to join again, and finds the other one.
-    pub(crate) fn replace_classic(&mut self, group_id: &str, group: &ConsumerGroup, changes: &mut Changes) {
-        let Some(mut classic) = self.remove_classic(group_id) else { return };
-        for (id, member) in &mut classic.members {
-            if let Some(token) = member.awaiting_join.take() {
-                self.refuse_join(token, ErrorCode::RebalanceInProgress, id.clone());
-            }
-            if let Some(token) = member.awaiting_sync.take() {
-                self.refuse_sync(token, ErrorCode::RebalanceInProgress);
-            }
-        }
-        changes.records.push(records::group_record(group_id, None));
-        if !group.members.is_empty() {
-            tracing::info!(group = group_id, members = group.members.len(), "classic group becomes a consumer group");
-            changes.whole(group);
+    /// Deletes the classic group and adds the records of the members that this group took over from it.
+    pub(super) fn replace_classic(&self, classic: &mut ClassicGroup, changes: &mut Changes, cx: &mut Context) {
+        classic.on_removed(cx);
+        changes.records.extend(classic.tombstones());
+        if !self.members.is_empty() {
+            tracing::info!(group = self.id, members = self.members.len(), "classic group becomes a consumer group");
+            changes.add_group(self);
         }
     }
 
-    /// Whether only classic members are left without these.
-    pub(crate) fn downgrades_without(&self, group: &ConsumerGroup, leaving: &BTreeSet<String>) -> bool {
-        let mut left = group.members.iter().filter(|(id, _)| !leaving.contains(*id)).peekable();
-        if left.peek().is_none() || left.any(|(_, member)| member.about.classic.is_none()) {
+    /// Whether the group is downgraded when these members leave: only classic members remain, and the configuration
+    /// allows it.
+    pub(super) fn downgrades_without(&self, leaving: &BTreeSet<String>, config: &GroupConfig) -> bool {
+        let mut left = self.members.iter().filter(|(id, _)| !leaving.contains(*id)).peekable();
+        if left.peek().is_none() || left.any(|(_, member)| member.info.classic.is_none()) {
             return false;
         }
-        let count = group.members.len() - leaving.len();
-        if !self.config.migration.downgrades() || count > self.config.size_max {
-            tracing::info!("consumer group stays one: its members are classic, but it may not become a classic group");
+        let count = self.members.len() - leaving.len();
+        if !config.migration.downgrades() || count > config.size_max {
+            tracing::info!(
+                group = self.id,
+                "only classic members remain, but group.consumer.migration.policy or group.max.size prevents a downgrade"
+            );
             return false;
         }
         true
     }
 
-    /// Only classic members are left: the group becomes a classic one, and its members join again.
-    pub(crate) fn downgrade(
-        &mut self,
-        group_id: &str,
-        group: ConsumerGroup,
+    /// Writes the conversion and returns the classic group. It is stable, and each member has its target assignment.
+    pub(super) fn downgrade(
+        &self,
         leaving: &BTreeSet<String>,
         facts: &dyn Facts,
+        cx: &mut Context,
         now: Now,
-    ) {
-        self.become_classic(group_id, &group, leaving, facts, now);
-        self.prepare_rebalance(group_id, now);
-        self.maybe_complete_join(group_id, now);
+    ) -> ClassicGroup {
+        let mut records = self.tombstones();
+        let mut classic = self.to_classic_group(leaving, facts, now);
+        records.push(classic.record());
+        tracing::info!(group = self.id, members = classic.members.len(), "consumer group becomes a classic group");
+        cx.write(records, OnCommit::Nothing);
+        classic.set_timer(classic.next_deadline(), cx);
+        classic
     }
 
-    /// The classic group goes on where the consumer group was: each member has what it was to have.
-    pub(crate) fn become_classic(
-        &mut self,
-        group_id: &str,
-        group: &ConsumerGroup,
-        leaving: &BTreeSet<String>,
-        facts: &dyn Facts,
-        now: Now,
-    ) {
-        let mut records = self.consumer_tombstones(group_id, group);
-        let classic = self.classic_of(group, leaving, facts, now);
-        records.push(records::group_record(group_id, Some(&classic.to_value(&classic.assignments()))));
-        tracing::info!(group = group_id, members = classic.members.len(), "consumer group becomes a classic group");
-        self.write(records, Then::Nothing);
-        self.put_classic(group_id, classic);
-    }
-
-    fn classic_of(&self, group: &ConsumerGroup, leaving: &BTreeSet<String>, facts: &dyn Facts, now: Now) -> Group {
-        let mut classic = Group::new(now);
+    fn to_classic_group(&self, leaving: &BTreeSet<String>, facts: &dyn Facts, now: Now) -> ClassicGroup {
+        let mut classic = ClassicGroup::new(&self.id, now);
         classic.set_state(GroupState::Stable, now);
         classic.protocol_type = Some(CONSUMER_PROTOCOL.to_owned());
-        classic.generation = group.epoch;
-        for (id, member) in group.members.iter().filter(|(id, _)| !leaving.contains(*id)) {
-            let Some(about) = &member.about.classic else { continue };
-            classic.add_member(id.clone(), to_classic(member, about));
+        classic.generation = self.epoch;
+        for (id, member) in self.members.iter().filter(|(id, _)| !leaving.contains(*id)) {
+            let Some(info) = &member.info.classic else { continue };
+            classic.add_member(id.clone(), to_classic(member, info));
         }
         classic.protocol = classic.select_protocol();
         let protocol = classic.protocol.clone().unwrap_or_default();
         for (id, member) in &mut classic.members {
             let version = protocol_version(&member.metadata(&protocol));
-            let target = group.target.get(id).unwrap_or(&super::heartbeat::NOTHING);
+            let target = self.target.get(id).unwrap_or(&super::heartbeat::NO_PARTITIONS);
             member.assignment = assignment_bytes(target, version, facts);
         }
-        classic.note_consumed();
+        classic.update_consumed_topics();
         classic
     }
 }
 
-fn to_classic(member: &ConsumerMember, about: &ClassicAbout) -> Member {
+fn to_classic(member: &ConsumerMember, info: &ClassicMemberInfo) -> Member {
     Member {
-        instance: member.about.instance.clone(),
-        client: member.about.client.clone(),
-        rebalance_timeout_ms: i64::from(member.about.rebalance_timeout_ms),
-        session_timeout_ms: i64::from(about.session_timeout_ms),
-        protocols: about.protocols.clone(),
+        instance: member.info.instance.clone(),
+        client: member.info.client.clone(),
+        rebalance_timeout_ms: i64::from(member.info.rebalance_timeout_ms),
+        session_timeout_ms: i64::from(info.session_timeout_ms),
+        protocols: info.protocols.clone(),
         assignment: Vec::new(),
         awaiting_join: None,
         awaiting_sync: None,
@@ -174,12 +154,12 @@ fn to_classic(member: &ConsumerMember, about: &ClassicAbout) -> Member {
 
 const MALFORMED: &str = "the embedded consumer protocol is malformed";
 const CUSTOM: &str =
-    "a custom assignor has left data in it that would be lost; let the members use a built-in one first";
+    "the user data of a custom assignor would be lost; switch the members to a built-in assignor first";
 
-/// What a classic consumer says of itself, and its assignment by topic id.
-fn read_member(member: &Member, protocol: &str, facts: &dyn Facts) -> Result<(About, Partitions), &'static str> {
-    // DIFFERS: a group that has not completed its first rebalance has not chosen a protocol. Kafka then answers the first
-    // member of the new kind with UNKNOWN_SERVER_ERROR, which ends it.
+/// Returns a classic consumer's metadata and its assignment by topic id.
+fn read_member(member: &Member, protocol: &str, facts: &dyn Facts) -> Result<(MemberInfo, Partitions), &'static str> {
+    // DIFFERS: a classic group can be upgraded before its first rebalance has completed and selected a protocol. Kafka
+    // answers the first member of the consumer protocol with UNKNOWN_SERVER_ERROR, which is fatal for that member.
     let chosen = member.protocols.iter().find(|(name, _)| name == protocol).or(member.protocols.first());
     let subscription = chosen.map(|(_, metadata)| metadata.clone()).unwrap_or_default();
     let (_, subscription) = read_subscription(&subscription).ok_or(MALFORMED)?;
@@ -187,39 +167,23 @@ fn read_member(member: &Member, protocol: &str, facts: &dyn Facts) -> Result<(Ab
         true => Partitions::new(),
         false => read_assignment(&member.assignment, facts)?,
     };
-    let classic = ClassicAbout {
+    let classic = ClassicMemberInfo {
         session_timeout_ms: i32::try_from(member.session_timeout_ms).unwrap_or(i32::MAX),
         protocols: member.protocols.clone(),
     };
-    let about = About {
+    let info = MemberInfo {
         instance: member.instance.clone(),
         rack: subscription.rack_id.as_deref().filter(|rack| !rack.is_empty()).map(str::to_owned),
         client: member.client.clone(),
         rebalance_timeout_ms: i32::try_from(member.rebalance_timeout_ms).unwrap_or(i32::MAX),
         topics: subscription.topics.iter().map(|topic| topic.clone().into_owned()).collect(),
         classic: Some(classic),
-        ..About::default()
+        ..MemberInfo::default()
     };
-    Ok((about, assigned))
+    Ok((info, assigned))
 }
 
-/// The version that stands in front of an embedded message; a newer one is read as the newest known here.
-pub(crate) fn protocol_version(bytes: &[u8]) -> i16 {
-    bytes.first_chunk::<2>().map_or(0, |version| i16::from_be_bytes(*version))
-}
-
-pub(crate) fn read_subscription(bytes: &[u8]) -> Option<(i16, ConsumerProtocolSubscription<'_>)> {
-    let version = i16::from_be_bytes(*bytes.first_chunk::<2>()?);
-    let newest = *<ConsumerProtocolSubscription<'_> as protocol::codec::Message>::VERSIONS.end();
-    if version < 0 {
-        return None;
-    }
-    let mut reader = protocol::wire::Reader::new(bytes.get(2..)?);
-    let read = <ConsumerProtocolSubscription<'_> as protocol::codec::Decode>::decode(&mut reader, version.min(newest));
-    Some((version, read.ok()?))
-}
-
-/// An error if it cannot be read, or holds what only its assignor understands and would be lost.
+/// Fails if the assignment is malformed or has user data, which an upgrade would lose.
 fn read_assignment(bytes: &[u8], facts: &dyn Facts) -> Result<Partitions, &'static str> {
     let version = i16::from_be_bytes(*bytes.first_chunk::<2>().ok_or(MALFORMED)?);
     let newest = *<ConsumerProtocolAssignment<'_> as protocol::codec::Message>::VERSIONS.end();
@@ -235,7 +199,7 @@ fn read_assignment(bytes: &[u8], facts: &dyn Facts) -> Result<Partitions, &'stat
     Ok(partitions_of(known.map(|(id, t)| (id, t.partitions.as_slice()))))
 }
 
-/// An assignment as a classic consumer reads it.
+/// Encodes an assignment for a classic consumer.
 pub(crate) fn assignment_bytes(partitions: &Partitions, version: i16, facts: &dyn Facts) -> Vec<u8> {
     let mut by_name: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for (topic, partitions) in partitions {

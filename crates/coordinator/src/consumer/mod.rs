@@ -1,9 +1,10 @@
 //! Groups of the consumer protocol (KIP-848): members send heartbeats, and the coordinator assigns partitions.
 //!
-//! A group has three clocks: the *group epoch* grows with whatever asks for another assignment, the *assignment epoch*
-//! says which group epoch the target assignment is for, and a *member's epoch* how far the member has followed. A member
-//! follows by giving up what is not its any more (`reconcile`); a partition goes to its next owner once the last one has
-//! confirmed that it let go.
+//! A group has three kinds of epoch. The *group epoch* increases whenever the group needs a new assignment. The
+//! *assignment epoch* is the group epoch for which the target assignment was computed. A *member epoch* is the
+//! assignment epoch that a member has reached. To advance, a member revokes the partitions that are no longer in its
+//! target (`reconcile`). A partition moves to its next owner only after the previous owner has confirmed the
+//! revocation.
 //!
 //! Start with [`group::ConsumerGroup`], then `heartbeat`.
 
@@ -16,10 +17,117 @@ mod heartbeat;
 mod migrate;
 mod reconcile;
 mod regex;
-pub(crate) mod replay;
+mod replay;
 
-pub(crate) use changes::Change;
-pub(crate) use group::ConsumerGroup;
-pub use group::{ConsumerGroupState, Partitions};
-pub(crate) use migrate::{CONSUMER_PROTOCOL, read_subscription};
-pub use regex::Pattern;
+use std::collections::BTreeSet;
+
+use protocol::error::ErrorCode;
+use protocol::time::Now;
+use protocol::wire::Uuid;
+
+pub(crate) use self::changes::Change;
+use self::changes::Changes;
+pub(crate) use self::group::ConsumerGroup;
+pub use self::group::{ConsumerGroupState, Partitions};
+pub(crate) use self::heartbeat::{Refusal, refuse, validate_heartbeat};
+pub use self::regex::Pattern;
+pub(crate) use self::replay::parse_record;
+use crate::context::Context;
+use crate::embedded_protocol::CONSUMER_PROTOCOL;
+use crate::facts::Facts;
+use crate::kind::{Committer, GroupKind, MEMBER_EPOCH_FROM, RetentionStart};
+use crate::records::Record;
+
+/// The group type of consumer groups.
+pub const CONSUMER: &str = "consumer";
+
+impl GroupKind for ConsumerGroup {
+    fn type_name(&self) -> &'static str {
+        CONSUMER
+    }
+
+    fn protocol_type(&self) -> &str {
+        CONSUMER_PROTOCOL
+    }
+
+    fn state_name(&self) -> &'static str {
+        self.state().name()
+    }
+
+    fn member_count(&self) -> usize {
+        self.members.len()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    fn wake_ms(&self) -> i64 {
+        self.wake_ms
+    }
+
+    fn on_loaded(&mut self, facts: &dyn Facts, cx: &mut Context, now: Now) {
+        self.finish_replay(facts, now);
+        self.set_timer(self.next_deadline(), cx);
+    }
+
+    fn tombstones(&self) -> Vec<Record> {
+        let mut changes = Changes::new(&self.id);
+        changes.tombstones(self);
+        changes.records
+    }
+
+    /// A member may commit with its current epoch. It may use an older epoch for partitions that it has owned since
+    /// that epoch (KIP-1251).
+    fn validate_offset_commit(
+        &self,
+        committer: &Committer<'_>,
+        partitions: &mut dyn Iterator<Item = (Uuid, i32)>,
+    ) -> Result<(), ErrorCode> {
+        let Committer { member_id, epoch, version, .. } = *committer;
+        if epoch < 0 && self.members.is_empty() {
+            return Ok(());
+        }
+        let member = self.members.get(member_id).ok_or(ErrorCode::UnknownMemberId)?;
+        let is_classic = member.info.classic.is_some();
+        if !is_classic && version.is_some_and(|version| version < MEMBER_EPOCH_FROM) {
+            return Err(ErrorCode::UnsupportedVersion);
+        }
+        let stale = if is_classic { ErrorCode::IllegalGeneration } else { ErrorCode::StaleMemberEpoch };
+        match epoch.cmp(&member.current.epoch) {
+            std::cmp::Ordering::Equal => return Ok(()),
+            std::cmp::Ordering::Greater => return Err(stale),
+            std::cmp::Ordering::Less => {}
+        }
+        for (topic, partition) in partitions {
+            if member.current.epoch_of(topic, partition).is_none_or(|since| epoch < since) {
+                return Err(stale);
+            }
+        }
+        Ok(())
+    }
+
+    fn validate_offset_fetch(&self, member_id: Option<&str>, epoch: i32) -> Result<(), ErrorCode> {
+        if member_id.is_none() && epoch < 0 {
+            return Ok(());
+        }
+        let member = member_id.and_then(|id| self.members.get(id)).ok_or(ErrorCode::UnknownMemberId)?;
+        match member.info.classic {
+            _ if epoch == member.current.epoch => Ok(()),
+            Some(_) => Err(ErrorCode::IllegalGeneration),
+            None => Err(ErrorCode::StaleMemberEpoch),
+        }
+    }
+
+    fn subscribed_topics(&self) -> BTreeSet<&str> {
+        self.members.values().flat_map(|member| self.topics_of(&member.info)).collect()
+    }
+
+    fn retention_start(&self) -> Option<RetentionStart> {
+        Some(RetentionStart::Commit)
+    }
+
+    fn check(&self) {
+        self.check_invariants();
+    }
+}

@@ -1,29 +1,29 @@
-//! A member's next step from what it owns towards what it shall own (`CurrentAssignmentBuilder`).
+//! Computes a member's next step from its current assignment to its target (Kafka's `CurrentAssignmentBuilder`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::wire::Uuid;
 
-use super::group::{ConsumerGroup, Current, MemberState, Owned, Partitions};
+use super::group::{ConsumerGroup, CurrentAssignment, MemberState, OwnedPartitions, Partitions};
 use crate::facts::Facts;
 
-/// What a step depends on besides the member.
-pub(crate) struct Step<'a> {
+/// The inputs of one reconciliation step.
+pub(crate) struct ReconcileStep<'a> {
     pub group: &'a ConsumerGroup,
     pub member_id: &'a str,
     pub target_epoch: i32,
     pub target: &'a Partitions,
     pub subscription_changed: bool,
-    /// What the member says it owns, if it says so.
+    /// The partitions that the member reports as owned, if its request has them.
     pub owned: Option<&'a Partitions>,
     pub facts: &'a dyn Facts,
     /// See [`crate::PlantedGroupFaults`].
     pub share_partitions: bool,
 }
 
-impl Step<'_> {
-    /// `None` if nothing changes.
-    pub fn next(&self) -> Option<Current> {
+impl ReconcileStep<'_> {
+    /// Returns the member's next assignment, or `None` if nothing changes.
+    pub fn next(&self) -> Option<CurrentAssignment> {
         let member = self.group.members.get(self.member_id)?;
         let current = &member.current;
         if !self.subscription_changed && current.is_reconciled_to(self.target_epoch) {
@@ -48,23 +48,23 @@ impl Step<'_> {
         (next != *current).then_some(next)
     }
 
-    fn wants(&self, topic: Uuid) -> bool {
+    fn is_subscribed(&self, topic: Uuid) -> bool {
         let Some(member) = self.group.members.get(self.member_id) else { return false };
-        self.facts.topic_name(topic).is_some_and(|name| self.group.subscribes(&member.about, name))
+        self.facts.topic_name(topic).is_some_and(|name| self.group.subscribes(&member.info, name))
     }
 
-    /// A member that does not say what it owns may own all of it.
-    fn still_owns(&self, partitions: &Owned) -> bool {
+    /// A member that does not report its partitions is assumed to still own them.
+    fn still_owns(&self, partitions: &OwnedPartitions) -> bool {
         let Some(owned) = self.owned else { return true };
         owned.iter().any(|(topic, owned)| {
             partitions.get(topic).is_some_and(|partitions| owned.iter().any(|p| partitions.contains_key(p)))
         })
     }
 
-    /// What the member no longer subscribes to goes at once; the assignment will follow.
-    fn drop_unsubscribed(&self, current: &Current) -> Option<Current> {
+    /// Revokes unsubscribed topics at once, without waiting for the next target assignment.
+    fn drop_unsubscribed(&self, current: &CurrentAssignment) -> Option<CurrentAssignment> {
         let mut next = current.clone();
-        let gone: Vec<Uuid> = current.assigned.keys().copied().filter(|topic| !self.wants(*topic)).collect();
+        let gone: Vec<Uuid> = current.assigned.keys().copied().filter(|topic| !self.is_subscribed(*topic)).collect();
         if gone.is_empty() {
             return None;
         }
@@ -81,16 +81,16 @@ impl Step<'_> {
         Some(next)
     }
 
-    fn advance(&self, current: &Current, epoch: i32) -> Current {
-        let mut assigned = Owned::new();
-        let mut revoking = Owned::new();
+    fn advance(&self, current: &CurrentAssignment, epoch: i32) -> CurrentAssignment {
+        let mut assigned = OwnedPartitions::new();
+        let mut revoking = OwnedPartitions::new();
         let mut free: Vec<(Uuid, i32)> = Vec::new();
         let mut waits = false;
         let topics: BTreeSet<Uuid> = self.target.keys().chain(current.assigned.keys()).copied().collect();
         for topic in topics {
             let none = BTreeMap::new();
             let owned = current.assigned.get(&topic).unwrap_or(&none);
-            let target = self.target.get(&topic).filter(|_| self.wants(topic));
+            let target = self.target.get(&topic).filter(|_| self.is_subscribed(topic));
             for (partition, since) in owned {
                 let keeps = target.is_some_and(|target| target.contains(partition));
                 let side = if keeps { &mut assigned } else { &mut revoking };
@@ -104,14 +104,20 @@ impl Step<'_> {
             }
         }
         if !revoking.is_empty() && self.still_owns(&revoking) {
-            // First it gives up, and stays in its epoch until it has.
+            // The member must revoke first, and keeps its epoch until it has done so.
             let state = MemberState::UnrevokedPartitions;
-            return Current { epoch, previous_epoch: current.epoch, state, assigned, revoking };
+            return CurrentAssignment { epoch, previous_epoch: current.epoch, state, assigned, revoking };
         }
         for (topic, partition) in free {
             assigned.entry(topic).or_default().insert(partition, self.target_epoch);
         }
         let state = if waits { MemberState::UnreleasedPartitions } else { MemberState::Stable };
-        Current { epoch: self.target_epoch, previous_epoch: current.epoch, state, assigned, revoking: Owned::new() }
+        CurrentAssignment {
+            epoch: self.target_epoch,
+            previous_epoch: current.epoch,
+            state,
+            assigned,
+            revoking: OwnedPartitions::new(),
+        }
     }
 }

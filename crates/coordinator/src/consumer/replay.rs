@@ -1,67 +1,87 @@
-//! What earlier coordinators wrote of a group, read back.
+//! Decodes the records of consumer groups and repairs a group after the replay.
 
 use std::collections::BTreeMap;
 
+use protocol::codec::Record as _;
 use protocol::messages::consumer_group_current_member_assignment_value::TopicPartitions;
 use protocol::messages::*;
 use protocol::time::Now;
+use protocol::wire::DecodeError;
 
 use super::changes::{Change, partitions_of};
-use super::group::{About, ClassicAbout, ConsumerGroup, Current, MemberState, Owned, Resolved};
+use super::group::{
+    ClassicMemberInfo, ConsumerGroup, CurrentAssignment, MemberInfo, MemberState, OwnedPartitions, ResolvedRegex,
+};
 use crate::facts::Facts;
-use crate::group::ClientInfo;
-use crate::shard::GroupShard;
+use crate::news::ClientInfo;
+use crate::records::RawRecord;
 
-impl GroupShard {
-    pub(crate) fn replay_consumer(&mut self, group_id: &str, change: Change) {
-        let deletes = match &change {
-            Change::Group(value) => value.is_none(),
-            Change::OldMetadata(there) => !there,
-            Change::About(_, value) => value.is_none(),
-            Change::Assignment(value) => value.is_none(),
-            Change::Target(_, value) => value.is_none(),
-            Change::Current(_, value) => value.is_none(),
-            Change::Regex(_, value) => value.is_none(),
-        };
-        if deletes && !self.consumers.contains_key(group_id) {
-            return;
+/// Returns the group id and the change, or `None` for a record of another type.
+pub(crate) fn parse_record(record: &RawRecord<'_>) -> Result<Option<(String, Change)>, DecodeError> {
+    Ok(Some(match record.record_type {
+        ConsumerGroupMetadataKey::TYPE => {
+            let key: ConsumerGroupMetadataKey<'_> = record.key()?;
+            let value: Option<ConsumerGroupMetadataValue> = record.value()?;
+            (key.group_id.into_owned(), Change::Group(value.map(|value| (value.epoch, value.metadata_hash))))
         }
-        if change == Change::Group(None) {
-            self.consumers.remove(group_id);
-            return;
+        ConsumerGroupPartitionMetadataKey::TYPE => {
+            let key: ConsumerGroupPartitionMetadataKey<'_> = record.key()?;
+            (key.group_id.into_owned(), Change::OldMetadata(record.has_value()))
         }
-        // A group is of one kind; the tombstone of the other was compacted away.
-        self.groups.remove(group_id);
-        self.consumers.entry(group_id.to_owned()).or_insert_with(ConsumerGroup::new).apply(change);
-    }
+        ConsumerGroupMemberMetadataKey::TYPE => {
+            let key: ConsumerGroupMemberMetadataKey<'_> = record.key()?;
+            let value: Option<ConsumerGroupMemberMetadataValue<'_>> = record.value()?;
+            (key.group_id.into_owned(), Change::MemberInfo(key.member_id.into_owned(), value.as_ref().map(info_of)))
+        }
+        ConsumerGroupTargetAssignmentMetadataKey::TYPE => {
+            let key: ConsumerGroupTargetAssignmentMetadataKey<'_> = record.key()?;
+            let value: Option<ConsumerGroupTargetAssignmentMetadataValue> = record.value()?;
+            let value = value.map(|value| (value.assignment_epoch, value.assignment_timestamp));
+            (key.group_id.into_owned(), Change::Assignment(value))
+        }
+        ConsumerGroupTargetAssignmentMemberKey::TYPE => {
+            let key: ConsumerGroupTargetAssignmentMemberKey<'_> = record.key()?;
+            let value: Option<ConsumerGroupTargetAssignmentMemberValue> = record.value()?;
+            (key.group_id.into_owned(), Change::Target(key.member_id.into_owned(), value.as_ref().map(target_of)))
+        }
+        ConsumerGroupCurrentMemberAssignmentKey::TYPE => {
+            let key: ConsumerGroupCurrentMemberAssignmentKey<'_> = record.key()?;
+            let value: Option<ConsumerGroupCurrentMemberAssignmentValue> = record.value()?;
+            (
+                key.group_id.into_owned(),
+                Change::CurrentAssignment(key.member_id.into_owned(), value.as_ref().map(current_of)),
+            )
+        }
+        ConsumerGroupRegularExpressionKey::TYPE => {
+            let key: ConsumerGroupRegularExpressionKey<'_> = record.key()?;
+            let value: Option<ConsumerGroupRegularExpressionValue<'_>> = record.value()?;
+            let change = Change::Regex(key.regular_expression.into_owned(), value.as_ref().map(resolved_of));
+            (key.group_id.into_owned(), change)
+        }
+        _ => return Ok(None),
+    }))
+}
 
-    /// All is read: members get a whole session to come to this coordinator.
-    pub(crate) fn consumers_loaded(&mut self, facts: &dyn Facts, now: Now) {
-        let mut wakes = Vec::new();
-        for (id, group) in &mut self.consumers {
-            let session_timeout_ms = facts.group_settings(id).session_timeout_ms;
-            // A log that ends between the tombstones of a member and its group leaves targets of nobody.
-            let members = &group.members;
-            group.target.retain(|id, _| members.contains_key(id));
-            group.assignment_epoch = group.assignment_epoch.min(group.epoch);
-            group.drop_disputed();
-            for member in group.members.values_mut() {
-                let classic = member.about.classic.as_ref().map(|classic| i64::from(classic.session_timeout_ms));
-                member.session_end_ms = now.mono_ms + classic.unwrap_or(session_timeout_ms);
-                let waits = member.current.state == MemberState::UnrevokedPartitions && classic.is_none();
-                let until = now.mono_ms + i64::from(member.about.rebalance_timeout_ms.max(0));
-                member.revoke_until = waits.then_some((until, member.current.epoch));
-            }
-            wakes.push((id.clone(), group.next_deadline()));
-        }
-        for (id, at_ms) in wakes {
-            self.arm_consumer(&id, at_ms);
+impl ConsumerGroup {
+    /// Restores the invariants after the replay. Each member gets a full session to find the new coordinator.
+    pub(super) fn finish_replay(&mut self, facts: &dyn Facts, now: Now) {
+        let session_timeout_ms = facts.group_settings(&self.id).session_timeout_ms;
+        // A log that ends between the tombstones of a member and of its group leaves targets without members.
+        self.target.retain(|id, _| self.members.contains_key(id));
+        self.assignment_epoch = self.assignment_epoch.min(self.epoch);
+        self.drop_duplicate_owners();
+        for member in self.members.values_mut() {
+            let classic = member.info.classic.as_ref().map(|classic| i64::from(classic.session_timeout_ms));
+            member.session_end_ms = now.mono_ms + classic.unwrap_or(session_timeout_ms);
+            let waits = member.current.state == MemberState::UnrevokedPartitions && classic.is_none();
+            let until = now.mono_ms + i64::from(member.info.rebalance_timeout_ms.max(0));
+            member.revoke_until = waits.then_some((until, member.current.epoch));
         }
     }
 }
 
-pub(crate) fn about_of(value: &ConsumerGroupMemberMetadataValue<'_>) -> About {
-    About {
+fn info_of(value: &ConsumerGroupMemberMetadataValue<'_>) -> MemberInfo {
+    MemberInfo {
         instance: value.instance_id.as_ref().map(|id| id.clone().into_owned()),
         rack: value.rack_id.as_ref().map(|id| id.clone().into_owned()),
         client: ClientInfo {
@@ -72,7 +92,7 @@ pub(crate) fn about_of(value: &ConsumerGroupMemberMetadataValue<'_>) -> About {
         topics: value.subscribed_topic_names.iter().map(|topic| topic.clone().into_owned()).collect(),
         regex: value.subscribed_topic_regex.clone().unwrap_or_default().into_owned(),
         assignor: value.server_assignor.as_ref().map(|name| name.clone().into_owned()),
-        classic: value.classic_member_metadata.as_ref().map(|classic| ClassicAbout {
+        classic: value.classic_member_metadata.as_ref().map(|classic| ClassicMemberInfo {
             session_timeout_ms: classic.session_timeout_ms,
             protocols: classic
                 .supported_protocols
@@ -83,11 +103,11 @@ pub(crate) fn about_of(value: &ConsumerGroupMemberMetadataValue<'_>) -> About {
     }
 }
 
-pub(crate) fn current_of(value: &ConsumerGroupCurrentMemberAssignmentValue) -> Current {
+fn current_of(value: &ConsumerGroupCurrentMemberAssignmentValue) -> CurrentAssignment {
     let owned = |listed: &[TopicPartitions]| {
-        let mut owned = Owned::new();
+        let mut owned = OwnedPartitions::new();
         for topic in listed {
-            // Coordinators before 4.3 wrote no epochs.
+            // Coordinators before Kafka 4.3 wrote no epochs.
             let epochs = topic.assignment_epochs.as_ref().filter(|epochs| epochs.len() == topic.partitions.len());
             let partitions: &mut BTreeMap<i32, i32> = owned.entry(topic.topic_id).or_default();
             for (at, partition) in topic.partitions.iter().enumerate() {
@@ -97,7 +117,7 @@ pub(crate) fn current_of(value: &ConsumerGroupCurrentMemberAssignmentValue) -> C
         }
         owned
     };
-    Current {
+    CurrentAssignment {
         epoch: value.member_epoch,
         previous_epoch: value.previous_member_epoch,
         state: MemberState::from_i8(value.state),
@@ -106,12 +126,12 @@ pub(crate) fn current_of(value: &ConsumerGroupCurrentMemberAssignmentValue) -> C
     }
 }
 
-pub(crate) fn target_of(value: &ConsumerGroupTargetAssignmentMemberValue) -> super::group::Partitions {
+fn target_of(value: &ConsumerGroupTargetAssignmentMemberValue) -> super::group::Partitions {
     partitions_of(value.topic_partitions.iter().map(|t| (t.topic_id, t.partitions.as_slice())))
 }
 
-pub(crate) fn resolved_of(value: &ConsumerGroupRegularExpressionValue<'_>) -> Resolved {
-    Resolved {
+fn resolved_of(value: &ConsumerGroupRegularExpressionValue<'_>) -> ResolvedRegex {
+    ResolvedRegex {
         topics: value.topics.iter().map(|topic| topic.clone().into_owned()).collect(),
         version: value.version,
         resolved_at_ms: value.timestamp,

@@ -19,6 +19,7 @@ pub(crate) use facts::TestFacts;
 
 struct Bench {
     shard: GroupShard,
+    config: GroupConfig,
     facts: TestFacts,
     now: Now,
     token: u64,
@@ -34,7 +35,7 @@ fn bench() -> Bench {
 fn bench_with(config: GroupConfig) -> Bench {
     let now = Now { mono_ms: 1_000, wall_ms: 1_700_000_000_000 };
     let facts = TestFacts::default();
-    Bench { shard: GroupShard::new(config, 1, now), facts, now, token: 0, log: Vec::new(), answers: Vec::new() }
+    Bench { shard: GroupShard::new(config, 1, now), config, facts, now, token: 0, log: Vec::new(), answers: Vec::new() }
 }
 
 impl Bench {
@@ -68,9 +69,9 @@ impl Bench {
 
     /// The coordinator dies; another one reads what was committed.
     fn fail_over(&mut self) {
-        let mut next = GroupShard::new(self.shard.config, 2, self.now);
+        let mut next = GroupShard::new(self.config, 2, self.now);
         for record in &self.log {
-            next.replay(&record.key, record.value.as_deref(), self.now).expect("own records");
+            next.replay(None, &record.key, record.value.as_deref(), self.now).expect("own records");
         }
         // Until all of it is committed, for longer than any session: members are not to blame for that.
         self.now.mono_ms += 60_000;
@@ -85,8 +86,11 @@ impl Bench {
         Some(self.answers.remove(at).1)
     }
 
-    fn group(&self, id: &str) -> &crate::group::Group {
-        self.shard.groups.get(id).expect("a classic group")
+    fn group(&self, id: &str) -> &crate::classic::ClassicGroup {
+        match self.shard.group(id) {
+            Some(crate::group::Group::Classic(group)) => group,
+            _ => panic!("{id} is not a classic group"),
+        }
     }
 
     fn leave(&mut self, members: &[&str]) -> Vec<ErrorCode> {
@@ -446,7 +450,7 @@ fn commits_of_old_clients_expire_when_they_asked_for() {
     assert!(b.shard.offset("g", "t", 0).is_some());
     b.pass(600_000);
     assert_eq!((b.shard.offset("g", "t", 0), b.shard.offsets_of("g").len()), (None, 1));
-    b.pass(b.shard.config.retention_ms);
+    b.pass(b.config.retention_ms);
     assert!(!b.shard.knows("g"));
 }
 

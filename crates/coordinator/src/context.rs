@@ -1,0 +1,199 @@
+//! The services that a shard gives to its groups: configuration, writes, responses, timers and random ids. A group
+//! changes only itself and this context, so it cannot reach another group.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::error::ErrorCode;
+use protocol::messages::*;
+use protocol::time::Now;
+use protocol::wire::Uuid;
+
+use crate::config::GroupConfig;
+use crate::machine::{Output, Producer, Proof, Ticket, Token};
+use crate::news::News;
+use crate::offsets::OffsetChange;
+use crate::records::Record;
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Response {
+    Join(JoinGroupResponse<'static>),
+    Sync(SyncGroupResponse<'static>),
+    Leave(LeaveGroupResponse<'static>),
+    OffsetCommit(OffsetCommitResponse<'static>),
+    OffsetDelete(OffsetDeleteResponse<'static>),
+    TxnOffsetCommit(TxnOffsetCommitResponse<'static>),
+    ConsumerHeartbeat(ConsumerGroupHeartbeatResponse<'static>),
+    /// The result for one group of a DeleteGroups request.
+    Deleted(ErrorCode),
+}
+
+/// The action to run when a write is committed.
+pub(crate) enum OnCommit {
+    Respond(Token, Response),
+    /// The assignments that a group's leader computed for a generation take effect.
+    Assign {
+        group: String,
+        generation: i32,
+        assignments: BTreeMap<String, Vec<u8>>,
+    },
+    Offsets {
+        group: String,
+        offsets: Vec<OffsetChange>,
+        response: Option<(Token, Response)>,
+    },
+    DeleteGroup {
+        group: String,
+        response: Option<(Token, Response)>,
+    },
+    /// A transaction's offsets are in the log. They stay pending until the transaction ends.
+    PendingOffsets {
+        producer_id: i64,
+        group: String,
+        response: Option<(Token, Response)>,
+    },
+    Nothing,
+}
+
+/// Invariants: `writes` holds exactly the writes that are neither committed nor refused; every key of `deferred` is in
+/// `writes`.
+pub(crate) struct Context {
+    pub config: GroupConfig,
+    /// Counts the topic changes that may affect an assignment.
+    pub topics_version: u64,
+    /// The latest metadata version that created topics. Regular expressions may match those topics.
+    pub new_topics_version: i64,
+    /// The groups' timers as (time, group id). An entry is stale if it differs from the group's `wake_ms` or the group
+    /// is gone.
+    timers: BTreeSet<(i64, String)>,
+    outputs: Vec<Output<Response>>,
+    news: Vec<News>,
+    rng: fastrand::Rng,
+    writes: BTreeMap<Ticket, OnCommit>,
+    /// Responses that wait for a write which they do not own.
+    deferred: BTreeMap<Ticket, Vec<(Token, Response)>>,
+    ticket_next: u64,
+}
+
+impl Context {
+    pub fn new(config: GroupConfig, seed: u64) -> Self {
+        Self {
+            config,
+            topics_version: 0,
+            new_topics_version: -1,
+            timers: BTreeSet::new(),
+            outputs: Vec::new(),
+            news: Vec::new(),
+            rng: fastrand::Rng::with_seed(seed),
+            writes: BTreeMap::new(),
+            deferred: BTreeMap::new(),
+            ticket_next: 0,
+        }
+    }
+
+    pub fn random_id(&mut self) -> Uuid {
+        let mut bytes = [0; 16];
+        self.rng.fill(&mut bytes);
+        Uuid::from_random(bytes)
+    }
+
+    /// Makes the group's timer fire no later than `at_ms`. `wake_ms` is the group's record of its timer. The timer is
+    /// never postponed, so a heartbeat that extends a session costs no update.
+    pub fn set_timer(&mut self, group_id: &str, wake_ms: &mut i64, at_ms: i64) {
+        if at_ms < *wake_ms {
+            self.cancel_timer(group_id, wake_ms);
+            *wake_ms = at_ms;
+            self.timers.insert((at_ms, group_id.to_owned()));
+        }
+    }
+
+    pub fn cancel_timer(&mut self, group_id: &str, wake_ms: &mut i64) {
+        self.timers.remove(&(std::mem::replace(wake_ms, i64::MAX), group_id.to_owned()));
+    }
+
+    pub fn has_timer(&self, group_id: &str, at_ms: i64) -> bool {
+        self.timers.contains(&(at_ms, group_id.to_owned()))
+    }
+
+    pub fn next_timer_ms(&self) -> i64 {
+        self.timers.first().map_or(i64::MAX, |(at_ms, _)| *at_ms)
+    }
+
+    pub fn take_due_timers(&mut self, now: Now) -> Vec<(i64, String)> {
+        let mut due = Vec::new();
+        while self.timers.first().is_some_and(|(at_ms, _)| *at_ms <= now.mono_ms) {
+            due.extend(self.timers.pop_first());
+        }
+        due
+    }
+
+    pub fn next_ticket(&self) -> Ticket {
+        Ticket(self.ticket_next)
+    }
+
+    /// Replayed offsets also take a ticket, so that tickets order them against later writes.
+    pub fn take_ticket(&mut self) -> Ticket {
+        self.ticket_next += 1;
+        Ticket(self.ticket_next - 1)
+    }
+
+    pub fn write(&mut self, records: Vec<Record>, action: OnCommit) {
+        let ticket = self.take_ticket();
+        self.writes.insert(ticket, action);
+        self.outputs.push(Output::Write(ticket, records));
+    }
+
+    pub fn write_in_transaction(&mut self, producer: Producer, proof: Proof, records: Vec<Record>, action: OnCommit) {
+        let ticket = self.take_ticket();
+        self.writes.insert(ticket, action);
+        self.outputs.push(Output::WriteInTransaction(ticket, producer, proof, records));
+    }
+
+    pub fn uncommitted_writes(&self) -> impl Iterator<Item = &OnCommit> {
+        self.writes.values()
+    }
+
+    pub fn uncommitted_write(&mut self, ticket: Ticket) -> Option<&mut OnCommit> {
+        self.writes.get_mut(&ticket)
+    }
+
+    /// Removes a write that was committed or refused, and returns its action.
+    pub fn take_write(&mut self, ticket: Ticket) -> Option<OnCommit> {
+        self.writes.remove(&ticket)
+    }
+
+    pub fn respond(&mut self, token: Token, response: Response) {
+        self.outputs.push(Output::Respond(token, response));
+    }
+
+    /// Responds once all earlier writes are committed, because the response may reveal their effects.
+    pub fn respond_when_committed(&mut self, token: Token, response: Response) {
+        match self.writes.last_key_value() {
+            Some((last, _)) => self.deferred.entry(*last).or_default().push((token, response)),
+            None => self.respond(token, response),
+        }
+    }
+
+    /// Sends the responses that waited for a write which is now committed.
+    pub fn release_deferred(&mut self, ticket: Ticket) {
+        for (token, response) in self.deferred.remove(&ticket).unwrap_or_default() {
+            self.respond(token, response);
+        }
+    }
+
+    pub fn take_outputs(&mut self) -> Vec<Output<Response>> {
+        std::mem::take(&mut self.outputs)
+    }
+
+    pub fn report_rebalance(&mut self, event: News) {
+        self.news.push(event);
+    }
+
+    pub fn take_news(&mut self) -> Vec<News> {
+        std::mem::take(&mut self.news)
+    }
+
+    pub fn check(&self) {
+        assert!(self.writes.keys().all(|ticket| *ticket < self.next_ticket()), "a write has an unissued ticket");
+        assert!(self.deferred.keys().all(|ticket| self.writes.contains_key(ticket)), "a response waits for no write");
+    }
+}

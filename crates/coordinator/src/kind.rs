@@ -1,0 +1,88 @@
+//! The contract that every kind of group implements. The shard and the offset store use it wherever the kind does not
+//! matter. This file knows no kind.
+
+use std::collections::BTreeSet;
+
+use protocol::error::ErrorCode;
+use protocol::time::Now;
+use protocol::wire::Uuid;
+
+use crate::context::Context;
+use crate::facts::Facts;
+use crate::records::Record;
+
+/// The first OffsetCommit version that carries a member epoch (KIP-848).
+pub(crate) const MEMBER_EPOCH_FROM: i16 = 9;
+
+/// The sender of an OffsetCommit or a TxnOffsetCommit.
+pub(crate) struct Committer<'a> {
+    pub member_id: &'a str,
+    pub instance: Option<&'a str>,
+    /// The generation or member epoch. It is negative if the client is not a member.
+    pub epoch: i32,
+    /// The OffsetCommit version, or `None` for TxnOffsetCommit.
+    pub version: Option<i16>,
+}
+
+impl Committer<'_> {
+    /// Whether the request identifies no member.
+    pub fn is_anonymous(&self) -> bool {
+        self.epoch < 0 && self.member_id.is_empty() && self.instance.is_none()
+    }
+}
+
+/// The time from which `offsets.retention.minutes` counts for a group's offsets.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RetentionStart {
+    /// Each offset ages from its own commit.
+    Commit,
+    /// All offsets age from this wall-clock time.
+    At(i64),
+}
+
+pub(crate) trait GroupKind {
+    /// The group type as ListGroups reports it.
+    fn type_name(&self) -> &'static str;
+    fn protocol_type(&self) -> &str;
+    fn state_name(&self) -> &'static str;
+    fn member_count(&self) -> usize;
+    /// Whether the group is in its empty state. Only an empty group can be deleted.
+    fn is_empty(&self) -> bool;
+    /// The time for which the group's timer is set, or `i64::MAX`. See [`Context::set_timer`].
+    fn wake_ms(&self) -> i64;
+
+    /// Starts the members' sessions and the group's timer once the partition is replayed.
+    fn on_loaded(&mut self, facts: &dyn Facts, cx: &mut Context, now: Now);
+    /// Called when the group is deleted or converted. A kind that holds back responses must send them here.
+    fn on_removed(&mut self, _cx: &mut Context) {}
+    /// Returns the tombstones that delete the group's own records. The offset store deletes the offsets.
+    fn tombstones(&self) -> Vec<Record>;
+
+    /// Checks that the sender may commit offsets for `partitions`, which are topic ids with partition indexes.
+    fn validate_offset_commit(
+        &self,
+        committer: &Committer<'_>,
+        partitions: &mut dyn Iterator<Item = (Uuid, i32)>,
+    ) -> Result<(), ErrorCode>;
+    /// Called when an OffsetCommit is accepted, before its records are written.
+    fn on_offset_commit(&mut self, _member_id: &str, _cx: &mut Context, _now: Now) {}
+    /// Checks that the sender may fetch offsets. An admin client sends no member id.
+    fn validate_offset_fetch(&self, _member_id: Option<&str>, _epoch: i32) -> Result<(), ErrorCode> {
+        Ok(())
+    }
+    /// Checks that the group's state allows OffsetDelete.
+    fn validate_offset_delete(&self) -> Result<(), ErrorCode> {
+        Ok(())
+    }
+    /// The topics that members are known to consume. Their offsets neither expire nor can be deleted.
+    fn subscribed_topics(&self) -> BTreeSet<&str>;
+    /// Whether members may also consume topics that [`GroupKind::subscribed_topics`] does not list.
+    fn has_unknown_subscriptions(&self) -> bool {
+        false
+    }
+    /// Returns `None` while the group's offsets cannot expire.
+    fn retention_start(&self) -> Option<RetentionStart>;
+
+    /// Asserts the group's invariants.
+    fn check(&self);
+}

@@ -1,0 +1,121 @@
+//! Committed offsets and their records.
+
+use std::collections::BTreeMap;
+
+use protocol::messages::{OffsetCommitKey, OffsetCommitValue};
+use protocol::wire::{DecodeError, Uuid};
+
+use crate::machine::Ticket;
+use crate::records::{RawRecord, Record, encode};
+
+const OFFSET_COMMIT_LEGACY: i16 = 0;
+const OFFSET_COMMIT: i16 = 1;
+/// The value version that Kafka 4.3 writes. Every release since 3.9 reads it.
+const OFFSET_VERSION: i16 = 4;
+
+pub(crate) type TopicPartition = (String, i32);
+/// A topic, a partition and its new offset. `None` deletes the offset.
+pub(crate) type OffsetChange = (String, i32, Option<CommittedOffset>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommittedOffset {
+    pub offset: i64,
+    pub leader_epoch: i32,
+    pub metadata: String,
+    pub commit_timestamp: i64,
+    /// Set if the client asked for its own retention time (OffsetCommit up to version 4).
+    pub expire_timestamp: Option<i64>,
+    /// The id of the topic at the time of the commit, or zero if unknown. The offset does not apply to a recreated
+    /// topic of the same name.
+    pub topic_id: Uuid,
+    /// The position of the record in the log. Of two commits, the one written last wins, regardless of when their
+    /// transactions end.
+    pub(crate) written: Ticket,
+}
+
+impl CommittedOffset {
+    pub(crate) fn from_value(value: &OffsetCommitValue<'_>, written: Ticket) -> Self {
+        Self {
+            offset: value.offset,
+            leader_epoch: value.leader_epoch,
+            metadata: value.metadata.clone().into_owned(),
+            commit_timestamp: value.commit_timestamp,
+            expire_timestamp: Some(value.expire_timestamp).filter(|at_ms| *at_ms != -1),
+            topic_id: value.topic_id,
+            written,
+        }
+    }
+
+    /// Whether the offset belongs to the topic with this id. A zero id matches any topic.
+    pub fn is_of(&self, topic: Uuid) -> bool {
+        self.topic_id.is_zero() || topic.is_zero() || self.topic_id == topic
+    }
+
+    pub(crate) fn to_value(&self) -> OffsetCommitValue<'static> {
+        OffsetCommitValue {
+            offset: self.offset,
+            leader_epoch: self.leader_epoch,
+            metadata: self.metadata.clone().into(),
+            commit_timestamp: self.commit_timestamp,
+            expire_timestamp: self.expire_timestamp.unwrap_or(-1),
+            topic_id: self.topic_id,
+            ..Default::default()
+        }
+    }
+}
+
+/// One group's offsets.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Offsets(BTreeMap<String, BTreeMap<i32, CommittedOffset>>);
+
+impl Offsets {
+    pub fn put(&mut self, topic: &str, partition: i32, offset: Option<CommittedOffset>) {
+        match offset {
+            Some(offset) => {
+                self.0.entry(topic.to_owned()).or_default().insert(partition, offset);
+            }
+            None => {
+                if let Some(partitions) = self.0.get_mut(topic) {
+                    partitions.remove(&partition);
+                    if partitions.is_empty() {
+                        self.0.remove(topic);
+                    }
+                }
+            }
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn get(&self, topic: &str, partition: i32) -> Option<&CommittedOffset> {
+        self.0.get(topic)?.get(&partition)
+    }
+
+    pub fn of_topic(&self, topic: &str) -> impl Iterator<Item = (i32, &CommittedOffset)> + use<'_> {
+        self.0.get(topic).into_iter().flatten().map(|(partition, offset)| (*partition, offset))
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> {
+        self.0.iter().flat_map(|(topic, partitions)| partitions.iter().map(move |(p, o)| (topic.as_str(), *p, o)))
+    }
+}
+
+pub(super) fn offset_record(group: &str, topic: &str, partition: i32, value: Option<&OffsetCommitValue<'_>>) -> Record {
+    let key = OffsetCommitKey { group: group.into(), topic: topic.into(), partition };
+    // Only version 1 stores an expiry time.
+    let version = |value: &OffsetCommitValue<'_>| if value.expire_timestamp == -1 { OFFSET_VERSION } else { 1 };
+    let value = value.map(|value| encode(version(value), value, version(value)));
+    Record { key: encode(OFFSET_COMMIT, &key, 0), value }
+}
+
+/// Returns `None` for a record of another type.
+pub(crate) fn parse_record<'a>(
+    record: &RawRecord<'a>,
+) -> Result<Option<(OffsetCommitKey<'a>, Option<OffsetCommitValue<'a>>)>, DecodeError> {
+    match record.record_type {
+        OFFSET_COMMIT_LEGACY | OFFSET_COMMIT => Ok(Some((record.key()?, record.value()?))),
+        _ => Ok(None),
+    }
+}

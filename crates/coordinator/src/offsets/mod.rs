@@ -1,0 +1,82 @@
+//! The committed offsets of all groups of a shard. This module sees a group only through [`crate::kind::GroupKind`].
+
+mod commit;
+mod committed;
+mod delete;
+mod pending;
+#[cfg(test)]
+mod tests;
+mod transactional;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+pub use self::commit::OffsetTopic;
+pub use self::committed::CommittedOffset;
+use self::committed::Offsets;
+pub(crate) use self::committed::{OffsetChange, TopicPartition, parse_record};
+pub(crate) use self::delete::write_tombstones;
+use self::pending::PendingOffsets;
+use crate::context::{Context, OnCommit};
+use crate::machine::Ticket;
+
+/// Invariants: every group in `committed` has at least one offset; the tickets in `timeouts` increase.
+#[derive(Default)]
+pub(crate) struct OffsetStore {
+    committed: BTreeMap<String, Offsets>,
+    pending: PendingOffsets,
+    /// The offset commits that clients wait for, with the times at which they time out. Both increase along the queue.
+    timeouts: VecDeque<(i64, Ticket)>,
+}
+
+impl OffsetStore {
+    pub fn get(&self, group: &str, topic: &str, partition: i32) -> Option<&CommittedOffset> {
+        self.committed.get(group)?.get(topic, partition)
+    }
+
+    pub fn of_group(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> + use<'_> {
+        self.committed.get(group).into_iter().flat_map(Offsets::iter)
+    }
+
+    pub fn partitions(&self) -> impl Iterator<Item = (&str, i32)> {
+        self.committed.values().flat_map(Offsets::iter).map(|(topic, partition, _)| (topic, partition))
+    }
+
+    /// Returns the groups that have committed or pending offsets.
+    pub fn group_ids(&self) -> BTreeSet<String> {
+        self.committed.keys().cloned().chain(self.pending.iter().map(|(id, ..)| id.to_owned())).collect()
+    }
+
+    /// Applies the commits and deletions of the write `written`. Returns whether it committed any offset.
+    pub fn apply(&mut self, group: &str, changes: Vec<OffsetChange>, written: Ticket) -> bool {
+        let mut has_commit = false;
+        let offsets = self.committed.entry(group.to_owned()).or_default();
+        for (topic, partition, offset) in changes {
+            has_commit |= offset.is_some();
+            if offset.is_none() {
+                self.pending.delete(group, &topic, partition, written);
+            }
+            offsets.put(&topic, partition, offset);
+        }
+        if offsets.is_empty() {
+            self.committed.remove(group);
+        }
+        has_commit
+    }
+
+    pub fn check(&self) {
+        assert!(self.committed.values().all(|offsets| !offsets.is_empty()), "a group has an entry without offsets");
+        assert!(self.timeouts.iter().map(|(_, ticket)| ticket).is_sorted(), "commit timeouts are out of order");
+        self.pending.check();
+    }
+}
+
+/// Returns the non-transactional offsets that are written but not yet committed, each with its group.
+pub(crate) fn uncommitted(cx: &Context) -> impl Iterator<Item = (&str, TopicPartition, &CommittedOffset)> {
+    let written = cx.uncommitted_writes().filter_map(|action| match action {
+        OnCommit::Offsets { group, offsets, .. } => Some((group.as_str(), offsets)),
+        _ => None,
+    });
+    written.flat_map(|(group, offsets)| {
+        offsets.iter().filter_map(move |(topic, p, o)| Some((group, (topic.clone(), *p), o.as_ref()?)))
+    })
+}

@@ -1,0 +1,189 @@
+//! Transactional offsets and commit timeouts, tested through the shard.
+
+use std::collections::BTreeMap;
+
+use protocol::error::ErrorCode;
+use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use protocol::messages::txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
+use protocol::messages::{OffsetCommitRequest, TxnOffsetCommitRequest};
+use protocol::time::Now;
+use protocol::wire::Uuid;
+
+use crate::*;
+
+const NOW: Now = Now { mono_ms: 0, wall_ms: 1_700_000_000_000 };
+
+fn shard() -> GroupShard {
+    GroupShard::new(GroupConfig::default(), 1, NOW)
+}
+
+fn in_transaction(shard: &mut GroupShard, producer_id: i64, offset: i64) {
+    let partition = TxnOffsetCommitRequestPartition { committed_offset: offset, ..Default::default() };
+    let topic = TxnOffsetCommitRequestTopic { name: "t".into(), partitions: vec![partition], ..Default::default() };
+    let request = TxnOffsetCommitRequest {
+        group_id: "g".into(),
+        producer_id,
+        generation_id: -1,
+        topics: vec![topic],
+        ..Default::default()
+    };
+    shard.commit_in_transaction(&request, &|_, _| Ok(Uuid::ZERO), Proof(Some(7)), Token(0), NOW);
+}
+
+fn without_transaction(shard: &mut GroupShard, offset: i64) {
+    let partition = OffsetCommitRequestPartition { committed_offset: offset, ..Default::default() };
+    let topic = OffsetCommitRequestTopic { name: "t".into(), partitions: vec![partition], ..Default::default() };
+    let request = OffsetCommitRequest {
+        group_id: "g".into(),
+        generation_id_or_member_epoch: -1,
+        topics: vec![topic],
+        ..Default::default()
+    };
+    let topics = [OffsetTopic { name: "t".to_owned(), id: Uuid::ZERO, partitions: 1, error: None }];
+    shard.commit_offsets(&request, 9, &topics, Token(0), NOW);
+}
+
+/// Commits all writes and returns the log entries, each with its producer id if it is transactional.
+fn settle(shard: &mut GroupShard) -> Vec<(Option<i64>, Vec<Record>)> {
+    let mut log = Vec::new();
+    for output in shard.take_outputs() {
+        match output {
+            Output::Respond(..) => {}
+            Output::Write(ticket, records) => {
+                shard.on_committed(ticket, NOW);
+                log.push((None, records));
+            }
+            Output::WriteInTransaction(ticket, producer, proof, records) => {
+                assert_eq!(proof, Proof(Some(7)));
+                shard.on_committed(ticket, NOW);
+                log.push((Some(producer.id), records));
+            }
+        }
+    }
+    log
+}
+
+fn offset(shard: &GroupShard) -> Option<i64> {
+    shard.offset("g", "t", 0).map(|committed| committed.offset)
+}
+
+#[test]
+fn transactional_offsets_apply_at_commit_and_do_not_overwrite_later_ones() {
+    let mut first = shard();
+    in_transaction(&mut first, 1, 10);
+    assert!(first.is_unstable("g", "t", 0), "the offset is unstable as soon as it is written");
+    let mut log = settle(&mut first);
+    in_transaction(&mut first, 2, 20);
+    log.extend(settle(&mut first));
+    assert_eq!((offset(&first), first.knows("g")), (None, true));
+
+    // A coordinator that replays the log behaves the same.
+    let mut second = shard();
+    for (producer, records) in &log {
+        for record in records {
+            Shard::replay(&mut second, *producer, &record.key, record.value.as_deref(), NOW)
+                .expect("written by ourselves");
+        }
+    }
+    for shard in [&mut first, &mut second] {
+        end(shard, 1, true);
+        assert_eq!((offset(shard), shard.is_unstable("g", "t", 0)), (Some(10), true));
+        // A later non-transactional commit wins.
+        without_transaction(shard, 15);
+        in_transaction(shard, 3, 30);
+        settle(shard);
+        assert!(shard.is_unstable("g", "t", 0), "the others have not ended");
+        end(shard, 2, true);
+        assert_eq!((offset(shard), shard.is_unstable("g", "t", 0)), (Some(15), true));
+        end(shard, 3, false);
+        assert_eq!((offset(shard), shard.is_unstable("g", "t", 0)), (Some(15), false));
+    }
+}
+
+fn end(shard: &mut GroupShard, producer_id: i64, commit: bool) {
+    let before = Shard::next_ticket(shard);
+    shard.on_transaction_end(producer_id, commit, before);
+}
+
+/// The transaction that read further commits first, and the slower one must not move the group back. An offset that
+/// is deleted while a transaction is open stays deleted. A coordinator that replays the log behaves the same.
+#[test]
+fn the_offset_written_last_wins_between_two_transactions() {
+    let mut first = shard();
+    in_transaction(&mut first, 1, 100);
+    let mut log = settle(&mut first);
+    in_transaction(&mut first, 2, 200);
+    log.extend(settle(&mut first));
+    let mut second = shard();
+    for (producer, record) in log.iter().flat_map(|(p, records)| records.iter().map(move |r| (*p, r))) {
+        Shard::replay(&mut second, producer, &record.key, record.value.as_deref(), NOW).expect("written by ourselves");
+    }
+    for shard in [&mut first, &mut second] {
+        end(shard, 2, true);
+        end(shard, 1, true);
+        assert_eq!(offset(shard), Some(200));
+        in_transaction(shard, 3, 300);
+        settle(shard);
+        without_transaction(shard, 250);
+        shard.on_topics_deleted(&BTreeMap::from([("t".to_owned(), Uuid([7; 16]))]));
+        settle(shard);
+        end(shard, 3, true);
+        assert_eq!((offset(shard), shard.knows("g")), (None, true));
+    }
+}
+
+/// The transaction coordinator missed the response to its marker and sent the marker again. The duplicate was
+/// committed after the producer had written offsets in its next transaction.
+#[test]
+fn a_duplicate_marker_does_not_end_the_next_transaction() {
+    let mut shard = shard();
+    in_transaction(&mut shard, 1, 10);
+    settle(&mut shard);
+    let marker = Shard::next_ticket(&shard);
+    shard.on_transaction_end(1, true, marker);
+    in_transaction(&mut shard, 1, 20);
+    settle(&mut shard);
+    shard.on_transaction_end(1, true, marker);
+    assert_eq!((offset(&shard), shard.is_unstable("g", "t", 0)), (Some(10), true));
+    end(&mut shard, 1, false);
+    assert_eq!((offset(&shard), shard.is_unstable("g", "t", 0)), (Some(10), false));
+}
+
+/// A stalled replica of the coordinator's partition must not block clients until their own timeout.
+#[test]
+fn a_commit_that_times_out_gets_an_error_and_still_takes_effect() {
+    let mut shard = shard();
+    without_transaction(&mut shard, 10);
+    in_transaction(&mut shard, 1, 20);
+    let writes = shard.take_outputs();
+    let late = Now { mono_ms: NOW.mono_ms + GroupConfig::default().commit_timeout_ms, ..NOW };
+    assert_eq!(Shard::next_deadline(&shard), late.mono_ms);
+    shard.tick(&crate::tests::TestFacts::default(), late);
+    let codes = shard.take_outputs().into_iter().map(|output| match output {
+        Output::Respond(_, Response::OffsetCommit(response)) => response.topics[0].partitions[0].error_code,
+        Output::Respond(_, Response::TxnOffsetCommit(response)) => response.topics[0].partitions[0].error_code,
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(codes.collect::<Vec<_>>(), [ErrorCode::CoordinatorNotAvailable as i16; 2]);
+    for write in writes {
+        let (Output::Write(ticket, _) | Output::WriteInTransaction(ticket, ..)) = write else { panic!("a write") };
+        shard.on_committed(ticket, late);
+    }
+    assert_eq!((shard.take_outputs(), offset(&shard)), (Vec::new(), Some(10)));
+    end(&mut shard, 1, true);
+    assert_eq!(offset(&shard), Some(20));
+}
+
+#[test]
+fn offsets_that_the_log_refuses_leave_no_trace() {
+    let mut shard = shard();
+    in_transaction(&mut shard, 1, 10);
+    let Some(Output::WriteInTransaction(ticket, ..)) = shard.take_outputs().pop() else { panic!("a write") };
+    shard.on_refused(ticket, ErrorCode::InvalidTxnState);
+    let Some(Output::Respond(_, Response::TxnOffsetCommit(response))) = shard.take_outputs().pop() else {
+        panic!("an answer")
+    };
+    assert_eq!(response.topics[0].partitions[0].error_code, ErrorCode::InvalidTxnState as i16);
+    end(&mut shard, 1, true);
+    assert_eq!((offset(&shard), shard.knows("g")), (None, false));
+}

@@ -1,0 +1,147 @@
+//! TxnOffsetCommit, and the end of a transaction that committed offsets.
+//!
+//! A fetch of stable offsets is refused as soon as a transactional offset is written, even before it is replicated. The
+//! transaction's outcome may already be decided and would overwrite the offset that the fetch returned.
+
+use protocol::error::ErrorCode;
+use protocol::messages::txn_offset_commit_response::{TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic};
+use protocol::messages::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+use protocol::time::Now;
+use protocol::wire::Uuid;
+
+use super::commit::validate_committer;
+use super::committed::offset_record;
+use super::{CommittedOffset, OffsetStore, TopicPartition};
+use crate::config::GroupConfig;
+use crate::context::{Context, OnCommit, Response};
+use crate::kind::{Committer, GroupKind};
+use crate::machine::{Producer, Proof, Ticket, Token};
+use crate::records::Record;
+
+impl OffsetStore {
+    pub fn commit_in_transaction(
+        &mut self,
+        request: &TxnOffsetCommitRequest<'_>,
+        topic_of: &dyn Fn(&str, i32) -> Result<Uuid, ErrorCode>,
+        group: Option<&dyn GroupKind>,
+        proof: Proof,
+        token: Token,
+        cx: &mut Context,
+        now: Now,
+    ) {
+        let refused = validate_commit(request, topic_of, group).err();
+        let group = request.group_id.clone().into_owned();
+        let producer = Producer { id: request.producer_id, epoch: request.producer_epoch };
+        let written = cx.next_ticket();
+        let mut records: Vec<Record> = Vec::new();
+        let mut response = TxnOffsetCommitResponse::default();
+        for topic in &request.topics {
+            let mut partitions = Vec::with_capacity(topic.partitions.len());
+            for p in &topic.partitions {
+                let metadata = p.committed_metadata.as_deref().unwrap_or_default();
+                let code = match topic_of(&topic.name, p.partition_index).err().or(refused) {
+                    Some(code) => code,
+                    None if cx.config.is_too_long(metadata) => ErrorCode::OffsetMetadataTooLarge,
+                    None => ErrorCode::None,
+                };
+                if code == ErrorCode::None {
+                    let offset = CommittedOffset {
+                        offset: p.committed_offset,
+                        leader_epoch: p.committed_leader_epoch,
+                        metadata: metadata.to_owned(),
+                        commit_timestamp: now.wall_ms,
+                        expire_timestamp: None,
+                        topic_id: Uuid::ZERO,
+                        written,
+                    };
+                    let value = offset.to_value();
+                    records.push(offset_record(&group, &topic.name, p.partition_index, Some(&value)));
+                    let key = (topic.name.clone().into_owned(), p.partition_index);
+                    self.pending.put(producer.id, &group, key, offset);
+                }
+                partitions.push(TxnOffsetCommitResponsePartition {
+                    partition_index: p.partition_index,
+                    error_code: code.into(),
+                    ..Default::default()
+                });
+            }
+            let name = topic.name.clone().into_owned().into();
+            response.topics.push(TxnOffsetCommitResponseTopic { name, partitions, ..Default::default() });
+        }
+        let response = Response::TxnOffsetCommit(response);
+        if records.is_empty() {
+            return cx.respond(token, response);
+        }
+        self.start_timeout(cx, now);
+        let action = OnCommit::PendingOffsets { producer_id: producer.id, group, response: Some((token, response)) };
+        cx.write_in_transaction(producer, proof, records, action);
+    }
+
+    /// Called when the log refuses the offsets because their transaction is not open.
+    pub fn on_refused(&mut self, ticket: Ticket, action: OnCommit, code: ErrorCode, cx: &mut Context) {
+        let OnCommit::PendingOffsets { producer_id, group, response } = action else { return };
+        self.pending.withdraw(producer_id, &group, ticket);
+        let Some((token, Response::TxnOffsetCommit(mut response))) = response else { return };
+        for partition in response.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+            if partition.error_code == 0 {
+                partition.error_code = code.into();
+            }
+        }
+        cx.respond(token, Response::TxnOffsetCommit(response));
+    }
+
+    /// Adds a transactional offset that was replayed from the log.
+    pub fn put_pending(&mut self, producer_id: i64, group: &str, partition: TopicPartition, offset: CommittedOffset) {
+        self.pending.put(producer_id, group, partition, offset);
+    }
+
+    /// Called when a transaction's marker is committed. A duplicate marker can be committed after the producer has begun
+    /// its next transaction, so only offsets written before the ticket `before` are affected.
+    pub fn end_transaction(&mut self, producer_id: i64, commit: bool, before: Ticket, config: &GroupConfig) {
+        for (group, (topic, partition), offset) in self.pending.take(producer_id, before) {
+            if !commit || config.planted.lose_transactional_offsets {
+                continue;
+            }
+            let known = self.committed.entry(group).or_default();
+            // Transactions can overlap. The offset written last wins, whichever transaction ends first.
+            if known.get(&topic, partition).is_none_or(|other| other.written < offset.written) {
+                known.put(&topic, partition, Some(offset));
+            }
+        }
+    }
+
+    pub fn is_pending(&self, group: &str, topic: &str, partition: i32) -> bool {
+        self.pending.has(group, topic, partition)
+    }
+
+    pub fn has_pending(&self, group: &str) -> bool {
+        self.pending.has_group(group)
+    }
+}
+
+/// Validates like OffsetCommit, but accepts a request that identifies no member, because old clients send none.
+fn validate_commit(
+    request: &TxnOffsetCommitRequest<'_>,
+    topic_of: &dyn Fn(&str, i32) -> Result<Uuid, ErrorCode>,
+    group: Option<&dyn GroupKind>,
+) -> Result<(), ErrorCode> {
+    let committer = Committer {
+        member_id: &request.member_id,
+        instance: request.group_instance_id.as_deref(),
+        epoch: request.generation_id,
+        version: None,
+    };
+    if committer.is_anonymous() && !request.group_id.is_empty() {
+        return Ok(());
+    }
+    let mut partitions = request.topics.iter().flat_map(|topic| {
+        let known = |partition| Some((topic_of(&topic.name, partition).ok()?, partition));
+        topic.partitions.iter().filter_map(move |p| known(p.partition_index))
+    });
+    match validate_committer(&committer, &mut partitions, group) {
+        // A rebalance does not block a transactional commit.
+        Err(ErrorCode::RebalanceInProgress) => Ok(()),
+        Err(ErrorCode::StaleMemberEpoch) => Err(ErrorCode::IllegalGeneration),
+        other => other,
+    }
+}

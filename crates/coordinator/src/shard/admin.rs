@@ -1,0 +1,101 @@
+//! The admin requests that list, describe and delete groups, and the summaries that metrics use.
+
+use protocol::error::ErrorCode;
+use protocol::messages::{consumer_group_describe_response, describe_groups_response};
+
+use super::{GroupShard, write_deletion};
+use crate::context::Response;
+use crate::facts::Facts;
+use crate::group::Group;
+use crate::machine::Token;
+use crate::offsets::OffsetStore;
+
+/// A group as ListGroups shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed {
+    pub group: String,
+    pub protocol_type: String,
+    pub state: &'static str,
+    /// `classic` or `consumer`
+    pub kind: &'static str,
+}
+
+/// One group of [`GroupShard::survey`].
+pub struct Surveyed<'a> {
+    pub group: &'a str,
+    pub state: &'static str,
+    pub members: usize,
+    offsets: &'a OffsetStore,
+}
+
+impl Surveyed<'_> {
+    /// Returns the committed offsets as (topic, partition, offset).
+    pub fn offsets(&self) -> impl Iterator<Item = (&str, i32, i64)> {
+        self.offsets.of_group(self.group).map(|(topic, partition, committed)| (topic, partition, committed.offset))
+    }
+}
+
+impl GroupShard {
+    pub fn list(&self) -> Vec<Listed> {
+        let listed = Self::sorted_groups(&self.groups).into_iter().map(|(id, group)| Listed {
+            group: id.to_owned(),
+            protocol_type: group.protocol_type().to_owned(),
+            state: group.state_name(),
+            kind: group.type_name(),
+        });
+        listed.collect()
+    }
+
+    /// Returns each group's state, size and committed offsets, for monitoring.
+    pub fn survey(&self) -> impl Iterator<Item = Surveyed<'_>> {
+        Self::sorted_groups(&self.groups).into_iter().map(|(id, group)| Surveyed {
+            group: id,
+            state: group.state_name(),
+            members: group.member_count(),
+            offsets: &self.offsets,
+        })
+    }
+
+    pub fn knows(&self, id: &str) -> bool {
+        self.groups.contains_key(id)
+    }
+
+    pub fn is_consumer_group(&self, id: &str) -> bool {
+        matches!(self.groups.get(id), Some(Group::Consumer(_)))
+    }
+
+    /// Handles DescribeGroups, which reports anything but a classic group as dead.
+    pub fn describe(&self, id: &str) -> describe_groups_response::DescribedGroup<'static> {
+        match self.groups.get(id) {
+            Some(Group::Classic(group)) => group.describe(),
+            _ => describe_groups_response::DescribedGroup {
+                group_id: id.to_owned().into(),
+                group_state: "Dead".into(),
+                ..Default::default()
+            },
+        }
+    }
+
+    /// Handles ConsumerGroupDescribe. Returns `None` if the group does not exist or is of another kind.
+    pub fn describe_consumer(
+        &self,
+        id: &str,
+        facts: &dyn Facts,
+    ) -> Option<consumer_group_describe_response::DescribedGroup<'static>> {
+        let Group::Consumer(group) = self.groups.get(id)? else { return None };
+        Some(group.describe(facts, &self.cx.config))
+    }
+
+    /// Handles one group of a DeleteGroups request. The group must be empty.
+    pub fn delete(&mut self, id: &str, token: Token) {
+        let code = match self.groups.get(id) {
+            None => ErrorCode::GroupIdNotFound,
+            Some(group) if !group.is_empty() => ErrorCode::NonEmptyGroup,
+            Some(group) => {
+                let response = Some((token, Response::Deleted(ErrorCode::None)));
+                return write_deletion(id, group, &self.offsets, response, &mut self.cx);
+            }
+        };
+        self.cx.respond_when_committed(token, Response::Deleted(code));
+    }
+}

@@ -1,0 +1,207 @@
+//! One partition of `__consumer_offsets`: its groups, their offsets and the uncommitted writes.
+//!
+//! The shard finds, creates, converts and deletes groups. The protocol logic is in each kind's module. Only `requests`,
+//! `replay` and the Describe calls in `admin` choose between kinds.
+
+mod admin;
+mod offsets;
+mod replay;
+mod requests;
+
+use std::collections::BTreeMap;
+
+use protocol::error::ErrorCode;
+use protocol::time::Now;
+
+pub use self::admin::Listed;
+use crate::classic::ClassicGroup;
+use crate::config::GroupConfig;
+use crate::context::{Context, OnCommit, Response};
+use crate::facts::Facts;
+use crate::group::Group;
+use crate::machine::{Output, Shard, Ticket, Token};
+use crate::news::News;
+use crate::offsets::OffsetStore;
+use crate::records::{Record, ReplayError};
+
+/// Invariant: the context has a timer for the `wake_ms` of every group that has set one. The groups, the offset store
+/// and the context state their own invariants.
+pub struct GroupShard {
+    groups: BTreeMap<String, Group>,
+    offsets: OffsetStore,
+    cx: Context,
+    retention_due_ms: i64,
+}
+
+impl GroupShard {
+    pub fn new(config: GroupConfig, seed: u64, now: Now) -> Self {
+        Self {
+            groups: BTreeMap::new(),
+            offsets: OffsetStore::default(),
+            cx: Context::new(config, seed),
+            retention_due_ms: now.mono_ms + config.retention_check_ms,
+        }
+    }
+
+    /// Called when topics are created or deleted, gain partitions or move to other racks.
+    pub fn on_topics_changed(&mut self, has_new: bool, facts: &dyn Facts) {
+        self.cx.topics_version += 1;
+        if has_new {
+            self.cx.new_topics_version = facts.version();
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn group(&self, id: &str) -> Option<&Group> {
+        self.groups.get(id)
+    }
+
+    /// Offsets always belong to a group. Without members, that is an empty classic group.
+    fn ensure_group(&mut self, id: &str, now: Now) {
+        if !self.groups.contains_key(id) {
+            self.groups.insert(id.to_owned(), Group::Classic(ClassicGroup::new(id, now)));
+        }
+    }
+
+    /// Returns all groups, ordered by type and then by id.
+    fn sorted_groups(groups: &BTreeMap<String, Group>) -> Vec<(&str, &Group)> {
+        let mut sorted: Vec<(&str, &Group)> = groups.iter().map(|(id, group)| (id.as_str(), group)).collect();
+        sorted.sort_by_key(|(_, group)| group.type_name());
+        sorted
+    }
+
+    /// Runs the action of a committed write and returns the response that waited for it.
+    fn apply(&mut self, action: OnCommit, ticket: Ticket, now: Now) -> Option<(Token, Response)> {
+        match action {
+            OnCommit::Nothing => None,
+            OnCommit::Respond(token, response) => Some((token, response)),
+            OnCommit::Assign { group, generation, assignments } => {
+                if let Some(Group::Classic(group)) = self.groups.get_mut(&group) {
+                    group.on_assignments_committed(generation, assignments, &mut self.cx, now);
+                }
+                None
+            }
+            OnCommit::PendingOffsets { group, response, .. } => {
+                self.ensure_group(&group, now);
+                response
+            }
+            OnCommit::Offsets { group, offsets, response } => {
+                if self.offsets.apply(&group, offsets, ticket) {
+                    self.ensure_group(&group, now);
+                }
+                response
+            }
+            OnCommit::DeleteGroup { group: id, response } => {
+                // A member may have joined since the tombstones were written.
+                if let Some(group) = self.groups.get_mut(&id).filter(|group| group.is_empty()) {
+                    group.on_removed(&mut self.cx);
+                    self.groups.remove(&id);
+                }
+                self.offsets.delete_group(&id, ticket);
+                response
+            }
+        }
+    }
+}
+
+/// Writes the tombstones of an empty group and its offsets. The group is removed when they are committed.
+fn write_deletion(
+    id: &str,
+    group: &Group,
+    offsets: &OffsetStore,
+    response: Option<(Token, Response)>,
+    cx: &mut Context,
+) {
+    let mut records: Vec<Record> = offsets.tombstones(id, cx);
+    records.extend(group.tombstones());
+    cx.write(records, OnCommit::DeleteGroup { group: id.to_owned(), response });
+}
+
+impl Shard for GroupShard {
+    type Response = Response;
+    type World<'a> = dyn Facts + 'a;
+    const TOPIC: &'static str = crate::OFFSETS_TOPIC;
+    const BASE_SEQUENCE: i32 = 0;
+
+    fn replay(
+        &mut self,
+        producer_id: Option<i64>,
+        key: &[u8],
+        value: Option<&[u8]>,
+        now: Now,
+    ) -> Result<(), ReplayError> {
+        match (producer_id, value) {
+            (Some(producer_id), Some(value)) => self.replay_transactional(producer_id, key, value, now),
+            _ => self.replay_record(key, value, now),
+        }
+    }
+
+    fn next_ticket(&self) -> Ticket {
+        self.cx.next_ticket()
+    }
+
+    fn on_transaction_end(&mut self, producer_id: i64, commit: bool, before: Ticket) {
+        self.offsets.end_transaction(producer_id, commit, before, &self.cx.config);
+    }
+
+    fn on_loaded(&mut self, facts: &(dyn Facts + '_), now: Now) {
+        // If the tombstone of a group's record follows its offsets in the log, only the offsets are left.
+        for id in self.offsets.group_ids() {
+            self.ensure_group(&id, now);
+        }
+        self.cx.new_topics_version = facts.version();
+        for group in self.groups.values_mut() {
+            group.on_loaded(facts, &mut self.cx, now);
+        }
+    }
+
+    fn on_committed(&mut self, ticket: Ticket, now: Now) {
+        let action = self.cx.take_write(ticket);
+        if let Some((token, response)) = action.and_then(|action| self.apply(action, ticket, now)) {
+            self.cx.respond(token, response);
+        }
+        self.offsets.cancel_timeouts(ticket);
+        self.cx.release_deferred(ticket);
+    }
+
+    fn on_refused(&mut self, ticket: Ticket, code: ErrorCode) {
+        if let Some(action) = self.cx.take_write(ticket) {
+            self.offsets.on_refused(ticket, action, code, &mut self.cx);
+        }
+    }
+
+    fn take_outputs(&mut self) -> Vec<Output<Response>> {
+        self.cx.take_outputs()
+    }
+
+    fn take_news(&mut self) -> Vec<News> {
+        self.cx.take_news()
+    }
+
+    fn next_deadline(&self) -> i64 {
+        self.cx.next_timer_ms().min(self.offsets.next_deadline()).min(self.retention_due_ms)
+    }
+
+    /// Times out offset commits, sessions and rebalances, and expires old offsets.
+    fn tick(&mut self, facts: &(dyn Facts + '_), now: Now) {
+        self.offsets.time_out_commits(&mut self.cx, now);
+        for (at_ms, id) in self.cx.take_due_timers(now) {
+            if let Some(group) = self.groups.get_mut(&id).filter(|group| group.wake_ms() == at_ms) {
+                group.on_timer(facts, &mut self.cx, now);
+            }
+        }
+        if now.mono_ms >= self.retention_due_ms {
+            self.retention_due_ms = now.mono_ms + self.cx.config.retention_check_ms;
+            self.expire_offsets(now);
+        }
+    }
+
+    fn check(&self) {
+        for (id, group) in &self.groups {
+            group.check();
+            assert!(group.wake_ms() == i64::MAX || self.cx.has_timer(id, group.wake_ms()), "{id} has lost its timer");
+        }
+        self.offsets.check();
+        self.cx.check();
+    }
+}

@@ -1,0 +1,101 @@
+//! The offset requests. The group decides whether a request is allowed, and the offset store carries it out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::error::ErrorCode;
+use protocol::messages::{OffsetCommitRequest, OffsetDeleteRequest, TxnOffsetCommitRequest};
+use protocol::time::Now;
+use protocol::wire::Uuid;
+
+use super::{GroupShard, write_deletion};
+use crate::machine::{Proof, Token};
+use crate::offsets::{self, CommittedOffset, OffsetTopic};
+
+impl GroupShard {
+    /// Handles OffsetCommit. `topics` has one entry for each topic of the request.
+    pub fn commit_offsets(
+        &mut self,
+        request: &OffsetCommitRequest<'_>,
+        version: i16,
+        topics: &[OffsetTopic],
+        token: Token,
+        now: Now,
+    ) {
+        let group = self.groups.get_mut(request.group_id.as_ref()).map(|group| &mut **group);
+        self.offsets.commit(request, version, topics, group, token, &mut self.cx, now);
+    }
+
+    /// Handles TxnOffsetCommit. `topic_of` returns the topic id of a partition, or the error to report for it.
+    pub fn commit_in_transaction(
+        &mut self,
+        request: &TxnOffsetCommitRequest<'_>,
+        topic_of: &dyn Fn(&str, i32) -> Result<Uuid, ErrorCode>,
+        proof: Proof,
+        token: Token,
+        now: Now,
+    ) {
+        let group = self.groups.get(request.group_id.as_ref()).map(|group| &**group);
+        self.offsets.commit_in_transaction(request, topic_of, group, proof, token, &mut self.cx, now);
+    }
+
+    /// Checks that a member may fetch the group's offsets in this epoch. An admin client sends no member id.
+    pub fn check_fetch(&self, group: &str, member_id: Option<&str>, epoch: i32) -> Result<(), ErrorCode> {
+        self.groups.get(group).map_or(Ok(()), |group| group.validate_offset_fetch(member_id, epoch))
+    }
+
+    pub fn offset(&self, group: &str, topic: &str, partition: i32) -> Option<&CommittedOffset> {
+        self.offsets.get(group, topic, partition)
+    }
+
+    /// Returns all offsets of a group, ordered by topic and partition.
+    pub fn offsets_of(&self, group: &str) -> Vec<(String, i32, CommittedOffset)> {
+        let offsets = self.offsets.of_group(group);
+        offsets.map(|(topic, partition, offset)| (topic.to_owned(), partition, offset.clone())).collect()
+    }
+
+    /// Returns the topic and partition of every offset of every group.
+    pub fn committed(&self) -> impl Iterator<Item = (&str, i32)> {
+        self.offsets.partitions()
+    }
+
+    /// Whether an open transaction may still change this offset.
+    pub fn is_unstable(&self, group: &str, topic: &str, partition: i32) -> bool {
+        self.offsets.is_pending(group, topic, partition) && !self.cx.config.planted.tell_unstable_offsets
+    }
+
+    /// Handles OffsetDelete (KIP-496). `refused` returns the error for a partition that is unknown or not authorized.
+    pub fn delete_offsets(
+        &mut self,
+        request: &OffsetDeleteRequest<'_>,
+        refused: &dyn Fn(&str, i32) -> Option<ErrorCode>,
+        token: Token,
+    ) {
+        let group = self.groups.get(request.group_id.as_ref()).map(|group| &**group);
+        self.offsets.delete(request, refused, group, token, &mut self.cx);
+    }
+
+    /// Deletes the offsets of deleted topics, including those of open transactions.
+    pub fn on_topics_deleted(&mut self, topics: &BTreeMap<String, Uuid>) {
+        self.offsets.delete_topics(topics, &mut self.cx);
+    }
+
+    /// Deletes the offsets that are past their retention. An empty group is deleted together with its last offsets.
+    pub(super) fn expire_offsets(&mut self, now: Now) {
+        // An uncommitted write may renew a group's offsets, so that group waits for the next check.
+        let busy: BTreeSet<String> = offsets::uncommitted(&self.cx).map(|(group, ..)| group.to_owned()).collect();
+        for (id, group) in Self::sorted_groups(&self.groups).into_iter().filter(|(id, _)| !busy.contains(*id)) {
+            let Some(expired) = self.offsets.expired(id, &**group, &self.cx.config, now) else { continue };
+            let all = self.offsets.of_group(id).count();
+            if expired.len() == all && group.is_empty() && !self.offsets.has_pending(id) {
+                tracing::info!(
+                    group = id,
+                    offsets = all,
+                    "group is deleted: its offsets are older than offsets.retention.minutes"
+                );
+                write_deletion(id, group, &self.offsets, None, &mut self.cx);
+            } else {
+                offsets::write_tombstones(id.to_owned(), expired, &mut self.cx);
+            }
+        }
+    }
+}

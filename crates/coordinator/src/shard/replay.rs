@@ -1,0 +1,66 @@
+//! Rebuilds a shard from the records that earlier coordinators wrote.
+
+use protocol::time::Now;
+
+use super::GroupShard;
+use crate::classic::{self, ClassicGroup};
+use crate::consumer::{self, Change, ConsumerGroup};
+use crate::group::Group;
+use crate::offsets::{self, CommittedOffset};
+use crate::records::{RawRecord, ReplayError};
+
+impl GroupShard {
+    /// Records of unsupported kinds of group are skipped and stay in the log.
+    pub(super) fn replay_record(&mut self, key: &[u8], value: Option<&[u8]>, now: Now) -> Result<(), ReplayError> {
+        let record = RawRecord::new(key, value)?;
+        if let Some((key, value)) = offsets::parse_record(&record)? {
+            let written = self.cx.take_ticket();
+            let committed = value.map(|value| CommittedOffset::from_value(&value, written));
+            if self.offsets.apply(&key.group, vec![(key.topic.into_owned(), key.partition, committed)], written) {
+                self.ensure_group(&key.group, now);
+            }
+        } else if let Some((id, value)) = classic::parse_record(&record)? {
+            if let Some(value) = value {
+                let group = ClassicGroup::from_value(&id, &value, now);
+                self.groups.insert(id, Group::Classic(group));
+            } else if let Some(Group::Classic(_)) = self.groups.get(&id) {
+                self.groups.remove(&id);
+            }
+        } else if let Some((id, change)) = consumer::parse_record(&record)? {
+            self.replay_consumer_change(id, change);
+        }
+        Ok(())
+    }
+
+    /// Only offsets are written in transactions.
+    pub(super) fn replay_transactional(
+        &mut self,
+        producer_id: i64,
+        key: &[u8],
+        value: &[u8],
+        now: Now,
+    ) -> Result<(), ReplayError> {
+        if let Some((key, Some(value))) = offsets::parse_record(&RawRecord::new(key, Some(value))?)? {
+            let offset = CommittedOffset::from_value(&value, self.cx.take_ticket());
+            self.offsets.put_pending(producer_id, &key.group, (key.topic.into_owned(), key.partition), offset);
+            self.ensure_group(&key.group, now);
+        }
+        Ok(())
+    }
+
+    fn replay_consumer_change(&mut self, id: String, change: Change) {
+        match self.groups.get_mut(&id) {
+            Some(Group::Consumer(_)) if change == Change::Group(None) => {
+                self.groups.remove(&id);
+            }
+            Some(Group::Consumer(group)) => group.apply(change),
+            _ if change.is_tombstone() => {}
+            // This may replace a group of another kind whose tombstone was compacted away.
+            _ => {
+                let mut group = ConsumerGroup::new(&id);
+                group.apply(change);
+                self.groups.insert(id, Group::Consumer(group));
+            }
+        }
+    }
+}

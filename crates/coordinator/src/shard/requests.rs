@@ -1,0 +1,175 @@
+//! Routes the members' requests to their group. The first member creates the group, and a request of another protocol
+//! can convert it to another kind.
+
+use protocol::error::ErrorCode;
+use protocol::messages::leave_group_response::MemberResponse;
+use protocol::messages::*;
+use protocol::time::Now;
+
+use super::GroupShard;
+use crate::classic::{self, ClassicGroup, JoinError, LeavingMember};
+use crate::consumer::{self, ConsumerGroup, Refusal, refuse};
+use crate::context::{Context, OnCommit, Response};
+use crate::facts::Facts;
+use crate::group::Group;
+use crate::kind::GroupKind;
+use crate::machine::Token;
+use crate::news::ClientInfo;
+
+/// The first LeaveGroup version that can remove several members (KIP-345).
+const MANY_MEMBERS_FROM: i16 = 3;
+
+impl GroupShard {
+    pub fn join(
+        &mut self,
+        request: &JoinGroupRequest<'_>,
+        version: i16,
+        client: ClientInfo,
+        facts: &dyn Facts,
+        token: Token,
+        now: Now,
+    ) {
+        let joined = match self.groups.get_mut(request.group_id.as_ref()) {
+            Some(Group::Consumer(group)) if !group.is_empty() => group
+                .classic_join(request, version, client, facts, token, &mut self.cx, now)
+                .map(|downgraded| self.store_downgraded(downgraded)),
+            _ => self
+                .classic_group_to_join(request, now)
+                .and_then(|(group, cx)| group.join(request, version, client, token, cx, now)),
+        };
+        if let Err((code, member_id)) = joined {
+            classic::refuse_join(token, code, member_id, &mut self.cx);
+        }
+    }
+
+    /// Finds or creates the classic group of a JoinGroup request.
+    fn classic_group_to_join(
+        &mut self,
+        request: &JoinGroupRequest<'_>,
+        now: Now,
+    ) -> Result<(&mut ClassicGroup, &mut Context), JoinError> {
+        let id = request.group_id.as_ref();
+        let refuse = |code: ErrorCode| (code, request.member_id.clone().into_owned());
+        // An empty consumer group is deleted to free its id. Its offsets remain.
+        if let Some(Group::Consumer(empty)) = self.groups.get(id) {
+            self.cx.write(empty.tombstones(), OnCommit::Nothing);
+            self.groups.remove(id);
+        }
+        classic::validate_join(request, &self.cx.config).map_err(refuse)?;
+        if !self.groups.contains_key(id) && request.member_id.is_empty() {
+            self.groups.insert(id.to_owned(), Group::Classic(ClassicGroup::create(id, &mut self.cx, now)));
+        }
+        match self.groups.get_mut(id) {
+            Some(Group::Classic(group)) => Ok((group, &mut self.cx)),
+            Some(Group::Consumer(_)) | None => Err(refuse(ErrorCode::UnknownMemberId)),
+        }
+    }
+
+    pub fn sync(&mut self, request: &SyncGroupRequest<'_>, facts: &dyn Facts, token: Token, now: Now) {
+        let synced = match self.groups.get_mut(request.group_id.as_ref()) {
+            Some(Group::Classic(group)) => group.sync(request, token, &mut self.cx, now),
+            Some(Group::Consumer(group)) => group.classic_sync(request, facts, token, &mut self.cx, now),
+            None => Err(ErrorCode::UnknownMemberId),
+        };
+        if let Err(code) = synced {
+            classic::refuse_sync(token, code, &mut self.cx);
+        }
+    }
+
+    pub fn heartbeat(&mut self, request: &HeartbeatRequest<'_>, now: Now) -> ErrorCode {
+        match self.groups.get_mut(request.group_id.as_ref()) {
+            Some(Group::Classic(group)) => group.heartbeat(request, &mut self.cx, now),
+            Some(Group::Consumer(group)) => group.classic_heartbeat(request, &mut self.cx, now),
+            None => ErrorCode::UnknownMemberId,
+        }
+    }
+
+    pub fn leave(&mut self, request: &LeaveGroupRequest<'_>, version: i16, facts: &dyn Facts, token: Token, now: Now) {
+        let leaving: Vec<LeavingMember<'_>> = match version < MANY_MEMBERS_FROM {
+            true => vec![(request.member_id.as_ref(), None)],
+            false => request.members.iter().map(|m| (m.member_id.as_ref(), m.group_instance_id.as_deref())).collect(),
+        };
+        let response = |codes: Vec<ErrorCode>| Response::Leave(leave_response(&leaving, codes, version));
+        match self.groups.get_mut(request.group_id.as_ref()) {
+            Some(Group::Classic(group)) => {
+                let codes = group.leave(&leaving, &mut self.cx, now);
+                self.cx.respond(token, response(codes));
+            }
+            Some(Group::Consumer(group)) => {
+                let (codes, downgraded) = group.classic_leave(&leaving, facts, &mut self.cx, now);
+                self.store_downgraded(downgraded);
+                self.cx.respond_when_committed(token, response(codes));
+            }
+            None => self.cx.respond(token, response(vec![ErrorCode::UnknownMemberId; leaving.len()])),
+        }
+    }
+
+    pub fn consumer_heartbeat(
+        &mut self,
+        request: &ConsumerGroupHeartbeatRequest<'_>,
+        version: i16,
+        client: ClientInfo,
+        facts: &dyn Facts,
+        token: Token,
+        now: Now,
+    ) {
+        let result = consumer::validate_heartbeat(request, version, &self.cx.config)
+            .and_then(|()| self.route_consumer_heartbeat(request, client, facts, now));
+        let response = result.unwrap_or_else(|Refusal(code, message)| ConsumerGroupHeartbeatResponse {
+            error_code: code.into(),
+            error_message: (!message.is_empty()).then(|| message.into()),
+            ..Default::default()
+        });
+        self.cx.respond_when_committed(token, Response::ConsumerHeartbeat(response));
+    }
+
+    fn route_consumer_heartbeat(
+        &mut self,
+        request: &ConsumerGroupHeartbeatRequest<'_>,
+        client: ClientInfo,
+        facts: &dyn Facts,
+        now: Now,
+    ) -> Result<ConsumerGroupHeartbeatResponse<'static>, Refusal> {
+        let id = request.group_id.as_ref();
+        let (joins, leaves) = (request.member_epoch == 0, request.member_epoch < 0);
+        let not_found = |message: String| refuse(ErrorCode::GroupIdNotFound, message);
+        let classic = match self.groups.get_mut(id) {
+            Some(Group::Consumer(group)) if leaves => {
+                let (response, downgraded) = group.leave(request, facts, &mut self.cx, now)?;
+                self.store_downgraded(downgraded);
+                return Ok(response);
+            }
+            Some(Group::Consumer(group)) => return group.heartbeat(request, client, facts, &mut self.cx, now),
+            Some(Group::Classic(group)) if joins => Some(group),
+            None if joins => None,
+            None if leaves => return not_found(format!("Group {id} not found.")),
+            None if self.offsets.of_group(id).next().is_none() => {
+                return not_found(format!("Consumer group {id} not found."));
+            }
+            Some(Group::Classic(_)) | None => return not_found(format!("Group {id} is not a consumer group.")),
+        };
+        let (group, response) = ConsumerGroup::create(request, client, classic, facts, &mut self.cx, now)?;
+        self.groups.insert(id.to_owned(), Group::Consumer(group));
+        Ok(response)
+    }
+
+    /// Replaces a consumer group if the request downgraded it.
+    fn store_downgraded(&mut self, downgraded: Option<ClassicGroup>) {
+        if let Some(group) = downgraded {
+            self.groups.insert(group.id.clone(), Group::Classic(group));
+        }
+    }
+}
+
+fn leave_response(leaving: &[LeavingMember<'_>], codes: Vec<ErrorCode>, version: i16) -> LeaveGroupResponse<'static> {
+    if version < MANY_MEMBERS_FROM {
+        return LeaveGroupResponse { error_code: codes.first().map_or(0, |code| (*code).into()), ..Default::default() };
+    }
+    let members = leaving.iter().zip(codes).map(|(&(id, instance), code)| MemberResponse {
+        member_id: id.to_owned().into(),
+        group_instance_id: instance.map(|instance| instance.to_owned().into()),
+        error_code: code.into(),
+        ..Default::default()
+    });
+    LeaveGroupResponse { members: members.collect(), ..Default::default() }
+}
