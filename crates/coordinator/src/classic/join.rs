@@ -175,7 +175,11 @@ impl ClassicGroup {
             refuse_join(superseded, ErrorCode::RebalanceInProgress, member_id.to_owned(), cx);
         }
         if self.state != GroupState::PreparingRebalance {
-            self.report_rebalance(member_id, if same { "asked for it" } else { "subscribes to something else" }, cx);
+            self.report_rebalance(
+                member_id,
+                if same { "requested a rebalance" } else { "changed its subscription" },
+                cx,
+            );
         }
         self.rebalance(cx, now);
         Ok(())
@@ -303,8 +307,8 @@ impl ClassicGroup {
             .map(|(id, _)| id.clone())
             .collect();
         for id in &absent {
-            tracing::info!(group = self.id, member = %id, "member did not join again in time");
-            self.report_rebalance(id, "did not join again in time", cx);
+            tracing::info!(group = self.id, member = %id, "member did not rejoin in time");
+            self.report_rebalance(id, "did not rejoin in time", cx);
             self.remove_member(id);
         }
         if self.joined() == 0 && !self.members.is_empty() {

@@ -79,8 +79,8 @@ impl ClassicGroup {
         let is_silent = |member: &Member| !member.is_waiting() && member.session_end_ms <= now.mono_ms;
         let silent: Vec<String> = self.members.iter().filter(|(_, m)| is_silent(m)).map(|(id, _)| id.clone()).collect();
         for id in &silent {
-            tracing::info!(group = self.id, member = %id, "member's session ended without a heartbeat");
-            self.report_rebalance(id, "sent no heartbeat for as long as its session lasts", cx);
+            tracing::info!(group = self.id, member = %id, "member's session expired");
+            self.report_rebalance(id, "sent no heartbeat within its session timeout", cx);
             self.evict(id, cx);
         }
         if fewer_pending || !silent.is_empty() {

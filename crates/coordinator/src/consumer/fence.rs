@@ -117,16 +117,16 @@ impl ConsumerGroup {
         for (id, member) in self.members.iter_mut().filter(|(_, member)| member.is_overdue(now)) {
             let is_past = |until_ms: Option<i64>| until_ms.is_some_and(|until_ms| until_ms <= now.mono_ms);
             let reason = if member.session_end_ms <= now.mono_ms {
-                "sent no heartbeat for as long as its session lasts"
+                "sent no heartbeat within its session timeout"
             } else if is_past(member.join_until_ms) {
-                "did not join again in time"
+                "did not rejoin in time"
             } else if is_past(member.sync_until_ms) {
                 "did not ask for its assignment in time"
             } else if member.revoke_until.is_some_and(|(_, epoch)| epoch != member.current.epoch) {
                 member.revoke_until = None;
                 continue;
             } else {
-                "did not give up its partitions in time"
+                "did not revoke its partitions in time"
             };
             tracing::info!(group = self.id, member = %id, reason, "member is fenced");
             fenced.insert(id.clone());

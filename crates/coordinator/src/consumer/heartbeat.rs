@@ -342,8 +342,8 @@ impl ConsumerGroup {
                 client: update.info.client.clone(),
                 cause: match (is_new, names_changed || regex_changed) {
                     (true, _) => "joined",
-                    (false, true) => "subscribes to something else",
-                    _ => "was the first to hear of other topics or partitions",
+                    (false, true) => "changed its subscription",
+                    _ => "sent the first heartbeat after the subscribed topics changed",
                 },
             });
         }

@@ -1,5 +1,6 @@
-//! Our assignors beside Apache Kafka's (`acceptance/java/Assignors.java` made the file). Ranges must be equal. Where Kafka's
-//! result hangs on the order of its hash maps, ours must be as balanced and keep as much.
+//! Compares the assignors with results recorded from Apache Kafka by `acceptance/java/Assignors.java`. Range
+//! assignments must be equal. Where Kafka's result depends on hash map order, ours must be at least as balanced and as
+//! sticky.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +60,7 @@ fn flat(partitions: &Partitions) -> BTreeSet<(Uuid, i32)> {
     partitions.iter().flat_map(|(topic, numbers)| numbers.iter().map(|p| (*topic, *p))).collect()
 }
 
-/// How uneven, and how much is kept.
+/// Returns the imbalance and the number of partitions that stay with their owner.
 fn measure(step: &Step, assigned: &BTreeMap<String, Partitions>) -> (usize, usize) {
     let loads = assigned.values().map(|partitions| flat(partitions).len());
     let kept = step.members.iter().map(|(id, _, _, before)| flat(before).intersection(&flat(&assigned[id])).count());
@@ -67,7 +68,7 @@ fn measure(step: &Step, assigned: &BTreeMap<String, Partitions>) -> (usize, usiz
 }
 
 #[test]
-fn assignments_are_kafkas_or_as_good() {
+fn assignments_equal_kafkas_or_are_as_good() {
     let (mut same, mut steps_of_uniform, mut kept, mut kept_by_kafka) = (0, 0, 0, 0);
     for step in steps() {
         let spec = |(id, instance, topics, assigned): &'static (String, Option<String>, BTreeSet<Uuid>, Partitions)| {
@@ -88,7 +89,7 @@ fn assignments_are_kafkas_or_as_good() {
         let all: i32 = wanted.iter().map(|topic| step.counts[topic]).sum();
         assert_eq!(owners.len(), all as usize, "partitions without an owner");
         let alike = step.members.iter().all(|member| member.2 == step.members[0].2);
-        // The order of the recorded members is the same in Kafka's maps.
+        // The recorded members have the same order as in Kafka's maps.
         if assignor == Assignor::Range || !alike {
             assert_eq!(ours, step.results);
             continue;

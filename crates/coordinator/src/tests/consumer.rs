@@ -1,4 +1,4 @@
-//! Groups of the consumer protocol, over the answers that their members get.
+//! Tests of consumer groups, observed through the responses to their members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +11,13 @@ use protocol::messages::*;
 use protocol::wire::{Uuid, Writer};
 
 use super::facts::{TestFacts, TestTopic};
-use super::{Bench, bench, bench_with};
+use super::{Harness, harness, harness_with};
 use crate::facts::metadata_hash;
 use crate::*;
 
 type Owned = BTreeSet<(Uuid, i32)>;
 
-/// A client of the consumer protocol as the machine sees it: it does what it is told when it is asked to speak.
+/// A simulated client of the consumer protocol. The test decides when it sends heartbeats and applies assignments.
 #[derive(Clone, Debug, Default)]
 pub struct Client {
     pub id: String,
@@ -26,15 +26,15 @@ pub struct Client {
     pub topics: Vec<String>,
     pub regex: Option<String>,
     pub owned: Owned,
-    /// What the last answer said; partitions not in it are to be given up.
-    pub told: Owned,
-    pub says_all: bool,
+    /// The assignment of the last response. The client must revoke all other partitions.
+    pub assignment: Owned,
+    pub sends_full_request: bool,
 }
 
 impl Client {
     pub fn new(id: &str, topics: &[&str]) -> Self {
         let topics = topics.iter().map(|topic| (*topic).to_owned()).collect();
-        Self { id: id.to_owned(), topics, says_all: true, ..Self::default() }
+        Self { id: id.to_owned(), topics, sends_full_request: true, ..Self::default() }
     }
 
     pub fn request(&self) -> ConsumerGroupHeartbeatRequest<'static> {
@@ -49,7 +49,7 @@ impl Client {
                 }),
             }
         }
-        let all = self.says_all || self.epoch == 0;
+        let all = self.sends_full_request || self.epoch == 0;
         ConsumerGroupHeartbeatRequest {
             group_id: "g".into(),
             member_id: self.id.clone().into(),
@@ -63,30 +63,30 @@ impl Client {
         }
     }
 
-    /// Gives up and takes over as told.
-    pub fn follow(&mut self) {
-        self.owned = self.told.clone();
+    /// Applies the last assignment.
+    pub fn apply_assignment(&mut self) {
+        self.owned = self.assignment.clone();
     }
 
-    pub fn hear(&mut self, response: &ConsumerGroupHeartbeatResponse<'_>) {
+    pub fn on_response(&mut self, response: &ConsumerGroupHeartbeatResponse<'_>) {
         match ErrorCode::from_i16(response.error_code) {
             ErrorCode::None => {}
             _ => {
                 self.epoch = 0;
                 self.owned.clear();
-                self.told.clear();
+                self.assignment.clear();
                 return;
             }
         }
         self.epoch = response.member_epoch;
         if let Some(assignment) = &response.assignment {
             let topics = assignment.topic_partitions.iter();
-            self.told = topics.flat_map(|t| t.partitions.iter().map(|p| (t.topic_id, *p))).collect();
+            self.assignment = topics.flat_map(|t| t.partitions.iter().map(|p| (t.topic_id, *p))).collect();
         }
     }
 }
 
-impl Bench {
+impl Harness {
     pub fn send(&mut self, request: &ConsumerGroupHeartbeatRequest<'_>) -> ConsumerGroupHeartbeatResponse<'static> {
         self.token += 1;
         let token = Token(self.token);
@@ -99,19 +99,19 @@ impl Bench {
         }
     }
 
-    fn beat(&mut self, client: &mut Client) -> ErrorCode {
+    fn send_heartbeat(&mut self, client: &mut Client) -> ErrorCode {
         let response = self.send(&client.request());
-        client.hear(&response);
+        client.on_response(&response);
         ErrorCode::from_i16(response.error_code)
     }
 
-    /// Heartbeats of all until nothing moves, each doing at once what it is told.
+    /// Lets all clients send heartbeats and apply their assignments until the group is stable.
     fn balance(&mut self, clients: &mut [&mut Client]) {
         for _ in 0..8 {
-            self.pass(1_100);
+            self.advance(1_100);
             for client in clients.iter_mut() {
-                self.beat(client);
-                client.follow();
+                self.send_heartbeat(client);
+                client.apply_assignment();
             }
         }
     }
@@ -153,68 +153,68 @@ impl Bench {
 }
 
 #[test]
-fn a_partition_moves_when_its_owner_has_let_go() {
-    let mut b = bench();
+fn a_partition_moves_when_its_owner_has_revoked_it() {
+    let mut b = harness();
     b.facts.put(1, "t", 4);
     let (mut one, mut two) = (Client::new("one", &["t"]), Client::new("two", &["t"]));
-    assert_eq!(b.beat(&mut one), ErrorCode::None);
-    assert_eq!((one.epoch, one.told.len()), (2, 4), "the first has all");
-    one.follow();
-    b.pass(1_000);
-    assert_eq!(b.beat(&mut two), ErrorCode::None);
-    assert_eq!((two.epoch, two.told.len()), (3, 0), "nothing is free yet");
+    assert_eq!(b.send_heartbeat(&mut one), ErrorCode::None);
+    assert_eq!((one.epoch, one.assignment.len()), (2, 4), "the first member gets all partitions");
+    one.apply_assignment();
+    b.advance(1_000);
+    assert_eq!(b.send_heartbeat(&mut two), ErrorCode::None);
+    assert_eq!((two.epoch, two.assignment.len()), (3, 0), "nothing is free yet");
     assert_eq!(b.state(), "Reconciling");
-    b.beat(&mut one);
-    assert_eq!((one.epoch, one.told.len()), (2, 2), "it must give up two, and is not further before it has");
-    b.beat(&mut two);
-    assert_eq!(two.told.len(), 0, "they are still in use");
-    one.follow();
-    b.beat(&mut one);
+    b.send_heartbeat(&mut one);
+    assert_eq!((one.epoch, one.assignment.len()), (2, 2), "it keeps its epoch until it has revoked two partitions");
+    b.send_heartbeat(&mut two);
+    assert_eq!(two.assignment.len(), 0, "they are still in use");
+    one.apply_assignment();
+    b.send_heartbeat(&mut one);
     assert_eq!(one.epoch, 3);
-    b.beat(&mut two);
-    assert_eq!(two.told.len(), 2);
-    two.follow();
-    b.beat(&mut two);
+    b.send_heartbeat(&mut two);
+    assert_eq!(two.assignment.len(), 2);
+    two.apply_assignment();
+    b.send_heartbeat(&mut two);
     assert_eq!(b.state(), "Stable");
-    // The old epoch counts for partitions that were the member's then, and not for others.
+    // An old epoch is valid only for partitions that the member already owned in that epoch.
     let (kept, new) = (one.owned.first().expect("two").1, two.owned.first().expect("two").1);
     assert_eq!(b.commit_in(&one, 2, kept), ErrorCode::None);
     assert_eq!(b.commit_in(&two, 2, new), ErrorCode::StaleMemberEpoch);
     assert_eq!(b.commit_in(&two, 4, new), ErrorCode::StaleMemberEpoch);
     assert_eq!(b.commit_in(&two, 3, new), ErrorCode::None);
     assert_eq!(b.commit_in(&Client::new("nobody", &[]), 3, new), ErrorCode::UnknownMemberId);
-    // Silence ends a session; what the member had goes to the other.
+    // The silent member's session expires, and the other member gets its partitions.
     for _ in 0..10 {
-        b.pass(5_000);
-        b.beat(&mut one);
-        one.follow();
+        b.advance(5_000);
+        b.send_heartbeat(&mut one);
+        one.apply_assignment();
     }
     assert_eq!(one.owned.len(), 4);
-    assert_eq!(b.beat(&mut two), ErrorCode::UnknownMemberId);
+    assert_eq!(b.send_heartbeat(&mut two), ErrorCode::UnknownMemberId);
 }
 
 #[test]
-fn who_does_not_give_up_in_time_is_fenced() {
-    let mut b = bench();
+fn a_member_that_does_not_revoke_in_time_is_fenced() {
+    let mut b = harness();
     b.facts.put(1, "t", 2);
     let (mut one, mut two) = (Client::new("one", &["t"]), Client::new("two", &["t"]));
-    b.beat(&mut one);
-    one.follow();
-    b.pass(1_000);
-    b.beat(&mut two);
-    b.beat(&mut one);
-    // It keeps all that it has, and keeps talking.
-    b.pass(4_000);
-    assert_eq!(b.beat(&mut one), ErrorCode::None);
-    b.pass(1_500);
-    assert_eq!(b.beat(&mut one), ErrorCode::UnknownMemberId);
+    b.send_heartbeat(&mut one);
+    one.apply_assignment();
+    b.advance(1_000);
+    b.send_heartbeat(&mut two);
+    b.send_heartbeat(&mut one);
+    // The member keeps sending heartbeats but revokes nothing.
+    b.advance(4_000);
+    assert_eq!(b.send_heartbeat(&mut one), ErrorCode::None);
+    b.advance(1_500);
+    assert_eq!(b.send_heartbeat(&mut one), ErrorCode::UnknownMemberId);
     b.balance(&mut [&mut two]);
     assert_eq!(two.owned.len(), 2);
 }
 
 #[test]
-fn another_coordinator_goes_on_with_the_same_epochs() {
-    let mut b = bench();
+fn a_new_coordinator_continues_with_the_same_epochs() {
+    let mut b = harness();
     b.facts.put(1, "t", 3);
     let (mut one, mut two) = (Client::new("one", &["t"]), Client::new("two", &["t"]));
     b.balance(&mut [&mut one, &mut two]);
@@ -224,26 +224,30 @@ fn another_coordinator_goes_on_with_the_same_epochs() {
     assert_eq!((one.epoch, two.epoch), epochs);
     assert_eq!((one.owned.clone(), two.owned.clone()), owned);
     one.epoch += 1;
-    assert_eq!(b.beat(&mut one), ErrorCode::FencedMemberEpoch);
+    assert_eq!(b.send_heartbeat(&mut one), ErrorCode::FencedMemberEpoch);
 }
 
 #[test]
-fn a_static_member_may_go_for_a_while() {
-    let mut b = bench();
+fn a_static_member_can_leave_temporarily() {
+    let mut b = harness();
     b.facts.put(1, "t", 4);
     let mut one = Client { instance: Some("i".to_owned()), ..Client::new("one", &["t"]) };
     let mut two = Client::new("two", &["t"]);
     b.balance(&mut [&mut one, &mut two]);
     let mut again = Client { instance: Some("i".to_owned()), ..Client::new("one-again", &["t"]) };
-    assert_eq!(b.beat(&mut again), ErrorCode::UnreleasedInstanceId);
+    assert_eq!(b.send_heartbeat(&mut again), ErrorCode::UnreleasedInstanceId);
     assert_eq!(b.leave_with(&one, -2), ErrorCode::None);
-    b.pass(3_000);
-    b.beat(&mut two);
-    assert_eq!(two.told.len(), 2, "its partitions are kept for it");
-    assert_eq!(b.beat(&mut again), ErrorCode::None);
-    assert_eq!((again.epoch, again.told.clone()), (two.epoch, one.owned.clone()), "and nothing is assigned anew");
-    assert_eq!(b.beat(&mut one), ErrorCode::FencedInstanceId);
-    again.follow();
+    b.advance(3_000);
+    b.send_heartbeat(&mut two);
+    assert_eq!(two.assignment.len(), 2, "its partitions are kept for it");
+    assert_eq!(b.send_heartbeat(&mut again), ErrorCode::None);
+    assert_eq!(
+        (again.epoch, again.assignment.clone()),
+        (two.epoch, one.owned.clone()),
+        "the assignment does not change"
+    );
+    assert_eq!(b.send_heartbeat(&mut one), ErrorCode::FencedInstanceId);
+    again.apply_assignment();
     assert_eq!(b.leave_with(&again, -1), ErrorCode::None);
     b.balance(&mut [&mut two]);
     assert_eq!(two.owned.len(), 4);
@@ -253,7 +257,7 @@ fn a_static_member_may_go_for_a_while() {
 
 #[test]
 fn a_static_member_that_comes_back_waits_for_what_others_still_hold() {
-    let mut b = bench();
+    let mut b = harness();
     b.facts.put(1, "t", 4);
     b.facts.put(2, "u", 1);
     let mut one = Client { instance: Some("i".to_owned()), ..Client::new("one", &["u"]) };
@@ -262,23 +266,23 @@ fn a_static_member_that_comes_back_waits_for_what_others_still_hold() {
     assert_eq!((one.owned.len(), two.owned.len()), (1, 4));
     assert_eq!(b.leave_with(&one, -2), ErrorCode::None);
     let mut again = Client { instance: Some("i".to_owned()), ..Client::new("one-again", &["t"]) };
-    b.pass(1_100);
-    assert_eq!(b.beat(&mut again), ErrorCode::None);
-    assert!(again.told.is_empty(), "all partitions are in use: {:?}", again.told);
-    b.beat(&mut two);
-    assert_eq!(two.told.len(), 2);
-    b.beat(&mut again);
-    assert!(again.told.is_empty(), "the other one was told, but still has them: {:?}", again.told);
-    two.follow();
-    b.beat(&mut two);
-    b.beat(&mut again);
-    assert_eq!(again.told.len(), 2);
-    assert!(again.told.is_disjoint(&two.owned));
+    b.advance(1_100);
+    assert_eq!(b.send_heartbeat(&mut again), ErrorCode::None);
+    assert!(again.assignment.is_empty(), "all partitions are in use: {:?}", again.assignment);
+    b.send_heartbeat(&mut two);
+    assert_eq!(two.assignment.len(), 2);
+    b.send_heartbeat(&mut again);
+    assert!(again.assignment.is_empty(), "the other member has not revoked them yet: {:?}", again.assignment);
+    two.apply_assignment();
+    b.send_heartbeat(&mut two);
+    b.send_heartbeat(&mut again);
+    assert_eq!(again.assignment.len(), 2);
+    assert!(again.assignment.is_disjoint(&two.owned));
 }
 
 #[test]
-fn an_expression_finds_topics_that_come_later() {
-    let mut b = bench();
+fn a_regular_expression_matches_topics_created_later() {
+    let mut b = harness();
     b.facts.put(1, "orders-eu", 2);
     b.facts.put(2, "payments", 2);
     let mut one = Client { regex: Some("orders-.*".to_owned()), ..Client::new("one", &[]) };
@@ -286,11 +290,11 @@ fn an_expression_finds_topics_that_come_later() {
     assert_eq!(one.owned.len(), 2);
     b.facts.put(3, "orders-us", 3);
     b.shard.on_topics_changed(true, &b.facts);
-    b.pass(10_000);
+    b.advance(10_000);
     b.balance(&mut [&mut one]);
     assert_eq!(one.owned.len(), 5);
     let mut bad = Client { regex: Some("orders-(".to_owned()), ..Client::new("bad", &[]) };
-    assert_eq!(b.beat(&mut bad), ErrorCode::InvalidRegularExpression);
+    assert_eq!(b.send_heartbeat(&mut bad), ErrorCode::InvalidRegularExpression);
     b.fail_over();
     b.balance(&mut [&mut one]);
     assert_eq!(one.owned.len(), 5);
@@ -301,8 +305,8 @@ fn an_expression_finds_topics_that_come_later() {
 }
 
 #[test]
-fn more_partitions_are_assigned_and_a_deleted_topic_is_forgotten() {
-    let mut b = bench();
+fn new_partitions_are_assigned_and_a_deleted_topic_is_removed() {
+    let mut b = harness();
     let topic = b.facts.put(1, "t", 2);
     let mut one = Client::new("one", &["t"]);
     b.balance(&mut [&mut one]);
@@ -320,9 +324,9 @@ fn more_partitions_are_assigned_and_a_deleted_topic_is_forgotten() {
 }
 
 #[test]
-fn requests_that_make_no_sense_are_refused() {
+fn invalid_requests_are_refused() {
     let config = GroupConfig { consumer_size_max: 1, ..GroupConfig::default() };
-    let mut b = bench_with(config);
+    let mut b = harness_with(config);
     b.facts.put(1, "t", 1);
     let one = Client::new("one", &["t"]);
     let with = |change: &dyn Fn(&mut ConsumerGroupHeartbeatRequest<'static>)| {
@@ -349,7 +353,7 @@ fn requests_that_make_no_sense_are_refused() {
     }
 }
 
-/// What a Java consumer puts into JoinGroup.
+/// Encodes the subscription that a Java consumer sends in JoinGroup.
 fn subscription(topics: &[&str], owned: &Owned, facts: &TestFacts) -> Vec<u8> {
     let mut by_topic: Vec<TopicPartition<'_>> = Vec::new();
     for (id, partition) in owned {
@@ -370,7 +374,7 @@ fn subscription(topics: &[&str], owned: &Owned, facts: &TestFacts) -> Vec<u8> {
     w.finish_inline().expect("small")
 }
 
-impl Bench {
+impl Harness {
     fn join_classic(&mut self, member: &str, instance: Option<&str>, owned: &Owned) -> Token {
         let metadata = subscription(&["t"], owned, &self.facts);
         let protocol = JoinGroupRequestProtocol {
@@ -418,13 +422,13 @@ fn classic_assignment(partitions: &[i32]) -> Vec<u8> {
 
 #[test]
 fn a_classic_group_becomes_a_consumer_group_and_back() {
-    let mut b = bench();
+    let mut b = harness();
     b.facts.put(1, "t", 4);
     let token = b.join_classic("", None, &Owned::new());
     let classic = b.joined(token).member_id.into_owned();
     let token = b.join_classic(&classic, None, &Owned::new());
-    b.pass(100);
-    b.pass(100);
+    b.advance(100);
+    b.advance(100);
     assert_eq!(b.joined(token).generation_id, 1);
     let assignment = sync_group_request::SyncGroupRequestAssignment {
         member_id: classic.clone().into(),
@@ -443,16 +447,16 @@ fn a_classic_group_becomes_a_consumer_group_and_back() {
     b.answers.clear();
     let mut owned: Owned = (0..4).map(|partition| (Uuid([1; 16]), partition)).collect();
 
-    // The first member of the new protocol: the group changes, and the old member is told to join again.
+    // The first member of the consumer protocol upgrades the group, and the classic member is told to rejoin.
     let mut new = Client::new("new", &["t"]);
-    assert_eq!(b.beat(&mut new), ErrorCode::None);
-    assert_eq!(new.told.len(), 0, "the classic member still has everything");
+    assert_eq!(b.send_heartbeat(&mut new), ErrorCode::None);
+    assert_eq!(new.assignment.len(), 0, "the classic member still has everything");
     assert!(b.shard.is_consumer_group("g"));
     assert_eq!(b.heartbeat(&classic, 1), ErrorCode::RebalanceInProgress);
     b.fail_over();
     let token = b.join_classic(&classic, None, &owned);
     let joined = b.joined(token);
-    assert_eq!((joined.error_code, joined.generation_id), (0, 1), "first it gives up");
+    assert_eq!((joined.error_code, joined.generation_id), (0, 1), "it must revoke first");
     owned = b.assigned(&classic, joined.generation_id);
     assert_eq!(owned.len(), 2);
     assert_eq!(b.heartbeat(&classic, 1), ErrorCode::RebalanceInProgress);
@@ -461,11 +465,11 @@ fn a_classic_group_becomes_a_consumer_group_and_back() {
     assert_eq!(joined.generation_id, new.epoch);
     assert_eq!(b.assigned(&classic, joined.generation_id), owned);
     assert_eq!(b.heartbeat(&classic, joined.generation_id), ErrorCode::None);
-    b.beat(&mut new);
-    assert_eq!(new.told.len(), 2);
-    new.follow();
+    b.send_heartbeat(&mut new);
+    assert_eq!(new.assignment.len(), 2);
+    new.apply_assignment();
 
-    // The last member of the new protocol goes.
+    // The last member of the consumer protocol leaves.
     assert_eq!(b.leave_with(&new, -1), ErrorCode::None);
     assert!(!b.shard.is_consumer_group("g"));
     let generation = joined.generation_id;
@@ -479,18 +483,18 @@ fn a_classic_group_becomes_a_consumer_group_and_back() {
 
 #[test]
 fn a_static_member_that_goes_back_to_the_classic_protocol_does_not_wait_for_the_others() {
-    let mut b = bench();
+    let mut b = harness();
     b.facts.put(1, "t", 4);
     let mut old = Client { instance: Some("i".to_owned()), ..Client::new("old", &["t"]) };
-    assert_eq!(b.beat(&mut old), ErrorCode::None);
-    old.follow();
+    assert_eq!(b.send_heartbeat(&mut old), ErrorCode::None);
+    old.apply_assignment();
     let token = b.join_classic("", None, &Owned::new());
     let other = b.joined(token).member_id.into_owned();
     let mut generation = 0;
     for _ in 0..3 {
-        b.pass(1_000);
-        b.beat(&mut old);
-        old.follow();
+        b.advance(1_000);
+        b.send_heartbeat(&mut old);
+        old.apply_assignment();
         let token = b.join_classic(&other, None, &Owned::new());
         generation = b.joined(token).generation_id;
     }
@@ -505,41 +509,41 @@ fn a_static_member_that_goes_back_to_the_classic_protocol_does_not_wait_for_the_
 }
 
 #[test]
-fn a_classic_group_that_still_gathers_its_members_becomes_a_consumer_group_too() {
-    let mut b = bench();
+fn a_classic_group_in_its_first_join_phase_can_be_upgraded() {
+    let mut b = harness();
     b.facts.put(1, "t", 4);
     let token = b.join_classic("", None, &Owned::new());
     let classic = b.joined(token).member_id.into_owned();
     let token = b.join_classic(&classic, None, &Owned::new());
     assert!(b.answer(token).is_none(), "it waits for others");
     let mut new = Client::new("new", &["t"]);
-    assert_eq!(b.beat(&mut new), ErrorCode::None);
+    assert_eq!(b.send_heartbeat(&mut new), ErrorCode::None);
     assert_eq!(b.joined(token).error_code, ErrorCode::RebalanceInProgress as i16);
     let token = b.join_classic(&classic, None, &Owned::new());
     let joined = b.joined(token);
     assert_eq!((joined.error_code, joined.generation_id), (0, new.epoch));
-    new.follow();
+    new.apply_assignment();
     assert_eq!(b.assigned(&classic, joined.generation_id).len() + new.owned.len(), 4);
 }
 
 #[test]
-fn a_group_of_another_protocol_does_not_become_a_consumer_group() {
-    let mut b = bench_with(GroupConfig { migration: MigrationPolicy::Downgrade, ..GroupConfig::default() });
+fn the_migration_policy_can_forbid_an_upgrade() {
+    let mut b = harness_with(GroupConfig { migration: MigrationPolicy::Downgrade, ..GroupConfig::default() });
     b.facts.put(1, "t", 4);
     let join = b.join("", Some("instance"));
     assert!(b.answer(join).is_none());
     let mut new = Client::new("new", &["t"]);
-    assert_eq!(b.beat(&mut new), ErrorCode::GroupIdNotFound);
+    assert_eq!(b.send_heartbeat(&mut new), ErrorCode::GroupIdNotFound);
     assert!(!b.shard.is_consumer_group("g"));
 }
 
 #[test]
-fn the_hash_of_the_metadata_is_kafkas() {
+fn the_metadata_hash_equals_kafkas() {
     let mut facts = TestFacts::default();
     let id = Uuid::parse("ZC06D1kVR0aMNAyLwTnyrg").expect("an id");
     let topics = BTreeSet::from(["grp-in", "gone"]);
     for (racks, expected) in [
-        // What Kafka's own hash function makes of it.
+        // Kafka's hash function computed the expected values.
         (vec![], 4_236_187_285_840_829_697),
         (vec!["rack1"], -236_068_191_682_380_814),
         (vec!["rack-2", "rack-1", "rack-3"], -2_263_500_492_145_820_980),

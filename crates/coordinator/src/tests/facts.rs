@@ -1,4 +1,4 @@
-//! A cluster of topics that tests change as they like.
+//! Cluster metadata that tests can change.
 
 use std::collections::BTreeMap;
 

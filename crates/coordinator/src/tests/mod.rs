@@ -1,4 +1,4 @@
-//! A group from its first member to its last, over the answers that its members get.
+//! The test harness, and tests of classic groups, observed through the responses to their members.
 
 use protocol::error::ErrorCode;
 use protocol::messages::join_group_request::JoinGroupRequestProtocol;
@@ -17,7 +17,7 @@ mod seeded;
 
 pub(crate) use facts::TestFacts;
 
-struct Bench {
+struct Harness {
     shard: GroupShard,
     config: GroupConfig,
     facts: TestFacts,
@@ -28,18 +28,26 @@ struct Bench {
     answers: Vec<(Token, Response)>,
 }
 
-fn bench() -> Bench {
-    bench_with(GroupConfig { initial_rebalance_delay_ms: 100, ..GroupConfig::default() })
+fn harness() -> Harness {
+    harness_with(GroupConfig { initial_rebalance_delay_ms: 100, ..GroupConfig::default() })
 }
 
-fn bench_with(config: GroupConfig) -> Bench {
+fn harness_with(config: GroupConfig) -> Harness {
     let now = Now { mono_ms: 1_000, wall_ms: 1_700_000_000_000 };
     let facts = TestFacts::default();
-    Bench { shard: GroupShard::new(config, 1, now), config, facts, now, token: 0, log: Vec::new(), answers: Vec::new() }
+    Harness {
+        shard: GroupShard::new(config, 1, now),
+        config,
+        facts,
+        now,
+        token: 0,
+        log: Vec::new(),
+        answers: Vec::new(),
+    }
 }
 
-impl Bench {
-    /// Commits what is written at once, and collects the answers.
+impl Harness {
+    /// Commits all writes at once and collects the responses.
     fn settle(&mut self) {
         loop {
             self.shard.check();
@@ -50,7 +58,7 @@ impl Bench {
             for output in outputs {
                 match output {
                     Output::Respond(token, response) => self.answers.push((token, response)),
-                    Output::WriteInTransaction(..) => unreachable!("nobody here has a transaction"),
+                    Output::WriteInTransaction(..) => unreachable!("these tests use no transactions"),
                     Output::Write(ticket, records) => {
                         self.log.extend(records);
                         self.shard.on_committed(ticket, self.now);
@@ -60,20 +68,20 @@ impl Bench {
         }
     }
 
-    fn pass(&mut self, ms: i64) {
+    fn advance(&mut self, ms: i64) {
         self.now.mono_ms += ms;
         self.now.wall_ms += ms;
         self.shard.tick(&self.facts, self.now);
         self.settle();
     }
 
-    /// The coordinator dies; another one reads what was committed.
+    /// Replaces the coordinator with one that replays the committed records.
     fn fail_over(&mut self) {
         let mut next = GroupShard::new(self.config, 2, self.now);
         for record in &self.log {
             next.replay(None, &record.key, record.value.as_deref(), self.now).expect("own records");
         }
-        // Until all of it is committed, for longer than any session: members are not to blame for that.
+        // Loading takes longer than any session. That must not expire the members.
         self.now.mono_ms += 60_000;
         next.on_loaded(&self.facts, self.now);
         next.tick(&self.facts, self.now);
@@ -114,10 +122,10 @@ impl Bench {
     }
 
     fn join_as(&mut self, member: &str, instance: Option<&str>, version: i16, metadata: u8) -> Token {
-        self.join_saying(member, instance, version, &[metadata])
+        self.join_with_metadata(member, instance, version, &[metadata])
     }
 
-    fn join_saying(&mut self, member: &str, instance: Option<&str>, version: i16, metadata: &[u8]) -> Token {
+    fn join_with_metadata(&mut self, member: &str, instance: Option<&str>, version: i16, metadata: &[u8]) -> Token {
         let metadata = metadata.to_vec().into();
         let protocol = JoinGroupRequestProtocol { name: "range".into(), metadata, ..Default::default() };
         let request = JoinGroupRequest {
@@ -144,8 +152,8 @@ impl Bench {
         }
     }
 
-    /// As [`Bench::join_anew`], without the checks after each step.
-    fn join_quickly(&mut self) -> (String, Token) {
+    /// Works like [`Harness::join_new_member`], but skips the invariant checks after each step.
+    fn join_without_checks(&mut self) -> (String, Token) {
         let protocol =
             JoinGroupRequestProtocol { name: "range".into(), metadata: vec![1].into(), ..Default::default() };
         let mut request = JoinGroupRequest {
@@ -163,22 +171,22 @@ impl Bench {
             self.shard.join(&request, 9, ClientInfo::default(), &self.facts, last, self.now);
             for output in self.shard.take_outputs() {
                 match output {
-                    Output::Respond(_, Response::Join(told)) => request.member_id = told.member_id,
+                    Output::Respond(_, Response::Join(response)) => request.member_id = response.member_id,
                     // The group's first record.
                     Output::Write(..) => {}
-                    other => panic!("only ids are told, not {other:?}"),
+                    other => panic!("expected only member ids, got {other:?}"),
                 }
             }
         }
         (request.member_id.into_owned(), last)
     }
 
-    /// A new member takes its id and joins with it.
-    fn join_anew(&mut self) -> (String, Token) {
+    /// Gets a member id and joins with it.
+    fn join_new_member(&mut self) -> (String, Token) {
         let token = self.join("", None);
-        let told = self.joined(token);
-        assert_eq!(told.error_code, ErrorCode::MemberIdRequired as i16);
-        let id = told.member_id.into_owned();
+        let response = self.joined(token);
+        assert_eq!(response.error_code, ErrorCode::MemberIdRequired as i16);
+        let id = response.member_id.into_owned();
         let token = self.join(&id, None);
         (id, token)
     }
@@ -229,7 +237,7 @@ impl Bench {
         })
     }
 
-    /// As a consumer without a group.
+    /// Commits as a consumer that is not a member.
     fn commit_with(&mut self, partition_index: i32, metadata: String, retention_time_ms: i64) -> ErrorCode {
         let committed_metadata = Some(metadata.into());
         let partition = OffsetCommitRequestPartition { partition_index, committed_metadata, ..Default::default() };
@@ -254,13 +262,13 @@ impl Bench {
     }
 }
 
-/// As that of these members, whose metadata mean nothing.
+/// The metadata of this test's members is not a valid subscription.
 #[test]
 fn offsets_of_consumers_with_an_unreadable_subscription_are_not_deleted() {
-    let mut b = bench();
-    let (one, join) = b.join_anew();
-    b.pass(100);
-    b.pass(100);
+    let mut b = harness();
+    let (one, join) = b.join_new_member();
+    b.advance(100);
+    b.advance(100);
     b.joined(join);
     b.sync(&one, 1, &[(&one, 1)]);
     assert_eq!(b.commit(&one, 1, 42), ErrorCode::None);
@@ -272,17 +280,17 @@ fn offsets_of_consumers_with_an_unreadable_subscription_are_not_deleted() {
     assert_eq!(response.topics[0].partitions[0].error_code, ErrorCode::GroupSubscribedToTopic as i16);
 }
 
-/// Who joins for the next generation consumes nothing yet.
+/// A member that joins the next generation does not consume anything yet.
 #[test]
-fn offsets_are_deleted_by_what_the_present_generation_consumes() {
+fn offset_deletion_checks_the_subscriptions_of_the_current_generation() {
     let of = |topic: u8| [0, 0, 0, 0, 0, 1, 0, 1, topic, 0, 0, 0, 0];
-    let mut b = bench();
-    let first = b.join_saying("", None, 3, &of(b't'));
-    b.pass(100);
-    b.pass(100);
+    let mut b = harness();
+    let first = b.join_with_metadata("", None, 3, &of(b't'));
+    b.advance(100);
+    b.advance(100);
     let one = b.joined(first).member_id.into_owned();
     b.sync(&one, 1, &[(&one, 1)]);
-    b.join_saying("", None, 3, &of(b'u'));
+    b.join_with_metadata("", None, 3, &of(b'u'));
     let topic = |name: &'static str| offset_delete_request::OffsetDeleteRequestTopic {
         name: name.into(),
         partitions: vec![offset_delete_request::OffsetDeleteRequestPartition { partition_index: 0 }],
@@ -297,16 +305,16 @@ fn offsets_are_deleted_by_what_the_present_generation_consumes() {
 
 #[test]
 fn two_members_share_a_group_and_one_dies() {
-    let mut b = bench();
-    let (one, join_one) = b.join_anew();
+    let mut b = harness();
+    let (one, join_one) = b.join_new_member();
     assert!(b.answer(join_one).is_none(), "an empty group waits for more members");
-    let (two, join_two) = b.join_anew();
-    b.pass(100);
-    b.pass(100);
+    let (two, join_two) = b.join_new_member();
+    b.advance(100);
+    b.advance(100);
     let (first, second) = (b.joined(join_one), b.joined(join_two));
     assert_eq!((first.generation_id, second.generation_id), (1, 1));
     assert_eq!(first.leader, one);
-    assert_eq!((first.members.len(), second.members.len()), (2, 0), "only the leader hears of the others");
+    assert_eq!((first.members.len(), second.members.len()), (2, 0), "only the leader gets the member list");
     let waiting = b.sync(&two, 1, &[]);
     assert!(b.answer(waiting).is_none(), "the leader has not assigned yet");
     let leader = b.sync(&one, 1, &[(&one, 1), (&two, 2)]);
@@ -315,9 +323,9 @@ fn two_members_share_a_group_and_one_dies() {
     assert_eq!(b.commit(&two, 1, 42), ErrorCode::None);
     assert_eq!(b.commit(&two, 0, 43), ErrorCode::IllegalGeneration);
     assert_eq!(b.commit("nobody", 1, 43), ErrorCode::UnknownMemberId);
-    // The second falls silent: the first is told to join again and is alone.
+    // The second member stops sending heartbeats. The first one is told to rejoin and is then alone.
     for _ in 0..4 {
-        b.pass(3_000);
+        b.advance(3_000);
         b.heartbeat(&one, 1);
     }
     assert_eq!(b.heartbeat(&one, 1), ErrorCode::RebalanceInProgress);
@@ -329,11 +337,11 @@ fn two_members_share_a_group_and_one_dies() {
 }
 
 #[test]
-fn another_coordinator_goes_on_where_this_one_stopped() {
-    let mut b = bench();
-    let (one, join_one) = b.join_anew();
-    b.pass(100);
-    b.pass(100);
+fn a_new_coordinator_continues_where_the_old_one_stopped() {
+    let mut b = harness();
+    let (one, join_one) = b.join_new_member();
+    b.advance(100);
+    b.advance(100);
     assert_eq!(b.joined(join_one).generation_id, 1);
     let sync = b.sync(&one, 1, &[(&one, 7)]);
     assert_eq!(b.synced(sync).0, ErrorCode::None);
@@ -349,13 +357,14 @@ fn another_coordinator_goes_on_where_this_one_stopped() {
     assert_eq!(next.answer(Token(900)), Some(Response::Deleted(ErrorCode::NonEmptyGroup)));
 }
 
-/// Java clients say something new of themselves with each start. Leader or not, and whatever the request's version.
+/// Java clients send different metadata after every restart. The test covers leaders, followers and both old and new
+/// request versions.
 #[test]
 fn a_static_member_comes_back_without_a_rebalance() {
-    let mut b = bench();
+    let mut b = harness();
     let joins = [b.join("", Some("one")), b.join("", Some("two"))];
-    b.pass(100);
-    b.pass(100);
+    b.advance(100);
+    b.advance(100);
     let mut ids = joins.map(|token| b.joined(token).member_id.into_owned());
     let syncs = [b.sync(&ids[1], 1, &[]), b.sync(&ids[0], 1, &[(&ids[0], 1), (&ids[1], 2)])];
     syncs.into_iter().for_each(|sync| assert_eq!(b.synced(sync).0, ErrorCode::None));
@@ -366,7 +375,7 @@ fn a_static_member_comes_back_without_a_rebalance() {
         assert_eq!((back.error_code, back.generation_id), (0, 1));
         let old = std::mem::replace(&mut ids[at], back.member_id.clone().into_owned());
         assert_eq!(b.heartbeat(&old, 1), ErrorCode::UnknownMemberId);
-        // An older client that believed to lead would assign anew.
+        // An older client would compute a new assignment if it saw itself as the leader.
         assert_eq!(
             (back.skip_assignment, back.leader == back.member_id),
             match version {
@@ -383,38 +392,38 @@ fn a_static_member_comes_back_without_a_rebalance() {
     assert_eq!(b.synced(sync), (ErrorCode::None, vec![2]), "its new id is in the log");
 }
 
-/// A generation of nobody would cost it what it is about to commit.
+/// A generation that nobody joined would make the member lose the offsets that it is about to commit.
 #[test]
-fn a_busy_static_member_is_waited_for() {
-    let mut b = bench();
+fn a_rebalance_waits_for_a_busy_static_member() {
+    let mut b = harness();
     let joins = [b.join("", Some("busy")), b.join("", Some("other"))];
-    b.pass(100);
-    b.pass(100);
+    b.advance(100);
+    b.advance(100);
     let [busy, other] = joins.map(|token| b.joined(token).member_id.into_owned());
     b.sync(&busy, 1, &[]);
     b.sync(&other, 1, &[]);
     assert_eq!(b.leave(&[&other]), [ErrorCode::None]);
-    // Longer than its rebalance timeout, within its session.
-    b.pass(6_000);
+    // This exceeds the member's rebalance timeout but not its session timeout.
+    b.advance(6_000);
     assert_eq!(b.commit(&busy, 1, 5), ErrorCode::None);
     let join = b.join(&busy, Some("busy"));
     assert_eq!(b.joined(join).generation_id, 2);
 }
 
-/// The group goes on without one that joined and is not heard of again, though its session is long.
+/// The group removes a member that joins but never syncs, even though its session is still alive.
 #[test]
-fn who_never_asks_for_its_assignment_goes() {
-    let mut b = bench();
-    let (one, join_one) = b.join_anew();
-    let (two, join_two) = b.join_anew();
-    b.pass(100);
-    b.pass(100);
+fn a_member_that_never_syncs_is_removed() {
+    let mut b = harness();
+    let (one, join_one) = b.join_new_member();
+    let (two, join_two) = b.join_new_member();
+    b.advance(100);
+    b.advance(100);
     assert_eq!((b.joined(join_one).generation_id, b.joined(join_two).generation_id), (1, 1));
     let sync = b.sync(&one, 1, &[(&one, 1), (&two, 2)]);
     assert_eq!(b.synced(sync).0, ErrorCode::None);
-    b.pass(4_000);
+    b.advance(4_000);
     assert_eq!((b.heartbeat(&one, 1), b.heartbeat(&two, 1)), (ErrorCode::None, ErrorCode::None));
-    b.pass(1_000);
+    b.advance(1_000);
     assert_eq!(
         (b.heartbeat(&one, 1), b.heartbeat(&two, 1)),
         (ErrorCode::RebalanceInProgress, ErrorCode::UnknownMemberId)
@@ -423,10 +432,10 @@ fn who_never_asks_for_its_assignment_goes() {
 
 #[test]
 fn members_that_leave_together_cost_one_rebalance() {
-    let mut b = bench();
-    let members = [b.join_anew(), b.join_anew(), b.join_anew()];
-    b.pass(100);
-    b.pass(100);
+    let mut b = harness();
+    let members = [b.join_new_member(), b.join_new_member(), b.join_new_member()];
+    b.advance(100);
+    b.advance(100);
     let [one, two, three] = members.map(|(id, token)| {
         b.joined(token);
         id
@@ -437,25 +446,26 @@ fn members_that_leave_together_cost_one_rebalance() {
     assert_eq!(b.joined(again[1]).generation_id, 2);
 }
 
-/// offset.metadata.max.bytes counts letters, as Java does; a retention of its own outlives the group's, or does not.
+/// `offset.metadata.max.bytes` counts UTF-16 code units, as in Java. A retention time in the request overrides the
+/// broker's.
 #[test]
-fn commits_of_old_clients_expire_when_they_asked_for() {
-    let mut b = bench();
+fn commits_of_old_clients_expire_after_the_requested_retention() {
+    let mut b = harness();
     assert_eq!(b.commit_with(0, "\u{e9}".repeat(4_096), 900_000), ErrorCode::None);
     assert_eq!(b.commit_with(1, "\u{e9}".repeat(4_097), -1), ErrorCode::OffsetMetadataTooLarge);
     assert_eq!(b.commit_with(1, "\u{1f600}".repeat(2_049), -1), ErrorCode::OffsetMetadataTooLarge);
     assert_eq!(b.commit_with(1, "\u{1f600}".repeat(2_048), -1), ErrorCode::None);
     b.fail_over();
-    b.pass(600_000);
+    b.advance(600_000);
     assert!(b.shard.offset("g", "t", 0).is_some());
-    b.pass(600_000);
+    b.advance(600_000);
     assert_eq!((b.shard.offset("g", "t", 0), b.shard.offsets_of("g").len()), (None, 1));
-    b.pass(b.config.retention_ms);
+    b.advance(b.config.retention_ms);
     assert!(!b.shard.knows("g"));
 }
 
 #[test]
-fn groups_go_where_kafka_puts_them() {
+fn groups_map_to_the_same_partitions_as_in_kafka() {
     // Utils.abs(groupId.hashCode) % 50 of a running broker.
     assert_eq!(partition_of("", 50), 0);
     assert_eq!(partition_of("console-consumer", 50), java_hash("console-consumer") % 50);
@@ -463,17 +473,17 @@ fn groups_go_where_kafka_puts_them() {
 }
 
 #[test]
-fn a_rebalance_of_ten_thousand_members_asks_nobody_twice() {
-    let mut b = bench();
-    let joins: Vec<(String, Token)> = (0..10_000).map(|_| b.join_quickly()).collect();
-    b.pass(100);
-    b.pass(100);
+fn a_rebalance_of_ten_thousand_members_answers_each_member_once() {
+    let mut b = harness();
+    let joins: Vec<(String, Token)> = (0..10_000).map(|_| b.join_without_checks()).collect();
+    b.advance(100);
+    b.advance(100);
     let leader = b.joined(joins[0].1);
     assert_eq!(leader.generation_id, 1);
     let all = leader.members.len() + usize::from(leader.members.is_empty());
-    assert!(all == 10_000 || leader.leader != joins[0].0, "the leader hears of all");
+    assert!(all == 10_000 || leader.leader != joins[0].0, "the leader gets all members");
     assert_eq!(b.answers.len(), 9_999, "everybody is answered once");
-    // Nothing is looked at again before the first session can be over.
+    // No timer fires before the earliest possible deadline.
     assert!(b.shard.next_deadline() > b.now.mono_ms + 4_000);
 }
 

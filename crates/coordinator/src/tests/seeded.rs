@@ -1,5 +1,5 @@
-//! Seeded lives of a group: members of both protocols come, go, are slow and fall silent, topics grow, coordinators die.
-//! At any time a partition is used by one member at most; when it is quiet all are used.
+//! Seeded random histories of a consumer group: members join, leave, lag and crash, topics grow, and coordinators fail.
+//! A partition never has more than one owner, and every partition has an owner once the group settles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,17 +7,17 @@ use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
 
 use super::consumer::Client;
-use super::{Bench, bench_with};
+use super::{Harness, harness_with};
 use crate::*;
 
-struct Life {
-    b: Bench,
+struct History {
+    b: Harness,
     rng: fastrand::Rng,
     clients: BTreeMap<String, Client>,
     names: usize,
 }
 
-impl Life {
+impl History {
     fn check_owners(&self, seed: u64) {
         let mut owners: BTreeMap<(Uuid, i32), &str> = BTreeMap::new();
         for (name, client) in &self.clients {
@@ -53,16 +53,16 @@ impl Life {
                         protocol::messages::ConsumerGroupHeartbeatRequest { member_epoch: epoch, ..client.request() };
                     self.b.send(&request);
                     if epoch == -2 {
-                        // It is started again under another id.
+                        // The member restarts under a new id.
                         self.names += 1;
                         let name = format!("m{}", self.names);
                         let again = Client { id: name.clone(), epoch: 0, owned: BTreeSet::new(), ..client };
-                        self.clients.insert(name, Client { told: BTreeSet::new(), ..again });
+                        self.clients.insert(name, Client { assignment: BTreeSet::new(), ..again });
                     }
                 }
             }
             9..11 => {
-                // It dies: nothing is heard of it, and what it had is not used any more.
+                // The member crashes. It sends no more heartbeats and stops using its partitions.
                 if let Some(name) = self.any() {
                     self.clients.remove(&name);
                 }
@@ -78,17 +78,17 @@ impl Life {
             13..15 => self.b.fail_over(),
             15..60 => {
                 if let Some(name) = self.any() {
-                    self.beat(&name);
+                    self.send_heartbeat(&name);
                 }
             }
             60..85 => {
                 if let Some(client) = self.any().and_then(|name| self.clients.get_mut(&name)) {
-                    client.follow();
+                    client.apply_assignment();
                 }
             }
             _ => {
                 let ms = self.rng.i64(1..600);
-                self.b.pass(ms);
+                self.b.advance(ms);
             }
         }
     }
@@ -98,13 +98,14 @@ impl Life {
         self.clients.keys().nth(at).cloned()
     }
 
-    fn beat(&mut self, name: &str) {
+    fn send_heartbeat(&mut self, name: &str) {
         let Some(client) = self.clients.get_mut(name) else { return };
-        client.says_all |= client.epoch == 0 || self.rng.bool();
+        client.sends_full_request |= client.epoch == 0 || self.rng.bool();
         let response = self.b.send(&client.request());
-        // A lost answer: the member asks again with the epoch that it knows, and says all, so that it is told all.
-        client.says_all = client.epoch > 0 && self.rng.u8(..10) == 0;
-        if client.says_all {
+        // The response is lost. The member retries with its old epoch and a full request, so that it gets the full
+        // assignment.
+        client.sends_full_request = client.epoch > 0 && self.rng.u8(..10) == 0;
+        if client.sends_full_request {
             return;
         }
         let code = ErrorCode::from_i16(response.error_code);
@@ -117,58 +118,59 @@ impl Life {
             ErrorCode::GroupIdNotFound,
         ];
         assert!(expected.contains(&code), "{code:?}: {:?}", response.error_message);
-        client.hear(&response);
-        // Partitions that it must give up are not processed from here on, but it may be slow to say so.
+        client.on_response(&response);
+        // The member stops processing revoked partitions now, but may report that later.
     }
 }
 
-/// Whether all was well; a planted fault may also be noticed by the machine's own asserts.
-fn live(seed: u64, planted: PlantedGroupFaults) {
+/// Runs one history and panics on a violation. The shard's own assertions may also catch a planted fault.
+fn run_history(seed: u64, planted: PlantedGroupFaults) {
     let config = GroupConfig { initial_rebalance_delay_ms: 0, planted, ..GroupConfig::default() };
-    let mut b = bench_with(config);
+    let mut b = harness_with(config);
     b.facts.put(1, "a", 3);
     b.facts.put(2, "b", 2);
-    let mut life = Life { b, rng: fastrand::Rng::with_seed(seed), clients: BTreeMap::new(), names: 0 };
+    let mut history = History { b, rng: fastrand::Rng::with_seed(seed), clients: BTreeMap::new(), names: 0 };
     for _ in 0..400 {
-        life.step();
-        life.check_owners(seed);
+        history.step();
+        history.check_owners(seed);
     }
-    // Quiet: the living follow, the dead are noticed.
+    // The faults end. Live members reconcile, and the sessions of crashed members expire.
     for _ in 0..70 {
-        life.b.pass(1_500);
-        let names: Vec<String> = life.clients.keys().cloned().collect();
+        history.b.advance(1_500);
+        let names: Vec<String> = history.clients.keys().cloned().collect();
         for name in names {
-            let client = life.clients.get_mut(&name).expect("there");
-            client.says_all |= client.epoch == 0;
-            let response = life.b.send(&client.request());
-            client.says_all = false;
-            client.hear(&response);
-            client.follow();
-            life.check_owners(seed);
+            let client = history.clients.get_mut(&name).expect("there");
+            client.sends_full_request |= client.epoch == 0;
+            let response = history.b.send(&client.request());
+            client.sends_full_request = false;
+            client.on_response(&response);
+            client.apply_assignment();
+            history.check_owners(seed);
         }
     }
-    let wanted: BTreeSet<String> = life
+    let wanted: BTreeSet<String> = history
         .clients
         .values()
         .flat_map(|c| if c.regex.is_some() { vec!["a".to_owned(), "b".to_owned()] } else { c.topics.clone() })
         .collect();
-    let partitions: i32 = life.b.facts.topics.values().filter(|t| wanted.contains(&t.name)).map(|t| t.partitions).sum();
-    let used: usize = life.clients.values().map(|client| client.owned.len()).sum();
+    let partitions: i32 =
+        history.b.facts.topics.values().filter(|t| wanted.contains(&t.name)).map(|t| t.partitions).sum();
+    let used: usize = history.clients.values().map(|client| client.owned.len()).sum();
     assert_eq!(used as i32, partitions, "seed {seed}: partitions without an owner");
-    let state = life.b.shard.describe_consumer("g", &life.b.facts).map(|group| group.group_state.into_owned());
-    assert!(life.clients.is_empty() || state.as_deref() == Some("Stable"), "seed {seed}: {state:?}");
+    let state = history.b.shard.describe_consumer("g", &history.b.facts).map(|group| group.group_state.into_owned());
+    assert!(history.clients.is_empty() || state.as_deref() == Some("Stable"), "seed {seed}: {state:?}");
 }
 
 #[test]
 fn a_partition_has_one_owner_at_most_and_one_in_the_end() {
     for seed in 0..100 {
-        live(seed, PlantedGroupFaults::default());
+        run_history(seed, PlantedGroupFaults::default());
     }
 }
 
 #[test]
 fn a_coordinator_that_gives_a_partition_away_too_soon_is_caught() {
     let planted = PlantedGroupFaults { share_partitions: true, ..PlantedGroupFaults::default() };
-    let caught = (0..20).any(|seed| std::panic::catch_unwind(|| live(seed, planted)).is_err());
-    assert!(caught, "nobody noticed");
+    let caught = (0..20).any(|seed| std::panic::catch_unwind(|| run_history(seed, planted)).is_err());
+    assert!(caught, "no seed detected the planted fault");
 }

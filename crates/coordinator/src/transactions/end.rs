@@ -1,4 +1,4 @@
-//! EndTxn, and the ends that no client asks for: of producers that are fenced, and of transactions that take too long.
+//! EndTxn, and the aborts that the coordinator starts itself when it fences a producer or a transaction times out.
 
 use protocol::error::ErrorCode;
 use protocol::time::Now;
@@ -7,17 +7,17 @@ use super::state::{EPOCH_PER_TRANSACTION, NO_EPOCH, NO_ID, Transaction, is_exhau
 use super::{Entry, TransactionResponse, TransactionShard, TransactionState};
 use crate::machine::{Producer, Token};
 
-/// How a call compares with what the log says.
+/// How the producer epoch of a request relates to the stored one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Call {
-    /// The producer as it is now.
+enum RequestEpoch {
+    /// The request has the current epoch.
     Current,
-    /// The producer as it was before its last transaction ended: it did not hear of the end.
-    Again,
+    /// The request has the epoch from before the last transaction ended. The producer missed the response and retries.
+    Retry,
 }
 
 impl TransactionShard {
-    /// `client_version` is the transaction version that the producer speaks.
+    /// Handles EndTxn. `client_version` is the transaction version that the producer uses.
     pub fn end(&mut self, id: &str, producer: Producer, commit: bool, client_version: i16, token: Token, now: Now) {
         let outcome = match client_version >= EPOCH_PER_TRANSACTION {
             true => self.end_with_new_epoch(id, producer, commit, token, now),
@@ -37,7 +37,8 @@ impl TransactionShard {
         self.entries.get(id).ok_or(ErrorCode::InvalidProducerIdMapping)
     }
 
-    /// Transaction versions 0 and 1. `Ok(Some)`: it was done before. `Ok(None)`: the answer follows.
+    /// Handles transaction versions 0 and 1. Returns `Ok(Some)` for a retry of a completed request, and `Ok(None)` if
+    /// the response follows the write.
     fn end_with_same_epoch(
         &mut self,
         id: &str,
@@ -59,7 +60,7 @@ impl TransactionShard {
         }
         match current.state {
             TransactionState::Ongoing => {
-                let mut next = current.next(prepared(commit), now.wall_ms);
+                let mut next = current.next(prepare_state(commit), now.wall_ms);
                 next.client_version = 0;
                 next.next_producer_id = NO_ID;
                 self.write(id, next, Some((token, TransactionResponse::Ended(Ok(None)))));
@@ -67,11 +68,12 @@ impl TransactionShard {
             }
             TransactionState::CompleteCommit if commit => Ok(Some(None)),
             TransactionState::CompleteAbort if !commit => Ok(Some(None)),
-            state => Err(invalid(id, state, commit)),
+            state => Err(invalid_state(id, state, commit)),
         }
     }
 
-    /// Transaction version 2: every end raises the epoch, so that a call tells by its epoch which transaction it means.
+    /// Handles transaction version 2. Every EndTxn bumps the epoch, so the epoch of a request identifies its
+    /// transaction.
     fn end_with_new_epoch(
         &mut self,
         id: &str,
@@ -85,32 +87,32 @@ impl TransactionShard {
         if entry.is_busy() {
             return Err(ErrorCode::ConcurrentTransactions);
         }
-        // The producer's epochs were used up by the end that it did not hear of.
+        // The producer missed the response to an EndTxn that exhausted its epochs.
         let overflowed =
             current.previous_producer_id == producer.id && is_exhausted(producer.epoch) && current.epoch == 0;
         if producer.id != current.producer_id && !overflowed {
             return Err(ErrorCode::InvalidProducerIdMapping);
         }
-        let call = match current.state {
-            _ if producer.epoch == current.epoch && !overflowed => Call::Current,
+        let request_epoch = match current.state {
+            _ if producer.epoch == current.epoch && !overflowed => RequestEpoch::Current,
             TransactionState::CompleteCommit | TransactionState::CompleteAbort
                 if overflowed || current.epoch == producer.epoch.wrapping_add(1) =>
             {
-                Call::Again
+                RequestEpoch::Retry
             }
-            _ if self.config.planted.accept_fenced_producers => Call::Current,
+            _ if self.config.planted.accept_fenced_producers => RequestEpoch::Current,
             _ => return Err(ErrorCode::ProducerFenced),
         };
-        match (current.state, call, commit) {
+        match (current.state, request_epoch, commit) {
             (TransactionState::Ongoing, ..) => {}
-            (TransactionState::CompleteCommit, Call::Again, true)
-            | (TransactionState::CompleteAbort, Call::Again, false) => {
+            (TransactionState::CompleteCommit, RequestEpoch::Retry, true)
+            | (TransactionState::CompleteAbort, RequestEpoch::Retry, false) => {
                 return Ok(Some(Some(Producer { id: current.producer_id, epoch: current.epoch })));
             }
-            // An abort of a transaction that has written nothing raises the epoch all the same: what is still under way
-            // must not begin it later.
-            (_, Call::Current, false) => {}
-            (state, ..) => return Err(invalid(id, state, commit)),
+            // Aborting an empty transaction also bumps the epoch, so that a delayed request cannot start the
+            // transaction later.
+            (_, RequestEpoch::Current, false) => {}
+            (state, ..) => return Err(invalid_state(id, state, commit)),
         }
         let next = self.prepare_with_new_epoch(id, commit, now)?;
         let after = next.completed(now.wall_ms);
@@ -121,12 +123,12 @@ impl TransactionShard {
 
     fn prepare_with_new_epoch(&mut self, id: &str, commit: bool, now: Now) -> Result<Transaction, ErrorCode> {
         let current = &self.entries.get(id).ok_or(ErrorCode::InvalidProducerIdMapping)?.current;
-        let mut next = current.next(prepared(commit), now.wall_ms);
-        if current.state.is_over() {
+        let mut next = current.next(prepare_state(commit), now.wall_ms);
+        if current.state.is_idle() {
             next.start_ms = now.wall_ms;
         }
         next.last_epoch = current.epoch;
-        // The highest epoch is used by nobody but the coordinator, and only once.
+        // Only the coordinator uses the highest epoch, and only once.
         next.epoch = current.epoch.saturating_add(1);
         next.client_version = EPOCH_PER_TRANSACTION;
         let exhausted = current.is_epoch_exhausted();
@@ -134,7 +136,7 @@ impl TransactionShard {
         Ok(next)
     }
 
-    /// Aborts an open transaction under an epoch that its producer does not have.
+    /// Aborts an open transaction with a bumped epoch, which fences its producer.
     pub(super) fn fence_and_abort(&mut self, id: &str, now: Now) -> Result<(), ErrorCode> {
         let next = match self.version >= EPOCH_PER_TRANSACTION {
             true => self.prepare_with_new_epoch(id, false, now)?,
@@ -152,7 +154,7 @@ impl TransactionShard {
         Ok(())
     }
 
-    /// A transaction of a two-phase commit has no time-out (KIP-939): its timeout is the largest there is.
+    /// A two-phase-commit transaction (KIP-939) never times out. Its timeout is `i32::MAX`.
     pub(super) fn abort_timed_out(&mut self, now: Now) {
         let is_late = |e: &Entry| {
             let (start_ms, timeout_ms) = (e.current.start_ms, e.current.timeout_ms);
@@ -161,19 +163,28 @@ impl TransactionShard {
         let late = self.ongoing.iter().filter(|id| self.entries.get(*id).is_some_and(is_late));
         for id in late.cloned().collect::<Vec<_>>() {
             match self.fence_and_abort(&id, now) {
-                Ok(()) => tracing::info!(transactional_id = id, "transaction took longer than its timeout: aborted"),
-                // Without a producer id at hand the next check will have one.
-                Err(error) => tracing::debug!(transactional_id = id, error = error.name(), "not aborted"),
+                Ok(()) => tracing::info!(transactional_id = id, "transaction timed out and is aborted"),
+                // No spare producer id is available. The next check tries again.
+                Err(error) => tracing::debug!(
+                    transactional_id = id,
+                    error = error.name(),
+                    "timed-out transaction cannot be aborted yet"
+                ),
             }
         }
     }
 }
 
-fn prepared(commit: bool) -> TransactionState {
+fn prepare_state(commit: bool) -> TransactionState {
     if commit { TransactionState::PrepareCommit } else { TransactionState::PrepareAbort }
 }
 
-fn invalid(id: &str, state: TransactionState, commit: bool) -> ErrorCode {
-    tracing::debug!(transactional_id = id, state = state.name(), commit, "a transaction in this state is not so ended");
+fn invalid_state(id: &str, state: TransactionState, commit: bool) -> ErrorCode {
+    tracing::debug!(
+        transactional_id = id,
+        state = state.name(),
+        commit,
+        "EndTxn is not valid in this transaction state"
+    );
     ErrorCode::InvalidTxnState
 }

@@ -1,4 +1,4 @@
-//! InitProducerId: who speaks for a transactional id from now on. Whoever did before is fenced by the epoch.
+//! InitProducerId gives a transactional id to a new producer. The bumped epoch fences the previous producer.
 
 use protocol::error::ErrorCode;
 use protocol::time::Now;
@@ -8,7 +8,7 @@ use super::{Entry, TransactionResponse, TransactionShard, TransactionState};
 use crate::machine::{Producer, Token};
 
 impl TransactionShard {
-    /// `expected` is whom the client takes itself for; a new client knows of nobody.
+    /// `expected` is the producer id and epoch that the client already has. A new client has none.
     pub fn init(&mut self, id: &str, timeout_ms: i32, expected: Option<Producer>, token: Token, now: Now) {
         if let Err(code) = self.try_init(id, timeout_ms, expected, token, now) {
             self.respond(token, TransactionResponse::Init(Err(code)));
@@ -30,13 +30,13 @@ impl TransactionShard {
             let new_id = self.take_id()?;
             self.entries.insert(id.to_owned(), Entry::new(Transaction::new(new_id)));
         }
-        let entry = self.entries.get(id).expect("made above if it was not there");
+        let entry = self.entries.get(id).expect("inserted above if it was missing");
         if entry.is_changing {
             return Err(ErrorCode::ConcurrentTransactions);
         }
         let current = &entry.current;
         let is_known = |e: Producer| {
-            // The last clause: the answer that told of a new id may have been lost.
+            // The last clause covers a client that missed the response with its new producer id.
             current.epoch == NO_EPOCH
                 || e.id == current.producer_id
                 || (e.id == current.previous_producer_id && is_exhausted(e.epoch))
@@ -49,7 +49,7 @@ impl TransactionShard {
             return Err(ErrorCode::ConcurrentTransactions);
         }
         if current.state == TransactionState::Ongoing {
-            // The epoch that fences is given to nobody: the client comes again and gets the one above.
+            // No producer gets the fencing epoch. The client retries and gets the next one.
             self.fence_and_abort(id, now)?;
             return Err(ErrorCode::ConcurrentTransactions);
         }
@@ -60,7 +60,7 @@ impl TransactionShard {
             next.last_epoch = if expected.is_some() { current.epoch } else { NO_EPOCH };
             (next.producer_id, next.epoch) = (self.take_id()?, 0);
         } else {
-            (next.epoch, next.last_epoch) = raised_epoch(current, expected)?;
+            (next.epoch, next.last_epoch) = bumped_epoch(current, expected)?;
         }
         let producer = Producer { id: next.producer_id, epoch: next.epoch };
         tracing::info!(
@@ -78,16 +78,16 @@ impl TransactionShard {
     }
 }
 
-/// The next epoch and the last one (KIP-360).
-fn raised_epoch(current: &Transaction, expected: Option<Producer>) -> Result<(i16, i16), ErrorCode> {
+/// Returns the new epoch and the new `last_epoch` (KIP-360).
+fn bumped_epoch(current: &Transaction, expected: Option<Producer>) -> Result<(i16, i16), ErrorCode> {
     if current.is_epoch_exhausted() {
-        // The client does not know that its epochs are used up, for it is not at the last one.
+        // The epochs are exhausted, and the client does not have the last one.
         return Err(ErrorCode::ProducerFenced);
     }
     match expected {
         None => Ok((current.epoch + 1, NO_EPOCH)),
         Some(e) if current.epoch == NO_EPOCH || e.epoch == current.epoch => Ok((current.epoch + 1, current.epoch)),
-        // A call that was carried out and is made again; whoever came new in between would have set the last epoch to −1.
+        // This is a retry of a completed request. A new producer in between would have reset `last_epoch` to -1.
         Some(e) if e.epoch == current.last_epoch => Ok((current.epoch, current.last_epoch)),
         Some(_) => Err(ErrorCode::ProducerFenced),
     }

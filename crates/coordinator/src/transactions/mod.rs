@@ -1,9 +1,8 @@
-//! One partition of `__transaction_state`: its transactional ids, and what they are on their way to.
+//! The transaction coordinator for one partition of `__transaction_state`.
 //!
-//! A change of a transactional id is decided, written, and takes effect when it is committed; until then everybody else
-//! who wants to change it is told CONCURRENT_TRANSACTIONS. The end of a transaction is two such changes, Prepare and
-//! Complete. Between them the partitions must hear of it: the shard hands out [`Markers`], its owner brings them to the
-//! partitions' leaders and reports each that has one.
+//! A state change of a transactional id takes effect when its record is committed. Until then, other changes get
+//! CONCURRENT_TRANSACTIONS. Ending a transaction takes two changes, Prepare and Complete. Between them the shard emits
+//! [`Markers`]. Its owner sends them to the partition leaders and reports each partition that has written its marker.
 
 mod end;
 mod init;
@@ -28,19 +27,19 @@ pub use view::ListFilter;
 /// The internal topic that holds transactional ids.
 pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 
-/// Tombstones of one batch; more of them make several.
+/// The maximum number of tombstones in one batch.
 const TOMBSTONES_MAX: usize = 256;
 
-/// Test-only: each breaks one rule on purpose, to prove that a checker notices. All off in any real node.
+/// Bugs that tests switch on to prove that a checker detects them. A real node has all of them off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedTransactionFaults {
-    /// The end of a transaction is answered before its record is committed.
+    /// EndTxn is acknowledged before its record is committed.
     pub answer_ends_early: bool,
-    /// A transaction is complete before its partitions have heard of its end.
+    /// A transaction completes before its markers are written.
     pub complete_without_markers: bool,
-    /// A producer's epoch is not compared with the one that its transactional id has by now.
+    /// A producer's epoch is not compared with the current epoch of its transactional id.
     pub accept_fenced_producers: bool,
-    /// A new coordinator does not finish what its predecessor has decided.
+    /// A new coordinator does not complete the transactions that its predecessor prepared.
     pub forget_prepared: bool,
 }
 
@@ -72,15 +71,15 @@ impl Default for TransactionConfig {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransactionResponse {
-    /// Of InitProducerId.
+    /// The response to InitProducerId.
     Init(Result<Producer, ErrorCode>),
-    /// Of AddPartitionsToTxn and AddOffsetsToTxn.
+    /// The response to AddPartitionsToTxn or AddOffsetsToTxn.
     Added(ErrorCode),
-    /// Of EndTxn; the producer to go on as, where each transaction has its own epoch.
+    /// The response to EndTxn. With transaction version 2, it has the producer id and epoch for the next transaction.
     Ended(Result<Option<Producer>, ErrorCode>),
 }
 
-/// What the partitions of a transaction must be told.
+/// The markers to write to the partitions of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Markers {
     pub transactional_id: String,
@@ -91,38 +90,38 @@ pub struct Markers {
     pub partitions: BTreeSet<TopicPartition>,
 }
 
-/// What to do when a write is committed.
-enum Then {
-    Become { id: String, next: Box<Transaction>, answers: Vec<(Token, TransactionResponse)> },
-    Forget(Vec<String>),
+/// The action to run when a write is committed.
+enum OnCommit {
+    Transition { id: String, next: Box<Transaction>, answers: Vec<(Token, TransactionResponse)> },
+    Expire(Vec<String>),
 }
 
-/// Invariants: `current` is what the log says, up to its committed end; `is_changing` exactly while a record of this id
-/// is written and not committed; `markers_left` is a subset of the partitions, and empty unless the end is prepared;
+/// Invariants: `current` is the committed state; `is_changing` is set exactly while a record of this id is written but
+/// not committed; `markers_left` is a subset of the partitions, and is empty unless the state is a Prepare state;
 /// `held` is empty unless the entry is busy.
 #[derive(Debug)]
 struct Entry {
     current: Transaction,
     is_changing: bool,
     markers_left: BTreeSet<TopicPartition>,
-    /// When the partitions began to be told of the end.
-    told_since_ms: i64,
+    /// The time at which the coordinator started to send markers.
+    markers_since_ms: i64,
     held: Vec<Addition>,
 }
 
 impl Entry {
     fn new(current: Transaction) -> Self {
-        Self { current, is_changing: false, markers_left: BTreeSet::new(), told_since_ms: 0, held: Vec::new() }
+        Self { current, is_changing: false, markers_left: BTreeSet::new(), markers_since_ms: 0, held: Vec::new() }
     }
 
-    /// Somebody else's change is under way.
+    /// Whether a state change is in progress.
     fn is_busy(&self) -> bool {
         self.is_changing || self.current.state.is_prepared()
     }
 }
 
-/// Invariants: see [`Entry`]; `ongoing` names exactly the ids whose transaction is open; `held_due` names every id that
-/// holds an addition, in the order in which they are given up.
+/// Invariants: see [`Entry`]; `ongoing` lists exactly the ids with an open transaction; `held_due` lists every id that
+/// holds an addition, in the order in which the additions time out.
 pub struct TransactionShard {
     config: TransactionConfig,
     coordinator_epoch: i32,
@@ -131,19 +130,19 @@ pub struct TransactionShard {
     entries: BTreeMap<String, Entry>,
     ongoing: BTreeSet<String>,
     held_due: VecDeque<(i64, String)>,
-    /// A producer id that nobody has, for whoever needs one next.
+    /// An unused producer id for the next request that needs one.
     spare_id: Option<i64>,
     outputs: Vec<Output<TransactionResponse>>,
     markers: Vec<Markers>,
-    writes: BTreeMap<Ticket, Then>,
+    writes: BTreeMap<Ticket, OnCommit>,
     ticket_next: u64,
     abort_due_ms: i64,
     expire_due_ms: i64,
 }
 
 impl TransactionShard {
-    /// `coordinator_epoch` is the leader epoch of the partition: markers carry it, so that the partitions' leaders know
-    /// a coordinator that has been succeeded.
+    /// `coordinator_epoch` is the leader epoch of the partition. Markers carry it so that partition leaders can fence a
+    /// stale coordinator.
     pub fn new(config: TransactionConfig, coordinator_epoch: i32, version: i16, now: Now) -> Self {
         Self {
             config,
@@ -170,7 +169,8 @@ impl TransactionShard {
         self.version = version;
     }
 
-    /// Before a call of [`TransactionShard::init`] or [`TransactionShard::end`]: whether to supply a producer id.
+    /// Whether the caller should supply a producer id before it calls [`TransactionShard::init`] or
+    /// [`TransactionShard::end`].
     pub fn wants_id(&self) -> bool {
         self.spare_id.is_none()
     }
@@ -183,7 +183,7 @@ impl TransactionShard {
         self.outputs.push(Output::Respond(token, response));
     }
 
-    /// Puts the next state of an id into the log.
+    /// Writes the next state of a transactional id.
     fn write(&mut self, id: &str, next: Transaction, answer: Option<(Token, TransactionResponse)>) {
         self.write_and_answer(id, next, answer.into_iter().collect());
     }
@@ -197,7 +197,7 @@ impl TransactionShard {
             true => (answers, Vec::new()),
             false => (Vec::new(), answers),
         };
-        self.writes.insert(ticket, Then::Become { id: id.to_owned(), next: Box::new(next), answers });
+        self.writes.insert(ticket, OnCommit::Transition { id: id.to_owned(), next: Box::new(next), answers });
         self.outputs.push(Output::Write(ticket, vec![record]));
         early.into_iter().for_each(|(token, response)| self.respond(token, response));
     }
@@ -208,8 +208,8 @@ impl TransactionShard {
         ticket
     }
 
-    fn become_next(&mut self, id: &str, next: Transaction, now: Now) {
-        let entry = self.entries.get_mut(id).expect("an id whose change is under way is not forgotten");
+    fn apply_transition(&mut self, id: &str, next: Transaction, now: Now) {
+        let entry = self.entries.get_mut(id).expect("an id with an uncommitted change does not expire");
         match next.state {
             TransactionState::Ongoing => self.ongoing.insert(id.to_owned()),
             _ => self.ongoing.remove(id),
@@ -217,15 +217,15 @@ impl TransactionShard {
         entry.is_changing = false;
         entry.current = next;
         if entry.current.state.is_prepared() {
-            self.tell_partitions(id, now);
+            self.emit_markers(id, now);
         }
     }
 
-    /// The end of a transaction is decided: its partitions get their markers.
-    fn tell_partitions(&mut self, id: &str, now: Now) {
+    /// Emits the markers of a prepared transaction.
+    fn emit_markers(&mut self, id: &str, now: Now) {
         let Some(entry) = self.entries.get_mut(id) else { return };
         let current = &entry.current;
-        entry.told_since_ms = now.wall_ms;
+        entry.markers_since_ms = now.wall_ms;
         if current.partitions.is_empty() || self.config.planted.complete_without_markers {
             return self.complete(id);
         }
@@ -242,7 +242,7 @@ impl TransactionShard {
 
     fn complete(&mut self, id: &str) {
         let Some(entry) = self.entries.get(id) else { return };
-        let done = entry.current.completed(entry.told_since_ms);
+        let done = entry.current.completed(entry.markers_since_ms);
         self.write(id, done, None);
     }
 
@@ -250,7 +250,7 @@ impl TransactionShard {
         std::mem::take(&mut self.markers)
     }
 
-    /// These partitions have the marker, or need none any more.
+    /// Called when partitions have written their marker or no longer need one.
     pub fn on_marked<'p>(
         &mut self,
         id: &str,
@@ -271,7 +271,7 @@ impl TransactionShard {
         }
     }
 
-    /// Transactions that took longer than their producers had asked for, and ids that nobody uses any more.
+    /// Aborts transactions that have timed out and expires unused transactional ids.
     fn run_checks(&mut self, now: Now) {
         if now.mono_ms >= self.abort_due_ms {
             self.abort_due_ms = now.mono_ms + self.config.abort_check_ms;
@@ -285,15 +285,15 @@ impl TransactionShard {
 
     fn expire_ids(&mut self, now: Now) {
         let oldest_ms = now.wall_ms - self.config.expiration_ms;
-        let is_old = |e: &Entry| !e.is_busy() && e.current.state.is_over() && e.current.updated_ms <= oldest_ms;
+        let is_old = |e: &Entry| !e.is_busy() && e.current.state.is_idle() && e.current.updated_ms <= oldest_ms;
         let old: Vec<String> = self.entries.iter().filter(|(_, e)| is_old(e)).map(|(id, _)| id.clone()).collect();
         for ids in old.chunks(TOMBSTONES_MAX) {
-            tracing::info!(ids = ids.len(), "transactional ids are forgotten after transactional.id.expiration.ms");
+            tracing::info!(ids = ids.len(), "transactional ids expire after transactional.id.expiration.ms");
             for id in ids {
                 self.entries.get_mut(id).expect("listed above").is_changing = true;
             }
             let ticket = self.new_ticket();
-            self.writes.insert(ticket, Then::Forget(ids.to_vec()));
+            self.writes.insert(ticket, OnCommit::Expire(ids.to_vec()));
             self.outputs.push(Output::Write(ticket, ids.iter().map(|id| state::tombstone(id)).collect()));
         }
     }
@@ -333,12 +333,12 @@ impl Shard for TransactionShard {
         Ticket(self.ticket_next)
     }
 
-    /// This topic takes part in no transaction.
+    /// This topic is never part of a transaction.
     fn on_transaction_end(&mut self, _producer_id: i64, _commit: bool, _before: Ticket) {}
 
     fn on_refused(&mut self, _ticket: Ticket, _code: ErrorCode) {}
 
-    /// What an earlier coordinator has decided is brought to its end.
+    /// Completes the transactions that an earlier coordinator prepared.
     fn on_loaded(&mut self, (): &(), now: Now) {
         if self.config.planted.forget_prepared {
             return;
@@ -346,19 +346,19 @@ impl Shard for TransactionShard {
         let prepared = self.entries.iter().filter(|(_, e)| e.current.state.is_prepared());
         let ids: Vec<String> = prepared.map(|(id, _)| id.clone()).collect();
         for id in ids {
-            self.tell_partitions(&id, now);
+            self.emit_markers(&id, now);
         }
     }
 
     fn on_committed(&mut self, ticket: Ticket, now: Now) {
         match self.writes.remove(&ticket) {
             None => {}
-            Some(Then::Become { id, next, answers }) => {
-                self.become_next(&id, *next, now);
+            Some(OnCommit::Transition { id, next, answers }) => {
+                self.apply_transition(&id, *next, now);
                 answers.into_iter().for_each(|(token, response)| self.respond(token, response));
                 self.release_held(&id, now);
             }
-            Some(Then::Forget(ids)) => {
+            Some(OnCommit::Expire(ids)) => {
                 let gone: Vec<Entry> = ids.iter().filter_map(|id| self.entries.remove(id)).collect();
                 for addition in gone.into_iter().flat_map(|entry| entry.held) {
                     self.respond(addition.token, TransactionResponse::Added(ErrorCode::InvalidProducerIdMapping));
@@ -384,14 +384,17 @@ impl Shard for TransactionShard {
 
     fn check(&self) {
         for (id, entry) in &self.entries {
-            // An id whose first record is under way has no epoch yet.
+            // An id has no epoch until its first record is committed.
             if entry.current.epoch >= 0 {
                 entry.current.check();
             }
             let is_ongoing = entry.current.state == TransactionState::Ongoing;
-            assert_eq!(is_ongoing, self.ongoing.contains(id), "{id}: is it ongoing?");
-            assert!(entry.held.is_empty() || entry.is_busy(), "{id}: an addition that nothing holds up");
-            assert!(entry.markers_left.is_subset(&entry.current.partitions), "{id}: markers for others");
+            assert_eq!(is_ongoing, self.ongoing.contains(id), "{id}: the set of ongoing transactions is wrong");
+            assert!(entry.held.is_empty() || entry.is_busy(), "{id}: an idle entry holds an addition");
+            assert!(
+                entry.markers_left.is_subset(&entry.current.partitions),
+                "{id}: markers are due for partitions outside the transaction"
+            );
         }
     }
 }

@@ -1,5 +1,5 @@
-//! AddPartitionsToTxn, AddOffsetsToTxn: partitions that a transaction writes to, before it does; and the question of a
-//! partition's leader whether it is so (KIP-890).
+//! AddPartitionsToTxn and AddOffsetsToTxn add partitions to a transaction before the producer writes to them. Partition
+//! leaders also use AddPartitionsToTxn to verify that a partition was added (KIP-890).
 
 use protocol::error::ErrorCode;
 use protocol::time::Now;
@@ -8,10 +8,11 @@ use super::state::EPOCH_PER_TRANSACTION;
 use super::{TopicPartition, TransactionResponse, TransactionShard, TransactionState};
 use crate::machine::{Producer, Token};
 
-/// As long as a partition's leader asks again by default (`add.partitions.to.txn.retry.backoff.max.ms`).
+/// The maximum time that an addition waits. It equals the default of `add.partitions.to.txn.retry.backoff.max.ms`, for
+/// which a partition leader would retry.
 const HOLD_MS: i64 = 100;
 
-/// Partitions that come into a transaction when the change of its id that is under way is over.
+/// Partitions to add to a transaction. They may have to wait for a state change that is in progress.
 #[derive(Debug)]
 pub(super) struct Addition {
     producer: Producer,
@@ -22,7 +23,7 @@ pub(super) struct Addition {
 }
 
 impl TransactionShard {
-    /// `client_version` is the transaction version that the producer speaks.
+    /// `client_version` is the transaction version that the producer uses.
     pub fn add_partitions(
         &mut self,
         id: &str,
@@ -33,13 +34,14 @@ impl TransactionShard {
         now: Now,
     ) {
         let addition = Addition { producer, partitions, client_version, token, until_ms: now.mono_ms + HOLD_MS };
-        // First: with the change under way the producer may get the id that it already speaks as.
+        // The busy check precedes the producer check, because the change in progress may assign the id and epoch that
+        // the producer already uses.
         let code = match self.entries.get_mut(id) {
             _ if id.is_empty() => ErrorCode::InvalidRequest,
             None => ErrorCode::InvalidProducerIdMapping,
-            // DIFFERS: Kafka's coordinator tells a partition's leader CONCURRENT_TRANSACTIONS, and the leader asks again
-            // 20 ms later: a transaction over three leaders takes that long three times, even if nobody else is there. Here
-            // the question waits for the change that is under way.
+            // DIFFERS: a partition leader's AddPartitionsToTxn waits for a state change that is in progress. Kafka
+            // answers CONCURRENT_TRANSACTIONS and the leader retries after 20 ms, so a transaction that spans three
+            // leaders pays that delay three times, even on an idle cluster.
             Some(entry) if entry.is_busy() && client_version >= EPOCH_PER_TRANSACTION => {
                 entry.held.push(addition);
                 self.held_due.push_back((now.mono_ms + HOLD_MS, id.to_owned()));
@@ -51,34 +53,34 @@ impl TransactionShard {
         self.respond(token, TransactionResponse::Added(code));
     }
 
-    /// All that belong to the transaction come into it with one record.
+    /// Applies all valid additions with a single record.
     fn add(&mut self, id: &str, additions: Vec<Addition>, now: Now) {
         let Some(entry) = self.entries.get(id) else { return };
         let is_open = entry.current.state == TransactionState::Ongoing;
         let mut next = entry.current.next(TransactionState::Ongoing, now.wall_ms);
-        if entry.current.state.is_over() {
+        if entry.current.state.is_idle() {
             next.start_ms = now.wall_ms;
         }
         let mut answers = Vec::new();
-        let mut is_news = false;
+        let mut changes_state = false;
         for addition in additions {
             if let Err(code) = self.check_producer(id, addition.producer) {
                 self.respond(addition.token, TransactionResponse::Added(code));
                 continue;
             }
-            is_news |= !is_open || !addition.partitions.iter().all(|p| next.partitions.contains(p));
+            changes_state |= !is_open || !addition.partitions.iter().all(|p| next.partitions.contains(p));
             next.client_version = addition.client_version;
             next.partitions.extend(addition.partitions);
             answers.push((addition.token, TransactionResponse::Added(ErrorCode::None)));
         }
-        if is_news && !answers.is_empty() {
+        if changes_state && !answers.is_empty() {
             self.write_and_answer(id, next, answers);
         } else {
             answers.into_iter().for_each(|(token, answer)| self.respond(token, answer));
         }
     }
 
-    /// The change that additions have waited for is over.
+    /// Applies the waiting additions once the state change is complete.
     pub(super) fn release_held(&mut self, id: &str, now: Now) {
         let Some(entry) = self.entries.get_mut(id).filter(|entry| !entry.is_busy()) else { return };
         let held = std::mem::take(&mut entry.held);
@@ -87,7 +89,7 @@ impl TransactionShard {
         }
     }
 
-    /// What takes longer is the client's to repeat.
+    /// Fails the additions that have waited too long. The client retries them.
     pub(super) fn refuse_held(&mut self, now: Now) {
         while let Some((_, id)) = self.held_due.pop_front_if(|(until_ms, _)| *until_ms <= now.mono_ms) {
             let Some(entry) = self.entries.get_mut(&id) else { continue };
@@ -98,7 +100,7 @@ impl TransactionShard {
         }
     }
 
-    /// Whether a producer's transaction has these partitions. Nothing is changed.
+    /// Checks that the producer's transaction includes these partitions.
     pub fn verify(
         &self,
         id: &str,

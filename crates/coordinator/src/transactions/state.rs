@@ -1,21 +1,20 @@
-//! One transactional id: what the log says of it, and the record that says so.
+//! The state of one transactional id and its record.
 
 use std::collections::BTreeSet;
 
-use protocol::codec::{Message, decode_all};
 use protocol::messages::transaction_log_value::PartitionsSchema;
 use protocol::messages::{TransactionLogKey, TransactionLogValue};
-use protocol::wire::{DecodeError, Writer};
+use protocol::wire::DecodeError;
 
-use crate::records::{Record, ReplayError};
+use crate::records::{RawRecord, Record, ReplayError, encode};
 
-/// A partition that takes part in a transaction; `__consumer_offsets` among them where it commits offsets.
+/// A partition in a transaction. A transaction that commits offsets includes a partition of `__consumer_offsets`.
 pub type TopicPartition = (String, i32);
 
 const TRANSACTION_LOG: i16 = 0;
 pub(crate) const NO_ID: i64 = -1;
 pub(crate) const NO_EPOCH: i16 = -1;
-/// The last epoch that a producer gets; the one above is the coordinator's, to fence with.
+/// The highest epoch that a producer gets. The coordinator reserves the next one for fencing.
 const EPOCH_MAX: i16 = i16::MAX - 1;
 /// The transaction version that gives each transaction an epoch of its own.
 pub(crate) const EPOCH_PER_TRANSACTION: i16 = 2;
@@ -31,7 +30,7 @@ pub enum TransactionState {
 }
 
 impl TransactionState {
-    /// All names that Kafka knows; the last two are passing states, which no log holds.
+    /// All of Kafka's state names. The last two are transient and never appear in the log.
     pub const NAMES: [&'static str; 8] = [
         "Empty",
         "Ongoing",
@@ -47,7 +46,7 @@ impl TransactionState {
         Self::NAMES[self as usize]
     }
 
-    /// The states that a transaction can be seen in.
+    /// Returns `None` for unknown names and for the transient states.
     pub fn from_name(name: &str) -> Option<TransactionState> {
         let id = Self::NAMES.iter().position(|known| *known == name)?;
         Self::from_id(i8::try_from(id).ok()?)
@@ -65,32 +64,32 @@ impl TransactionState {
         }
     }
 
-    /// The end is decided, and not all partitions have heard of it.
+    /// The outcome is decided, but not all markers are written.
     pub(crate) fn is_prepared(self) -> bool {
         matches!(self, Self::PrepareCommit | Self::PrepareAbort)
     }
 
-    pub(crate) fn is_over(self) -> bool {
+    pub(crate) fn is_idle(self) -> bool {
         matches!(self, Self::Empty | Self::CompleteCommit | Self::CompleteAbort)
     }
 }
 
-/// Invariants: only Empty has never had a start; Complete and Empty have no partitions.
+/// Invariants: only an Empty transaction has no start time; the Complete states and Empty have no partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Transaction {
     pub producer_id: i64,
     pub previous_producer_id: i64,
-    /// The id that follows when this one's epochs are used up by the end under way.
+    /// The producer id to switch to if the EndTxn in progress exhausts the epochs of this one.
     pub next_producer_id: i64,
     pub epoch: i16,
-    /// The epoch before, which a retry may still come with. Not in the log.
+    /// The previous epoch, which a retry may still carry. It is not stored in the log.
     pub last_epoch: i16,
     pub timeout_ms: i32,
     pub state: TransactionState,
     pub partitions: BTreeSet<TopicPartition>,
     pub start_ms: i64,
     pub updated_ms: i64,
-    /// The transaction version that the client spoke.
+    /// The transaction version that the client used.
     pub client_version: i16,
 }
 
@@ -111,7 +110,8 @@ impl Transaction {
         }
     }
 
-    /// The next state, to be changed further and written; the previous id is the one that is left.
+    /// Returns a copy in the next state, for the caller to adjust and write. The current producer id becomes the
+    /// previous one.
     pub fn next(&self, state: TransactionState, now_ms: i64) -> Transaction {
         Transaction { previous_producer_id: self.producer_id, state, updated_ms: now_ms, ..self.clone() }
     }
@@ -124,7 +124,7 @@ impl Transaction {
         self.client_version >= EPOCH_PER_TRANSACTION
     }
 
-    /// What the log says once all partitions have heard of the end.
+    /// Returns the state to write once all markers are written.
     pub fn completed(&self, now_ms: i64) -> Transaction {
         let state = match self.state {
             TransactionState::PrepareCommit => TransactionState::CompleteCommit,
@@ -142,7 +142,7 @@ impl Transaction {
     pub fn check(&self) {
         assert!(self.producer_id >= 0 && self.epoch >= 0);
         match self.state {
-            TransactionState::Ongoing => assert!(!self.partitions.is_empty(), "a transaction without partitions"),
+            TransactionState::Ongoing => assert!(!self.partitions.is_empty(), "an open transaction has no partitions"),
             TransactionState::PrepareCommit | TransactionState::PrepareAbort => {}
             _ => assert!(self.partitions.is_empty(), "{} with partitions", self.state.name()),
         }
@@ -199,16 +199,9 @@ impl Transaction {
     }
 }
 
-/// The coordinator must always be able to fence a producer, so that the highest epoch is never given away.
+/// The highest epoch is never given to a producer, because the coordinator must always be able to fence it.
 pub(crate) fn is_exhausted(epoch: i16) -> bool {
     epoch >= EPOCH_MAX
-}
-
-fn encode(prefix: i16, message: &impl Message, version: i16) -> Vec<u8> {
-    let mut w = Writer::new();
-    w.i16(prefix);
-    message.encode(&mut w, version);
-    w.finish_inline().expect("ids and names of a request fit the same fields of a record")
 }
 
 fn record_key(id: &str) -> Vec<u8> {
@@ -219,20 +212,14 @@ pub(crate) fn tombstone(id: &str) -> Record {
     Record { key: record_key(id), value: None }
 }
 
-fn split(bytes: &[u8]) -> Result<(i16, &[u8]), DecodeError> {
-    let prefix = bytes.first_chunk::<2>().ok_or(DecodeError::Invalid("a record without its version"))?;
-    Ok((i16::from_be_bytes(*prefix), bytes.get(2..).unwrap_or_default()))
-}
-
-/// The transactional id of a record, and what it says; `None` for a tombstone.
+/// Returns a record's transactional id and its state, which is `None` for a tombstone.
 pub(crate) fn parse(key: &[u8], value: Option<&[u8]>) -> Result<(String, Option<Transaction>), ReplayError> {
-    let (kind, key) = split(key)?;
-    if kind != TRANSACTION_LOG {
+    let record = RawRecord::new(key, value)?;
+    if record.record_type != TRANSACTION_LOG {
         return Err(DecodeError::Invalid("a record of an unknown kind").into());
     }
-    let key: TransactionLogKey<'_> = decode_all(key, 0)?;
+    let key: TransactionLogKey<'_> = record.key()?;
     let id = key.transactional_id.into_owned();
-    let Some((version, bytes)) = value.map(split).transpose()? else { return Ok((id, None)) };
-    let value: TransactionLogValue<'_> = decode_all(bytes, version)?;
+    let Some(value) = record.value::<TransactionLogValue<'_>>()? else { return Ok((id, None)) };
     Ok((id, Some(Transaction::from_value(&value)?)))
 }

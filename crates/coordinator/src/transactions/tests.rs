@@ -1,4 +1,4 @@
-//! A transactional id from its first producer to its end, over what its clients and partitions hear.
+//! Tests of a transactional id's life cycle, observed through responses and markers.
 
 use protocol::error::ErrorCode;
 use protocol::records::{Batches, Scratch};
@@ -7,7 +7,7 @@ use protocol::time::Now;
 use super::*;
 use crate::records::Record;
 
-struct Bench {
+struct Harness {
     shard: TransactionShard,
     now: Now,
     token: u64,
@@ -19,17 +19,17 @@ struct Bench {
 
 const NOW: Now = Now { mono_ms: 1_000, wall_ms: 1_700_000_000_000 };
 
-fn bench(version: i16) -> Bench {
+fn harness(version: i16) -> Harness {
     let shard = TransactionShard::new(TransactionConfig::default(), 5, version, NOW);
-    Bench { shard, now: NOW, token: 0, log: Vec::new(), answers: Vec::new(), markers: Vec::new() }
+    Harness { shard, now: NOW, token: 0, log: Vec::new(), answers: Vec::new(), markers: Vec::new() }
 }
 
 fn partition(topic: &str, number: i32) -> TopicPartition {
     (topic.to_owned(), number)
 }
 
-impl Bench {
-    /// Commits what is written at once, and collects the answers and markers.
+impl Harness {
+    /// Commits all writes at once and collects the responses and markers.
     fn settle(&mut self) {
         loop {
             self.shard.check();
@@ -91,7 +91,7 @@ impl Bench {
         }
     }
 
-    /// All partitions take the markers that they were sent.
+    /// Acknowledges all markers that were sent.
     fn mark(&mut self) -> Vec<Markers> {
         let sent = std::mem::take(&mut self.markers);
         for markers in &sent {
@@ -106,7 +106,7 @@ impl Bench {
     }
 
     /// The coordinator moves to another broker.
-    fn move_on(&mut self) {
+    fn fail_over(&mut self) {
         let mut next = TransactionShard::new(TransactionConfig::default(), 6, self.shard.version, self.now);
         for record in &self.log {
             next.replay(None, &record.key, record.value.as_deref(), self.now).expect("written by ourselves");
@@ -118,25 +118,25 @@ impl Bench {
     }
 }
 
-fn raised(producer: Producer) -> Producer {
+fn bumped(producer: Producer) -> Producer {
     Producer { epoch: producer.epoch + 1, ..producer }
 }
 
 #[test]
-fn each_end_has_an_epoch_of_its_own_and_may_be_asked_for_again() {
-    let mut b = bench(2);
+fn every_end_txn_bumps_the_epoch_and_can_be_retried() {
+    let mut b = harness(2);
     let first = b.init(None).expect("new");
     assert_eq!(first.epoch, 0);
     assert_eq!(b.end(first, true, 2), Err(ErrorCode::InvalidTxnState), "nothing to commit");
     assert_eq!(b.add(first, 0, 2), ErrorCode::None);
     assert_eq!(b.add(first, 1, 2), ErrorCode::None);
-    let second = raised(first);
+    let second = bumped(first);
     assert_eq!(b.end(first, true, 2), Ok(Some(second)));
     assert_eq!(b.state(), "PrepareCommit");
-    assert_eq!(b.add(second, 0, 0), ErrorCode::ConcurrentTransactions, "the partitions do not know yet");
-    // One partition has its marker when the coordinator moves; the next one sends it again.
+    assert_eq!(b.add(second, 0, 0), ErrorCode::ConcurrentTransactions, "the markers are not written yet");
+    // The coordinator moves after one partition has its marker. The new coordinator sends that marker again.
     b.shard.on_marked("t", second, &[partition("a", 0)]);
-    b.move_on();
+    b.fail_over();
     assert_eq!(b.end(first, true, 2), Err(ErrorCode::ConcurrentTransactions));
     let sent = b.mark();
     assert_eq!((sent[0].partitions.len(), sent[0].commit, sent[0].coordinator_epoch), (2, true, 6));
@@ -146,14 +146,14 @@ fn each_end_has_an_epoch_of_its_own_and_may_be_asked_for_again() {
     assert_eq!(b.end(first, false, 2), Err(ErrorCode::InvalidTxnState), "it was a commit");
     assert_eq!(b.add(first, 0, 2), ErrorCode::ProducerFenced);
     assert_eq!(b.shard.verify("t", second, &[partition("a", 0)]), Ok(vec![ErrorCode::TransactionAbortable]));
-    // An abort of nothing has no partitions to tell.
-    assert_eq!(b.end(second, false, 2), Ok(Some(raised(second))));
+    // The abort of an empty transaction needs no markers.
+    assert_eq!(b.end(second, false, 2), Ok(Some(bumped(second))));
     assert_eq!((b.state().as_str(), b.markers.len()), ("CompleteAbort", 0));
 }
 
 #[test]
-fn leaders_that_ask_while_a_change_is_under_way_wait_for_it() {
-    let mut b = bench(2);
+fn additions_wait_for_a_state_change_in_progress() {
+    let mut b = harness(2);
     let first = b.init(None).expect("new");
     let records = b.log.len();
     for number in 0..3 {
@@ -161,19 +161,19 @@ fn leaders_that_ask_while_a_change_is_under_way_wait_for_it() {
         b.shard.add_partitions("t", first, vec![partition("a", number)], 2, token, b.now);
     }
     b.settle();
-    assert_eq!((b.log.len() - records, b.answers.len()), (2, 3), "the second and the third go together");
-    let second = raised(first);
+    assert_eq!((b.log.len() - records, b.answers.len()), (2, 3), "the second and the third share a record");
+    let second = bumped(first);
     assert_eq!(b.end(first, true, 2), Ok(Some(second)));
     b.answers.clear();
     let token = b.token();
     b.shard.add_partitions("t", second, vec![partition("a", 0)], 2, token, b.now);
     b.settle();
-    assert_eq!(b.answers, [], "the partitions do not know yet");
+    assert_eq!(b.answers, [], "the markers are not written yet");
     b.mark();
     assert_eq!(b.answers.pop(), Some((token, TransactionResponse::Added(ErrorCode::None))));
-    assert_eq!(b.end(second, false, 2), Ok(Some(raised(second))));
+    assert_eq!(b.end(second, false, 2), Ok(Some(bumped(second))));
     let token = b.token();
-    b.shard.add_partitions("t", raised(second), vec![partition("a", 0)], 2, token, b.now);
+    b.shard.add_partitions("t", bumped(second), vec![partition("a", 0)], 2, token, b.now);
     b.now = Now { mono_ms: b.shard.next_deadline(), ..b.now };
     b.shard.tick(&(), b.now);
     b.settle();
@@ -184,26 +184,26 @@ fn leaders_that_ask_while_a_change_is_under_way_wait_for_it() {
 #[test]
 fn a_second_producer_aborts_the_first_ones_transaction() {
     for version in [0, 1, 2] {
-        let mut b = bench(version);
+        let mut b = harness(version);
         let old = b.init(None).expect("new");
         assert_eq!(b.add(old, 0, version), ErrorCode::None);
-        assert_eq!(b.init(None), Err(ErrorCode::ConcurrentTransactions), "first the abort");
+        assert_eq!(b.init(None), Err(ErrorCode::ConcurrentTransactions), "the abort comes first");
         let sent = b.mark();
-        assert_eq!((sent[0].producer, sent[0].commit), (raised(old), false));
+        assert_eq!((sent[0].producer, sent[0].commit), (bumped(old), false));
         assert_eq!(sent[0].transaction_version, if version == 2 { 2 } else { 0 });
-        let new = b.init(None).expect("the abort is through");
+        let new = b.init(None).expect("the abort is complete");
         assert_eq!((new.id, new.epoch), (old.id, 2));
         assert_eq!(b.add(old, 0, version), ErrorCode::ProducerFenced);
         assert_eq!(b.end(old, true, version), Err(ErrorCode::ProducerFenced));
         assert_eq!(b.init(Some(old)), Err(ErrorCode::ProducerFenced));
-        assert_eq!(b.init(Some(new)), Ok(raised(new)), "goes on after an error");
-        assert_eq!(b.init(Some(new)), Ok(raised(new)), "the answer was lost");
+        assert_eq!(b.init(Some(new)), Ok(bumped(new)), "continues after an error");
+        assert_eq!(b.init(Some(new)), Ok(bumped(new)), "the answer was lost");
     }
 }
 
 #[test]
-fn with_one_epoch_for_all_ends_a_retry_is_told_by_the_state() {
-    let mut b = bench(1);
+fn before_transaction_version_2_the_state_identifies_a_retry() {
+    let mut b = harness(1);
     let producer = b.init(None).expect("new");
     assert_eq!(b.add(producer, 0, 0), ErrorCode::None);
     assert_eq!(b.end(producer, false, 0), Ok(None));
@@ -214,8 +214,8 @@ fn with_one_epoch_for_all_ends_a_retry_is_told_by_the_state() {
 }
 
 #[test]
-fn used_up_epochs_bring_a_new_id() {
-    let mut b = bench(2);
+fn exhausted_epochs_lead_to_a_new_producer_id() {
+    let mut b = harness(2);
     let producer = b.init(None).expect("new");
     assert_eq!(b.add(producer, 0, 2), ErrorCode::None);
     let last = Producer { epoch: i16::MAX - 1, ..producer };
@@ -224,14 +224,14 @@ fn used_up_epochs_bring_a_new_id() {
     assert!(next.id != last.id && next.epoch == 0);
     assert_eq!(b.mark()[0].producer, Producer { epoch: i16::MAX, ..last });
     assert_eq!(b.end(last, true, 2), Ok(Some(next)), "the answer was lost");
-    b.move_on();
-    assert_eq!(b.end(last, true, 2), Ok(Some(next)), "elsewhere, too");
+    b.fail_over();
+    assert_eq!(b.end(last, true, 2), Ok(Some(next)), "a new coordinator gives the same answer");
     assert_eq!(b.add(next, 0, 2), ErrorCode::None);
 }
 
 #[test]
-fn a_transaction_that_takes_too_long_is_aborted_and_an_unused_id_forgotten() {
-    let mut b = bench(2);
+fn a_timed_out_transaction_is_aborted_and_an_unused_id_expires() {
+    let mut b = harness(2);
     let producer = b.init(None).expect("new");
     assert_eq!(b.shard.next_deadline(), 1_000 + 3_600_000, "nothing is open");
     assert_eq!(b.add(producer, 0, 2), ErrorCode::None);
@@ -241,20 +241,20 @@ fn a_transaction_that_takes_too_long_is_aborted_and_an_unused_id_forgotten() {
     }
     b.settle();
     assert_eq!(b.state(), "PrepareAbort");
-    assert_eq!(b.mark()[0].producer, raised(producer));
-    assert_eq!(b.end(producer, true, 2), Err(ErrorCode::InvalidTxnState), "taken for a retry of the abort");
+    assert_eq!(b.mark()[0].producer, bumped(producer));
+    assert_eq!(b.end(producer, true, 2), Err(ErrorCode::InvalidTxnState), "treated as a retry of the abort");
     b.now = Now { mono_ms: b.now.mono_ms + 604_800_000, wall_ms: b.now.wall_ms + 604_800_000 };
     b.shard.tick(&(), b.now);
     b.settle();
     assert_eq!(b.shard.describe("t").error_code, ErrorCode::TransactionalIdNotFound as i16);
     assert_eq!(b.log.last().map(|record| record.value.is_none()), Some(true));
-    b.move_on();
+    b.fail_over();
     assert_eq!(b.shard.describe("t").error_code, ErrorCode::TransactionalIdNotFound as i16);
 }
 
-/// `__transaction_state-0` as Apache Kafka 4.3.1 has written it.
+/// The file is `__transaction_state-0` as Apache Kafka 4.3.1 wrote it.
 #[test]
-fn records_of_kafka_are_read_and_written_alike() {
+fn kafkas_records_round_trip_byte_for_byte() {
     let bytes = include_bytes!("../../tests/golden/transaction_state.log");
     let mut shard = TransactionShard::new(TransactionConfig::default(), 0, 2, NOW);
     let mut scratch = Scratch::default();

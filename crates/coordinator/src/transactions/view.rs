@@ -1,25 +1,25 @@
-//! What operators ask: DescribeTransactions, ListTransactions.
+//! The admin requests DescribeTransactions and ListTransactions.
 
 use protocol::error::ErrorCode;
-use protocol::messages::describe_transactions_response::{TopicData, TransactionState as Described};
-use protocol::messages::list_transactions_response::TransactionState as Listed;
+use protocol::messages::describe_transactions_response::{TopicData, TransactionState as DescribedTransaction};
+use protocol::messages::list_transactions_response::TransactionState as ListedTransaction;
 use protocol::time::Now;
 
 use super::{Entry, TransactionShard, TransactionState};
 
 /// Which transactions to list.
 pub struct ListFilter<'a> {
-    /// Empty: of any producer.
+    /// An empty list matches every producer.
     pub producer_ids: &'a [i64],
-    /// `None`: in any state. States that no transaction is seen in are left out of it.
+    /// `None` matches every state. The caller omits Kafka's transient states.
     pub states: Option<&'a [TransactionState]>,
-    /// Negative: whatever their age.
+    /// A negative value matches every age.
     pub longer_than_ms: i64,
 }
 
 impl TransactionShard {
-    pub fn describe(&self, id: &str) -> Described<'static> {
-        let mut described = Described { transactional_id: id.to_owned().into(), ..Default::default() };
+    pub fn describe(&self, id: &str) -> DescribedTransaction<'static> {
+        let mut described = DescribedTransaction { transactional_id: id.to_owned().into(), ..Default::default() };
         let Some(Entry { current, markers_left, .. }) = self.entries.get(id).filter(|e| e.current.epoch >= 0) else {
             described.error_code = ErrorCode::TransactionalIdNotFound.into();
             return described;
@@ -43,19 +43,19 @@ impl TransactionShard {
         described
     }
 
-    /// Whether partitions still have to be told of a transaction's end.
+    /// Whether the transaction still has markers to write.
     pub fn awaits_markers(&self, id: &str) -> bool {
         self.entries.get(id).is_some_and(|entry| !entry.markers_left.is_empty())
     }
 
-    pub fn list(&self, filter: &ListFilter<'_>, now: Now) -> Vec<Listed<'static>> {
+    pub fn list(&self, filter: &ListFilter<'_>, now: Now) -> Vec<ListedTransaction<'static>> {
         let wanted = |(_, entry): &(&String, &Entry)| {
             let current = &entry.current;
             (filter.producer_ids.is_empty() || filter.producer_ids.contains(&current.producer_id))
                 && filter.states.is_none_or(|states| states.contains(&current.state))
                 && (filter.longer_than_ms < 0 || now.wall_ms - current.start_ms > filter.longer_than_ms)
         };
-        let listed = self.entries.iter().filter(wanted).map(|(id, entry)| Listed {
+        let listed = self.entries.iter().filter(wanted).map(|(id, entry)| ListedTransaction {
             transactional_id: id.clone().into(),
             producer_id: entry.current.producer_id,
             transaction_state: entry.current.state.name().into(),

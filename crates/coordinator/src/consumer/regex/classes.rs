@@ -1,19 +1,19 @@
-//! Sets of ASCII characters, and those that RE2/J knows by name. No topic has other characters in its name, so that all
-//! that a class says of them is left out here.
+//! Sets of ASCII characters, including the classes that RE2/J knows by name. Topic names are ASCII, so the classes omit
+//! all other characters.
 
-/// One bit a character.
+/// A bit set with one bit per character.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Chars(u128);
 
 const DIGITS: Chars = Chars::range('0', '9');
 const UPPER: Chars = Chars::range('A', 'Z');
 const LOWER: Chars = Chars::range('a', 'z');
-const LETTERS: Chars = UPPER.and(LOWER);
-const ALNUM: Chars = LETTERS.and(DIGITS);
-const WORD: Chars = ALNUM.and(Chars::of("_"));
-const SIGNS: Chars = Chars::of("$^`+<=>|~");
+const LETTERS: Chars = UPPER.union(LOWER);
+const ALNUM: Chars = LETTERS.union(DIGITS);
+const WORD: Chars = ALNUM.union(Chars::of("_"));
+const SYMBOLS: Chars = Chars::of("$^`+<=>|~");
 
-/// Characters beyond ASCII that are the same as some within it if case does not count: the long s and the sign of Kelvin.
+/// The non-ASCII characters that fold to ASCII letters: the long s and the Kelvin sign.
 const FOLDED: [(u32, Chars); 2] = [(0x17f, Chars::of("sS")), (0x212a, Chars::of("kK"))];
 
 impl Chars {
@@ -33,7 +33,7 @@ impl Chars {
         Self(bits)
     }
 
-    /// From a code point to another, both included, and whatever is the same if `fold` says that case does not count.
+    /// Returns an inclusive range of code points. With `fold`, it adds their case-insensitive equivalents.
     pub fn code_points(from: u32, to: u32, fold: bool) -> Self {
         let within =
             if from < 128 { Self((u128::MAX << from) & (u128::MAX >> (127 - to.min(127)))) } else { Self::NONE };
@@ -41,10 +41,10 @@ impl Chars {
             return within;
         }
         let beyond = FOLDED.iter().filter(|(sign, _)| (from..=to).contains(sign));
-        beyond.fold(within.folded(), |all, (_, chars)| all.and(*chars))
+        beyond.fold(within.folded(), |all, (_, chars)| all.union(*chars))
     }
 
-    pub const fn and(self, other: Self) -> Self {
+    pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
@@ -52,12 +52,12 @@ impl Chars {
         if negated { Self(!self.0) } else { self }
     }
 
-    /// Letters stand 32 bits apart from themselves in the other case.
+    /// The upper and lower case of a letter are 32 bits apart.
     fn folded(self) -> Self {
         Self(self.0 | (self.0 & UPPER.0) << 32 | (self.0 & LOWER.0) >> 32)
     }
 
-    /// `\d` and its like, by the letter; `None` if there is none of that name.
+    /// Returns a Perl class such as `\d` by its letter, or `None` if there is no such class.
     pub fn perl(letter: char, fold: bool) -> Option<Self> {
         let chars = match letter.to_ascii_lowercase() {
             'd' => DIGITS,
@@ -68,7 +68,7 @@ impl Chars {
         Some(chars.folded_if(fold).negated_if(letter.is_ascii_uppercase()))
     }
 
-    /// `[:alpha:]` and its like, by what stands between the colons.
+    /// Returns a POSIX class such as `[:alpha:]` by the name between the colons.
     pub fn posix(name: &str, fold: bool) -> Option<Self> {
         let (negated, name) = negation(name);
         let chars = match name {
@@ -76,22 +76,22 @@ impl Chars {
             "alpha" => LETTERS,
             "ascii" => Self::ALL,
             "blank" => Self::of("\t "),
-            "cntrl" => Self::range('\0', '\x1f').and(Self::of("\x7f")),
+            "cntrl" => Self::range('\0', '\x1f').union(Self::of("\x7f")),
             "digit" => DIGITS,
             "graph" => Self::range('!', '~'),
             "lower" => LOWER,
             "print" => Self::range(' ', '~'),
             "punct" => Self(Self::range('!', '~').0 & !ALNUM.0),
-            "space" => Self::range('\t', '\r').and(Self::of(" ")),
+            "space" => Self::range('\t', '\r').union(Self::of(" ")),
             "upper" => UPPER,
             "word" => WORD,
-            "xdigit" => DIGITS.and(Self::of("abcdefABCDEF")),
+            "xdigit" => DIGITS.union(Self::of("abcdefABCDEF")),
             _ => return None,
         };
         Some(chars.folded_if(fold).negated_if(negated))
     }
 
-    /// `\p{L}` and its like, by the name of a general category or a script. Control characters are missing.
+    /// Returns a Unicode class such as `\p{L}` by its general category or script. Control characters are omitted.
     pub fn unicode(name: &str, fold: bool) -> Option<Self> {
         let (negated, name) = negation(name);
         let chars = match name {
@@ -100,22 +100,22 @@ impl Chars {
             "L" | "Latin" => LETTERS,
             "Lu" if fold => LETTERS,
             "Lu" => UPPER,
-            // Of the letters that fold to small ones RE2/J knows only those that have a third form.
-            "Ll" if fold => LOWER.and(Self::of("KS")),
+            // RE2/J folds only those letters into `Ll` that have a third case form.
+            "Ll" if fold => LOWER.union(Self::of("KS")),
             "Ll" => LOWER,
             "N" | "Nd" => DIGITS,
-            "P" => Self(Self::range('!', '~').0 & !ALNUM.and(SIGNS).0),
+            "P" => Self(Self::range('!', '~').0 & !ALNUM.union(SYMBOLS).0),
             "Pc" => Self::of("_"),
             "Pd" => Self::of("-"),
             "Ps" => Self::of("([{"),
             "Pe" => Self::of(")]}"),
             "Po" => Self::of("!\"#%&'*,./:;?@\\"),
-            "S" => SIGNS,
+            "S" => SYMBOLS,
             "Sc" => Self::of("$"),
             "Sk" => Self::of("^`"),
             "Sm" => Self::of("+<=>|~"),
             "Z" | "Zs" => Self::of(" "),
-            _ if ELSEWHERE.contains(&name) => Self::NONE,
+            _ if NON_ASCII_CLASSES.contains(&name) => Self::NONE,
             _ => return None,
         };
         Some(chars.negated_if(negated))
@@ -125,7 +125,7 @@ impl Chars {
         if fold { self.folded() } else { self }
     }
 
-    /// The first and the last of each run of characters.
+    /// Returns the first and last character of each contiguous range.
     pub fn ranges(self) -> impl Iterator<Item = (u8, u8)> {
         let mut rest = self.0;
         std::iter::from_fn(move || {
@@ -141,9 +141,9 @@ fn negation(name: &str) -> (bool, &str) {
     name.strip_prefix('^').map_or((false, name), |name| (true, name))
 }
 
-/// Categories and scripts of the Unicode that RE2/J 1.8 knows, without any printable character of ASCII.
+/// The Unicode categories and scripts that RE2/J 1.8 knows and that contain no printable ASCII character.
 #[rustfmt::skip]
-const ELSEWHERE: &[&str] = &[
+const NON_ASCII_CLASSES: &[&str] = &[
     "Arabic", "Armenian", "Avestan", "Balinese", "Bamum", "Batak", "Bengali", "Bopomofo", "Brahmi", "Braille",
     "Buginese", "Buhid", "C", "Canadian_Aboriginal", "Carian", "Cc", "Cf", "Cham", "Cherokee", "Co", "Coptic", "Cs",
     "Cuneiform", "Cypriot", "Cyrillic", "Deseret", "Devanagari", "Egyptian_Hieroglyphs", "Ethiopic", "Georgian",

@@ -1,5 +1,5 @@
-//! Subscriptions by regular expression. Kafka's brokers evaluate them with RE2/J; the parser here reads its syntax, and
-//! an automaton that takes the same time for any pattern of a size matches them.
+//! Subscriptions by regular expression. Kafka evaluates them with RE2/J. This module parses RE2/J's syntax and matches
+//! with an automaton whose running time is bounded by the size of the pattern.
 
 mod classes;
 mod expression;
@@ -16,20 +16,20 @@ use regex_automata::{Anchored, Input};
 
 use self::expression::{Expression, NAME_BYTES_MAX};
 
-/// The regular expression is the key of a record, whose strings have lengths of 16 bits.
+/// The regular expression is part of a record key, where strings have a 16-bit length.
 const PATTERN_BYTES_MAX: usize = i16::MAX as usize;
-/// What a pattern may become: some hundred thousand states.
+/// The size limit of a compiled pattern. It allows a few hundred thousand states.
 const COMPILED_BYTES_MAX: usize = 4 << 20;
-/// The steps of the automaton that are remembered: while there is room, a character costs a look into a table.
+/// The size of the lazy DFA's cache. A cached transition costs one table lookup per character.
 const CACHE_BYTES: usize = 4 << 20;
-/// How often that may fill up while the topics of a cluster are compared, which takes a second at worst.
+/// How often the cache may fill up during one pass over the topics. This limits a pass to about a second.
 const CACHES_MAX: usize = 4;
 
-/// What a consumer subscribes to instead of names.
+/// A compiled regular expression that selects topics.
 pub struct Pattern(DFA);
 
 impl Pattern {
-    /// Why it is none, in words.
+    /// The error is a message that says why the pattern is invalid.
     pub fn compile(pattern: &str) -> Result<Self, &'static str> {
         const TOO_LARGE: &str = "expression too large";
         if pattern.len() > PATTERN_BYTES_MAX {
@@ -44,13 +44,14 @@ impl Pattern {
         DFA::builder().configure(config).build_from_nfa(states).map(Pattern).map_err(|_| TOO_LARGE)
     }
 
-    /// Whether patterns mean for this text what RE2/J makes of them. They do for every name that a topic may have.
+    /// Whether matching this text gives the same result as in RE2/J. That holds for every valid topic name.
     pub fn fits(text: &str) -> bool {
         text.len() <= NAME_BYTES_MAX as usize && text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
     }
 
-    /// Those whose whole names match; `None` if that takes too long.
-    // DIFFERS: Kafka has a thread for patterns, which may be busy with one for minutes; here it would be the node's.
+    /// Returns the names that match in full, or `None` if matching takes too long.
+    // DIFFERS: Zwirn gives up on a regular expression that is too expensive, because matching would block the node.
+    // Kafka uses a separate thread, which one pattern can keep busy for minutes.
     pub fn matching<'a>(&self, names: impl Iterator<Item = &'a str>) -> Option<BTreeSet<&'a str>> {
         let mut cache = self.0.create_cache();
         let mut matching = BTreeSet::new();
@@ -68,8 +69,7 @@ impl Pattern {
     }
 }
 
-/// The whole name has to match: the search begins at its first byte, and there is no match before its end. `None` if it
-/// would be too large.
+/// Builds an NFA that is anchored at both ends of the name. Returns `None` if it would be too large.
 fn states(expression: &Expression) -> Option<NFA> {
     let mut states = Builder::new();
     states.set_size_limit(Some(COMPILED_BYTES_MAX)).ok()?;

@@ -1,5 +1,5 @@
-//! The syntax of RE2/J 1.8, read as it reads it: what it takes is taken and means the same, what it refuses is refused
-//! with its words. A pattern comes from a client; nothing here is deeper, larger or slower than the bounds below.
+//! A parser for the syntax of RE2/J 1.8. It accepts the same patterns with the same meaning, and rejects the others
+//! with the same messages. Patterns come from clients, so their depth, size and parsing time are bounded.
 
 use std::collections::BTreeSet;
 
@@ -11,15 +11,15 @@ use super::expression::Expression;
 /// RE2/J refuses larger counts.
 const REPEAT_MAX: u32 = 1_000;
 
-type Parsed<T> = Result<T, &'static str>;
+type ParseResult<T> = Result<T, &'static str>;
 
 const BAD_ESCAPE: &str = "invalid escape sequence";
 const BAD_RANGE: &str = "invalid character class range";
 const BAD_NAME: &str = "invalid named capture";
 const NOTHING_TO_REPEAT: &str = "missing argument to repetition operator";
 
-/// The expression that the pattern stands for, as far as names of topics can tell.
-pub(super) fn parse(pattern: &str) -> Parsed<Expression> {
+/// Parses a pattern into an expression that is equivalent for topic names.
+pub(super) fn parse(pattern: &str) -> ParseResult<Expression> {
     let mut parser = Parser {
         text: pattern,
         at: 0,
@@ -36,23 +36,23 @@ pub(super) fn parse(pattern: &str) -> Parsed<Expression> {
     whole.close()
 }
 
-/// What stands between two parentheses, as far as it has been read.
+/// The part of a parenthesized group that has been parsed so far.
 #[derive(Default)]
 struct Group {
     alternatives: Vec<Expression>,
     /// The alternative that is being read. A repetition refers to its last part.
     parts: Vec<Expression>,
-    /// Whether case did not count before it.
+    /// The case-insensitive flag that applied before the group.
     fold_before: bool,
 }
 
 impl Group {
-    fn end_alternative(&mut self) -> Parsed<()> {
+    fn end_alternative(&mut self) -> ParseResult<()> {
         self.alternatives.push(Expression::sequence(std::mem::take(&mut self.parts))?);
         Ok(())
     }
 
-    fn close(mut self) -> Parsed<Expression> {
+    fn close(mut self) -> ParseResult<Expression> {
         self.end_alternative()?;
         Expression::alternatives(self.alternatives)
     }
@@ -61,10 +61,10 @@ impl Group {
 struct Parser<'a> {
     text: &'a str,
     at: usize,
-    /// Whether case counts is the one flag that matters: names have one line, and it is no matter which match is found.
+    /// The case-insensitive flag. No other flag matters, because names have one line and any match is enough.
     fold: bool,
     names: BTreeSet<&'a str>,
-    /// Where the last `:]` is: an opening `[:` behind it is not searched for its end.
+    /// The position of the last `:]`. The parser does not search for the end of a `[:` that comes after it.
     last_named_class: Option<usize>,
     /// Never empty while the parser runs.
     open: Vec<Group>,
@@ -91,22 +91,22 @@ impl<'a> Parser<'a> {
         is_there
     }
 
-    fn group(&mut self) -> Parsed<&mut Group> {
+    fn group(&mut self) -> ParseResult<&mut Group> {
         self.open.last_mut().ok_or("missing opening (")
     }
 
-    fn push(&mut self, expression: Expression) -> Parsed<()> {
+    fn push(&mut self, expression: Expression) -> ParseResult<()> {
         self.group()?.parts.push(expression);
         Ok(())
     }
 
-    fn push_code_point(&mut self, c: u32) -> Parsed<()> {
+    fn push_code_point(&mut self, c: u32) -> ParseResult<()> {
         self.push(Expression::one(Chars::code_points(c, c, self.fold)))
     }
 
-    fn run(&mut self) -> Parsed<()> {
-        // Two repetitions in a row are refused, and one behind a brace that stands for itself. Flags between them, or an
-        // empty quotation, make them a repetition of a repetition.
+    fn run(&mut self) -> ParseResult<()> {
+        // Two consecutive repetitions are invalid, and so is a repetition after a literal brace. Flags or an empty
+        // quotation between them make a valid nested repetition.
         let mut is_after_repetition = false;
         while let Some(c) = self.next() {
             let counts = match c {
@@ -122,8 +122,8 @@ impl<'a> Parser<'a> {
                     return Err("invalid nested repetition operator");
                 }
                 let parts = &mut self.group()?.parts;
-                let what = parts.pop().ok_or(NOTHING_TO_REPEAT)?;
-                parts.push(what.repeated(min, max)?);
+                let operand = parts.pop().ok_or(NOTHING_TO_REPEAT)?;
+                parts.push(operand.repeated(min, max)?);
             } else {
                 self.one(c)?;
             }
@@ -132,8 +132,8 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// Whatever begins with `c` and is no repetition.
-    fn one(&mut self, c: char) -> Parsed<()> {
+    /// Parses an element that starts with `c` and is not a repetition.
+    fn one(&mut self, c: char) -> ParseResult<()> {
         match c {
             '(' if self.skip("?") => self.flags()?,
             '(' => self.open.push(Group { fold_before: self.fold, ..Group::default() }),
@@ -142,7 +142,7 @@ impl<'a> Parser<'a> {
                 let group = self.open.pop().ok_or("missing opening (")?;
                 self.fold = group.fold_before;
                 let closed = group.close()?;
-                // One that was never opened.
+                // The error means that the parenthesis was never opened.
                 self.open.last_mut().ok_or("regexp/syntax: internal error")?.parts.push(closed);
             }
             '^' => self.push(Expression::look(Look::Start))?,
@@ -158,8 +158,8 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// What stands behind the brace: `n}`, `n,}` or `n,m}`. Anything else makes it a brace like any other character.
-    fn counts(&mut self) -> Parsed<Option<(u32, Option<u32>)>> {
+    /// Parses `n}`, `n,}` or `n,m}` after an opening brace. Anything else makes the brace a literal.
+    fn counts(&mut self) -> ParseResult<Option<(u32, Option<u32>)>> {
         let from = self.at;
         let Some(counts) = self.maybe_counts() else {
             self.at = from;
@@ -191,8 +191,8 @@ impl<'a> Parser<'a> {
         is_number.then(|| digits.parse().unwrap_or(u32::MAX))
     }
 
-    /// What follows `(?`: a named group, or flags, with or without a group.
-    fn flags(&mut self) -> Parsed<()> {
+    /// Parses what follows `(?`: a named group, or flags with or without a group.
+    fn flags(&mut self) -> ParseResult<()> {
         if self.skip("P<") || self.skip("<") {
             let end = self.rest().find('>').ok_or(BAD_NAME)?;
             let name = &self.rest()[..end];
@@ -229,8 +229,8 @@ impl<'a> Parser<'a> {
         Err("invalid or unsupported Perl syntax")
     }
 
-    /// What follows a backslash outside of a class.
-    fn escaped(&mut self) -> Parsed<()> {
+    /// Parses an escape outside a character class.
+    fn escaped(&mut self) -> ParseResult<()> {
         let look = match self.peek() {
             Some('A') => Look::Start,
             Some('z') => Look::End,
@@ -257,8 +257,8 @@ impl<'a> Parser<'a> {
         self.push(Expression::look(look))
     }
 
-    /// `d`, `pL`, `p{Latin}` and their like, after the backslash.
-    fn named_class(&mut self) -> Parsed<Option<Chars>> {
+    /// Parses a class such as `d`, `pL` or `p{Latin}` after a backslash.
+    fn named_class(&mut self) -> ParseResult<Option<Chars>> {
         let Some(c) = self.peek() else { return Ok(None) };
         if !matches!(c, 'p' | 'P') {
             let class = Chars::perl(c, self.fold);
@@ -276,12 +276,12 @@ impl<'a> Parser<'a> {
         Ok(Some(class.negated_if(c == 'P')))
     }
 
-    /// The one character that an escape stands for, after the backslash.
-    fn code_point(&mut self) -> Parsed<u32> {
+    /// Parses the escape of a single character after a backslash.
+    fn code_point(&mut self) -> ParseResult<u32> {
         let c = self.next().ok_or("trailing backslash at end of expression")?;
         let is_octal = |c: Option<char>| c.is_some_and(|c| c.is_digit(8));
         Ok(match c {
-            // A digit by itself would be a reference to a group.
+            // A single digit would be a backreference.
             '0'..='7' if c == '0' || is_octal(self.peek()) => {
                 let mut code = c.to_digit(8).ok_or(BAD_ESCAPE)?;
                 for _ in 0..2 {
@@ -319,20 +319,20 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// What follows the bracket.
-    fn class(&mut self) -> Parsed<Chars> {
+    /// Parses a character class after its opening bracket.
+    fn class(&mut self) -> ParseResult<Chars> {
         let negated = self.skip("^");
         let mut class = Chars::NONE;
         let mut is_first = true;
         while is_first || self.peek() != Some(']') {
             is_first = false;
-            class = class.and(self.class_item()?);
+            class = class.union(self.class_item()?);
         }
         self.at += 1;
         Ok(class.negated_if(negated))
     }
 
-    fn class_item(&mut self) -> Parsed<Chars> {
+    fn class_item(&mut self) -> ParseResult<Chars> {
         if self.rest().starts_with("[:") && self.last_named_class > Some(self.at) {
             let (name, _) = self.rest()[1..].split_once(":]").ok_or(BAD_RANGE)?;
             self.at += name.len() + "[:]".len();
@@ -355,7 +355,7 @@ impl<'a> Parser<'a> {
         if to < from { Err(BAD_RANGE) } else { Ok(Chars::code_points(from, to, self.fold)) }
     }
 
-    fn class_character(&mut self) -> Parsed<u32> {
+    fn class_character(&mut self) -> ParseResult<u32> {
         match self.next().ok_or("missing closing ]")? {
             '\\' => self.code_point(),
             c => Ok(c.into()),

@@ -1,7 +1,7 @@
 use super::Pattern;
 
 #[test]
-fn patterns_mean_what_re2j_says() {
+fn patterns_match_as_in_re2j() {
     let mut lines = include_str!("re2j.txt").lines().filter(|line| !line.starts_with("# "));
     let names: Vec<&str> = lines.next().expect("the names").split_whitespace().collect();
     let mut wrong = Vec::new();
@@ -23,7 +23,7 @@ fn patterns_mean_what_re2j_says() {
 }
 
 #[test]
-fn hostile_patterns_end_soon_with_words_or_topics() {
+fn hostile_patterns_finish_with_an_error_or_a_result() {
     let long: Vec<String> = (0..10).map(|i| format!("{}{i}", "ab-".repeat(80))).collect();
     let nested = |times: usize, open: &str, close: &str| format!("{}a{}", open.repeat(times), close.repeat(times));
     for pattern in [
