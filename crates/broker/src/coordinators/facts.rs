@@ -1,4 +1,4 @@
-//! What the group coordinator must know of the cluster, read from the image when it asks.
+//! The group coordinator's view of the cluster, read from the metadata image on demand.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ impl Facts for World<'_> {
         Box::new(self.image.topic_ids.keys().map(String::as_str))
     }
 
-    /// The group's own setting within the bounds of the broker's, or else the broker's.
+    /// A group's own setting is clamped to the broker's bounds. Without one, the broker's setting applies.
     fn group_settings(&self, group: &str) -> GroupSettings {
         let config = self.config;
         let resource = ConfigResource { kind: GROUP_RESOURCE, name: group.to_owned() };
@@ -74,7 +74,7 @@ impl Facts for World<'_> {
     }
 }
 
-/// The cluster as one client may see it.
+/// A view that lists only the topics that one client may describe.
 pub(crate) struct FactsFor<'a> {
     world: World<'a>,
     rights: Rights<'a>,
@@ -117,7 +117,7 @@ impl Facts for FactsFor<'_> {
     }
 }
 
-/// What an operator set for the brokers while they run.
+/// Returns a dynamic broker setting. A value for this broker overrides the cluster-wide default.
 fn dynamic(world: &World<'_>, name: &str) -> Option<i64> {
     let key = broker_key(name)?;
     let set = |resource: &ConfigResource| -> Option<&BTreeMap<String, String>> { world.image.configs.get(resource) };

@@ -1,5 +1,5 @@
-//! Where partitions end of which this broker has no replica: groups that it coordinates have read them, and metrics tell
-//! how far behind these are. Their leaders are asked only while somebody looks at the metrics.
+//! The end offsets of partitions that have no replica on this broker. The lag metrics of the groups that it coordinates
+//! need them. The broker polls the leaders only while the metrics are being scraped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,15 +15,15 @@ use crate::links::Outgoing;
 use crate::replicas::Replicas;
 use crate::world::World;
 
-/// Who looks at the metrics comes again within this time.
+/// Polling continues for this long after the last scrape.
 const WATCHED_MS: i64 = 90_000;
 const PERIOD_MS: i64 = 5_000;
-/// Others are not known; Prometheus would not want so many either.
+/// No more partitions than this are tracked. More series would also burden Prometheus.
 const PARTITIONS_MAX: usize = 10_000;
 const CONSUMER: i32 = -1;
 const LATEST: i64 = -1;
 
-/// Invariant: `ends` are those of partitions that were asked for last.
+/// Invariant: `ends` has only partitions of the latest poll.
 #[derive(Default)]
 pub(super) struct FarEnds {
     watched_until_ms: i64,
@@ -38,7 +38,7 @@ impl FarEnds {
 }
 
 impl Coordinators {
-    /// Somebody looks at the metrics.
+    /// Called when the metrics are scraped.
     pub fn watch_lag(&mut self, now: Now) {
         self.far_ends.watched_until_ms = now.mono_ms + WATCHED_MS;
     }

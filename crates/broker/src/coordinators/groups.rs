@@ -1,4 +1,4 @@
-//! The group coordinator of this broker: the shards of groups in the runtime, and the answers' way back.
+//! Connects the group shards to the runtime and turns their results into responses.
 
 use std::collections::BTreeMap;
 
@@ -13,38 +13,38 @@ use protocol::messages::{DeleteGroupsResponse, TxnOffsetCommitResponse};
 use protocol::records::Compression;
 use protocol::wire::Uuid;
 
-use super::runtime::{Ended, Runtime};
+use super::runtime::{Completion, Runtime};
 use super::{Coordinators, Outcome};
 use crate::gateway::ReplyTo;
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
 
-/// From here on the answer to JoinGroup has a null for "no protocol".
+/// The first JoinGroup version whose response allows a null protocol name.
 const NULL_PROTOCOL_FROM: i16 = 7;
-/// Before it clients could not stand COORDINATOR_LOAD_IN_PROGRESS (KAFKA-7296).
+/// The first TxnOffsetCommit version whose clients can handle COORDINATOR_LOAD_IN_PROGRESS (KAFKA-7296).
 const KNOWS_LOADING_FROM: i16 = 2;
 
 pub(crate) struct Waiting {
     reply: ReplyTo,
-    /// What the client sent: a refusal names its parts.
+    /// The request body. An error response repeats parts of it.
     body: Vec<u8>,
-    /// For a group of a DeleteGroups: which request, and which of its groups.
+    /// For one group of a DeleteGroups request: the id of the request and the group's index in it.
     delete: Option<(u64, usize)>,
 }
 
-struct Deleting {
+struct PendingDelete {
     reply: ReplyTo,
     results: Vec<DeletableGroupResult<'static>>,
     left: usize,
 }
 
-/// Invariant: a deletion under way waits for as many groups as it has `left`.
+/// Invariant: a pending DeleteGroups request waits for exactly `left` groups.
 pub(crate) struct Groups {
     config: GroupConfig,
     pub runtime: Runtime<GroupShard, Waiting>,
     delete_next: u64,
-    deletes: BTreeMap<u64, Deleting>,
+    deletes: BTreeMap<u64, PendingDelete>,
 }
 
 impl Groups {
@@ -72,7 +72,7 @@ impl Groups {
     }
 }
 
-/// The built-in ones, by name or by the name of Kafka's class. Java classes of others cannot be run here.
+/// Resolves the built-in assignors by short name or by Kafka's class name. Custom Java classes are not supported.
 fn assignors(names: &[String]) -> [Option<Assignor>; 2] {
     let short = |name: &str| match name.rsplit('.').next().unwrap_or(name) {
         "UniformAssignor" => Some(Assignor::Uniform),
@@ -82,22 +82,22 @@ fn assignors(names: &[String]) -> [Option<Assignor>; 2] {
     let mut known = names.iter().filter_map(|name| {
         let assignor = short(name);
         if assignor.is_none() {
-            tracing::warn!(name, "group.consumer.assignors: this assignor is not known and is left out");
+            tracing::warn!(name, "group.consumer.assignors: ignoring an unknown assignor");
         }
         assignor
     });
     [known.next(), known.next()]
 }
 
-fn rebalanced(news: News) -> What {
+fn to_event(news: News) -> What {
     let News { group, generation, member, client, cause } = news;
     let host = client.client_host.trim_start_matches('/').to_owned();
     What::Rebalanced { group, generation, member, client: client.client_id, host, cause: cause.to_owned() }
 }
 
 impl Coordinators {
-    /// The partition that holds a group, or will once the topic is there: a transaction may name it before the group's
-    /// coordinator has been asked for.
+    /// Returns the partition that holds a group. The topic need not exist yet, because a transaction can add the group
+    /// before any client has looked for its coordinator.
     pub fn group_partition(&self, group: &str, world: &World<'_>) -> i32 {
         let topic = world.image.topic(OFFSETS_TOPIC);
         let known = topic.map(|topic| topic.partition_count());
@@ -109,16 +109,16 @@ impl Coordinators {
         self.groups.runtime.serving(partition)
     }
 
-    /// All shards of groups; an error if one is still being loaded.
+    /// Returns all group shards, or an error if one is still loading.
     pub fn group_shards(&self) -> Result<Vec<&GroupShard>, ErrorCode> {
         self.groups.runtime.all_serving()
     }
 
     pub fn serving_groups(&self) -> impl Iterator<Item = &GroupShard> {
-        self.groups.runtime.serving_now()
+        self.groups.runtime.loaded_shards()
     }
 
-    /// A shard and a token for a request whose answer comes as an outcome.
+    /// Returns a shard and a token for a request whose response arrives as an [`Outcome`].
     pub fn group_call(
         &mut self,
         group: &str,
@@ -131,7 +131,7 @@ impl Coordinators {
         self.groups.runtime.call(partition, waiting).map_err(|(_, code)| code)
     }
 
-    /// As [`Coordinators::group_call`], for members: they are in no group without a name, though offsets may be.
+    /// Works like [`Coordinators::group_call`], but rejects an empty group id. Only offset requests may use one.
     pub fn member_call(
         &mut self,
         group: &str,
@@ -145,12 +145,12 @@ impl Coordinators {
         self.group_call(group, reply, body, world)
     }
 
-    /// Whether transactions are verified, as it is set now.
+    /// Applies the current value of `transaction.partition.verification.enable`.
     pub fn set_verifies(&mut self, verifies: bool) {
         self.groups.runtime.verifies = verifies;
     }
 
-    /// Topics came, went or changed.
+    /// Tells the shards about created, deleted or changed topics.
     pub fn on_topics_changed(&mut self, delta: &MetadataDelta, world: &World<'_>) {
         let has_new = delta.everything || !delta.topics_created.is_empty();
         let changed =
@@ -160,7 +160,7 @@ impl Coordinators {
         }
         let deleted: BTreeMap<String, Uuid> =
             delta.topics_deleted.iter().map(|(id, topic)| (topic.name.clone(), *id)).collect();
-        self.groups.runtime.tell(|shard| {
+        self.groups.runtime.for_each_loaded(|shard| {
             shard.on_topics_changed(has_new, world);
             if !deleted.is_empty() {
                 shard.on_topics_deleted(&deleted);
@@ -168,7 +168,7 @@ impl Coordinators {
         });
     }
 
-    /// `denied` are answered beside the others.
+    /// Handles DeleteGroups. The groups in `denied` get an authorization error in the same response.
     pub fn delete_groups(&mut self, reply: ReplyTo, names: Vec<String>, denied: Vec<String>, world: &World<'_>) {
         let id = self.groups.delete_next;
         self.groups.delete_next += 1;
@@ -195,27 +195,27 @@ impl Coordinators {
         if left == 0 {
             return self.respond(reply, &DeleteGroupsResponse { results, ..Default::default() });
         }
-        self.groups.deletes.insert(id, Deleting { reply, results, left });
+        self.groups.deletes.insert(id, PendingDelete { reply, results, left });
     }
 
-    /// Whether there was anything.
+    /// Returns whether it did any work.
     pub(super) fn drive_groups(&mut self, replicas: &mut Replicas, world: &World<'_>) -> bool {
         let topic = world.image.topic_ids.get(OFFSETS_TOPIC).copied();
         let (config, rng) = (self.groups.config, &mut self.rng);
         let mut make = |_epoch: i32| GroupShard::new(config, rng.u64(..), world.now);
         let busy = self.groups.runtime.drive(topic, replicas, &mut make, world, world.now);
         let news = self.groups.runtime.take_news().into_iter();
-        self.outcomes.extend(news.map(|news| Outcome::Noted(rebalanced(news))));
+        self.outcomes.extend(news.map(|news| Outcome::Noted(to_event(news))));
         self.answer_groups();
         busy
     }
 
     pub(super) fn answer_groups(&mut self) {
-        for ended in self.groups.runtime.take_ended() {
-            match ended {
-                Ended::Answered(waiting, response) => self.on_group_response(waiting, response),
-                Ended::Refused(Waiting { delete: Some(place), .. }, code) => self.on_group_deleted(place, code),
-                Ended::Refused(Waiting { reply, body, .. }, code) => {
+        for completion in self.groups.runtime.take_completions() {
+            match completion {
+                Completion::Answered(waiting, response) => self.on_group_response(waiting, response),
+                Completion::Refused(Waiting { delete: Some(place), .. }, code) => self.on_group_deleted(place, code),
+                Completion::Refused(Waiting { reply, body, .. }, code) => {
                     self.outcomes.push(Outcome::Refuse(reply, body, code));
                 }
             }
@@ -265,7 +265,7 @@ impl Coordinators {
     }
 }
 
-/// An answer to TxnOffsetCommit as clients of this version understand it.
+/// Adapts a TxnOffsetCommit response to the error codes that clients of this version understand.
 pub(crate) fn for_version(version: i16, mut response: TxnOffsetCommitResponse<'_>) -> TxnOffsetCommitResponse<'_> {
     if version < KNOWS_LOADING_FROM {
         for p in response.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {

@@ -1,16 +1,22 @@
-//! Hanging transactions (KIP-664), open ones that no coordinator knows: their partitions' leaders find and abort them, lest
-//! they hold up the last stable offset, and every reader of committed records, for ever. An unclean election that loses a marker leaves
-//! one, and so does a coordinator that has lost its record.
+//! Finds and aborts hanging transactions (KIP-664), which are open transactions that no coordinator knows. They would
+//! block the last stable offset, and with it all `read_committed` consumers, forever. An unclean election that loses a
+//! marker can leave one behind, and so can a coordinator that loses its record.
 //!
-//! Only what is certain is aborted. A suspect has stood in the log, unchanged, under one leader, by this broker's own
-//! clock, for longer than any transaction may take. All that time every partition of `__transaction_state` has had the
-//! same leader in the same epoch. Each of these leaders is asked which transactional ids have the producer
-//! (ListTransactions), and then (DescribeTransactions) for the partitions of their transactions, and for one made-up id in
-//! each of its partitions, which shows that it serves them all. Two such rounds in a row have to find nothing, the first
-//! of them showing that the coordinators served when they were asked in the second. The marker has the epoch of the
-//! transaction's own batches and of its last coordinator, so that it fences nobody, and goes into the log in the same
-//! turn in which the suspect has been seen there: a later transaction of the producer is not touched. Apache Kafka's
-//! coordinators answer all of that as these do.
+//! The partition leader aborts a transaction only if all of the following hold:
+//!
+//! - The transaction has been unchanged in the log for longer than the maximum transaction timeout, under one leader
+//!   and by this broker's clock.
+//!
+//! - Every partition of `__transaction_state` has had the same leader and leader epoch for that whole time.
+//!
+//! - Two consecutive rounds find no coordinator for it. In a round, the broker asks each of those leaders for the
+//!   producer's transactional ids (ListTransactions) and then for their partitions (DescribeTransactions). It also
+//!   describes one unused probe id per partition, which proves that the leader serves all its partitions. The first
+//!   round thus proves that the coordinators were loaded when the second round asked them.
+//!
+//! The marker carries the producer epoch of the transaction's batches and the epoch of its last coordinator, so it
+//! fences nobody. It is appended in the same turn in which the transaction was last seen, so it cannot affect a later
+//! transaction of the producer. Apache Kafka's coordinators answer these requests in the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,19 +37,19 @@ use crate::links::Outgoing;
 use crate::replicas::Replicas;
 use crate::world::World;
 
-/// Beyond the longest time that a transaction may take; not more than that time itself.
+/// The margin added to the maximum transaction timeout. It is capped at that timeout.
 const MARGIN_MS: i64 = 60_000;
-/// Rounds in a row that have to find nothing.
+/// The number of consecutive rounds that must find no coordinator.
 const ROUNDS: u32 = 2;
-/// Producers of one round, and what one coordinator may say of them; others have their turn later.
+/// The limits on producers per round and on transactional ids per coordinator. Other producers wait for a later round.
 const PRODUCERS_MAX: usize = 256;
 const IDS_MAX: usize = 1024;
-/// Names that are tried for one that belongs to a partition, for each partition.
+/// The number of candidate names per partition in the search for probe ids.
 const TRIES: i32 = 100;
 
-/// An open transaction as it stands in the log.
+/// The state of an open transaction in the log.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Sighting {
+struct OpenTransaction {
     leader_epoch: i32,
     epoch: i16,
     first_offset: i64,
@@ -52,9 +58,9 @@ struct Sighting {
 }
 
 struct Suspect {
-    seen: Sighting,
+    transaction: OpenTransaction,
     since_ms: i64,
-    /// Rounds in a row that found no coordinator of it.
+    /// The number of consecutive rounds that found no coordinator for the transaction.
     rounds: u32,
 }
 
@@ -65,28 +71,28 @@ struct Round {
     number: u64,
     coordinators: Leaders,
     producers: BTreeSet<i64>,
-    /// Brokers that have not said everything yet.
+    /// The brokers that have not sent all their responses yet.
     awaited: BTreeSet<i32>,
-    /// What a coordinator knows to be under way.
+    /// The producer id, topic and partition of each open transaction that a coordinator reported.
     known: BTreeSet<(i64, String, i32)>,
 }
 
-/// A question of a round to one broker.
-pub(crate) enum HangingQuestion {
+/// One request of a round to one broker.
+pub(crate) enum HangingQuery {
     List {
         round: u64,
         broker: i32,
     },
-    /// Transactional ids with the producers that they were listed for, and those that nobody has.
+    /// `ids` has the listed transactional ids with their producer ids. The probe ids are unused.
     Describe {
         round: u64,
         broker: i32,
         ids: BTreeMap<String, i64>,
-        made_up: BTreeSet<String>,
+        probe_ids: BTreeSet<String>,
     },
 }
 
-/// Invariant: a suspect is an open transaction of a partition that this broker led when it last looked.
+/// Invariant: every suspect was an open transaction in a partition that this broker led at the last scan.
 pub(crate) struct HangingTransactions {
     is_on: bool,
     limit_ms: i64,
@@ -120,7 +126,7 @@ impl HangingTransactions {
         if self.is_on { self.due_ms } else { i64::MAX }
     }
 
-    fn is_ripe(&self, suspect: &Suspect, now: Now) -> bool {
+    fn is_overdue(&self, suspect: &Suspect, now: Now) -> bool {
         now.mono_ms - suspect.since_ms >= self.limit_ms
     }
 
@@ -128,8 +134,8 @@ impl HangingTransactions {
         self.round.as_mut().filter(|round| round.number == number)
     }
 
-    /// A broker did not answer, or is not the coordinator that it was: nothing is known.
-    fn void(&mut self, number: u64) {
+    /// Discards a round in which a broker did not respond or was no longer the coordinator.
+    fn discard_round(&mut self, number: u64) {
         if self.round(number).is_some() {
             self.round = None;
             self.suspects.values_mut().for_each(|suspect| suspect.rounds = 0);
@@ -138,7 +144,7 @@ impl HangingTransactions {
 }
 
 impl Coordinators {
-    /// Looks for suspects, and asks about those that are old enough.
+    /// Scans for suspects and starts a round for those that are old enough.
     pub(super) fn poll_hanging_transactions(&mut self, replicas: &mut Replicas, world: &World<'_>) {
         if world.now.mono_ms < self.hanging.next_deadline() {
             return;
@@ -150,9 +156,9 @@ impl Coordinators {
         if hanging.round.is_some() || !is_settled || hanging.coordinators.is_empty() {
             return;
         }
-        let ripe = hanging.suspects.iter().filter(|(_, suspect)| hanging.is_ripe(suspect, world.now));
-        let producers: BTreeSet<i64> = ripe.map(|((_, id), _)| *id).take(PRODUCERS_MAX).collect();
-        if !producers.is_empty() && hears_of_cluster(world) {
+        let overdue = hanging.suspects.iter().filter(|(_, suspect)| hanging.is_overdue(suspect, world.now));
+        let producers: BTreeSet<i64> = overdue.map(|((_, id), _)| *id).take(PRODUCERS_MAX).collect();
+        if !producers.is_empty() && has_controller_contact(world) {
             self.begin_round(producers);
         }
     }
@@ -169,15 +175,15 @@ impl Coordinators {
         for (key, partition) in replicas.leaders() {
             let leader_epoch = partition.leader_epoch();
             for (first_offset, id, entry) in partition.log().producers().open_transactions() {
-                let seen = Sighting {
+                let transaction = OpenTransaction {
                     leader_epoch,
                     epoch: entry.epoch,
                     first_offset,
                     last_offset: entry.batches.back().map_or(-1, |batch| batch.last_offset),
                     coordinator_epoch: entry.coordinator_epoch,
                 };
-                let suspect = known.remove(&(key, id)).filter(|suspect| suspect.seen == seen);
-                let suspect = suspect.unwrap_or(Suspect { seen, since_ms: world.now.mono_ms, rounds: 0 });
+                let suspect = known.remove(&(key, id)).filter(|suspect| suspect.transaction == transaction);
+                let suspect = suspect.unwrap_or(Suspect { transaction, since_ms: world.now.mono_ms, rounds: 0 });
                 hanging.suspects.insert((key, id), suspect);
             }
         }
@@ -196,45 +202,48 @@ impl Coordinators {
             awaited: brokers.clone(),
             known: BTreeSet::new(),
         });
-        tracing::info!(producers = filters.len(), "open transactions are older than any may be: who knows them?");
+        tracing::info!(
+            producers = filters.len(),
+            "open transactions exceed the maximum timeout; checking them with the coordinators"
+        );
         for broker in brokers {
             let request = ListTransactionsRequest { producer_id_filters: filters.clone(), ..Default::default() };
-            let op = CoordinatorOp::Hanging(HangingQuestion::List { round: number, broker });
+            let op = CoordinatorOp::Hanging(HangingQuery::List { round: number, broker });
             self.ask_broker(broker, op, Outgoing::within((0, 1), request));
         }
     }
 
     pub(super) fn on_hanging_answer(
         &mut self,
-        op: HangingQuestion,
+        op: HangingQuery,
         version: i16,
         body: &[u8],
         replicas: &mut Replicas,
         world: &World<'_>,
     ) {
         let number = match &op {
-            HangingQuestion::List { round, .. } | HangingQuestion::Describe { round, .. } => *round,
+            HangingQuery::List { round, .. } | HangingQuery::Describe { round, .. } => *round,
         };
-        let heard = match op {
-            HangingQuestion::List { broker, .. } => self.on_listed(number, broker, version, body),
-            HangingQuestion::Describe { broker, ids, made_up, .. } => {
-                self.on_described((number, broker), &ids, made_up, version, body)
+        let accepted = match op {
+            HangingQuery::List { broker, .. } => self.on_listed(number, broker, version, body),
+            HangingQuery::Describe { broker, ids, probe_ids, .. } => {
+                self.on_described((number, broker), &ids, probe_ids, version, body)
             }
         };
-        if heard.is_none() {
-            return self.hanging.void(number);
+        if accepted.is_none() {
+            return self.hanging.discard_round(number);
         }
         if self.hanging.round(number).is_some_and(|round| round.awaited.is_empty()) {
             self.finish_round(replicas, world);
         }
     }
 
-    pub(super) fn on_hanging_failure(&mut self, op: &HangingQuestion) {
-        let (HangingQuestion::List { round, .. } | HangingQuestion::Describe { round, .. }) = op;
-        self.hanging.void(*round);
+    pub(super) fn on_hanging_failure(&mut self, op: &HangingQuery) {
+        let (HangingQuery::List { round, .. } | HangingQuery::Describe { round, .. }) = op;
+        self.hanging.discard_round(*round);
     }
 
-    /// `None`: the answer does not do.
+    /// Returns `None` if the response invalidates the round.
     fn on_listed(&mut self, number: u64, broker: i32, version: i16, body: &[u8]) -> Option<()> {
         let response: ListTransactionsResponse<'_> = decode_all(body, version).ok()?;
         let round = self.hanging.round(number)?;
@@ -244,12 +253,12 @@ impl Coordinators {
         let listed = response.transaction_states.iter();
         let ids: BTreeMap<String, i64> =
             listed.map(|t| (t.transactional_id.clone().into_owned(), t.producer_id)).collect();
-        let its = round.coordinators.iter().filter(|(_, (leader, _))| *leader == broker);
-        let partitions: BTreeSet<i32> = its.map(|(partition, _)| *partition).collect();
-        let made_up = made_up_ids(&partitions, i32::try_from(round.coordinators.len()).ok()?, &ids)?;
-        let asked = ids.keys().chain(&made_up).map(|id| id.clone().into()).collect();
+        let led = round.coordinators.iter().filter(|(_, (leader, _))| *leader == broker);
+        let partitions: BTreeSet<i32> = led.map(|(partition, _)| *partition).collect();
+        let probe_ids = probe_ids_for(&partitions, i32::try_from(round.coordinators.len()).ok()?, &ids)?;
+        let asked = ids.keys().chain(&probe_ids).map(|id| id.clone().into()).collect();
         let request = DescribeTransactionsRequest { transactional_ids: asked, ..Default::default() };
-        let op = CoordinatorOp::Hanging(HangingQuestion::Describe { round: number, broker, ids, made_up });
+        let op = CoordinatorOp::Hanging(HangingQuery::Describe { round: number, broker, ids, probe_ids });
         self.ask_broker(broker, op, Outgoing::within((0, 0), request));
         Some(())
     }
@@ -258,42 +267,42 @@ impl Coordinators {
         &mut self,
         (number, broker): (u64, i32),
         ids: &BTreeMap<String, i64>,
-        mut made_up: BTreeSet<String>,
+        mut probe_ids: BTreeSet<String>,
         version: i16,
         body: &[u8],
     ) -> Option<()> {
         let response: DescribeTransactionsResponse<'_> = decode_all(body, version).ok()?;
         let round = self.hanging.round(number)?;
-        let mut told = 0;
+        let mut described = 0;
         for state in &response.transaction_states {
             match ErrorCode::from_i16(state.error_code) {
                 ErrorCode::None | ErrorCode::TransactionalIdNotFound => {}
                 _ => return None,
             }
-            if made_up.remove(state.transactional_id.as_ref()) {
+            if probe_ids.remove(state.transactional_id.as_ref()) {
                 continue;
             }
             let producer_id = ids.get(state.transactional_id.as_ref())?;
-            told += 1;
+            described += 1;
             for topic in &state.topics {
                 let name = topic.topic.as_ref();
                 round.known.extend(topic.partitions.iter().map(|p| (*producer_id, name.to_owned(), *p)));
             }
         }
-        if !made_up.is_empty() || told != ids.len() {
+        if !probe_ids.is_empty() || described != ids.len() {
             return None;
         }
         round.awaited.remove(&broker);
         Some(())
     }
 
-    /// All coordinators have answered.
+    /// Called when all coordinators have responded.
     fn finish_round(&mut self, replicas: &mut Replicas, world: &World<'_>) {
         self.watch_transactions(replicas, world);
-        let is_known_well = hears_of_cluster(world);
+        let has_contact = has_controller_contact(world);
         let hanging = &mut self.hanging;
         let Some(round) = hanging.round.take() else { return };
-        if round.coordinators != hanging.coordinators || !is_known_well {
+        if round.coordinators != hanging.coordinators || !has_contact {
             hanging.suspects.values_mut().for_each(|suspect| suspect.rounds = 0);
             return;
         }
@@ -305,35 +314,35 @@ impl Coordinators {
             }
             let Some(topic) = world.image.topics.get(&key.0) else { continue };
             if round.known.contains(&(*id, topic.name.clone(), key.1)) {
-                // It has a coordinator; there is no hurry to ask again.
+                // A coordinator knows the transaction, so the next check can wait.
                 (suspect.rounds, suspect.since_ms) = (0, world.now.mono_ms - limit_ms + limit_ms.min(MARGIN_MS));
                 continue;
             }
             suspect.rounds += 1;
             if suspect.rounds >= ROUNDS {
-                found.push((topic.name.clone(), key.1, *id, suspect.seen));
+                found.push((topic.name.clone(), key.1, *id, suspect.transaction));
             }
         }
-        for (topic, partition, id, seen) in found {
-            self.abort((&topic, partition), id, seen, replicas, world);
+        for (topic, partition, id, transaction) in found {
+            self.abort((&topic, partition), id, transaction, replicas, world);
         }
     }
 
-    // DIFFERS: Kafka leaves an open transaction that no coordinator knows to `kafka-transactions find-hanging` and `abort`;
-    // until somebody runs them the partition's last stable offset stands still (KAFKA-20716, KIP-664). Here the partition's
-    // leader aborts it, unless zwirn.transaction.orphans.abort.enable is false.
+    // DIFFERS: the partition leader aborts an open transaction that no coordinator knows, unless
+    // `zwirn.transaction.orphans.abort.enable` is false. In Kafka, the partition's last stable offset is stuck until an
+    // operator runs `kafka-transactions find-hanging` and `abort` (KAFKA-20716, KIP-664).
     fn abort(
         &mut self,
         (topic, partition): (&str, i32),
         id: i64,
-        seen: Sighting,
+        transaction: OpenTransaction,
         replicas: &mut Replicas,
         world: &World<'_>,
     ) {
         let end = EndMarker {
-            producer: Producer { id, epoch: seen.epoch },
+            producer: Producer { id, epoch: transaction.epoch },
             commit: false,
-            coordinator_epoch: seen.coordinator_epoch.max(0),
+            coordinator_epoch: transaction.coordinator_epoch.max(0),
             transaction_version: 0,
         };
         match self.end_transaction((topic, partition), &end, replicas, world) {
@@ -341,8 +350,8 @@ impl Coordinators {
                 topic,
                 partition,
                 producer = id,
-                epoch = seen.epoch,
-                first_offset = seen.first_offset,
+                epoch = transaction.epoch,
+                first_offset = transaction.first_offset,
                 "a transaction that no coordinator knows is aborted"
             ),
             // The next round tries again.
@@ -351,20 +360,21 @@ impl Coordinators {
                 partition,
                 producer = id,
                 error = code.name(),
-                "a hanging transaction is not aborted"
+                "cannot abort a hanging transaction"
             ),
         }
     }
 }
 
-/// A broker that hears nothing of the controller knows neither who coordinates nor whether it leads.
-fn hears_of_cluster(world: &World<'_>) -> bool {
+/// A broker that has lost contact with the controller cannot trust its view of the coordinators or of its own
+/// leadership.
+fn has_controller_contact(world: &World<'_>) -> bool {
     let heard_ms = world.broker.map_or(i64::MIN, |broker| broker.heard_ms);
     world.now.mono_ms.saturating_sub(heard_ms) < world.config.broker_session_timeout_ms
 }
 
-/// For each partition a transactional id that belongs to it, and that is not among those in use.
-fn made_up_ids(partitions: &BTreeSet<i32>, count: i32, taken: &BTreeMap<String, i64>) -> Option<BTreeSet<String>> {
+/// Returns one transactional id for each partition that maps to it and is not in use.
+fn probe_ids_for(partitions: &BTreeSet<i32>, count: i32, taken: &BTreeMap<String, i64>) -> Option<BTreeSet<String>> {
     let mut left = partitions.clone();
     let mut names = BTreeSet::new();
     for i in 0..count.saturating_mul(TRIES) {

@@ -1,8 +1,8 @@
-//! The ends of transactions on their way from the coordinator to the partitions' leaders (WriteTxnMarkers).
+//! Sends transaction markers from the coordinator to the partition leaders (WriteTxnMarkers).
 //!
-//! What is due at the end of a turn goes in one request to each leader. A partition whose leader did not take its marker
-//! is asked for its leader again a little later, for as long as this broker is the coordinator: a transaction that is
-//! decided has to end.
+//! All markers that are due at the end of a turn go out in one request per leader. If a marker is not written, the
+//! coordinator looks up the leader again and retries after a short delay. It retries for as long as it is the
+//! coordinator, because a prepared transaction must complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,19 +18,19 @@ use super::transactions::CoordinatorOp;
 use crate::links::{Failure, Outgoing};
 use crate::world::World;
 
-/// Until a marker that was not taken is sent again.
+/// The delay before a failed marker is sent again.
 const RETRY_MS: i64 = 50;
 
-/// A transactional id, and the partition of `__transaction_state` that it is in.
+/// A partition of `__transaction_state` and a transactional id in it.
 type Key = (i32, String);
 
 struct Task {
     markers: Markers,
-    /// Neither marked nor being sent.
+    /// The partitions whose marker is neither written nor in flight.
     unsent: BTreeSet<TopicPartition>,
 }
 
-/// What one request carried of a task.
+/// The part of a task that one request carries.
 pub(crate) struct SentMarkers {
     key: Key,
     producer: Producer,
@@ -38,7 +38,7 @@ pub(crate) struct SentMarkers {
     partitions: Vec<TopicPartition>,
 }
 
-/// Invariant: `due` names tasks that have something unsent, each once.
+/// Invariant: `due` lists each task with unsent markers once.
 #[derive(Default)]
 pub(crate) struct MarkerQueue {
     tasks: BTreeMap<Key, Task>,
@@ -46,7 +46,7 @@ pub(crate) struct MarkerQueue {
 }
 
 impl MarkerQueue {
-    /// Replaces what an earlier shard of the same partition wanted.
+    /// Replaces the task that an earlier shard of the same partition may have left.
     pub fn add(&mut self, partition: i32, markers: Markers) {
         let key = (partition, markers.transactional_id.clone());
         self.due.retain(|(_, known)| *known != key);
@@ -70,7 +70,7 @@ impl MarkerQueue {
 }
 
 impl Coordinators {
-    /// Sends what is due; whether there was anything.
+    /// Sends the markers that are due. Returns whether there were any.
     pub(super) fn send_markers(&mut self, world: &World<'_>) -> bool {
         let mut by_broker: BTreeMap<i32, Vec<SentMarkers>> = BTreeMap::new();
         let mut busy = false;
@@ -92,13 +92,13 @@ impl Coordinators {
         busy
     }
 
-    /// Finds the leaders of a task's partitions. One without a leader is looked at again later; one that is gone needs no
-    /// marker.
+    /// Groups a task's partitions by leader. A partition without a leader is retried later, and a deleted partition
+    /// needs no marker.
     fn route(&mut self, key: Key, by_broker: &mut BTreeMap<i32, Vec<SentMarkers>>, world: &World<'_>) {
         let Some(task) = self.markers.tasks.get_mut(&key) else { return };
         let shard = self.transactions.runtime.peek(key.0);
         if shard.is_none_or(|shard| shard.coordinator_epoch() != task.markers.coordinator_epoch) {
-            // Another coordinator does it, or this one anew.
+            // A newer coordinator, here or on another broker, sends these markers.
             self.markers.tasks.remove(&key);
             return;
         }
@@ -154,7 +154,7 @@ impl Coordinators {
         })
     }
 
-    /// The shard may have been replaced meanwhile; it knows by the producer whether it is meant.
+    /// The shard may have been replaced in the meantime. It compares the producer to detect a stale result.
     fn on_marked(&mut self, key: &Key, producer: Producer, partitions: &[TopicPartition]) {
         if partitions.is_empty() {
             return;
@@ -166,7 +166,7 @@ impl Coordinators {
         }
     }
 
-    /// Whether an answer speaks of a task as it is now.
+    /// Whether a response belongs to the current task of its transactional id.
     fn is_current(&self, sent: &SentMarkers) -> bool {
         self.markers.tasks.get(&sent.key).is_some_and(|task| {
             task.markers.producer == sent.producer && task.markers.coordinator_epoch == sent.coordinator_epoch
@@ -177,7 +177,7 @@ impl Coordinators {
         let response: WriteTxnMarkersResponse<'_> = match decode_all(body, version) {
             Ok(response) => response,
             Err(error) => {
-                tracing::error!(%error, "an answer to WriteTxnMarkers cannot be read");
+                tracing::error!(%error, "cannot decode a WriteTxnMarkers response");
                 return self.on_markers_failure(sent, Failure::Disconnected, world);
             }
         };
@@ -196,11 +196,12 @@ impl Coordinators {
             let mut is_fenced = false;
             for partition in sent.partitions {
                 match codes.get(&(sent.producer.id, partition.0.as_str(), partition.1)).copied() {
-                    // DIFFERS: Kafka gives the whole transaction up at INVALID_PRODUCER_EPOCH, and its id answers
-                    // CONCURRENT_TRANSACTIONS until the coordinator moves. A log that knows a later epoch of this producer
-                    // has had this end, or one that fences it: the other partitions still need theirs.
+                    // DIFFERS: INVALID_PRODUCER_EPOCH for a marker counts as success. A log with a later epoch of the
+                    // producer already has this marker or one that fences it, and the other partitions still need
+                    // theirs. Kafka abandons the whole transaction, and its id gets CONCURRENT_TRANSACTIONS until the
+                    // coordinator moves.
                     Some(ErrorCode::None | ErrorCode::InvalidProducerEpoch) => marked.push(partition),
-                    // No partition, no transaction in it.
+                    // A partition that returns this error cannot hold a transaction, so it needs no marker.
                     Some(ErrorCode::UnsupportedForMessageFormat) => marked.push(partition),
                     Some(ErrorCode::TransactionCoordinatorFenced) => is_fenced = true,
                     code => {
@@ -217,7 +218,7 @@ impl Coordinators {
                 }
             }
             if is_fenced {
-                tracing::info!(transactional_id = sent.key.1, "a later coordinator writes this transaction's markers");
+                tracing::info!(transactional_id = sent.key.1, "a newer coordinator writes this transaction's markers");
                 self.markers.tasks.remove(&sent.key);
                 continue;
             }

@@ -1,9 +1,9 @@
-//! The coordinators of this broker, of groups and of transactions, the producer ids that it gives, and what coordinators
-//! and partition leaders ask each other for a transaction's sake.
+//! This broker's group and transaction coordinators, its producer ids, and the requests that coordinators and partition
+//! leaders exchange for transactions.
 //!
-//! [`Coordinators`] is given the cluster with each call ([`World`]), the replicas where it reads or writes their logs, and
-//! says what it wants done ([`Outcome`]). Handlers find the shard of a group or a transactional id here, and speak with it
-//! themselves.
+//! Each call passes [`Coordinators`] the cluster state ([`World`]), and the replicas if it reads or writes their logs.
+//! It returns the work for the node as [`Outcome`]s. Handlers look up the shard of a group or a transactional id here
+//! and call it directly.
 
 mod facts;
 mod far_ends;
@@ -49,7 +49,7 @@ pub(crate) use verification::{Asker, HeldFrame, HeldProduce, Support, Verificati
 
 pub(crate) struct Coordinators {
     rng: fastrand::Rng,
-    /// What is wanted of the node, for [`Coordinators::take_outcomes`].
+    /// Work for the node, until [`Coordinators::take_outcomes`] takes it.
     outcomes: Vec<Outcome>,
     groups: Groups,
     transactions: Transactions,
@@ -88,26 +88,27 @@ impl Coordinators {
         std::mem::take(&mut self.outcomes)
     }
 
-    /// Loads, writes, commits, answers, and speaks with other brokers; whether there was anything.
+    /// Loads shards, appends and commits their writes, and sends responses and requests. Returns whether it did any
+    /// work.
     pub fn drive(&mut self, replicas: &mut Replicas, world: &World<'_>) -> bool {
         let busy = self.drive_groups(replicas, world);
         self.ask_far_ends(replicas, world);
         self.drive_transactions(replicas, world) | busy
     }
 
-    /// The role of a partition of any topic may have changed.
+    /// Called when the role of any partition may have changed.
     pub fn on_role_changed(&mut self, topic: &str, partition: i32) {
         self.groups.runtime.on_role_changed(topic, partition);
         self.transactions.runtime.on_role_changed(topic, partition);
     }
 
-    /// The log or the high watermark of a partition of any topic has moved.
+    /// Called when the log end or the high watermark of any partition has advanced.
     pub fn on_moved(&mut self, key: PartitionKey) {
         self.groups.runtime.on_moved(key);
         self.transactions.runtime.on_moved(key);
     }
 
-    /// What a shard loads from is in memory.
+    /// Called when the log data that a loading shard waits for is in memory.
     pub fn on_warm(&mut self, key: PartitionKey) {
         self.groups.runtime.on_warm(key);
         self.transactions.runtime.on_warm(key);
@@ -117,7 +118,7 @@ impl Coordinators {
         self.verification.forget_connection(conn);
     }
 
-    /// This broker stops: others coordinate from now on.
+    /// Drops all shards when the broker shuts down.
     pub fn end_service(&mut self) {
         self.groups.runtime.drop_all();
         self.answer_groups();
@@ -125,7 +126,8 @@ impl Coordinators {
         self.answer_transactions();
     }
 
-    /// Writes the end of a transaction into a partition that this broker leads. Answers which high watermark it waits for.
+    /// Appends a transaction marker to a partition that this broker leads. Returns the high watermark that commits the
+    /// marker.
     pub fn end_transaction(
         &mut self,
         (topic, partition): (&str, i32),
@@ -135,7 +137,7 @@ impl Coordinators {
     ) -> Result<(PartitionKey, i64), ErrorCode> {
         let key = world.image.partition_key(topic, partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         let appended = if topic == OFFSETS_TOPIC {
-            // The group coordinator must hear of it, in the order of the log.
+            // The group coordinator must see the marker in log order.
             self.groups.runtime.end_transaction(partition, end, replicas, world.now)
         } else {
             let missing = replicas.missing(key, false, world.image);

@@ -1,4 +1,4 @@
-//! What the coordinators want done by the node.
+//! The work that the coordinators ask the node to do.
 
 use chronicle::What;
 use protocol::error::ErrorCode;
@@ -12,21 +12,21 @@ use crate::gateway::{Context, ReplyTo};
 use crate::links::Outgoing;
 
 pub(crate) enum Outcome {
-    /// An answer, header and body.
+    /// Sends an encoded response, including its header.
     Respond(ReplyTo, Result<Vec<u8>, EncodeError>),
-    /// An answer that names parts of the request, of which this is the body.
+    /// Sends an error response. It is built from the request body, because it repeats parts of the request.
     Refuse(ReplyTo, Vec<u8>, ErrorCode),
-    /// The broker may be this one. Its answer comes back to the coordinators.
+    /// Sends a request to a broker, which may be this one. The response goes back to the coordinators.
     AskBroker {
         broker: i32,
         op: CoordinatorOp,
         request: Outgoing,
     },
     AllocateProducerIds(AllocateProducerIdsRequest),
-    /// For the recorder.
+    /// Records an event for `zwirn why`.
     Noted(What),
 
-    // Requests that have waited for a transaction's coordinator.
+    // These resume requests that waited for verification by the transaction coordinator.
     Produce(HeldProduce),
     CommitOffsets {
         cx: Box<Context>,

@@ -1,5 +1,5 @@
-//! Producer ids for idempotent producers: blocks of 1,000 from the controller, handed out one by one
-//! (`RPCProducerIdManager`). The next block is asked for before the current one ends.
+//! Producer ids for idempotent producers. The broker gets blocks of 1,000 ids from the controller and hands them out
+//! one by one (Kafka's `RPCProducerIdManager`). It requests the next block before the current one runs out.
 
 use std::collections::VecDeque;
 
@@ -12,23 +12,23 @@ use super::{Coordinators, Outcome};
 use crate::gateway::ReplyTo;
 use crate::world::{State, World};
 
-/// Requests that may wait for a block; beyond it clients are told to come back.
+/// The maximum number of requests that wait for a block. Further clients get a retriable error.
 const WAITING_MAX: usize = 10_000;
-/// Share of a block after which the next one is fetched.
+/// The next block is requested once this many ids of the current block are used.
 const PREFETCH_AT: i64 = 900;
 
 #[derive(Debug, Default)]
 pub(crate) struct ProducerIds {
     next: i64,
     end: i64,
-    /// A block fetched ahead.
+    /// The prefetched block.
     spare: Option<(i64, i64)>,
-    is_asked: bool,
+    is_requested: bool,
     waiting: VecDeque<ReplyTo>,
 }
 
 impl ProducerIds {
-    /// An id, if one is at hand.
+    /// Takes an id if one is available.
     pub fn take(&mut self) -> Option<i64> {
         if self.next == self.end {
             (self.next, self.end) = self.spare.take()?;
@@ -44,7 +44,7 @@ impl ProducerIds {
 
     fn wants_block(&self) -> bool {
         let used_up = self.end - self.next <= 1_000 - PREFETCH_AT;
-        !self.is_asked && self.spare.is_none() && used_up
+        !self.is_requested && self.spare.is_none() && used_up
     }
 
     fn add_block(&mut self, first: i64, len: i64) {
@@ -56,13 +56,13 @@ impl ProducerIds {
         }
     }
 
-    /// Puts a request aside until a block comes; false if too many wait already.
+    /// Queues a request until a block arrives. Returns false if the queue is full.
     fn wait(&mut self, reply: ReplyTo) -> bool {
-        let room = self.waiting.len() < WAITING_MAX;
-        if room {
+        let has_capacity = self.waiting.len() < WAITING_MAX;
+        if has_capacity {
             self.waiting.push_back(reply);
         }
-        room
+        has_capacity
     }
 
     fn take_waiting(&mut self) -> VecDeque<ReplyTo> {
@@ -71,7 +71,7 @@ impl ProducerIds {
 }
 
 impl Coordinators {
-    /// Answers a producer without a transactional id, perhaps once there is a block.
+    /// Handles InitProducerId without a transactional id. The response may have to wait for a block.
     pub fn init_idempotent_producer(&mut self, reply: ReplyTo, world: &World<'_>) {
         match self.producer_ids.take() {
             Some(id) => self.grant_producer_id(reply, id),
@@ -89,18 +89,18 @@ impl Coordinators {
         self.refuse(reply, &InitProducerIdRequest::default(), code);
     }
 
-    /// Asks for a block ahead of need, but for the first: brokers that no producer comes to have none, and the first
-    /// producer of a cluster is 0, as with Kafka.
+    /// Prefetches the next block. The first block is requested only on demand, so a broker without producers holds none
+    /// and the first producer of a cluster gets id 0, as in Kafka.
     pub fn poll_producer_ids(&mut self, world: &World<'_>) {
         let Some(broker) = world.broker else { return };
         if broker.state != State::Running {
-            // They would wait until another producer comes.
+            // Otherwise these requests would wait until the next producer triggers a poll.
             return self.refuse_waiting_producers();
         }
         if !self.producer_ids.wants_block() {
             return;
         }
-        self.producer_ids.is_asked = true;
+        self.producer_ids.is_requested = true;
         self.outcomes.push(Outcome::AllocateProducerIds(AllocateProducerIdsRequest {
             broker_id: world.config.node_id,
             broker_epoch: broker.epoch,
@@ -114,7 +114,7 @@ impl Coordinators {
             tracing::debug!(error = code.name(), "no block of producer ids");
             return self.on_producer_ids_failed();
         }
-        self.producer_ids.is_asked = false;
+        self.producer_ids.is_requested = false;
         self.producer_ids.add_block(response.producer_id_start, i64::from(response.producer_id_len));
         for reply in self.producer_ids.take_waiting() {
             match self.producer_ids.take() {
@@ -124,9 +124,9 @@ impl Coordinators {
         }
     }
 
-    /// Producers come back by themselves; this broker asks again when one does.
+    /// Waiting producers get a retriable error. The broker requests a block again when one of them retries.
     pub fn on_producer_ids_failed(&mut self) {
-        self.producer_ids.is_asked = false;
+        self.producer_ids.is_requested = false;
         self.refuse_waiting_producers();
     }
 

@@ -1,6 +1,6 @@
-//! The coordinator runtime: a shard for each partition of an internal topic that this broker leads, loaded from the
-//! partition's log, written through it, and dropped with the leadership. What the shards decide is theirs; this file
-//! knows of records, offsets and leader epochs only.
+//! The coordinator runtime keeps one shard for each partition of an internal topic that this broker leads. It loads the
+//! shard from the partition's log, appends the shard's writes, and drops the shard when the leadership ends. It knows
+//! only records, offsets and leader epochs; all coordination logic is in the shards.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,13 +17,13 @@ use storage::{AppendOrigin, Guard, StorageError, Verification};
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::{Reader, Replicas};
 
-/// Bytes of a shard's log replayed per turn: a large one must not keep the node from everything else.
+/// The maximum number of bytes that a shard replays per turn, so that a large log does not stall the node.
 const LOAD_BYTES_PER_TURN: u32 = 1 << 20;
 
-/// What happens to a shard when the high watermark passes what was written.
-enum Written {
+/// An appended batch that the shard must be told about once the high watermark passes it.
+enum Appended {
     Ticket(Ticket),
-    /// The end of a producer's transaction.
+    /// A transaction marker.
     End {
         producer_id: i64,
         commit: bool,
@@ -32,7 +32,7 @@ enum Written {
     },
 }
 
-/// The end of a transaction as its coordinator sends it.
+/// A transaction marker as the transaction coordinator sends it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EndMarker {
     pub producer: Producer,
@@ -52,56 +52,56 @@ impl EndMarker {
     }
 }
 
-/// Where the records that are to be replayed next come from.
+/// Where the next records to replay are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LoadedFrom {
+enum LoadSource {
     Unknown,
-    /// A disk, which is at it.
+    /// A disk read is in progress.
     Disk,
     Memory,
 }
 
-struct Loaded<S> {
+struct ShardSlot<S> {
     shard: S,
     key: PartitionKey,
     leader_epoch: i32,
-    /// The next offset to replay; `None` once the shard serves.
+    /// The next offset to replay, or `None` once the shard serves requests.
     loading: Option<i64>,
-    disk: LoadedFrom,
-    /// Written and not committed, with the high watermark that each waits for.
-    writes: VecDeque<(i64, Written)>,
-    /// When the shard wants to be driven even if nothing happens; an entry of `due`.
+    disk: LoadSource,
+    /// The uncommitted batches, each with the high watermark that commits it.
+    writes: VecDeque<(i64, Appended)>,
+    /// The shard's next deadline, as stored in `due`.
     due_ms: i64,
 }
 
-/// How a request to a shard ends; `W` is what its owner keeps for it.
-pub(crate) enum Ended<W, R> {
+/// The result of a request to a shard. `W` is the state that the caller stored for the request.
+pub(crate) enum Completion<W, R> {
     Answered(W, R),
-    /// The shard is gone; its successor may be here or elsewhere.
+    /// The shard was dropped. Its successor may be on this broker or on another one.
     Refused(W, ErrorCode),
 }
 
-/// Invariants: a shard's partition was led by this broker in the shard's leader epoch when it was last driven, and
-/// `changed` names it if that is no longer so; every waiting token belongs to a shard that is here; `due` has one entry
-/// for each shard with a deadline; a shard that loads, or that was spoken with, is in `touched`.
+/// Invariants: when a shard was last driven, this broker led its partition in the shard's leader epoch, and `changed`
+/// lists the partition if that is no longer true; every waiting token belongs to an existing shard; `due` has one entry
+/// for each shard with a deadline; `touched` has every shard that can continue to load or that was called.
 pub(crate) struct Runtime<S: Shard, W> {
     topic: Option<Uuid>,
-    shards: BTreeMap<i32, Loaded<S>>,
+    shards: BTreeMap<i32, ShardSlot<S>>,
     waiting: BTreeMap<Token, (i32, W)>,
     token_next: u64,
     /// Partitions whose role may have changed.
     changed: BTreeSet<i32>,
-    /// Shards that may have something to do: they were spoken with, or their partition moved on.
+    /// Shards that may have work, because they were called or their partition advanced.
     touched: BTreeSet<i32>,
     due: BTreeSet<(i64, i32)>,
-    ended: Vec<Ended<W, S::Response>>,
-    /// Of the shards, for the recorder.
+    completions: Vec<Completion<W, S::Response>>,
+    /// The shards' events for `zwirn why`.
     news: Vec<News>,
     /// Shards that were driven since [`Runtime::take_driven`].
     driven: BTreeSet<i32>,
     /// `transaction.partition.verification.enable`
     pub verifies: bool,
-    /// Of the records that the shards write.
+    /// The compression of the batches that the shards write.
     pub compression: Compression,
     planted: PlantedRuntimeFaults,
 }
@@ -116,7 +116,7 @@ impl<S: Shard, W> Runtime<S, W> {
             changed: BTreeSet::new(),
             touched: BTreeSet::new(),
             due: BTreeSet::new(),
-            ended: Vec::new(),
+            completions: Vec::new(),
             news: Vec::new(),
             driven: BTreeSet::new(),
             verifies: true,
@@ -129,14 +129,14 @@ impl<S: Shard, W> Runtime<S, W> {
         self.due.first().map_or(i64::MAX, |(due_ms, _)| *due_ms)
     }
 
-    /// The role of a partition of any topic may have changed.
+    /// Called when the role of any partition may have changed.
     pub fn on_role_changed(&mut self, topic: &str, partition: i32) {
         if topic == S::TOPIC {
             self.changed.insert(partition);
         }
     }
 
-    /// The log or the high watermark of a partition of any topic has moved.
+    /// Called when the log end or the high watermark of any partition has advanced.
     pub fn on_moved(&mut self, key: PartitionKey) {
         if self.topic == Some(key.0) {
             self.touched.insert(key.1);
@@ -144,26 +144,26 @@ impl<S: Shard, W> Runtime<S, W> {
     }
 
     pub fn is_any_loading(&self) -> bool {
-        self.shards.values().any(|loaded| loaded.loading.is_some())
+        self.shards.values().any(|slot| slot.loading.is_some())
     }
 
     pub fn is_loading(&self, partition: i32) -> bool {
-        self.shards.get(&partition).is_some_and(|loaded| loaded.loading.is_some())
+        self.shards.get(&partition).is_some_and(|slot| slot.loading.is_some())
     }
 
     /// The shard of a partition, if this broker serves it.
     pub fn serving(&mut self, partition: i32) -> Result<&mut S, ErrorCode> {
         match self.shards.get_mut(&partition) {
             None => Err(ErrorCode::NotCoordinator),
-            Some(loaded) if loaded.loading.is_some() => Err(ErrorCode::CoordinatorLoadInProgress),
-            Some(loaded) => {
+            Some(slot) if slot.loading.is_some() => Err(ErrorCode::CoordinatorLoadInProgress),
+            Some(slot) => {
                 self.touched.insert(partition);
-                Ok(&mut loaded.shard)
+                Ok(&mut slot.shard)
             }
         }
     }
 
-    /// A shard and a token for a request whose answer comes from [`Runtime::drive`].
+    /// Returns a shard and a token for a request whose response comes from [`Runtime::drive`].
     pub fn call(&mut self, partition: i32, waiter: W) -> Result<(&mut S, Token), (W, ErrorCode)> {
         if let Err(code) = self.serving(partition) {
             return Err((waiter, code));
@@ -171,19 +171,19 @@ impl<S: Shard, W> Runtime<S, W> {
         let token = Token(self.token_next);
         self.token_next += 1;
         self.waiting.insert(token, (partition, waiter));
-        let loaded = self.shards.get_mut(&partition).expect("it serves");
-        Ok((&mut loaded.shard, token))
+        let slot = self.shards.get_mut(&partition).expect("it serves");
+        Ok((&mut slot.shard, token))
     }
 
-    /// Every shard that serves, to be told of something.
-    pub fn tell(&mut self, mut news: impl FnMut(&mut S)) {
-        for (partition, loaded) in self.shards.iter_mut().filter(|(_, loaded)| loaded.loading.is_none()) {
-            news(&mut loaded.shard);
+    /// Calls a function on every loaded shard.
+    pub fn for_each_loaded(&mut self, mut f: impl FnMut(&mut S)) {
+        for (partition, slot) in self.shards.iter_mut().filter(|(_, slot)| slot.loading.is_none()) {
+            f(&mut slot.shard);
             self.touched.insert(*partition);
         }
     }
 
-    /// All shards, if all of them serve.
+    /// Returns all shards, or an error if one is still loading.
     pub fn all_serving(&self) -> Result<Vec<&S>, ErrorCode> {
         if self.shards.values().any(|s| s.loading.is_some()) {
             return Err(ErrorCode::CoordinatorLoadInProgress);
@@ -191,29 +191,30 @@ impl<S: Shard, W> Runtime<S, W> {
         Ok(self.shards.values().map(|s| &s.shard).collect())
     }
 
-    /// Those shards that serve already.
-    pub fn serving_now(&self) -> impl Iterator<Item = &S> {
-        self.shards.values().filter(|loaded| loaded.loading.is_none()).map(|loaded| &loaded.shard)
+    /// Returns the shards that have finished loading.
+    pub fn loaded_shards(&self) -> impl Iterator<Item = &S> {
+        self.shards.values().filter(|slot| slot.loading.is_none()).map(|slot| &slot.shard)
     }
 
-    /// A serving shard, without giving it anything to do.
+    /// Returns a loaded shard without scheduling it to be driven.
     pub fn peek(&self, partition: i32) -> Option<&S> {
-        self.shards.get(&partition).filter(|loaded| loaded.loading.is_none()).map(|loaded| &loaded.shard)
+        self.shards.get(&partition).filter(|slot| slot.loading.is_none()).map(|slot| &slot.shard)
     }
 
-    /// Shards that were driven since the last call, and may have something beside their answers.
+    /// Returns the shards that were driven since the last call. They may have outputs other than responses, such as
+    /// markers.
     pub fn take_driven(&mut self) -> Vec<(i32, &mut S)> {
         let driven = std::mem::take(&mut self.driven);
         let shards = self.shards.iter_mut().filter(|(partition, _)| driven.contains(partition));
-        shards.map(|(partition, loaded)| (*partition, &mut loaded.shard)).collect()
+        shards.map(|(partition, slot)| (*partition, &mut slot.shard)).collect()
     }
 
     pub fn shards_mut(&mut self) -> impl Iterator<Item = &mut S> {
-        self.shards.values_mut().map(|loaded| &mut loaded.shard)
+        self.shards.values_mut().map(|slot| &mut slot.shard)
     }
 
-    /// Appends the end of a transaction to a shard's partition. The shard hears of it when it is committed. Answers where
-    /// the high watermark must come to.
+    /// Appends a transaction marker to a shard's partition, and tells the shard once it is committed. Returns the high
+    /// watermark that commits the marker.
     pub fn end_transaction(
         &mut self,
         partition: i32,
@@ -221,25 +222,26 @@ impl<S: Shard, W> Runtime<S, W> {
         replicas: &mut Replicas,
         now: Now,
     ) -> Result<i64, AppendRefused> {
-        // What was decided before the marker came is before it in the log, too.
-        self.carry_out(partition, replicas, now);
-        // While the partition is loaded its records do not all have their places yet.
+        // Writes that the shard emitted before the marker arrived must precede it in the log.
+        self.process_outputs(partition, replicas, now);
+        // A loading shard has not given all its records a ticket yet, so it cannot order the marker among them.
         let not_here = AppendRefused::Code(ErrorCode::NotLeaderOrFollower);
-        let loaded = self.shards.get_mut(&partition).filter(|loaded| loaded.loading.is_none());
-        let Some(loaded) = loaded else { return Err(not_here) };
-        let replica = replicas.get_mut(loaded.key);
-        let replica = replica.filter(|r| r.leader_epoch() == loaded.leader_epoch);
+        let slot = self.shards.get_mut(&partition).filter(|slot| slot.loading.is_none());
+        let Some(slot) = slot else { return Err(not_here) };
+        let replica = replicas.get_mut(slot.key);
+        let replica = replica.filter(|r| r.leader_epoch() == slot.leader_epoch);
         let Some(replica) = replica else { return Err(not_here) };
         let info = replica.append_as_leader(&mut marker.batch(now), marker.origin(), true, now)?;
         let end = info.last_offset + 1;
-        replicas.touch(loaded.key);
-        let before = loaded.shard.next_ticket();
+        replicas.touch(slot.key);
+        let before = slot.shard.next_ticket();
         let (producer_id, commit) = (marker.producer.id, marker.commit);
-        loaded.writes.push_back((end, Written::End { producer_id, commit, before }));
+        slot.writes.push_back((end, Appended::End { producer_id, commit, before }));
         Ok(end)
     }
 
-    /// Loads, writes, commits; whether there was anything. `topic` is the internal topic's id, if it exists.
+    /// Loads shards and appends and commits their writes. Returns whether it did any work. `topic` is the id of the
+    /// internal topic, if it exists.
     pub fn drive(
         &mut self,
         topic: Option<Uuid>,
@@ -252,30 +254,30 @@ impl<S: Shard, W> Runtime<S, W> {
         let mut busy = self.follow_roles(replicas, make);
         while let Some((due_ms, partition)) = self.due.first().copied().filter(|(due_ms, _)| *due_ms <= now.mono_ms) {
             self.due.remove(&(due_ms, partition));
-            if let Some(loaded) = self.shards.get_mut(&partition) {
-                loaded.due_ms = i64::MAX;
+            if let Some(slot) = self.shards.get_mut(&partition) {
+                slot.due_ms = i64::MAX;
                 self.touched.insert(partition);
             }
         }
         for partition in std::mem::take(&mut self.touched) {
             busy |= self.drive_shard(partition, replicas, world, now);
         }
-        busy || !self.ended.is_empty()
+        busy || !self.completions.is_empty()
     }
 
     pub fn take_news(&mut self) -> Vec<News> {
         std::mem::take(&mut self.news)
     }
 
-    pub fn take_ended(&mut self) -> Vec<Ended<W, S::Response>> {
-        std::mem::take(&mut self.ended)
+    pub fn take_completions(&mut self) -> Vec<Completion<W, S::Response>> {
+        std::mem::take(&mut self.completions)
     }
 
-    /// What a shard loads from is in memory.
+    /// Called when the log data that a loading shard waits for is in memory.
     pub fn on_warm(&mut self, key: PartitionKey) {
-        let waits = |loaded: &&mut Loaded<S>| loaded.key == key && loaded.disk == LoadedFrom::Disk;
-        if let Some(loaded) = self.shards.get_mut(&key.1).filter(waits) {
-            loaded.disk = LoadedFrom::Memory;
+        let waits = |slot: &&mut ShardSlot<S>| slot.key == key && slot.disk == LoadSource::Disk;
+        if let Some(slot) = self.shards.get_mut(&key.1).filter(waits) {
+            slot.disk = LoadSource::Memory;
             self.touched.insert(key.1);
         }
     }
@@ -287,7 +289,7 @@ impl<S: Shard, W> Runtime<S, W> {
         }
     }
 
-    /// KAFKA-20634: a shard lives for one leader epoch of one topic, and never longer.
+    /// A shard never outlives one leader epoch of one topic (KAFKA-20634).
     fn follow_roles(&mut self, replicas: &Replicas, make: &mut dyn FnMut(i32) -> S) -> bool {
         let mut busy = false;
         for partition in std::mem::take(&mut self.changed) {
@@ -303,80 +305,80 @@ impl<S: Shard, W> Runtime<S, W> {
                 self.drop_shard(partition, ErrorCode::NotCoordinator);
             }
             if let Some((key, leader_epoch, start)) = led {
-                let loaded = Loaded {
+                let slot = ShardSlot {
                     shard: make(leader_epoch),
                     key,
                     leader_epoch,
                     loading: Some(start),
-                    disk: LoadedFrom::Unknown,
+                    disk: LoadSource::Unknown,
                     writes: VecDeque::new(),
                     due_ms: i64::MAX,
                 };
-                self.shards.insert(partition, loaded);
+                self.shards.insert(partition, slot);
                 self.touched.insert(partition);
             }
         }
         busy
     }
 
-    /// Clients that wait are sent to look for the coordinator again.
+    /// Waiting clients get an error that makes them find the coordinator again.
     fn drop_shard(&mut self, partition: i32, code: ErrorCode) {
-        if let Some(loaded) = self.shards.remove(&partition) {
-            self.due.remove(&(loaded.due_ms, partition));
+        if let Some(slot) = self.shards.remove(&partition) {
+            self.due.remove(&(slot.due_ms, partition));
         }
         let gone = self.waiting.extract_if(.., |_, (of, _)| *of == partition);
-        self.ended.extend(gone.map(|(_, (_, waiter))| Ended::Refused(waiter, code)));
+        self.completions.extend(gone.map(|(_, (_, waiter))| Completion::Refused(waiter, code)));
     }
 
     fn drive_shard(&mut self, partition: i32, replicas: &mut Replicas, world: &S::World<'_>, now: Now) -> bool {
-        let Some(loaded) = self.shards.get_mut(&partition) else { return false };
-        let led = replicas.get(loaded.key).filter(|p| p.is_leader() && p.leader_epoch() == loaded.leader_epoch);
+        let Some(slot) = self.shards.get_mut(&partition) else { return false };
+        let led = replicas.get(slot.key).filter(|p| p.is_leader() && p.leader_epoch() == slot.leader_epoch);
         let Some(high_watermark) = led.map(|p| p.high_watermark()) else {
             self.drop_shard(partition, ErrorCode::NotCoordinator);
             self.changed.insert(partition);
             return true;
         };
-        if let Some(from) = loaded.loading {
+        if let Some(from) = slot.loading {
             return self.load_shard(partition, from, replicas, world, now);
         }
         self.driven.insert(partition);
-        while let Some((_, written)) = loaded.writes.pop_front_if(|(end, _)| *end <= high_watermark) {
+        while let Some((_, written)) = slot.writes.pop_front_if(|(end, _)| *end <= high_watermark) {
             match written {
-                Written::Ticket(ticket) => loaded.shard.on_committed(ticket, now),
-                Written::End { producer_id, commit, before } => {
-                    loaded.shard.on_transaction_end(producer_id, commit, before);
+                Appended::Ticket(ticket) => slot.shard.on_committed(ticket, now),
+                Appended::End { producer_id, commit, before } => {
+                    slot.shard.on_transaction_end(producer_id, commit, before);
                 }
             }
         }
-        if loaded.shard.next_deadline() <= now.mono_ms {
-            loaded.shard.tick(world, now);
+        if slot.shard.next_deadline() <= now.mono_ms {
+            slot.shard.tick(world, now);
         }
         if cfg!(debug_assertions) {
-            loaded.shard.check();
+            slot.shard.check();
         }
-        let due_ms = loaded.shard.next_deadline();
-        if due_ms != loaded.due_ms {
-            self.due.remove(&(loaded.due_ms, partition));
-            loaded.due_ms = due_ms;
+        let due_ms = slot.shard.next_deadline();
+        if due_ms != slot.due_ms {
+            self.due.remove(&(slot.due_ms, partition));
+            slot.due_ms = due_ms;
             if due_ms < i64::MAX {
                 self.due.insert((due_ms, partition));
             }
         }
-        self.carry_out(partition, replicas, now)
+        self.process_outputs(partition, replicas, now)
     }
 
-    /// Writes and answers what a shard wants written and answered; whether there was anything.
-    fn carry_out(&mut self, partition: i32, replicas: &mut Replicas, now: Now) -> bool {
-        let serving = self.shards.get_mut(&partition).filter(|loaded| loaded.loading.is_none());
-        let Some(loaded) = serving else { return false };
-        self.news.extend(loaded.shard.take_news());
-        let outputs = loaded.shard.take_outputs();
+    /// Appends a shard's writes and passes on its responses. Returns whether there were any.
+    fn process_outputs(&mut self, partition: i32, replicas: &mut Replicas, now: Now) -> bool {
+        let serving = self.shards.get_mut(&partition).filter(|slot| slot.loading.is_none());
+        let Some(slot) = serving else { return false };
+        self.news.extend(slot.shard.take_news());
+        let outputs = slot.shard.take_outputs();
         let busy = !outputs.is_empty();
         for output in outputs {
             match output {
                 Output::Respond(token, response) => {
                     let waiter = self.waiting.remove(&token);
-                    self.ended.extend(waiter.map(|(_, waiter)| Ended::Answered(waiter, response)));
+                    self.completions.extend(waiter.map(|(_, waiter)| Completion::Answered(waiter, response)));
                 }
                 Output::Write(ticket, records) => {
                     let batch = self.batch(BatchSpec::default(), &records, now);
@@ -386,7 +388,7 @@ impl<S: Shard, W> Runtime<S, W> {
                 }
                 Output::WriteInTransaction(ticket, producer, proof, records) => {
                     let batch = self.batch(in_transaction(producer), &records, now);
-                    let origin = AppendOrigin::Offsets(self.shown(proof));
+                    let origin = AppendOrigin::Offsets(self.verification(proof));
                     if !self.write(partition, ticket, batch, origin, replicas, now) {
                         break;
                     }
@@ -396,7 +398,7 @@ impl<S: Shard, W> Runtime<S, W> {
         busy
     }
 
-    /// Replays what earlier coordinators have written. The shard serves once all of it is committed.
+    /// Replays the records of earlier coordinators. The shard serves requests once all of them are committed.
     fn load_shard(
         &mut self,
         partition: i32,
@@ -405,37 +407,37 @@ impl<S: Shard, W> Runtime<S, W> {
         world: &S::World<'_>,
         now: Now,
     ) -> bool {
-        let Some(loaded) = self.shards.get_mut(&partition) else { return false };
-        let Some(replica) = replicas.get_mut(loaded.key) else { return false };
+        let Some(slot) = self.shards.get_mut(&partition) else { return false };
+        let Some(replica) = replicas.get_mut(slot.key) else { return false };
         let end = match self.planted.load_to_high_watermark {
             true => replica.high_watermark(),
             false => replica.log().end_offset(),
         };
         if from >= end {
-            // Otherwise the next move of the high watermark comes back here.
+            // If the log is not fully committed yet, the next advance of the high watermark retries this.
             let is_settled = replica.high_watermark() >= end;
             if is_settled {
-                loaded.loading = None;
-                loaded.shard.on_loaded(world, now);
+                slot.loading = None;
+                slot.shard.on_loaded(world, now);
                 self.touched.insert(partition);
                 tracing::info!(topic = S::TOPIC, partition, end, "coordinator has loaded");
             }
             return is_settled;
         }
-        if loaded.disk == LoadedFrom::Disk {
+        if slot.disk == LoadSource::Disk {
             return false;
         }
-        if std::mem::replace(&mut loaded.disk, LoadedFrom::Unknown) == LoadedFrom::Unknown
+        if std::mem::replace(&mut slot.disk, LoadSource::Unknown) == LoadSource::Unknown
             && let Some(read) = replica.log().cold_read(from, LOAD_BYTES_PER_TURN, false)
         {
-            loaded.disk = LoadedFrom::Disk;
-            replicas.read_for(vec![read], Reader::Shard(loaded.key));
+            slot.disk = LoadSource::Disk;
+            replicas.read_for(vec![read], Reader::Shard(slot.key));
             return false;
         }
         self.touched.insert(partition);
         let Ok(plan) = replica.log_mut().read(from, LOAD_BYTES_PER_TURN, true, None) else {
-            // Retention moved the start on.
-            loaded.loading = Some(replica.log().log_start_offset().max(from + 1));
+            // Retention has advanced the log start offset.
+            slot.loading = Some(replica.log().log_start_offset().max(from + 1));
             return true;
         };
         let bytes = match plan.bytes() {
@@ -446,9 +448,9 @@ impl<S: Shard, W> Runtime<S, W> {
                 return false;
             }
         };
-        let next = replay(&mut loaded.shard, partition, from, &bytes, now);
-        // A batch larger than a turn's share is read whole; nothing read means that something is not a batch.
-        loaded.loading = Some(if next == from { end } else { next });
+        let next = replay(&mut slot.shard, partition, from, &bytes, now);
+        // A batch larger than the limit is still read in full, so no progress means that the data is not a valid batch.
+        slot.loading = Some(if next == from { end } else { next });
         true
     }
 
@@ -461,7 +463,7 @@ impl<S: Shard, W> Runtime<S, W> {
         builder.build()
     }
 
-    fn shown(&self, proof: Proof) -> Verification {
+    fn verification(&self, proof: Proof) -> Verification {
         match proof {
             _ if !self.verifies => Verification::Off,
             Proof(Some(guard)) => Verification::Verified(Guard(guard)),
@@ -469,7 +471,7 @@ impl<S: Shard, W> Runtime<S, W> {
         }
     }
 
-    /// Appends; false if that failed, and then the shard begins anew from what the log has.
+    /// Appends a batch. Returns false if the append failed and the shard must be reloaded from the log.
     fn write(
         &mut self,
         partition: i32,
@@ -479,25 +481,25 @@ impl<S: Shard, W> Runtime<S, W> {
         replicas: &mut Replicas,
         now: Now,
     ) -> bool {
-        let Some(loaded) = self.shards.get_mut(&partition) else { return false };
-        let Some(replica) = replicas.get_mut(loaded.key) else { return false };
+        let Some(slot) = self.shards.get_mut(&partition) else { return false };
+        let Some(replica) = replicas.get_mut(slot.key) else { return false };
         match replica.append_as_leader(&mut batch, origin, true, now) {
             Ok(info) => {
-                replicas.touch(loaded.key);
-                loaded.writes.push_back((info.last_offset + 1, Written::Ticket(ticket)));
+                replicas.touch(slot.key);
+                slot.writes.push_back((info.last_offset + 1, Appended::Ticket(ticket)));
                 true
             }
-            Err(AppendRefused::Code(code)) if is_the_producers(code) => {
-                loaded.shard.on_refused(ticket, code);
+            Err(AppendRefused::Code(code)) if is_producer_error(code) => {
+                slot.shard.on_refused(ticket, code);
                 self.touched.insert(partition);
                 true
             }
             Err(error) => {
                 let error = match error {
                     AppendRefused::Storage(error) => {
-                        let shown = error.to_string();
+                        let message = error.to_string();
                         replicas.note_failure(error);
-                        shown
+                        message
                     }
                     AppendRefused::Code(code) => code.name().to_owned(),
                 };
@@ -505,7 +507,7 @@ impl<S: Shard, W> Runtime<S, W> {
                     topic = S::TOPIC,
                     partition,
                     error,
-                    "records cannot be written; the coordinator loads again"
+                    "cannot append the coordinator's records; reloading it from the log"
                 );
                 self.drop_shard(partition, ErrorCode::CoordinatorNotAvailable);
                 self.changed.insert(partition);
@@ -515,7 +517,7 @@ impl<S: Shard, W> Runtime<S, W> {
     }
 }
 
-/// Gives a shard what its log holds; returns the offset behind the last batch.
+/// Replays batches into a shard. Returns the offset after the last batch.
 fn replay<S: Shard>(shard: &mut S, partition: i32, from: i64, bytes: &[u8], now: Now) -> i64 {
     let mut next = from;
     let mut scratch = Scratch::default();
@@ -523,7 +525,7 @@ fn replay<S: Shard>(shard: &mut S, partition: i32, from: i64, bytes: &[u8], now:
         next = batch.header.next_offset().max(next);
         let producer_id = batch.header.is_transactional().then_some(batch.header.producer_id);
         if batch.header.is_control() {
-            if let (Some(producer_id), Ok(Some(commit))) = (producer_id, ends_by_commit(&batch, &mut scratch)) {
+            if let (Some(producer_id), Ok(Some(commit))) = (producer_id, marker_outcome(&batch, &mut scratch)) {
                 let before = shard.next_ticket();
                 shard.on_transaction_end(producer_id, commit, before);
             }
@@ -533,7 +535,7 @@ fn replay<S: Shard>(shard: &mut S, partition: i32, from: i64, bytes: &[u8], now:
         for record in records.map_while(Result::ok) {
             let Some(record_key) = record.key else { continue };
             if let Err(error) = shard.replay(producer_id, record_key, record.value, now) {
-                tracing::warn!(topic = S::TOPIC, partition, offset = record.offset, %error, "record is passed over");
+                tracing::warn!(topic = S::TOPIC, partition, offset = record.offset, %error, "skipping a record that cannot be read");
             }
         }
     }
@@ -544,13 +546,13 @@ fn in_transaction(producer: Producer) -> BatchSpec {
     BatchSpec { producer_id: producer.id, producer_epoch: producer.epoch, transactional: true, ..Default::default() }
 }
 
-/// Errors that say something of the producer, not of the partition.
-fn is_the_producers(code: ErrorCode) -> bool {
+/// Whether an error concerns the producer rather than the partition.
+fn is_producer_error(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::InvalidTxnState | ErrorCode::InvalidProducerEpoch)
 }
 
-/// Whether a control batch ends a transaction, and how.
-fn ends_by_commit(batch: &Batch<'_>, scratch: &mut Scratch) -> Result<Option<bool>, RecordError> {
+/// Returns true for a commit marker, false for an abort marker, and `None` for any other control batch.
+fn marker_outcome(batch: &Batch<'_>, scratch: &mut Scratch) -> Result<Option<bool>, RecordError> {
     let Some(record) = batch.records(scratch)?.next() else { return Ok(None) };
     Ok(match record?.key.and_then(ControlRecordType::parse) {
         Some(ControlRecordType::Commit) => Some(true),

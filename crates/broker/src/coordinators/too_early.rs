@@ -1,8 +1,9 @@
-//! Requests that come a moment too early: the coordinator has just moved here and still reads its log, its topic is only
-//! being created, or this broker has no producer id yet.
+//! Holds requests that arrive slightly too early: the coordinator has just moved here and is still loading, its topic
+//! is still being created, or this broker has no producer id yet.
 //!
-//! DIFFERS: Apache Kafka refuses requests to a coordinator that is not ready yet, which takes some milliseconds. Clients try
-//! again after 100 to 500 ms of their own, each time later, and KafkaJS never gets over it in a transaction. Here they wait.
+//! DIFFERS: a request waits up to 500 ms for a coordinator that is not ready, which usually takes a few milliseconds.
+//! Kafka refuses the request. Clients then back off for 100 to 500 ms, longer with each attempt, and KafkaJS never
+//! recovers inside a transaction.
 
 use coordinator::transactions::TRANSACTIONS_TOPIC;
 use coordinator::{OFFSETS_TOPIC, partition_of};
@@ -18,23 +19,23 @@ use super::{Coordinators, MANY_TRANSACTIONS_FROM};
 use crate::gateway::{Context, HeldRequest, PutAside};
 use crate::world::World;
 
-/// Then they are answered with what there is.
+/// After this time, a request is handled even if the coordinator is not ready.
 const WAIT_MS: i64 = 500;
 
 #[derive(Default)]
 pub(super) struct TooEarly(PutAside<Wait>);
 
 struct Wait {
-    lack: Lack,
+    missing: Prerequisite,
     until_ms: i64,
 }
 
-/// What a request has to wait for.
-enum Lack {
+/// The condition that a request waits for.
+enum Prerequisite {
     GroupShard(i32),
     TransactionShard(i32),
     ProducerId,
-    /// A partition of this topic for each of the keys, and its leader.
+    /// Each key needs a partition of this topic that has a leader.
     Coordinators(&'static str, Vec<String>),
 }
 
@@ -45,13 +46,14 @@ impl TooEarly {
 }
 
 impl Coordinators {
-    /// Whether the request is put aside until [`Coordinators::take_timely`].
+    /// Holds the request if its coordinator is not ready, and returns whether it did. [`Coordinators::take_timely`]
+    /// releases it.
     pub fn hold_too_early(&mut self, cx: &Context, (frame, body_at): (&[u8], usize), world: &World<'_>) -> bool {
-        let lack = self.lack(cx, frame.get(body_at..).unwrap_or_default(), world);
-        lack.is_some_and(|lack| self.hold(cx, (frame, body_at), lack, world))
+        let missing = self.missing_prerequisite(cx, frame.get(body_at..).unwrap_or_default(), world);
+        missing.is_some_and(|missing| self.hold(cx, (frame, body_at), missing, world))
     }
 
-    /// The same for a request that asks who coordinates these keys, while nobody does.
+    /// Holds a FindCoordinator request while one of its keys has no coordinator, and returns whether it did.
     pub fn hold_for_coordinators(
         &mut self,
         cx: &Context,
@@ -59,28 +61,28 @@ impl Coordinators {
         (topic, keys): (&'static str, Vec<String>),
         world: &World<'_>,
     ) -> bool {
-        self.hold(cx, (body, 0), Lack::Coordinators(topic, keys), world)
+        self.hold(cx, (body, 0), Prerequisite::Coordinators(topic, keys), world)
     }
 
-    fn hold(&mut self, cx: &Context, frame: (&[u8], usize), lack: Lack, world: &World<'_>) -> bool {
+    fn hold(&mut self, cx: &Context, frame: (&[u8], usize), missing: Prerequisite, world: &World<'_>) -> bool {
         let cx_then = Context { has_waited: true, ..cx.clone() };
-        !cx.has_waited && self.too_early.0.put(&cx_then, frame, Wait { lack, until_ms: world.now.mono_ms + WAIT_MS })
+        !cx.has_waited && self.too_early.0.put(&cx_then, frame, Wait { missing, until_ms: world.now.mono_ms + WAIT_MS })
     }
 
-    /// Requests that lack nothing any more, or have waited for long enough.
+    /// Releases the requests whose condition is met or whose wait has timed out.
     pub fn take_timely(&mut self, world: &World<'_>) -> Vec<HeldRequest> {
         let mut held = std::mem::take(&mut self.too_early.0);
-        let timely = held.take(|_, wait| wait.until_ms > world.now.mono_ms && self.is_lacking(&wait.lack, world));
+        let timely = held.take(|_, wait| wait.until_ms > world.now.mono_ms && self.is_missing(&wait.missing, world));
         self.too_early.0 = held;
         timely
     }
 
-    fn is_lacking(&self, lack: &Lack, world: &World<'_>) -> bool {
-        match lack {
-            Lack::GroupShard(partition) => self.groups.runtime.is_loading(*partition),
-            Lack::TransactionShard(partition) => self.transactions.runtime.is_loading(*partition),
-            Lack::ProducerId => !self.producer_ids.has_some(),
-            Lack::Coordinators(topic, keys) => keys.iter().any(|key| {
+    fn is_missing(&self, missing: &Prerequisite, world: &World<'_>) -> bool {
+        match missing {
+            Prerequisite::GroupShard(partition) => self.groups.runtime.is_loading(*partition),
+            Prerequisite::TransactionShard(partition) => self.transactions.runtime.is_loading(*partition),
+            Prerequisite::ProducerId => !self.producer_ids.has_some(),
+            Prerequisite::Coordinators(topic, keys) => keys.iter().any(|key| {
                 let Some(topic) = world.image.topic(topic) else { return true };
                 let partition = partition_of(key, topic.partition_count());
                 topic.partitions.get(&partition).is_none_or(|partition| partition.leader < 0)
@@ -88,41 +90,43 @@ impl Coordinators {
         }
     }
 
-    fn lack(&mut self, cx: &Context, body: &[u8], world: &World<'_>) -> Option<Lack> {
-        let begins = cx.reply.key == ApiKey::InitProducerId;
-        let may_lack = match topic_of(cx)? {
+    fn missing_prerequisite(&mut self, cx: &Context, body: &[u8], world: &World<'_>) -> Option<Prerequisite> {
+        let is_init = cx.reply.key == ApiKey::InitProducerId;
+        let may_wait = match topic_of(cx)? {
             OFFSETS_TOPIC => self.groups.runtime.is_any_loading(),
-            _ => begins || self.transactions.runtime.is_any_loading(),
+            _ => is_init || self.transactions.runtime.is_any_loading(),
         };
-        let names = if may_lack { names(cx, body)? } else { return None };
+        let names = if may_wait { names(cx, body)? } else { return None };
         if topic_of(cx) == Some(OFFSETS_TOPIC) {
             let mut partitions = names.iter().map(|name| self.group_partition(name, world));
-            return partitions.find(|partition| self.groups.runtime.is_loading(*partition)).map(Lack::GroupShard);
+            return partitions
+                .find(|partition| self.groups.runtime.is_loading(*partition))
+                .map(Prerequisite::GroupShard);
         }
         let mut partitions = names.iter().filter_map(|id| self.transaction_partition(id, world).ok());
         let loading = partitions.find(|partition| self.transactions.runtime.is_loading(*partition));
-        if loading.is_none() && begins && !self.producer_ids.has_some() {
+        if loading.is_none() && is_init && !self.producer_ids.has_some() {
             self.poll_producer_ids(world);
-            return Some(Lack::ProducerId);
+            return Some(Prerequisite::ProducerId);
         }
-        loading.map(Lack::TransactionShard)
+        loading.map(Prerequisite::TransactionShard)
     }
 }
 
-/// Whose partitions say which coordinator a request is for; `None` for all others, which come far more often.
+/// Returns the internal topic of a request's coordinator. Most requests have none.
 fn topic_of(cx: &Context) -> Option<&'static str> {
     match cx.reply.key {
         ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::Heartbeat | ApiKey::LeaveGroup => Some(OFFSETS_TOPIC),
         ApiKey::ConsumerGroupHeartbeat => Some(OFFSETS_TOPIC),
         ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit | ApiKey::OffsetFetch => Some(OFFSETS_TOPIC),
         ApiKey::InitProducerId | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn => Some(TRANSACTIONS_TOPIC),
-        // Brokers' have others behind them that need not wait.
+        // Later versions come from brokers. Holding one would also delay unrelated requests on the same connection.
         ApiKey::AddPartitionsToTxn if cx.reply.version < MANY_TRANSACTIONS_FROM => Some(TRANSACTIONS_TOPIC),
         _ => None,
     }
 }
 
-/// The groups or transactional ids that it names.
+/// Returns the group ids or transactional ids of a request.
 fn names<'a>(cx: &Context, body: &'a [u8]) -> Option<Vec<Str<'a>>> {
     macro_rules! field {
         ($request:ident, $name:ident) => {

@@ -1,4 +1,4 @@
-//! The transaction coordinator of this broker: the shards of transactional ids in the runtime, and the answers' way back.
+//! Connects the transaction shards to the runtime and turns their results into responses.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,9 @@ use protocol::messages::{AddOffsetsToTxnRequest, EndTxnRequest, InitProducerIdRe
 use protocol::messages::{AddPartitionsToTxnResponse, EndTxnResponse, InitProducerIdResponse};
 
 use super::Coordinators;
-use super::hanging_transactions::HangingQuestion;
+use super::hanging_transactions::HangingQuery;
 use super::markers::SentMarkers;
-use super::runtime::{Ended, Runtime};
+use super::runtime::{Completion, Runtime};
 use crate::gateway::ReplyTo;
 use crate::links::Failure;
 use crate::planted::PlantedRuntimeFaults;
@@ -24,10 +24,10 @@ use crate::world::World;
 
 const NO_ID: i64 = -1;
 const NO_EPOCH: i16 = -1;
-/// The feature whose level says how transactions are kept and ended.
+/// The feature whose level selects the log format and the protocol of transactions.
 const FEATURE: &str = "transaction.version";
 
-/// A request to the coordinator that waits for its answer.
+/// A request that waits for the transaction coordinator's response.
 pub(crate) enum Waiting {
     Init(ReplyTo),
     AddOffsets(ReplyTo),
@@ -40,31 +40,31 @@ pub(crate) enum Waiting {
 }
 
 /// An AddPartitionsToTxn that waits for some of its transactions.
-struct Adding {
+struct PendingAdd {
     reply: ReplyTo,
     results: Vec<AddPartitionsToTxnResult<'static>>,
     left: usize,
 }
 
-/// What one broker's coordinators ask another broker, most of it for a transaction's sake.
+/// The purpose of a request that the coordinators send to a broker.
 pub(crate) enum CoordinatorOp {
-    /// A partition's leader asks the coordinator.
+    /// A partition leader verifies a transaction with its coordinator.
     Verify(u64),
-    /// The coordinator tells the partitions' leader.
+    /// The transaction coordinator sends markers to a partition leader.
     Markers(Vec<SentMarkers>),
-    /// A partition's leader asks all coordinators about a transaction that seems to have none.
-    Hanging(HangingQuestion),
-    /// A group coordinator, of the leaders of partitions: where they end.
+    /// A partition leader asks all coordinators about a transaction that may be hanging.
+    Hanging(HangingQuery),
+    /// A group coordinator asks partition leaders for their end offsets.
     Ends,
 }
 
-/// Invariant: an addition under way waits for as many transactions as it has `left`.
+/// Invariant: a pending AddPartitionsToTxn request waits for exactly `left` transactions.
 pub(crate) struct Transactions {
     config: TransactionConfig,
     pub runtime: Runtime<TransactionShard, Waiting>,
     version: i16,
     add_next: u64,
-    adds: BTreeMap<u64, Adding>,
+    adds: BTreeMap<u64, PendingAdd>,
 }
 
 impl Transactions {
@@ -87,7 +87,8 @@ impl Coordinators {
         Ok(partition_of(id, topic.partition_count()))
     }
 
-    /// A shard, with a producer id at hand if there is one, and a token for a request whose answer comes as an outcome.
+    /// Returns a shard and a token for a request whose response arrives as an [`Outcome`]. The shard gets a spare
+    /// producer id if one is available.
     pub fn transaction_call(
         &mut self,
         id: &str,
@@ -109,12 +110,12 @@ impl Coordinators {
         self.transactions.runtime.serving(partition)
     }
 
-    /// All shards of transactional ids; an error if one is still being loaded.
+    /// Returns all transaction shards, or an error if one is still loading.
     pub fn transaction_shards(&self) -> Result<Vec<&TransactionShard>, ErrorCode> {
         self.transactions.runtime.all_serving()
     }
 
-    /// Whether there was anything.
+    /// Returns whether it did any work.
     pub(super) fn drive_transactions(&mut self, replicas: &mut Replicas, world: &World<'_>) -> bool {
         let version = world.image.features.get(FEATURE).copied().unwrap_or(0);
         if version != self.transactions.version {
@@ -131,16 +132,16 @@ impl Coordinators {
                 self.markers.add(partition, markers);
             }
         }
-        self.retry_questions(world);
+        self.retry_verifications(world);
         self.poll_hanging_transactions(replicas, world);
         self.send_markers(world) || busy
     }
 
     pub(super) fn answer_transactions(&mut self) {
-        for ended in self.transactions.runtime.take_ended() {
-            match ended {
-                Ended::Answered(waiting, response) => self.on_transaction_response(waiting, response),
-                Ended::Refused(waiting, code) => self.refuse_transaction_request(waiting, code),
+        for completion in self.transactions.runtime.take_completions() {
+            match completion {
+                Completion::Answered(waiting, response) => self.on_transaction_response(waiting, response),
+                Completion::Refused(waiting, code) => self.refuse_transaction_request(waiting, code),
             }
         }
     }
@@ -170,21 +171,22 @@ impl Coordinators {
         }
     }
 
-    /// An error (or none) in the shape of the request's answer.
+    /// Sends the request's response with nothing but this error code, which may be NONE.
     pub fn refuse_transaction_request(&mut self, waiting: Waiting, code: ErrorCode) {
-        let told = |reply: ReplyTo, knows_fenced_from: i16| match code {
+        let reported = |reply: ReplyTo, knows_fenced_from: i16| match code {
             ErrorCode::ProducerFenced if reply.version < knows_fenced_from => ErrorCode::InvalidProducerEpoch,
             code => code,
         };
         match waiting {
-            Waiting::Init(reply) => self.refuse(reply, &InitProducerIdRequest::default(), told(reply, 4)),
-            Waiting::AddOffsets(reply) => self.refuse(reply, &AddOffsetsToTxnRequest::default(), told(reply, 2)),
-            Waiting::End(reply) => self.refuse(reply, &EndTxnRequest::default(), told(reply, 2)),
+            Waiting::Init(reply) => self.refuse(reply, &InitProducerIdRequest::default(), reported(reply, 4)),
+            Waiting::AddOffsets(reply) => self.refuse(reply, &AddOffsetsToTxnRequest::default(), reported(reply, 2)),
+            Waiting::End(reply) => self.refuse(reply, &EndTxnRequest::default(), reported(reply, 2)),
             Waiting::Add { request, index } => self.on_partitions_added(request, index, code),
         }
     }
 
-    /// Puts an AddPartitionsToTxn together; `results` have their errors where they are known, `left` are not.
+    /// Starts to collect the response to an AddPartitionsToTxn. `left` of the `results` still wait for their error
+    /// code.
     pub fn begin_adding(
         &mut self,
         request: u64,
@@ -192,7 +194,7 @@ impl Coordinators {
         results: Vec<AddPartitionsToTxnResult<'static>>,
         left: usize,
     ) {
-        self.transactions.adds.insert(request, Adding { reply, results, left });
+        self.transactions.adds.insert(request, PendingAdd { reply, results, left });
         if left == 0 {
             self.finish_adding(request);
         }
@@ -205,13 +207,13 @@ impl Coordinators {
 
     fn on_partitions_added(&mut self, request: u64, index: usize, code: ErrorCode) {
         let Some(adding) = self.transactions.adds.get_mut(&request) else { return };
-        let told = match code {
+        let reported = match code {
             ErrorCode::ProducerFenced if adding.reply.version < 2 => ErrorCode::InvalidProducerEpoch,
             code => code,
         };
         if let Some(result) = adding.results.get_mut(index) {
             for partition in result.topic_results.iter_mut().flat_map(|topic| &mut topic.results_by_partition) {
-                partition.partition_error_code = told.into();
+                partition.partition_error_code = reported.into();
             }
         }
         adding.left -= 1;
@@ -221,7 +223,7 @@ impl Coordinators {
     }
 
     fn finish_adding(&mut self, request: u64) {
-        let Some(Adding { reply, mut results, .. }) = self.transactions.adds.remove(&request) else { return };
+        let Some(PendingAdd { reply, mut results, .. }) = self.transactions.adds.remove(&request) else { return };
         let response = match reply.version < MANY_TRANSACTIONS_FROM {
             true => AddPartitionsToTxnResponse {
                 results_by_topic_v3_and_below: results.pop().map(|r| r.topic_results).unwrap_or_default(),
@@ -232,7 +234,7 @@ impl Coordinators {
         self.respond(reply, &response);
     }
 
-    /// Another broker, or this one, has answered.
+    /// Handles the response of a broker, which may be this one.
     pub fn on_answer(
         &mut self,
         op: CoordinatorOp,
@@ -254,13 +256,13 @@ impl Coordinators {
             CoordinatorOp::Verify(question) => self.on_verification_failure(question, failure, world),
             CoordinatorOp::Markers(sent) => self.on_markers_failure(sent, failure, world),
             CoordinatorOp::Hanging(question) => self.on_hanging_failure(&question),
-            // They are asked again soon.
+            // The next poll asks again.
             CoordinatorOp::Ends => {}
         }
     }
 }
 
-/// From here on other brokers ask for many transactions at a time; clients do not.
+/// The first AddPartitionsToTxn version that batches transactions. Only brokers send these versions.
 pub(crate) const MANY_TRANSACTIONS_FROM: i16 = 4;
-/// From here on the end of a transaction brings a new epoch (transaction version 2).
+/// The first EndTxn version whose response has a new producer epoch (transaction version 2).
 pub(crate) const END_TELLS_PRODUCER_FROM: i16 = 5;

@@ -1,7 +1,7 @@
-//! Before a transaction writes to a partition for the first time the partition's leader asks the coordinator (KIP-890):
-//! whether the partition is part of the transaction, or, where clients leave it to the leader (transaction version 2), to
-//! make it part of it. The request that wants to write waits meanwhile, and its connection is not read on: a producer's
-//! batches must not overtake each other.
+//! Transaction verification (KIP-890). Before a transaction first writes to a partition, the leader asks the
+//! coordinator whether the partition is part of the transaction. With transaction version 2, it asks the coordinator to
+//! add the partition. The write waits for the response, and the broker stops reading its connection, so that a
+//! producer's batches stay in order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::add_partitions_to_txn_request::{AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
 use protocol::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
 use replication::PartitionKey;
-use storage::{Guard, Verification as Shown};
+use storage::{Guard, Verification as LogVerification};
 
 use super::transactions::CoordinatorOp;
 use super::{Coordinators, Outcome};
@@ -21,16 +21,16 @@ use crate::gateway::Context;
 use crate::links::{Failure, Outgoing};
 use crate::world::World;
 
-/// What a client's request supports of transactions, by its version.
+/// The transaction features that a client supports, derived from its request version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Support {
-    /// Partitions are added by their leaders, and each transaction has its own epoch.
+    /// Leaders add partitions to the transaction, and each transaction has its own epoch.
     pub adds: bool,
     /// The client understands TRANSACTION_ABORTABLE.
     pub knows_abortable: bool,
 }
 
-/// What goes on with the answer.
+/// The request to resume when the verification completes.
 pub(crate) enum Asker {
     Produce(ConnId),
     Offsets { cx: Box<Context>, body: Vec<u8>, guard: Guard },
@@ -42,19 +42,19 @@ pub(crate) struct VerificationRequest {
     pub support: Support,
     pub partitions: Vec<TopicPartition>,
     pub asker: Asker,
-    /// Until then a transaction whose predecessor is just ending is asked about again.
+    /// Until this time, the leader retries while the producer's previous transaction is still completing.
     pub give_up_ms: i64,
 }
 
-/// A produce request as it came.
+/// The unparsed frame of a produce request.
 pub(crate) struct HeldFrame {
     pub cx: Context,
     pub frame: Vec<u8>,
     pub body_at: usize,
 }
 
-/// What is known of the partitions that a produce request writes to in a transaction. Those that are not named here have
-/// the transaction open in their log, or none.
+/// The verification results for a transactional produce request. A partition is not listed if its log already has the
+/// transaction open, or if it needs no verification.
 #[derive(Default)]
 pub(crate) struct Verified {
     pub is_off: bool,
@@ -62,16 +62,16 @@ pub(crate) struct Verified {
 }
 
 impl Verified {
-    pub fn shown(&self, key: PartitionKey) -> Shown {
+    pub fn shown(&self, key: PartitionKey) -> LogVerification {
         match self.partitions.get(&key) {
-            _ if self.is_off => Shown::Off,
-            Some(Ok(guard)) => Shown::Verified(*guard),
-            _ => Shown::Open,
+            _ if self.is_off => LogVerification::Off,
+            Some(Ok(guard)) => LogVerification::Verified(*guard),
+            _ => LogVerification::Open,
         }
     }
 }
 
-/// A produce request that waits for the coordinator, and everything behind it on its connection with it.
+/// A produce request that waits for the coordinator. Later requests on its connection wait behind it.
 pub(crate) struct HeldProduce {
     pub conn: ConnId,
     pub request: HeldFrame,
@@ -79,11 +79,11 @@ pub(crate) struct HeldProduce {
     pub keys: Vec<PartitionKey>,
 }
 
-/// Invariant: each connection in `produces` has one question.
+/// Invariant: each connection in `produces` has exactly one pending verification.
 #[derive(Default)]
 pub(crate) struct Verification {
     next: u64,
-    questions: BTreeMap<u64, VerificationRequest>,
+    pending: BTreeMap<u64, VerificationRequest>,
     retries: BTreeSet<(i64, u64)>,
     produces: BTreeMap<ConnId, HeldProduce>,
 }
@@ -99,39 +99,39 @@ impl Verification {
 }
 
 impl Coordinators {
-    /// The produce request of a connection waits for the answer.
-    pub fn verify_produce(&mut self, held: HeldProduce, question: VerificationRequest, world: &World<'_>) {
+    /// Holds a produce request until its verification completes.
+    pub fn verify_produce(&mut self, held: HeldProduce, verification: VerificationRequest, world: &World<'_>) {
         self.verification.produces.insert(held.conn, held);
-        self.verify(question, world);
+        self.verify(verification, world);
     }
 
-    pub fn verify(&mut self, question: VerificationRequest, world: &World<'_>) {
+    pub fn verify(&mut self, verification: VerificationRequest, world: &World<'_>) {
         let id = self.verification.next;
         self.verification.next += 1;
-        self.verification.questions.insert(id, question);
-        self.send_question(id, world);
+        self.verification.pending.insert(id, verification);
+        self.send_verification(id, world);
     }
 
-    pub(super) fn retry_questions(&mut self, world: &World<'_>) {
+    pub(super) fn retry_verifications(&mut self, world: &World<'_>) {
         while let Some((at, id)) = self.verification.retries.first().copied() {
             if at > world.now.mono_ms {
                 return;
             }
             self.verification.retries.remove(&(at, id));
-            self.send_question(id, world);
+            self.send_verification(id, world);
         }
     }
 
-    fn send_question(&mut self, id: u64, world: &World<'_>) {
-        let Some(question) = self.verification.questions.get(&id) else { return };
+    fn send_verification(&mut self, id: u64, world: &World<'_>) {
+        let Some(verification) = self.verification.pending.get(&id) else { return };
         let topic = world.image.topic(coordinator::transactions::TRANSACTIONS_TOPIC);
-        let partition = self.transaction_partition(&question.transactional_id, world).ok();
+        let partition = self.transaction_partition(&verification.transactional_id, world).ok();
         let state = topic.zip(partition).and_then(|(topic, partition)| topic.partitions.get(&partition));
         let Some(leader) = state.filter(|state| state.has_leader()).map(|state| state.leader) else {
-            return self.fail_question(id, ErrorCode::CoordinatorNotAvailable, world);
+            return self.fail_verification(id, ErrorCode::CoordinatorNotAvailable, world);
         };
         let mut topics: Vec<AddPartitionsToTxnTopic<'static>> = Vec::new();
-        for (topic, partition) in &question.partitions {
+        for (topic, partition) in &verification.partitions {
             match topics.iter_mut().find(|t| t.name == topic.as_str()) {
                 Some(known) => known.partitions.push(*partition),
                 None => topics.push(AddPartitionsToTxnTopic {
@@ -142,10 +142,10 @@ impl Coordinators {
             }
         }
         let transaction = AddPartitionsToTxnTransaction {
-            transactional_id: question.transactional_id.clone().into(),
-            producer_id: question.producer.id,
-            producer_epoch: question.producer.epoch,
-            verify_only: !question.support.adds,
+            transactional_id: verification.transactional_id.clone().into(),
+            producer_id: verification.producer.id,
+            producer_epoch: verification.producer.epoch,
+            verify_only: !verification.support.adds,
             topics,
             ..Default::default()
         };
@@ -157,57 +157,61 @@ impl Coordinators {
         let response: AddPartitionsToTxnResponse<'_> = match decode_all(body, version) {
             Ok(response) => response,
             Err(error) => {
-                tracing::error!(%error, "an answer to AddPartitionsToTxn cannot be read");
-                return self.fail_question(id, ErrorCode::NetworkException, world);
+                tracing::error!(%error, "cannot decode an AddPartitionsToTxn response");
+                return self.fail_verification(id, ErrorCode::NetworkException, world);
             }
         };
         match ErrorCode::from_i16(response.error_code) {
             ErrorCode::None => {}
-            ErrorCode::ClusterAuthorizationFailed => return self.fail_question(id, ErrorCode::InvalidTxnState, world),
-            code => return self.fail_question(id, code, world),
+            ErrorCode::ClusterAuthorizationFailed => {
+                return self.fail_verification(id, ErrorCode::InvalidTxnState, world);
+            }
+            code => return self.fail_verification(id, code, world),
         }
-        let Some(question) = self.verification.questions.get(&id) else { return };
+        let Some(verification) = self.verification.pending.get(&id) else { return };
         let mut errors = BTreeMap::new();
         for topic in response.results_by_transaction.iter().flat_map(|result| &result.topic_results) {
             for p in &topic.results_by_partition {
                 let code = match ErrorCode::from_i16(p.partition_error_code) {
                     ErrorCode::None => continue,
                     ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
-                    ErrorCode::TransactionAbortable if !question.support.knows_abortable => ErrorCode::InvalidTxnState,
+                    ErrorCode::TransactionAbortable if !verification.support.knows_abortable => {
+                        ErrorCode::InvalidTxnState
+                    }
                     code => code,
                 };
                 errors.insert((topic.name.clone().into_owned(), p.partition_index), code);
             }
         }
-        self.finish_question(id, errors, world);
+        self.finish_verification(id, errors, world);
     }
 
     pub(super) fn on_verification_failure(&mut self, id: u64, failure: Failure, world: &World<'_>) {
         match failure {
-            // An old broker cannot be asked; the write goes on as it did before KIP-890.
-            Failure::UnsupportedVersion => self.finish_question(id, BTreeMap::new(), world),
-            _ => self.fail_question(id, ErrorCode::NetworkException, world),
+            // An old broker does not support verification, so the write proceeds as it did before KIP-890.
+            Failure::UnsupportedVersion => self.finish_verification(id, BTreeMap::new(), world),
+            _ => self.fail_verification(id, ErrorCode::NetworkException, world),
         }
     }
 
-    fn fail_question(&mut self, id: u64, code: ErrorCode, world: &World<'_>) {
-        let Some(question) = self.verification.questions.get(&id) else { return };
-        let errors = question.partitions.iter().map(|partition| (partition.clone(), code)).collect();
-        self.finish_question(id, errors, world);
+    fn fail_verification(&mut self, id: u64, code: ErrorCode, world: &World<'_>) {
+        let Some(verification) = self.verification.pending.get(&id) else { return };
+        let errors = verification.partitions.iter().map(|partition| (partition.clone(), code)).collect();
+        self.finish_verification(id, errors, world);
     }
 
-    fn finish_question(&mut self, id: u64, errors: BTreeMap<TopicPartition, ErrorCode>, world: &World<'_>) {
-        let Some(question) = self.verification.questions.get(&id) else { return };
+    fn finish_verification(&mut self, id: u64, errors: BTreeMap<TopicPartition, ErrorCode>, world: &World<'_>) {
+        let Some(verification) = self.verification.pending.get(&id) else { return };
         let is_ending = errors.values().any(|code| *code == ErrorCode::ConcurrentTransactions);
-        if question.support.adds && is_ending && world.now.mono_ms < question.give_up_ms {
-            // The client would wait longer than the end of the transaction before takes.
+        if verification.support.adds && is_ending && world.now.mono_ms < verification.give_up_ms {
+            // The client's retry backoff would be longer than the previous transaction needs to complete.
             let at = world.now.mono_ms + world.config.add_partitions_to_txn_retry_backoff_ms;
             self.verification.retries.insert((at, id));
             return;
         }
-        let Some(question) = self.verification.questions.remove(&id) else { return };
-        match question.asker {
-            Asker::Produce(conn) => self.resume_produce(conn, &question.partitions, &errors, question.support),
+        let Some(verification) = self.verification.pending.remove(&id) else { return };
+        match verification.asker {
+            Asker::Produce(conn) => self.resume_produce(conn, &verification.partitions, &errors, verification.support),
             Asker::Offsets { cx, body, guard } => {
                 let verified = errors.into_values().next().map_or(Ok(guard), Err);
                 self.outcomes.push(Outcome::CommitOffsets { cx, body, verified });
@@ -232,7 +236,7 @@ impl Coordinators {
     }
 }
 
-/// Errors of a coordinator that producers would not take for passing ones become one that they do.
+/// Maps coordinator errors that a producer would not retry to one that it does retry.
 fn as_produce_error(code: ErrorCode, support: Support) -> ErrorCode {
     match code {
         ErrorCode::NetworkException
