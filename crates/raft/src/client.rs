@@ -1,4 +1,4 @@
-//! What comes back for our own requests.
+//! Handles the responses to this node's requests.
 
 use protocol::error::ErrorCode;
 use protocol::messages::{
@@ -15,17 +15,17 @@ use crate::server::single;
 use crate::state_machine::FrozenSnapshot;
 use crate::types::{Endpoint, Endpoints, METADATA_PARTITION, METADATA_TOPIC, METADATA_TOPIC_ID, OffsetAndEpoch};
 
-/// Whether the peer may be asked again at once.
+/// Whether the next request to the peer may be sent at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Handled {
+enum PeerAction {
     Ready,
     BackOff,
-    /// It does not let this node take part.
+    /// The peer denied authorization.
     Denied,
 }
 
-/// The part that all responses of the quorum have in common.
-struct Seen {
+/// The fields that all quorum responses share.
+struct ResponseStatus {
     error: ErrorCode,
     leader: Option<i32>,
     epoch: i32,
@@ -33,7 +33,7 @@ struct Seen {
 }
 
 impl Quorum {
-    /// The answer to a request, or why there is none. Answers that nobody waits for any more are ignored.
+    /// Handles a response or a failed request. Responses to abandoned requests are ignored.
     pub fn on_response(&mut self, token: RequestToken, result: Result<Response<'_>, Failure>, now: Now) {
         if self.is_stopped || self.has_failed() {
             return;
@@ -42,38 +42,38 @@ impl Quorum {
             tracing::trace!(?token, "late answer");
             return self.turn(now);
         };
-        let handled = match result {
+        let action = match result {
             Ok(response) => self.handle(from, response, now),
             Err(failure) => self.on_failure(from, token, failure, now),
         };
-        match handled {
-            Handled::Denied => self.peers.on_denied(token, now.mono_ms),
-            _ => self.peers.on_result(token, handled == Handled::Ready, now.mono_ms),
+        match action {
+            PeerAction::Denied => self.peers.on_denied(token, now.mono_ms),
+            _ => self.peers.on_result(token, action == PeerAction::Ready, now.mono_ms),
         }
         self.turn(now);
     }
 
-    fn on_failure(&mut self, from: i32, token: RequestToken, failure: Failure, now: Now) -> Handled {
+    fn on_failure(&mut self, from: i32, token: RequestToken, failure: Failure, now: Now) -> PeerAction {
         tracing::debug!(peer = from, ?failure, "request failed");
-        // If it was the question to a new voter, then that voter will not answer it.
+        // If this was the ApiVersions request to a new voter, the voter change fails.
         self.on_new_voter_versions(from, None, now);
         if failure == Failure::UnsupportedVersion && matches!(self.role, Role::Prospective(_)) {
-            // A voter older than PreVote: elections go as they did before KIP-996.
+            // The voter does not support PreVote, so the election proceeds as before KIP-996.
             self.become_candidate(now);
-            return Handled::Ready;
+            return PeerAction::Ready;
         }
         if failure == Failure::Refused && matches!(self.role, Role::Candidate(_)) {
-            // Nobody is there who could vote.
+            // A node that is down cannot grant its vote.
             self.count_vote(from, false, now);
         }
         if matches!(failure, Failure::Disconnected | Failure::Refused) {
             self.peers.on_result(token, false, now.mono_ms);
             self.on_connection_failed(from, failure == Failure::Refused, now);
         }
-        Handled::BackOff
+        PeerAction::BackOff
     }
 
-    fn handle(&mut self, from: i32, response: Response<'_>, now: Now) -> Handled {
+    fn handle(&mut self, from: i32, response: Response<'_>, now: Now) -> PeerAction {
         match response {
             Response::Vote(response) => self.on_vote_response(from, &response, now),
             Response::BeginQuorumEpoch(response) => self.on_begin_response(&response, now),
@@ -85,58 +85,59 @@ impl Quorum {
             Response::RemoveRaftVoter(response) => self.on_join_response(response.error_code, now),
             Response::ApiVersions(response) => {
                 self.on_new_voter_versions(from, Some(&response), now);
-                Handled::Ready
+                PeerAction::Ready
             }
         }
     }
 
-    /// `maybeHandleCommonResponse`: epochs and leaders come first. `None` if the rest of the response counts too.
-    fn on_seen(&mut self, seen: Seen, now: Now) -> Option<Handled> {
-        let Seen { error, leader, epoch, endpoints } = seen;
+    /// Handles the epoch and leader of a response (Kafka's `maybeHandleCommonResponse`). Returns `None` if the caller
+    /// should process the rest.
+    fn handle_common(&mut self, status: ResponseStatus, now: Now) -> Option<PeerAction> {
+        let ResponseStatus { error, leader, epoch, endpoints } = status;
         let stale_request = matches!(error, ErrorCode::FencedLeaderEpoch | ErrorCode::NotLeaderOrFollower);
-        // DIFFERS: where Kafka asks again at once though it has learnt nothing, as fast as the network can carry it, we
-        // back off: here, below, and for a voter at this address that is not the one we meant.
+        // DIFFERS: a quorum member backs off after a response that told it nothing new, or that came from a different
+        // voter than it addressed. Kafka retries at once, as fast as the network allows.
         if epoch < self.epoch || error == ErrorCode::UnknownLeaderEpoch {
-            return Some(Handled::BackOff);
+            return Some(PeerAction::BackOff);
         }
         let before = (self.epoch, self.role.name());
         if epoch > self.epoch || stale_request {
-            self.on_leader_seen(leader, epoch, endpoints, now);
+            self.maybe_transition(leader, epoch, endpoints, now);
             let learnt = before != (self.epoch, self.role.name());
-            return Some(if learnt { Handled::Ready } else { Handled::BackOff });
+            return Some(if learnt { PeerAction::Ready } else { PeerAction::BackOff });
         }
         if leader.is_some() && self.leader_and_epoch().leader.is_none() {
             // An observer may find the leader and get its first records in the same answer.
-            self.on_leader_seen(leader, epoch, endpoints, now);
+            self.maybe_transition(leader, epoch, endpoints, now);
             let follows = matches!(self.role, Role::Follower(_));
-            return if follows && error == ErrorCode::None { None } else { Some(Handled::Ready) };
+            return if follows && error == ErrorCode::None { None } else { Some(PeerAction::Ready) };
         }
         match error {
-            ErrorCode::BrokerNotAvailable | ErrorCode::InvalidVoterKey => Some(Handled::BackOff),
+            ErrorCode::BrokerNotAvailable | ErrorCode::InvalidVoterKey => Some(PeerAction::BackOff),
             _ => None,
         }
     }
 
-    fn unexpected(&self, error: ErrorCode, api: &str) -> Handled {
+    fn unexpected(&self, error: ErrorCode, api: &str) -> PeerAction {
         if error == ErrorCode::InconsistentClusterId {
-            // The owner says it, with the ids of both.
+            // The owner logs this with both cluster ids.
             tracing::debug!(api, "the peer belongs to another cluster");
-            return Handled::BackOff;
+            return PeerAction::BackOff;
         }
-        // Kafka stops on INVALID_REQUEST and CLUSTER_AUTHORIZATION_FAILED; an operator can mend the latter meanwhile, and
-        // hears of it from the owner, too.
+        // Kafka stops on INVALID_REQUEST and CLUSTER_AUTHORIZATION_FAILED. An operator can fix the latter while the
+        // node runs, and the owner reports it.
         if error == ErrorCode::ClusterAuthorizationFailed {
-            return Handled::Denied;
+            return PeerAction::Denied;
         }
         tracing::error!(error = error.name(), api, "unexpected error in a response of the quorum");
-        Handled::BackOff
+        PeerAction::BackOff
     }
 
-    fn on_vote_response(&mut self, from: i32, response: &VoteResponse<'_>, now: Now) -> Handled {
+    fn on_vote_response(&mut self, from: i32, response: &VoteResponse<'_>, now: Now) -> PeerAction {
         let top = ErrorCode::from_i16(response.error_code);
         if top == ErrorCode::UnsupportedVersion && matches!(self.role, Role::Prospective(_)) {
             self.become_candidate(now);
-            return Handled::Ready;
+            return PeerAction::Ready;
         }
         if top != ErrorCode::None {
             return self.unexpected(top, "Vote");
@@ -144,23 +145,26 @@ impl Quorum {
         let topic = single(&response.topics).filter(|topic| topic.topic_name == METADATA_TOPIC);
         let partition = topic.and_then(|topic| single(&topic.partitions));
         let Some(partition) = partition.filter(|p| p.partition_index == METADATA_PARTITION) else {
-            return Handled::BackOff;
+            return PeerAction::BackOff;
         };
         let error = ErrorCode::from_i16(partition.error_code);
         let leader = leader_id(partition.leader_id);
         let nodes = response.node_endpoints.iter().map(|n| (n.node_id, n.host.as_ref(), i32::from(n.port)));
         let endpoints = self.endpoints_of(leader, nodes);
-        if let Some(handled) = self.on_seen(Seen { error, leader, epoch: partition.leader_epoch, endpoints }, now) {
-            return handled;
+        if let Some(action) =
+            self.handle_common(ResponseStatus { error, leader, epoch: partition.leader_epoch, endpoints }, now)
+        {
+            return action;
         }
         if error != ErrorCode::None {
             return self.unexpected(error, "Vote");
         }
         self.count_vote(from, partition.vote_granted, now);
-        Handled::Ready
+        PeerAction::Ready
     }
 
-    /// A VoteResponse does not say whether it answers a PreVote, but the request was forgotten when the role changed.
+    /// A VoteResponse does not say whether it answers a PreVote. That is safe because a role change drops all pending
+    /// requests.
     fn count_vote(&mut self, from: i32, granted: bool, now: Now) {
         match &mut self.role {
             Role::Prospective(prospective) => {
@@ -183,7 +187,7 @@ impl Quorum {
         }
     }
 
-    fn on_begin_response(&mut self, response: &BeginQuorumEpochResponse<'_>, now: Now) -> Handled {
+    fn on_begin_response(&mut self, response: &BeginQuorumEpochResponse<'_>, now: Now) -> PeerAction {
         let top = ErrorCode::from_i16(response.error_code);
         if top != ErrorCode::None {
             return self.unexpected(top, "BeginQuorumEpoch");
@@ -191,22 +195,24 @@ impl Quorum {
         let topic = single(&response.topics).filter(|topic| topic.topic_name == METADATA_TOPIC);
         let partition = topic.and_then(|topic| single(&topic.partitions));
         let Some(partition) = partition.filter(|p| p.partition_index == METADATA_PARTITION) else {
-            return Handled::BackOff;
+            return PeerAction::BackOff;
         };
         let error = ErrorCode::from_i16(partition.error_code);
         let leader = leader_id(partition.leader_id);
         let nodes = response.node_endpoints.iter().map(|n| (n.node_id, n.host.as_ref(), i32::from(n.port)));
         let endpoints = self.endpoints_of(leader, nodes);
-        if let Some(handled) = self.on_seen(Seen { error, leader, epoch: partition.leader_epoch, endpoints }, now) {
-            return handled;
+        if let Some(action) =
+            self.handle_common(ResponseStatus { error, leader, epoch: partition.leader_epoch, endpoints }, now)
+        {
+            return action;
         }
         match error {
-            ErrorCode::None => Handled::Ready,
+            ErrorCode::None => PeerAction::Ready,
             error => self.unexpected(error, "BeginQuorumEpoch"),
         }
     }
 
-    fn on_end_response(&mut self, from: i32, response: &EndQuorumEpochResponse<'_>, now: Now) -> Handled {
+    fn on_end_response(&mut self, from: i32, response: &EndQuorumEpochResponse<'_>, now: Now) -> PeerAction {
         let top = ErrorCode::from_i16(response.error_code);
         if top != ErrorCode::None {
             return self.unexpected(top, "EndQuorumEpoch");
@@ -214,14 +220,16 @@ impl Quorum {
         let topic = single(&response.topics).filter(|topic| topic.topic_name == METADATA_TOPIC);
         let partition = topic.and_then(|topic| single(&topic.partitions));
         let Some(partition) = partition.filter(|p| p.partition_index == METADATA_PARTITION) else {
-            return Handled::BackOff;
+            return PeerAction::BackOff;
         };
         let error = ErrorCode::from_i16(partition.error_code);
         let leader = leader_id(partition.leader_id);
         let nodes = response.node_endpoints.iter().map(|n| (n.node_id, n.host.as_ref(), i32::from(n.port)));
         let endpoints = self.endpoints_of(leader, nodes);
-        if let Some(handled) = self.on_seen(Seen { error, leader, epoch: partition.leader_epoch, endpoints }, now) {
-            return handled;
+        if let Some(action) =
+            self.handle_common(ResponseStatus { error, leader, epoch: partition.leader_epoch, endpoints }, now)
+        {
+            return action;
         }
         if error != ErrorCode::None {
             return self.unexpected(error, "EndQuorumEpoch");
@@ -229,10 +237,10 @@ impl Quorum {
         if let Role::Resigned(resigned) = &mut self.role {
             resigned.unacknowledged.remove(&from);
         }
-        Handled::Ready
+        PeerAction::Ready
     }
 
-    fn on_fetch_response(&mut self, response: &FetchResponse<'_>, now: Now) -> Handled {
+    fn on_fetch_response(&mut self, response: &FetchResponse<'_>, now: Now) -> PeerAction {
         let top = ErrorCode::from_i16(response.error_code);
         if top != ErrorCode::None {
             return self.unexpected(top, "Fetch");
@@ -243,58 +251,58 @@ impl Quorum {
         let topic = single(&response.responses).filter(is_ours);
         let partition = topic.and_then(|topic| single(&topic.partitions));
         let Some(partition) = partition.filter(|p| p.partition_index == METADATA_PARTITION) else {
-            return Handled::BackOff;
+            return PeerAction::BackOff;
         };
         let error = ErrorCode::from_i16(partition.error_code);
         let leader = leader_id(partition.current_leader.leader_id);
         let nodes = response.node_endpoints.iter().map(|n| (n.node_id, n.host.as_ref(), n.port));
         let endpoints = self.endpoints_of(leader, nodes);
         let epoch = partition.current_leader.leader_epoch;
-        if let Some(handled) = self.on_seen(Seen { error, leader, epoch, endpoints }, now) {
-            return handled;
+        if let Some(action) = self.handle_common(ResponseStatus { error, leader, epoch, endpoints }, now) {
+            return action;
         }
         if error != ErrorCode::None {
             return self.unexpected(error, "Fetch");
         }
         if !matches!(self.role, Role::Follower(_)) {
-            return Handled::Ready;
+            return PeerAction::Ready;
         }
         match self.take_fetched(partition, now) {
-            Ok(handled) => {
-                if handled == Handled::Ready {
+            Ok(action) => {
+                if action == PeerAction::Ready {
                     self.on_fetch_success(now);
                 }
-                handled
+                action
             }
             Err(error) => {
                 self.fail(format!("cannot write the metadata log: {error}"));
-                Handled::BackOff
+                PeerAction::BackOff
             }
         }
     }
 
-    fn take_fetched(&mut self, partition: &fetch_response::PartitionData<'_>, now: Now) -> std::io::Result<Handled> {
+    fn take_fetched(&mut self, partition: &fetch_response::PartitionData<'_>, now: Now) -> std::io::Result<PeerAction> {
         let diverging = &partition.diverging_epoch;
         let snapshot = &partition.snapshot_id;
         if diverging.epoch >= 0 {
             let end = OffsetAndEpoch::new(diverging.end_offset, diverging.epoch);
-            return self.truncate_to_agree(end, now);
+            return self.truncate_diverged(end, now);
         }
         if snapshot.epoch >= 0 || snapshot.end_offset >= 0 {
             let id = OffsetAndEpoch::new(snapshot.end_offset, snapshot.epoch);
             if id.epoch < 0 || id.offset < 0 {
                 tracing::error!(%id, "the leader names an impossible snapshot");
-                return Ok(Handled::BackOff);
+                return Ok(PeerAction::BackOff);
             }
             self.begin_download(id)?;
-            return Ok(Handled::Ready);
+            return Ok(PeerAction::Ready);
         }
         let records = partition.records.as_ref().map_or(&[][..], |records| records.bytes());
         if !records.is_empty() && !self.append_as_follower(records, now)? {
-            return Ok(Handled::BackOff);
+            return Ok(PeerAction::BackOff);
         }
         self.on_follower_high_watermark(partition.high_watermark);
-        Ok(Handled::Ready)
+        Ok(PeerAction::Ready)
     }
 
     fn on_fetch_success(&mut self, now: Now) {
@@ -306,19 +314,21 @@ impl Quorum {
         }
     }
 
-    /// The leader's log and ours part before our end: cuts ours back to where they may still agree.
-    fn truncate_to_agree(&mut self, end: OffsetAndEpoch, now: Now) -> std::io::Result<Handled> {
-        let to = self.log.agreeing_end(end);
+    /// Truncates a log that has diverged from the leader's, to the last offset at which they may still match.
+    fn truncate_diverged(&mut self, end: OffsetAndEpoch, now: Now) -> std::io::Result<PeerAction> {
+        let to = self.log.common_end(end);
         if to < self.committed {
-            // Somebody has lost what was committed. To follow would be to lose it too.
+            // The leader lacks committed records. Truncating would lose them here too.
             let committed = self.committed;
-            self.fail(format!("the leader asks to cut the metadata log to {to}, below committed offset {committed}"));
-            return Ok(Handled::BackOff);
+            self.fail(format!(
+                "the leader asks to truncate the metadata log to {to}, below committed offset {committed}"
+            ));
+            return Ok(PeerAction::BackOff);
         }
         self.log.truncate_to(to, now)?;
         self.history.truncate_new(to);
         tracing::info!(to, leader_end = %end, "metadata log truncated to agree with the leader's");
-        Ok(Handled::Ready)
+        Ok(PeerAction::Ready)
     }
 
     fn begin_download(&mut self, id: OffsetAndEpoch) -> std::io::Result<()> {
@@ -340,7 +350,7 @@ impl Quorum {
     fn append_as_follower(&mut self, records: &[u8], now: Now) -> std::io::Result<bool> {
         let from = self.log.end().offset;
         if let Err(reason) = self.log.append_as_follower(records, self.epoch, now)? {
-            tracing::error!(reason, from, "the leader sent records that do not follow ours");
+            tracing::error!(reason, from, "the leader sent records that do not continue the local log");
             if self.log.end().offset == from {
                 return Ok(false);
             }
@@ -361,53 +371,53 @@ impl Quorum {
         self.high_watermark = Some(high_watermark);
     }
 
-    fn on_fetch_snapshot_response(&mut self, response: &FetchSnapshotResponse<'_>, now: Now) -> Handled {
+    fn on_fetch_snapshot_response(&mut self, response: &FetchSnapshotResponse<'_>, now: Now) -> PeerAction {
         let top = ErrorCode::from_i16(response.error_code);
         if top != ErrorCode::None {
             return self.unexpected(top, "FetchSnapshot");
         }
         let topic = single(&response.topics).filter(|topic| topic.name == METADATA_TOPIC);
         let partition = topic.and_then(|topic| single(&topic.partitions));
-        let Some(partition) = partition.filter(|p| p.index == METADATA_PARTITION) else { return Handled::BackOff };
+        let Some(partition) = partition.filter(|p| p.index == METADATA_PARTITION) else { return PeerAction::BackOff };
         let error = ErrorCode::from_i16(partition.error_code);
         let leader = leader_id(partition.current_leader.leader_id);
         let nodes = response.node_endpoints.iter().map(|n| (n.node_id, n.host.as_ref(), i32::from(n.port)));
         let endpoints = self.endpoints_of(leader, nodes);
         let epoch = partition.current_leader.leader_epoch;
-        if let Some(handled) = self.on_seen(Seen { error, leader, epoch, endpoints }, now) {
-            return handled;
+        if let Some(action) = self.handle_common(ResponseStatus { error, leader, epoch, endpoints }, now) {
+            return action;
         }
-        let Role::Follower(follower) = &mut self.role else { return Handled::Ready };
+        let Role::Follower(follower) = &mut self.role else { return PeerAction::Ready };
         let id = OffsetAndEpoch::new(partition.snapshot_id.end_offset, partition.snapshot_id.epoch);
         let is_gone = error == ErrorCode::SnapshotNotFound || id.offset < 0 || id.epoch < 0;
         if is_gone || error != ErrorCode::None {
-            // The leader has a newer one meanwhile; the next fetch will name it.
+            // The leader has a newer snapshot by now, and the next fetch returns its id.
             if let Some(part) = follower.download.take() {
-                tracing::info!(id = %part.id(), error = error.name(), "the leader does not give the snapshot");
+                tracing::info!(id = %part.id(), error = error.name(), "the leader cannot serve the snapshot");
                 part.discard();
             }
             if !is_gone {
                 return self.unexpected(error, "FetchSnapshot");
             }
             self.on_fetch_success(now);
-            return Handled::Ready;
+            return PeerAction::Ready;
         }
         let is_next = |part: &crate::snapshot::SnapshotPart| {
             part.id() == id && i64::try_from(part.size()) == Ok(partition.position)
         };
         if !follower.download.as_ref().is_some_and(is_next) {
-            tracing::error!(%id, position = partition.position, "not the part of the snapshot that was asked for");
-            return Handled::BackOff;
+            tracing::error!(%id, position = partition.position, "the leader sent a snapshot chunk that was not requested");
+            return PeerAction::BackOff;
         }
         if let Err(error) = self.take_chunk(partition) {
-            self.fail(format!("cannot take over a snapshot: {error}"));
-            return Handled::BackOff;
+            self.fail(format!("cannot install a snapshot: {error}"));
+            return PeerAction::BackOff;
         }
         self.on_fetch_success(now);
-        Handled::Ready
+        PeerAction::Ready
     }
 
-    /// Appends a part of the snapshot; the last one makes it whole.
+    /// Appends a chunk to the snapshot. The last chunk completes it.
     fn take_chunk(&mut self, partition: &fetch_snapshot_response::PartitionSnapshot<'_>) -> std::io::Result<()> {
         let Role::Follower(follower) = &mut self.role else { return Ok(()) };
         let Some(part) = &mut follower.download else { return Ok(()) };
@@ -421,25 +431,25 @@ impl Quorum {
         Ok(())
     }
 
-    /// A downloaded snapshot is on disk: the log begins anew behind it.
-    pub(crate) fn begin_behind(&mut self, id: OffsetAndEpoch, size: u64, now: Now) -> std::io::Result<()> {
+    /// Restarts the log at the end of a downloaded snapshot that is now on disk.
+    pub(crate) fn install_snapshot(&mut self, id: OffsetAndEpoch, size: u64, now: Now) -> std::io::Result<()> {
         self.log.snapshots.add(id, size);
         self.log.restart_at_latest_snapshot(now)?;
         self.log.load_history(&mut self.history, None)?;
         self.on_follower_high_watermark(id.offset);
-        tracing::info!(%id, size, "snapshot downloaded; the log begins behind it");
+        tracing::info!(%id, size, "snapshot downloaded; the log restarts at its end");
         Ok(())
     }
 
-    fn on_update_voter_response(&mut self, response: &UpdateRaftVoterResponse<'_>, now: Now) -> Handled {
+    fn on_update_voter_response(&mut self, response: &UpdateRaftVoterResponse<'_>, now: Now) -> PeerAction {
         let error = ErrorCode::from_i16(response.error_code);
         let current = &response.current_leader;
         let leader = leader_id(current.leader_id);
         let nodes = [(current.leader_id, current.host.as_ref(), current.port)];
         let endpoints = self.endpoints_of(leader, nodes.into_iter().filter(|(_, host, _)| !host.is_empty()));
-        let seen = Seen { error, leader, epoch: current.leader_epoch, endpoints };
-        if let Some(handled) = self.on_seen(seen, now) {
-            return handled;
+        let status = ResponseStatus { error, leader, epoch: current.leader_epoch, endpoints };
+        if let Some(action) = self.handle_common(status, now) {
+            return action;
         }
         if !matches!(error, ErrorCode::None | ErrorCode::UnsupportedVersion) {
             return self.unexpected(error, "UpdateRaftVoter");
@@ -448,17 +458,17 @@ impl Quorum {
             follower.has_updated_leader = true;
             self.on_fetch_success(now);
         }
-        Handled::Ready
+        PeerAction::Ready
     }
 
-    fn on_join_response(&mut self, error: i16, now: Now) -> Handled {
+    fn on_join_response(&mut self, error: i16, now: Now) -> PeerAction {
         match self.on_joined(ErrorCode::from_i16(error), now) {
-            true => Handled::Ready,
-            false => Handled::BackOff,
+            true => PeerAction::Ready,
+            false => PeerAction::BackOff,
         }
     }
 
-    /// The leader's endpoint out of a response's list, under our own name of the listener.
+    /// Finds the leader's endpoint in a response and stores it under this node's listener name.
     fn endpoints_of<'n>(&self, leader: Option<i32>, mut nodes: impl Iterator<Item = (i32, &'n str, i32)>) -> Endpoints {
         let found = leader.and_then(|leader| nodes.find(|(id, _, _)| *id == leader));
         match found.and_then(|(_, host, port)| Some((host, u16::try_from(port).ok()?))) {

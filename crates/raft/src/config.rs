@@ -1,4 +1,4 @@
-//! What a quorum member is told at start. Values only; where they come from is not known here.
+//! The configuration of a quorum member, as plain values.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use storage::LogConfig;
 
 use crate::types::{Endpoint, Endpoints, KRaftVersions, ReplicaKey};
 
-/// Largest batch of metadata records, and largest answer to a fetch apart from its first batch
-/// (`KafkaRaftClient.MAX_BATCH_SIZE_BYTES`).
+/// The maximum size of a metadata batch. It also limits a fetch response, except for its first batch (Kafka's
+/// `KafkaRaftClient.MAX_BATCH_SIZE_BYTES`).
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Clone, Debug)]
@@ -17,21 +17,21 @@ pub struct QuorumConfig {
     /// `directory.id` of the directory that holds the metadata log; never zero.
     pub directory_id: Uuid,
     pub cluster_id: String,
-    /// The node has the role controller: it may be, or become, a voter. A broker alone is an observer for ever.
+    /// The node has the controller role, so it can be or become a voter. A pure broker is always an observer.
     pub can_be_voter: bool,
-    /// `controller.quorum.auto.join.enable`: a controller that is no voter asks to become one (KIP-1186).
+    /// `controller.quorum.auto.join.enable`: a controller that is not a voter asks to become one (KIP-1186).
     pub auto_join: bool,
     /// `controller.quorum.voters`; empty in a dynamic quorum.
     pub static_voters: BTreeMap<i32, Endpoint>,
     /// `controller.quorum.bootstrap.servers`; when empty, the static voters are asked instead.
     pub bootstrap_servers: Vec<Endpoint>,
-    /// The controller listener that replicas use among themselves: first of `controller.listener.names`.
+    /// The listener that replicas use among themselves. It is the first of `controller.listener.names`.
     pub listener_name: String,
     /// Our own controller listeners as advertised; empty for a broker.
     pub listeners: Endpoints,
     pub kraft_versions: KRaftVersions,
 
-    /// `controller.quorum.election.timeout.ms`: waited once to twice before an election.
+    /// `controller.quorum.election.timeout.ms`. A voter waits between one and two times this long before an election.
     pub election_timeout_ms: i64,
     /// `controller.quorum.fetch.timeout.ms`.
     pub fetch_timeout_ms: i64,
@@ -41,7 +41,7 @@ pub struct QuorumConfig {
     pub request_timeout_ms: i64,
     /// `controller.quorum.retry.backoff.ms`.
     pub retry_backoff_ms: i64,
-    /// How long a leader may hold our fetch while there is nothing new.
+    /// How long the leader may hold a fetch while it has no new data.
     pub fetch_max_wait_ms: i32,
     /// `controller.quorum.fetch.max.bytes`.
     pub fetch_max_bytes: i32,
@@ -90,8 +90,8 @@ impl QuorumConfig {
     }
 }
 
-/// The settings of the metadata log: `metadata.log.segment.bytes` and `metadata.log.segment.ms`, and no retention of
-/// its own, since snapshots decide what goes (`KafkaRaftLog.createLog`).
+/// Returns the settings of the metadata log from `metadata.log.segment.bytes` and `metadata.log.segment.ms`. Retention
+/// is off, because snapshots determine what is deleted (Kafka's `KafkaRaftLog.createLog`).
 pub fn metadata_log_config(segment_bytes: u64, segment_ms: i64) -> LogConfig {
     LogConfig {
         segment_bytes,
@@ -103,8 +103,8 @@ pub fn metadata_log_config(segment_bytes: u64, segment_ms: i64) -> LogConfig {
     }
 }
 
-/// Faults planted on purpose, to prove that the checkers which watch a cluster would notice a real one. All off
-/// except in the simulator's and this crate's own tests of their checkers.
+/// Bugs that the simulator and this crate's tests switch on to prove that a checker detects them. A real node has all
+/// of them off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedFaults {
     /// Votes and epochs are not written to disk: a restart forgets them.
@@ -117,6 +117,6 @@ pub struct PlantedFaults {
     pub commit_without_majority: bool,
     /// The leader commits entries of earlier epochs before one of its own.
     pub commit_earlier_epochs: bool,
-    /// Whoever has a record is thought to know that it is committed.
+    /// The leader assumes that a replica which has a record also knows that it is committed.
     pub written_is_heard: bool,
 }

@@ -1,4 +1,4 @@
-//! The records that the quorum writes about itself: who leads, who votes, and the ends of a snapshot.
+//! The quorum's control records: leader changes, voter sets, and the header and footer of a snapshot.
 
 use std::io;
 
@@ -64,7 +64,7 @@ impl ControlRecord {
     }
 }
 
-/// All of `records` in one control batch.
+/// Encodes `records` as one control batch.
 pub fn batch(base_offset: i64, epoch: i32, records: &[ControlRecord], now: Now) -> Vec<u8> {
     let spec = BatchSpec { base_offset, partition_leader_epoch: epoch, control: true, ..Default::default() };
     let mut builder = BatchBuilder::new(spec);
@@ -110,14 +110,13 @@ fn from_record(record: &VotersRecord<'_>) -> VoterSet {
     }))
 }
 
-/// The value of a control record names its own version first.
+/// The value of a control record starts with its version.
 fn decode<'a, M: Decode<'a>>(value: &'a [u8]) -> io::Result<M> {
     let version = value.first_chunk::<2>().map_or(VERSION, |bytes| i16::from_be_bytes(*bytes));
     decode_all(value, version).map_err(damaged)
 }
 
-/// Takes over what the control batches among `bytes` say about the quorum. Everything in a snapshot counts as being at
-/// `at`.
+/// Applies the control batches in `bytes` to `history`. For a snapshot, `at` is the offset assigned to all its records.
 pub fn replay(bytes: &[u8], at: Option<i64>, history: &mut VoterHistory) -> io::Result<()> {
     let mut scratch = Scratch::default();
     for batch in Batches::new(bytes) {
@@ -157,13 +156,14 @@ fn replay_batch(
     Ok(())
 }
 
-/// The time that a snapshot's first record says.
+/// Returns the timestamp in a snapshot's header record.
 pub fn snapshot_timestamp(snapshot: &[u8]) -> io::Result<i64> {
     let batch = Batch::parse(snapshot).map_err(damaged)?;
     batch.verify_crc().map_err(damaged)?;
     let mut scratch = Scratch::default();
     let first = batch.records(&mut scratch).map_err(damaged)?.next();
-    let not_a_snapshot = || io::Error::new(io::ErrorKind::InvalidData, "a snapshot begins with its header record");
+    let not_a_snapshot =
+        || io::Error::new(io::ErrorKind::InvalidData, "the snapshot does not start with a header record");
     let first = first.ok_or_else(not_a_snapshot)?.map_err(damaged)?;
     if ControlRecordType::parse(first.key.unwrap_or_default()) != Some(ControlRecordType::SnapshotHeader) {
         return Err(not_a_snapshot());

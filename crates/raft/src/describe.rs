@@ -1,4 +1,4 @@
-//! DescribeQuorum, for people, and UpdateRaftVoter, by which voters say where they listen now.
+//! Handles DescribeQuorum from admin clients, and UpdateRaftVoter, with which voters report their current endpoints.
 
 use protocol::error::ErrorCode;
 use protocol::messages::{
@@ -36,8 +36,8 @@ impl Quorum {
         describe(leader, ctx.version, epoch, log_end, now)
     }
 
-    /// `UpdateVoterHandler`: with kraft.version 1 the new description goes into the log, with 0 it is only kept for a
-    /// later upgrade.
+    /// With kraft.version 1, the new voter information is appended to the log. With kraft.version 0, it is only kept
+    /// for a later upgrade (Kafka's `UpdateVoterHandler`).
     pub fn on_update_raft_voter(
         &mut self,
         ctx: RequestContext<'_>,

@@ -1,4 +1,5 @@
-//! What a quorum asks of its owner, and the requests and responses it exchanges with other replicas.
+//! The effects that a quorum asks its owner to perform, and the requests and responses that it exchanges with other
+//! replicas.
 
 use protocol::api::ApiKey;
 use protocol::codec::{Decode, Message};
@@ -13,44 +14,44 @@ use protocol::wire::{DecodeError, Reader, Writer};
 
 use crate::peers::{Peer, RequestToken};
 
-/// The owner's name for a fetch that waits for its answer.
+/// Identifies a fetch that waits for its response. The owner assigns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FetchToken(pub u64);
 
-/// The owner's name for a request to change the voters.
+/// Identifies a request to change the voters. The owner assigns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VoterChangeToken(pub u64);
 
-/// To be carried out in order.
+/// The owner must perform effects in order.
 #[derive(Debug)]
 pub enum Effect {
-    /// Send it over a link to `to.endpoint` and call [`crate::Quorum::on_response`] with the answer or the failure.
+    /// Send the request to `to.endpoint`, then call [`crate::Quorum::on_response`] with the response or the failure.
     Send { to: Peer, request: Request, token: RequestToken },
-    /// Nobody waits for the answer any more. The link that it was sent over hangs and had better be closed, or the
-    /// next request waits behind it.
+    /// The request has timed out. Its connection is stuck and should be closed, or the next request will queue behind
+    /// it.
     GiveUp { to: i32, token: RequestToken },
-    /// The answer to a fetch that [`crate::Quorum::on_fetch`] kept waiting.
+    /// The response to a fetch that [`crate::Quorum::on_fetch`] delayed.
     FetchDone { token: FetchToken, response: FetchResponse<'static> },
-    /// What came of an AddRaftVoter or a RemoveRaftVoter.
+    /// The result of an AddRaftVoter or RemoveRaftVoter request.
     VoterChanged { token: VoterChangeToken, error: ErrorCode, message: Option<String> },
-    /// Run it, then call [`crate::Quorum::on_flushed`]. There is never a second one before that.
+    /// Run the work, then call [`crate::Quorum::on_flushed`]. At most one flush is in progress.
     Flush(storage::FlushWork),
-    /// Run it, then call [`crate::Quorum::on_written`]. Nothing else comes before that.
+    /// Run the work, then call [`crate::Quorum::on_written`]. The quorum emits no other effect until then.
     Write(storage::FlushWork),
-    /// Everything below `upto` is committed; [`crate::Quorum::read_committed`] gives what is new.
+    /// All offsets below `upto` are committed. [`crate::Quorum::read_committed`] returns the new records.
     Committed { upto: i64 },
-    /// The leader of `epoch` is known or has changed. `is_me` comes only after the `Committed` that covers everything
-    /// which earlier leaders have written: a state machine that has applied that may write from here on.
+    /// The leader of `epoch` became known or changed. `is_me` is reported only after a `Committed` that covers all
+    /// records of earlier leaders. The state machine may write once it has applied those.
     LeaderChanged { leader: Option<i32>, epoch: i32, is_me: bool },
-    /// This voter begins to look for another leader than that of `epoch`. Nothing is to be done about it.
+    /// This voter has lost the leader of `epoch` and starts an election. The effect is informational.
     LeaderLost { leader: i32, epoch: i32, is_refused: bool },
-    /// [`crate::Quorum::shutdown`] is done: somebody else leads, or time is up.
+    /// [`crate::Quorum::shutdown`] is complete: another node leads, or the timeout has passed.
     ShutdownComplete,
-    /// The disk failed, or the quorum has lost committed data. Nothing follows; the node must stop.
+    /// The disk failed, or the quorum lost committed data. No more effects follow, and the node must stop.
     Fatal { message: String },
 }
 
-/// Encoded by the owner in whatever version it has agreed on with the peer.
+/// The owner encodes a request in the version that it has negotiated with the peer.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
     Vote(VoteRequest<'static>),
@@ -79,8 +80,8 @@ impl Request {
         }
     }
 
-    /// Writes the body. A version that cannot say what must be said, as Vote 1 a PreVote, is an error at
-    /// [`Writer::finish`]; the quorum wants to hear of it as [`Failure::UnsupportedVersion`].
+    /// Writes the body. If the version cannot express the request, such as a PreVote in Vote version 1,
+    /// [`Writer::finish`] fails. The owner must report that as [`Failure::UnsupportedVersion`].
     pub fn encode(&self, w: &mut Writer, version: i16) {
         match self {
             Request::Vote(m) => m.encode(w, version),
@@ -118,7 +119,7 @@ pub enum Response<'a> {
 }
 
 impl<'a> Response<'a> {
-    /// Why nothing at all was done.
+    /// Returns the top-level error code.
     pub fn error(&self) -> ErrorCode {
         let code = match self {
             Response::Vote(response) => response.error_code,
@@ -134,7 +135,7 @@ impl<'a> Response<'a> {
         ErrorCode::from_i16(code)
     }
 
-    /// The body of the answer to a request with `key`.
+    /// Decodes the body of the response to a request with `key`.
     pub fn decode(key: ApiKey, r: &mut Reader<'a>, version: i16) -> Result<Self, DecodeError> {
         Ok(match key {
             ApiKey::Vote => Response::Vote(VoteResponse::decode(r, version)?),
@@ -146,29 +147,29 @@ impl<'a> Response<'a> {
             ApiKey::AddRaftVoter => Response::AddRaftVoter(AddRaftVoterResponse::decode(r, version)?),
             ApiKey::RemoveRaftVoter => Response::RemoveRaftVoter(RemoveRaftVoterResponse::decode(r, version)?),
             ApiKey::ApiVersions => Response::ApiVersions(ApiVersionsResponse::decode(r, version)?),
-            _ => return Err(DecodeError::Invalid("no request of the quorum has this api key")),
+            _ => return Err(DecodeError::Invalid("the api key is not a quorum request")),
         })
     }
 }
 
-/// Why there is no response.
+/// The reason why a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The connection broke before the answer came.
+    /// The connection closed before the response arrived.
     Disconnected,
-    /// Nobody listens there.
+    /// The connection was refused.
     Refused,
     TimedOut,
-    /// The peer does not know the request, or not in a version that can carry it.
+    /// The peer does not support the API, or not in a version that can express the request.
     UnsupportedVersion,
-    /// The answer could not be read.
+    /// The response could not be decoded.
     Malformed,
 }
 
-/// How a request reached us, as far as its answer depends on it.
+/// The properties of an incoming request that affect its response.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestContext<'a> {
     pub version: i16,
-    /// Name of the listener that took the request; the leader's endpoint is given for the same listener.
+    /// The listener that received the request. The response names the leader's endpoint for the same listener.
     pub listener: &'a str,
 }

@@ -1,12 +1,12 @@
-//! What an election leaves on disk, how its votes are counted, and when a vote may be granted.
+//! The persistent election state, vote counting, and the rules for granting a vote.
 
 use std::collections::BTreeMap;
 
 use crate::types::ReplicaKey;
 use crate::voters::VoterSet;
 
-/// The durable part of a replica's state: whom it follows or voted for in which epoch. On disk before anything that
-/// follows from it leaves the node.
+/// The durable part of a replica's state: its epoch, its leader and its vote. It is on disk before any message that
+/// depends on it leaves the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ElectionState {
     pub epoch: i32,
@@ -15,8 +15,7 @@ pub struct ElectionState {
 }
 
 impl ElectionState {
-    /// Whether the vote of this epoch went to `key`. A vote without directory id, of kraft.version 0, is taken as one
-    /// for whoever has the node id.
+    /// Whether this epoch's vote went to `key`. A vote without a directory id (kraft.version 0) matches by node id.
     pub fn voted_for(&self, key: &ReplicaKey) -> bool {
         self.voted.is_some_and(|voted| voted.admits(key))
     }
@@ -29,7 +28,7 @@ enum Vote {
     Rejected,
 }
 
-/// The count of one election, or of one round of PreVotes (`EpochElection`).
+/// The votes of one election or one PreVote round (Kafka's `EpochElection`).
 #[derive(Clone, Debug)]
 pub struct Tally(BTreeMap<i32, (ReplicaKey, Vote)>);
 
@@ -41,14 +40,14 @@ impl Tally {
         tally
     }
 
-    /// A vote of somebody who is no voter (any more) does not count.
+    /// Votes from nodes that are not voters are ignored.
     pub fn record(&mut self, id: i32, granted: bool) {
         if let Some((_, vote)) = self.0.get_mut(&id) {
             *vote = if granted { Vote::Granted } else { Vote::Rejected };
         }
     }
 
-    /// Lets those who rejected be asked again.
+    /// Allows the voters that rejected to be asked again.
     pub fn forget_rejections(&mut self) {
         for (_, vote) in self.0.values_mut() {
             if *vote == Vote::Rejected {
@@ -61,7 +60,7 @@ impl Tally {
         self.count(Vote::Granted) >= self.majority()
     }
 
-    /// No majority is possible any more.
+    /// Whether a majority has become impossible.
     pub fn is_rejected(&self) -> bool {
         self.count(Vote::Granted) + self.count(Vote::Unrecorded) < self.majority()
     }
@@ -87,7 +86,7 @@ impl Tally {
     }
 }
 
-/// A request for a vote, or for the promise of one (PreVote, KIP-996), as the voter sees it.
+/// A Vote or PreVote (KIP-996) request as the voter sees it.
 #[derive(Clone, Copy, Debug)]
 pub struct Ballot {
     pub candidate: ReplicaKey,
@@ -96,23 +95,23 @@ pub struct Ballot {
     pub log_is_up_to_date: bool,
 }
 
-/// Whether a replica that follows nobody, Unattached or Prospective, grants a vote.
+/// Whether an Unattached or Prospective replica grants a vote.
 pub fn can_grant_unattached(leader: Option<i32>, voted: Option<ReplicaKey>, ballot: &Ballot) -> bool {
     if ballot.pre_vote {
         return ballot.log_is_up_to_date;
     }
     match (voted, leader) {
-        // The answer may have been lost: the same candidate gets the same answer again.
+        // The response may have been lost, so the same candidate gets the same answer again.
         (Some(voted), _) => voted.admits(&ballot.candidate),
-        // A leader of this epoch was elected; a second one must not be.
+        // This epoch already has a leader and must not get a second one.
         (None, Some(_)) => false,
         (None, None) => ballot.log_is_up_to_date,
     }
 }
 
-/// How long a follower waits before it stands for election after its leader resigned: the first of the leader's
-/// preferred successors not at all, the others longer and longer, so that the best log wins
-/// (`KafkaRaftClient.strictExponentialElectionBackoffMs`).
+/// Returns how long a follower waits to start an election after its leader resigned. The first preferred successor does
+/// not wait, and later ones wait exponentially longer, so that the most complete log wins (Kafka's
+/// `KafkaRaftClient.strictExponentialElectionBackoffMs`).
 pub fn successor_backoff_ms(position: usize, successors: usize, backoff_max_ms: i64) -> i64 {
     if position == 0 {
         return 0;
@@ -120,7 +119,7 @@ pub fn successor_backoff_ms(position: usize, successors: usize, backoff_max_ms: 
     if position >= successors {
         return backoff_max_ms;
     }
-    // Shifts are bounded: a preferred-successor list longer than 62 voters has no fine steps left.
+    // The shifts are bounded to avoid overflow. Beyond 62 successors, the backoff no longer distinguishes them.
     let base = backoff_max_ms >> (successors - 1).min(62);
     let shift = (position - 1).min(62) as u32;
     base.checked_mul(1i64.checked_shl(shift).unwrap_or(i64::MAX)).unwrap_or(i64::MAX).min(backoff_max_ms)

@@ -1,4 +1,4 @@
-//! Answers to Fetch and FetchSnapshot: how a leader gives its log away.
+//! Handles Fetch and FetchSnapshot, with which replicas copy the leader's log.
 
 use protocol::error::ErrorCode;
 use protocol::messages::{
@@ -17,16 +17,17 @@ use crate::server::single;
 use crate::snapshot::BOOTSTRAP_SNAPSHOT_ID;
 use crate::types::{Endpoint, METADATA_PARTITION, METADATA_TOPIC, METADATA_TOPIC_ID, OffsetAndEpoch, ReplicaKey};
 
-/// Fetches that may wait at once; beyond, they are answered without waiting. Each costs about 150 bytes.
+/// The maximum number of waiting fetches, at about 150 bytes each. Further fetches are answered at once.
 const WAITERS_MAX: usize = 10_000;
 /// Longest wait that a fetch may ask for.
 const WAIT_MS_MAX: i32 = 60_000;
 /// The first version that names its topic by id.
 const FETCH_WITH_TOPIC_IDS: i16 = 13;
-/// KIP-853: the leader's address in the answer.
+/// The first version whose response has the leader's endpoint (KIP-853).
 const FETCH_WITH_LEADER_ENDPOINT: i16 = 17;
 
-/// A fetch that waits for news. Kept as the request said it, since whether the log still agrees is checked anew.
+/// A fetch that waits for new data. It keeps the request's fields, because the log is validated again when it
+/// completes.
 #[derive(Debug)]
 pub(crate) struct FetchWaiter {
     fetch: Fetch,
@@ -41,28 +42,28 @@ struct Fetch {
     epoch: i32,
     offset: i64,
     last_epoch: i32,
-    /// The replica's own; `i64::MAX` from those that do not say it (KIP-1166).
+    /// The replica's high watermark, or `i64::MAX` if it does not send one (KIP-1166).
     high_watermark: i64,
     max_bytes: i32,
 }
 
-/// What an answer holds besides the leader.
+/// The content of a fetch response, apart from the leader information.
 #[derive(Debug)]
-struct Answer {
+struct FetchResult {
     error: ErrorCode,
     validity: Validity,
     records: Vec<u8>,
     high_watermark: Option<i64>,
 }
 
-impl Answer {
+impl FetchResult {
     fn error(error: ErrorCode) -> Self {
         Self { error, validity: Validity::Valid, records: Vec::new(), high_watermark: None }
     }
 }
 
 impl Quorum {
-    /// `None` if the fetch waits; its answer then comes as [`Effect::FetchDone`] with the same token.
+    /// Returns `None` if the fetch must wait. Its response then arrives as [`Effect::FetchDone`] with the same token.
     pub fn on_fetch(
         &mut self,
         ctx: RequestContext<'_>,
@@ -75,7 +76,7 @@ impl Quorum {
         response
     }
 
-    /// The connection that a waiting fetch came from is gone.
+    /// Drops a waiting fetch whose connection has closed.
     pub fn forget_fetch(&mut self, token: FetchToken) {
         self.waiters.remove(&token);
     }
@@ -106,15 +107,15 @@ impl Quorum {
         let is_valid =
             request.max_wait_ms >= 0 && fetch.offset >= 0 && fetch.last_epoch >= 0 && fetch.last_epoch <= fetch.epoch;
         if !is_valid {
-            return Some(self.fetch_response(&fetch, Answer::error(ErrorCode::InvalidRequest)));
+            return Some(self.fetch_response(&fetch, FetchResult::error(ErrorCode::InvalidRequest)));
         }
         let answer = self.try_fetch(&fetch, Some(now));
-        let is_news = answer.error != ErrorCode::None
+        let has_update = answer.error != ErrorCode::None
             || !answer.records.is_empty()
             || answer.validity != Validity::Valid
-            // KIP-1166: a replica that does not know the high watermark yet hears it without waiting.
+            // KIP-1166: a replica with an outdated high watermark gets the new one without waiting.
             || fetch.high_watermark < answer.high_watermark.unwrap_or(-1);
-        if is_news || request.max_wait_ms == 0 || self.waiters.len() >= WAITERS_MAX {
+        if has_update || request.max_wait_ms == 0 || self.waiters.len() >= WAITERS_MAX {
             return Some(self.fetch_response(&fetch, answer));
         }
         let due_ms = now.mono_ms + i64::from(request.max_wait_ms.min(WAIT_MS_MAX));
@@ -122,23 +123,23 @@ impl Quorum {
         None
     }
 
-    /// Answers the waiting fetches for which there is news or whose time is over. An answer may raise the high
-    /// watermark, which is news for all.
+    /// Answers the waiting fetches that have new data or have timed out. Completing one can advance the high watermark,
+    /// which wakes all the others.
     pub(crate) fn answer_fetches(&mut self, now: Now) {
         loop {
             let wake_all = std::mem::take(&mut self.wake_fetches);
             let end = self.log.end().offset;
-            let is_news = |waiter: &FetchWaiter| wake_all || waiter.fetch.offset < end;
+            let has_update = |waiter: &FetchWaiter| wake_all || waiter.fetch.offset < end;
             let due: Vec<FetchToken> = self
                 .waiters
                 .iter()
-                .filter(|(_, waiter)| is_news(waiter) || waiter.due_ms <= now.mono_ms)
+                .filter(|(_, waiter)| has_update(waiter) || waiter.due_ms <= now.mono_ms)
                 .map(|(&token, _)| token)
                 .collect();
             for token in due {
                 let Some(waiter) = self.waiters.remove(&token) else { continue };
-                // That its time is over is no sign of life of the replica.
-                let alive = is_news(&waiter).then_some(now);
+                // A timeout is not a sign of life from the replica.
+                let alive = has_update(&waiter).then_some(now);
                 let answer = self.try_fetch(&waiter.fetch, alive);
                 let response = self.fetch_response(&waiter.fetch, answer);
                 self.effects.push(Effect::FetchDone { token, response });
@@ -149,27 +150,27 @@ impl Quorum {
         }
     }
 
-    /// `tryCompleteFetchRequest`: what there is for a fetch at this moment. With `alive` the fetch also counts as news
-    /// of the replica: that it has everything before its offset.
-    fn try_fetch(&mut self, fetch: &Fetch, alive: Option<Now>) -> Answer {
+    /// Builds the result of a fetch (Kafka's `tryCompleteFetchRequest`). If `alive` is set, the fetch also updates the
+    /// replica's progress.
+    fn try_fetch(&mut self, fetch: &Fetch, alive: Option<Now>) -> FetchResult {
         if let Some(error) = self.refuse_leader_request(fetch.epoch) {
-            return Answer::error(error);
+            return FetchResult::error(error);
         }
         let latest = self.log.snapshots.latest().filter(|&id| id != BOOTSTRAP_SNAPSHOT_ID);
         let validity = match latest {
-            // An empty replica is quicker with a snapshot than with the log.
+            // An empty replica catches up faster from a snapshot than from the log.
             Some(id) if fetch.offset == 0 => Validity::Snapshot(id),
             _ => self.log.validate(OffsetAndEpoch::new(fetch.offset, fetch.last_epoch)),
         };
         let mut records = Vec::new();
         if validity == Validity::Valid {
             let max_bytes = usize::try_from(fetch.max_bytes).unwrap_or(0).min(BATCH_BYTES_MAX);
-            // Uncommitted records too: a replica has to have them before they can be committed.
+            // This includes uncommitted records, because they must be replicated before they can be committed.
             match self.log.read(fetch.offset, self.log.end().offset, max_bytes) {
                 Ok(bytes) => records = bytes,
                 Err(error) => {
                     tracing::error!(offset = fetch.offset, %error, "cannot read the metadata log for a fetch");
-                    return Answer::error(ErrorCode::UnknownServerError);
+                    return FetchResult::error(ErrorCode::UnknownServerError);
                 }
             }
             if let Some(now) = alive {
@@ -177,27 +178,27 @@ impl Quorum {
             }
         }
         let high_watermark = self.high_watermark();
-        Answer { error: ErrorCode::None, validity, records, high_watermark }
+        FetchResult { error: ErrorCode::None, validity, records, high_watermark }
     }
 
     fn on_replica_fetch(&mut self, fetch: &Fetch, now: Now) {
         let log_end = self.log.end().offset;
-        // A negative id is a consumer's. Our own would be a misdirected fetch; Kafka stops at that.
+        // A negative id belongs to a consumer. This node's own id means a misdirected fetch, on which Kafka stops.
         if fetch.replica.id < 0 || fetch.replica.id == self.cfg.node_id {
             return;
         }
         let Role::Leader(leader) = &mut self.role else { return };
         let high_watermark = Some(fetch.high_watermark).filter(|&known| known != i64::MAX);
-        leader.on_heard(fetch.replica, fetch.offset, high_watermark, now);
+        leader.on_high_watermark_known(fetch.replica, fetch.offset, high_watermark, now);
         if leader.on_fetch(fetch.replica, fetch.offset, log_end, &self.cfg, now) {
             self.on_leader_high_watermark();
         }
     }
 
-    fn fetch_response(&mut self, fetch: &Fetch, answer: Answer) -> FetchResponse<'static> {
+    fn fetch_response(&mut self, fetch: &Fetch, answer: FetchResult) -> FetchResponse<'static> {
         use fetch_response::{EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch, PartitionData, SnapshotId};
         if let (Role::Leader(leader), Some(high_watermark)) = (&mut self.role, answer.high_watermark) {
-            leader.on_told(fetch.replica, high_watermark);
+            leader.on_high_watermark_sent(fetch.replica, high_watermark);
         }
         let mut partition = PartitionData {
             partition_index: METADATA_PARTITION,

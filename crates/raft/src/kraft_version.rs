@@ -1,6 +1,6 @@
-//! kraft.version is raised while the cluster runs (KIP-853): from 0, where the voters come from each node's configuration,
-//! to 1, where they stand in the log. The leader writes both into one batch, KRaftVersionRecord and VotersRecord, once every
-//! voter has told it by UpdateRaftVoter which directory it has, where it listens and what it supports.
+//! The online upgrade of kraft.version from 0 to 1 (KIP-853), which moves the voter set from each node's configuration
+//! into the log. Every voter must first report its directory id, endpoints and supported versions with UpdateRaftVoter.
+//! The leader then writes a KRaftVersionRecord and a VotersRecord in one batch.
 
 use protocol::error::ErrorCode;
 use protocol::time::Now;
@@ -12,8 +12,8 @@ use crate::voter_changes::ChangeOutcome;
 use crate::voters::Voter;
 
 impl Quorum {
-    /// Whether there was anything to do. As with any change of the voters, the new level counts from the moment it is
-    /// appended; it is certain once it is committed. With `validate_only` nothing is written.
+    /// Returns whether the level changes. Like a voter change, the new level takes effect when it is appended and is
+    /// final once it is committed. With `validate_only`, nothing is written.
     pub fn raise_kraft_version(
         &mut self,
         epoch: i32,
@@ -37,8 +37,8 @@ impl Quorum {
         let Some(described) = described else {
             return Err(invalid(format!("kraft.version cannot be raised from {current} to {level}")));
         };
-        let is_unfit = |voter: &&Voter| voter.key.directory_id.is_none() || !voter.kraft_versions.contains(level);
-        if let Some(voter) = described.iter().find(is_unfit) {
+        let is_unsupported = |voter: &&Voter| voter.key.directory_id.is_none() || !voter.kraft_versions.contains(level);
+        if let Some(voter) = described.iter().find(is_unsupported) {
             let why = match voter.key.directory_id {
                 None => format!("voter {} has not told the leader yet what it supports; is it running?", voter.key.id),
                 Some(_) => format!("voter {} does not support kraft.version {level}", voter.key.id),

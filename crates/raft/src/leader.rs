@@ -1,4 +1,5 @@
-//! What a leader knows of the others: how far each has fetched, and so what is committed (`LeaderState`).
+//! The leader's state: how far each replica has fetched, and the high watermark that follows from that (Kafka's
+//! `LeaderState`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,24 +12,25 @@ use crate::voters::{Voter, VoterSet};
 
 /// Observers that have not fetched for this long are no longer listed.
 const OBSERVER_SESSION_MS: i64 = 300_000;
-/// Observers remembered at most; beyond, the longest silent one is forgotten. Each costs about 100 bytes.
+/// The maximum number of tracked observers, at about 100 bytes each. The one that has been silent longest is evicted
+/// first.
 const OBSERVERS_MAX: usize = 10_000;
 
-/// What is known of one replica.
+/// The replication progress of one replica.
 #[derive(Clone, Debug)]
 pub struct Progress {
     pub key: ReplicaKey,
     pub endpoints: Endpoints,
-    /// Everything below is flushed on the replica: for a follower the offset it fetches from.
+    /// The replica has flushed all offsets below this one. For a follower, it is the fetch offset.
     pub end_offset: Option<i64>,
     pub last_fetch: Option<Now>,
-    /// Wall clock of the last moment at which the replica had all that we had; −1 if never.
+    /// The wall-clock time at which the replica last had the leader's whole log, or -1.
     pub last_caught_up_ms: i64,
-    /// Everything below is committed, and the replica has heard so.
+    /// The replica knows that all offsets below this one are committed.
     pub heard: i64,
-    /// The high watermark in the last answer to it.
-    told: i64,
-    /// Our log end at its last fetch.
+    /// The high watermark in the last response to the replica.
+    sent_high_watermark: i64,
+    /// The leader's log end at the replica's last fetch.
     last_fetch_log_end: i64,
 }
 
@@ -41,7 +43,7 @@ impl Progress {
             last_fetch: None,
             last_caught_up_ms: -1,
             heard: -1,
-            told: -1,
+            sent_high_watermark: -1,
             last_fetch_log_end: -1,
         }
     }
@@ -54,7 +56,7 @@ impl Progress {
         if fetch_offset >= log_end {
             self.last_caught_up_ms = self.last_caught_up_ms.max(now.wall_ms);
         } else if self.last_fetch_log_end > 0 && fetch_offset >= self.last_fetch_log_end {
-            // It has now reached what was the end when it fetched the last time, so it was caught up then.
+            // The replica has reached the log end of its previous fetch, so it counts as caught up at that time.
             self.last_caught_up_ms = self.last_caught_up_ms.max(self.last_fetch_wall_ms());
         }
         self.last_fetch_log_end = log_end;
@@ -63,26 +65,26 @@ impl Progress {
     }
 }
 
-/// Invariants: `high_watermark` never goes back and, unless absent, is beyond `epoch_start_offset`; a key is in
-/// `voters` or in `observers`, not in both; `fetched_voters` never holds ourselves.
+/// Invariants: `high_watermark` never decreases and, once set, exceeds `epoch_start_offset`; no key is in both `voters`
+/// and `observers`; `fetched_voters` never contains the leader.
 #[derive(Clone, Debug)]
 pub struct Leader {
     pub own: Voter,
     pub epoch_start_offset: i64,
-    /// Absent until an entry of our own epoch is committed: only then is it certain that the new value is not below
-    /// what an earlier leader has shown.
+    /// Unset until a record of this epoch is committed. Only then is the value certain not to be below one that an
+    /// earlier leader reported.
     pub high_watermark: Option<i64>,
     pub voters: BTreeMap<i32, Progress>,
     pub observers: BTreeMap<ReplicaKey, Progress>,
-    /// Voters that fetched since `check_quorum_due_ms` was last pushed on.
+    /// The voters that have fetched since `check_quorum_due_ms` was last extended.
     fetched_voters: BTreeSet<i32>,
     pub check_quorum_due_ms: i64,
     pub begin_epoch_due_ms: i64,
     /// The state machine asked us to step down.
     pub resign_requested: bool,
-    /// With kraft.version 0: the voters as they describe themselves by UpdateRaftVoter, kept for an upgrade.
+    /// With kraft.version 0: the voter information from UpdateRaftVoter, kept for an upgrade.
     pub volatile_voters: Option<VoterSet>,
-    /// The change of the voters that is under way; there is never a second one.
+    /// The voter change in progress. There is at most one.
     pub change: Option<VoterChange>,
     /// The state machine was told that we lead.
     pub is_announced: bool,
@@ -110,7 +112,7 @@ impl Leader {
         leader
     }
 
-    /// The voter set changed: progress moves between voters and observers.
+    /// Moves progress entries between voters and observers after the voter set has changed.
     pub fn on_voters(&mut self, voters: &VoterSet) {
         let mut old = std::mem::take(&mut self.voters);
         for voter in voters.iter() {
@@ -154,16 +156,15 @@ impl Leader {
         self.observers.entry(key).or_insert_with(|| Progress::new(key, Endpoints::default()))
     }
 
-    /// Our own log is flushed up to `flushed`. Answers whether the high watermark moved.
-    pub fn on_own_end(&mut self, flushed: i64, now: Now) -> bool {
+    /// Records that the leader's log is flushed up to `flushed`. Returns whether the high watermark advanced.
+    pub fn on_local_flush(&mut self, flushed: i64, now: Now) -> bool {
         let own = self.own.key;
         let progress = self.progress_mut(own, now);
         progress.end_offset = Some(progress.end_offset.unwrap_or(0).max(flushed));
         self.maybe_advance()
     }
 
-    /// A replica asks for what follows `fetch_offset`, so it has everything before. Answers whether the high
-    /// watermark moved.
+    /// Records that a replica has all offsets below `fetch_offset`. Returns whether the high watermark advanced.
     pub fn on_fetch(&mut self, key: ReplicaKey, fetch_offset: i64, log_end: i64, cfg: &QuorumConfig, now: Now) -> bool {
         let progress = self.progress_mut(key, now);
         if let Some(before) = progress.end_offset.filter(|&before| before > fetch_offset) {
@@ -174,7 +175,8 @@ impl Leader {
         self.is_voter(&key) && self.maybe_advance()
     }
 
-    /// A voter has fetched, or done as much. Once enough of them have, we may go on leading for another period.
+    /// Records a fetch or another sign of life from a voter. Once a majority is alive, the check-quorum deadline is
+    /// extended.
     pub fn on_voter_alive(&mut self, key: ReplicaKey, cfg: &QuorumConfig, now: Now) {
         if key.id != self.own.key.id && self.is_voter(&key) {
             self.fetched_voters.insert(key.id);
@@ -195,7 +197,8 @@ impl Leader {
         !self.is_sole_voter() && now.mono_ms >= self.check_quorum_due_ms
     }
 
-    /// There is nobody else to hear from. A leader that was removed has its successors to care for.
+    /// Whether the leader is the only voter. A leader that was removed from the set still depends on the remaining
+    /// voters.
     pub fn is_sole_voter(&self) -> bool {
         self.voters.len() == 1 && self.is_own_id_voter()
     }
@@ -208,7 +211,7 @@ impl Leader {
             index = index.saturating_sub(1);
         }
         let Some(Some(offset)) = ends.get(index).copied() else { return false };
-        // Raft §5.4.2: what an earlier epoch left is only safe behind a committed entry of our own.
+        // Raft §5.4.2: records of earlier epochs are committed only together with a record of the current epoch.
         if offset <= self.epoch_start_offset && !self.planted.commit_earlier_epochs {
             return false;
         }
@@ -230,42 +233,48 @@ impl Leader {
         }
     }
 
-    /// The fetch that comes next shows that this answer has arrived.
-    pub fn on_told(&mut self, key: ReplicaKey, high_watermark: i64) {
+    /// Records the high watermark sent to a replica. Its next fetch confirms that the response arrived.
+    pub fn on_high_watermark_sent(&mut self, key: ReplicaKey, high_watermark: i64) {
         let voter = self.voters.get_mut(&key.id).filter(|progress| progress.key.admits(&key));
         if let Some(progress) = voter.or_else(|| self.observers.get_mut(&key)) {
-            progress.told = high_watermark;
+            progress.sent_high_watermark = high_watermark;
         }
     }
 
-    /// A replica that fetches has this high watermark; what it has not fetched yet it cannot take for committed.
-    pub fn on_heard(&mut self, key: ReplicaKey, fetch_offset: i64, high_watermark: Option<i64>, now: Now) {
-        let is_trusting = self.planted.written_is_heard;
+    /// Records the high watermark that a fetching replica knows. It cannot exceed the replica's fetch offset.
+    pub fn on_high_watermark_known(
+        &mut self,
+        key: ReplicaKey,
+        fetch_offset: i64,
+        high_watermark: Option<i64>,
+        now: Now,
+    ) {
+        let assumes_known = self.planted.written_is_heard;
         let progress = self.progress_mut(key, now);
-        let told = if is_trusting { i64::MAX } else { high_watermark.unwrap_or(progress.told) };
-        progress.heard = told.min(fetch_offset);
+        let known = if assumes_known { i64::MAX } else { high_watermark.unwrap_or(progress.sent_high_watermark) };
+        progress.heard = known.min(fetch_offset);
     }
 
-    /// The replica of that id that has fetched last.
+    /// Returns the replica with this node id that fetched most recently.
     pub fn replica(&self, id: i32) -> Option<&Progress> {
         let all = self.voters.values().chain(self.observers.values()).filter(|progress| progress.key.id == id);
         all.max_by_key(|progress| progress.last_fetch.map(|at| at.mono_ms))
     }
 
-    /// Voters that have not fetched lately and are to be told that we lead.
+    /// Returns the voters that have not fetched recently and need a BeginQuorumEpoch.
     pub fn silent_voters(&self, period_ms: i64, now: Now) -> Vec<ReplicaKey> {
         let silent = |p: &&Progress| p.last_fetch.is_none_or(|at| now.mono_ms - at.mono_ms >= period_ms);
         self.voters.values().filter(|p| p.key.id != self.own.key.id).filter(silent).map(|p| p.key).collect()
     }
 
-    /// The other voters, best log first: in this order they should stand for election when we resign.
+    /// Returns the other voters, longest log first. They should start elections in this order when the leader resigns.
     pub fn preferred_successors(&self) -> Vec<ReplicaKey> {
         let mut others: Vec<&Progress> = self.voters.values().filter(|p| !p.key.admits(&self.own.key)).collect();
         others.sort_by(|a, b| b.end_offset.cmp(&a.end_offset).then(a.key.cmp(&b.key)));
         others.into_iter().map(|progress| progress.key).collect()
     }
 
-    /// Another voter has everything up to `log_end`.
+    /// Whether another voter has all records up to `log_end`.
     pub fn has_successor(&self, log_end: i64) -> bool {
         let others = self.voters.values().filter(|progress| progress.key.id != self.own.key.id);
         others.into_iter().any(|progress| progress.end_offset.is_some_and(|end| end >= log_end))
@@ -288,7 +297,7 @@ impl Leader {
     }
 }
 
-/// Kafka's `CHECK_QUORUM_TIMEOUT_FACTOR`: time for a fetch to be late without harm.
+/// Applies Kafka's `CHECK_QUORUM_TIMEOUT_FACTOR`, which tolerates a late fetch.
 fn check_quorum_timeout_ms(cfg: &QuorumConfig) -> i64 {
     cfg.fetch_timeout_ms * 3 / 2
 }

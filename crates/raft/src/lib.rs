@@ -1,8 +1,8 @@
-//! KRaft: how the controllers agree on one metadata log.
+//! KRaft, the protocol by which the controllers agree on the metadata log.
 //!
-//! [`Quorum`] is a state machine over one log: requests, responses, flush completions and the time go in,
-//! [`Effect`]s come out. It reads no clock, waits for nothing and touches nothing but the files of its own directory,
-//! through [`storage::Disk`]. It knows nothing of topics or of what the records mean. Start reading at `quorum.rs`.
+//! [`Quorum`] is a state machine over one log. It takes requests, responses, flush completions and the time, and
+//! returns [`Effect`]s. It reads no clock, never waits, and accesses only the files of its own directory, through
+//! [`storage::Disk`]. It does not interpret the records. Start reading at `quorum.rs`.
 
 mod client;
 pub mod config;

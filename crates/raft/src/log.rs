@@ -1,4 +1,4 @@
-//! The metadata log with its snapshots: what raft asks of a log, over [`storage::Log`].
+//! The metadata log and its snapshots, built on [`storage::Log`].
 
 use std::io;
 use std::path::Path;
@@ -21,13 +21,13 @@ use crate::voters::VoterHistory;
 /// The metadata log keeps this many routine entries in the quarantine. Others stay until an operator deletes them.
 const ROUTINE_ENTRIES_MAX: usize = 16;
 
-/// Where a replica's log stands to ours.
+/// How a replica's log relates to ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Validity {
     Valid,
-    /// The largest end that both may have in common.
+    /// The logs diverge. This is the largest end that they may have in common.
     Diverging(OffsetAndEpoch),
-    /// Its end lies before our log.
+    /// The replica's log ends before ours starts, so it needs this snapshot.
     Snapshot(OffsetAndEpoch),
 }
 
@@ -35,16 +35,16 @@ pub enum Validity {
 pub struct MetadataLog {
     disk: DiskRef,
     log: Log,
-    /// Its routine entries in the quarantine, oldest first.
+    /// This log's routine entries in the quarantine, oldest first.
     quarantined: Vec<quarantine::Entry>,
     pub snapshots: Snapshots,
-    /// What the flush under way will have put on disk; cut back when the log is.
+    /// The offset up to which the running flush makes the log durable. Truncation lowers it.
     flushing: Option<i64>,
 }
 
 impl MetadataLog {
-    /// As Kafka does, the log starts where its first segment does, and without better evidence all of it is looked at:
-    /// it has no checkpoints of its own.
+    /// As in Kafka, the log starts at its first segment. It has no checkpoints, so all of it is verified unless
+    /// `evidence` allows less.
     pub fn open(disk: DiskRef, dir: &Path, config: LogConfig, evidence: Evidence, now: Now) -> io::Result<Self> {
         let options =
             OpenOptions { topic_id: Some(METADATA_TOPIC_ID), evidence, recovery_point: 0, log_start_offset: 0, now };
@@ -58,7 +58,7 @@ impl MetadataLog {
         let snapshots = Snapshots::open(disk.clone(), dir, log.first_segment_base())?;
         let mut out = Self { disk, log, quarantined, snapshots, flushing: None };
         out.resolve_damage(evidence, now)?;
-        // A crash came between the download of a snapshot and the truncation that it calls for.
+        // The node may have crashed between downloading a snapshot and truncating the log.
         out.restart_at_latest_snapshot(now)?;
         out.trim_quarantine()?;
         Ok(out)
@@ -101,7 +101,7 @@ impl MetadataLog {
         OffsetAndEpoch::new(self.log.end_offset(), self.last_epoch())
     }
 
-    /// Epoch of the last record, of the snapshot if the log is empty behind it, or 0.
+    /// Returns the epoch of the last record. For an empty log, it returns the snapshot's epoch or 0.
     pub fn last_epoch(&self) -> i32 {
         let of_snapshot = || self.snapshots.latest().filter(|id| id.offset == self.log.end_offset());
         self.log.latest_epoch().or_else(|| of_snapshot().map(|id| id.epoch)).unwrap_or(0)
@@ -115,7 +115,7 @@ impl MetadataLog {
             return self.end();
         };
         match self.snapshots.earliest() {
-            // The epoch ends where the log begins: the snapshot there knows the epoch before.
+            // The epoch ends where the log starts, so the snapshot at that offset has the preceding epoch.
             Some(id) if id.offset == offset && found == epoch => id,
             _ => OffsetAndEpoch::new(offset, found),
         }
@@ -139,8 +139,9 @@ impl MetadataLog {
         if ours.epoch != end.epoch || ours.offset < end.offset { Validity::Diverging(ours) } else { Validity::Valid }
     }
 
-    /// To where our log may agree with that of a leader whose log has `end` at most in common with ours.
-    pub fn agreeing_end(&self, end: OffsetAndEpoch) -> i64 {
+    /// Returns the offset up to which our log may match the leader's, given the diverging epoch and offset that the
+    /// leader sent.
+    pub fn common_end(&self, end: OffsetAndEpoch) -> i64 {
         if end.epoch == 0 {
             return end.offset.min(self.log.end_offset());
         }
@@ -156,7 +157,7 @@ impl MetadataLog {
         Ok(())
     }
 
-    /// If the latest snapshot is ahead of the log, begins the log anew behind it; whether it was.
+    /// Restarts the log at the end of the latest snapshot if that is ahead of the log. Returns whether it was.
     pub fn restart_at_latest_snapshot(&mut self, now: Now) -> io::Result<bool> {
         let Some(id) = self.snapshots.latest() else { return Ok(false) };
         if id <= OffsetAndEpoch::new(self.log.end_offset(), self.log.latest_epoch().unwrap_or(0)) {
@@ -176,12 +177,12 @@ impl MetadataLog {
         Ok(self.log.assign_epoch_start(epoch)?)
     }
 
-    /// One batch of `epoch` that goes on at the log's end.
+    /// Appends one batch of `epoch` at the end of the log.
     pub fn append_as_leader(&mut self, mut batch: Vec<u8>, epoch: i32, now: Now) -> io::Result<()> {
         self.log.append_as_leader(&mut batch, epoch, AppendOrigin::Internal, now).map(drop).map_err(not_appended)
     }
 
-    /// Appends what is good of the records, and says what is not.
+    /// Appends the valid prefix of the records. The inner error describes the first invalid batch.
     pub fn append_as_follower(&mut self, records: &[u8], epoch: i32, now: Now) -> io::Result<Result<(), String>> {
         let (good, fault) = check_fetched(records, self.log.end_offset(), epoch);
         let good = records.get(..good).unwrap_or_default();
@@ -189,7 +190,8 @@ impl MetadataLog {
         Ok(fault.map_or(Ok(()), Err))
     }
 
-    /// Whole batches from the one that holds `from`, below `to`; at least one, and at most about `bytes_max`.
+    /// Reads whole batches, from the one that contains `from` up to `to`. Returns at least one batch and at most about
+    /// `bytes_max` bytes.
     pub fn read(&mut self, from: i64, to: i64, bytes_max: usize) -> io::Result<Vec<u8>> {
         if from >= to {
             return Ok(Vec::new());
@@ -210,7 +212,7 @@ impl MetadataLog {
         Ok(self.log.read(offset, 1, true, None).map_err(not_read)?.base_offset == offset)
     }
 
-    /// Brings `history` up to the log's end: anew from the latest snapshot, or `from` an offset on.
+    /// Updates `history` to the end of the log, starting at `from` or else from scratch at the latest snapshot.
     pub fn load_history(&mut self, history: &mut VoterHistory, from: Option<i64>) -> io::Result<()> {
         let mut next = match (from, self.snapshots.latest()) {
             (Some(from), _) => from,
@@ -236,7 +238,7 @@ impl MetadataLog {
 
     // Flushing.
 
-    /// Everything below is on disk for certain.
+    /// Returns the offset below which the log is known to be on disk.
     pub fn flushed(&self) -> i64 {
         self.log.recovery_point().max(self.log.log_start_offset())
     }
@@ -263,14 +265,15 @@ impl MetadataLog {
         self.log.on_high_watermark(high_watermark);
     }
 
-    pub fn delete_doomed(&mut self, now: Now) -> io::Result<()> {
+    pub fn delete_due_files(&mut self, now: Now) -> io::Result<()> {
         Ok(self.log.poll(now)?)
     }
 
     // Retention.
 
-    /// Gives up the oldest snapshots and the log before the next one, while snapshots and log together are too large
-    /// or too old (`KafkaRaftLog.maybeClean`). The last snapshot always stays. Whether anything went.
+    /// Deletes the oldest snapshots, and the log before the next one, while the total size or age exceeds the retention
+    /// limits (Kafka's `KafkaRaftLog.maybeClean`). The latest snapshot is always kept. Returns whether anything was
+    /// deleted.
     pub fn clean(&mut self, cfg: &QuorumConfig, now: Now) -> io::Result<bool> {
         let mut cleaned = false;
         let ids: Vec<(OffsetAndEpoch, u64)> = self.snapshots.iter().collect();
@@ -281,7 +284,7 @@ impl MetadataLog {
             if !too_large && !self.is_too_old(id, cfg, now)? {
                 break;
             }
-            // Only what is committed may go, and a snapshot is only made of that.
+            // Only committed records may be deleted, and a snapshot covers only committed records.
             self.log.set_log_start(next.offset, now)?;
             self.snapshots.remove_before(next, self.delete_due_ms(now))?;
             total -= size;
@@ -299,7 +302,7 @@ impl MetadataLog {
     }
 }
 
-/// What an append of our own batches can fail with is the disk; the rest would be a mistake of ours.
+/// Only a storage error is expected here. Any other error is a bug in this crate.
 fn not_appended(error: AppendError) -> io::Error {
     match error {
         AppendError::Storage(error) => error.into(),

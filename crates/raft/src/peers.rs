@@ -1,13 +1,13 @@
-//! One request at a time to each peer, with timeouts and backoff (`RequestManager`).
+//! Allows one request at a time to each peer, with timeouts and backoff (Kafka's `RequestManager`).
 //!
-//! A fetch has a stricter rule: none is sent while any request to any peer is unanswered, because two answers to
-//! fetches at the same offset would be appended twice.
+//! Fetches have a stricter rule. None is sent while any request is in flight, because the responses to two fetches of
+//! the same offset would both be appended.
 
 use std::collections::BTreeMap;
 
 use crate::types::Endpoint;
 
-/// Whom a request goes to. Bootstrap servers have ids below −1, since nobody knows who listens there.
+/// The destination of a request. Bootstrap servers have ids below -1, because their node ids are unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub id: i32,
@@ -23,10 +23,10 @@ impl Peer {
 /// Id of the first bootstrap server; the following ones count down.
 pub const FIRST_BOOTSTRAP_ID: i32 = -2;
 
-/// Between two questions to somebody who answers that this node may not ask.
+/// The maximum backoff after an authorization failure.
 const DENIED_MS_MAX: i64 = 5_000;
 
-/// Names one request until its response, or until it is given up.
+/// Identifies a request until it is answered or abandoned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestToken(pub u64);
 
@@ -38,16 +38,16 @@ enum Connection {
 
 #[derive(Debug)]
 pub struct Peers {
-    /// A peer that is not here is ready.
+    /// A peer without an entry is ready.
     connections: BTreeMap<i32, Connection>,
     bootstrap: Vec<Peer>,
     request_timeout_ms: i64,
     retry_backoff_ms: i64,
-    /// The last wait after a denial, if nothing else has been answered since.
+    /// The backoff after the last authorization failure. A successful response resets it.
     denied_ms: i64,
     token_next: u64,
-    /// Requests nobody waits for any more; whoever owns the links may close theirs.
-    given_up: Vec<(i32, RequestToken)>,
+    /// The requests that have timed out. The owner may close their connections.
+    abandoned: Vec<(i32, RequestToken)>,
 }
 
 impl Peers {
@@ -59,17 +59,17 @@ impl Peers {
             retry_backoff_ms,
             denied_ms: 0,
             token_next: 1,
-            given_up: Vec::new(),
+            abandoned: Vec::new(),
         }
     }
 
-    /// Gives up requests that timed out, which lets their peers back off, and makes those ready whose backoff is over.
-    /// First thing in every turn.
+    /// Abandons timed-out requests, which puts their peers in backoff, and ends expired backoffs. Every turn calls this
+    /// first.
     pub fn expire(&mut self, now_ms: i64) {
-        let (given_up, backoff_ms) = (&mut self.given_up, self.retry_backoff_ms);
+        let (abandoned, backoff_ms) = (&mut self.abandoned, self.retry_backoff_ms);
         self.connections.retain(|&id, connection| match *connection {
             Connection::Awaiting { token, until_ms } if until_ms <= now_ms => {
-                given_up.push((id, token));
+                abandoned.push((id, token));
                 *connection = Connection::BackingOff { until_ms: now_ms + backoff_ms };
                 true
             }
@@ -78,8 +78,8 @@ impl Peers {
         });
     }
 
-    pub fn take_given_up(&mut self) -> Vec<(i32, RequestToken)> {
-        std::mem::take(&mut self.given_up)
+    pub fn take_abandoned(&mut self) -> Vec<(i32, RequestToken)> {
+        std::mem::take(&mut self.abandoned)
     }
 
     pub fn is_ready(&self, id: i32) -> bool {
@@ -102,7 +102,7 @@ impl Peers {
         token
     }
 
-    /// The peer whose answer to `token` is still awaited; late answers have none.
+    /// Returns the peer of a pending request, or `None` if its response is late.
     pub fn awaiting(&self, token: RequestToken) -> Option<i32> {
         self.connections.iter().find_map(|(&id, connection)| match connection {
             Connection::Awaiting { token: t, .. } if *t == token => Some(id),
@@ -110,7 +110,7 @@ impl Peers {
         })
     }
 
-    /// The answer to `token` was dealt with. Does nothing if a change of role has dropped the request meanwhile.
+    /// Completes a request. Does nothing if a role change has already dropped it.
     pub fn on_result(&mut self, token: RequestToken, good: bool, now_ms: i64) {
         let Some(id) = self.awaiting(token) else { return };
         if good {
@@ -121,7 +121,7 @@ impl Peers {
         }
     }
 
-    /// Nor will the next question be answered before somebody changes something: each waits twice as long as the one before.
+    /// Doubles the backoff after each authorization failure, because retries fail until an operator changes something.
     pub fn on_denied(&mut self, token: RequestToken, now_ms: i64) {
         let Some(id) = self.awaiting(token) else { return };
         self.denied_ms = (2 * self.denied_ms).clamp(self.retry_backoff_ms, DENIED_MS_MAX.max(self.retry_backoff_ms));
@@ -132,12 +132,12 @@ impl Peers {
         self.connections.remove(&id);
     }
 
-    /// After a change of role nothing that was asked before matters.
+    /// Drops all pending requests and backoffs after a role change.
     pub fn reset_all(&mut self) {
         self.connections.clear();
     }
 
-    /// A bootstrap server to ask for the leader, if no request is under way anywhere.
+    /// Picks a bootstrap server to ask for the leader, unless a request is in flight.
     pub fn ready_bootstrap(&self, rng: &mut fastrand::Rng) -> Option<Peer> {
         if self.bootstrap.is_empty() || self.has_any_in_flight() {
             return None;
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_denied_asks_ever_less_often() {
+    fn the_backoff_doubles_after_each_authorization_failure() {
         let mut peers = Peers::new(Vec::new(), 2_000, 20);
         let (mut now_ms, mut waits) = (0, Vec::new());
         for _ in 0..10 {

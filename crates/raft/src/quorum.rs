@@ -1,7 +1,7 @@
-//! The quorum itself: its fields, its start, and the turn that acts on what the clock and the events have made due.
+//! The quorum's state, its startup, and the turn that runs after every event.
 //!
-//! Roles change in `transitions.rs`, requests of others are answered in `server.rs` and `fetch.rs`, answers to our own
-//! come in through `client.rs`, and what the state machine above may do is in `state_machine.rs`.
+//! Role changes are in `transitions.rs`. Incoming requests are handled in `server.rs` and `fetch.rs`, and responses in
+//! `client.rs`. The API for the replicated state machine is in `state_machine.rs`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,66 +23,65 @@ use crate::state_machine::FrozenSnapshot;
 use crate::types::{Endpoint, Endpoints, LeaderAndEpoch, OffsetAndEpoch, ReplicaKey};
 use crate::voters::{Voter, VoterHistory, VoterSet};
 
-/// How often old snapshots and the log below them are looked at (`RaftMetadataLogCleanerManager`).
+/// The interval between retention checks for snapshots and the log (Kafka's `RaftMetadataLogCleanerManager`).
 const CLEAN_PERIOD_MS: i64 = 60_000;
 
-/// After the start, when a voter that knows no leader asks for votes.
+/// The delay after startup before a voter that knows no leader starts an election.
 const FIRST_ELECTION_MS: std::ops::Range<i64> = 20..120;
 
-/// Role changes that one turn may chain: Unattached, Prospective, Candidate, Leader is the longest way.
+/// A bound on the role changes in one turn. The longest chain is Unattached, Prospective, Candidate, Leader.
 const STEPS_MAX: usize = 8;
 
-/// What has to be on disk before anybody hears from us again.
-enum Writing {
+/// A write that must be durable before this node sends anything else.
+enum PendingWrite {
     Election(ElectionState),
-    /// With its size.
+    /// A downloaded snapshot and its size.
     Snapshot(OffsetAndEpoch, u64),
 }
 
 /// A replica of the metadata log.
 ///
-/// Invariants, see [`Quorum::check`]: the epoch never goes back and is not below that of the log; `committed` never
-/// goes back, is never beyond the log's end, and nothing below it is ever truncated; what is on disk of the election
-/// is at least as new as what any message of ours has said; only a voter is Prospective, Candidate or, until it has
-/// been removed, Leader.
+/// Invariants, see [`Quorum::check`]: the epoch never decreases and is not below the log's last epoch; `committed`
+/// never decreases or exceeds the log end, and nothing below it is truncated; the election state on disk is at least as
+/// new as any message that this node has sent; only a voter can be Prospective or Candidate, or become Leader.
 pub struct Quorum {
     pub(crate) cfg: QuorumConfig,
     pub(crate) epoch: i32,
     pub(crate) role: Role,
-    /// What the roles that are not Leader know of the high watermark; kept when a role changes.
+    /// The high watermark while this node is not the leader. It survives role changes.
     pub(crate) high_watermark: Option<i64>,
-    /// The largest high watermark of this process: what the state machine may have seen.
+    /// The highest high watermark since the process started. The state machine may have applied everything below it.
     pub(crate) committed: i64,
     pub(crate) log: MetadataLog,
     pub(crate) history: VoterHistory,
     pub(crate) peers: Peers,
     pub(crate) waiters: BTreeMap<FetchToken, FetchWaiter>,
-    /// The high watermark moved: every waiting fetch gets its answer.
+    /// The high watermark has advanced, so all waiting fetches must be answered.
     pub(crate) wake_fetches: bool,
     pub(crate) effects: Vec<Effect>,
     pub(crate) rng: fastrand::Rng,
     pub(crate) announced: LeaderAndEpoch,
-    /// Set once a shutdown is asked for: when to give up waiting for a successor.
+    /// Set during shutdown: the deadline for finding a successor.
     pub(crate) shutdown_due_ms: Option<i64>,
-    /// Until then a leader that shuts down goes on leading, for a successor to get the last records.
+    /// A leader that shuts down keeps leading until this time, so that a successor can fetch its last records.
     pub(crate) hand_over_due_ms: i64,
     pub(crate) is_stopped: bool,
     clean_due_ms: i64,
     state_file: StateFile,
     persisted: Option<ElectionState>,
-    /// What the file is to say next.
+    /// The election state to write next.
     unwritten: Option<ElectionState>,
-    /// A snapshot that was downloaded, to be put on disk next.
+    /// A downloaded snapshot that must be made durable next.
     pub(crate) downloaded: Option<FrozenSnapshot>,
-    /// What is being written, and since when.
-    writing: Option<(Writing, i64)>,
+    /// The write in progress and its start time.
+    writing: Option<(PendingWrite, i64)>,
     failed: Option<String>,
 }
 
 impl Quorum {
     /// Opens the log, the snapshots and the election state in `metadata_dir` (`__cluster_metadata-0`), and takes the
-    /// role that they allow. Effects wait already when it returns. `log_config` comes from
-    /// [`crate::metadata_log_config`], and `evidence` says how much of the log the last run is known to have left.
+    /// initial role. Effects may already be pending when it returns. `log_config` comes from
+    /// [`crate::metadata_log_config`]. `evidence` says how much of the log is known to have survived the last run.
     pub fn open(
         cfg: QuorumConfig,
         disk: DiskRef,
@@ -133,7 +132,7 @@ impl Quorum {
         Ok(quorum)
     }
 
-    /// `QuorumState.initialize`: continues where the last run ended, and never as leader.
+    /// Resumes the role of the last run, but never as leader (Kafka's `QuorumState.initialize`).
     fn take_first_role(&mut self, election: ElectionState, now: Now) {
         let own = self.cfg.key();
         let log_epoch = self.log.last_epoch();
@@ -143,11 +142,11 @@ impl Quorum {
             tracing::warn!(epoch = election.epoch, log_epoch, "quorum-state is behind the log");
             (log_epoch, Role::Unattached(Unattached { leader: None, voted: None, election_due_ms: due }))
         } else if election.leader == Some(own.id) {
-            // We may neither vote for another in this epoch, nor go on: what was not flushed may be gone, and writing
-            // other records at the same offsets in the same epoch would make two logs look equal.
+            // A former leader may neither vote in this epoch nor continue to lead it. Unflushed records may be lost,
+            // and new records at the same offsets and epoch would make two different logs look equal.
             let unacknowledged = voters.ids().filter(|&id| id != own.id).collect();
-            // The others find out by themselves that this epoch has no leader; a new epoch from here would only make
-            // them start over. Also one that has been removed from the voters meanwhile must come to an end of this.
+            // The other voters detect the missing leader themselves, and a new epoch from here would only restart their
+            // election. The timeout also applies to a node that is no longer a voter, so that it leaves this role.
             let due = now.mono_ms + self.election_timeout();
             let resigned = Resigned { unacknowledged, preferred_successors: Vec::new(), election_due_ms: due };
             (election.epoch, Role::Resigned(resigned))
@@ -199,7 +198,7 @@ impl Quorum {
         }
     }
 
-    /// One to two election timeouts from now; never for an observer.
+    /// Returns a time between one and two election timeouts from now. An observer has no election deadline.
     pub(crate) fn election_due(&mut self, now: Now) -> i64 {
         if !self.is_voter() {
             return i64::MAX;
@@ -207,8 +206,9 @@ impl Quorum {
         now.mono_ms + self.election_timeout()
     }
 
-    /// DIFFERS: Kafka waits out an election timeout at start too, a second or two in which a new cluster does nothing. A
-    /// node that has just come up has heard of no leader that it could disturb; if there is one, a PreVote finds out.
+    /// DIFFERS: a voter starts its first election within 120 ms of startup. It knows no leader that it could disrupt,
+    /// and the PreVote finds an existing one. Kafka waits a full election timeout, so a new cluster is idle for one or
+    /// two seconds.
     fn first_election_due(&mut self, now: Now) -> i64 {
         if !self.is_voter() {
             return i64::MAX;
@@ -220,7 +220,7 @@ impl Quorum {
         self.cfg.election_timeout_ms + self.rng.i64(0..self.cfg.election_timeout_ms.max(1))
     }
 
-    // What others may ask.
+    // Accessors.
 
     pub fn is_voter(&self) -> bool {
         self.history.voters().is_voter(&self.cfg.key())
@@ -238,7 +238,7 @@ impl Quorum {
         LeaderAndEpoch { leader: self.election_state().leader, epoch: self.epoch }
     }
 
-    /// Where the current leader takes requests of the quorum, if known.
+    /// Returns the current leader and its controller endpoint, if known.
     pub fn leader_endpoint(&self) -> Option<(i32, Endpoint)> {
         let leader = self.election_state().leader?;
         let endpoint = self.leader_endpoints().get(&self.cfg.listener_name)?.clone();
@@ -253,7 +253,7 @@ impl Quorum {
         self.epoch
     }
 
-    /// As this role knows it; a new leader does not until it has committed an entry of its own.
+    /// A new leader has no high watermark until it has committed a record of its own epoch.
     pub fn high_watermark(&self) -> Option<i64> {
         match &self.role {
             Role::Leader(leader) => leader.high_watermark,
@@ -261,7 +261,7 @@ impl Quorum {
         }
     }
 
-    /// What a leader knows of another replica.
+    /// Returns another replica's progress if this node is the leader.
     pub fn replica(&self, id: i32) -> Option<&Progress> {
         match &self.role {
             Role::Leader(leader) => leader.replica(id),
@@ -289,7 +289,7 @@ impl Quorum {
         &self.cfg
     }
 
-    /// Whom this node has voted for in this epoch.
+    /// Returns the node that this node voted for in this epoch.
     pub fn voted_for(&self) -> Option<i32> {
         self.election_state().voted.map(|key| key.id)
     }
@@ -323,7 +323,7 @@ impl Quorum {
 
     // Time.
 
-    /// Does what is due. Every input does so too, so it is only to be called for [`Quorum::next_deadline`].
+    /// Runs the work that is due. Every other input does this too, so call it only at [`Quorum::next_deadline`].
     pub fn tick(&mut self, now: Now) {
         self.turn(now);
     }
@@ -345,7 +345,7 @@ impl Quorum {
             }
             Role::Resigned(r) => r.election_due_ms,
         };
-        // A node that shuts down keeps its role until somebody else leads, whatever the role's own timer says.
+        // During shutdown, a node ignores its role's timer and keeps the role until another node leads.
         let role = match (&self.role, self.shutdown_due_ms) {
             (Role::Leader(_), Some(due)) => due.min(self.hand_over_due_ms),
             (_, Some(due)) => due,
@@ -364,32 +364,32 @@ impl Quorum {
             Evidence::Refused { stand_due_ms } => stand_due_ms,
             _ => i64::MAX,
         };
-        // While a request is under way its answer decides when the update goes out.
+        // While a request is in flight, its response triggers the update.
         let update = if self.peers.is_ready(follower.leader) { follower.update_voter_due_ms } else { i64::MAX };
         let silent = if self.may_acknowledge_log() { follower.fetch_due_ms } else { i64::MAX };
         silent.min(update).min(stand)
     }
 
-    /// The end of every input: role changes that are due, requests that are to go out, fetches that can be answered,
-    /// and what the state machine is to hear.
+    /// Runs after every input. It makes due role changes, sends requests, answers waiting fetches and notifies the
+    /// state machine.
     pub(crate) fn turn(&mut self, now: Now) {
-        // A disk that takes long must not make an election time out whose votes wait for it.
+        // A slow disk must not time out an election whose votes wait for that disk.
         if self.is_stopped || self.failed.is_some() || self.waits_for_disk() {
             return;
         }
         self.peers.expire(now.mono_ms);
-        for (to, token) in self.peers.take_given_up() {
+        for (to, token) in self.peers.take_abandoned() {
             self.effects.push(Effect::GiveUp { to, token });
         }
         let mut steps = 0;
         while !self.is_stopped && self.failed.is_none() && self.step(now) {
             steps += 1;
-            assert!(steps < STEPS_MAX, "roles change in a circle: {}", self.role.name());
+            assert!(steps < STEPS_MAX, "role changes form a loop: {}", self.role.name());
         }
         self.answer_fetches(now);
         self.flush();
         self.clean(now);
-        self.tell_state_machine();
+        self.notify_state_machine();
         if self.is_stopped {
             self.effects.push(Effect::ShutdownComplete);
         }
@@ -398,14 +398,14 @@ impl Quorum {
         }
     }
 
-    /// Periodically gives up old snapshots and the log below them.
+    /// Periodically deletes old snapshots and the log below them.
     fn clean(&mut self, now: Now) {
-        self.log.snapshots.delete_doomed(now.mono_ms);
+        self.log.snapshots.delete_due_files(now.mono_ms);
         if now.mono_ms < self.clean_due_ms {
             return;
         }
         self.clean_due_ms = now.mono_ms + CLEAN_PERIOD_MS;
-        if let Err(error) = self.log.delete_doomed(now) {
+        if let Err(error) = self.log.delete_due_files(now) {
             return self.fail(format!("cannot remove old segments of the metadata log: {error}"));
         }
         match self.log.clean(&self.cfg, now) {
@@ -415,7 +415,7 @@ impl Quorum {
         }
     }
 
-    /// Starts a flush if there is something to flush and none is under way.
+    /// Starts a flush if there is unflushed data and no flush is in progress.
     pub(crate) fn flush(&mut self) {
         if self.needs_flush() {
             match self.log.begin_flush() {
@@ -426,37 +426,37 @@ impl Quorum {
         }
     }
 
-    /// Whether others may come to rely on our log: an observer that stays one is never counted.
+    /// Whether other nodes may come to rely on this log. A permanent observer never counts towards a majority.
     fn needs_flush(&self) -> bool {
         self.cfg.can_be_voter || self.is_voter()
     }
 
-    /// A fetch says "I have everything before this offset", and must not say so before it is on disk.
+    /// A fetch acknowledges all records before its offset, so they must be on disk first.
     pub(crate) fn may_acknowledge_log(&self) -> bool {
         !self.needs_flush() || self.log.is_flushed() || self.cfg.planted.ack_before_flush
     }
 
-    /// The flush of [`Effect::Flush`] is done.
+    /// Called when the work of [`Effect::Flush`] is done.
     pub fn on_flushed(&mut self, result: io::Result<()>, now: Now) {
         if let Err(error) = result {
-            // What the kernel could not write may be lost, and a second fsync would not say so.
+            // The data that the kernel failed to write may be lost, and a second fsync would not report that.
             self.fail(format!("cannot flush the metadata log: {error}"));
             return;
         }
         self.log.on_flushed();
         if let Role::Follower(follower) = &mut self.role {
-            // It asks again from now on.
+            // The follower can fetch again, so its fetch timeout restarts.
             follower.fetch_due_ms = follower.fetch_due_ms.max(now.mono_ms + self.cfg.fetch_timeout_ms);
         }
-        self.on_own_end(now);
+        self.on_local_flush(now);
         self.turn(now);
     }
 
-    /// As leader: our own log is a candidate for the high watermark as far as it is flushed.
-    pub(crate) fn on_own_end(&mut self, now: Now) {
+    /// Counts the flushed part of the leader's own log towards the high watermark.
+    pub(crate) fn on_local_flush(&mut self, now: Now) {
         let end = if self.cfg.planted.ack_before_flush { self.log.end().offset } else { self.log.flushed() };
         let Role::Leader(leader) = &mut self.role else { return };
-        if leader.on_own_end(end, now) {
+        if leader.on_local_flush(end, now) {
             self.on_leader_high_watermark();
         }
     }
@@ -468,7 +468,8 @@ impl Quorum {
 
     // Outputs.
 
-    /// The effects since the last call, in order. None leaves before what it follows from is on disk.
+    /// Returns the effects since the last call, in order. An effect is held back until the state that it depends on is
+    /// on disk.
     pub fn take_effects(&mut self, now: Now) -> Vec<Effect> {
         if self.failed.is_some() {
             let mut effects = std::mem::take(&mut self.effects);
@@ -480,9 +481,9 @@ impl Quorum {
         }
         let (writing, work) = if let Some(state) = self.unwritten.take() {
             let work = self.state_file.write(&state, self.history.voters(), self.history.kraft_version());
-            (Writing::Election(state), work)
+            (PendingWrite::Election(state), work)
         } else if let Some(FrozenSnapshot { id, size, work }) = self.downloaded.take() {
-            (Writing::Snapshot(id, size), work)
+            (PendingWrite::Snapshot(id, size), work)
         } else {
             return std::mem::take(&mut self.effects);
         };
@@ -490,37 +491,37 @@ impl Quorum {
         vec![Effect::Write(work)]
     }
 
-    /// Nothing is decided meanwhile, so that a downloaded snapshot finds the log as it was.
+    /// The quorum makes no decisions while this holds, so the log cannot change under a downloaded snapshot.
     fn waits_for_disk(&self) -> bool {
         self.writing.is_some() || self.downloaded.is_some()
     }
 
-    /// Whether an answer that was given may leave. If not, it has to wait for the effects.
+    /// Whether the owner may send a response now. Otherwise it must wait until the effects are released.
     pub fn may_answer(&self) -> bool {
         !self.waits_for_disk() && self.unwritten.is_none()
     }
 
-    /// The work of [`Effect::Write`] is done.
+    /// Called when the work of [`Effect::Write`] is done.
     pub fn on_written(&mut self, result: io::Result<()>, now: Now) {
         let Some((written, since_ms)) = self.writing.take() else { return };
         match (written, result) {
-            (Writing::Election(state), Ok(())) => self.persisted = Some(state),
-            (Writing::Election(_), Err(error)) => {
+            (PendingWrite::Election(state), Ok(())) => self.persisted = Some(state),
+            (PendingWrite::Election(_), Err(error)) => {
                 let path = self.state_file.path().display().to_string();
                 return self.fail(format!("cannot write {path}: {error}"));
             }
-            (Writing::Snapshot(id, size), result) => {
-                if let Err(error) = result.and_then(|()| self.begin_behind(id, size, now)) {
-                    return self.fail(format!("cannot take over a snapshot: {error}"));
+            (PendingWrite::Snapshot(id, size), result) => {
+                if let Err(error) = result.and_then(|()| self.install_snapshot(id, size, now)) {
+                    return self.fail(format!("cannot install a snapshot: {error}"));
                 }
             }
         }
-        self.put_off(now.mono_ms - since_ms);
+        self.extend_deadline(now.mono_ms - since_ms);
         self.turn(now);
     }
 
-    /// While the disk was busy nobody could hear from us.
-    fn put_off(&mut self, ms: i64) {
+    /// Extends the role's deadline by the time for which the disk kept this node from sending.
+    fn extend_deadline(&mut self, ms: i64) {
         let due = match &mut self.role {
             Role::Unattached(r) => &mut r.election_due_ms,
             Role::Prospective(r) => &mut r.election_due_ms,
@@ -540,9 +541,9 @@ impl Quorum {
         }
     }
 
-    /// Tells what is committed and who leads, in this order: a new leader's state machine must have been offered
-    /// everything of its predecessors before it hears that it leads.
-    fn tell_state_machine(&mut self) {
+    /// Reports commits before leader changes. A new leader's state machine must be offered all records of earlier
+    /// leaders before it learns that it leads.
+    fn notify_state_machine(&mut self) {
         if let Some(high_watermark) = self.high_watermark().filter(|&hw| hw > self.committed) {
             self.committed = high_watermark;
             self.log.on_high_watermark(high_watermark);
@@ -555,8 +556,8 @@ impl Quorum {
                 let caught_up = leader.high_watermark.is_some_and(|hw| hw > leader.epoch_start_offset);
                 caught_up && !std::mem::replace(&mut leader.is_announced, caught_up)
             }
-            // DIFFERS: Kafka says nothing until a higher epoch is known; here the state machine hears at once that it
-            // may not write any more.
+            // DIFFERS: when the quorum's leader resigns, its controller learns at once that it may no longer write.
+            // Kafka notifies it only once a higher epoch is known.
             Role::Resigned(_) => {
                 if self.announced == now {
                     self.announced.leader = None;
@@ -577,7 +578,7 @@ impl Quorum {
         }
     }
 
-    /// The disk cannot be relied on, or we are about to break a promise: nothing leaves this node any more.
+    /// Stops the quorum because the disk failed or continuing would be unsafe. The node sends nothing after this.
     pub(crate) fn fail(&mut self, message: String) {
         tracing::error!(why = message, "the quorum stops");
         if self.failed.is_none() {
@@ -590,7 +591,8 @@ impl Quorum {
         self.failed.is_some()
     }
 
-    /// What is durable of a role is written before the role shows, if it differs from what is there.
+    /// Schedules a write of the election state if it has changed. No message reveals the new role before that write is
+    /// done.
     pub(crate) fn persist(&mut self) {
         let state = self.election_state();
         if !self.cfg.planted.vote_not_persisted {
@@ -601,12 +603,12 @@ impl Quorum {
 
     fn being_written(&self) -> Option<&ElectionState> {
         match &self.writing {
-            Some((Writing::Election(state), _)) => Some(state),
+            Some((PendingWrite::Election(state), _)) => Some(state),
             _ => None,
         }
     }
 
-    /// Checks what must always hold; called after each event in debug builds and by the simulator.
+    /// Asserts the invariants. Debug builds and the simulator call it after each event.
     pub fn check(&self) {
         assert!(self.epoch >= self.log.last_epoch(), "epoch {} is behind the log", self.epoch);
         let end = self.log.end().offset;
@@ -632,7 +634,7 @@ impl Quorum {
     }
 }
 
-/// Whom to ask who leads: the bootstrap servers, or else the static voters; not ourselves.
+/// Returns the peers to ask for the leader: the bootstrap servers, or else the static voters. This node is excluded.
 fn bootstrap_peers(cfg: &QuorumConfig) -> Vec<Peer> {
     let own = cfg.listeners.get(&cfg.listener_name);
     if cfg.bootstrap_servers.is_empty() {

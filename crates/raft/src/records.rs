@@ -1,4 +1,4 @@
-//! The batches of the metadata log: data batches out of framed values, and back.
+//! Encodes framed values as batches of the metadata log, and decodes them again.
 
 use std::io;
 
@@ -12,13 +12,13 @@ pub struct DataBatch {
     pub last_offset: i64,
     pub epoch: i32,
     pub append_timestamp: i64,
-    /// On disk.
+    /// The size on disk.
     pub size_bytes: usize,
-    /// The records' values; none in a control batch.
+    /// The records' values. A control batch has none.
     pub records: Vec<Vec<u8>>,
 }
 
-/// All of `records` in one batch, uncompressed as in Kafka.
+/// Encodes `records` as one batch. Like Kafka, it uses no compression.
 pub fn data_batch(base_offset: i64, epoch: i32, records: &[Vec<u8>], now: Now) -> Vec<u8> {
     let spec = BatchSpec { base_offset, partition_leader_epoch: epoch, ..Default::default() };
     let mut builder = BatchBuilder::new(spec);
@@ -28,7 +28,7 @@ pub fn data_batch(base_offset: i64, epoch: i32, records: &[Vec<u8>], now: Now) -
     builder.build()
 }
 
-/// Batches that we have written or checked before; damage is the disk's.
+/// Decodes batches that this node wrote or validated earlier, so an error means disk corruption.
 pub fn read_batches(bytes: &[u8]) -> io::Result<Vec<DataBatch>> {
     let mut scratch = Scratch::default();
     Batches::new(bytes).map(|batch| read_batch(batch?, &mut scratch)).collect::<Result<_, _>>().map_err(damaged)
@@ -56,8 +56,8 @@ pub fn damaged(error: impl std::error::Error + Send + Sync + 'static) -> io::Err
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// What is wrong with records that a leader sent to be appended at `next_offset` in `epoch`, and how many bytes before
-/// that are good.
+/// Validates fetched records that are to be appended at `next_offset` in `epoch`. Returns the length of the valid
+/// prefix and the first error.
 pub fn check_fetched(bytes: &[u8], next_offset: i64, epoch: i32) -> (usize, Option<String>) {
     let mut good = 0;
     let mut next = next_offset;
@@ -71,16 +71,18 @@ pub fn check_fetched(bytes: &[u8], next_offset: i64, epoch: i32) -> (usize, Opti
             return (good, Some(format!("batch at {}: {error}", header.base_offset)));
         }
         if header.base_offset != next || header.last_offset_delta < 0 {
-            return (good, Some(format!("batch at {} where {next} is due", header.base_offset)));
+            return (good, Some(format!("batch starts at {}, expected {next}", header.base_offset)));
         }
-        // KAFKA-18723: a leader elected while the answer was on its way must not slip its records in under ours.
+        // KAFKA-18723: a response may hold records of an epoch that began while the fetch was in flight. They must not
+        // be appended in the older epoch.
         if header.partition_leader_epoch > epoch || header.partition_leader_epoch < 0 {
-            let reason = format!("batch at {next} is of epoch {}, we are in {epoch}", header.partition_leader_epoch);
+            let reason =
+                format!("batch at {next} has epoch {}, but the local epoch is {epoch}", header.partition_leader_epoch);
             return (good, Some(reason));
         }
         next = header.next_offset();
         good += batch.bytes.len();
     }
-    // A last batch that was cut off by the size limit is no fault.
+    // A last batch that the size limit cut off is not an error.
     (good, None)
 }

@@ -1,4 +1,4 @@
-//! Our requests, field by field as Kafka fills them (`RaftUtil`).
+//! Builds this node's requests with the same field values as Kafka's `RaftUtil`.
 
 use protocol::messages::{
     AddRaftVoterRequest, ApiVersionsRequest, BeginQuorumEpochRequest, EndQuorumEpochRequest, FetchRequest,
@@ -169,7 +169,8 @@ pub fn update_voter(q: &Quorum) -> UpdateRaftVoterRequest<'static> {
     }
 }
 
-/// A new voter is taken to be one as soon as its record is written: it votes on the record itself.
+/// The request asks for a response as soon as the record is written, because the new voter may be needed to commit that
+/// record.
 pub fn add_voter(q: &Quorum) -> AddRaftVoterRequest<'static> {
     let listener = |(name, endpoint): (&str, &crate::Endpoint)| add_raft_voter_request::Listener {
         name: name.to_owned().into(),

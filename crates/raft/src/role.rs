@@ -1,4 +1,4 @@
-//! What a replica is at the moment, with exactly what it needs to know for that (`QuorumState` and the states).
+//! The roles of a replica, each with the state that it needs (Kafka's `QuorumState` and its state classes).
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,7 @@ impl Role {
     }
 }
 
-/// The leader, or where it listens, is not known.
+/// The replica does not know the leader or the leader's endpoint.
 #[derive(Debug)]
 pub struct Unattached {
     /// The leader's id may be known from disk without its address.
@@ -47,7 +47,7 @@ pub struct Unattached {
     pub election_due_ms: i64,
 }
 
-/// Asks whether an election could be won, before disturbing anyone with a new epoch (KIP-996).
+/// The voter checks whether it could win an election before it disrupts others with a new epoch (KIP-996).
 #[derive(Debug)]
 pub struct Prospective {
     pub leader: Option<i32>,
@@ -55,11 +55,12 @@ pub struct Prospective {
     pub voted: Option<ReplicaKey>,
     pub tally: Tally,
     pub election_due_ms: i64,
-    /// Set if refused connections brought us here: when to ask those again who still believed in the leader.
+    /// Set if a refused connection started this PreVote. At this time, the voters that still followed the leader are
+    /// asked again.
     pub ask_again_due_ms: Option<i64>,
 }
 
-/// Has voted for itself in a new epoch.
+/// The voter has voted for itself in a new epoch.
 #[derive(Debug)]
 pub struct Candidate {
     pub tally: Tally,
@@ -73,29 +74,30 @@ pub struct Follower {
     pub voted: Option<ReplicaKey>,
     pub fetch_due_ms: i64,
     pub update_voter_due_ms: i64,
-    /// A fetch has succeeded in this epoch: the leader was alive, and others get no PreVote.
+    /// A fetch has succeeded in this epoch. The leader was alive, so this follower rejects PreVotes.
     pub has_fetched: bool,
-    /// With kraft.version 0: the leader knows how we describe ourselves.
+    /// With kraft.version 0: the leader has received this voter's UpdateRaftVoter.
     pub has_updated_leader: bool,
     pub download: Option<SnapshotPart>,
     pub evidence: Evidence,
 }
 
-/// What our connections say about the leader.
+/// What connection failures indicate about the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evidence {
     None,
-    /// The connection broke, and the next fetch goes to the leader at once, to see whether it is refused.
+    /// The connection broke. The next fetch goes to the leader at once, to test whether it is refused.
     Broken,
-    /// Connecting was refused: no process listens there. We stand for election at `stand_due_ms`.
+    /// The connection was refused, so the leader's process is down. This voter starts an election at `stand_due_ms`.
     Refused {
         stand_due_ms: i64,
     },
-    /// Refused, and our PreVote was lost: others still hear the leader. Only the fetch timeout counts now.
-    Spent,
+    /// The connection was refused, but the PreVote failed because others still reach the leader. Only the fetch timeout
+    /// applies now.
+    Disproved,
 }
 
-/// Was the leader, and leads no more, but may not vote in this epoch either.
+/// The replica has stepped down as leader and may not vote in this epoch.
 #[derive(Debug)]
 pub struct Resigned {
     pub unacknowledged: BTreeSet<i32>,

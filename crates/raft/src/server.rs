@@ -1,7 +1,7 @@
-//! Answers to the requests by which replicas elect and depose leaders: Vote, BeginQuorumEpoch, EndQuorumEpoch.
+//! Handles the election requests Vote, BeginQuorumEpoch and EndQuorumEpoch.
 //!
-//! The checks, their order and the error codes are Kafka's (`KafkaRaftClient.handle…Request`): a Java peer takes
-//! INVALID_REQUEST for a bug and stops, so it must never be the answer to a well-formed request.
+//! The checks, their order and the error codes match Kafka's `KafkaRaftClient.handle…Request`. A Java peer treats
+//! INVALID_REQUEST as a bug and stops, so a well-formed request must never get that error.
 
 use protocol::error::ErrorCode;
 use protocol::messages::{
@@ -17,7 +17,7 @@ use crate::quorum::Quorum;
 use crate::role::Role;
 use crate::types::{Endpoint, Endpoints, METADATA_PARTITION, METADATA_TOPIC, OffsetAndEpoch, ReplicaKey};
 
-/// The only element of `items`; several topics or partitions in one request are for a future with several logs.
+/// Returns the only element of `items`. The schemas allow several topics and partitions, but there is only one log.
 pub(crate) fn single<T>(items: &[T]) -> Option<&T> {
     match items {
         [item] => Some(item),
@@ -30,7 +30,7 @@ impl Quorum {
         let response = self.vote(ctx, request, now);
         self.turn(now);
         if self.has_failed() {
-            // What could not be written must not be promised.
+            // A vote that could not be persisted must not be sent.
             return VoteResponse { error_code: ErrorCode::UnknownServerError.into(), ..Default::default() };
         }
         response
@@ -46,7 +46,8 @@ impl Quorum {
         let Some(partition) = partition.filter(|p| p.partition_index == METADATA_PARTITION) else {
             return top_level(ErrorCode::InvalidRequest);
         };
-        // A candidate has gone to a new epoch, a Prospective has not: in its epoch there may be a leader's records.
+        // A candidate has bumped its epoch and a Prospective has not, so only a PreVote can have records of the
+        // request's epoch.
         let (last_epoch, epoch) = (partition.last_offset_epoch, partition.replica_epoch);
         let is_illegal_epoch = if partition.pre_vote { last_epoch > epoch } else { last_epoch >= epoch };
         if partition.last_offset < 0 || last_epoch < 0 || is_illegal_epoch {
@@ -58,7 +59,7 @@ impl Quorum {
         if epoch > self.epoch {
             self.become_unattached(epoch, None, now);
         }
-        if !self.is_meant(request.voter_id, partition.voter_directory_id) {
+        if !self.is_addressee(request.voter_id, partition.voter_directory_id) {
             return self.vote_response(ctx, ErrorCode::InvalidVoterKey, false);
         }
         let end = OffsetAndEpoch::new(partition.last_offset, last_epoch);
@@ -69,7 +70,7 @@ impl Quorum {
         };
         let granted = self.can_grant(&ballot, now);
         if granted && ballot.pre_vote {
-            self.hold_back(now);
+            self.delay_own_election(now);
         } else if granted {
             self.give_vote(ballot.candidate, now);
         }
@@ -81,8 +82,9 @@ impl Quorum {
         match &self.role {
             Role::Unattached(r) => can_grant_unattached(r.leader, r.voted, ballot),
             Role::Prospective(r) => can_grant_unattached(r.leader, r.voted, ballot),
-            // DIFFERS: Kafka's observer keeps to a leader that is long gone, and if it is a voter without knowing it yet,
-            // its PreVote may be the one that is missing.
+            // DIFFERS: a follower grants a PreVote once its fetch timeout has passed, even as an observer. Kafka's
+            // observer stays with a leader that is long gone. If it is a voter but does not know that yet, the election
+            // may lack exactly its PreVote.
             Role::Follower(r) => {
                 let hears_leader = r.has_fetched && now.mono_ms < r.fetch_due_ms;
                 ballot.pre_vote && !hears_leader && ballot.log_is_up_to_date
@@ -92,7 +94,8 @@ impl Quorum {
         }
     }
 
-    /// Writes the vote down, and gives the candidate a whole election timeout to win: its log is as good as ours.
+    /// Persists the vote and gives the candidate a full election timeout to win, because its log is at least as
+    /// complete as ours.
     fn give_vote(&mut self, candidate: ReplicaKey, now: Now) {
         let due = now.mono_ms + self.election_timeout();
         let is_voter = self.is_voter();
@@ -170,9 +173,9 @@ impl Quorum {
         for endpoint in &request.leader_endpoints {
             endpoints.insert(&endpoint.name, Endpoint::new(endpoint.host.clone(), endpoint.port));
         }
-        self.on_leader_seen(Some(leader), epoch, endpoints, now);
-        let meant = self.is_meant(request.voter_id, partition.voter_directory_id);
-        self.begin_response(ctx, if meant { ErrorCode::None } else { ErrorCode::InvalidVoterKey })
+        self.maybe_transition(Some(leader), epoch, endpoints, now);
+        let is_addressee = self.is_addressee(request.voter_id, partition.voter_directory_id);
+        self.begin_response(ctx, if is_addressee { ErrorCode::None } else { ErrorCode::InvalidVoterKey })
     }
 
     fn begin_response(&self, ctx: RequestContext<'_>, error: ErrorCode) -> BeginQuorumEpochResponse<'static> {
@@ -232,7 +235,7 @@ impl Quorum {
         for endpoint in &request.leader_endpoints {
             endpoints.insert(&endpoint.name, Endpoint::new(endpoint.host.clone(), endpoint.port));
         }
-        self.on_leader_seen(Some(leader), epoch, endpoints, now);
+        self.maybe_transition(Some(leader), epoch, endpoints, now);
         // Version 0 has ids only.
         let successors: Vec<ReplicaKey> = if partition.preferred_candidates.is_empty() {
             partition.preferred_successors.iter().map(|&id| ReplicaKey { id, directory_id: None }).collect()
@@ -275,7 +278,7 @@ impl Quorum {
 
     // Checks and views that the requests share.
 
-    /// A request without a cluster id is taken at its word.
+    /// A request without a cluster id is accepted.
     pub(crate) fn is_own_cluster(&self, cluster_id: Option<&str>) -> bool {
         cluster_id.is_none_or(|id| id == self.cfg.cluster_id)
     }
@@ -306,30 +309,32 @@ impl Quorum {
         }
     }
 
-    /// The sender names whom it means to talk to, and it is us. Older versions name nobody.
-    fn is_meant(&self, voter_id: i32, voter_directory_id: Uuid) -> bool {
+    /// Whether the request is addressed to this replica. Older versions name no recipient.
+    fn is_addressee(&self, voter_id: i32, voter_directory_id: Uuid) -> bool {
         voter_id < 0 || ReplicaKey::new(voter_id, voter_directory_id).admits(&self.cfg.key())
     }
 
-    /// Where the leader listens, for answers in versions from `since`, on the listener that the request came in by.
+    /// Returns the leader's endpoint on the listener that received the request, if the request version is at least
+    /// `since`.
     pub(crate) fn leader_for(&self, ctx: RequestContext<'_>, since: i16) -> Option<(i32, Endpoint)> {
         let leader = self.election_state().leader.filter(|_| ctx.version >= since)?;
         Some((leader, self.leader_endpoints().get(ctx.listener)?.clone()))
     }
 
-    /// A request or response says who leads in `epoch`: acts on it if that is news (`maybeTransition`). Without
-    /// endpoints in the message those of the voter set count.
-    pub(crate) fn on_leader_seen(&mut self, leader: Option<i32>, epoch: i32, endpoints: Endpoints, now: Now) {
+    /// Changes the role if a message reveals a new leader or epoch (Kafka's `maybeTransition`). If the message has no
+    /// endpoints, those of the voter set are used.
+    pub(crate) fn maybe_transition(&mut self, leader: Option<i32>, epoch: i32, endpoints: Endpoints, now: Now) {
         let known = self.leader_and_epoch().leader;
         if leader == Some(self.cfg.node_id) {
             if !self.is_leader() {
-                // Kafka stops here. It happens harmlessly to a leader that comes back with an empty disk.
-                tracing::error!(epoch, own_epoch = self.epoch, "others believe that this node leads; it does not");
+                // Kafka stops here. The case is harmless when a former leader restarts with an empty disk.
+                tracing::error!(epoch, own_epoch = self.epoch, "a peer names this node as the leader, but it is not");
             }
             return;
         }
         if epoch == self.epoch && leader.is_some() && known.is_some() && leader != known {
-            // Two leaders in one epoch: somebody's election state was lost. Kafka stops; we keep to the one we know.
+            // Two leaders in one epoch mean that a node lost its election state. Kafka stops; this node keeps the
+            // leader that it knows.
             tracing::error!(epoch, ?leader, ?known, "a second leader in the same epoch is ignored");
             return;
         }

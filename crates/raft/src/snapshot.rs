@@ -1,7 +1,7 @@
-//! The snapshot files beside the metadata log: their names, what there is of them, and how one comes to be.
+//! The snapshot files next to the metadata log: their names, their index and their life cycle.
 //!
-//! A snapshot is written as `…-N.checkpoint.part`, synced, made read-only and renamed; one that goes is renamed to
-//! `.checkpoint.deleted` first. What a crash leaves of either is removed at start.
+//! A snapshot is written as `…-N.checkpoint.part`, then synced, made read-only and renamed. Before deletion it is
+//! renamed to `.checkpoint.deleted`. Startup removes files of both kinds that a crash left behind.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -12,8 +12,8 @@ use storage::{DiskRef, FileRef, FlushWork, OpenMode};
 
 use crate::types::OffsetAndEpoch;
 
-/// The snapshot that `kafka-storage format` writes for a dynamic voter. It comes before the log, is never given to
-/// other replicas, and its records are input for the first leader, not state.
+/// The snapshot that `kafka-storage format` writes for a dynamic voter. It precedes the log and is never sent to other
+/// replicas. Its records are input for the first leader, not state.
 pub const BOOTSTRAP_SNAPSHOT_ID: OffsetAndEpoch = OffsetAndEpoch::new(0, 0);
 
 const SUFFIX: &str = ".checkpoint";
@@ -22,19 +22,20 @@ const DELETED_SUFFIX: &str = ".checkpoint.deleted";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FileKind {
-    Whole,
+    Complete,
     Part,
     Deleted,
 }
 
-/// `%020d-%010d`, end offset and epoch, then one of the suffixes; a part has a number in between.
+/// A name is the end offset and the epoch as `%020d-%010d`, followed by a suffix. A partial file has a number before
+/// the suffix.
 fn parse_name(name: &str) -> Option<(OffsetAndEpoch, FileKind)> {
     let (stem, kind) = if let Some(stem) = name.strip_suffix(PART_SUFFIX) {
         (stem, FileKind::Part)
     } else if let Some(stem) = name.strip_suffix(DELETED_SUFFIX) {
         (stem, FileKind::Deleted)
     } else {
-        (name.strip_suffix(SUFFIX)?, FileKind::Whole)
+        (name.strip_suffix(SUFFIX)?, FileKind::Complete)
     };
     let offset = stem.get(..20)?.parse().ok()?;
     let epoch = stem.get(21..31)?.parse().ok()?;
@@ -46,29 +47,29 @@ pub fn file_name(id: OffsetAndEpoch) -> String {
     format!("{:020}-{:010}{SUFFIX}", id.offset, id.epoch)
 }
 
-/// The whole snapshots of a metadata directory. Invariant: every id here has its file, frozen.
+/// The complete snapshots of a metadata directory. Invariant: every listed id has a frozen file.
 pub struct Snapshots {
     disk: DiskRef,
     dir: PathBuf,
-    /// With their sizes.
-    whole: BTreeMap<OffsetAndEpoch, u64>,
-    doomed: Vec<(i64, PathBuf)>,
+    /// The size of each snapshot.
+    complete: BTreeMap<OffsetAndEpoch, u64>,
+    deleted: Vec<(i64, PathBuf)>,
     part_next: u64,
 }
 
 impl Snapshots {
     /// Removes what is partial, deleted, or older than the log, and lists the rest.
     pub fn open(disk: DiskRef, dir: &Path, log_start_offset: i64) -> io::Result<Self> {
-        let (mut whole, mut unneeded) = (BTreeMap::new(), Vec::new());
+        let (mut complete, mut unneeded) = (BTreeMap::new(), Vec::new());
         for entry in disk.read_dir(dir)? {
             let Some((id, kind)) = parse_name(&entry.name) else { continue };
-            if kind == FileKind::Whole && id.offset >= log_start_offset {
-                whole.insert(id, entry.len);
+            if kind == FileKind::Complete && id.offset >= log_start_offset {
+                complete.insert(id, entry.len);
             } else {
                 unneeded.push(entry.name);
             }
         }
-        let out = Self { disk, dir: dir.to_owned(), whole, doomed: Vec::new(), part_next: 0 };
+        let out = Self { disk, dir: dir.to_owned(), complete, deleted: Vec::new(), part_next: 0 };
         if log_start_offset > 0 && out.latest().is_none() {
             let reason = format!(
                 "{}: the metadata log starts at {log_start_offset}, but there is no snapshot at or beyond that offset",
@@ -76,7 +77,7 @@ impl Snapshots {
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
-        // An older snapshot is all that is left if the start fails above.
+        // Files are removed only after the check above, because an older snapshot may be all that is left if it fails.
         for file in unneeded {
             tracing::info!(file, "removing a snapshot file that is not needed");
             out.disk.remove_side_file(&dir.join(file))?;
@@ -85,24 +86,24 @@ impl Snapshots {
     }
 
     pub fn latest(&self) -> Option<OffsetAndEpoch> {
-        self.whole.last_key_value().map(|(&id, _)| id)
+        self.complete.last_key_value().map(|(&id, _)| id)
     }
 
     pub fn earliest(&self) -> Option<OffsetAndEpoch> {
-        self.whole.first_key_value().map(|(&id, _)| id)
+        self.complete.first_key_value().map(|(&id, _)| id)
     }
 
     pub fn contains(&self, id: OffsetAndEpoch) -> bool {
-        self.whole.contains_key(&id)
+        self.complete.contains_key(&id)
     }
 
     pub fn size(&self, id: OffsetAndEpoch) -> Option<u64> {
-        self.whole.get(&id).copied()
+        self.complete.get(&id).copied()
     }
 
-    /// Oldest first, with their sizes.
+    /// Returns the snapshots with their sizes, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = (OffsetAndEpoch, u64)> {
-        self.whole.iter().map(|(&id, &size)| (id, size))
+        self.complete.iter().map(|(&id, &size)| (id, size))
     }
 
     pub fn path(&self, id: OffsetAndEpoch) -> PathBuf {
@@ -125,47 +126,48 @@ impl Snapshots {
 
     pub fn begin(&mut self, id: OffsetAndEpoch) -> io::Result<SnapshotPart> {
         let stem = file_name(id);
-        let stem = stem.strip_suffix(SUFFIX).expect("file_name ends so");
+        let stem = stem.strip_suffix(SUFFIX).expect("file_name appends the suffix");
         let path = self.dir.join(format!("{stem}-{}{PART_SUFFIX}", self.part_next));
         self.part_next += 1;
         let file = self.disk.create_side_file(&path)?;
-        Ok(SnapshotPart { disk: self.disk.clone(), file, path, whole_path: self.path(id), id, size: 0 })
+        Ok(SnapshotPart { disk: self.disk.clone(), file, path, final_path: self.path(id), id, size: 0 })
     }
 
-    /// A part was frozen.
+    /// Registers a snapshot whose file is frozen.
     pub fn add(&mut self, id: OffsetAndEpoch, size: u64) {
-        self.whole.insert(id, size);
+        self.complete.insert(id, size);
     }
 
-    /// Forgets the snapshots before `id`; until `due_ms` their files stay under another name, for whoever is reading them.
+    /// Removes the snapshots before `id`. Their files are renamed and kept until `due_ms`, for readers that still use
+    /// them.
     pub fn remove_before(&mut self, id: OffsetAndEpoch, due_ms: i64) -> io::Result<()> {
-        let kept = self.whole.split_off(&id);
-        for (old, _) in std::mem::replace(&mut self.whole, kept) {
+        let kept = self.complete.split_off(&id);
+        for (old, _) in std::mem::replace(&mut self.complete, kept) {
             let path = self.path(old);
-            let doomed = path.with_extension("checkpoint.deleted");
-            self.disk.rename_side_file_later(&path, &doomed)?;
+            let deleted = path.with_extension("checkpoint.deleted");
+            self.disk.rename_side_file_later(&path, &deleted)?;
             tracing::info!(snapshot = %old, "snapshot marked for deletion");
-            self.doomed.push((due_ms, doomed));
+            self.deleted.push((due_ms, deleted));
         }
         Ok(())
     }
 
-    /// Deletes the files whose time has come.
-    pub fn delete_doomed(&mut self, now_ms: i64) {
+    /// Deletes the renamed files that are due.
+    pub fn delete_due_files(&mut self, now_ms: i64) {
         let disk = &self.disk;
-        self.doomed.retain(|(due_ms, path)| {
+        self.deleted.retain(|(due_ms, path)| {
             if *due_ms > now_ms {
                 return true;
             }
             if let Err(error) = disk.remove_side_file_later(path) {
-                tracing::warn!(file = %path.display(), %error, "cannot delete a snapshot; it will go at the next start");
+                tracing::warn!(file = %path.display(), %error, "cannot delete a snapshot; the next start removes it");
             }
             false
         });
     }
 
     pub fn next_deadline(&self) -> i64 {
-        self.doomed.iter().map(|(due_ms, _)| *due_ms).min().unwrap_or(i64::MAX)
+        self.deleted.iter().map(|(due_ms, _)| *due_ms).min().unwrap_or(i64::MAX)
     }
 }
 
@@ -174,7 +176,7 @@ pub struct SnapshotPart {
     disk: DiskRef,
     file: FileRef,
     path: PathBuf,
-    whole_path: PathBuf,
+    final_path: PathBuf,
     id: OffsetAndEpoch,
     size: u64,
 }
@@ -194,15 +196,15 @@ impl SnapshotPart {
         Ok(())
     }
 
-    /// Nothing is appended any more; the work makes it durable under its final name.
+    /// Ends the writing. The returned work makes the file durable under its final name.
     pub fn freeze(self) -> io::Result<FlushWork> {
         self.disk.set_read_only(&self.path)?;
-        Ok(FlushWork::publish(self.disk, self.file, self.path, self.whole_path))
+        Ok(FlushWork::publish(self.disk, self.file, self.path, self.final_path))
     }
 
     pub fn discard(self) {
         if let Err(error) = self.disk.remove_side_file(&self.path) {
-            tracing::warn!(file = %self.path.display(), %error, "cannot remove a partial snapshot; it will go at the next start");
+            tracing::warn!(file = %self.path.display(), %error, "cannot remove a partial snapshot; the next start removes it");
         }
     }
 }

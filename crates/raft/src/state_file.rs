@@ -37,8 +37,8 @@ impl StateFile {
             .map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {reason}", self.path.display())))
     }
 
-    /// Durable when the work has run: file and directory are synced. The line has an end, which Kafka's readers ignore
-    /// and its writers leave out: so the file says who took part in the quorum last.
+    /// The state is durable once the work has synced the file and its directory. The line ends with a newline, which
+    /// Kafka ignores and never writes. The file therefore shows whether Zwirn or Kafka ran last.
     pub fn write(&self, state: &ElectionState, voters: &VoterSet, kraft_version: i16) -> FlushWork {
         let mut line = render(state, voters, kraft_version);
         line.push('\n');
@@ -46,7 +46,7 @@ impl StateFile {
     }
 }
 
-/// Version 0 (kraft.version 0) lists the voters and cannot hold a directory id; version 1 is the other way round.
+/// Version 0 (kraft.version 0) lists the voters but has no directory id. Version 1 has the directory id but no voters.
 pub fn render(state: &ElectionState, voters: &VoterSet, kraft_version: i16) -> String {
     let leader = state.leader.unwrap_or(-1);
     let epoch = state.epoch;
@@ -87,7 +87,7 @@ pub fn parse(bytes: &[u8]) -> Result<ElectionState, String> {
         voted if version == 0 => Some(ReplicaKey { id: voted, directory_id: None }),
         voted => {
             let text = json.get("votedDirectoryId").and_then(serde_json::Value::as_str).unwrap_or_default();
-            let directory = Uuid::parse(text).ok_or_else(|| format!("votedDirectoryId {text:?} is no id"))?;
+            let directory = Uuid::parse(text).ok_or_else(|| format!("votedDirectoryId {text:?} is not a valid id"))?;
             Some(ReplicaKey::new(voted, directory))
         }
     };

@@ -1,5 +1,5 @@
-//! What the state machine above the quorum, controller or broker, may do: write as leader, read what is committed,
-//! make snapshots, step down.
+//! The API for the replicated state machine, which is a controller or a broker. It can append as the leader, read
+//! committed records, write snapshots and resign.
 
 use std::fmt;
 use std::io;
@@ -19,7 +19,7 @@ use crate::types::OffsetAndEpoch;
 /// Why records were not appended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AppendError {
-    /// Somebody else leads, or nobody known, or we do in a later epoch than the writer believes.
+    /// This node is not the leader, or it leads a different epoch than the caller expects.
     NotLeader { leader: Option<i32>, epoch: i32 },
     /// The records do not fit one batch; nothing was written.
     TooLarge { bytes: usize, max: usize },
@@ -40,14 +40,14 @@ impl fmt::Display for AppendError {
 
 impl std::error::Error for AppendError {}
 
-/// Why there can be no snapshot at an offset.
+/// The reason why a snapshot cannot be taken at an offset.
 #[derive(Debug)]
 pub enum SnapshotError {
     /// Not committed yet.
     NotCommitted {
         committed: i64,
     },
-    /// No batch ends there, or another epoch does.
+    /// No batch ends at the offset, or that batch has a different epoch.
     NotInLog,
     Io(io::Error),
 }
@@ -64,22 +64,22 @@ impl fmt::Display for SnapshotError {
 
 impl std::error::Error for SnapshotError {}
 
-/// How long a leader that shuts down waits for another voter to have everything. A round trip and a flush do.
+/// How long a leader that shuts down waits for another voter to catch up. One round trip and one flush are enough.
 const HAND_OVER_MS: i64 = 200;
 
-/// What follows a reader's position.
+/// The committed data after a reader's position.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommittedRead {
     UpToDate,
-    /// The reader's position lies before the log: it has to begin anew from here, and go on at `id.offset`.
+    /// The reader's position is before the log start. It must load this snapshot and continue at `id.offset`.
     Snapshot(SnapshotContent),
-    /// Never empty; the reader goes on behind the last of them. Control batches are there without records.
+    /// At least one batch. The reader continues after the last one. Control batches are included without their records.
     Batches(Vec<DataBatch>),
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct SnapshotContent {
-    /// With [`crate::BOOTSTRAP_SNAPSHOT_ID`] the records are what the first leader is to write, not state.
+    /// For [`crate::BOOTSTRAP_SNAPSHOT_ID`], the records are not state. The first leader must append them to the log.
     pub id: OffsetAndEpoch,
     pub last_contained_log_timestamp: i64,
     /// The values of its records, control records left out.
@@ -87,11 +87,12 @@ pub struct SnapshotContent {
 }
 
 impl Quorum {
-    /// Writes `records` (framed values) as one batch: all of them are committed, or none. Returns the offset of the
-    /// last; they are committed once [`crate::Effect::Committed`] exceeds it, and lost if another leader comes first.
+    /// Appends `records` (framed values) as one atomic batch and returns the offset of the last record. They are
+    /// committed once [`crate::Effect::Committed`] passes that offset, and may be lost if the leader changes before
+    /// that.
     ///
-    /// DIFFERS: `controller.quorum.append.linger.ms` has no counterpart. A batch is written at once, and while a flush
-    /// is under way the following batches gather for the next one.
+    /// DIFFERS: `controller.quorum.append.linger.ms` has no effect. A batch is written at once, and batches that arrive
+    /// during a flush share the next flush.
     pub fn append(&mut self, epoch: i32, records: &[Vec<u8>], now: Now) -> Result<i64, AppendError> {
         assert!(!records.is_empty(), "an append without records");
         let seen = self.leader_and_epoch();
@@ -128,16 +129,16 @@ impl Quorum {
         }
     }
 
-    /// Followers may fetch the batch from here on; ourselves we count when it is flushed.
+    /// Followers can fetch the batch at once. The leader's own copy counts only once it is flushed.
     fn append_batch(&mut self, batch: Vec<u8>, now: Now) {
         if let Err(error) = self.log.append_as_leader(batch, self.epoch, now) {
             return self.fail(format!("cannot append to the metadata log: {error}"));
         }
-        self.on_own_end(now);
+        self.on_local_flush(now);
     }
 
-    /// What is committed from `next_offset` on, `None` for a reader that has nothing yet; about `bytes_max` at most,
-    /// but at least one batch.
+    /// Reads committed data from `next_offset`, which is `None` for a reader without any state. Returns at least one
+    /// batch and at most about `bytes_max` bytes.
     pub fn read_committed(&mut self, next_offset: Option<i64>, bytes_max: usize) -> io::Result<CommittedRead> {
         let Some(high_watermark) = self.high_watermark() else { return Ok(CommittedRead::UpToDate) };
         let is_behind = next_offset.is_none_or(|next| next < self.log.start_offset());
@@ -169,8 +170,8 @@ impl Quorum {
         self.log.snapshots.latest()
     }
 
-    /// Begins a snapshot of the state up to `id.offset` (exclusive), of which `id.epoch` is the epoch of the last batch
-    /// and `last_timestamp` its time. `None` if there is one already or the log has gone past it.
+    /// Starts a snapshot of the state up to `id.offset` (exclusive). `id.epoch` and `last_timestamp` are those of the
+    /// last included batch. Returns `None` if the snapshot exists or the log starts after it.
     pub fn begin_snapshot(
         &mut self,
         id: OffsetAndEpoch,
@@ -183,7 +184,7 @@ impl Quorum {
         if id.offset > self.committed {
             return Err(SnapshotError::NotCommitted { committed: self.committed });
         }
-        // A follower that starts behind the snapshot must be able to append the batch that comes next.
+        // A follower that loads the snapshot must be able to append the next batch.
         let is_at_batch = self.log.is_batch_start(id.offset).map_err(SnapshotError::Io)?;
         if self.log.validate(id) != Validity::Valid || !is_at_batch {
             return Err(SnapshotError::NotInLog);
@@ -199,14 +200,15 @@ impl Quorum {
         SnapshotWriter::new(part, &head, now).map(Some).map_err(SnapshotError::Io)
     }
 
-    /// The snapshot is complete and durable; the log before it may go.
+    /// Registers a complete and durable snapshot. The log before it can then be deleted.
     pub fn end_snapshot(&mut self, id: OffsetAndEpoch, size: u64) {
         tracing::info!(%id, size, "snapshot written");
         self.log.snapshots.add(id, size);
         self.history.truncate_old(id.offset);
     }
 
-    /// Gives up leading `epoch`, for a state machine that cannot go on. Does nothing if that is over anyway.
+    /// Resigns as the leader of `epoch` because the state machine cannot continue. Does nothing if that leadership has
+    /// already ended.
     pub fn resign(&mut self, epoch: i32, now: Now) {
         if epoch != self.epoch {
             return;
@@ -218,14 +220,14 @@ impl Quorum {
         self.turn(now);
     }
 
-    /// For a clean stop, after [`crate::Effect::ShutdownComplete`]: what is not on disk yet, also of an observer's log.
-    /// [`Quorum::on_flushed`] follows.
+    /// Flushes the rest of the log for a clean stop, even on an observer. Call it after
+    /// [`crate::Effect::ShutdownComplete`], and then call [`Quorum::on_flushed`].
     pub fn flush_rest(&mut self) -> io::Result<Option<FlushWork>> {
         self.log.begin_flush()
     }
 
-    /// Leaves the quorum politely: a leader resigns and waits until somebody else leads, at most `timeout_ms`. Ends
-    /// with [`crate::Effect::ShutdownComplete`].
+    /// Starts a graceful shutdown. A leader resigns and waits up to `timeout_ms` for a successor.
+    /// [`crate::Effect::ShutdownComplete`] follows.
     pub fn shutdown(&mut self, timeout_ms: i64, now: Now) {
         if self.shutdown_due_ms.is_none() {
             self.shutdown_due_ms = Some(now.mono_ms + timeout_ms);
@@ -235,7 +237,7 @@ impl Quorum {
     }
 }
 
-/// Writes the batches of a snapshot. It owns its file and may be used away from the quorum.
+/// Writes the batches of a snapshot. It owns its file, so it can be used independently of the quorum.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     part: SnapshotPart,
@@ -244,7 +246,7 @@ pub struct SnapshotWriter {
     pending_bytes: usize,
 }
 
-/// A snapshot that is written, to be handed to [`Quorum::end_snapshot`] once `work` has run.
+/// A fully written snapshot. Pass it to [`Quorum::end_snapshot`] once `work` has run.
 #[derive(Debug)]
 #[must_use = "the quorum has to know its snapshots"]
 pub struct FrozenSnapshot {
@@ -253,9 +255,9 @@ pub struct FrozenSnapshot {
     pub work: FlushWork,
 }
 
-/// Room that a record takes in a batch besides its value, at most.
+/// The maximum number of bytes that a record adds to a batch besides its value.
 const RECORD_OVERHEAD_MAX: usize = 32;
-/// Batches of a snapshot stay this far below the limit, so that their header fits too.
+/// The payload limit of a snapshot batch. It leaves space for the batch header.
 const SNAPSHOT_BATCH_BYTES: usize = BATCH_BYTES_MAX - 1024;
 
 impl SnapshotWriter {
@@ -269,7 +271,7 @@ impl SnapshotWriter {
         self.part.id()
     }
 
-    /// One record: a framed value.
+    /// Appends one record, which is a framed value.
     pub fn append(&mut self, record: Vec<u8>, now: Now) -> io::Result<()> {
         let bytes = record.len() + RECORD_OVERHEAD_MAX;
         if self.pending_bytes + bytes > SNAPSHOT_BATCH_BYTES {

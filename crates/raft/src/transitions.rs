@@ -1,5 +1,4 @@
-//! How roles change, and what each role does when its time comes (`QuorumState` and the `poll…` methods of
-//! `KafkaRaftClient`).
+//! Role changes and each role's timed work (Kafka's `QuorumState` and the `poll…` methods of `KafkaRaftClient`).
 
 use protocol::error::ErrorCode;
 use protocol::time::Now;
@@ -14,16 +13,17 @@ use crate::requests;
 use crate::role::{Candidate, Evidence, Prospective, Resigned, Role, Unattached};
 use crate::types::{Endpoints, ReplicaKey};
 
-/// Voters whose connections to the leader are refused at the same moment stand for election one after the other, in
-/// the order of their ids, so that they do not split the vote. Longer than a round trip and two small fsyncs.
+/// Voters that lose the leader at the same moment start their elections this far apart, in id order, to avoid a split
+/// vote. The delay exceeds one round trip and two small fsyncs.
 const STAND_STAGGER_MS: i64 = 50;
-/// Having promised a vote, a voter leaves the candidate this long to win before it stands itself.
+/// After granting a PreVote, a voter gives the candidate this long to win before it starts its own election.
 const PROMISE_HOLD_MS: i64 = 200;
-/// How soon those are asked for a PreVote again who had not noticed the leader's end yet: before they stand themselves.
+/// The delay before a PreVote is repeated to voters that had not yet noticed the leader's failure. It ends before they
+/// start their own elections.
 const ASK_AGAIN_MS: i64 = 10;
 
 impl Quorum {
-    /// One thing that is due; true if the role has changed, so that more may be.
+    /// Runs the current role's due work. Returns true if the role changed, in which case more work may be due.
     pub(crate) fn step(&mut self, now: Now) -> bool {
         if self.maybe_finish_shutdown(now) {
             return false;
@@ -42,7 +42,8 @@ impl Quorum {
         self.shutdown_due_ms.is_some()
     }
 
-    /// `maybeCompleteShutdown`: there is a successor, or nobody needs one, or time is up.
+    /// Completes the shutdown if there is a successor, none is needed, or the timeout has passed (Kafka's
+    /// `maybeCompleteShutdown`).
     fn maybe_finish_shutdown(&mut self, now: Now) -> bool {
         let Some(due) = self.shutdown_due_ms else { return false };
         let leader = self.leader_and_epoch().leader;
@@ -111,7 +112,7 @@ impl Quorum {
         }
     }
 
-    /// Sends a request that is only built if the voter is ready for one.
+    /// Builds and sends a request if the voter is ready for one.
     fn send_to_voter(&mut self, id: i32, request: impl FnOnce(&Quorum) -> Request, now: Now) {
         if !self.peers.is_ready(id) {
             return;
@@ -134,14 +135,9 @@ impl Quorum {
         if is_voter {
             let refused =
                 matches!(follower.evidence, Evidence::Refused { stand_due_ms } if stand_due_ms <= now.mono_ms);
-            // Who cannot ask, because its own disk is busy, cannot hear either.
+            // A follower that cannot fetch because its own disk is busy must not blame the leader for the silence.
             if refused || (may_ask && now.mono_ms >= follower.fetch_due_ms) {
-                tracing::info!(
-                    leader = follower.leader,
-                    epoch = self.epoch,
-                    refused,
-                    "the leader is not heard any more"
-                );
+                tracing::info!(leader = follower.leader, epoch = self.epoch, refused, "lost contact with the leader");
                 let (leader, epoch) = (follower.leader, self.epoch);
                 self.effects.push(Effect::LeaderLost { leader, epoch, is_refused: refused });
                 self.become_prospective(refused, now);
@@ -155,8 +151,8 @@ impl Quorum {
         false
     }
 
-    /// The leader is to learn where we listen: because the log says otherwise (kraft.version 1), or because nothing
-    /// says it, once to each leader (kraft.version 0).
+    /// Whether the leader needs this voter's endpoints. With kraft.version 1, it does if the log has outdated ones.
+    /// With kraft.version 0, each leader is told once.
     fn should_update_voter(&self) -> bool {
         let Role::Follower(follower) = &self.role else { return false };
         if self.history.kraft_version() >= 1 {
@@ -166,8 +162,7 @@ impl Quorum {
         }
     }
 
-    /// If a fetch is under way, as it is nearly always, the request goes out when the answer has come: before the next
-    /// fetch.
+    /// A fetch is almost always in flight. The update then goes out after its response and before the next fetch.
     fn maybe_update_voter(&mut self, now: Now) {
         let should_update = self.should_update_voter();
         let Some(leader) = self.leader_peer() else { return };
@@ -188,7 +183,7 @@ impl Quorum {
         Some(Peer { id: follower.leader, endpoint })
     }
 
-    /// Asks the leader for more, or, while the leader does not answer, anybody else for the leader.
+    /// Fetches from the leader. While the leader is in backoff, asks a bootstrap server who leads.
     fn fetch_as_follower(&mut self, now: Now) {
         let Some(leader) = self.leader_peer() else { return };
         if self.peers.is_backing_off(leader.id) {
@@ -220,8 +215,9 @@ impl Quorum {
         let end = self.log.end().offset;
         let shutting_down = self.is_shutting_down();
         let Role::Leader(leader) = &mut self.role else { return false };
-        // DIFFERS: Kafka resigns at once, and if its last record has reached nobody yet, it denies the PreVotes of its
-        // own preferred successors, and the quorum is without a leader for half a second.
+        // DIFFERS: a quorum leader that shuts down waits briefly until another voter has its whole log. Kafka resigns
+        // at once. If its last record has reached no voter, it rejects the PreVotes of its own preferred successors,
+        // and the quorum has no leader for half a second.
         let hands_over = shutting_down && (now.mono_ms >= self.hand_over_due_ms || leader.has_successor(end));
         if hands_over || leader.resign_requested || leader.has_lost_quorum(now) {
             self.become_resigned(now);
@@ -241,7 +237,7 @@ impl Quorum {
         let shutting_down = self.is_shutting_down();
         let Role::Resigned(resigned) = &self.role else { return false };
         if !shutting_down && now.mono_ms >= resigned.election_due_ms {
-            // One epoch up: a follower of ourselves in the epoch that we resigned from makes no sense.
+            // The epoch is bumped because this node cannot follow itself in the epoch from which it resigned.
             self.become_unattached(self.epoch + 1, None, now);
             return true;
         }
@@ -253,8 +249,8 @@ impl Quorum {
 
     // Role changes.
 
-    /// Takes the role and makes it durable. Requests of the old role are forgotten with it; fetches that wait for us
-    /// as leader are answered in the same turn.
+    /// Switches the role and persists it. The old role's requests are dropped, and waiting fetches are answered in the
+    /// same turn.
     pub(crate) fn set_role(&mut self, epoch: i32, role: Role) {
         assert!(epoch >= self.epoch, "from epoch {} back to {epoch}", self.epoch);
         self.end_change((ErrorCode::NotLeaderOrFollower, None));
@@ -277,7 +273,8 @@ impl Quorum {
     }
 
     pub(crate) fn become_unattached(&mut self, epoch: i32, leader: Option<i32>, now: Now) {
-        // The time already waited counts, or a candidate with a hopeless log could keep all others from standing.
+        // The election timer keeps running. Otherwise a candidate with a stale log could keep all other voters from
+        // starting an election.
         let election_due_ms = match &self.role {
             _ if !self.is_voter() => i64::MAX,
             Role::Candidate(r) => r.election_due_ms,
@@ -288,7 +285,7 @@ impl Quorum {
         };
         let is_over = election_due_ms == i64::MIN || election_due_ms <= now.mono_ms;
         let election_due_ms = if is_over { self.election_due(now) } else { election_due_ms };
-        // In the same epoch the vote stays given.
+        // A vote stays valid within its epoch.
         let voted = if epoch == self.epoch { self.election_state().voted } else { None };
         self.set_role(epoch, Role::Unattached(Unattached { leader, voted, election_due_ms }));
     }
@@ -300,8 +297,8 @@ impl Quorum {
         self.set_role(epoch, Role::Follower(follower));
     }
 
-    /// `refused`: because nobody listens where the leader did. A sole voter comes here from Resigned too, and goes on
-    /// to the next epoch at once.
+    /// `refused` means that the leader's endpoint refused the connection. A sole voter also comes here from Resigned
+    /// and moves to the next epoch at once.
     pub(crate) fn become_prospective(&mut self, refused: bool, now: Now) {
         assert!(self.is_voter(), "an observer stands for election");
         let state = self.election_state();
@@ -342,7 +339,7 @@ impl Quorum {
         if self.has_failed() {
             return;
         }
-        // Even an epoch without records must be found when a follower asks where it ended.
+        // An epoch without records also needs an entry, because a follower may ask where it ended.
         if let Err(error) = self.log.assign_epoch_start(self.epoch) {
             return self.fail(format!("cannot begin an epoch in the metadata log: {error}"));
         }
@@ -350,8 +347,8 @@ impl Quorum {
         self.append_control(records, now);
     }
 
-    /// A leader's first batch: that it leads, which makes what came before committable; and the voters, if the log does
-    /// not hold them yet or has an outdated description of ourselves.
+    /// Builds a leader's first batch. Its LeaderChange record allows earlier records to be committed. The voter set
+    /// follows if the log does not have it yet or has outdated information about this node.
     fn start_of_epoch_records(&self, granting: &[i32]) -> Vec<control::ControlRecord> {
         let voters = self.history.voters();
         let ids: Vec<i32> = voters.ids().collect();
@@ -380,8 +377,9 @@ impl Quorum {
 
     /// Too few votes are left to win the election.
     ///
-    /// DIFFERS: Kafka waits for what is left of the election timeout, a second or two without a controller. Where several
-    /// have voted for themselves nobody will win; they try again one after the other.
+    /// DIFFERS: a candidate that can no longer win retries after a short delay that depends on its id. No candidate can
+    /// win a split vote, so they take turns. Kafka waits for the rest of the election timeout, which leaves the cluster
+    /// without a controller for one or two seconds.
     pub(crate) fn on_vote_lost(&mut self, now: Now) {
         let own = self.cfg.node_id;
         let rank = self.history.voters().ids().filter(|&voter| voter <= own).count() as i64;
@@ -390,7 +388,7 @@ impl Quorum {
         tracing::info!(epoch = self.epoch, "too few votes are left to win the election");
     }
 
-    /// Too many voters still hear the leader, or nobody answered in time.
+    /// Called when too many voters still reach the leader, or the PreVote timed out.
     pub(crate) fn on_pre_vote_lost(&mut self, now: Now) {
         let Role::Prospective(prospective) = &self.role else { return };
         let (leader, endpoints) = (prospective.leader, prospective.leader_endpoints.clone());
@@ -399,22 +397,22 @@ impl Quorum {
             Some(leader) if endpoints.get(&self.cfg.listener_name).is_some() => {
                 self.become_follower(self.epoch, leader, endpoints, now);
                 if let Role::Follower(follower) = &mut self.role {
-                    follower.evidence = if was_refused { Evidence::Spent } else { Evidence::None };
+                    follower.evidence = if was_refused { Evidence::Disproved } else { Evidence::None };
                 }
             }
             _ => self.become_unattached(self.epoch, leader, now),
         }
     }
 
-    // Connections as evidence.
+    // Leader failure detection from connection errors.
 
-    /// The connection to a peer broke, or could not be made; `refused` if the peer's host said that nobody listens.
-    /// Failed requests are reported through [`Quorum::on_response`] besides.
+    /// Called when the connection to a peer breaks or cannot be opened. `refused` means that the peer's host refused
+    /// it. Failed requests are also reported through [`Quorum::on_response`].
     ///
-    /// DIFFERS: Kafka waits out the fetch timeout of 2 s. A killed process closes its sockets and refuses new ones, and
-    /// that is known within a millisecond. So a voter whose connection to the leader broke tries again at once; if it
-    /// is refused, the voter asks for PreVotes, and promises its own to whoever asks. A leader that is alive for a
-    /// majority is safe from this as from any other PreVote (KIP-996).
+    /// DIFFERS: voters detect a killed quorum leader within milliseconds, because its host closes its sockets and
+    /// refuses new connections. A voter whose connection broke reconnects at once. If that is refused, it asks for
+    /// PreVotes and grants those of others. As with any PreVote, a leader that a majority still reaches is safe
+    /// (KIP-996). Kafka waits for the fetch timeout of 2 s.
     pub fn on_peer_down(&mut self, id: i32, refused: bool, now: Now) {
         self.on_connection_failed(id, refused, now);
         self.turn(now);
@@ -445,8 +443,8 @@ impl Quorum {
         }
     }
 
-    /// We have just promised our vote.
-    pub(crate) fn hold_back(&mut self, now: Now) {
+    /// Delays this voter's own election after it has granted a PreVote.
+    pub(crate) fn delay_own_election(&mut self, now: Now) {
         if let Role::Follower(follower) = &mut self.role
             && let Evidence::Refused { stand_due_ms } = &mut follower.evidence
         {

@@ -1,4 +1,4 @@
-//! The small values of the quorum: who a replica is, where it listens, and where a log ends.
+//! The quorum's value types: replica keys, endpoints and log positions.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,8 +11,8 @@ pub const METADATA_PARTITION: i32 = 0;
 /// Its topic id, `AAAAAAAAAAAAAAAAAAAAAQ`.
 pub const METADATA_TOPIC_ID: Uuid = Uuid::ONE;
 
-/// A node id and, if known, the directory that holds its metadata log. With kraft.version 0 the directory ids of the
-/// voters are not known, and a replica is recognised by its id alone.
+/// A node id and, if known, the id of the directory that holds its metadata log. With kraft.version 0, the voters'
+/// directory ids are unknown and the node id alone identifies a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplicaKey {
     pub id: i32,
@@ -25,12 +25,13 @@ impl ReplicaKey {
         Self { id, directory_id: (!directory_id.is_zero()).then_some(directory_id) }
     }
 
-    /// As it goes on the wire.
+    /// Returns the directory id in its wire form.
     pub fn directory_or_zero(&self) -> Uuid {
         self.directory_id.unwrap_or(Uuid::ZERO)
     }
 
-    /// Whether `other` is the replica that this key names: without a directory id of ours, the node id decides.
+    /// Whether `other` is the replica that this key identifies. If this key has no directory id, only the node ids are
+    /// compared.
     pub fn admits(&self, other: &ReplicaKey) -> bool {
         self.id == other.id && (self.directory_id.is_none() || self.directory_id == other.directory_id)
     }
@@ -63,7 +64,7 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// Where a replica listens, by listener name. Names are compared in upper case, as Kafka's `ListenerName.normalised`.
+/// A replica's endpoints by listener name. Names are compared in upper case, like Kafka's `ListenerName.normalised`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Endpoints(BTreeMap<String, Endpoint>);
 
@@ -99,8 +100,8 @@ impl Endpoints {
     }
 }
 
-/// The end of a log, or of a snapshot: the next offset, and the epoch of the record before it. Ordered as Raft orders
-/// logs, by epoch and then by offset.
+/// The end of a log or a snapshot: the next offset and the epoch of the record before it. Values compare as Raft
+/// compares logs, by epoch and then by offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct OffsetAndEpoch {
     pub offset: i64,
@@ -137,7 +138,7 @@ pub struct LeaderAndEpoch {
     pub epoch: i32,
 }
 
-/// The levels of the feature kraft.version that a node can work with.
+/// The range of kraft.version levels that a node supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KRaftVersions {
     pub min: i16,
@@ -145,7 +146,7 @@ pub struct KRaftVersions {
 }
 
 impl KRaftVersions {
-    /// What Kafka 4.3 supports, and we.
+    /// The range that both Kafka 4.3 and Zwirn support.
     pub const SUPPORTED: KRaftVersions = KRaftVersions { min: 0, max: 1 };
 
     pub fn contains(&self, level: i16) -> bool {

@@ -1,8 +1,8 @@
-//! Voters come and go at run time (KIP-853): AddRaftVoter and RemoveRaftVoter at the leader, one change at a time, and
-//! the observer that joins by itself (KIP-1186).
+//! Changes of the voter set at run time (KIP-853). The leader handles AddRaftVoter and RemoveRaftVoter one at a time,
+//! and an observer can ask to join automatically (KIP-1186).
 //!
-//! A change is a new VotersRecord. It counts from the moment it is appended, and the next one has to wait until it is
-//! committed, so that any two sets in a row share a majority. The checks, their order and their errors are those of
+//! A change is a new VotersRecord, which takes effect when it is appended. The next change must wait until it is
+//! committed, so that the majorities of consecutive sets overlap. The checks, their order and their errors match
 //! Kafka's `AddVoterHandler` and `RemoveVoterHandler`.
 
 use protocol::error::ErrorCode;
@@ -21,20 +21,20 @@ use crate::role::Role;
 use crate::types::{Endpoint, Endpoints, KRaftVersions, ReplicaKey};
 use crate::voters::{Voter, VoterSet};
 
-/// Listeners of a new voter; a controller has one or two.
+/// The maximum number of listeners of a new voter. A controller usually has one or two.
 const LISTENERS_MAX: usize = 64;
-/// The feature by which a node says which voter sets it understands.
+/// The feature that says which voter set formats a node supports.
 const KRAFT_VERSION: &str = "kraft.version";
 /// A replica that has not fetched for this long would hold up the high watermark as a voter.
 const CAUGHT_UP_WITHIN_MS: i64 = 3_600_000;
 
-/// What came of a change: an error code, and for people what it means here.
+/// The result of a change: an error code and an optional message.
 pub type ChangeOutcome = (ErrorCode, Option<String>);
 
-/// The change that a leader is busy with.
+/// A voter change in progress at the leader.
 #[derive(Clone, Debug)]
 pub struct VoterChange {
-    /// `None` once the answer has left.
+    /// `None` once the response has been sent.
     token: Option<VoterChangeToken>,
     stage: Stage,
     pub due_ms: i64,
@@ -42,14 +42,14 @@ pub struct VoterChange {
 
 #[derive(Clone, Debug)]
 enum Stage {
-    /// The new voter is asked which versions of the voter set it understands.
-    Asking { key: ReplicaKey, endpoints: Endpoints, ack_when_committed: bool },
-    /// The new set stands at this offset.
+    /// The leader waits for the new voter's supported kraft.version range.
+    AwaitingVersions { key: ReplicaKey, endpoints: Endpoints, ack_when_committed: bool },
+    /// The new voter set is in the log at this offset.
     Written { offset: i64 },
 }
 
 impl Quorum {
-    /// The answer comes as [`Effect::VoterChanged`], perhaps at once.
+    /// The response arrives as [`Effect::VoterChanged`], possibly at once.
     pub fn on_add_raft_voter(&mut self, request: &AddRaftVoterRequest<'_>, token: VoterChangeToken, now: Now) {
         if let Err(outcome) = self.add_voter(request, token, now) {
             self.answer_change(token, outcome);
@@ -57,7 +57,7 @@ impl Quorum {
         self.turn(now);
     }
 
-    /// The answer comes as [`Effect::VoterChanged`], perhaps at once.
+    /// The response arrives as [`Effect::VoterChanged`], possibly at once.
     pub fn on_remove_raft_voter(&mut self, request: &RemoveRaftVoterRequest<'_>, token: VoterChangeToken, now: Now) {
         if let Err(outcome) = self.remove_voter(request, token, now) {
             self.answer_change(token, outcome);
@@ -97,7 +97,7 @@ impl Quorum {
         if !self.peers.is_ready(key.id) {
             return Err((ErrorCode::RequestTimedOut, Some(format!("{key} has not answered an earlier request yet"))));
         }
-        let stage = Stage::Asking { key, endpoints, ack_when_committed: request.ack_when_committed };
+        let stage = Stage::AwaitingVersions { key, endpoints, ack_when_committed: request.ack_when_committed };
         self.begin_change(token, stage, now);
         self.send(Peer { id: key.id, endpoint }, Request::ApiVersions(requests::api_versions()), now);
         Ok(())
@@ -119,18 +119,18 @@ impl Quorum {
             return Err((ErrorCode::VoterNotFound, Some(format!("{key} is none of the voters {}", keys(voters)))));
         };
         if left.is_empty() {
-            // DIFFERS: Kafka's controller fails on a set without voters.
-            let message = format!("{key} is the last voter; a quorum cannot do without");
+            // DIFFERS: removing the last voter is refused. Kafka's controller fails on an empty voter set.
+            let message = format!("{key} is the last voter; a quorum needs at least one");
             return Err((ErrorCode::InvalidRequest, Some(message)));
         }
         let offset = self.append_voters(&left, now);
         self.begin_change(token, Stage::Written { offset }, now);
-        // A leader that is alone, or has just removed the one that was behind, has committed it already.
+        // The record may already be committed if the leader is now alone or has removed the voter that was lagging.
         self.maybe_finish_change();
         Ok(())
     }
 
-    /// `validateLeaderOnlyRequest` and the cluster's id.
+    /// Checks the cluster id and applies Kafka's `validateLeaderOnlyRequest`.
     fn refuse_change(&self, cluster_id: Option<&str>) -> Result<(), ChangeOutcome> {
         if !self.is_own_cluster(cluster_id) {
             let message = format!("this is cluster {}, not {}", self.cfg.cluster_id, cluster_id.unwrap_or_default());
@@ -142,7 +142,7 @@ impl Quorum {
         }
     }
 
-    /// The voters, if they may be changed now: no other change is under way, and the last one is committed.
+    /// Returns the voters if they may be changed now: no other change is in progress, and the last one is committed.
     fn voters_to_change(&mut self, now: Now) -> Result<&VoterSet, ChangeOutcome> {
         self.expire_change(now);
         let Role::Leader(leader) = &self.role else { return Err((ErrorCode::NotLeaderOrFollower, None)) };
@@ -157,7 +157,7 @@ impl Quorum {
         };
         let kraft_version = self.history.kraft_version();
         if kraft_version < 1 {
-            let message = format!("voters can be changed from kraft.version 1 on; here it is {kraft_version}");
+            let message = format!("changing the voters requires kraft.version 1, but the level is {kraft_version}");
             return Err((ErrorCode::UnsupportedVersion, Some(message)));
         }
         if self.history.voters_offset().is_none_or(|offset| offset >= high_watermark) {
@@ -180,7 +180,7 @@ impl Quorum {
         }
     }
 
-    /// Ends what is under way, whatever its stage, and tells whoever asked for it.
+    /// Ends the change in progress at any stage and responds to its request.
     pub(crate) fn end_change(&mut self, outcome: ChangeOutcome) {
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(token) = leader.change.take().and_then(|change| change.token) {
@@ -188,7 +188,7 @@ impl Quorum {
         }
     }
 
-    /// A record that is not committed in time stays; only its sender is not kept waiting.
+    /// Times out the request. Its record stays in the log and may still be committed.
     pub(crate) fn expire_change(&mut self, now: Now) {
         let is_due = |leader: &Leader| leader.change.as_ref().is_some_and(|change| change.due_ms <= now.mono_ms);
         if matches!(&self.role, Role::Leader(leader) if is_due(leader)) {
@@ -196,7 +196,8 @@ impl Quorum {
         }
     }
 
-    /// The high watermark moved: the new set may be committed. A leader that is not in it has nothing left to do.
+    /// Completes the change if the high watermark has passed its record. A leader that is no longer a voter then
+    /// resigns.
     pub(crate) fn maybe_finish_change(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         let is_committed = match &leader.change {
@@ -212,15 +213,15 @@ impl Quorum {
         let Role::Leader(leader) = &mut self.role else { return };
         let is_decided = leader.high_watermark.is_some_and(|hw| voters_offset.is_some_and(|offset| offset < hw));
         if !is_voter && is_decided && !leader.resign_requested {
-            tracing::info!(epoch = self.epoch, "this leader is no voter any more; it resigns");
+            tracing::info!(epoch = self.epoch, "the leader is no longer a voter and resigns");
             leader.resign_requested = true;
         }
     }
 
-    /// The replica that is to become a voter says what it supports; `Err` if it did not answer.
+    /// Handles the ApiVersions response of the replica that is being added. `answer` is `None` if the request failed.
     pub(crate) fn on_new_voter_versions(&mut self, from: i32, answer: Option<&ApiVersionsResponse<'_>>, now: Now) {
         let Role::Leader(leader) = &self.role else { return };
-        let Some(VoterChange { token, stage: Stage::Asking { key, endpoints, ack_when_committed }, due_ms }) =
+        let Some(VoterChange { token, stage: Stage::AwaitingVersions { key, endpoints, ack_when_committed }, due_ms }) =
             leader.change.clone()
         else {
             return;
@@ -229,7 +230,7 @@ impl Quorum {
             return;
         }
         let Some(answer) = answer.filter(|answer| answer.error_code == 0) else {
-            let message = format!("{key} has not answered the question which versions it supports");
+            let message = format!("{key} did not respond to the ApiVersions request");
             return self.end_change((ErrorCode::RequestTimedOut, Some(message)));
         };
         let level = self.history.kraft_version();
@@ -256,15 +257,15 @@ impl Quorum {
         self.maybe_finish_change();
     }
 
-    // The other side: an observer that wants to vote.
+    // The observer's side of automatic joining.
 
-    /// Whether this replica, an observer so far, is to become a voter by itself.
+    /// Whether this observer should ask to become a voter.
     pub(crate) fn wants_to_join(&self) -> bool {
         self.cfg.auto_join && self.cfg.can_be_voter && self.history.kraft_version() >= 1 && !self.is_voter()
     }
 
-    /// Asks the leader to be taken in. What an earlier disk of this node left in the set goes first. As with
-    /// UpdateRaftVoter, the request goes out between two fetches.
+    /// Asks the leader to add this node. If the voter set still has the node with an earlier directory id, that entry
+    /// is removed first. Like UpdateRaftVoter, the request goes out between two fetches.
     pub(crate) fn maybe_join(&mut self, now: Now) {
         let Some(leader) = self.leader_peer() else { return };
         let Role::Follower(follower) = &mut self.role else { return };
@@ -284,10 +285,10 @@ impl Quorum {
         let Role::Follower(follower) = &mut self.role else { return true };
         follower.update_voter_due_ms = now.mono_ms + timeout_ms;
         match error {
-            ErrorCode::None => tracing::info!("the leader changes the voters so that this node joins them"),
+            ErrorCode::None => tracing::info!("the leader accepted a voter change for this node to join the quorum"),
             ErrorCode::RequestTimedOut | ErrorCode::DuplicateVoter | ErrorCode::VoterNotFound => {}
             error => {
-                tracing::warn!(error = error.name(), "the leader does not take this node into the quorum");
+                tracing::warn!(error = error.name(), "the leader refused to add this node to the quorum");
                 return false;
             }
         }
@@ -299,7 +300,7 @@ fn keys(voters: &VoterSet) -> String {
     voters.iter().map(|voter| voter.key.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// The answers, for whoever carries [`Effect::VoterChanged`] out.
+/// Builds the response for an [`Effect::VoterChanged`].
 pub fn add_response(error: ErrorCode, message: Option<String>) -> AddRaftVoterResponse<'static> {
     AddRaftVoterResponse { error_code: error.into(), error_message: message.map(Into::into), ..Default::default() }
 }

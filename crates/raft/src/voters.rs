@@ -1,7 +1,7 @@
 //! The set of voters, and its history along the log.
 //!
-//! With kraft.version 1 the set is written in the log, and the latest one counts from the moment it is appended,
-//! committed or not; truncation takes it back. With kraft.version 0 it comes from the configuration.
+//! With kraft.version 1, the set is stored in the log. The latest set takes effect when it is appended, even before it
+//! is committed, and truncation reverts it. With kraft.version 0, the set comes from the configuration.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +18,7 @@ pub struct Voter {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VoterSet(BTreeMap<i32, Voter>);
 
-/// `1@host:port,2@host:port`, as `controller.quorum.voters` has it, by each voter's first endpoint.
+/// Formats the set like `controller.quorum.voters` (`1@host:port,2@host:port`), using each voter's first endpoint.
 impl fmt::Display for VoterSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, voter) in self.0.values().enumerate() {
@@ -54,7 +54,7 @@ impl VoterSet {
         self.0.is_empty()
     }
 
-    /// Votes or log ends that decide: more than half.
+    /// The smallest number of voters that is more than half.
     pub fn majority(&self) -> usize {
         self.0.len() / 2 + 1
     }
@@ -87,29 +87,29 @@ impl VoterSet {
         self.0.get(&id).and_then(|voter| voter.endpoints.get(listener))
     }
 
-    /// The same replica is a voter, but is described differently.
+    /// Whether the replica is a voter whose stored information differs from `voter`.
     pub fn needs_update(&self, voter: &Voter) -> bool {
         self.0.get(&voter.key.id).is_some_and(|known| known.key.admits(&voter.key) && known != voter)
     }
 
-    /// The set with the description of a voter replaced; `None` if the replica is no voter.
+    /// Returns the set with a voter's information replaced, or `None` if the replica is not a voter.
     pub fn updated(&self, voter: Voter) -> Option<VoterSet> {
         let known = self.0.get(&voter.key.id)?;
         known.key.admits(&voter.key).then(|| self.replaced(voter))
     }
 
-    /// As [`VoterSet::updated`], for kraft.version 0, where a directory id may be new or may have changed.
+    /// Works like [`VoterSet::updated`] for kraft.version 0, where a directory id may be new or different.
     pub fn updated_ignoring_directory(&self, voter: Voter) -> Option<VoterSet> {
         self.0.contains_key(&voter.key.id).then(|| self.replaced(voter))
     }
 
-    /// The set with a voter more.
+    /// Returns the set with a voter added.
     pub fn with(&self, voter: Voter) -> VoterSet {
         assert!(!self.0.contains_key(&voter.key.id), "{} is a voter already", voter.key);
         self.replaced(voter)
     }
 
-    /// The set with a voter less; `None` if the replica is no voter.
+    /// Returns the set with a voter removed, or `None` if the replica is not a voter.
     pub fn without(&self, key: &ReplicaKey) -> Option<VoterSet> {
         let mut voters = self.0.clone();
         let known = voters.remove(&key.id)?;
@@ -122,7 +122,7 @@ impl VoterSet {
         VoterSet(voters)
     }
 
-    /// At most one voter differs on each side, so that every majority of one meets every majority of the other.
+    /// Whether each set has at most one voter that the other lacks, so that their majorities overlap.
     pub fn has_overlapping_majority(&self, other: &VoterSet) -> bool {
         let missing = |a: &VoterSet, b: &VoterSet| {
             a.iter().filter(|voter| b.get(voter.key.id).is_none_or(|v| v.key != voter.key)).count()
@@ -157,12 +157,12 @@ impl<T> History<T> {
         self.0.range(..=offset).next_back().map(|(_, value)| value)
     }
 
-    /// The log was cut to end at `end_offset`.
+    /// Drops the values at or after `end_offset`, to which the log was truncated.
     pub fn truncate_new(&mut self, end_offset: i64) {
         self.0.split_off(&end_offset);
     }
 
-    /// A snapshot now covers everything before `start_offset`: keeps the last value from there.
+    /// Drops the values that a snapshot at `start_offset` covers, except for the last one.
     pub fn truncate_old(&mut self, start_offset: i64) {
         if let Some((&keep, _)) = self.0.range(..=start_offset).next_back() {
             self.0 = self.0.split_off(&keep);
@@ -174,7 +174,8 @@ impl<T> History<T> {
     }
 }
 
-/// What control records say about the quorum itself, along the log (`KRaftControlRecordStateMachine`).
+/// The history of the voter set and of kraft.version, built from control records (Kafka's
+/// `KRaftControlRecordStateMachine`).
 #[derive(Clone, Debug)]
 pub struct VoterHistory {
     static_voters: VoterSet,
@@ -191,7 +192,7 @@ impl VoterHistory {
         self.voters.last().map_or(&self.static_voters, |(_, voters)| voters)
     }
 
-    /// Where the current set stands in the log; `None` if it comes from the configuration, −1 if from the bootstrap
+    /// Returns the offset of the current voter set. It is `None` for the static configuration and -1 for the bootstrap
     /// snapshot.
     pub fn voters_offset(&self) -> Option<i64> {
         self.voters.last().map(|(offset, _)| offset)

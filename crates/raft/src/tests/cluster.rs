@@ -1,6 +1,6 @@
 //! A cluster of quorums with seeded time, network and disks, and the checkers that watch it.
 //!
-//! Requests and responses are encoded and decoded on their way, so that nothing gets around the wire format.
+//! Requests and responses are encoded and decoded in transit, so that nothing bypasses the wire format.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::path::{Path, PathBuf};
@@ -43,7 +43,7 @@ pub fn endpoint(id: i32) -> Endpoint {
     Endpoint::new("127.0.0.1", FIRST_PORT + id as u16)
 }
 
-/// A configuration in a static quorum of `voters`, or, without voters, in a dynamic one.
+/// Returns the configuration for a static quorum of `voters`, or for a dynamic quorum if there are none.
 pub fn config(id: i32, is_controller: bool, voters: &[i32], bootstrap: &[i32]) -> QuorumConfig {
     let mut cfg = QuorumConfig::new(id, directory_id(id), "test-cluster");
     cfg.can_be_voter = is_controller;
@@ -55,14 +55,14 @@ pub fn config(id: i32, is_controller: bool, voters: &[i32], bootstrap: &[i32]) -
     cfg
 }
 
-/// The state machine above: a chain of hashes over the values, so that equal states mean equal histories.
+/// The replicated state machine. It chains hashes over the values, so equal states mean equal histories.
 #[derive(Default)]
 pub struct App {
     pub next_offset: Option<i64>,
     pub hash: u64,
     pub last_epoch: i32,
     pub last_timestamp: i64,
-    /// Set while it was told to lead.
+    /// Set while the quorum has told the state machine that it leads.
     pub leads: Option<i32>,
     pub leader_seen: Option<i32>,
     pub snapshots_loaded: usize,
@@ -91,7 +91,7 @@ pub struct Node {
     links: BTreeMap<i32, i32>,
     in_flight: BTreeMap<RequestToken, (i32, ApiKey)>,
     parked: BTreeMap<FetchToken, Reply>,
-    /// Answers that wait for a vote to be on disk.
+    /// Responses that wait for a vote to be on disk.
     held: Vec<(Reply, Vec<u8>)>,
     changing: BTreeMap<VoterChangeToken, Reply>,
     fetch_token_next: u64,
@@ -141,9 +141,9 @@ pub struct Network {
     pub delay_ms: (i64, i64),
     pub loss_percent: u32,
     pub flush_ms: (i64, i64),
-    /// Pairs between which nothing passes, in either direction.
+    /// Pairs of nodes that cannot reach each other.
     pub cut: BTreeSet<(i32, i32)>,
-    /// What peers answer to these is that they know no such version.
+    /// Peers answer these APIs with an unsupported version error.
     pub unsupported: BTreeSet<(i16, i16)>,
 }
 
@@ -157,7 +157,7 @@ impl Network {
     }
 }
 
-/// What must be true of the cluster as a whole.
+/// The cluster-wide state that the checkers compare the nodes against.
 #[derive(Default)]
 pub struct Truth {
     leaders: BTreeMap<i32, i32>,
@@ -176,7 +176,7 @@ pub struct Cluster {
     queue: BinaryHeap<Queued>,
     seq: u64,
     value_next: u64,
-    /// What came of an operator's changes of the voters.
+    /// The results of an operator's voter changes.
     changes: BTreeMap<VoterChangeToken, ErrorCode>,
     pub trace: Vec<String>,
 }
@@ -265,7 +265,7 @@ impl Cluster {
         }
     }
 
-    /// The process ends, its sockets are closed by the kernel. With `power` its machine ends too.
+    /// Kills the process, and the kernel closes its sockets. With `power`, the machine loses power too.
     pub fn kill(&mut self, id: i32, power: bool) {
         self.trace.push(format!("{} kill {id} power={power}", self.now.mono_ms));
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
@@ -329,7 +329,7 @@ impl Cluster {
         while self.advance(until) {}
     }
 
-    /// Runs until `done`, at most `ms`; true if it came to that.
+    /// Runs until `done` holds, for at most `ms`. Returns whether it holds.
     pub fn run_until(&mut self, ms: i64, done: impl Fn(&Cluster) -> bool) -> bool {
         let until = self.now.mono_ms + ms;
         loop {
@@ -342,7 +342,7 @@ impl Cluster {
         }
     }
 
-    /// The next thing that happens before `until`; false if that time has come.
+    /// Runs the next event before `until`. Returns false once that time is reached.
     fn advance(&mut self, until: i64) -> bool {
         let event_at = self.queue.peek().map_or(i64::MAX, |queued| queued.at_ms);
         let live = self.nodes.values().filter_map(|node| node.quorum.as_ref());
@@ -379,7 +379,7 @@ impl Cluster {
         self.now = Now { mono_ms, wall_ms: self.now.wall_ms + passed };
     }
 
-    /// Calls a running node and carries out what follows.
+    /// Calls a running node and performs the resulting effects.
     pub fn with<T>(&mut self, id: i32, call: impl FnOnce(&mut Quorum) -> T) -> Option<T> {
         let out = self.nodes.get_mut(&id).and_then(|node| node.quorum.as_mut()).map(call);
         self.settle(id);
@@ -493,7 +493,7 @@ impl Cluster {
             }
             other => panic!("the quorum sent {other:?}"),
         };
-        // Effects before the answer, as a node would do it.
+        // Effects run before the response is sent, as on a real node.
         node.held.push((reply, response));
         self.settle(to);
     }
@@ -634,7 +634,7 @@ impl Cluster {
             return;
         }
         if !is_up {
-            // Its machine answers that nobody listens, if there is a machine.
+            // The connection is refused if the target's machine is up.
             if exists {
                 node.links.insert(peer, target);
                 self.break_link(from, target, Failure::Refused);
@@ -675,7 +675,7 @@ impl Cluster {
                         let next = app.next_offset.unwrap_or(0);
                         if batch.base_offset != next {
                             let base = batch.base_offset;
-                            self.truth.violations.push(format!("node {id} reads {base} where {next} is due"));
+                            self.truth.violations.push(format!("node {id} reads {base} instead of {next}"));
                         }
                         for value in &batch.records {
                             app.apply(value);
@@ -707,7 +707,7 @@ impl Cluster {
         }
     }
 
-    // What tests do and ask.
+    // Actions and queries for tests.
 
     pub fn leader(&self) -> Option<i32> {
         let leads = |node: &&Node| node.quorum.is_some() && node.app.leads.is_some();
@@ -719,7 +719,7 @@ impl Cluster {
         self.nodes[&id].quorum.as_ref().expect("it runs")
     }
 
-    /// The leader's state machine writes a new value; its offset.
+    /// Lets the leader's state machine append a new value, and returns its offset.
     pub fn propose(&mut self) -> Option<i64> {
         self.propose_many(1)
     }
@@ -742,7 +742,7 @@ impl Cluster {
         self.nodes.keys().all(|&id| self.nodes[&id].quorum.is_none() || self.has_applied(id, offset))
     }
 
-    /// The node's state machine makes a snapshot of where it stands.
+    /// Lets the node's state machine write a snapshot of its current state.
     pub fn snapshot(&mut self, id: i32) -> Option<OffsetAndEpoch> {
         let now = self.now;
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
@@ -756,7 +756,7 @@ impl Cluster {
         Some(at)
     }
 
-    /// An operator asks a node to take a replica into the voters; the outcome, within a few seconds.
+    /// Sends AddRaftVoter to a node and waits a few seconds for the result.
     pub fn add_voter(&mut self, at: i32, new: i32) -> Option<ErrorCode> {
         let cfg = &self.nodes[&new].cfg;
         let request = AddRaftVoterRequest {
@@ -834,7 +834,7 @@ impl Cluster {
 }
 
 impl Truth {
-    /// A replica's state at an offset has to be every other replica's.
+    /// All replicas must have the same state at an offset.
     fn see(&mut self, id: i32, offset: i64, hash: u64) {
         let known = *self.states.entry(offset).or_insert(hash);
         if known != hash {

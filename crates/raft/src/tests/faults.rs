@@ -1,5 +1,6 @@
-//! Seeded faults: crashes, power cuts, lost and late messages, partitions, slow disks, snapshots at any time. Whatever
-//! happens, no epoch has two leaders and no committed record changes; when the faults end, the quorum works again.
+//! Seeded faults: crashes, power cuts, lost and delayed messages, network partitions, slow disks and snapshots at any
+//! time. No epoch may have two leaders, no committed record may change, and the quorum must recover when the faults
+//! end.
 
 use super::cluster::Cluster;
 use crate::PlantedFaults;
@@ -51,7 +52,7 @@ fn inflict(c: &mut Cluster) {
         0..=2 => c.kill(node, false),
         3..=4 => c.kill(node, true),
         5..=6 => {
-            // The leader is where it hurts.
+            // Faults on the leader are the most revealing.
             if let Some(leader) = c.leader() {
                 let power = c.rng.bool();
                 c.kill(leader, power);
@@ -99,10 +100,10 @@ fn safe_and_live_under_faults() {
         assert!(outcome.violations.is_empty(), "seed {seed}: {:#?}\n{trace}", outcome.violations);
         committed += outcome.committed;
     }
-    assert!(committed > 1_000, "the faults left room for work: {committed}");
+    assert!(committed > 1_000, "too few records were committed: {committed}");
 }
 
-/// More seeds than a normal run has time for: `RAFT_SEEDS=5000 cargo test -p raft faults`.
+/// To run more seeds, use `RAFT_SEEDS=5000 cargo test -p raft faults`.
 fn seeds(default: u64) -> u64 {
     option_env!("RAFT_SEEDS").and_then(|n| n.parse().ok()).unwrap_or(default)
 }

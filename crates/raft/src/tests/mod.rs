@@ -5,7 +5,7 @@ mod faults;
 mod scenarios;
 mod voter_changes;
 
-/// Small segments, so that logs roll and lose their beginning within a test.
+/// Small segments make logs roll and lose their oldest segments within a test.
 pub fn log_config() -> storage::LogConfig {
     let config = crate::metadata_log_config(2 << 10, 7 * 24 * 3_600_000);
     storage::LogConfig { index_bytes: 800, ..config }

@@ -1,4 +1,4 @@
-//! What should happen, step by step.
+//! Step-by-step scenarios of the quorum.
 
 use protocol::messages::VoteRequest;
 use storage::Disk;
@@ -119,7 +119,7 @@ fn a_killed_leader_is_replaced_within_half_a_second() {
     }
 }
 
-/// While it writes down what the leader has sent it asks for nothing more, and so hears nothing.
+/// A follower does not fetch while it flushes, so it gets no responses from the leader during that time.
 #[test]
 fn a_follower_with_a_slow_disk_does_not_give_up_its_leader() {
     for seed in 0..20 {
@@ -148,10 +148,10 @@ fn a_leader_that_is_only_unreachable_is_replaced_after_the_fetch_timeout() {
     }
     assert!(c.run_until(10_000, |c| c.leader().is_some_and(|id| id != old)));
     let took = c.now.mono_ms - cut_at;
-    assert!(took >= 1_500, "nobody may give a silent leader up sooner: {took} ms");
-    // Check quorum: the old one notices by itself that it has lost its majority.
+    assert!(took >= 1_500, "a silent leader was replaced too early: {took} ms");
+    // Check quorum: the old leader detects that it has lost its majority.
     assert!(c.run_until(5_000, |c| !c.quorum(old).is_leader()));
-    assert_eq!(c.nodes[&old].app.leads, None, "its state machine has heard");
+    assert_eq!(c.nodes[&old].app.leads, None, "its state machine was notified");
     c.net.cut.clear();
     let last = c.propose().expect("the new leader writes");
     assert!(c.run_until(5_000, |c| c.everyone_has_applied(last)));
@@ -198,14 +198,14 @@ fn a_leader_that_shuts_down_hands_over() {
 }
 
 #[test]
-fn what_a_deposed_leader_wrote_alone_is_truncated() {
+fn unreplicated_records_of_a_deposed_leader_are_truncated() {
     let mut c = Cluster::of(8, 3, 0);
     c.start_all();
     let old = c.settle_leader(5_000);
     for other in (1..=3).filter(|&id| id != old) {
         c.net.cut(old, other);
     }
-    let lost = c.propose_many(20).expect("it still believes to lead");
+    let lost = c.propose_many(20).expect("it still acts as the leader");
     assert!(c.run_until(10_000, |c| c.leader().is_some_and(|id| id != old)));
     let kept = c.propose().expect("the new leader writes");
     assert!(kept < lost, "at offsets that the old one has used too");
@@ -240,7 +240,7 @@ fn a_wiped_follower_starts_from_a_snapshot() {
         assert_eq!(c.quorum(gone).log_start_offset(), id.offset);
         assert_eq!(c.quorum(gone).latest_snapshot(), Some(id));
     }
-    // Restarted, it begins with its own copy.
+    // After a restart, it loads its own copy.
     c.kill(wiped, true);
     c.start(wiped);
     assert!(c.run_until(5_000, |c| c.has_applied(wiped, last)));
@@ -269,7 +269,7 @@ fn a_snapshot_larger_than_a_fetch_comes_in_parts() {
 }
 
 #[test]
-fn old_snapshots_and_the_log_before_them_go_and_lagging_replicas_still_catch_up() {
+fn old_snapshots_and_their_log_are_deleted_and_lagging_replicas_still_catch_up() {
     let mut c = Cluster::of(11, 3, 0);
     for node in c.nodes.values_mut() {
         node.cfg.retention_bytes = 1_000;
@@ -300,8 +300,8 @@ fn old_snapshots_and_the_log_before_them_go_and_lagging_replicas_still_catch_up(
 #[test]
 fn elections_work_with_voters_that_do_not_know_pre_vote() {
     let mut c = Cluster::of(12, 3, 0);
-    // What a peer that is older than Vote 2 makes of it; plain votes of ours go out in version 2 as well, so they are
-    // answered only once the "old" peers are gone from the table.
+    // This simulates peers that do not support Vote version 2. Real votes also use version 2, so they are answered only
+    // after the simulation is switched off.
     c.net.unsupported.insert((52, 2));
     c.start_all();
     let candidate =
@@ -319,7 +319,7 @@ fn a_voter_that_moved_tells_the_leader() {
         c.add(config(id, true, &[], &[1, 2, 3]));
     }
     format_dynamic(&mut c, &[1, 2, 3]);
-    // Node 3 listens under one more name than the format knew.
+    // Node 3 has one more listener than it had when it was formatted.
     let mut listeners = Endpoints::one(LISTENER, endpoint(3));
     listeners.insert("CONTROLLER_SSL", crate::Endpoint::new("127.0.0.1", 19999));
     c.nodes.get_mut(&3).expect("added").cfg.listeners = listeners.clone();
@@ -331,7 +331,7 @@ fn a_voter_that_moved_tells_the_leader() {
 }
 
 #[test]
-fn observers_get_promoted_to_nothing_and_are_listed() {
+fn observers_are_listed_and_never_promoted() {
     let mut c = Cluster::of(14, 3, 2);
     c.start_all();
     let leader = c.settle_leader(5_000);
@@ -356,7 +356,7 @@ fn observers_get_promoted_to_nothing_and_are_listed() {
     assert_eq!(partition.observers[0].replica_directory_id, directory_id(4));
     assert_eq!(response.nodes.len(), 3);
     assert_eq!(response.nodes[0].listeners[0].port, endpoint(1).port);
-    // Everything fits every version.
+    // The response can be encoded in every version.
     for version in 0..=2 {
         let response = c.describe(leader, version);
         protocol::codec::encode_all(&response, version).expect("fits");
@@ -366,7 +366,7 @@ fn observers_get_promoted_to_nothing_and_are_listed() {
     c.expect_sound();
 }
 
-/// A vote given survives a restart, and is given to the same candidate again, but to nobody else.
+/// A vote survives a restart. The same candidate gets it again, and no other candidate does.
 #[test]
 fn votes_are_remembered() {
     let mut c = Cluster::of(15, 3, 0);
@@ -440,7 +440,7 @@ impl TopicName for VoteRequest<'static> {
 }
 
 #[test]
-fn a_snapshot_needs_a_committed_batch_to_end_at() {
+fn a_snapshot_must_end_at_a_committed_batch() {
     let mut c = Cluster::of(17, 1, 0);
     c.start(1);
     assert!(c.run_until(100, |c| c.leader() == Some(1)));

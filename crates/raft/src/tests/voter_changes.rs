@@ -1,4 +1,4 @@
-//! Voters that come and go while the cluster runs.
+//! Tests of voter changes in a running cluster.
 
 use protocol::error::ErrorCode;
 
@@ -35,7 +35,7 @@ fn an_observer_becomes_a_voter_and_its_vote_counts() {
     assert_eq!(c.add_voter(leader, 4), Some(ErrorCode::DuplicateVoter));
     assert_eq!(c.add_voter(leader, 5), Some(ErrorCode::None));
     assert!(c.run_until(1_000, |c| (1..=5).all(|id| voters(c, id) == [1, 2, 3, 4, 5])));
-    // Three of the five are a majority now, two of the old three no more.
+    // Three of the five voters are a majority now, and two of the original three are not.
     let others: Vec<i32> = (1..=3).filter(|&id| id != leader).collect();
     c.kill(leader, false);
     c.kill(others[0], false);
@@ -72,14 +72,14 @@ fn a_removed_leader_serves_until_its_removal_is_committed() {
 }
 
 #[test]
-fn the_voters_are_not_changed_where_that_could_hurt() {
+fn unsafe_voter_changes_are_refused() {
     let mut c = dynamic(43, 3, 4);
     let leader = c.leader().expect("settled");
     // It does not answer; nothing is written.
     c.kill(4, false);
     assert_eq!(c.add_voter(leader, 4), Some(ErrorCode::RequestTimedOut));
     assert_eq!(c.quorum(leader).voters().len(), 3);
-    // A change that cannot be committed stands in the way of the next.
+    // An uncommitted change blocks the next one.
     let others: Vec<i32> = (1..=3).filter(|&id| id != leader).collect();
     c.net.cut(leader, others[0]);
     c.net.cut(leader, others[1]);
@@ -95,7 +95,7 @@ fn the_voters_are_not_changed_where_that_could_hurt() {
     c.expect_sound();
 
     let mut c = dynamic(44, 1, 1);
-    assert_eq!(c.remove_voter(1, key(1)), Some(ErrorCode::InvalidRequest), "somebody has to vote");
+    assert_eq!(c.remove_voter(1, key(1)), Some(ErrorCode::InvalidRequest), "the last voter cannot be removed");
     let mut c2 = Cluster::of(45, 3, 0);
     c2.start_all();
     let leader = c2.settle_leader(5_000);
@@ -105,7 +105,7 @@ fn the_voters_are_not_changed_where_that_could_hurt() {
 }
 
 #[test]
-fn a_controller_with_a_new_disk_takes_its_place_by_itself() {
+fn a_controller_with_a_new_disk_rejoins_automatically() {
     for seed in 50..60 {
         let mut c = Cluster::new(seed);
         for id in 1..=4 {
@@ -166,7 +166,7 @@ fn voters_change_under_faults_and_nothing_committed_is_lost() {
     }
 }
 
-/// As `kafka-features upgrade --feature kraft.version=1` at a node; the words are for people.
+/// Does what `kafka-features upgrade --feature kraft.version=1` does at a node, and drops the error message.
 fn raise(c: &mut Cluster, at: i32, validate_only: bool) -> Result<bool, ErrorCode> {
     let epoch = c.quorum(at).epoch();
     let now = c.now;
@@ -217,7 +217,7 @@ fn kraft_version_waits_for_every_voter() {
     let silent = (1..=3).find(|id| *id != leader).expect("three of them");
     c.kill(silent, false);
     let end = c.quorum(leader).log_end().offset;
-    // Whoever led before has forgotten nothing, but a new leader has heard of nobody.
+    // The previous leader knew all voters, but a new leader must hear from each of them again.
     let told = raise(&mut c, leader, false);
     assert!(told == Err(ErrorCode::InvalidUpdateVersion), "{told:?}");
     assert_eq!((c.quorum(leader).log_end().offset, c.quorum(leader).kraft_version()), (end, 0));
