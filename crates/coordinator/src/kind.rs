@@ -11,9 +11,6 @@ use crate::context::Context;
 use crate::facts::Facts;
 use crate::records::Record;
 
-/// The first OffsetCommit version that carries a member epoch (KIP-848).
-pub(crate) const MEMBER_EPOCH_FROM: i16 = 9;
-
 /// The sender of an OffsetCommit or a TxnOffsetCommit.
 pub(crate) struct Committer<'a> {
     pub member_id: &'a str,

@@ -145,7 +145,11 @@ fn describe(leader: &Leader, version: i16, epoch: i32, log_end: i64, now: Now) -
         ReplicaState {
             replica_id: progress.key.id,
             // Fields of later versions must be empty in earlier ones.
-            replica_directory_id: if version >= 2 { progress.key.directory_or_zero() } else { Default::default() },
+            replica_directory_id: if version >= ReplicaState::REPLICA_DIRECTORY_ID_SINCE {
+                progress.key.directory_or_zero()
+            } else {
+                Default::default()
+            },
             log_end_offset: if is_leader { log_end } else { progress.end_offset.unwrap_or(-1) },
             last_fetch_timestamp: if is_leader { now.wall_ms } else { progress.last_fetch_wall_ms() },
             last_caught_up_timestamp: if is_leader { now.wall_ms } else { progress.last_caught_up_ms },
@@ -173,6 +177,10 @@ fn describe(leader: &Leader, version: i16, epoch: i32, log_end: i64, now: Now) -
         listeners: progress.endpoints.iter().map(listener).collect(),
         ..Default::default()
     };
-    let nodes = if version >= 2 { leader.voters.values().map(node).collect() } else { Vec::new() };
+    let nodes = if version >= DescribeQuorumResponse::NODES_SINCE {
+        leader.voters.values().map(node).collect()
+    } else {
+        Vec::new()
+    };
     DescribeQuorumResponse { topics: vec![topic], nodes, ..Default::default() }
 }

@@ -87,7 +87,7 @@ impl Request {
             Request::Vote(m) => m.encode(w, version),
             Request::BeginQuorumEpoch(m) => m.encode(w, version),
             Request::EndQuorumEpoch(m) => m.encode(w, version),
-            Request::Fetch(m) if version < FETCH_WITH_REPLICA_STATE => {
+            Request::Fetch(m) if version < FetchRequest::REPLICA_STATE_SINCE => {
                 let mut older = m.clone();
                 older.replica_id = std::mem::take(&mut older.replica_state).replica_id;
                 older.encode(w, version);
@@ -101,9 +101,6 @@ impl Request {
         }
     }
 }
-
-/// KIP-903 moved the replica id into a struct.
-const FETCH_WITH_REPLICA_STATE: i16 = 15;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response<'a> {

@@ -21,10 +21,6 @@ use crate::types::{Endpoint, METADATA_PARTITION, METADATA_TOPIC, METADATA_TOPIC_
 const WAITERS_MAX: usize = 10_000;
 /// Longest wait that a fetch may ask for.
 const WAIT_MS_MAX: i32 = 60_000;
-/// The first version that names its topic by id.
-const FETCH_WITH_TOPIC_IDS: i16 = 13;
-/// The first version whose response has the leader's endpoint (KIP-853).
-const FETCH_WITH_LEADER_ENDPOINT: i16 = 17;
 
 /// A fetch that waits for new data. It keeps the request's fields, because the log is validated again when it
 /// completes.
@@ -96,7 +92,7 @@ impl Quorum {
             return Some(top_level(ErrorCode::InconsistentClusterId));
         }
         let is_ours = |topic: &&fetch_request::FetchTopic<'_>| match ctx.version {
-            ..FETCH_WITH_TOPIC_IDS => topic.topic == METADATA_TOPIC,
+            ..fetch_request::FetchTopic::TOPIC_ID_SINCE => topic.topic == METADATA_TOPIC,
             _ => topic.topic_id == METADATA_TOPIC_ID,
         };
         let partition = single(&request.topics).filter(is_ours).and_then(|topic| single(&topic.partitions));
@@ -236,7 +232,8 @@ impl Quorum {
             ..Default::default()
         };
         let ctx = RequestContext { version: fetch.version, listener: &fetch.listener };
-        let node_endpoints = self.leader_for(ctx, FETCH_WITH_LEADER_ENDPOINT).map(node).into_iter().collect();
+        let node_endpoints =
+            self.leader_for(ctx, FetchRequest::QUORUM_LEADER_ENDPOINT_SINCE).map(node).into_iter().collect();
         FetchResponse { responses: vec![topic], node_endpoints, ..Default::default() }
     }
 
@@ -345,7 +342,8 @@ impl Quorum {
             port: endpoint.port,
             ..Default::default()
         };
-        let node_endpoints = self.leader_for(ctx, 1).map(node).into_iter().collect();
+        let node_endpoints =
+            self.leader_for(ctx, FetchSnapshotResponse::NODE_ENDPOINTS_SINCE).map(node).into_iter().collect();
         FetchSnapshotResponse { topics: vec![topic], node_endpoints, ..Default::default() }
     }
 }

@@ -132,7 +132,7 @@ impl Quorum {
             port: endpoint.port,
             ..Default::default()
         };
-        let node_endpoints = self.leader_for(ctx, 1).map(node).into_iter().collect();
+        let node_endpoints = self.leader_for(ctx, VoteResponse::NODE_ENDPOINTS_SINCE).map(node).into_iter().collect();
         VoteResponse { topics: vec![topic], node_endpoints, ..Default::default() }
     }
 
@@ -194,7 +194,8 @@ impl Quorum {
             port: endpoint.port,
             ..Default::default()
         };
-        let node_endpoints = self.leader_for(ctx, 1).map(node).into_iter().collect();
+        let node_endpoints =
+            self.leader_for(ctx, BeginQuorumEpochResponse::NODE_ENDPOINTS_SINCE).map(node).into_iter().collect();
         BeginQuorumEpochResponse { topics: vec![topic], node_endpoints, ..Default::default() }
     }
 
@@ -272,7 +273,8 @@ impl Quorum {
             port: endpoint.port,
             ..Default::default()
         };
-        let node_endpoints = self.leader_for(ctx, 1).map(node).into_iter().collect();
+        let node_endpoints =
+            self.leader_for(ctx, EndQuorumEpochResponse::NODE_ENDPOINTS_SINCE).map(node).into_iter().collect();
         EndQuorumEpochResponse { topics: vec![topic], node_endpoints, ..Default::default() }
     }
 

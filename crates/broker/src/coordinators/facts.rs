@@ -5,15 +5,13 @@ use std::collections::BTreeMap;
 use coordinator::{Facts, GroupSettings};
 use metadata::ConfigResource;
 use metadata::config::broker_key;
+use protocol::enums::config_resource_type;
 use protocol::wire::Uuid;
 use security::acl::{Operation, ResourceType};
 
 use crate::authorization::{Asker, Rights};
 use crate::settings::own_resource;
 use crate::world::World;
-
-/// The resource type of a group's configurations.
-const GROUP_RESOURCE: i8 = 32;
 
 impl Facts for World<'_> {
     fn version(&self) -> i64 {
@@ -44,7 +42,7 @@ impl Facts for World<'_> {
     /// A group's own setting is clamped to the broker's bounds. Without one, the broker's setting applies.
     fn group_settings(&self, group: &str) -> GroupSettings {
         let config = self.config;
-        let resource = ConfigResource { kind: GROUP_RESOURCE, name: group.to_owned() };
+        let resource = ConfigResource { kind: config_resource_type::GROUP, name: group.to_owned() };
         let own = self.image.configs.get(&resource);
         let value = |name: &str, min: i64, max: i64, default: i64| {
             let own = own.and_then(|own| own.get(name)).and_then(|value| value.parse::<i64>().ok());

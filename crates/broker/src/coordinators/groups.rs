@@ -9,7 +9,9 @@ use metadata::MetadataDelta;
 use metadata::config::NodeConfig;
 use protocol::error::ErrorCode;
 use protocol::messages::delete_groups_response::DeletableGroupResult;
-use protocol::messages::{DeleteGroupsResponse, TxnOffsetCommitResponse};
+use protocol::messages::{
+    DeleteGroupsResponse, JoinGroupResponse, SyncGroupResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+};
 use protocol::records::Compression;
 use protocol::wire::Uuid;
 
@@ -19,11 +21,6 @@ use crate::gateway::ReplyTo;
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
-
-/// The first JoinGroup version whose response allows a null protocol name.
-const NULL_PROTOCOL_FROM: i16 = 7;
-/// The first TxnOffsetCommit version whose clients can handle COORDINATOR_LOAD_IN_PROGRESS (KAFKA-7296).
-const KNOWS_LOADING_FROM: i16 = 2;
 
 pub(crate) struct Waiting {
     reply: ReplyTo,
@@ -226,14 +223,14 @@ impl Coordinators {
         let reply = waiting.reply;
         match response {
             Response::Join(mut response) => {
-                if reply.version < NULL_PROTOCOL_FROM {
+                if reply.version < JoinGroupResponse::PROTOCOL_NAME_NULLABLE_SINCE {
                     response.protocol_name.get_or_insert("".into());
                     response.protocol_type = None;
                 }
                 self.respond(reply, &response);
             }
             Response::Sync(mut response) => {
-                if reply.version < 5 {
+                if reply.version < SyncGroupResponse::PROTOCOL_TYPE_SINCE {
                     response.protocol_type = None;
                     response.protocol_name = None;
                 }
@@ -265,9 +262,9 @@ impl Coordinators {
     }
 }
 
-/// Adapts a TxnOffsetCommit response to the error codes that clients of this version understand.
+/// Adapts a TxnOffsetCommit response to the error codes that clients of this version understand (KAFKA-7296).
 pub(crate) fn for_version(version: i16, mut response: TxnOffsetCommitResponse<'_>) -> TxnOffsetCommitResponse<'_> {
-    if version < KNOWS_LOADING_FROM {
+    if version < TxnOffsetCommitRequest::COORDINATOR_LOAD_IN_PROGRESS_SINCE {
         for p in response.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
             if p.error_code == ErrorCode::CoordinatorLoadInProgress as i16 {
                 p.error_code = ErrorCode::CoordinatorNotAvailable.into();

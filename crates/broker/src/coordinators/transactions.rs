@@ -9,7 +9,7 @@ use coordinator::{Token, partition_of};
 use metadata::config::NodeConfig;
 use protocol::error::ErrorCode;
 use protocol::messages::add_partitions_to_txn_response::AddPartitionsToTxnResult;
-use protocol::messages::{AddOffsetsToTxnRequest, EndTxnRequest, InitProducerIdRequest};
+use protocol::messages::{AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest};
 use protocol::messages::{AddPartitionsToTxnResponse, EndTxnResponse, InitProducerIdResponse};
 
 use super::Coordinators;
@@ -178,9 +178,18 @@ impl Coordinators {
             code => code,
         };
         match waiting {
-            Waiting::Init(reply) => self.refuse(reply, &InitProducerIdRequest::default(), reported(reply, 4)),
-            Waiting::AddOffsets(reply) => self.refuse(reply, &AddOffsetsToTxnRequest::default(), reported(reply, 2)),
-            Waiting::End(reply) => self.refuse(reply, &EndTxnRequest::default(), reported(reply, 2)),
+            Waiting::Init(reply) => {
+                let code = reported(reply, InitProducerIdRequest::PRODUCER_FENCED_SINCE);
+                self.refuse(reply, &InitProducerIdRequest::default(), code);
+            }
+            Waiting::AddOffsets(reply) => {
+                let code = reported(reply, AddOffsetsToTxnRequest::PRODUCER_FENCED_SINCE);
+                self.refuse(reply, &AddOffsetsToTxnRequest::default(), code);
+            }
+            Waiting::End(reply) => {
+                let code = reported(reply, EndTxnRequest::PRODUCER_FENCED_SINCE);
+                self.refuse(reply, &EndTxnRequest::default(), code);
+            }
             Waiting::Add { request, index } => self.on_partitions_added(request, index, code),
         }
     }
@@ -208,7 +217,9 @@ impl Coordinators {
     fn on_partitions_added(&mut self, request: u64, index: usize, code: ErrorCode) {
         let Some(adding) = self.transactions.adds.get_mut(&request) else { return };
         let reported = match code {
-            ErrorCode::ProducerFenced if adding.reply.version < 2 => ErrorCode::InvalidProducerEpoch,
+            ErrorCode::ProducerFenced if adding.reply.version < AddPartitionsToTxnRequest::PRODUCER_FENCED_SINCE => {
+                ErrorCode::InvalidProducerEpoch
+            }
             code => code,
         };
         if let Some(result) = adding.results.get_mut(index) {
@@ -263,6 +274,6 @@ impl Coordinators {
 }
 
 /// The first AddPartitionsToTxn version that batches transactions. Only brokers send these versions.
-pub(crate) const MANY_TRANSACTIONS_FROM: i16 = 4;
+pub(crate) const MANY_TRANSACTIONS_FROM: i16 = AddPartitionsToTxnRequest::TRANSACTIONS_SINCE;
 /// The first EndTxn version whose response has a new producer epoch (transaction version 2).
-pub(crate) const END_TELLS_PRODUCER_FROM: i16 = 5;
+pub(crate) const END_TELLS_PRODUCER_FROM: i16 = EndTxnRequest::TRANSACTION_V2_SINCE;

@@ -13,13 +13,6 @@ use crate::context::{Context, OnCommit, Response};
 use crate::machine::Token;
 use crate::news::ClientInfo;
 
-/// The first version in which a new member receives its id before it joins (KIP-394).
-pub(crate) const MEMBER_ID_REQUIRED_FROM: i16 = 4;
-/// The first version in which a leader can be told to skip the assignment (KIP-814).
-const SKIP_ASSIGNMENT_FROM: i16 = 9;
-/// The first version whose response has the protocol type.
-const PROTOCOL_TYPE_FROM: i16 = 7;
-
 /// The minimum extension of a join phase that waits for static members. Their rebalance timeout may be zero.
 const JOIN_AGAIN_MIN_MS: i64 = 100;
 
@@ -87,7 +80,8 @@ impl ClassicGroup {
         if !self.supports(&request.protocol_type, &protocols) {
             return Err((ErrorCode::InconsistentGroupProtocol, member_id.to_owned()));
         }
-        let rebalance = if version >= 1 { request.rebalance_timeout_ms } else { request.session_timeout_ms };
+        let has_rebalance_timeout = version >= JoinGroupRequest::REBALANCE_TIMEOUT_MS_SINCE;
+        let rebalance = if has_rebalance_timeout { request.rebalance_timeout_ms } else { request.session_timeout_ms };
         let member = Member {
             instance: request.group_instance_id.as_ref().map(|i| i.clone().into_owned()),
             client,
@@ -124,7 +118,7 @@ impl ClassicGroup {
                 self.replace_static(&old_id, new_id, join, cx, now);
                 return Ok(());
             }
-        } else if join.version >= MEMBER_ID_REQUIRED_FROM {
+        } else if join.version >= JoinGroupRequest::MEMBER_ID_REQUIRED_SINCE {
             let until_ms = now.mono_ms + join.member.session_timeout_ms;
             self.pending.insert(new_id.clone(), until_ms);
             self.set_timer(until_ms, cx);
@@ -228,7 +222,7 @@ impl ClassicGroup {
         self.take_join(&new_id);
         let mut response = join_response(self, &new_id, join.version);
         if self.leader.as_deref() == Some(new_id.as_str()) {
-            if join.version >= SKIP_ASSIGNMENT_FROM {
+            if join.version >= JoinGroupResponse::SKIP_ASSIGNMENT_SINCE {
                 response.skip_assignment = true;
             } else {
                 // An older client would compute a new assignment if it saw itself as the leader.
@@ -371,7 +365,11 @@ fn join_response(group: &ClassicGroup, member_id: &str, version: i16) -> JoinGro
     });
     JoinGroupResponse {
         generation_id: group.generation,
-        protocol_type: group.protocol_type.clone().filter(|_| version >= PROTOCOL_TYPE_FROM).map(Into::into),
+        protocol_type: group
+            .protocol_type
+            .clone()
+            .filter(|_| version >= JoinGroupResponse::PROTOCOL_TYPE_SINCE)
+            .map(Into::into),
         protocol_name: Some(protocol.clone().into()),
         leader: group.leader.clone().unwrap_or_default().into(),
         member_id: member_id.to_owned().into(),

@@ -18,7 +18,7 @@ use protocol::wire::Uuid;
 
 pub use self::group::GroupState;
 pub(crate) use self::group::{ClassicGroup, Member};
-pub(crate) use self::join::{JoinError, MEMBER_ID_REQUIRED_FROM, refuse_join, validate_join};
+pub(crate) use self::join::{JoinError, refuse_join, validate_join};
 pub(crate) use self::leave::LeavingMember;
 pub(crate) use self::records::parse_record;
 pub(crate) use self::sync::refuse_sync;

@@ -11,7 +11,7 @@ use super::changes::{Changes, partitions_of};
 use super::group::{ClassicMemberInfo, ConsumerGroup, ConsumerMember, MemberInfo, MemberState, Partitions};
 use super::heartbeat::MemberUpdate;
 use super::migrate::assignment_bytes;
-use crate::classic::{ClassicGroup, JoinError, LeavingMember, MEMBER_ID_REQUIRED_FROM};
+use crate::classic::{ClassicGroup, JoinError, LeavingMember};
 use crate::config::MigrationPolicy;
 use crate::context::{Context, Response};
 use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version, read_subscription};
@@ -42,7 +42,7 @@ impl ConsumerGroup {
             return fail(ErrorCode::GroupMaxSizeReached);
         }
         let instance = request.group_instance_id.as_deref();
-        if is_unknown && instance.is_none() && version >= MEMBER_ID_REQUIRED_FROM {
+        if is_unknown && instance.is_none() && version >= JoinGroupRequest::MEMBER_ID_REQUIRED_SINCE {
             return Err((ErrorCode::MemberIdRequired, member_id));
         }
         let replaces = match instance.map(|instance| self.static_member(instance)) {

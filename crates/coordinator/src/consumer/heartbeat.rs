@@ -26,8 +26,6 @@ use crate::facts::Facts;
 use crate::kind::GroupKind;
 use crate::news::{ClientInfo, News};
 
-/// The first version in which members generate their own ids.
-const OWN_MEMBER_ID_FROM: i16 = 1;
 /// New topics cause a group's regular expressions to be resolved again at most this often.
 const REGEX_REFRESH_MIN_MS: i64 = 10_000;
 
@@ -61,7 +59,8 @@ pub(crate) fn validate_heartbeat(
 ) -> Result<(), Refusal> {
     let invalid = |message: &str| refuse(ErrorCode::InvalidRequest, message);
     let epoch = request.member_epoch;
-    let needs_id = version >= OWN_MEMBER_ID_FROM || epoch > 0 || epoch == LEAVE_EPOCH;
+    let needs_id =
+        version >= ConsumerGroupHeartbeatRequest::CLIENT_MEMBER_ID_SINCE || epoch > 0 || epoch == LEAVE_EPOCH;
     let is_blank = |text: &Option<protocol::wire::Str<'_>>| text.as_ref().is_some_and(|t| t.trim().is_empty());
     if needs_id && request.member_id.trim().is_empty() {
         return invalid("MemberId can't be empty.");

@@ -22,6 +22,7 @@ mod replay;
 use std::collections::BTreeSet;
 
 use protocol::error::ErrorCode;
+use protocol::messages::OffsetCommitRequest;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
@@ -35,7 +36,7 @@ pub(crate) use self::replay::parse_record;
 use crate::context::Context;
 use crate::embedded_protocol::CONSUMER_PROTOCOL;
 use crate::facts::Facts;
-use crate::kind::{Committer, GroupKind, MEMBER_EPOCH_FROM, RetentionStart};
+use crate::kind::{Committer, GroupKind, RetentionStart};
 use crate::records::Record;
 
 /// The group type of consumer groups.
@@ -90,7 +91,7 @@ impl GroupKind for ConsumerGroup {
         }
         let member = self.members.get(member_id).ok_or(ErrorCode::UnknownMemberId)?;
         let is_classic = member.info.classic.is_some();
-        if !is_classic && version.is_some_and(|version| version < MEMBER_EPOCH_FROM) {
+        if !is_classic && version.is_some_and(|version| version < OffsetCommitRequest::MEMBER_EPOCH_SINCE) {
             return Err(ErrorCode::UnsupportedVersion);
         }
         let stale = if is_classic { ErrorCode::IllegalGeneration } else { ErrorCode::StaleMemberEpoch };

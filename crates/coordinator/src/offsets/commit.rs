@@ -9,7 +9,7 @@ use protocol::wire::Uuid;
 use super::OffsetStore;
 use super::committed::{CommittedOffset, offset_record};
 use crate::context::{Context, OnCommit, Response};
-use crate::kind::{Committer, GroupKind, MEMBER_EPOCH_FROM};
+use crate::kind::{Committer, GroupKind};
 use crate::machine::{Ticket, Token};
 
 /// The retention time that selects the broker's setting.
@@ -155,7 +155,9 @@ pub(super) fn validate_committer(
     match group {
         Some(group) => group.validate_offset_commit(committer, partitions),
         None if committer.epoch < 0 => Ok(()),
-        None if committer.version >= Some(MEMBER_EPOCH_FROM) => Err(ErrorCode::GroupIdNotFound),
+        None if committer.version >= Some(OffsetCommitRequest::GROUP_ID_NOT_FOUND_SINCE) => {
+            Err(ErrorCode::GroupIdNotFound)
+        }
         None => Err(ErrorCode::IllegalGeneration),
     }
 }

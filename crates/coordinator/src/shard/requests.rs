@@ -16,9 +16,6 @@ use crate::kind::GroupKind;
 use crate::machine::Token;
 use crate::news::ClientInfo;
 
-/// The first LeaveGroup version that can remove several members (KIP-345).
-const MANY_MEMBERS_FROM: i16 = 3;
-
 impl GroupShard {
     pub fn join(
         &mut self,
@@ -85,7 +82,7 @@ impl GroupShard {
     }
 
     pub fn leave(&mut self, request: &LeaveGroupRequest<'_>, version: i16, facts: &dyn Facts, token: Token, now: Now) {
-        let leaving: Vec<LeavingMember<'_>> = match version < MANY_MEMBERS_FROM {
+        let leaving: Vec<LeavingMember<'_>> = match version < LeaveGroupRequest::MEMBERS_SINCE {
             true => vec![(request.member_id.as_ref(), None)],
             false => request.members.iter().map(|m| (m.member_id.as_ref(), m.group_instance_id.as_deref())).collect(),
         };
@@ -162,7 +159,7 @@ impl GroupShard {
 }
 
 fn leave_response(leaving: &[LeavingMember<'_>], codes: Vec<ErrorCode>, version: i16) -> LeaveGroupResponse<'static> {
-    if version < MANY_MEMBERS_FROM {
+    if version < LeaveGroupRequest::MEMBERS_SINCE {
         return LeaveGroupResponse { error_code: codes.first().map_or(0, |code| (*code).into()), ..Default::default() };
     }
     let members = leaving.iter().zip(codes).map(|(&(id, instance), code)| MemberResponse {
