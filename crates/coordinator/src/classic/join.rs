@@ -163,8 +163,10 @@ impl ClassicGroup {
             return Ok(());
         }
         let assignment = std::mem::take(&mut member.assignment);
-        let before =
-            self.add_member(member_id.to_owned(), Member { assignment, is_new, session_end_ms, ..join.member });
+        // A static member stays static even if this request omits its instance id, as in Kafka.
+        let instance = member.instance.clone();
+        let member = Member { instance, assignment, is_new, session_end_ms, ..join.member };
+        let before = self.add_member(member_id.to_owned(), member);
         if let Some(superseded) = before.and_then(|member| member.awaiting_join) {
             refuse_join(superseded, ErrorCode::RebalanceInProgress, member_id.to_owned(), cx);
         }

@@ -221,10 +221,17 @@ impl ConsumerGroup {
     }
 
     pub fn set_info(&mut self, id: &str, info: MemberInfo) {
+        let member = self.members.entry(id.to_owned()).or_default();
+        // A member that rejoins with another instance id releases its old one.
+        if let Some(old) = &member.info.instance
+            && self.static_members.get(old).is_some_and(|known| known == id)
+        {
+            self.static_members.remove(old);
+        }
         if let Some(instance) = &info.instance {
             self.static_members.insert(instance.clone(), id.to_owned());
         }
-        self.members.entry(id.to_owned()).or_default().info = info;
+        member.info = info;
     }
 
     pub fn set_current(&mut self, id: &str, current: CurrentAssignment) {

@@ -256,6 +256,16 @@ fn a_static_member_can_leave_temporarily() {
 }
 
 #[test]
+fn a_member_that_rejoins_with_another_instance_id_releases_the_old_one() {
+    let mut b = harness();
+    b.facts.put(1, "t", 4);
+    for (id, instance) in [("one", "i"), ("one", "j"), ("two", "i")] {
+        let mut client = Client { instance: Some(instance.to_owned()), ..Client::new(id, &["t"]) };
+        assert_eq!(b.send_heartbeat(&mut client), ErrorCode::None, "{id} as {instance}");
+    }
+}
+
+#[test]
 fn a_static_member_that_comes_back_waits_for_what_others_still_hold() {
     let mut b = harness();
     b.facts.put(1, "t", 4);

@@ -392,6 +392,23 @@ fn a_static_member_comes_back_without_a_rebalance() {
     assert_eq!(b.synced(sync), (ErrorCode::None, vec![2]), "its new id is in the log");
 }
 
+#[test]
+fn a_static_member_that_rejoins_without_its_instance_id_stays_static() {
+    let mut b = harness();
+    let join = b.join("", Some("one"));
+    b.advance(100);
+    b.advance(100);
+    let id = b.joined(join).member_id.into_owned();
+    let join = b.join_as(&id, None, 9, 2);
+    assert_eq!(b.joined(join).members[0].group_instance_id.as_deref(), Some("one"));
+    assert_eq!(b.leave(&[&id]), [ErrorCode::None]);
+    // Leaving has released the instance id.
+    let join = b.join("", Some("one"));
+    b.advance(100);
+    b.advance(100);
+    assert_eq!(b.joined(join).error_code, 0);
+}
+
 /// A generation that nobody joined would make the member lose the offsets that it is about to commit.
 #[test]
 fn a_rebalance_waits_for_a_busy_static_member() {
