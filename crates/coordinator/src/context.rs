@@ -180,6 +180,16 @@ impl Context {
         }
     }
 
+    /// Called for a refused write. The responses that waited for it now wait for the write before it, if there is one.
+    pub fn requeue_deferred(&mut self, refused: Ticket) {
+        let Some((&earlier, _)) = self.writes.range(..refused).next_back() else {
+            return self.release_deferred(refused);
+        };
+        if let Some(responses) = self.deferred.remove(&refused) {
+            self.deferred.entry(earlier).or_default().extend(responses);
+        }
+    }
+
     pub fn take_outputs(&mut self) -> Vec<Output<Response>> {
         std::mem::take(&mut self.outputs)
     }

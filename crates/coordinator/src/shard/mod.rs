@@ -168,6 +168,7 @@ impl Shard for GroupShard {
         if let Some(action) = self.cx.take_write(ticket) {
             self.offsets.on_refused(ticket, action, code, &mut self.cx);
         }
+        self.cx.requeue_deferred(ticket);
     }
 
     fn take_outputs(&mut self) -> Vec<Output<Response>> {
