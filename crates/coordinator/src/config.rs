@@ -43,7 +43,7 @@ pub struct PlantedGroupFaults {
     /// A committed transaction discards its offsets.
     pub lose_transactional_offsets: bool,
     /// OffsetFetch returns offsets that an open transaction may still change.
-    pub tell_unstable_offsets: bool,
+    pub return_unstable_offsets: bool,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -9,8 +9,8 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use crate::config::GroupConfig;
-use crate::machine::{Output, Producer, Proof, Ticket, Token};
-use crate::news::News;
+use crate::events::RebalanceEvent;
+use crate::machine::{Output, Producer, Ticket, Token, VerificationGuard};
 use crate::offsets::OffsetChange;
 use crate::records::Record;
 
@@ -66,7 +66,7 @@ pub(crate) struct Context {
     /// is gone.
     timers: BTreeSet<(i64, String)>,
     outputs: Vec<Output<Response>>,
-    news: Vec<News>,
+    events: Vec<RebalanceEvent>,
     rng: fastrand::Rng,
     writes: BTreeMap<Ticket, OnCommit>,
     /// Responses that wait for a write which they do not own.
@@ -82,7 +82,7 @@ impl Context {
             new_topics_version: -1,
             timers: BTreeSet::new(),
             outputs: Vec::new(),
-            news: Vec::new(),
+            events: Vec::new(),
             rng: fastrand::Rng::with_seed(seed),
             writes: BTreeMap::new(),
             deferred: BTreeMap::new(),
@@ -142,10 +142,16 @@ impl Context {
         self.outputs.push(Output::Write(ticket, records));
     }
 
-    pub fn write_in_transaction(&mut self, producer: Producer, proof: Proof, records: Vec<Record>, action: OnCommit) {
+    pub fn write_in_transaction(
+        &mut self,
+        producer: Producer,
+        guard: VerificationGuard,
+        records: Vec<Record>,
+        action: OnCommit,
+    ) {
         let ticket = self.take_ticket();
         self.writes.insert(ticket, action);
-        self.outputs.push(Output::WriteInTransaction(ticket, producer, proof, records));
+        self.outputs.push(Output::WriteInTransaction(ticket, producer, guard, records));
     }
 
     pub fn uncommitted_writes(&self) -> impl Iterator<Item = &OnCommit> {
@@ -194,12 +200,12 @@ impl Context {
         std::mem::take(&mut self.outputs)
     }
 
-    pub fn report_rebalance(&mut self, event: News) {
-        self.news.push(event);
+    pub fn report_rebalance(&mut self, event: RebalanceEvent) {
+        self.events.push(event);
     }
 
-    pub fn take_news(&mut self) -> Vec<News> {
-        std::mem::take(&mut self.news)
+    pub fn take_events(&mut self) -> Vec<RebalanceEvent> {
+        std::mem::take(&mut self.events)
     }
 
     pub fn check(&self) {

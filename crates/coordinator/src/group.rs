@@ -5,9 +5,9 @@ use std::ops::{Deref, DerefMut};
 use protocol::time::Now;
 
 use crate::classic::ClassicGroup;
+use crate::cluster::ClusterView;
 use crate::consumer::ConsumerGroup;
 use crate::context::Context;
-use crate::facts::Facts;
 use crate::kind::GroupKind;
 
 pub(crate) enum Group {
@@ -17,11 +17,11 @@ pub(crate) enum Group {
 
 impl Group {
     /// Handles the deadlines that have passed. This is not part of [`GroupKind`] because it can change the kind.
-    pub fn on_timer(&mut self, facts: &dyn Facts, cx: &mut Context, now: Now) {
+    pub fn on_timer(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) {
         match self {
             Self::Classic(group) => group.on_timer(cx, now),
             Self::Consumer(group) => {
-                if let Some(downgraded) = group.on_timer(facts, cx, now) {
+                if let Some(downgraded) = group.on_timer(cluster, cx, now) {
                     *self = Self::Classic(downgraded);
                 }
             }

@@ -7,8 +7,8 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
+use crate::cluster::ClusterView;
 use crate::context::Context;
-use crate::facts::Facts;
 use crate::records::Record;
 
 /// The sender of an OffsetCommit or a TxnOffsetCommit.
@@ -49,7 +49,7 @@ pub(crate) trait GroupKind {
     fn wake_ms(&self) -> i64;
 
     /// Starts the members' sessions and the group's timer once the partition is replayed.
-    fn on_loaded(&mut self, facts: &dyn Facts, cx: &mut Context, now: Now);
+    fn on_loaded(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now);
     /// Called when the group is deleted or converted. A kind that holds back responses must send them here.
     fn on_removed(&mut self, _cx: &mut Context) {}
     /// Returns the tombstones that delete the group's own records. The offset store deletes the offsets.

@@ -9,15 +9,15 @@
 
 mod assignor;
 mod classic;
+mod cluster;
 mod config;
 mod consumer;
 mod context;
 mod embedded_protocol;
-mod facts;
+mod events;
 mod group;
 mod kind;
 mod machine;
-mod news;
 mod offsets;
 mod records;
 mod shard;
@@ -27,15 +27,15 @@ pub mod transactions;
 
 pub use assignor::{Assignor, MemberSpec};
 pub use classic::{CLASSIC, GroupState};
+pub use cluster::{ClusterView, GroupSettings};
 pub use config::{GroupConfig, MigrationPolicy, PlantedGroupFaults};
 pub use consumer::{CONSUMER, ConsumerGroupState, Partitions, Pattern};
 pub use context::Response;
-pub use facts::{Facts, GroupSettings};
-pub use machine::{Output, Producer, Proof, Shard, Ticket, Token};
-pub use news::{ClientInfo, News};
+pub use events::{ClientInfo, RebalanceEvent};
+pub use machine::{Output, Producer, Shard, Ticket, Token, VerificationGuard};
 pub use offsets::{CommittedOffset, OffsetTopic};
 pub use records::{Record, ReplayError};
-pub use shard::{GroupShard, Listed};
+pub use shard::{GroupListing, GroupShard};
 
 /// The internal topic that holds groups and their offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";

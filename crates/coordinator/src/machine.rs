@@ -9,7 +9,7 @@
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
-use crate::news::News;
+use crate::events::RebalanceEvent;
 use crate::records::{Record, ReplayError};
 
 /// Identifies a request that waits for its response. The runtime assigns it.
@@ -30,7 +30,7 @@ pub struct Producer {
 /// The verification guard (KIP-890) that came with a request. The runtime passes it to the log when it appends the
 /// request's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Proof(pub Option<u64>);
+pub struct VerificationGuard(pub Option<u64>);
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output<R> {
@@ -40,7 +40,7 @@ pub enum Output<R> {
     Write(Ticket, Vec<Record>),
     /// The runtime appends the records as one batch of the producer's open transaction. It may call
     /// [`Shard::on_refused`] instead of [`Shard::on_committed`].
-    WriteInTransaction(Ticket, Producer, Proof, Vec<Record>),
+    WriteInTransaction(Ticket, Producer, VerificationGuard, Vec<Record>),
 }
 
 pub trait Shard {
@@ -75,7 +75,7 @@ pub trait Shard {
     fn on_refused(&mut self, ticket: Ticket, code: ErrorCode);
     fn take_outputs(&mut self) -> Vec<Output<Self::Response>>;
     /// Returns diagnostic events for `zwirn why`. A shard does not have to report any.
-    fn take_news(&mut self) -> Vec<News> {
+    fn take_events(&mut self) -> Vec<RebalanceEvent> {
         Vec::new()
     }
     /// Returns the time at which [`Shard::tick`] next has work to do.

@@ -1,7 +1,7 @@
 //! Loads a group coordinator from arbitrary records. The input is `([key len u16][key][has value
 //! u8][value len u16][value])*`.
 
-use coordinator::{Facts, GroupConfig, GroupSettings, GroupShard, Shard, Token};
+use coordinator::{ClusterView, GroupConfig, GroupSettings, GroupShard, Shard, Token};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
@@ -18,7 +18,7 @@ struct OneTopic;
 const TOPIC: &str = "grp-in";
 const PARTITIONS: i32 = 2;
 
-impl Facts for OneTopic {
+impl ClusterView for OneTopic {
     fn version(&self) -> i64 {
         1
     }

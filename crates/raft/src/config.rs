@@ -118,5 +118,5 @@ pub struct PlantedFaults {
     /// The leader commits entries of earlier epochs before one of its own.
     pub commit_earlier_epochs: bool,
     /// The leader assumes that a replica which has a record also knows that it is committed.
-    pub written_is_heard: bool,
+    pub written_counts_as_known: bool,
 }

@@ -249,7 +249,7 @@ impl Leader {
         high_watermark: Option<i64>,
         now: Now,
     ) {
-        let assumes_known = self.planted.written_is_heard;
+        let assumes_known = self.planted.written_counts_as_known;
         let progress = self.progress_mut(key, now);
         let known = if assumes_known { i64::MAX } else { high_watermark.unwrap_or(progress.sent_high_watermark) };
         progress.heard = known.min(fetch_offset);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use chronicle::What;
 use coordinator::{Assignor, GroupConfig, GroupShard, MigrationPolicy, OFFSETS_TOPIC, PlantedGroupFaults};
-use coordinator::{News, Response, Token, partition_of};
+use coordinator::{RebalanceEvent, Response, Token, partition_of};
 use metadata::MetadataDelta;
 use metadata::config::NodeConfig;
 use protocol::error::ErrorCode;
@@ -86,8 +86,8 @@ fn assignors(names: &[String]) -> [Option<Assignor>; 2] {
     [known.next(), known.next()]
 }
 
-fn to_event(news: News) -> What {
-    let News { group, generation, member, client, cause } = news;
+fn to_event(event: RebalanceEvent) -> What {
+    let RebalanceEvent { group, generation, member, client, cause } = event;
     let host = client.client_host.trim_start_matches('/').to_owned();
     What::Rebalanced { group, generation, member, client: client.client_id, host, cause: cause.to_owned() }
 }
@@ -201,8 +201,8 @@ impl Coordinators {
         let (config, rng) = (self.groups.config, &mut self.rng);
         let mut make = |_epoch: i32| GroupShard::new(config, rng.u64(..), world.now);
         let busy = self.groups.runtime.drive(topic, replicas, &mut make, world, world.now);
-        let news = self.groups.runtime.take_news().into_iter();
-        self.outcomes.extend(news.map(|news| Outcome::Noted(to_event(news))));
+        let events = self.groups.runtime.take_events().into_iter();
+        self.outcomes.extend(events.map(|event| Outcome::Noted(to_event(event))));
         self.answer_groups();
         busy
     }

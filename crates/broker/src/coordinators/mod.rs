@@ -5,13 +5,13 @@
 //! It returns the work for the node as [`Outcome`]s. Handlers look up the shard of a group or a transactional id here
 //! and call it directly.
 
-mod facts;
-mod far_ends;
+mod cluster_view;
 mod groups;
 mod hanging_transactions;
 mod markers;
 mod outcome;
 mod producer_ids;
+mod remote_offsets;
 mod runtime;
 mod too_early;
 mod transactions;
@@ -31,21 +31,23 @@ use crate::links::Outgoing;
 use crate::planted::PlantedFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
-use far_ends::FarEnds;
 use groups::Groups;
 use hanging_transactions::HangingTransactions;
 use markers::MarkerQueue;
 use producer_ids::ProducerIds;
+use remote_offsets::RemoteOffsets;
 use too_early::TooEarly;
 use transactions::Transactions;
 use verification::Verification;
 
-pub(crate) use facts::FactsFor;
+pub(crate) use cluster_view::ClientClusterView;
 pub(crate) use groups::for_version as txn_offset_commit_for_version;
 pub(crate) use outcome::Outcome;
 pub(crate) use runtime::EndMarker;
 pub(crate) use transactions::{CoordinatorOp, END_TELLS_PRODUCER_FROM, MANY_TRANSACTIONS_FROM, Waiting};
-pub(crate) use verification::{Asker, HeldFrame, HeldProduce, Support, VerificationRequest, Verified};
+pub(crate) use verification::{
+    BlockedRequest, HeldFrame, HeldProduce, TransactionSupport, VerificationRequest, VerificationResults,
+};
 
 pub(crate) struct Coordinators {
     rng: fastrand::Rng,
@@ -57,7 +59,7 @@ pub(crate) struct Coordinators {
     verification: Verification,
     hanging: HangingTransactions,
     producer_ids: ProducerIds,
-    far_ends: FarEnds,
+    remote_offsets: RemoteOffsets,
     too_early: TooEarly,
 }
 
@@ -72,7 +74,7 @@ impl Coordinators {
             verification: Verification::default(),
             hanging: HangingTransactions::new(config, now),
             producer_ids: ProducerIds::default(),
-            far_ends: FarEnds::default(),
+            remote_offsets: RemoteOffsets::default(),
             too_early: TooEarly::default(),
         }
     }
@@ -80,7 +82,7 @@ impl Coordinators {
     pub fn next_deadline(&self) -> i64 {
         let runtimes_ms = self.groups.runtime.next_deadline().min(self.transactions.runtime.next_deadline());
         let asks_ms = self.verification.next_deadline().min(self.hanging.next_deadline());
-        let asks_ms = asks_ms.min(self.far_ends.next_deadline()).min(self.too_early.next_deadline());
+        let asks_ms = asks_ms.min(self.remote_offsets.next_deadline()).min(self.too_early.next_deadline());
         runtimes_ms.min(self.markers.next_deadline()).min(asks_ms)
     }
 
@@ -92,7 +94,7 @@ impl Coordinators {
     /// work.
     pub fn drive(&mut self, replicas: &mut Replicas, world: &World<'_>) -> bool {
         let busy = self.drive_groups(replicas, world);
-        self.ask_far_ends(replicas, world);
+        self.poll_remote_offsets(replicas, world);
         self.drive_transactions(replicas, world) | busy
     }
 

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use coordinator::{News, Output, Producer, Proof, Record, Shard, Ticket, Token};
+use coordinator::{Output, Producer, RebalanceEvent, Record, Shard, Ticket, Token, VerificationGuard};
 use protocol::error::ErrorCode;
 use protocol::records::{
     Batch, BatchBuilder, BatchSpec, Batches, Compression, ControlRecordType, RecordError, Scratch, end_txn_marker,
@@ -96,7 +96,7 @@ pub(crate) struct Runtime<S: Shard, W> {
     due: BTreeSet<(i64, i32)>,
     completions: Vec<Completion<W, S::Response>>,
     /// The shards' events for `zwirn why`.
-    news: Vec<News>,
+    events: Vec<RebalanceEvent>,
     /// Shards that were driven since [`Runtime::take_driven`].
     driven: BTreeSet<i32>,
     /// `transaction.partition.verification.enable`
@@ -117,7 +117,7 @@ impl<S: Shard, W> Runtime<S, W> {
             touched: BTreeSet::new(),
             due: BTreeSet::new(),
             completions: Vec::new(),
-            news: Vec::new(),
+            events: Vec::new(),
             driven: BTreeSet::new(),
             verifies: true,
             compression: Compression::None,
@@ -265,8 +265,8 @@ impl<S: Shard, W> Runtime<S, W> {
         busy || !self.completions.is_empty()
     }
 
-    pub fn take_news(&mut self) -> Vec<News> {
-        std::mem::take(&mut self.news)
+    pub fn take_events(&mut self) -> Vec<RebalanceEvent> {
+        std::mem::take(&mut self.events)
     }
 
     pub fn take_completions(&mut self) -> Vec<Completion<W, S::Response>> {
@@ -371,7 +371,7 @@ impl<S: Shard, W> Runtime<S, W> {
     fn process_outputs(&mut self, partition: i32, replicas: &mut Replicas, now: Now) -> bool {
         let serving = self.shards.get_mut(&partition).filter(|slot| slot.loading.is_none());
         let Some(slot) = serving else { return false };
-        self.news.extend(slot.shard.take_news());
+        self.events.extend(slot.shard.take_events());
         let outputs = slot.shard.take_outputs();
         let busy = !outputs.is_empty();
         for output in outputs {
@@ -386,9 +386,9 @@ impl<S: Shard, W> Runtime<S, W> {
                         break;
                     }
                 }
-                Output::WriteInTransaction(ticket, producer, proof, records) => {
+                Output::WriteInTransaction(ticket, producer, guard, records) => {
                     let batch = self.batch(in_transaction(producer), &records, now);
-                    let origin = AppendOrigin::Offsets(self.verification(proof));
+                    let origin = AppendOrigin::Offsets(self.verification(guard));
                     if !self.write(partition, ticket, batch, origin, replicas, now) {
                         break;
                     }
@@ -463,11 +463,11 @@ impl<S: Shard, W> Runtime<S, W> {
         builder.build()
     }
 
-    fn verification(&self, proof: Proof) -> Verification {
-        match proof {
+    fn verification(&self, guard: VerificationGuard) -> Verification {
+        match guard {
             _ if !self.verifies => Verification::Off,
-            Proof(Some(guard)) => Verification::Verified(Guard(guard)),
-            Proof(None) => Verification::Open,
+            VerificationGuard(Some(guard)) => Verification::Verified(Guard(guard)),
+            VerificationGuard(None) => Verification::Open,
         }
     }
 

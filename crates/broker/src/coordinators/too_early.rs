@@ -46,7 +46,7 @@ impl TooEarly {
 }
 
 impl Coordinators {
-    /// Holds the request if its coordinator is not ready, and returns whether it did. [`Coordinators::take_timely`]
+    /// Holds the request if its coordinator is not ready, and returns whether it did. [`Coordinators::take_ready_requests`]
     /// releases it.
     pub fn hold_too_early(&mut self, cx: &Context, (frame, body_at): (&[u8], usize), world: &World<'_>) -> bool {
         let missing = self.missing_prerequisite(cx, frame.get(body_at..).unwrap_or_default(), world);
@@ -70,11 +70,11 @@ impl Coordinators {
     }
 
     /// Releases the requests whose condition is met or whose wait has timed out.
-    pub fn take_timely(&mut self, world: &World<'_>) -> Vec<HeldRequest> {
+    pub fn take_ready_requests(&mut self, world: &World<'_>) -> Vec<HeldRequest> {
         let mut held = std::mem::take(&mut self.too_early.0);
-        let timely = held.take(|_, wait| wait.until_ms > world.now.mono_ms && self.is_missing(&wait.missing, world));
+        let ready = held.take(|_, wait| wait.until_ms > world.now.mono_ms && self.is_missing(&wait.missing, world));
         self.too_early.0 = held;
-        timely
+        ready
     }
 
     fn is_missing(&self, missing: &Prerequisite, world: &World<'_>) -> bool {

@@ -55,7 +55,7 @@ pub(crate) enum CoordinatorOp {
     /// A partition leader asks all coordinators about a transaction that may be hanging.
     Hanging(HangingQuery),
     /// A group coordinator asks partition leaders for their end offsets.
-    Ends,
+    EndOffsets,
 }
 
 /// Invariant: a pending AddPartitionsToTxn request waits for exactly `left` transactions.
@@ -258,7 +258,7 @@ impl Coordinators {
             CoordinatorOp::Verify(question) => self.on_verification_answer(question, version, body, world),
             CoordinatorOp::Markers(sent) => self.on_markers_answer(sent, version, body, world),
             CoordinatorOp::Hanging(question) => self.on_hanging_answer(question, version, body, replicas, world),
-            CoordinatorOp::Ends => self.on_far_ends(version, body, world),
+            CoordinatorOp::EndOffsets => self.on_remote_offsets(version, body, world),
         }
     }
 
@@ -268,7 +268,7 @@ impl Coordinators {
             CoordinatorOp::Markers(sent) => self.on_markers_failure(sent, failure, world),
             CoordinatorOp::Hanging(question) => self.on_hanging_failure(&question),
             // The next poll asks again.
-            CoordinatorOp::Ends => {}
+            CoordinatorOp::EndOffsets => {}
         }
     }
 }

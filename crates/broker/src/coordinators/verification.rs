@@ -23,7 +23,7 @@ use crate::world::World;
 
 /// The transaction features that a client supports, derived from its request version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Support {
+pub(crate) struct TransactionSupport {
     /// Leaders add partitions to the transaction, and each transaction has its own epoch.
     pub adds: bool,
     /// The client understands TRANSACTION_ABORTABLE.
@@ -31,7 +31,7 @@ pub(crate) struct Support {
 }
 
 /// The request to resume when the verification completes.
-pub(crate) enum Asker {
+pub(crate) enum BlockedRequest {
     Produce(ConnId),
     Offsets { cx: Box<Context>, body: Vec<u8>, guard: Guard },
 }
@@ -39,9 +39,9 @@ pub(crate) enum Asker {
 pub(crate) struct VerificationRequest {
     pub transactional_id: String,
     pub producer: Producer,
-    pub support: Support,
+    pub support: TransactionSupport,
     pub partitions: Vec<TopicPartition>,
-    pub asker: Asker,
+    pub blocked: BlockedRequest,
     /// Until this time, the leader retries while the producer's previous transaction is still completing.
     pub give_up_ms: i64,
 }
@@ -56,13 +56,13 @@ pub(crate) struct HeldFrame {
 /// The verification results for a transactional produce request. A partition is not listed if its log already has the
 /// transaction open, or if it needs no verification.
 #[derive(Default)]
-pub(crate) struct Verified {
+pub(crate) struct VerificationResults {
     pub is_off: bool,
     pub partitions: BTreeMap<PartitionKey, Result<Guard, ErrorCode>>,
 }
 
-impl Verified {
-    pub fn shown(&self, key: PartitionKey) -> LogVerification {
+impl VerificationResults {
+    pub fn for_partition(&self, key: PartitionKey) -> LogVerification {
         match self.partitions.get(&key) {
             _ if self.is_off => LogVerification::Off,
             Some(Ok(guard)) => LogVerification::Verified(*guard),
@@ -75,7 +75,7 @@ impl Verified {
 pub(crate) struct HeldProduce {
     pub conn: ConnId,
     pub request: HeldFrame,
-    pub verified: Verified,
+    pub verified: VerificationResults,
     pub keys: Vec<PartitionKey>,
 }
 
@@ -210,9 +210,11 @@ impl Coordinators {
             return;
         }
         let Some(verification) = self.verification.pending.remove(&id) else { return };
-        match verification.asker {
-            Asker::Produce(conn) => self.resume_produce(conn, &verification.partitions, &errors, verification.support),
-            Asker::Offsets { cx, body, guard } => {
+        match verification.blocked {
+            BlockedRequest::Produce(conn) => {
+                self.resume_produce(conn, &verification.partitions, &errors, verification.support)
+            }
+            BlockedRequest::Offsets { cx, body, guard } => {
                 let verified = errors.into_values().next().map_or(Ok(guard), Err);
                 self.outcomes.push(Outcome::CommitOffsets { cx, body, verified });
             }
@@ -224,7 +226,7 @@ impl Coordinators {
         conn: ConnId,
         asked: &[TopicPartition],
         errors: &BTreeMap<TopicPartition, ErrorCode>,
-        support: Support,
+        support: TransactionSupport,
     ) {
         let Some(mut held) = self.verification.produces.remove(&conn) else { return };
         for (key, partition) in held.keys.iter().zip(asked) {
@@ -237,7 +239,7 @@ impl Coordinators {
 }
 
 /// Maps coordinator errors that a producer would not retry to one that it does retry.
-fn as_produce_error(code: ErrorCode, support: Support) -> ErrorCode {
+fn as_produce_error(code: ErrorCode, support: TransactionSupport) -> ErrorCode {
     match code {
         ErrorCode::NetworkException
         | ErrorCode::CoordinatorLoadInProgress

@@ -16,7 +16,7 @@ use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use super::{Call, Handled};
 use crate::authorization::NOT_AUTHORIZED;
 use crate::auto_topic_creation::AutoTopicCreation;
-use crate::coordinators::{Coordinators, FactsFor};
+use crate::coordinators::{ClientClusterView, Coordinators};
 use crate::gateway::{Context, Gateway, Reply};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
@@ -349,7 +349,7 @@ pub(crate) fn consumer_group_heartbeat(
     match coordinators.group_call(&request.group_id, call.cx.reply, body, &world) {
         Ok((shard, token)) => {
             // A regular expression finds what the client may describe.
-            let facts = FactsFor::new(world, call.cx.asker());
+            let facts = ClientClusterView::new(world, call.cx.asker());
             shard.consumer_heartbeat(&request, call.version(), client, &facts, token, call.world.now);
         }
         Err(code) => return Ok(call.refuse(&request, code)),
@@ -393,7 +393,7 @@ pub(crate) fn consumer_group_describe(
             _ if name.is_empty() && are_known.is_ok() => failed(ErrorCode::InvalidGroupId, None),
             Err(code) => failed(code, None),
             Ok(shard) => shard.describe_consumer(name, &world).unwrap_or_else(|| {
-                let message = match shard.knows(name) {
+                let message = match shard.has_group(name) {
                     true => format!("Group {name} is not a consumer group."),
                     false => format!("Group {name} not found."),
                 };
@@ -434,7 +434,7 @@ pub(crate) fn describe_groups(call: &Call<'_>, body: &[u8], coordinators: &mut C
         let mut described = match found {
             Ok(shard) => {
                 let mut described = shard.describe(name);
-                let missing = match (shard.is_consumer_group(name), shard.knows(name)) {
+                let missing = match (shard.is_consumer_group(name), shard.has_group(name)) {
                     (true, _) => Some(format!("Group {name} is not a classic group.")),
                     (false, false) => Some(format!("Group {name} not found.")),
                     (false, true) => None,

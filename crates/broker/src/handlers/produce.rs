@@ -19,7 +19,9 @@ use storage::{AppendInfo, AppendOrigin};
 
 use super::{Call, Handled};
 use crate::authorization::Rights;
-use crate::coordinators::{Asker, Coordinators, HeldFrame, HeldProduce, Support, VerificationRequest, Verified};
+use crate::coordinators::{
+    BlockedRequest, Coordinators, HeldFrame, HeldProduce, TransactionSupport, VerificationRequest, VerificationResults,
+};
 use crate::effect::ConnId;
 use crate::gateway::{Gateway, Kind, Reply, place_in};
 use crate::replicas::{ProduceWait, Replicas};
@@ -50,7 +52,7 @@ struct Piece {
 struct Unverified {
     conn: ConnId,
     question: VerificationRequest,
-    verified: Verified,
+    verified: VerificationResults,
     keys: Vec<PartitionKey>,
 }
 
@@ -142,7 +144,7 @@ pub(crate) fn handle(
     call: &Call<'_>,
     frame: &mut [u8],
     body_at: usize,
-    verified: Option<Verified>,
+    verified: Option<VerificationResults>,
     components: &mut Components<'_>,
 ) -> Handled {
     let Components { replicas, coordinators, gateway, holds, scratch } = components;
@@ -250,11 +252,11 @@ fn begin_verifications(
     pieces: &[Piece],
     frame: &[u8],
     replicas: &mut Replicas,
-) -> Result<Verified, Box<Unverified>> {
+) -> Result<VerificationResults, Box<Unverified>> {
     let version = call.version();
-    let support = Support { adds: version >= ADDS_FROM, knows_abortable: version >= ABORTABLE_FROM };
+    let support = TransactionSupport { adds: version >= ADDS_FROM, knows_abortable: version >= ABORTABLE_FROM };
     let is_off = !settings::verifies_transactions(call.world.image, call.world.config);
-    let mut verified = Verified { is_off, ..Default::default() };
+    let mut verified = VerificationResults { is_off, ..Default::default() };
     let Some(conn) = call.cx.reply.to.conn().filter(|_| support.adds || !is_off) else { return Ok(verified) };
     let mut producer = None;
     let (mut keys, mut partitions) = (Vec::new(), Vec::new());
@@ -291,7 +293,7 @@ fn begin_verifications(
         producer: Producer { id, epoch },
         support,
         partitions,
-        asker: Asker::Produce(conn),
+        blocked: BlockedRequest::Produce(conn),
         give_up_ms: call.world.now.mono_ms + call.world.config.add_partitions_to_txn_retry_backoff_max_ms,
     };
     Err(Box::new(Unverified { conn, question, verified, keys }))
@@ -374,7 +376,7 @@ fn append_produced(
     key: PartitionKey,
     (bytes, inspected): (&mut [u8], Option<BatchSummary>),
     (version, acks): (i16, i16),
-    verified: &Verified,
+    verified: &VerificationResults,
     replicas: &mut Replicas,
     scratch: &mut Scratch,
 ) -> Result<(AppendInfo, i64), Refused> {
@@ -389,7 +391,7 @@ fn append_produced(
     if let Some(max_timestamp) = validated.max_timestamp {
         set_create_time(bytes, max_timestamp);
     }
-    let origin = AppendOrigin::Client(verified.shown(key));
+    let origin = AppendOrigin::Client(verified.for_partition(key));
     let appended = match validated.recompress {
         None => partition.append_as_leader(bytes, origin, acks == -1, call.world.now),
         Some(codec) => {

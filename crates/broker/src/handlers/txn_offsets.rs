@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use coordinator::{OFFSETS_TOPIC, Producer, Proof};
+use coordinator::{OFFSETS_TOPIC, Producer, VerificationGuard};
 use protocol::error::ErrorCode;
 use protocol::messages::TxnOffsetCommitRequest;
 use protocol::refusal::Refuse;
@@ -11,7 +11,9 @@ use security::acl::{Operation, ResourceType};
 use storage::Guard;
 
 use super::{Call, Handled};
-use crate::coordinators::{Asker, Coordinators, Support, VerificationRequest, txn_offset_commit_for_version};
+use crate::coordinators::{
+    BlockedRequest, Coordinators, TransactionSupport, VerificationRequest, txn_offset_commit_for_version,
+};
 use crate::gateway::Reply;
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
@@ -32,7 +34,8 @@ pub(crate) fn handle(
     holds: &mut RequestHolds,
 ) -> Handled {
     let request: TxnOffsetCommitRequest<'_> = call.decode(body)?;
-    let support = Support { adds: call.version() >= ADDS_FROM, knows_abortable: call.version() >= ABORTABLE_FROM };
+    let support =
+        TransactionSupport { adds: call.version() >= ADDS_FROM, knows_abortable: call.version() >= ABORTABLE_FROM };
     let rights = call.rights();
     let denied = if !rights.may(Operation::Write, ResourceType::TransactionalId, &request.transactional_id) {
         Some(ErrorCode::TransactionalIdAuthorizationFailed)
@@ -63,14 +66,14 @@ pub(crate) fn handle(
     }
     match begin_txn_offsets(call, &request, support, replicas, coordinators) {
         Err(code) => Ok(refuse(call, &request, code)),
-        Ok(None) => Ok(commit_txn_offsets(call, body, (&request, &places), Proof(None), coordinators)),
+        Ok(None) => Ok(commit_txn_offsets(call, body, (&request, &places), VerificationGuard(None), coordinators)),
         Ok(Some((partition, guard))) => {
             let question = VerificationRequest {
                 transactional_id: request.transactional_id.clone().into_owned(),
                 producer: Producer { id: request.producer_id, epoch: request.producer_epoch },
                 support,
                 partitions: vec![(OFFSETS_TOPIC.to_owned(), partition)],
-                asker: Asker::Offsets { cx: Box::new(call.cx.clone()), body: body.to_vec(), guard },
+                blocked: BlockedRequest::Offsets { cx: Box::new(call.cx.clone()), body: body.to_vec(), guard },
                 // A client that is told of it comes again by itself.
                 give_up_ms: i64::MIN,
             };
@@ -84,7 +87,7 @@ pub(crate) fn handle(
 fn begin_txn_offsets(
     call: &Call<'_>,
     request: &TxnOffsetCommitRequest<'_>,
-    support: Support,
+    support: TransactionSupport,
     replicas: &mut Replicas,
     coordinators: &mut Coordinators,
 ) -> Result<Option<(i32, Guard)>, ErrorCode> {
@@ -120,7 +123,7 @@ pub(crate) fn resume(
     Ok(match outcome {
         Ok(guard) => {
             let places = txn_offset_places(call, &request);
-            commit_txn_offsets(call, body, (&request, &places), Proof(Some(guard.0)), coordinators)
+            commit_txn_offsets(call, body, (&request, &places), VerificationGuard(Some(guard.0)), coordinators)
         }
         // Clients retry on this error without looking for another group coordinator.
         Err(ErrorCode::NetworkException) => refuse(call, &request, ErrorCode::CoordinatorLoadInProgress),
@@ -132,7 +135,7 @@ fn commit_txn_offsets(
     call: &Call<'_>,
     body: &[u8],
     (request, places): (&TxnOffsetCommitRequest<'_>, &Places),
-    proof: Proof,
+    proof: VerificationGuard,
     coordinators: &mut Coordinators,
 ) -> Reply {
     let unknown = Err(ErrorCode::UnknownTopicOrPartition);

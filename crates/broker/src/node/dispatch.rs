@@ -10,7 +10,7 @@ use super::Node;
 use super::outbound::ControllerRequest;
 use crate::apis::{self, Access};
 use crate::authorization::NOT_AUTHORIZED;
-use crate::coordinators::Verified;
+use crate::coordinators::VerificationResults;
 use crate::effect::ListenerKind;
 use crate::gateway::{Context, Reply};
 use crate::handlers::controller::ControllerAccess;
@@ -113,7 +113,7 @@ impl Node {
         cx: &Context,
         frame: &mut [u8],
         body_at: usize,
-        verified: Option<Verified>,
+        verified: Option<VerificationResults>,
         now: Now,
     ) -> Handled {
         let call = call!(self, cx, now);

@@ -55,7 +55,7 @@ impl Node {
     pub fn group_status(&self) -> Vec<GroupStatus> {
         let mut groups = Vec::new();
         for shard in self.coordinators.serving_groups() {
-            for one in shard.survey() {
+            for one in shard.summaries() {
                 let mut topics: Vec<TopicOffsets> = Vec::new();
                 let mut id = None;
                 for (topic, partition, offset) in one.offsets() {
@@ -65,7 +65,7 @@ impl Node {
                     }
                     let end = id.and_then(|id| {
                         let key = (id, partition);
-                        self.replicas.end_of(key).or_else(|| self.coordinators.far_end(key))
+                        self.replicas.end_of(key).or_else(|| self.coordinators.remote_end_offset(key))
                     });
                     topics.last_mut().expect("pushed above").partitions.push((partition, offset, end));
                 }

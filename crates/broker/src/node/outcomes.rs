@@ -120,7 +120,7 @@ impl Node {
     /// Whether there was anything.
     pub(super) fn drive_coordinators(&mut self, now: Now) -> bool {
         let busy = self.coordinators.drive(&mut self.replicas, &world!(self, now));
-        let timely = self.coordinators.take_timely(&world!(self, now));
+        let timely = self.coordinators.take_ready_requests(&world!(self, now));
         self.handle_held(timely, now) | self.settle_coordinators(now) | busy
     }
 

@@ -7,8 +7,8 @@ use protocol::time::Now;
 
 use crate::context::Context;
 use crate::embedded_protocol::{CONSUMER_PROTOCOL, read_subscription};
+use crate::events::{ClientInfo, RebalanceEvent};
 use crate::machine::Token;
-use crate::news::{ClientInfo, News};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupState {
@@ -286,7 +286,7 @@ impl ClassicGroup {
     /// Records that a member caused a rebalance. Call it while the member is still in the group.
     pub fn report_rebalance(&self, member_id: &str, cause: &'static str, cx: &mut Context) {
         let Some(member) = self.members.get(member_id) else { return };
-        cx.report_rebalance(News {
+        cx.report_rebalance(RebalanceEvent {
             group: self.id.clone(),
             generation: self.generation,
             member: member_id.to_owned(),

@@ -10,8 +10,8 @@ use super::group::{ClassicGroup, GroupState, Member, NEW_MEMBER_TIMEOUT_MS};
 use super::sync::refuse_sync;
 use crate::config::GroupConfig;
 use crate::context::{Context, OnCommit, Response};
+use crate::events::ClientInfo;
 use crate::machine::Token;
-use crate::news::ClientInfo;
 
 /// The minimum extension of a join phase that waits for static members. Their rebalance timeout may be zero.
 const JOIN_AGAIN_MIN_MS: i64 = 100;

@@ -22,8 +22,8 @@ pub(crate) use self::join::{JoinError, refuse_join, validate_join};
 pub(crate) use self::leave::LeavingMember;
 pub(crate) use self::records::parse_record;
 pub(crate) use self::sync::refuse_sync;
+use crate::cluster::ClusterView;
 use crate::context::Context;
-use crate::facts::Facts;
 use crate::kind::{Committer, GroupKind, RetentionStart};
 use crate::records::Record;
 
@@ -91,7 +91,7 @@ impl GroupKind for ClassicGroup {
         self.wake_ms
     }
 
-    fn on_loaded(&mut self, _: &dyn Facts, cx: &mut Context, now: Now) {
+    fn on_loaded(&mut self, _: &dyn ClusterView, cx: &mut Context, now: Now) {
         // Sessions restart here because the shard accepts no heartbeats while it loads.
         self.members.values_mut().for_each(|member| member.touch(now));
         self.set_timer(self.next_deadline(), cx);

@@ -8,7 +8,7 @@ use protocol::time::Now;
 use protocol::wire::DecodeError;
 
 use super::group::{ClassicGroup, GroupState, Member};
-use crate::news::ClientInfo;
+use crate::events::ClientInfo;
 use crate::records::{RawRecord, Record, encode};
 
 const GROUP_METADATA: i16 = 2;

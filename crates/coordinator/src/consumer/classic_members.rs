@@ -12,12 +12,12 @@ use super::group::{ClassicMemberInfo, ConsumerGroup, ConsumerMember, MemberInfo,
 use super::heartbeat::MemberUpdate;
 use super::migrate::assignment_bytes;
 use crate::classic::{ClassicGroup, JoinError, LeavingMember};
+use crate::cluster::ClusterView;
 use crate::config::MigrationPolicy;
 use crate::context::{Context, Response};
 use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version, read_subscription};
-use crate::facts::Facts;
+use crate::events::ClientInfo;
 use crate::machine::Token;
-use crate::news::ClientInfo;
 
 impl ConsumerGroup {
     /// Handles JoinGroup. If a static member replaces the last member that used the consumer protocol, this returns the
@@ -27,7 +27,7 @@ impl ConsumerGroup {
         request: &JoinGroupRequest<'_>,
         version: i16,
         client: ClientInfo,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         token: Token,
         cx: &mut Context,
         now: Now,
@@ -55,19 +55,19 @@ impl ConsumerGroup {
         };
         let known = self.members.get(replaces.as_ref().unwrap_or(&member_id));
         let known = known.map(|member| member.info.clone());
-        let Some((info, owned)) = read_join(request, known, client, facts) else {
+        let Some((info, owned)) = read_join(request, known, client, cluster) else {
             return fail(ErrorCode::InconsistentGroupProtocol);
         };
         let update = MemberUpdate { id: member_id, replaces, info, owned: Some(owned) };
         let mut changes = Changes::new(&self.id);
-        self.admit(&update, facts, &mut changes, cx, now);
+        self.admit(&update, cluster, &mut changes, cx, now);
         changes.write(cx);
         let downgrades = update.replaces.is_some() && self.downgrades_without(&BTreeSet::new(), &cx.config);
         let member = self.members.get_mut(&update.id).expect("admitted above");
         member.session_end_ms = now.mono_ms + i64::from(request.session_timeout_ms);
         let response = join_response(request, &update.id, member.current.epoch);
         let downgraded = if downgrades {
-            Some(self.downgrade_after_join(facts, cx, now))
+            Some(self.downgrade_after_join(cluster, cx, now))
         } else {
             member.join_until_ms = None;
             member.sync_until_ms = Some(now.mono_ms + i64::from(member.info.rebalance_timeout_ms.max(0)));
@@ -81,9 +81,9 @@ impl ConsumerGroup {
 
     /// The joining member gets its response without waiting for the others, and learns of a rebalance from its SyncGroup.
     /// No rebalance is needed if all members have reached the latest assignment.
-    fn downgrade_after_join(&self, facts: &dyn Facts, cx: &mut Context, now: Now) -> ClassicGroup {
+    fn downgrade_after_join(&self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) -> ClassicGroup {
         let is_reconciled = |member: &ConsumerMember| member.current.is_reconciled_to(self.epoch);
-        let mut classic = self.downgrade(&BTreeSet::new(), facts, cx, now);
+        let mut classic = self.downgrade(&BTreeSet::new(), cluster, cx, now);
         if self.assignment_epoch != self.epoch || !self.members.values().all(is_reconciled) {
             classic.rebalance(cx, now);
         }
@@ -94,7 +94,7 @@ impl ConsumerGroup {
     pub fn classic_sync(
         &mut self,
         request: &SyncGroupRequest<'_>,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         token: Token,
         cx: &mut Context,
         now: Now,
@@ -127,7 +127,7 @@ impl ConsumerGroup {
         let response = SyncGroupResponse {
             protocol_type: request.protocol_type.as_ref().map(|kind| kind.clone().into_owned().into()),
             protocol_name: request.protocol_name.as_ref().map(|name| name.clone().into_owned().into()),
-            assignment: assignment_bytes(&assigned, version, facts).into(),
+            assignment: assignment_bytes(&assigned, version, cluster).into(),
             ..Default::default()
         };
         cx.respond_when_committed(token, Response::Sync(response));
@@ -164,7 +164,7 @@ impl ConsumerGroup {
     pub fn classic_leave(
         &mut self,
         members: &[LeavingMember<'_>],
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         cx: &mut Context,
         now: Now,
     ) -> (Vec<ErrorCode>, Option<ClassicGroup>) {
@@ -186,7 +186,7 @@ impl ConsumerGroup {
                 leaving.insert(id.to_owned());
             }
         }
-        let downgraded = if leaving.is_empty() { None } else { self.fence_members(&leaving, facts, cx, now) };
+        let downgraded = if leaving.is_empty() { None } else { self.fence_members(&leaving, cluster, cx, now) };
         (codes, downgraded)
     }
 
@@ -244,12 +244,12 @@ fn read_join(
     request: &JoinGroupRequest<'_>,
     known: Option<MemberInfo>,
     client: ClientInfo,
-    facts: &dyn Facts,
+    cluster: &dyn ClusterView,
 ) -> Option<(MemberInfo, Partitions)> {
     let metadata = request.protocols.first().map(|p| p.metadata.as_ref())?;
     let (_, subscription) = read_subscription(metadata)?;
     let owned = subscription.owned_partitions.iter();
-    let owned = owned.filter_map(|t| Some((facts.topic_id(&t.topic)?, t.partitions.as_slice())));
+    let owned = owned.filter_map(|t| Some((cluster.topic_id(&t.topic)?, t.partitions.as_slice())));
     let owned = partitions_of(owned);
     let known = known.unwrap_or_default();
     let rack = subscription.rack_id.as_deref().filter(|rack| !rack.is_empty()).map(str::to_owned);

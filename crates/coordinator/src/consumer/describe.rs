@@ -6,19 +6,19 @@ use protocol::messages::consumer_group_describe_response::{Assignment, Described
 use protocol::wire::Uuid;
 
 use super::group::{ConsumerGroup, ConsumerMember};
+use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
-use crate::facts::Facts;
 
 const CLASSIC_MEMBER: i8 = 0;
 const CONSUMER_MEMBER: i8 = 1;
 
 impl ConsumerGroup {
-    pub fn describe(&self, facts: &dyn Facts, config: &GroupConfig) -> DescribedGroup<'static> {
+    pub fn describe(&self, cluster: &dyn ClusterView, config: &GroupConfig) -> DescribedGroup<'static> {
         let default = config.default_assignor().name();
         let member = |(member_id, member): (&String, &ConsumerMember)| {
             let target = self.target.get(member_id).into_iter().flatten();
             let target = target.map(|(topic, partitions)| (*topic, partitions.iter().copied()));
-            describe_member(member_id, member, assignment(target, facts), facts)
+            describe_member(member_id, member, assignment(target, cluster), cluster)
         };
         DescribedGroup {
             group_id: self.id.clone().into(),
@@ -36,7 +36,7 @@ fn describe_member(
     id: &str,
     member: &ConsumerMember,
     target: Assignment<'static>,
-    facts: &dyn Facts,
+    cluster: &dyn ClusterView,
 ) -> Member<'static> {
     let (info, current) = (&member.info, &member.current);
     let owned = current.assigned.iter().chain(&current.revoking);
@@ -49,7 +49,7 @@ fn describe_member(
         client_host: info.client.client_host.clone().into(),
         subscribed_topic_names: info.topics.iter().map(|topic| topic.clone().into()).collect(),
         subscribed_topic_regex: Some(info.regex.clone().into()),
-        assignment: assignment(owned.map(|(topic, partitions)| (*topic, partitions.keys().copied())), facts),
+        assignment: assignment(owned.map(|(topic, partitions)| (*topic, partitions.keys().copied())), cluster),
         target_assignment: target,
         member_type: if info.classic.is_some() { CLASSIC_MEMBER } else { CONSUMER_MEMBER },
         ..Default::default()
@@ -59,11 +59,11 @@ fn describe_member(
 /// Deleted topics are omitted because they have no name.
 fn assignment<I: Iterator<Item = i32>>(
     topics: impl Iterator<Item = (Uuid, I)>,
-    facts: &dyn Facts,
+    cluster: &dyn ClusterView,
 ) -> Assignment<'static> {
     let mut listed: BTreeMap<Uuid, TopicPartitions<'static>> = BTreeMap::new();
     for (topic_id, partitions) in topics {
-        let Some(name) = facts.topic_name(topic_id) else { continue };
+        let Some(name) = cluster.topic_name(topic_id) else { continue };
         let topic_name = name.to_owned().into();
         let topic = listed.entry(topic_id).or_insert(TopicPartitions { topic_id, topic_name, ..Default::default() });
         topic.partitions.extend(partitions);

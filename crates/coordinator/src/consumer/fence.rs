@@ -13,15 +13,15 @@ use super::changes::{Change, Changes};
 use super::group::{ConsumerGroup, CurrentAssignment, OwnedPartitions, STATIC_LEAVE_EPOCH};
 use super::heartbeat::{Refusal, refuse};
 use crate::classic::ClassicGroup;
+use crate::cluster::ClusterView;
 use crate::context::Context;
-use crate::facts::Facts;
 
 impl ConsumerGroup {
     /// Handles a heartbeat with epoch -1, or with epoch -2 from a static member that leaves temporarily.
     pub fn leave(
         &mut self,
         request: &ConsumerGroupHeartbeatRequest<'_>,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         cx: &mut Context,
         now: Now,
     ) -> Result<(ConsumerGroupHeartbeatResponse<'static>, Option<ClassicGroup>), Refusal> {
@@ -57,7 +57,7 @@ impl ConsumerGroup {
         }
         tracing::info!(group = group_id, member = id, "member leaves");
         self.report_rebalance(id, "left", cx);
-        Ok((response, self.fence_members(&BTreeSet::from([id.to_owned()]), facts, cx, now)))
+        Ok((response, self.fence_members(&BTreeSet::from([id.to_owned()]), cluster, cx, now)))
     }
 
     /// The member keeps its partitions until its session expires.
@@ -82,12 +82,12 @@ impl ConsumerGroup {
     pub(super) fn fence_members(
         &mut self,
         ids: &BTreeSet<String>,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         cx: &mut Context,
         now: Now,
     ) -> Option<ClassicGroup> {
         if self.downgrades_without(ids, &cx.config) {
-            let mut classic = self.downgrade(ids, facts, cx, now);
+            let mut classic = self.downgrade(ids, cluster, cx, now);
             classic.rebalance(cx, now);
             return Some(classic);
         }
@@ -100,7 +100,7 @@ impl ConsumerGroup {
             changes.make(self, Change::Regex(regex, None));
         }
         let epoch = self.epoch.saturating_add(1);
-        let hash = self.current_metadata_hash(facts);
+        let hash = self.current_metadata_hash(cluster);
         changes.make(self, Change::Group(Some((epoch, hash))));
         self.checked_topics_version = Some(cx.topics_version);
         tracing::info!(group = self.id, epoch, members = self.members.len(), "group epoch is bumped");
@@ -111,7 +111,7 @@ impl ConsumerGroup {
 
     /// Fences the members that missed a deadline, and sets the timer for the next deadline.
     #[must_use]
-    pub fn on_timer(&mut self, facts: &dyn Facts, cx: &mut Context, now: Now) -> Option<ClassicGroup> {
+    pub fn on_timer(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) -> Option<ClassicGroup> {
         self.wake_ms = i64::MAX;
         let (mut fenced, mut reasons) = (BTreeSet::new(), Vec::new());
         for (id, member) in self.members.iter_mut().filter(|(_, member)| member.is_overdue(now)) {
@@ -139,6 +139,6 @@ impl ConsumerGroup {
         for (id, reason) in reasons {
             self.report_rebalance(&id, reason, cx);
         }
-        self.fence_members(&fenced, facts, cx, now)
+        self.fence_members(&fenced, cluster, cx, now)
     }
 }

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
+use crate::cluster::{ClusterView, metadata_hash};
 use crate::context::Context;
-use crate::facts::{Facts, metadata_hash};
+use crate::events::{ClientInfo, RebalanceEvent};
 use crate::kind::GroupKind;
-use crate::news::{ClientInfo, News};
 
 /// Partitions by topic.
 pub type Partitions = BTreeMap<Uuid, BTreeSet<i32>>;
@@ -313,8 +313,8 @@ impl ConsumerGroup {
         info.topics.contains(topic) || self.regexes.get(&info.regex).is_some_and(|r| r.topics.contains(topic))
     }
 
-    pub fn current_metadata_hash(&self, facts: &dyn Facts) -> i64 {
-        metadata_hash(&self.subscribed_topics(), facts)
+    pub fn current_metadata_hash(&self, cluster: &dyn ClusterView) -> i64 {
+        metadata_hash(&self.subscribed_topics(), cluster)
     }
 
     pub fn uses_regex(&self, regex: &str) -> bool {
@@ -344,7 +344,7 @@ impl ConsumerGroup {
     /// Records that a member caused a rebalance. Call it while the member is still in the group.
     pub fn report_rebalance(&self, member_id: &str, cause: &'static str, cx: &mut Context) {
         let Some(member) = self.members.get(member_id) else { return };
-        cx.report_rebalance(News {
+        cx.report_rebalance(RebalanceEvent {
             group: self.id.clone(),
             generation: self.epoch,
             member: member_id.to_owned(),

@@ -20,11 +20,11 @@ use super::reconcile::ReconcileStep;
 use super::regex::Pattern;
 use crate::assignor::{Assignor, MemberSpec};
 use crate::classic::ClassicGroup;
+use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
 use crate::context::Context;
-use crate::facts::Facts;
+use crate::events::{ClientInfo, RebalanceEvent};
 use crate::kind::GroupKind;
-use crate::news::{ClientInfo, News};
 
 /// New topics cause a group's regular expressions to be resolved again at most this often.
 const REGEX_REFRESH_MIN_MS: i64 = 10_000;
@@ -108,13 +108,13 @@ impl ConsumerGroup {
         request: &ConsumerGroupHeartbeatRequest<'_>,
         client: ClientInfo,
         classic: Option<&mut ClassicGroup>,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         cx: &mut Context,
         now: Now,
     ) -> Result<(Self, ConsumerGroupHeartbeatResponse<'static>), Refusal> {
         let id = member_id(request, cx);
         let mut group = match classic.as_deref() {
-            Some(classic) if !classic.is_empty() => Self::upgrade(classic, facts, &cx.config)?,
+            Some(classic) if !classic.is_empty() => Self::upgrade(classic, cluster, &cx.config)?,
             _ => Self::new(&request.group_id),
         };
         let update = group.validate_member(request, id, client, &cx.config)?;
@@ -122,7 +122,7 @@ impl ConsumerGroup {
         if let Some(classic) = classic {
             group.replace_classic(classic, &mut changes, cx);
         }
-        let (response, _) = group.apply_heartbeat(request, &update, facts, &mut changes, cx, now);
+        let (response, _) = group.apply_heartbeat(request, &update, cluster, &mut changes, cx, now);
         // The timer must also cover the members that came from the classic group.
         group.set_timer(group.next_deadline(), cx);
         changes.write(cx);
@@ -133,17 +133,17 @@ impl ConsumerGroup {
         &mut self,
         request: &ConsumerGroupHeartbeatRequest<'_>,
         client: ClientInfo,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         cx: &mut Context,
         now: Now,
     ) -> Result<ConsumerGroupHeartbeatResponse<'static>, Refusal> {
-        if let Some(response) = self.steady_heartbeat(request, &client, facts, cx, now) {
+        if let Some(response) = self.steady_heartbeat(request, &client, cluster, cx, now) {
             return Ok(response);
         }
         let id = member_id(request, cx);
         let update = self.validate_member(request, id, client, &cx.config)?;
         let mut changes = Changes::new(&self.id);
-        let (response, deadline_ms) = self.apply_heartbeat(request, &update, facts, &mut changes, cx, now);
+        let (response, deadline_ms) = self.apply_heartbeat(request, &update, cluster, &mut changes, cx, now);
         self.set_timer(deadline_ms, cx);
         changes.write(cx);
         Ok(response)
@@ -154,7 +154,7 @@ impl ConsumerGroup {
         &mut self,
         request: &ConsumerGroupHeartbeatRequest<'_>,
         update: &MemberUpdate,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         changes: &mut Changes,
         cx: &mut Context,
         now: Now,
@@ -164,8 +164,8 @@ impl ConsumerGroup {
         let is_full = request.rebalance_timeout_ms != -1
             && (request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some())
             && request.topic_partitions.is_some();
-        self.admit(update, facts, changes, cx, now);
-        let settings = facts.group_settings(&self.id);
+        self.admit(update, cluster, changes, cx, now);
+        let settings = cluster.group_settings(&self.id);
         let session_end_ms = now.mono_ms + settings.session_timeout_ms;
         let member = self.members.get_mut(&update.id).expect("admitted above");
         member.session_end_ms = session_end_ms;
@@ -188,7 +188,7 @@ impl ConsumerGroup {
         &mut self,
         request: &ConsumerGroupHeartbeatRequest<'_>,
         client: &ClientInfo,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         cx: &mut Context,
         now: Now,
     ) -> Option<ConsumerGroupHeartbeatResponse<'static>> {
@@ -211,7 +211,7 @@ impl ConsumerGroup {
         if !(has_no_changes && is_same_client && is_reconciled && is_resolved) {
             return None;
         }
-        let settings = facts.group_settings(&self.id);
+        let settings = cluster.group_settings(&self.id);
         let response = ConsumerGroupHeartbeatResponse {
             member_id: Some(request.member_id.clone().into_owned().into()),
             member_epoch: epoch,
@@ -308,7 +308,7 @@ impl ConsumerGroup {
     pub(super) fn admit(
         &mut self,
         update: &MemberUpdate,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         changes: &mut Changes,
         cx: &mut Context,
         now: Now,
@@ -331,10 +331,10 @@ impl ConsumerGroup {
         if regex_changed && !before.regex.is_empty() && !self.uses_regex(&before.regex) {
             changes.make(self, Change::Regex(before.regex, None));
         }
-        let resolved = self.resolve_regexes(facts, changes, cx, now);
-        self.maybe_bump_epoch(names_changed || regex_changed || resolved, facts, changes, cx);
+        let resolved = self.resolve_regexes(cluster, changes, cx, now);
+        self.maybe_bump_epoch(names_changed || regex_changed || resolved, cluster, changes, cx);
         if self.epoch != epoch_before {
-            cx.report_rebalance(News {
+            cx.report_rebalance(RebalanceEvent {
                 group: self.id.clone(),
                 generation: epoch_before,
                 member: update.id.clone(),
@@ -346,7 +346,7 @@ impl ConsumerGroup {
                 },
             });
         }
-        self.maybe_assign(facts, changes, &cx.config, now);
+        self.maybe_assign(cluster, changes, &cx.config, now);
         let step = ReconcileStep {
             group: self,
             member_id: &update.id,
@@ -354,7 +354,7 @@ impl ConsumerGroup {
             target: self.target.get(&update.id).unwrap_or(&NO_PARTITIONS),
             subscription_changed: names_changed || regex_changed,
             owned: update.owned.as_ref(),
-            facts,
+            cluster,
             share_partitions: cx.config.planted.share_partitions,
         };
         if let Some(next) = step.next() {
@@ -367,7 +367,7 @@ impl ConsumerGroup {
     // DIFFERS: a member that subscribes with a new regular expression gets its partitions in the first response. Kafka
     // resolves the expression after it has responded, so the partitions arrive with a later heartbeat and the next
     // epoch.
-    fn resolve_regexes(&mut self, facts: &dyn Facts, changes: &mut Changes, cx: &Context, now: Now) -> bool {
+    fn resolve_regexes(&mut self, cluster: &dyn ClusterView, changes: &mut Changes, cx: &Context, now: Now) -> bool {
         let used: BTreeSet<String> =
             self.members.values().filter(|m| !m.info.regex.is_empty()).map(|m| m.info.regex.clone()).collect();
         let mut changed = false;
@@ -376,7 +376,7 @@ impl ConsumerGroup {
                 continue;
             }
             let pattern = Pattern::compile(&regex).ok();
-            let topics = pattern.as_ref().and_then(|pattern| pattern.matching(facts.topic_names()));
+            let topics = pattern.as_ref().and_then(|pattern| pattern.matching(cluster.topic_names()));
             if topics.is_none() {
                 // An invalid expression is refused at subscription. This one came from the log, or is too slow for the
                 // number of topics.
@@ -388,18 +388,18 @@ impl ConsumerGroup {
             }
             let topics = topics.into_iter().flatten().map(str::to_owned).collect();
             changed |= self.regexes.get(&regex).is_none_or(|known| known.topics != topics);
-            let resolved = ResolvedRegex { topics, version: facts.version(), resolved_at_ms: now.wall_ms };
+            let resolved = ResolvedRegex { topics, version: cluster.version(), resolved_at_ms: now.wall_ms };
             changes.make(self, Change::Regex(regex, Some(resolved)));
         }
         changed
     }
 
     /// Bumps the group epoch if `bump` is set or the metadata of the subscribed topics has changed.
-    fn maybe_bump_epoch(&mut self, bump: bool, facts: &dyn Facts, changes: &mut Changes, cx: &Context) {
+    fn maybe_bump_epoch(&mut self, bump: bool, cluster: &dyn ClusterView, changes: &mut Changes, cx: &Context) {
         if !bump && self.checked_topics_version == Some(cx.topics_version) {
             return;
         }
-        let hash = self.current_metadata_hash(facts);
+        let hash = self.current_metadata_hash(cluster);
         if bump || hash != self.metadata_hash {
             let epoch = self.epoch.saturating_add(1);
             tracing::info!(group = self.id, epoch, "group epoch is bumped");
@@ -411,11 +411,11 @@ impl ConsumerGroup {
         }
     }
 
-    fn maybe_assign(&mut self, facts: &dyn Facts, changes: &mut Changes, config: &GroupConfig, now: Now) {
+    fn maybe_assign(&mut self, cluster: &dyn ClusterView, changes: &mut Changes, config: &GroupConfig, now: Now) {
         if self.assignment_epoch >= self.epoch {
             return;
         }
-        let interval_ms = facts.group_settings(&self.id).assignment_interval_ms;
+        let interval_ms = cluster.group_settings(&self.id).assignment_interval_ms;
         let age_ms = now.wall_ms.saturating_sub(self.assigned_at_ms);
         if self.assigned_at_ms != 0 && (0..interval_ms).contains(&age_ms) {
             return;
@@ -427,8 +427,8 @@ impl ConsumerGroup {
         let mut members = Vec::with_capacity(self.members.len());
         for (id, member) in &self.members {
             let mut topics = BTreeSet::new();
-            for topic in self.topics_of(&member.info).filter_map(|name| facts.topic_id(name)) {
-                counts.entry(topic).or_insert_with(|| facts.partition_count(topic).unwrap_or(0));
+            for topic in self.topics_of(&member.info).filter_map(|name| cluster.topic_id(name)) {
+                counts.entry(topic).or_insert_with(|| cluster.partition_count(topic).unwrap_or(0));
                 topics.insert(topic);
             }
             let assigned = self.target.get(id).unwrap_or(&nothing);

@@ -17,15 +17,19 @@ use super::group::{
 };
 use super::heartbeat::{Refusal, refuse};
 use crate::classic::{ClassicGroup, GroupState, Member};
+use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
 use crate::context::{Context, OnCommit};
 use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version, read_subscription};
-use crate::facts::Facts;
 use crate::kind::GroupKind;
 
 impl ConsumerGroup {
     /// Builds the consumer group that corresponds to a classic group with members.
-    pub(super) fn upgrade(classic: &ClassicGroup, facts: &dyn Facts, config: &GroupConfig) -> Result<Self, Refusal> {
+    pub(super) fn upgrade(
+        classic: &ClassicGroup,
+        cluster: &dyn ClusterView,
+        config: &GroupConfig,
+    ) -> Result<Self, Refusal> {
         let group_id = classic.id.as_str();
         let cannot = |why: &str| {
             let message = format!("Cannot upgrade classic group {group_id} to consumer group because {why}.");
@@ -46,7 +50,7 @@ impl ConsumerGroup {
         group.assignment_epoch = classic.generation;
         let protocol = classic.protocol.clone().unwrap_or_default();
         for (id, member) in &classic.members {
-            let (info, assigned) = match read_member(member, &protocol, facts) {
+            let (info, assigned) = match read_member(member, &protocol, cluster) {
                 Ok(read) => read,
                 Err(why) => return cannot(why),
             };
@@ -67,7 +71,7 @@ impl ConsumerGroup {
                 new.session_end_ms = member.session_end_ms;
             }
         }
-        group.metadata_hash = group.current_metadata_hash(facts);
+        group.metadata_hash = group.current_metadata_hash(cluster);
         Ok(group)
     }
 
@@ -103,12 +107,12 @@ impl ConsumerGroup {
     pub(super) fn downgrade(
         &self,
         leaving: &BTreeSet<String>,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         cx: &mut Context,
         now: Now,
     ) -> ClassicGroup {
         let mut records = self.tombstones();
-        let mut classic = self.to_classic_group(leaving, facts, now);
+        let mut classic = self.to_classic_group(leaving, cluster, now);
         records.push(classic.record());
         tracing::info!(group = self.id, members = classic.members.len(), "consumer group becomes a classic group");
         cx.write(records, OnCommit::Nothing);
@@ -116,7 +120,7 @@ impl ConsumerGroup {
         classic
     }
 
-    fn to_classic_group(&self, leaving: &BTreeSet<String>, facts: &dyn Facts, now: Now) -> ClassicGroup {
+    fn to_classic_group(&self, leaving: &BTreeSet<String>, cluster: &dyn ClusterView, now: Now) -> ClassicGroup {
         let mut classic = ClassicGroup::new(&self.id, now);
         classic.set_state(GroupState::Stable, now);
         classic.protocol_type = Some(CONSUMER_PROTOCOL.to_owned());
@@ -130,7 +134,7 @@ impl ConsumerGroup {
         for (id, member) in &mut classic.members {
             let version = protocol_version(&member.metadata(&protocol));
             let target = self.target.get(id).unwrap_or(&super::heartbeat::NO_PARTITIONS);
-            member.assignment = assignment_bytes(target, version, facts);
+            member.assignment = assignment_bytes(target, version, cluster);
         }
         classic.update_consumed_topics();
         classic
@@ -157,7 +161,11 @@ const CUSTOM: &str =
     "the user data of a custom assignor would be lost; switch the members to a built-in assignor first";
 
 /// Returns a classic consumer's metadata and its assignment by topic id.
-fn read_member(member: &Member, protocol: &str, facts: &dyn Facts) -> Result<(MemberInfo, Partitions), &'static str> {
+fn read_member(
+    member: &Member,
+    protocol: &str,
+    cluster: &dyn ClusterView,
+) -> Result<(MemberInfo, Partitions), &'static str> {
     // DIFFERS: a classic group can be upgraded before its first rebalance has completed and selected a protocol. Kafka
     // answers the first member of the consumer protocol with UNKNOWN_SERVER_ERROR, which is fatal for that member.
     let chosen = member.protocols.iter().find(|(name, _)| name == protocol).or(member.protocols.first());
@@ -165,7 +173,7 @@ fn read_member(member: &Member, protocol: &str, facts: &dyn Facts) -> Result<(Me
     let (_, subscription) = read_subscription(&subscription).ok_or(MALFORMED)?;
     let assigned = match member.assignment.is_empty() {
         true => Partitions::new(),
-        false => read_assignment(&member.assignment, facts)?,
+        false => read_assignment(&member.assignment, cluster)?,
     };
     let classic = ClassicMemberInfo {
         session_timeout_ms: i32::try_from(member.session_timeout_ms).unwrap_or(i32::MAX),
@@ -184,7 +192,7 @@ fn read_member(member: &Member, protocol: &str, facts: &dyn Facts) -> Result<(Me
 }
 
 /// Fails if the assignment is malformed or has user data, which an upgrade would lose.
-fn read_assignment(bytes: &[u8], facts: &dyn Facts) -> Result<Partitions, &'static str> {
+fn read_assignment(bytes: &[u8], cluster: &dyn ClusterView) -> Result<Partitions, &'static str> {
     let version = i16::from_be_bytes(*bytes.first_chunk::<2>().ok_or(MALFORMED)?);
     let newest = *<ConsumerProtocolAssignment<'_> as protocol::codec::Message>::VERSIONS.end();
     if version < 0 {
@@ -195,15 +203,15 @@ fn read_assignment(bytes: &[u8], facts: &dyn Facts) -> Result<Partitions, &'stat
     if assignment.user_data.as_ref().is_some_and(|data| !data.is_empty()) {
         return Err(CUSTOM);
     }
-    let known = assignment.assigned_partitions.iter().filter_map(|t| Some((facts.topic_id(&t.topic)?, t)));
+    let known = assignment.assigned_partitions.iter().filter_map(|t| Some((cluster.topic_id(&t.topic)?, t)));
     Ok(partitions_of(known.map(|(id, t)| (id, t.partitions.as_slice()))))
 }
 
 /// Encodes an assignment for a classic consumer.
-pub(crate) fn assignment_bytes(partitions: &Partitions, version: i16, facts: &dyn Facts) -> Vec<u8> {
+pub(crate) fn assignment_bytes(partitions: &Partitions, version: i16, cluster: &dyn ClusterView) -> Vec<u8> {
     let mut by_name: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for (topic, partitions) in partitions {
-        if let Some(name) = facts.topic_name(*topic) {
+        if let Some(name) = cluster.topic_name(*topic) {
             by_name.insert(name, partitions.iter().copied().collect());
         }
     }

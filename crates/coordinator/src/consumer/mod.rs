@@ -33,9 +33,9 @@ pub use self::group::{ConsumerGroupState, Partitions};
 pub(crate) use self::heartbeat::{Refusal, refuse, validate_heartbeat};
 pub use self::regex::Pattern;
 pub(crate) use self::replay::parse_record;
+use crate::cluster::ClusterView;
 use crate::context::Context;
 use crate::embedded_protocol::CONSUMER_PROTOCOL;
-use crate::facts::Facts;
 use crate::kind::{Committer, GroupKind, RetentionStart};
 use crate::records::Record;
 
@@ -67,8 +67,8 @@ impl GroupKind for ConsumerGroup {
         self.wake_ms
     }
 
-    fn on_loaded(&mut self, facts: &dyn Facts, cx: &mut Context, now: Now) {
-        self.finish_replay(facts, now);
+    fn on_loaded(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) {
+        self.finish_replay(cluster, now);
         self.set_timer(self.next_deadline(), cx);
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::wire::Uuid;
 
 use super::group::{ConsumerGroup, CurrentAssignment, MemberState, OwnedPartitions, Partitions};
-use crate::facts::Facts;
+use crate::cluster::ClusterView;
 
 /// The inputs of one reconciliation step.
 pub(crate) struct ReconcileStep<'a> {
@@ -16,7 +16,7 @@ pub(crate) struct ReconcileStep<'a> {
     pub subscription_changed: bool,
     /// The partitions that the member reports as owned, if its request has them.
     pub owned: Option<&'a Partitions>,
-    pub facts: &'a dyn Facts,
+    pub cluster: &'a dyn ClusterView,
     /// See [`crate::PlantedGroupFaults`].
     pub share_partitions: bool,
 }
@@ -50,7 +50,7 @@ impl ReconcileStep<'_> {
 
     fn is_subscribed(&self, topic: Uuid) -> bool {
         let Some(member) = self.group.members.get(self.member_id) else { return false };
-        self.facts.topic_name(topic).is_some_and(|name| self.group.subscribes(&member.info, name))
+        self.cluster.topic_name(topic).is_some_and(|name| self.group.subscribes(&member.info, name))
     }
 
     /// A member that does not report its partitions is assumed to still own them.

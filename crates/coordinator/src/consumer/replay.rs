@@ -12,8 +12,8 @@ use super::changes::{Change, partitions_of};
 use super::group::{
     ClassicMemberInfo, ConsumerGroup, CurrentAssignment, MemberInfo, MemberState, OwnedPartitions, ResolvedRegex,
 };
-use crate::facts::Facts;
-use crate::news::ClientInfo;
+use crate::cluster::ClusterView;
+use crate::events::ClientInfo;
 use crate::records::RawRecord;
 
 /// Returns the group id and the change, or `None` for a record of another type.
@@ -64,8 +64,8 @@ pub(crate) fn parse_record(record: &RawRecord<'_>) -> Result<Option<(String, Cha
 
 impl ConsumerGroup {
     /// Restores the invariants after the replay. Each member gets a full session to find the new coordinator.
-    pub(super) fn finish_replay(&mut self, facts: &dyn Facts, now: Now) {
-        let session_timeout_ms = facts.group_settings(&self.id).session_timeout_ms;
+    pub(super) fn finish_replay(&mut self, cluster: &dyn ClusterView, now: Now) {
+        let session_timeout_ms = cluster.group_settings(&self.id).session_timeout_ms;
         // A log that ends between the tombstones of a member and of its group leaves targets without members.
         self.target.retain(|id, _| self.members.contains_key(id));
         self.assignment_epoch = self.assignment_epoch.min(self.epoch);

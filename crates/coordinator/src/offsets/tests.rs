@@ -27,7 +27,7 @@ fn in_transaction(shard: &mut GroupShard, producer_id: i64, offset: i64) {
         topics: vec![topic],
         ..Default::default()
     };
-    shard.commit_in_transaction(&request, &|_, _| Ok(Uuid::ZERO), Proof(Some(7)), Token(0), NOW);
+    shard.commit_in_transaction(&request, &|_, _| Ok(Uuid::ZERO), VerificationGuard(Some(7)), Token(0), NOW);
 }
 
 fn without_transaction(shard: &mut GroupShard, offset: i64) {
@@ -53,8 +53,8 @@ fn settle(shard: &mut GroupShard) -> Vec<(Option<i64>, Vec<Record>)> {
                 shard.on_committed(ticket, NOW);
                 log.push((None, records));
             }
-            Output::WriteInTransaction(ticket, producer, proof, records) => {
-                assert_eq!(proof, Proof(Some(7)));
+            Output::WriteInTransaction(ticket, producer, guard, records) => {
+                assert_eq!(guard, VerificationGuard(Some(7)));
                 shard.on_committed(ticket, NOW);
                 log.push((Some(producer.id), records));
             }
@@ -75,7 +75,7 @@ fn transactional_offsets_apply_at_commit_and_do_not_overwrite_later_ones() {
     let mut log = settle(&mut first);
     in_transaction(&mut first, 2, 20);
     log.extend(settle(&mut first));
-    assert_eq!((offset(&first), first.knows("g")), (None, true));
+    assert_eq!((offset(&first), first.has_group("g")), (None, true));
 
     // A coordinator that replays the log behaves the same.
     let mut second = shard();
@@ -128,7 +128,7 @@ fn the_offset_written_last_wins_between_two_transactions() {
         shard.on_topics_deleted(&BTreeMap::from([("t".to_owned(), Uuid([7; 16]))]));
         settle(shard);
         end(shard, 3, true);
-        assert_eq!((offset(shard), shard.knows("g")), (None, true));
+        assert_eq!((offset(shard), shard.has_group("g")), (None, true));
     }
 }
 
@@ -158,7 +158,7 @@ fn a_commit_that_times_out_gets_an_error_and_still_takes_effect() {
     let writes = shard.take_outputs();
     let late = Now { mono_ms: NOW.mono_ms + GroupConfig::default().commit_timeout_ms, ..NOW };
     assert_eq!(Shard::next_deadline(&shard), late.mono_ms);
-    shard.tick(&crate::tests::TestFacts::default(), late);
+    shard.tick(&crate::tests::TestCluster::default(), late);
     let codes = shard.take_outputs().into_iter().map(|output| match output {
         Output::Respond(_, Response::OffsetCommit(response)) => response.topics[0].partitions[0].error_code,
         Output::Respond(_, Response::TxnOffsetCommit(response)) => response.topics[0].partitions[0].error_code,
@@ -185,7 +185,7 @@ fn offsets_that_the_log_refuses_leave_no_trace() {
     };
     assert_eq!(response.topics[0].partitions[0].error_code, ErrorCode::InvalidTxnState as i16);
     end(&mut shard, 1, true);
-    assert_eq!((offset(&shard), shard.knows("g")), (None, false));
+    assert_eq!((offset(&shard), shard.has_group("g")), (None, false));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use super::{CommittedOffset, OffsetStore, TopicPartition};
 use crate::config::GroupConfig;
 use crate::context::{Context, OnCommit, Response};
 use crate::kind::{Committer, GroupKind};
-use crate::machine::{Producer, Proof, Ticket, Token};
+use crate::machine::{Producer, Ticket, Token, VerificationGuard};
 use crate::records::Record;
 
 impl OffsetStore {
@@ -24,7 +24,7 @@ impl OffsetStore {
         request: &TxnOffsetCommitRequest<'_>,
         topic_of: &dyn Fn(&str, i32) -> Result<Uuid, ErrorCode>,
         group: Option<&dyn GroupKind>,
-        proof: Proof,
+        guard: VerificationGuard,
         token: Token,
         cx: &mut Context,
         now: Now,
@@ -74,7 +74,7 @@ impl OffsetStore {
         }
         self.start_timeout(cx, now);
         let action = OnCommit::PendingOffsets { producer_id: producer.id, group, response: Some((token, response)) };
-        cx.write_in_transaction(producer, proof, records, action);
+        cx.write_in_transaction(producer, guard, records, action);
     }
 
     /// Called when the log refuses the offsets because their transaction is not open.

@@ -4,15 +4,15 @@ use protocol::error::ErrorCode;
 use protocol::messages::{consumer_group_describe_response, describe_groups_response};
 
 use super::{GroupShard, write_deletion};
+use crate::cluster::ClusterView;
 use crate::context::Response;
-use crate::facts::Facts;
 use crate::group::Group;
 use crate::machine::Token;
 use crate::offsets::OffsetStore;
 
 /// A group as ListGroups shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct GroupListing {
     pub group: String,
     pub protocol_type: String,
     pub state: &'static str,
@@ -20,15 +20,15 @@ pub struct Listed {
     pub kind: &'static str,
 }
 
-/// One group of [`GroupShard::survey`].
-pub struct Surveyed<'a> {
+/// One group of [`GroupShard::summaries`].
+pub struct GroupSummary<'a> {
     pub group: &'a str,
     pub state: &'static str,
     pub members: usize,
     offsets: &'a OffsetStore,
 }
 
-impl Surveyed<'_> {
+impl GroupSummary<'_> {
     /// Returns the committed offsets as (topic, partition, offset).
     pub fn offsets(&self) -> impl Iterator<Item = (&str, i32, i64)> {
         self.offsets.of_group(self.group).map(|(topic, partition, committed)| (topic, partition, committed.offset))
@@ -36,8 +36,8 @@ impl Surveyed<'_> {
 }
 
 impl GroupShard {
-    pub fn list(&self) -> Vec<Listed> {
-        let listed = Self::sorted_groups(&self.groups).into_iter().map(|(id, group)| Listed {
+    pub fn list(&self) -> Vec<GroupListing> {
+        let listed = Self::sorted_groups(&self.groups).into_iter().map(|(id, group)| GroupListing {
             group: id.to_owned(),
             protocol_type: group.protocol_type().to_owned(),
             state: group.state_name(),
@@ -47,8 +47,8 @@ impl GroupShard {
     }
 
     /// Returns each group's state, size and committed offsets, for monitoring.
-    pub fn survey(&self) -> impl Iterator<Item = Surveyed<'_>> {
-        Self::sorted_groups(&self.groups).into_iter().map(|(id, group)| Surveyed {
+    pub fn summaries(&self) -> impl Iterator<Item = GroupSummary<'_>> {
+        Self::sorted_groups(&self.groups).into_iter().map(|(id, group)| GroupSummary {
             group: id,
             state: group.state_name(),
             members: group.member_count(),
@@ -56,7 +56,7 @@ impl GroupShard {
         })
     }
 
-    pub fn knows(&self, id: &str) -> bool {
+    pub fn has_group(&self, id: &str) -> bool {
         self.groups.contains_key(id)
     }
 
@@ -80,10 +80,10 @@ impl GroupShard {
     pub fn describe_consumer(
         &self,
         id: &str,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
     ) -> Option<consumer_group_describe_response::DescribedGroup<'static>> {
         let Group::Consumer(group) = self.groups.get(id)? else { return None };
-        Some(group.describe(facts, &self.cx.config))
+        Some(group.describe(cluster, &self.cx.config))
     }
 
     /// Handles one group of a DeleteGroups request. The group must be empty.

@@ -13,14 +13,14 @@ use std::collections::BTreeMap;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
-pub use self::admin::Listed;
+pub use self::admin::GroupListing;
 use crate::classic::ClassicGroup;
+use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
 use crate::context::{Context, OnCommit, Response};
-use crate::facts::Facts;
+use crate::events::RebalanceEvent;
 use crate::group::Group;
 use crate::machine::{Output, Shard, Ticket, Token};
-use crate::news::News;
 use crate::offsets::OffsetStore;
 use crate::records::{Record, ReplayError};
 
@@ -44,10 +44,10 @@ impl GroupShard {
     }
 
     /// Called when topics are created or deleted, gain partitions or move to other racks.
-    pub fn on_topics_changed(&mut self, has_new: bool, facts: &dyn Facts) {
+    pub fn on_topics_changed(&mut self, has_new: bool, cluster: &dyn ClusterView) {
         self.cx.topics_version += 1;
         if has_new {
-            self.cx.new_topics_version = facts.version();
+            self.cx.new_topics_version = cluster.version();
         }
     }
 
@@ -119,7 +119,7 @@ fn write_deletion(
 
 impl Shard for GroupShard {
     type Response = Response;
-    type World<'a> = dyn Facts + 'a;
+    type World<'a> = dyn ClusterView + 'a;
     const TOPIC: &'static str = crate::OFFSETS_TOPIC;
     const BASE_SEQUENCE: i32 = 0;
 
@@ -144,14 +144,14 @@ impl Shard for GroupShard {
         self.offsets.end_transaction(producer_id, commit, before, &self.cx.config);
     }
 
-    fn on_loaded(&mut self, facts: &(dyn Facts + '_), now: Now) {
+    fn on_loaded(&mut self, cluster: &(dyn ClusterView + '_), now: Now) {
         // If the tombstone of a group's record follows its offsets in the log, only the offsets are left.
         for id in self.offsets.group_ids() {
             self.ensure_group(&id, now);
         }
-        self.cx.new_topics_version = facts.version();
+        self.cx.new_topics_version = cluster.version();
         for group in self.groups.values_mut() {
-            group.on_loaded(facts, &mut self.cx, now);
+            group.on_loaded(cluster, &mut self.cx, now);
         }
     }
 
@@ -175,8 +175,8 @@ impl Shard for GroupShard {
         self.cx.take_outputs()
     }
 
-    fn take_news(&mut self) -> Vec<News> {
-        self.cx.take_news()
+    fn take_events(&mut self) -> Vec<RebalanceEvent> {
+        self.cx.take_events()
     }
 
     fn next_deadline(&self) -> i64 {
@@ -184,11 +184,11 @@ impl Shard for GroupShard {
     }
 
     /// Times out offset commits, sessions and rebalances, and expires old offsets.
-    fn tick(&mut self, facts: &(dyn Facts + '_), now: Now) {
+    fn tick(&mut self, cluster: &(dyn ClusterView + '_), now: Now) {
         self.offsets.time_out_commits(&mut self.cx, now);
         for (at_ms, id) in self.cx.take_due_timers(now) {
             if let Some(group) = self.groups.get_mut(&id).filter(|group| group.wake_ms() == at_ms) {
-                group.on_timer(facts, &mut self.cx, now);
+                group.on_timer(cluster, &mut self.cx, now);
             }
         }
         if now.mono_ms >= self.retention_due_ms {

@@ -8,7 +8,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use super::{GroupShard, write_deletion};
-use crate::machine::{Proof, Token};
+use crate::machine::{Token, VerificationGuard};
 use crate::offsets::{self, CommittedOffset, OffsetTopic};
 
 impl GroupShard {
@@ -30,12 +30,12 @@ impl GroupShard {
         &mut self,
         request: &TxnOffsetCommitRequest<'_>,
         topic_of: &dyn Fn(&str, i32) -> Result<Uuid, ErrorCode>,
-        proof: Proof,
+        guard: VerificationGuard,
         token: Token,
         now: Now,
     ) {
         let group = self.groups.get(request.group_id.as_ref()).map(|group| &**group);
-        self.offsets.commit_in_transaction(request, topic_of, group, proof, token, &mut self.cx, now);
+        self.offsets.commit_in_transaction(request, topic_of, group, guard, token, &mut self.cx, now);
     }
 
     /// Checks that a member may fetch the group's offsets in this epoch. An admin client sends no member id.
@@ -60,7 +60,7 @@ impl GroupShard {
 
     /// Whether an open transaction may still change this offset.
     pub fn is_unstable(&self, group: &str, topic: &str, partition: i32) -> bool {
-        self.offsets.is_pending(group, topic, partition) && !self.cx.config.planted.tell_unstable_offsets
+        self.offsets.is_pending(group, topic, partition) && !self.cx.config.planted.return_unstable_offsets
     }
 
     /// Handles OffsetDelete (KIP-496). `refused` returns the error for a partition that is unknown or not authorized.

@@ -8,13 +8,13 @@ use protocol::time::Now;
 
 use super::GroupShard;
 use crate::classic::{self, ClassicGroup, JoinError, LeavingMember};
+use crate::cluster::ClusterView;
 use crate::consumer::{self, ConsumerGroup, Refusal, refuse};
 use crate::context::{Context, OnCommit, Response};
-use crate::facts::Facts;
+use crate::events::ClientInfo;
 use crate::group::Group;
 use crate::kind::GroupKind;
 use crate::machine::Token;
-use crate::news::ClientInfo;
 
 impl GroupShard {
     pub fn join(
@@ -22,13 +22,13 @@ impl GroupShard {
         request: &JoinGroupRequest<'_>,
         version: i16,
         client: ClientInfo,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         token: Token,
         now: Now,
     ) {
         let joined = match self.groups.get_mut(request.group_id.as_ref()) {
             Some(Group::Consumer(group)) if !group.is_empty() => group
-                .classic_join(request, version, client, facts, token, &mut self.cx, now)
+                .classic_join(request, version, client, cluster, token, &mut self.cx, now)
                 .map(|downgraded| self.store_downgraded(downgraded)),
             _ => self
                 .classic_group_to_join(request, now)
@@ -62,10 +62,10 @@ impl GroupShard {
         }
     }
 
-    pub fn sync(&mut self, request: &SyncGroupRequest<'_>, facts: &dyn Facts, token: Token, now: Now) {
+    pub fn sync(&mut self, request: &SyncGroupRequest<'_>, cluster: &dyn ClusterView, token: Token, now: Now) {
         let synced = match self.groups.get_mut(request.group_id.as_ref()) {
             Some(Group::Classic(group)) => group.sync(request, token, &mut self.cx, now),
-            Some(Group::Consumer(group)) => group.classic_sync(request, facts, token, &mut self.cx, now),
+            Some(Group::Consumer(group)) => group.classic_sync(request, cluster, token, &mut self.cx, now),
             None => Err(ErrorCode::UnknownMemberId),
         };
         if let Err(code) = synced {
@@ -81,7 +81,14 @@ impl GroupShard {
         }
     }
 
-    pub fn leave(&mut self, request: &LeaveGroupRequest<'_>, version: i16, facts: &dyn Facts, token: Token, now: Now) {
+    pub fn leave(
+        &mut self,
+        request: &LeaveGroupRequest<'_>,
+        version: i16,
+        cluster: &dyn ClusterView,
+        token: Token,
+        now: Now,
+    ) {
         let leaving: Vec<LeavingMember<'_>> = match version < LeaveGroupRequest::MEMBERS_SINCE {
             true => vec![(request.member_id.as_ref(), None)],
             false => request.members.iter().map(|m| (m.member_id.as_ref(), m.group_instance_id.as_deref())).collect(),
@@ -93,7 +100,7 @@ impl GroupShard {
                 self.cx.respond(token, response(codes));
             }
             Some(Group::Consumer(group)) => {
-                let (codes, downgraded) = group.classic_leave(&leaving, facts, &mut self.cx, now);
+                let (codes, downgraded) = group.classic_leave(&leaving, cluster, &mut self.cx, now);
                 self.store_downgraded(downgraded);
                 self.cx.respond_when_committed(token, response(codes));
             }
@@ -106,12 +113,12 @@ impl GroupShard {
         request: &ConsumerGroupHeartbeatRequest<'_>,
         version: i16,
         client: ClientInfo,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         token: Token,
         now: Now,
     ) {
         let result = consumer::validate_heartbeat(request, version, &self.cx.config)
-            .and_then(|()| self.route_consumer_heartbeat(request, client, facts, now));
+            .and_then(|()| self.route_consumer_heartbeat(request, client, cluster, now));
         let response = result.unwrap_or_else(|Refusal(code, message)| ConsumerGroupHeartbeatResponse {
             error_code: code.into(),
             error_message: (!message.is_empty()).then(|| message.into()),
@@ -124,7 +131,7 @@ impl GroupShard {
         &mut self,
         request: &ConsumerGroupHeartbeatRequest<'_>,
         client: ClientInfo,
-        facts: &dyn Facts,
+        cluster: &dyn ClusterView,
         now: Now,
     ) -> Result<ConsumerGroupHeartbeatResponse<'static>, Refusal> {
         let id = request.group_id.as_ref();
@@ -132,11 +139,11 @@ impl GroupShard {
         let not_found = |message: String| refuse(ErrorCode::GroupIdNotFound, message);
         let classic = match self.groups.get_mut(id) {
             Some(Group::Consumer(group)) if leaves => {
-                let (response, downgraded) = group.leave(request, facts, &mut self.cx, now)?;
+                let (response, downgraded) = group.leave(request, cluster, &mut self.cx, now)?;
                 self.store_downgraded(downgraded);
                 return Ok(response);
             }
-            Some(Group::Consumer(group)) => return group.heartbeat(request, client, facts, &mut self.cx, now),
+            Some(Group::Consumer(group)) => return group.heartbeat(request, client, cluster, &mut self.cx, now),
             Some(Group::Classic(group)) if joins => Some(group),
             None if joins => None,
             None if leaves => return not_found(format!("Group {id} not found.")),
@@ -145,7 +152,7 @@ impl GroupShard {
             }
             Some(Group::Classic(_)) | None => return not_found(format!("Group {id} is not a consumer group.")),
         };
-        let (group, response) = ConsumerGroup::create(request, client, classic, facts, &mut self.cx, now)?;
+        let (group, response) = ConsumerGroup::create(request, client, classic, cluster, &mut self.cx, now)?;
         self.groups.insert(id.to_owned(), Group::Consumer(group));
         Ok(response)
     }

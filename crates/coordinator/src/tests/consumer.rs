@@ -10,9 +10,9 @@ use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, Of
 use protocol::messages::*;
 use protocol::wire::{Uuid, Writer};
 
-use super::facts::{TestFacts, TestTopic};
+use super::cluster::{TestCluster, TestTopic};
 use super::{Harness, harness, harness_with};
-use crate::facts::metadata_hash;
+use crate::cluster::metadata_hash;
 use crate::*;
 
 type Owned = BTreeSet<(Uuid, i32)>;
@@ -91,7 +91,7 @@ impl Harness {
         self.token += 1;
         let token = Token(self.token);
         let client = ClientInfo { client_id: "c".to_owned(), client_host: "/127.0.0.1".to_owned() };
-        self.shard.consumer_heartbeat(request, 1, client, &self.facts, token, self.now);
+        self.shard.consumer_heartbeat(request, 1, client, &self.cluster, token, self.now);
         self.settle();
         match self.answer(token) {
             Some(Response::ConsumerHeartbeat(response)) => response,
@@ -122,12 +122,12 @@ impl Harness {
     }
 
     fn state(&self) -> String {
-        let described = self.shard.describe_consumer("g", &self.facts);
+        let described = self.shard.describe_consumer("g", &self.cluster);
         described.map(|group| group.group_state.into_owned()).unwrap_or_default()
     }
 
     fn commit_in(&mut self, client: &Client, epoch: i32, partition: i32) -> ErrorCode {
-        let (id, name) = self.facts.topics.iter().next().map(|(id, t)| (*id, t.name.clone())).expect("a topic");
+        let (id, name) = self.cluster.topics.iter().next().map(|(id, t)| (*id, t.name.clone())).expect("a topic");
         let partitions = vec![OffsetCommitRequestPartition {
             partition_index: partition,
             committed_offset: 7,
@@ -155,7 +155,7 @@ impl Harness {
 #[test]
 fn a_partition_moves_when_its_owner_has_revoked_it() {
     let mut b = harness();
-    b.facts.put(1, "t", 4);
+    b.cluster.put(1, "t", 4);
     let (mut one, mut two) = (Client::new("one", &["t"]), Client::new("two", &["t"]));
     assert_eq!(b.send_heartbeat(&mut one), ErrorCode::None);
     assert_eq!((one.epoch, one.assignment.len()), (2, 4), "the first member gets all partitions");
@@ -196,7 +196,7 @@ fn a_partition_moves_when_its_owner_has_revoked_it() {
 #[test]
 fn a_member_that_does_not_revoke_in_time_is_fenced() {
     let mut b = harness();
-    b.facts.put(1, "t", 2);
+    b.cluster.put(1, "t", 2);
     let (mut one, mut two) = (Client::new("one", &["t"]), Client::new("two", &["t"]));
     b.send_heartbeat(&mut one);
     one.apply_assignment();
@@ -215,7 +215,7 @@ fn a_member_that_does_not_revoke_in_time_is_fenced() {
 #[test]
 fn a_new_coordinator_continues_with_the_same_epochs() {
     let mut b = harness();
-    b.facts.put(1, "t", 3);
+    b.cluster.put(1, "t", 3);
     let (mut one, mut two) = (Client::new("one", &["t"]), Client::new("two", &["t"]));
     b.balance(&mut [&mut one, &mut two]);
     let (epochs, owned) = ((one.epoch, two.epoch), (one.owned.clone(), two.owned.clone()));
@@ -230,7 +230,7 @@ fn a_new_coordinator_continues_with_the_same_epochs() {
 #[test]
 fn a_static_member_can_leave_temporarily() {
     let mut b = harness();
-    b.facts.put(1, "t", 4);
+    b.cluster.put(1, "t", 4);
     let mut one = Client { instance: Some("i".to_owned()), ..Client::new("one", &["t"]) };
     let mut two = Client::new("two", &["t"]);
     b.balance(&mut [&mut one, &mut two]);
@@ -258,7 +258,7 @@ fn a_static_member_can_leave_temporarily() {
 #[test]
 fn a_member_that_rejoins_with_another_instance_id_releases_the_old_one() {
     let mut b = harness();
-    b.facts.put(1, "t", 4);
+    b.cluster.put(1, "t", 4);
     for (id, instance) in [("one", "i"), ("one", "j"), ("two", "i")] {
         let mut client = Client { instance: Some(instance.to_owned()), ..Client::new(id, &["t"]) };
         assert_eq!(b.send_heartbeat(&mut client), ErrorCode::None, "{id} as {instance}");
@@ -268,8 +268,8 @@ fn a_member_that_rejoins_with_another_instance_id_releases_the_old_one() {
 #[test]
 fn a_static_member_that_comes_back_waits_for_what_others_still_hold() {
     let mut b = harness();
-    b.facts.put(1, "t", 4);
-    b.facts.put(2, "u", 1);
+    b.cluster.put(1, "t", 4);
+    b.cluster.put(2, "u", 1);
     let mut one = Client { instance: Some("i".to_owned()), ..Client::new("one", &["u"]) };
     let mut two = Client::new("two", &["t"]);
     b.balance(&mut [&mut one, &mut two]);
@@ -293,13 +293,13 @@ fn a_static_member_that_comes_back_waits_for_what_others_still_hold() {
 #[test]
 fn a_regular_expression_matches_topics_created_later() {
     let mut b = harness();
-    b.facts.put(1, "orders-eu", 2);
-    b.facts.put(2, "payments", 2);
+    b.cluster.put(1, "orders-eu", 2);
+    b.cluster.put(2, "payments", 2);
     let mut one = Client { regex: Some("orders-.*".to_owned()), ..Client::new("one", &[]) };
     b.balance(&mut [&mut one]);
     assert_eq!(one.owned.len(), 2);
-    b.facts.put(3, "orders-us", 3);
-    b.shard.on_topics_changed(true, &b.facts);
+    b.cluster.put(3, "orders-us", 3);
+    b.shard.on_topics_changed(true, &b.cluster);
     b.advance(10_000);
     b.balance(&mut [&mut one]);
     assert_eq!(one.owned.len(), 5);
@@ -317,16 +317,16 @@ fn a_regular_expression_matches_topics_created_later() {
 #[test]
 fn new_partitions_are_assigned_and_a_deleted_topic_is_removed() {
     let mut b = harness();
-    let topic = b.facts.put(1, "t", 2);
+    let topic = b.cluster.put(1, "t", 2);
     let mut one = Client::new("one", &["t"]);
     b.balance(&mut [&mut one]);
-    b.facts.put(1, "t", 5);
-    b.shard.on_topics_changed(false, &b.facts);
+    b.cluster.put(1, "t", 5);
+    b.shard.on_topics_changed(false, &b.cluster);
     b.balance(&mut [&mut one]);
     assert_eq!(one.owned.len(), 5);
     assert_eq!(b.commit_in(&one, one.epoch, 4), ErrorCode::None);
-    b.facts.topics.remove(&topic);
-    b.shard.on_topics_changed(false, &b.facts);
+    b.cluster.topics.remove(&topic);
+    b.shard.on_topics_changed(false, &b.cluster);
     b.shard.on_topics_deleted(&BTreeMap::from([("t".to_owned(), topic)]));
     b.balance(&mut [&mut one]);
     assert_eq!(one.owned.len(), 0);
@@ -337,7 +337,7 @@ fn new_partitions_are_assigned_and_a_deleted_topic_is_removed() {
 fn invalid_requests_are_refused() {
     let config = GroupConfig { consumer_size_max: 1, ..GroupConfig::default() };
     let mut b = harness_with(config);
-    b.facts.put(1, "t", 1);
+    b.cluster.put(1, "t", 1);
     let one = Client::new("one", &["t"]);
     let with = |change: &dyn Fn(&mut ConsumerGroupHeartbeatRequest<'static>)| {
         let mut request = one.request();
@@ -364,10 +364,10 @@ fn invalid_requests_are_refused() {
 }
 
 /// Encodes the subscription that a Java consumer sends in JoinGroup.
-fn subscription(topics: &[&str], owned: &Owned, facts: &TestFacts) -> Vec<u8> {
+fn subscription(topics: &[&str], owned: &Owned, cluster: &TestCluster) -> Vec<u8> {
     let mut by_topic: Vec<TopicPartition<'_>> = Vec::new();
     for (id, partition) in owned {
-        let name = facts.topics.get(id).map(|topic| topic.name.as_str()).unwrap_or_default();
+        let name = cluster.topics.get(id).map(|topic| topic.name.as_str()).unwrap_or_default();
         match by_topic.last_mut().filter(|last| last.topic == name) {
             Some(last) => last.partitions.push(*partition),
             None => by_topic.push(TopicPartition { topic: name.into(), partitions: vec![*partition] }),
@@ -386,7 +386,7 @@ fn subscription(topics: &[&str], owned: &Owned, facts: &TestFacts) -> Vec<u8> {
 
 impl Harness {
     fn join_classic(&mut self, member: &str, instance: Option<&str>, owned: &Owned) -> Token {
-        let metadata = subscription(&["t"], owned, &self.facts);
+        let metadata = subscription(&["t"], owned, &self.cluster);
         let protocol = JoinGroupRequestProtocol {
             name: "cooperative-sticky".into(),
             metadata: metadata.into(),
@@ -404,7 +404,7 @@ impl Harness {
         };
         self.token += 1;
         let token = Token(self.token);
-        self.shard.join(&request, 9, ClientInfo::default(), &self.facts, token, self.now);
+        self.shard.join(&request, 9, ClientInfo::default(), &self.cluster, token, self.now);
         self.settle();
         token
     }
@@ -433,7 +433,7 @@ fn classic_assignment(partitions: &[i32]) -> Vec<u8> {
 #[test]
 fn a_classic_group_becomes_a_consumer_group_and_back() {
     let mut b = harness();
-    b.facts.put(1, "t", 4);
+    b.cluster.put(1, "t", 4);
     let token = b.join_classic("", None, &Owned::new());
     let classic = b.joined(token).member_id.into_owned();
     let token = b.join_classic(&classic, None, &Owned::new());
@@ -452,7 +452,7 @@ fn a_classic_group_becomes_a_consumer_group_and_back() {
         assignments: vec![assignment],
         ..Default::default()
     };
-    b.shard.sync(&request, &b.facts, Token(9_999), b.now);
+    b.shard.sync(&request, &b.cluster, Token(9_999), b.now);
     b.settle();
     b.answers.clear();
     let mut owned: Owned = (0..4).map(|partition| (Uuid([1; 16]), partition)).collect();
@@ -494,7 +494,7 @@ fn a_classic_group_becomes_a_consumer_group_and_back() {
 #[test]
 fn a_static_member_that_goes_back_to_the_classic_protocol_does_not_wait_for_the_others() {
     let mut b = harness();
-    b.facts.put(1, "t", 4);
+    b.cluster.put(1, "t", 4);
     let mut old = Client { instance: Some("i".to_owned()), ..Client::new("old", &["t"]) };
     assert_eq!(b.send_heartbeat(&mut old), ErrorCode::None);
     old.apply_assignment();
@@ -521,7 +521,7 @@ fn a_static_member_that_goes_back_to_the_classic_protocol_does_not_wait_for_the_
 #[test]
 fn a_classic_group_in_its_first_join_phase_can_be_upgraded() {
     let mut b = harness();
-    b.facts.put(1, "t", 4);
+    b.cluster.put(1, "t", 4);
     let token = b.join_classic("", None, &Owned::new());
     let classic = b.joined(token).member_id.into_owned();
     let token = b.join_classic(&classic, None, &Owned::new());
@@ -539,7 +539,7 @@ fn a_classic_group_in_its_first_join_phase_can_be_upgraded() {
 #[test]
 fn the_migration_policy_can_forbid_an_upgrade() {
     let mut b = harness_with(GroupConfig { migration: MigrationPolicy::Downgrade, ..GroupConfig::default() });
-    b.facts.put(1, "t", 4);
+    b.cluster.put(1, "t", 4);
     let join = b.join("", Some("instance"));
     assert!(b.answer(join).is_none());
     let mut new = Client::new("new", &["t"]);
@@ -549,7 +549,7 @@ fn the_migration_policy_can_forbid_an_upgrade() {
 
 #[test]
 fn the_metadata_hash_equals_kafkas() {
-    let mut facts = TestFacts::default();
+    let mut cluster = TestCluster::default();
     let id = Uuid::parse("ZC06D1kVR0aMNAyLwTnyrg").expect("an id");
     let topics = BTreeSet::from(["grp-in", "gone"]);
     for (racks, expected) in [
@@ -559,8 +559,8 @@ fn the_metadata_hash_equals_kafkas() {
         (vec!["rack-2", "rack-1", "rack-3"], -2_263_500_492_145_820_980),
     ] {
         let racks = racks.into_iter().map(str::to_owned).collect();
-        facts.topics.insert(id, TestTopic { name: "grp-in".to_owned(), partitions: 1, racks });
-        assert_eq!(metadata_hash(&topics, &facts), expected);
+        cluster.topics.insert(id, TestTopic { name: "grp-in".to_owned(), partitions: 1, racks });
+        assert_eq!(metadata_hash(&topics, &cluster), expected);
     }
-    assert_eq!(metadata_hash(&BTreeSet::from(["gone"]), &facts), 0);
+    assert_eq!(metadata_hash(&BTreeSet::from(["gone"]), &cluster), 0);
 }

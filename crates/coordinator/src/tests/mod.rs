@@ -11,16 +11,16 @@ use protocol::wire::Uuid;
 use crate::*;
 
 mod assignors;
+mod cluster;
 mod consumer;
-mod facts;
 mod seeded;
 
-pub(crate) use facts::TestFacts;
+pub(crate) use cluster::TestCluster;
 
 struct Harness {
     shard: GroupShard,
     config: GroupConfig,
-    facts: TestFacts,
+    cluster: TestCluster,
     now: Now,
     token: u64,
     /// Everything that was committed, for a second coordinator to replay.
@@ -34,11 +34,11 @@ fn harness() -> Harness {
 
 fn harness_with(config: GroupConfig) -> Harness {
     let now = Now { mono_ms: 1_000, wall_ms: 1_700_000_000_000 };
-    let facts = TestFacts::default();
+    let cluster = TestCluster::default();
     Harness {
         shard: GroupShard::new(config, 1, now),
         config,
-        facts,
+        cluster,
         now,
         token: 0,
         log: Vec::new(),
@@ -71,7 +71,7 @@ impl Harness {
     fn advance(&mut self, ms: i64) {
         self.now.mono_ms += ms;
         self.now.wall_ms += ms;
-        self.shard.tick(&self.facts, self.now);
+        self.shard.tick(&self.cluster, self.now);
         self.settle();
     }
 
@@ -83,8 +83,8 @@ impl Harness {
         }
         // Loading takes longer than any session. That must not expire the members.
         self.now.mono_ms += 60_000;
-        next.on_loaded(&self.facts, self.now);
-        next.tick(&self.facts, self.now);
+        next.on_loaded(&self.cluster, self.now);
+        next.tick(&self.cluster, self.now);
         next.check();
         self.shard = next;
     }
@@ -109,7 +109,7 @@ impl Harness {
         let members = members.iter().map(identity).collect();
         let request = LeaveGroupRequest { group_id: "g".into(), members, ..Default::default() };
         self.token += 1;
-        self.shard.leave(&request, 5, &self.facts, Token(self.token), self.now);
+        self.shard.leave(&request, 5, &self.cluster, Token(self.token), self.now);
         self.settle();
         match self.answer(Token(self.token)) {
             Some(Response::Leave(r)) => r.members.iter().map(|m| ErrorCode::from_i16(m.error_code)).collect(),
@@ -140,7 +140,7 @@ impl Harness {
         };
         self.token += 1;
         let client = ClientInfo { client_id: "c".to_owned(), client_host: "/127.0.0.1".to_owned() };
-        self.shard.join(&request, version, client, &self.facts, Token(self.token), self.now);
+        self.shard.join(&request, version, client, &self.cluster, Token(self.token), self.now);
         self.settle();
         Token(self.token)
     }
@@ -168,7 +168,7 @@ impl Harness {
         for _ in 0..2 {
             self.token += 1;
             last = Token(self.token);
-            self.shard.join(&request, 9, ClientInfo::default(), &self.facts, last, self.now);
+            self.shard.join(&request, 9, ClientInfo::default(), &self.cluster, last, self.now);
             for output in self.shard.take_outputs() {
                 match output {
                     Output::Respond(_, Response::Join(response)) => request.member_id = response.member_id,
@@ -205,7 +205,7 @@ impl Harness {
             ..Default::default()
         };
         self.token += 1;
-        self.shard.sync(&request, &self.facts, Token(self.token), self.now);
+        self.shard.sync(&request, &self.cluster, Token(self.token), self.now);
         self.settle();
         Token(self.token)
     }
@@ -478,7 +478,7 @@ fn commits_of_old_clients_expire_after_the_requested_retention() {
     b.advance(600_000);
     assert_eq!((b.shard.offset("g", "t", 0), b.shard.offsets_of("g").len()), (None, 1));
     b.advance(b.config.retention_ms);
-    assert!(!b.shard.knows("g"));
+    assert!(!b.shard.has_group("g"));
 }
 
 #[test]

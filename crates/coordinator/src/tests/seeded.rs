@@ -69,10 +69,10 @@ impl History {
             }
             11..13 => {
                 let topic = self.rng.u8(1..3);
-                let partitions = self.b.facts.topics.get(&Uuid([topic; 16])).expect("put").partitions;
+                let partitions = self.b.cluster.topics.get(&Uuid([topic; 16])).expect("put").partitions;
                 if partitions < 20 {
-                    self.b.facts.put(topic, if topic == 1 { "a" } else { "b" }, partitions + 1);
-                    self.b.shard.on_topics_changed(false, &self.b.facts);
+                    self.b.cluster.put(topic, if topic == 1 { "a" } else { "b" }, partitions + 1);
+                    self.b.shard.on_topics_changed(false, &self.b.cluster);
                 }
             }
             13..15 => self.b.fail_over(),
@@ -127,8 +127,8 @@ impl History {
 fn run_history(seed: u64, planted: PlantedGroupFaults) {
     let config = GroupConfig { initial_rebalance_delay_ms: 0, planted, ..GroupConfig::default() };
     let mut b = harness_with(config);
-    b.facts.put(1, "a", 3);
-    b.facts.put(2, "b", 2);
+    b.cluster.put(1, "a", 3);
+    b.cluster.put(2, "b", 2);
     let mut history = History { b, rng: fastrand::Rng::with_seed(seed), clients: BTreeMap::new(), names: 0 };
     for _ in 0..400 {
         history.step();
@@ -154,10 +154,10 @@ fn run_history(seed: u64, planted: PlantedGroupFaults) {
         .flat_map(|c| if c.regex.is_some() { vec!["a".to_owned(), "b".to_owned()] } else { c.topics.clone() })
         .collect();
     let partitions: i32 =
-        history.b.facts.topics.values().filter(|t| wanted.contains(&t.name)).map(|t| t.partitions).sum();
+        history.b.cluster.topics.values().filter(|t| wanted.contains(&t.name)).map(|t| t.partitions).sum();
     let used: usize = history.clients.values().map(|client| client.owned.len()).sum();
     assert_eq!(used as i32, partitions, "seed {seed}: partitions without an owner");
-    let state = history.b.shard.describe_consumer("g", &history.b.facts).map(|group| group.group_state.into_owned());
+    let state = history.b.shard.describe_consumer("g", &history.b.cluster).map(|group| group.group_state.into_owned());
     assert!(history.clients.is_empty() || state.as_deref() == Some("Stable"), "seed {seed}: {state:?}");
 }
 

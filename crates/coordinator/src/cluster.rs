@@ -7,7 +7,7 @@ use protocol::wire::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The cluster according to the broker's current metadata.
-pub trait Facts {
+pub trait ClusterView {
     /// Increases with every metadata change.
     fn version(&self) -> i64;
     fn topic_id(&self, name: &str) -> Option<Uuid>;
@@ -42,19 +42,19 @@ const HASH_FORMAT: u8 = 0;
 
 /// Hashes all metadata that an assignment depends on. A group needs a new assignment when the hash changes. The hash is
 /// stored in the log and compared by other brokers, so it must match Kafka's `Utils.computeGroupHash`.
-pub(crate) fn metadata_hash(topics: &BTreeSet<&str>, facts: &dyn Facts) -> i64 {
+pub(crate) fn metadata_hash(topics: &BTreeSet<&str>, cluster: &dyn ClusterView) -> i64 {
     let mut hashes = Vec::new();
     for name in topics {
-        if let Some(id) = facts.topic_id(name) {
-            hashes.extend_from_slice(&topic_hash(name, id, facts).to_le_bytes());
+        if let Some(id) = cluster.topic_id(name) {
+            hashes.extend_from_slice(&topic_hash(name, id, cluster).to_le_bytes());
         }
     }
     if hashes.is_empty() { 0 } else { xxh3_64(&hashes) as i64 }
 }
 
 /// Numbers are encoded little-endian. Strings are encoded as UTF-16, followed by their length.
-fn topic_hash(name: &str, id: Uuid, facts: &dyn Facts) -> u64 {
-    let count = facts.partition_count(id).unwrap_or(0);
+fn topic_hash(name: &str, id: Uuid, cluster: &dyn ClusterView) -> u64 {
+    let count = cluster.partition_count(id).unwrap_or(0);
     let mut bytes = vec![HASH_FORMAT];
     let number = u128::from_be_bytes(id.0);
     bytes.extend_from_slice(&((number >> 64) as u64).to_le_bytes());
@@ -63,7 +63,7 @@ fn topic_hash(name: &str, id: Uuid, facts: &dyn Facts) -> u64 {
     bytes.extend_from_slice(&count.to_le_bytes());
     for partition in 0..count {
         bytes.extend_from_slice(&partition.to_le_bytes());
-        let mut racks = facts.partition_racks(id, partition);
+        let mut racks = cluster.partition_racks(id, partition);
         racks.sort_unstable();
         for rack in racks {
             bytes.extend_from_slice(&(rack.encode_utf16().count() as i32).to_le_bytes());

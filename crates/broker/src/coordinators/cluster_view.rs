@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use coordinator::{Facts, GroupSettings};
+use coordinator::{ClusterView, GroupSettings};
 use metadata::ConfigResource;
 use metadata::config::broker_key;
 use protocol::enums::config_resource_type;
@@ -13,7 +13,7 @@ use crate::authorization::{Asker, Rights};
 use crate::settings::own_resource;
 use crate::world::World;
 
-impl Facts for World<'_> {
+impl ClusterView for World<'_> {
     fn version(&self) -> i64 {
         self.offset
     }
@@ -73,18 +73,18 @@ impl Facts for World<'_> {
 }
 
 /// A view that lists only the topics that one client may describe.
-pub(crate) struct FactsFor<'a> {
+pub(crate) struct ClientClusterView<'a> {
     world: World<'a>,
     rights: Rights<'a>,
 }
 
-impl<'a> FactsFor<'a> {
-    pub fn new(world: World<'a>, asker: Option<Asker>) -> FactsFor<'a> {
-        FactsFor { world, rights: Rights::of(world.image, world.config, asker) }
+impl<'a> ClientClusterView<'a> {
+    pub fn new(world: World<'a>, asker: Option<Asker>) -> ClientClusterView<'a> {
+        ClientClusterView { world, rights: Rights::of(world.image, world.config, asker) }
     }
 }
 
-impl Facts for FactsFor<'_> {
+impl ClusterView for ClientClusterView<'_> {
     fn version(&self) -> i64 {
         self.world.version()
     }

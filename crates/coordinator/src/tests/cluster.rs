@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use protocol::wire::Uuid;
 
-use crate::{Facts, GroupSettings};
+use crate::{ClusterView, GroupSettings};
 
 #[derive(Clone, Debug)]
 pub struct TestTopic {
@@ -14,13 +14,13 @@ pub struct TestTopic {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct TestFacts {
+pub struct TestCluster {
     pub version: i64,
     pub topics: BTreeMap<Uuid, TestTopic>,
     pub settings: GroupSettings,
 }
 
-impl TestFacts {
+impl TestCluster {
     pub fn put(&mut self, number: u8, name: &str, partitions: i32) -> Uuid {
         let id = Uuid([number; 16]);
         self.version += 1;
@@ -29,7 +29,7 @@ impl TestFacts {
     }
 }
 
-impl Facts for TestFacts {
+impl ClusterView for TestCluster {
     fn version(&self) -> i64 {
         self.version
     }

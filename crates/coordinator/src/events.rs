@@ -9,7 +9,7 @@ pub struct ClientInfo {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct News {
+pub struct RebalanceEvent {
     pub group: String,
     /// The generation or group epoch before the rebalance.
     pub generation: i32,

@@ -25,13 +25,13 @@ const LATEST: i64 = -1;
 
 /// Invariant: `ends` has only partitions of the latest poll.
 #[derive(Default)]
-pub(super) struct FarEnds {
+pub(super) struct RemoteOffsets {
     watched_until_ms: i64,
     due_ms: i64,
     ends: BTreeMap<PartitionKey, i64>,
 }
 
-impl FarEnds {
+impl RemoteOffsets {
     pub fn next_deadline(&self) -> i64 {
         if self.due_ms < self.watched_until_ms { self.due_ms } else { i64::MAX }
     }
@@ -40,29 +40,29 @@ impl FarEnds {
 impl Coordinators {
     /// Called when the metrics are scraped.
     pub fn watch_lag(&mut self, now: Now) {
-        self.far_ends.watched_until_ms = now.mono_ms + WATCHED_MS;
+        self.remote_offsets.watched_until_ms = now.mono_ms + WATCHED_MS;
     }
 
-    pub fn far_end(&self, key: PartitionKey) -> Option<i64> {
-        self.far_ends.ends.get(&key).copied()
+    pub fn remote_end_offset(&self, key: PartitionKey) -> Option<i64> {
+        self.remote_offsets.ends.get(&key).copied()
     }
 
-    pub(super) fn ask_far_ends(&mut self, replicas: &Replicas, world: &World<'_>) {
-        if world.now.mono_ms < self.far_ends.next_deadline() {
+    pub(super) fn poll_remote_offsets(&mut self, replicas: &Replicas, world: &World<'_>) {
+        if world.now.mono_ms < self.remote_offsets.next_deadline() {
             return;
         }
-        self.far_ends.due_ms = world.now.mono_ms + PERIOD_MS;
-        let mut far = BTreeSet::new();
+        self.remote_offsets.due_ms = world.now.mono_ms + PERIOD_MS;
+        let mut remote = BTreeSet::new();
         for (topic, partition) in self.serving_groups().flat_map(|shard| shard.committed()) {
             let key = world.image.partition_key(topic, partition);
-            far.extend(key.filter(|key| replicas.end_of(*key).is_none()));
-            if far.len() >= PARTITIONS_MAX {
+            remote.extend(key.filter(|key| replicas.end_of(*key).is_none()));
+            if remote.len() >= PARTITIONS_MAX {
                 break;
             }
         }
-        self.far_ends.ends.retain(|key, _| far.contains(key));
+        self.remote_offsets.ends.retain(|key, _| remote.contains(key));
         let mut by_leader: BTreeMap<i32, Vec<ListOffsetsTopic<'static>>> = BTreeMap::new();
-        for (id, partition_index) in far {
+        for (id, partition_index) in remote {
             let Some((topic, partition)) = world.image.topics.get(&id).zip(world.image.partition(id, partition_index))
             else {
                 continue;
@@ -85,16 +85,16 @@ impl Coordinators {
         }
         for (leader, topics) in by_leader.into_iter().filter(|(leader, _)| *leader >= 0) {
             let request = ListOffsetsRequest { replica_id: CONSUMER, topics, ..Default::default() };
-            self.ask_broker(leader, CoordinatorOp::Ends, Outgoing::new(request));
+            self.ask_broker(leader, CoordinatorOp::EndOffsets, Outgoing::new(request));
         }
     }
 
-    pub(super) fn on_far_ends(&mut self, version: i16, body: &[u8], world: &World<'_>) {
+    pub(super) fn on_remote_offsets(&mut self, version: i16, body: &[u8], world: &World<'_>) {
         let Ok(response) = decode_all::<ListOffsetsResponse<'_>>(body, version) else { return };
         for topic in &response.topics {
             for part in topic.partitions.iter().filter(|part| part.error_code == 0 && part.offset >= 0) {
                 if let Some(key) = world.image.partition_key(&topic.name, part.partition_index) {
-                    self.far_ends.ends.insert(key, part.offset);
+                    self.remote_offsets.ends.insert(key, part.offset);
                 }
             }
         }
