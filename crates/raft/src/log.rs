@@ -64,7 +64,8 @@ impl MetadataLog {
         Ok(out)
     }
 
-    /// The metadata log cannot have holes. A snapshot may cover one; a power failure may have made one in the unflushed tail.
+    /// The metadata log cannot have holes. A snapshot may cover one; a power failure may have made one in the unflushed
+    /// tail.
     fn resolve_damage(&mut self, evidence: Evidence, now: Now) -> io::Result<()> {
         self.log.check_against_metadata(i32::MAX);
         let Some(damage) = self.log.damage().cloned() else { return Ok(()) };

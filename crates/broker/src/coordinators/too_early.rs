@@ -46,8 +46,8 @@ impl TooEarly {
 }
 
 impl Coordinators {
-    /// Holds the request if its coordinator is not ready, and returns whether it did. [`Coordinators::take_ready_requests`]
-    /// releases it.
+    /// Holds the request if its coordinator is not ready, and returns whether it did.
+    /// [`Coordinators::take_ready_requests`] releases it.
     pub fn hold_too_early(&mut self, cx: &Context, (frame, body_at): (&[u8], usize), world: &World<'_>) -> bool {
         let missing = self.missing_prerequisite(cx, frame.get(body_at..).unwrap_or_default(), world);
         missing.is_some_and(|missing| self.hold(cx, (frame, body_at), missing, world))

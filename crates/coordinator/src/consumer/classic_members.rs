@@ -79,8 +79,8 @@ impl ConsumerGroup {
         Ok(downgraded)
     }
 
-    /// The joining member gets its response without waiting for the others, and learns of a rebalance from its SyncGroup.
-    /// No rebalance is needed if all members have reached the latest assignment.
+    /// The joining member gets its response without waiting for the others, and learns of a rebalance from its
+    /// SyncGroup. No rebalance is needed if all members have reached the latest assignment.
     fn downgrade_after_join(&self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) -> ClassicGroup {
         let is_reconciled = |member: &ConsumerMember| member.current.is_reconciled_to(self.epoch);
         let mut classic = self.downgrade(&BTreeSet::new(), cluster, cx, now);

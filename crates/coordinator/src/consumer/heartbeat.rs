@@ -102,8 +102,8 @@ pub(crate) fn validate_heartbeat(
 }
 
 impl ConsumerGroup {
-    /// Creates a group for its first heartbeat. If a classic group has the same id, the new group takes over its members,
-    /// and the caller must replace it. After an error, the classic group is unchanged.
+    /// Creates a group for its first heartbeat. If a classic group has the same id, the new group takes over its
+    /// members, and the caller must replace it. After an error, the classic group is unchanged.
     pub fn create(
         request: &ConsumerGroupHeartbeatRequest<'_>,
         client: ClientInfo,
@@ -303,8 +303,8 @@ impl ConsumerGroup {
         }
     }
 
-    /// Stores the member's metadata, bumps the group epoch if the subscriptions changed, computes a new target assignment
-    /// if one is due, and reconciles the member by one step.
+    /// Stores the member's metadata, bumps the group epoch if the subscriptions changed, computes a new target
+    /// assignment if one is due, and reconciles the member by one step.
     pub(super) fn admit(
         &mut self,
         update: &MemberUpdate,

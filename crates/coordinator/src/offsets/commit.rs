@@ -82,9 +82,8 @@ impl OffsetStore {
             if partitions.is_empty() {
                 continue;
             }
-            let name = requested.name.clone().into_owned();
             response.topics.push(OffsetCommitResponseTopic {
-                name: name.into(),
+                name: requested.name.clone().into_owned().into(),
                 topic_id: requested.topic_id,
                 partitions,
                 ..Default::default()

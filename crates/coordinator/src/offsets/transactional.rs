@@ -95,8 +95,8 @@ impl OffsetStore {
         self.pending.put(producer_id, group, partition, offset);
     }
 
-    /// Called when a transaction's marker is committed. A duplicate marker can be committed after the producer has begun
-    /// its next transaction, so only offsets written before the ticket `before` are affected.
+    /// Called when a transaction's marker is committed. A duplicate marker can be committed after the producer has
+    /// begun its next transaction, so only offsets written before the ticket `before` are affected.
     pub fn end_transaction(&mut self, producer_id: i64, commit: bool, before: Ticket, config: &GroupConfig) {
         for (group, (topic, partition), offset) in self.pending.take(producer_id, before) {
             if !commit || config.planted.lose_transactional_offsets {
