@@ -1,7 +1,7 @@
-//! Connections that this node opens to others: version negotiation, requests in flight, time-outs.
+//! The connections that this node opens to other nodes: version negotiation, requests in flight and timeouts.
 //!
-//! A link belongs to one [`Peer`], a purpose and an address, so that a slow fetch never delays a vote. Links do not
-//! retry: a lost link hands every request it held back to its owner, who knows what still makes sense.
+//! A link belongs to one [`Peer`], which is a purpose and an address, so that a slow fetch never delays a vote. Links
+//! do not retry: a lost link returns each of its requests to the owner, which decides whether to send it again.
 
 mod log_in;
 
@@ -19,17 +19,19 @@ use security::sasl::{self, Login};
 
 use crate::effect::{Effect, Frame, LinkId};
 
-/// Requests that may wait on one link; owners keep far fewer in flight, so that reaching it is a defect.
+/// The number of requests that may wait on one link. Owners keep far fewer in flight, so reaching it is a bug.
 const REQUESTS_MAX: usize = 4096;
 const CONNECT_TIMEOUT: &str = "socket.connection.setup.timeout.ms";
-/// Where the file does not set it. A dead host that answers nothing must not hold a request longer.
-/// DIFFERS: Kafka waits 10 s, and twice as long after each failure, up to `socket.connection.setup.timeout.max.ms`.
+/// The connection timeout if the file sets none. A dead host that sends nothing must not hold a request any longer.
+/// DIFFERS: Kafka's connection timeout starts at 10 s and doubles after each failure, up to
+/// `socket.connection.setup.timeout.max.ms`. Zwirn's is a constant 5 s by default.
 const CONNECT_TIMEOUT_MS: i64 = 5_000;
 const CLIENT_SOFTWARE: &str = "zwirn";
-/// Where no connection comes about the next attempt waits, each time twice as long, as Kafka's do.
-/// DIFFERS: Kafka's waits begin with 50 ms and end only with time. Here the peer's own connection ends them as well.
-const MISSED_MIN_MS: i64 = 20;
-const MISSED_MAX_MS: i64 = 500;
+/// The backoff after a failed connection attempt doubles each time, as in Kafka.
+/// DIFFERS: Kafka's reconnect backoff starts at 50 ms and always runs to its end. Zwirn's starts at 20 ms, and an
+/// incoming connection from another node resets it.
+const BACKOFF_MIN_MS: i64 = 20;
+const BACKOFF_MAX_MS: i64 = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
@@ -37,23 +39,23 @@ pub enum Purpose {
     Quorum,
     /// Requests of this broker to the active controller.
     Control,
-    /// What clients change of users and rights: the controller's answers wait for all brokers, and nothing may wait behind
-    /// them.
+    /// Forwarded changes of users and ACLs. The controller's responses wait for all brokers, so no other request may
+    /// queue behind them.
     Access,
     /// Fetches of this broker from a partition leader.
     Replication,
-    /// Transactions: coordinators to partition leaders, and the other way round.
+    /// Requests between transaction coordinators and partition leaders, in both directions.
     Transactions,
     /// Probes of a partition leader, which must not queue behind a fetch.
     Handover,
-    /// Finding out whether a broker's process still listens.
+    /// Checks of whether a broker's process still listens.
     Watch,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
     pub purpose: Purpose,
-    /// The listener that is spoken with, by its name: it says whether this node has to log in, and by what.
+    /// The name of the peer's listener, which determines whether and how this node logs in.
     pub listener: String,
     pub host: String,
     pub port: u16,
@@ -62,50 +64,50 @@ pub struct Peer {
 /// Why a request came back without an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// The other side closed, or could not be reached.
+    /// The peer closed the connection or could not be reached.
     Disconnected,
-    /// Nobody listens there: the process is gone, or not yet there.
+    /// The connection was refused: the process has exited or has not started yet.
     Refused,
     TimedOut,
-    /// The peer knows no version of this request that we know.
+    /// The peer and this node have no version of this request in common.
     UnsupportedVersion,
 }
 
-/// What became of an attempt to speak with a peer.
+/// The result of an attempt to reach a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contact {
-    /// It has said which versions it knows.
+    /// The peer has answered ApiVersions.
     Made,
     Refused,
-    /// No connection came about, for another reason.
+    /// The connection failed for another reason.
     Unreached,
-    /// It takes connections, or has taken this one, and does not answer.
+    /// The peer accepted the connection but does not answer.
     Silent,
     /// The connection closed after it had been made.
     Lost,
-    /// It answers, and belongs to another cluster.
+    /// The peer belongs to another cluster.
     Foreign,
-    /// It does not let this node log in.
+    /// The peer rejected this node's login.
     Denied,
-    /// It waits for a log-in, and nobody vouches for this node.
+    /// The peer requires a login, and this node has no credentials or token for it.
     Unvouched,
-    /// It lets this node in, and not take part.
+    /// The peer accepted the login but denies this node's requests.
     Unauthorized,
 }
 
-/// Makes the frame, with a correlation id and the client id, once the version is known.
+/// Encodes the frame from the version, the correlation id and the client id.
 type Build = Box<dyn FnOnce(i16, i32, &str) -> Result<Vec<u8>, EncodeError> + Send>;
 
 /// A request to another node.
 pub struct Outgoing {
     pub key: ApiKey,
-    /// Those that the other side may choose from.
+    /// The range of versions that this node can send.
     versions: (i16, i16),
     build: Build,
 }
 
 impl Outgoing {
-    /// In any version that the codec knows.
+    /// The request may use any version that the codec knows.
     pub fn new<M: Request + Send + 'static>(message: M) -> Outgoing {
         Outgoing::within((i16::MIN, i16::MAX), message)
     }
@@ -117,7 +119,7 @@ impl Outgoing {
         Outgoing { key: M::KEY, versions, build }
     }
 
-    /// The newest version, and a frame in it.
+    /// Returns the newest version and the frame encoded in it.
     pub fn newest(self, client_id: &str) -> (i16, Vec<u8>) {
         let version = self.versions.1;
         (version, (self.build)(version, 0, client_id).expect("a request of our own fits its newest version"))
@@ -138,25 +140,25 @@ struct InFlight<P> {
 }
 
 enum State {
-    /// Nobody was there a moment ago.
+    /// The link waits for its reconnect backoff to end.
     Waiting,
     Connecting,
     Negotiating,
-    /// The mechanism has been named; then, the exchange is under way.
+    /// `None` during the SASL handshake, and the client's state during authentication.
     LoggingIn(Option<sasl::Client>),
     Up,
 }
 
-/// Attempts that came to nothing, since the last one that did not.
+/// The failed attempts since the last successful one.
 #[derive(Clone, Copy, Debug)]
-struct Misses {
+struct Backoff {
     in_a_row: u32,
     last_ms: i64,
 }
 
-impl Misses {
+impl Backoff {
     fn over_ms(&self) -> i64 {
-        self.last_ms + (MISSED_MIN_MS << (self.in_a_row - 1).min(16)).min(MISSED_MAX_MS)
+        self.last_ms + (BACKOFF_MIN_MS << (self.in_a_row - 1).min(16)).min(BACKOFF_MAX_MS)
     }
 }
 
@@ -165,21 +167,21 @@ struct Link<P> {
     state: State,
     versions: BTreeMap<i16, (i16, i16)>,
     deadline_ms: i64,
-    /// When to log in anew: the peer takes nothing more some time after this.
+    /// The time to reauthenticate. The peer ends the session some time after it.
     renew_ms: i64,
     queue: VecDeque<Queued<P>>,
     in_flight: BTreeMap<i32, InFlight<P>>,
     correlation_next: i32,
 }
 
-/// An answer that belongs to one of our requests. The body starts at `body_at` of the frame.
+/// A response to one of this node's requests. The body starts at `body_at` in the frame.
 pub struct Answered<P> {
     pub pending: P,
     pub version: i16,
     pub body_at: usize,
 }
 
-/// What has gone over the links of the metadata quorum (`raft-channel-metrics`).
+/// The traffic on the metadata quorum's links (`raft-channel-metrics`).
 #[derive(Clone, Copy, Debug, Default)]
 pub struct QuorumChannel {
     pub requests: u64,
@@ -190,23 +192,23 @@ pub struct QuorumChannel {
 
 pub struct Links<P> {
     pub quorum_channel: QuorumChannel,
-    /// The node id, as Kafka's brokers do.
+    /// This is the node id, as in Kafka's brokers.
     client_id: String,
-    /// For TCP and ApiVersions together.
+    /// The timeout covers the TCP connection and ApiVersions together.
     connect_timeout_ms: i64,
-    /// By the names of listeners.
+    /// The credentials, by listener name.
     logins: BTreeMap<String, Login>,
     nonces: Nonces,
     next: u64,
     by_id: BTreeMap<LinkId, Link<P>>,
     by_peer: BTreeMap<Peer, LinkId>,
-    /// Of watches there are none: their first refusal is news, and they have waits of their own.
-    misses: BTreeMap<Peer, Misses>,
-    /// What the controller that was last spoken with understands, by API.
+    /// Watches have no entry: their first refusal matters, and they have their own backoff.
+    backoff: BTreeMap<Peer, Backoff>,
+    /// The API versions of the most recently contacted controller.
     controller_versions: BTreeMap<i16, (i16, i16)>,
-    /// Requests that came back.
+    /// Requests that failed, until their owners take them.
     failed: VecDeque<(P, Failure)>,
-    /// What became of attempts, and of connections.
+    /// The results of attempts and the losses of connections, until the node takes them.
     contacts: VecDeque<(Peer, Contact)>,
 }
 
@@ -222,7 +224,7 @@ impl<P> Links<P> {
             next: 0,
             by_id: BTreeMap::new(),
             by_peer: BTreeMap::new(),
-            misses: BTreeMap::new(),
+            backoff: BTreeMap::new(),
             controller_versions: BTreeMap::new(),
             failed: VecDeque::new(),
             contacts: VecDeque::new(),
@@ -233,12 +235,12 @@ impl<P> Links<P> {
         self.nonces = Nonces::new(secret);
     }
 
-    /// By what the next connections log in.
+    /// Sets the credentials for future connections.
     pub fn set_logins(&mut self, config: &NodeConfig) {
         self.logins.clone_from(&config.sasl.logins);
     }
 
-    /// The versions of an API that the controller takes, as far as one was spoken with.
+    /// The versions of an API that the controller supports. Before the first contact, all versions count as supported.
     pub fn of_controller(&self, key: ApiKey) -> Option<(i16, i16)> {
         if self.controller_versions.is_empty() {
             return Some((0, i16::MAX));
@@ -275,7 +277,7 @@ impl<P> Links<P> {
             peer: peer.clone(),
             state: State::Waiting,
             versions: BTreeMap::new(),
-            deadline_ms: self.misses.get(peer).map_or(now.mono_ms, Misses::over_ms),
+            deadline_ms: self.backoff.get(peer).map_or(now.mono_ms, Backoff::over_ms),
             renew_ms: i64::MAX,
             queue: VecDeque::new(),
             in_flight: BTreeMap::new(),
@@ -298,22 +300,22 @@ impl<P> Links<P> {
         }
     }
 
-    /// Another node has connected to this one: it may be one that was gone.
+    /// Resets the backoffs, because an incoming connection may come from a peer that has just restarted.
     pub fn somebody_came(&mut self) {
-        for misses in self.misses.values_mut() {
-            misses.in_a_row = 1;
+        for backoff in self.backoff.values_mut() {
+            backoff.in_a_row = 1;
         }
         for link in self.by_id.values_mut().filter(|link| matches!(link.state, State::Waiting)) {
-            link.deadline_ms = self.misses.get(&link.peer).map_or(i64::MIN, Misses::over_ms);
+            link.deadline_ms = self.backoff.get(&link.peer).map_or(i64::MIN, Backoff::over_ms);
         }
     }
 
-    /// A request that came back without an answer.
+    /// Takes the next request that failed without a response.
     pub fn next_failed(&mut self) -> Option<(P, Failure)> {
         self.failed.pop_front()
     }
 
-    /// News of a peer.
+    /// Takes the next result of a contact with a peer.
     pub fn next_contact(&mut self) -> Option<(Peer, Contact)> {
         self.contacts.pop_front()
     }
@@ -325,19 +327,20 @@ impl<P> Links<P> {
     pub fn up(&mut self, id: LinkId, effects: &mut Vec<Effect>) {
         let Some(link) = self.by_id.get_mut(&id) else { return };
         link.state = State::Negotiating;
-        self.misses.remove(&link.peer);
+        self.backoff.remove(&link.peer);
         let hello = ApiVersionsRequest {
             client_software_name: CLIENT_SOFTWARE.into(),
             client_software_version: env!("CARGO_PKG_VERSION").into(),
             ..Default::default()
         };
-        // Version 3 is the newest that every broker since 2.4 reads; ours needs nothing of a newer one.
+        // Version 3 is the newest that every broker since 2.4 reads, and this node needs nothing from a later one.
         let frame = encode_request(ApiKey::ApiVersions, 3, -1, Some(&self.client_id), &hello)
             .expect("a fixed small message fits its fields");
         effects.push(Effect::Send { link: id, frame: Frame { bytes: frame, ..Frame::default() } });
     }
 
-    /// Takes a frame of the other side; `None` if it was the link's own, or nonsense (the link is then closed).
+    /// Handles a frame from the peer. Returns `None` if the link consumed it, or if it was invalid and the link has
+    /// closed.
     pub fn frame(&mut self, id: LinkId, frame: &[u8], now: Now, effects: &mut Vec<Effect>) -> Option<Answered<P>> {
         let link = self.by_id.get_mut(&id)?;
         if matches!(link.state, State::Negotiating) {
@@ -388,17 +391,17 @@ impl<P> Links<P> {
         if let Some(link) = self.by_id.get(&id).filter(|link| matches!(link.state, State::Connecting)) {
             self.contacts.push_back((link.peer.clone(), contact));
             if link.peer.purpose != Purpose::Watch {
-                let before = self.misses.get(&link.peer).map_or(0, |misses| misses.in_a_row);
-                let misses = Misses { in_a_row: before.saturating_add(1), last_ms: now.mono_ms };
-                // Addresses that nobody asks for any more.
-                self.misses.retain(|_, misses| misses.last_ms + 2 * MISSED_MAX_MS > now.mono_ms);
-                self.misses.insert(link.peer.clone(), misses);
+                let before = self.backoff.get(&link.peer).map_or(0, |backoff| backoff.in_a_row);
+                let backoff = Backoff { in_a_row: before.saturating_add(1), last_ms: now.mono_ms };
+                // Addresses that are no longer being tried are dropped.
+                self.backoff.retain(|_, backoff| backoff.last_ms + 2 * BACKOFF_MAX_MS > now.mono_ms);
+                self.backoff.insert(link.peer.clone(), backoff);
             }
         }
         self.forget(id, failure);
     }
 
-    /// Closes the link to a peer that has not answered in time, if there is one; its requests come back as disconnected.
+    /// Closes the link to a peer that has not answered in time. Its requests fail as disconnected.
     pub fn give_up(&mut self, peer: &Peer, effects: &mut Vec<Effect>) {
         if let Some(id) = self.by_peer.get(peer).copied() {
             self.on_silence(id);
@@ -406,7 +409,7 @@ impl<P> Links<P> {
         }
     }
 
-    /// Closes all links of a purpose; their requests come back as disconnected.
+    /// Closes all links of a purpose. Their requests fail as disconnected.
     pub fn close_all(&mut self, purpose: Purpose, effects: &mut Vec<Effect>) {
         let ids: Vec<LinkId> = self.by_peer.iter().filter(|(p, _)| p.purpose == purpose).map(|(_, id)| *id).collect();
         for id in ids {
@@ -469,7 +472,7 @@ impl<P> Links<P> {
     fn drain(&mut self, id: LinkId, now: Now, effects: &mut Vec<Effect>) {
         self.renew(id, now, effects);
         let Some(link) = self.by_id.get_mut(&id) else { return };
-        // Before it logs in anew, nothing may be under way.
+        // Reauthentication needs a link with no request in flight.
         if !matches!(link.state, State::Up) || link.renew_ms <= now.mono_ms {
             return;
         }
@@ -540,7 +543,7 @@ mod tests {
     const FILE: &str = "process.roles=broker\nnode.id=1\ncontroller.quorum.voters=2@h:9093\nlog.dirs=/d\n\
                         controller.listener.names=C\nlistener.security.protocol.map=C:PLAINTEXT,PLAINTEXT:PLAINTEXT\n";
 
-    /// Asks somebody who is not there, again after each refusal; returns when connections were tried.
+    /// Sends a request to a peer that refuses every connection, and returns the times of the attempts.
     fn attempts(links: &mut Links<()>, purpose: Purpose, (from_ms, to_ms): (i64, i64)) -> Vec<i64> {
         let peer = Peer { purpose, listener: "C".to_owned(), host: "h".to_owned(), port: 9093 };
         let (mut tried, mut effects) = (Vec::new(), Vec::new());
@@ -561,7 +564,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_gone_is_asked_less_often_until_somebody_comes() {
+    fn the_backoff_grows_until_another_node_connects() {
         let (config, _) = NodeConfig::from_text(FILE, "f", &[]).expect("valid");
         let mut links = Links::new(&config);
         let tried = attempts(&mut links, Purpose::Quorum, (0, 10_000));
@@ -574,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_is_silent_is_given_up_when_the_file_says() {
+    fn a_silent_host_times_out_as_configured() {
         let now = Now { mono_ms: 1_000, wall_ms: 0 };
         for (more, timeout_ms) in [("", 5_000), ("socket.connection.setup.timeout.ms=20000\n", 20_000)] {
             let (config, _) = NodeConfig::from_text(&format!("{FILE}{more}"), "f", &[]).expect("valid");
@@ -593,7 +596,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_its_own_log_in_does_not_blame_the_other() {
+    fn missing_credentials_are_not_blamed_on_the_peer() {
         let (config, _) = NodeConfig::from_text(FILE, "f", &[]).expect("valid");
         let (mut links, mut effects) = (Links::new(&config), Vec::new());
         let peer = Peer { purpose: Purpose::Control, listener: "C".to_owned(), host: "h".to_owned(), port: 9093 };
@@ -604,7 +607,7 @@ mod tests {
         }
         links.tick(Now { mono_ms: 60_000, ..now }, &mut effects);
         assert_eq!(links.contacts.pop_front(), Some((peer.clone(), Contact::Unvouched)));
-        // Nor does one that has no name to log in by.
+        // The same holds for a node without credentials.
         links.logins.insert("C".to_owned(), sasl::Login::nobody(sasl::Mechanism::Plain));
         links.request(&peer, Outgoing::new(ApiVersionsRequest::default()), ((), 2_000), now, &mut effects);
         let id = *links.by_id.keys().next().expect("a link");

@@ -1,10 +1,10 @@
-//! Questions about partitions whose leader's process may just have ended.
+//! Holds metadata requests about partitions whose leader may just have died.
 //!
-//! A client that lost its leader asks another broker for the new one within a millisecond, before there is one, and often
-//! before that broker has noticed. Told the old one, it waits for as long as its own settings say, which is up to five
-//! seconds, and asks again. So a leader's name is given away only once the leader has answered after the question came,
-//! and while it may be gone the answer is held back until the metadata say more, or it turns out to live, or a moment has
-//! passed.
+//! A client that has lost its leader asks another broker within a millisecond. No new leader exists by then, and often
+//! that broker has not noticed the failure. If the response names the old leader, the client backs off for up to five
+//! seconds before it asks again. The broker therefore names a leader only after that leader has answered a probe sent
+//! after the request arrived. If the leader may be dead, the request waits until the metadata changes, the leader
+//! answers, or [`DOUBT_MS`] has passed.
 
 use std::collections::BTreeSet;
 
@@ -19,26 +19,26 @@ use super::Peers;
 use crate::gateway::{Context, HeldRequest, PutAside};
 use crate::world::World;
 
-/// How long an answer is held back. Two elections take less: that of a controller that died with the leader, and that of
+/// The longest time that a request is held. It covers two elections: of a controller that died with the leader, and of
 /// the leader.
 const DOUBT_MS: i64 = 500;
-/// A leader that lives answers sooner, or is so far away that the client may wait for it as well.
+/// A live leader answers sooner, or is so far away that the client's backoff hardly matters.
 const SIGN_OF_LIFE_MS: i64 = 10;
 
 #[derive(Default)]
 pub(super) struct Doubts {
     held: PutAside<Question>,
-    /// What was known when those that are held were last looked at: the metadata offset, and changes of watches.
+    /// The metadata offset and the count of watch changes when the held requests were last checked.
     seen: (i64, u64),
     /// These brokers have taken over partitions from this one and have not confirmed yet that they lead (rule 20).
     unready: BTreeSet<i32>,
 }
 
 struct Question {
-    /// Leaders that are to answer, and which answer it has to be.
+    /// The probed leaders, each with the number of the probe that it has to answer.
     signs: Vec<(i32, u64)>,
     since_ms: i64,
-    /// When to look at it again though nothing happens.
+    /// The time to check the request again even if nothing has changed.
     due_ms: i64,
 }
 
@@ -53,7 +53,8 @@ impl Doubts {
 }
 
 impl Peers {
-    /// DIFFERS: Apache Kafka names the dead leader until its session has ended, nine seconds later.
+    /// DIFFERS: Apache Kafka's metadata names a dead leader until its session expires nine seconds later. Zwirn holds
+    /// the response briefly until a new leader exists.
     pub fn hold_in_doubt(&mut self, cx: &Context, (frame, body_at): (&[u8], usize), world: &World<'_>) -> bool {
         if !matches!(cx.reply.key, ApiKey::Metadata | ApiKey::FindCoordinator | ApiKey::DescribeTopicPartitions)
             || !self.doubts.held.has_room(frame)
@@ -81,7 +82,7 @@ impl Peers {
             || self.watches.in_doubt(DOUBT_MS, session_ms, world.now).any(|broker| leaders.contains(&broker))
     }
 
-    /// Questions that are in doubt no longer, or for too long.
+    /// Returns the requests whose leaders are no longer in doubt, or that have waited long enough.
     pub fn settle_doubts(&mut self, world: &World<'_>) -> Vec<HeldRequest> {
         let now_ms = world.now.mono_ms;
         let seen = (world.offset, self.watches.changes);
@@ -108,10 +109,10 @@ impl Peers {
     }
 }
 
-/// Whom the answer would name.
+/// The leaders that the response would name.
 fn leaders_asked_for(cx: &Context, body: &[u8], image: &MetadataImage) -> BTreeSet<i32> {
     let of_topic = |topic: &Topic| topic.partitions.values().map(|p| p.leader).collect::<Vec<_>>();
-    // Nearly every broker leads something, and who is fenced is not asked: no need to look at each of very many partitions.
+    // Nearly every broker leads a partition and fenced ones are not probed, so scanning all partitions is not worth it.
     let all = || image.brokers.keys().copied().collect();
     let named = |names: Vec<&str>| -> Vec<i32> {
         names.into_iter().filter_map(|name| image.topic(name)).flat_map(of_topic).collect()
@@ -131,7 +132,7 @@ fn leaders_asked_for(cx: &Context, body: &[u8], image: &MetadataImage) -> BTreeS
             let name = if request.key_type == 0 { OFFSETS_TOPIC } else { TRANSACTIONS_TOPIC };
             let Some(topic) = image.topic(name) else { return BTreeSet::new() };
             let partitions = topic.partition_count();
-            // Older versions ask for one, which has a field of its own.
+            // Older versions have a single key in a field of its own.
             let keys = request.coordinator_keys.iter().chain([&request.key]).filter(|key| !key.is_empty());
             keys.filter_map(|key| topic.partitions.get(&partition_of(key, partitions))).map(|p| p.leader).collect()
         }

@@ -1,7 +1,7 @@
-//! The other nodes as they are seen from here: whether the brokers' processes still listen, which addresses cannot be
-//! reached, and clients' questions about leaders that may just have ended.
+//! This node's view of the other nodes: whether the brokers' processes still listen, which addresses are unreachable,
+//! and which client requests wait because a leader may just have died.
 //!
-//! [`Peers`] is given the cluster with each call ([`crate::world::World`]), and says what it wants done ([`Outcome`]).
+//! [`Peers`] gets the cluster's state with each call ([`crate::world::World`]) and requests actions as [`Outcome`]s.
 
 mod doubts;
 mod reach;
@@ -17,11 +17,11 @@ use doubts::Doubts;
 use reach::Reach;
 use watches::{WatchQuestion, Watches};
 
-/// What is asked of another node, and comes back with its answer.
+/// Identifies a request to another node, and comes back with its response.
 pub(crate) enum Question {
-    /// Of what listens at a broker's address.
+    /// A request to whatever listens at a broker's address.
     Watch { broker: i32, epoch: i64, question: WatchQuestion },
-    /// Of a controller that refuses us: which cluster is yours?
+    /// A request for the cluster id of a controller that rejects this node.
     Cluster { address: String },
 }
 
@@ -29,7 +29,7 @@ pub(crate) enum Outcome {
     Ask(Peer, Outgoing, Question),
     /// The address of this node refuses connections.
     Refused(i32),
-    /// For the recorder.
+    /// An event for the recorder.
     Noted(What),
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct Peers {
     watches: Watches,
     reach: Reach,
     doubts: Doubts,
-    /// What is wanted of the node, for [`Peers::take_outcomes`].
+    /// The outcomes that [`Peers::take_outcomes`] has not returned yet.
     outcomes: Vec<Outcome>,
 }
 
@@ -57,7 +57,7 @@ impl Peers {
         self.watches.next_deadline().min(self.doubts.next_deadline())
     }
 
-    /// Asks what is due.
+    /// Sends the requests that are due.
     pub fn tick(&mut self, now: Now) {
         self.reach.forget_old(now);
         self.poll_watches(now);
@@ -86,17 +86,17 @@ impl Peers {
         }
     }
 
-    /// The broker has spoken: if its address refuses, that says nothing of the broker.
+    /// The broker has sent a request, so a refusal at its address does not mean that it has died.
     pub fn on_broker_spoke(&mut self, broker: i32, now: Now) {
         self.watches.spoke(broker, now);
     }
 
-    /// The process of this registration has ended, as far as can be known from here, and not longer ago than that.
+    /// Whether the process of this registration is known to have exited within the last `within_ms`.
     pub fn is_gone(&self, broker: i32, epoch: i64, within_ms: i64, now: Now) -> bool {
         self.watches.is_gone(broker, epoch, within_ms, now)
     }
 
-    /// Whether this client is still told of a broker that was fenced: once.
+    /// Whether this client's metadata still lists a fenced broker, which it does once.
     pub fn lists_once_more(&mut self, broker: i32, client: ConnId, now: Now) -> bool {
         self.watches.lists_once_more(broker, client, now)
     }

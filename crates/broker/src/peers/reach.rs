@@ -1,6 +1,6 @@
-//! Addresses of other nodes that cannot be reached, or where nobody answers: the log names them, at a bounded rate.
+//! Logs the addresses of other nodes that are unreachable or silent, at a bounded rate.
 //!
-//! What is unusual for a moment is usual in a cluster, so that nothing is said before it has lasted for a while.
+//! Brief failures are normal in a cluster, so only lasting ones are logged.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,14 @@ use super::{Outcome, Peers, Question};
 use crate::links::{Contact, Outgoing, Peer, Purpose};
 use crate::world::World;
 
-/// Other nodes restart, and elections need this long.
-const TELL_AFTER_MS: i64 = 1_000;
-/// Between two reports of the same address; each wait is twice the one before.
-const TELL_AGAIN_MIN_MS: i64 = 5_000;
-const TELL_AGAIN_MAX_MS: i64 = 60_000;
-/// Whoever still wants to speak with an address tries it more often than that.
+/// A restart or an election takes about this long.
+const REPORT_AFTER_MS: i64 = 1_000;
+/// The interval between two reports about one address doubles within these bounds.
+const REPORT_INTERVAL_MIN_MS: i64 = 5_000;
+const REPORT_INTERVAL_MAX_MS: i64 = 60_000;
+/// An address that is still needed is tried more often than this.
 const FORGET_MS: i64 = 10_000;
-/// The kind of endpoints that a controller is asked for.
+/// DescribeCluster's endpoint type for controllers.
 const CONTROLLERS: i8 = 2;
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ struct Trouble {
     contact: Contact,
     since_ms: i64,
     last_ms: i64,
-    tell_ms: i64,
+    report_ms: i64,
     pause_ms: i64,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Reach {
 }
 
 impl Reach {
-    /// Takes note of an attempt; returns for how long there has been trouble, when that is to be told.
+    /// Records an attempt. If a report is due, returns how long the address has been failing.
     fn note(&mut self, address: &(String, u16), contact: Contact, now: Now) -> Option<i64> {
         if contact == Contact::Made {
             self.all.remove(address);
@@ -50,20 +50,20 @@ impl Reach {
             contact,
             since_ms: now.mono_ms,
             last_ms: now.mono_ms,
-            tell_ms: now.mono_ms + TELL_AFTER_MS,
-            pause_ms: TELL_AGAIN_MIN_MS,
+            report_ms: now.mono_ms + REPORT_AFTER_MS,
+            pause_ms: REPORT_INTERVAL_MIN_MS,
         });
         trouble.contact = contact;
         trouble.last_ms = now.mono_ms;
-        if now.mono_ms < trouble.tell_ms {
+        if now.mono_ms < trouble.report_ms {
             return None;
         }
-        trouble.tell_ms = now.mono_ms + trouble.pause_ms;
-        trouble.pause_ms = (2 * trouble.pause_ms).min(TELL_AGAIN_MAX_MS);
+        trouble.report_ms = now.mono_ms + trouble.pause_ms;
+        trouble.pause_ms = (2 * trouble.pause_ms).min(REPORT_INTERVAL_MAX_MS);
         Some(now.mono_ms - trouble.since_ms)
     }
 
-    /// What is old says nothing of now.
+    /// Drops the addresses that have not been tried recently.
     pub fn forget_old(&mut self, now: Now) {
         self.all.retain(|_, trouble| now.mono_ms - trouble.last_ms < FORGET_MS);
     }
@@ -75,7 +75,7 @@ impl Reach {
 
 impl Peers {
     pub fn on_contact(&mut self, peer: &Peer, contact: Contact, raft: &Quorum, world: &World<'_>) {
-        // Listeners of brokers need not be there for everybody who watches them.
+        // A broker's listeners need not be reachable from every node that watches it.
         if matches!(peer.purpose, Purpose::Watch | Purpose::Handover) {
             return;
         }
@@ -86,7 +86,7 @@ impl Peers {
             (None, _) => {}
             (Some(_), Contact::Foreign) => self.ask_stranger(peer),
             (Some(for_ms), _) => {
-                let noted = tell_trouble(peer, contact, voter, for_ms, world);
+                let noted = report_failure(peer, contact, voter, for_ms, world);
                 self.outcomes.extend(noted.map(Outcome::Noted));
             }
         }
@@ -95,7 +95,7 @@ impl Peers {
         }
     }
 
-    /// Its refusal does not say which cluster it belongs to.
+    /// Asks for the peer's cluster id, which its rejection does not contain.
     fn ask_stranger(&mut self, peer: &Peer) {
         let request = DescribeClusterRequest { endpoint_type: CONTROLLERS, ..Default::default() };
         let question = Question::Cluster { address: format!("{}:{}", peer.host, peer.port) };
@@ -114,14 +114,14 @@ impl Peers {
         );
     }
 
-    /// The process of this voter does not listen for other controllers any more.
+    /// Whether this voter's controller listener refuses connections.
     pub fn is_refused_by_voter(&self, id: i32, raft: &Quorum) -> bool {
         let endpoint = raft.voters().endpoint(id, &raft.config().listener_name);
         endpoint.is_some_and(|endpoint| self.reach.last(endpoint) == Some(Contact::Refused))
     }
 
-    /// So many controllers are gone that the others cannot elect one. Who is merely silent may have frozen, and the rest
-    /// will replace it.
+    /// Whether too many controllers are gone for the rest to elect a leader. A silent one does not count: it may be
+    /// paused, and the others will replace it.
     pub fn is_quorum_out_of_reach(&self, raft: &Quorum) -> bool {
         let (voters, listener) = (raft.voters(), &raft.config().listener_name);
         let is_there = |id: &i32| {
@@ -133,8 +133,8 @@ impl Peers {
     }
 }
 
-/// In the log, and for the recorder if it is known who should be there.
-fn tell_trouble(peer: &Peer, contact: Contact, voter: Option<i32>, for_ms: i64, world: &World<'_>) -> Option<What> {
+/// Logs the failure, and returns an event for the recorder if the address belongs to a known node.
+fn report_failure(peer: &Peer, contact: Contact, voter: Option<i32>, for_ms: i64, world: &World<'_>) -> Option<What> {
     let address = format!("{}:{}", peer.host, peer.port);
     let is_here = |e: &metadata::image::Endpoint| e.host == peer.host && e.port == peer.port;
     let broker = world.image.brokers.values().find(|broker| broker.endpoints.iter().any(is_here)).map(|b| b.id);
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trouble_that_lasts_is_told_ever_less_often() {
+    fn a_lasting_failure_is_reported_less_and_less_often() {
         let address = ("host".to_owned(), 9092);
         let mut reach = Reach::default();
         let mut told = |contact: Contact, times: std::ops::Range<i64>| -> Vec<i64> {

@@ -1,12 +1,12 @@
-//! Whether the processes of the other brokers still listen.
+//! Detects that another broker's process has exited.
 //!
-//! A process that is gone closes its connections and refuses new ones, which is known within a millisecond. But an
-//! address may belong to a port forwarder, to somebody else, or to nobody who can be reached from here. So each node
-//! keeps a connection to every unfenced broker, at an address of which the broker itself has said, from here, that it is
-//! that broker of this cluster. Only when such a connection breaks does a refusal mean anything.
+//! A process that exits closes its connections and refuses new ones, which peers see within a millisecond. An address
+//! may, however, belong to a port forwarder or another program, or be unreachable from here. Each node therefore keeps
+//! a connection to every unfenced broker, at an address where that broker has confirmed its id and cluster. A refusal
+//! counts only after such a connection has broken.
 //!
-//! What follows from it is decided elsewhere: the active controller fences the broker (`active.rs`), others hold back
-//! for a moment what they would say about its partitions (`doubts.rs`). Silence is never evidence.
+//! Other modules act on the result: the active controller fences the broker (`active.rs`), and other nodes briefly hold
+//! metadata requests about its partitions (`doubts.rs`). Silence is never evidence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,34 +26,35 @@ use crate::effect::ConnId;
 use crate::links::{Failure, Outgoing, Peer, Purpose};
 use crate::world::World;
 
-/// A dying process may still take a connection or two from its backlog; one that is merely busy answers in the end.
+/// A dying process may still accept a few connections from its backlog, while a busy one answers eventually.
 const ATTEMPTS_MAX: u32 = 20;
-/// Between rounds of questions to a broker that cannot be reached from here; each wait is twice the one before.
+/// The backoff between rounds of attempts to reach a broker doubles within these bounds.
 const RETRY_MIN_MS: i64 = 100;
 const RETRY_MAX_MS: i64 = 60_000;
-/// A heartbeat that was under way when the process died is handled this soon after its end was seen.
+/// A heartbeat that was in flight when the process died is handled within this time after the connection broke.
 const UNDER_WAY_MS: i64 = 100;
 const BROKER: i8 = 4;
 const NODE_ID: &str = "node.id";
 
-/// What is asked of whoever answers at a broker's address.
+/// The requests that a watch sends to a broker's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WatchQuestion {
-    /// Are you of this cluster?
+    /// Checks the cluster id.
     Cluster,
-    /// Are you this broker? Only the broker itself tells its settings.
+    /// Checks the node id. Only the broker itself describes its configuration.
     Node,
-    /// Are you alive?
+    /// Probes whether the broker is alive.
     Sign,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PeerState {
-    /// The broker has not been found at any address, or its address refuses though it lives: refusals mean nothing.
+    /// The broker has not been identified at any address, or its address refuses although it is alive. Refusals mean
+    /// nothing.
     Unproven,
-    /// It has said who it is, and the connection is open.
+    /// The broker has identified itself, and the connection is open.
     Answers,
-    /// That connection broke; what becomes of the next one will tell.
+    /// That connection broke, and the next attempt will decide.
     Broken,
     /// That connection broke, and the next one was refused.
     Gone,
@@ -67,16 +68,16 @@ struct Watch {
     /// The registration that is watched.
     epoch: i64,
     places: Vec<Place>,
-    /// Which of the places is, or was last, asked.
+    /// The index of the current or most recent address.
     at: usize,
     state: PeerState,
     /// When the connection broke, for `Broken` and `Gone`.
     broken_ms: i64,
     /// Failures since the last answer.
     attempts: u32,
-    /// When to ask again; `i64::MAX` while a question is under way, or none is needed.
+    /// The time of the next attempt. It is `i64::MAX` while a request is in flight or none is needed.
     due_ms: i64,
-    /// Signs of life that were asked for, and that have come; at most one is under way.
+    /// The numbers of probes sent and answered. At most one is in flight.
     signs: (u64, u64),
     is_sign_wanted: bool,
 }
@@ -85,14 +86,14 @@ struct Watch {
 #[derive(Default)]
 pub(super) struct Watches {
     all: BTreeMap<i32, Watch>,
-    /// Brokers that were fenced without having said goodbye.
+    /// Brokers that were fenced without a controlled shutdown.
     lost: BTreeMap<i32, Lost>,
     /// Counts changes of any state.
     pub changes: u64,
 }
 
 struct Lost {
-    /// Until then clients are still told of it, once.
+    /// Until this time, each client's metadata lists the broker once more.
     until_ms: i64,
     told: BTreeSet<ConnId>,
 }
@@ -108,7 +109,7 @@ impl Watches {
         let lost = &mut self.lost;
         lost.retain(|_, lost| lost.until_ms > now.mono_ms);
         self.all.retain(|id, _| {
-            // One that is back already is fenced for a moment as well.
+            // A broker that has already restarted is briefly fenced too.
             if image.brokers.get(id).is_some_and(|broker| broker.fenced && !broker.in_controlled_shutdown) {
                 lost.insert(*id, Lost { until_ms: now.mono_ms + listed_ms, told: BTreeSet::new() });
             }
@@ -128,14 +129,14 @@ impl Watches {
         self.all.get_mut(&broker).filter(|watch| watch.epoch == epoch)
     }
 
-    /// The process of this registration has ended, as far as can be known from here, and not longer ago than that.
+    /// Whether the process of this registration is known to have exited within the last `within_ms`.
     pub fn is_gone(&self, broker: i32, epoch: i64, within_ms: i64, now: Now) -> bool {
         let watch = self.all.get(&broker).filter(|watch| watch.epoch == epoch && watch.state == PeerState::Gone);
         watch.is_some_and(|watch| now.mono_ms - watch.broken_ms < within_ms)
     }
 
-    /// Brokers whose connection broke and was not made again, for a moment; where new ones are refused, for as long as it
-    /// may take to elect a controller that fences them.
+    /// The brokers that may be dead. A broken connection counts for `moment_ms`. A refusal counts for `session_ms`,
+    /// because a controller may have to be elected before it can fence the broker.
     pub fn in_doubt(&self, moment_ms: i64, session_ms: i64, now: Now) -> impl Iterator<Item = i32> {
         let is_in_doubt = move |watch: &Watch| match watch.state {
             PeerState::Broken => now.mono_ms - watch.broken_ms < moment_ms,
@@ -145,12 +146,12 @@ impl Watches {
         self.all.iter().filter(move |(_, watch)| is_in_doubt(watch)).map(|(id, _)| *id)
     }
 
-    /// The broker answers as far as anybody knows, and this sign of life has not come.
+    /// Whether the broker is believed alive but has not yet answered this probe.
     pub fn owes(&self, broker: i32, sign: u64) -> bool {
         self.all.get(&broker).is_some_and(|watch| watch.state == PeerState::Answers && watch.signs.1 < sign)
     }
 
-    /// The broker has spoken: if its address refuses, that says nothing of the broker.
+    /// The broker has sent a request, so a refusal at its address does not mean that it has died.
     pub fn spoke(&mut self, broker: i32, now: Now) {
         let Some(watch) = self.all.get_mut(&broker) else { return };
         if watch.state == PeerState::Gone && now.mono_ms - watch.broken_ms > UNDER_WAY_MS {
@@ -159,7 +160,7 @@ impl Watches {
         }
     }
 
-    /// Whether this client is still told of a broker that was fenced.
+    /// Whether this client's metadata still lists a fenced broker.
     pub fn lists_once_more(&mut self, broker: i32, client: ConnId, now: Now) -> bool {
         self.lost.get_mut(&broker).is_some_and(|lost| now.mono_ms < lost.until_ms && lost.told.insert(client))
     }
@@ -174,11 +175,12 @@ impl Watches {
     }
 }
 
-/// Where this node can ask a broker; first where its own kind would look for it.
+/// The addresses at which this node can reach a broker, with the inter-broker listener first.
 fn places(broker: &BrokerRegistration, config: &NodeConfig) -> Vec<Place> {
     let is_open = |e: &&Endpoint| {
         let needs = SecurityProtocol::from_number(e.security_protocol);
-        // A controller knows no listener of brokers; what it says of its own may do for theirs.
+        // A controller has no settings for brokers' listeners, but its own settings for a listener of that name may
+        // work.
         needs.is_some_and(|needs| {
             let has_login = || config.sasl.logins.get(&e.name).is_some_and(|login| !login.is_nobody());
             (!needs.has_login() || has_login())
@@ -218,7 +220,7 @@ impl Watch {
         self.due_ms = now.mono_ms;
     }
 
-    /// Whether the broker's process is found to be gone.
+    /// Returns whether this failure proves that the broker's process has exited.
     fn on_failure(&mut self, failure: Failure, now: Now) -> bool {
         self.attempts += 1;
         match (self.state, failure) {
@@ -238,7 +240,7 @@ impl Watch {
                 self.at = (self.at + 1) % self.places.len().max(1);
             }
         }
-        // All places are tried, then there is a pause.
+        // The backoff starts only after all addresses have been tried.
         let rounds = self.attempts / u32::try_from(self.places.len()).unwrap_or(1).max(1);
         let wait_ms = if self.at > 0 { 0 } else { RETRY_MIN_MS << rounds.min(10) };
         self.due_ms = now.mono_ms + wait_ms.min(RETRY_MAX_MS);
@@ -247,9 +249,9 @@ impl Watch {
 }
 
 impl Peers {
-    /// Brokers came, went or moved.
+    /// Updates the watches after broker registrations have changed.
     pub fn watch_brokers(&mut self, world: &World<'_>) {
-        // For as long as Apache Kafka would take to notice.
+        // A fenced broker stays listed for as long as Apache Kafka would take to notice its death.
         let listed_ms = world.config.broker_session_timeout_ms;
         self.watches.update(world.image, world.config, listed_ms, world.now);
     }
@@ -271,14 +273,14 @@ impl Peers {
         }
     }
 
-    /// Asks these brokers for a sign of life; returns those that will give one, and its number.
+    /// Probes these brokers. Returns those that are expected to answer, each with the number of its probe.
     pub(super) fn ask_for_signs(&mut self, brokers: &BTreeSet<i32>) -> Vec<(i32, u64)> {
         let mut wanted = Vec::new();
         for broker in brokers {
             let Some(watch) = self.watches.all.get_mut(broker).filter(|watch| watch.state == PeerState::Answers) else {
                 continue;
             };
-            // One that is under way may have been given before the question came.
+            // A probe that is already in flight may have been answered before the client's request arrived.
             watch.is_sign_wanted = true;
             wanted.push((*broker, watch.signs.0 + 1));
             self.ask_for_sign(*broker);
@@ -367,7 +369,7 @@ impl Peers {
     ) {
         let Some(watch) = self.watches.get(broker, epoch) else { return };
         if question == WatchQuestion::Sign {
-            // The end of the connection was noticed as such.
+            // The lost connection has been handled separately.
             watch.signs.1 = watch.signs.0;
             return;
         }
