@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::enums::list_offsets_timestamp::LATEST;
 use serde_json::{Value, json};
 use tools::client::Client;
 use tools::client::consumer::TopicPartition;
@@ -10,7 +11,6 @@ use crate::api::{Result, text};
 
 const GROUPS_MAX: usize = 1_000;
 const PARTITIONS_MAX: usize = 2_000;
-const LATEST: i64 = -1;
 
 pub fn list(client: &mut Client) -> Result<Value> {
     let mut groups = client.list_groups(&[], &[]).map_err(text)?;

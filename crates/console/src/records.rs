@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use protocol::enums::list_offsets_timestamp::{EARLIEST, LATEST};
 use serde_json::{Value, json};
 use tools::client::consumer::{Consumer, FetchConfig, Message, Reset, TopicPartition};
 use tools::client::{Client, Topics};
@@ -13,8 +14,6 @@ const RECORDS_MAX: usize = 200;
 /// A key, value or header is cut after this many bytes. The response also has its full size.
 const BYTES_SHOWN: usize = 16 << 10;
 const SEARCH_TIME: Duration = Duration::from_secs(5);
-const EARLIEST: i64 = -2;
-const LATEST: i64 = -1;
 
 pub fn read(client: &mut Client, topic: &str, request: &Request) -> Result<Value> {
     let partition = match request.number("partition") {

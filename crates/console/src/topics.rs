@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use metadata::config::topic_key;
+use protocol::enums::list_offsets_timestamp::LATEST;
+use protocol::enums::replica_id;
 use protocol::messages::ListOffsetsRequest;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use serde_json::{Value, json};
@@ -16,9 +18,6 @@ use crate::request::Request;
 const TOPICS_MAX: usize = 1_000;
 /// One response has at most this many partitions.
 const PARTITIONS_MAX: usize = 200;
-/// With this replica id a follower reports its own log end too (`ListOffsetsRequest.DEBUGGING_REPLICA_ID`).
-const DEBUGGING: i32 = -2;
-const LATEST: i64 = -1;
 /// A stalled node must not delay the other nodes' offsets for long.
 const NODE_TIMEOUT: Duration = Duration::from_millis(800);
 
@@ -99,7 +98,7 @@ fn ends_of(client: &mut Client, node: i32, topic: &str, numbers: &[i32]) -> Opti
     let build = |_: i16| {
         let partitions = numbers.iter().map(partition).collect();
         let topic = ListOffsetsTopic { name: topic.to_owned().into(), partitions, ..Default::default() };
-        ListOffsetsRequest { replica_id: DEBUGGING, topics: vec![topic], ..Default::default() }
+        ListOffsetsRequest { replica_id: replica_id::DEBUGGING, topics: vec![topic], ..Default::default() }
     };
     let answer = client.once(Target::Broker(node), build).ok()?;
     let response = answer.get().ok()?;

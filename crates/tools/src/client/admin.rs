@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use protocol::api::ApiKey;
+use protocol::enums::{config_resource_type, config_source, endpoint_type};
 use protocol::error::ErrorCode;
 use protocol::messages::create_partitions_request::{CreatePartitionsAssignment, CreatePartitionsTopic};
 use protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig};
@@ -17,8 +18,7 @@ use super::metadata::Topics;
 use super::{Answer, Client, ClientError, Target};
 
 /// Where a configuration value comes from, as DescribeConfigs numbers it.
-pub const SOURCE_DEFAULT: i8 = 5;
-const RESOURCE_TOPIC: i8 = 2;
+pub const SOURCE_DEFAULT: i8 = config_source::DEFAULT;
 
 /// Topics per DescribeTopicPartitions request when all of a cluster are described.
 pub(super) const REQUEST_TIMEOUT_MS: i32 = 30_000;
@@ -118,8 +118,8 @@ impl Client {
         let build = |version: i16| {
             let state = DeleteTopicState { name: Some(name.into()), ..Default::default() };
             DeleteTopicsRequest {
-                topics: if version >= 6 { vec![state] } else { vec![] },
-                topic_names: if version >= 6 { vec![] } else { vec![name.into()] },
+                topics: if version >= DeleteTopicsRequest::TOPICS_SINCE { vec![state] } else { vec![] },
+                topic_names: if version >= DeleteTopicsRequest::TOPICS_SINCE { vec![] } else { vec![name.into()] },
                 timeout_ms: REQUEST_TIMEOUT_MS,
                 ..Default::default()
             }
@@ -271,7 +271,7 @@ impl Client {
             resources: names
                 .iter()
                 .map(|name| DescribeConfigsResource {
-                    resource_type: RESOURCE_TOPIC,
+                    resource_type: config_resource_type::TOPIC,
                     resource_name: name.as_str().into(),
                     configuration_keys: None,
                     ..Default::default()
@@ -342,10 +342,6 @@ pub struct Cluster {
     pub controller: i32,
     pub nodes: Vec<ClusterNode>,
 }
-
-/// DescribeCluster's kinds of nodes.
-const ENDPOINTS_BROKERS: i8 = 1;
-const ENDPOINTS_CONTROLLERS: i8 = 2;
 
 impl Client {
     /// The cluster's id, and its brokers, or its controllers if the client was pointed at controllers.
@@ -422,10 +418,14 @@ pub(super) fn describe_cluster_request(
     of_controllers: bool,
     include_fenced: bool,
 ) -> impl Fn(i16) -> DescribeClusterRequest {
-    let kind = if of_controllers { ENDPOINTS_CONTROLLERS } else { ENDPOINTS_BROKERS };
+    let kind = if of_controllers { endpoint_type::CONTROLLER } else { endpoint_type::BROKER };
     move |version: i16| DescribeClusterRequest {
-        endpoint_type: if version >= 1 { kind } else { ENDPOINTS_BROKERS },
-        include_fenced_brokers: version >= 2 && include_fenced,
+        endpoint_type: if version >= DescribeClusterRequest::ENDPOINT_TYPE_SINCE {
+            kind
+        } else {
+            endpoint_type::BROKER
+        },
+        include_fenced_brokers: version >= DescribeClusterRequest::INCLUDE_FENCED_BROKERS_SINCE && include_fenced,
         ..Default::default()
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use protocol::api::ApiKey;
+use protocol::enums::{config_operation, config_resource_type, election_type, upgrade_type};
 use protocol::error::ErrorCode;
 use protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -15,9 +16,6 @@ use super::consumer::TopicPartition;
 use super::metadata::Broker;
 use super::{Address, Client, ClientError, ClusterNode, Target};
 
-const OP_SET: i8 = 0;
-const OP_DELETE: i8 = 1;
-
 /// A configurable thing; kinds are numbered as in the protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resource {
@@ -26,11 +24,11 @@ pub struct Resource {
 }
 
 impl Resource {
-    pub const TOPIC: i8 = 2;
-    pub const BROKER: i8 = 4;
-    pub const BROKER_LOGGER: i8 = 8;
-    pub const CLIENT_METRICS: i8 = 16;
-    pub const GROUP: i8 = 32;
+    pub const TOPIC: i8 = config_resource_type::TOPIC;
+    pub const BROKER: i8 = config_resource_type::BROKER;
+    pub const BROKER_LOGGER: i8 = config_resource_type::BROKER_LOGGER;
+    pub const CLIENT_METRICS: i8 = config_resource_type::CLIENT_METRICS;
+    pub const GROUP: i8 = config_resource_type::GROUP;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,8 +44,8 @@ pub struct ConfigDescription {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
 pub enum Election {
-    Preferred = 0,
-    Unclean = 1,
+    Preferred = election_type::PREFERRED,
+    Unclean = election_type::UNCLEAN,
 }
 
 pub type ElectionResult = (TopicPartition, Result<(), ClientError>);
@@ -55,9 +53,9 @@ pub type ElectionResult = (TopicPartition, Result<(), ClientError>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
 pub enum Upgrade {
-    Upgrade = 1,
-    SafeDowngrade = 2,
-    UnsafeDowngrade = 3,
+    Upgrade = upgrade_type::UPGRADE,
+    SafeDowngrade = upgrade_type::SAFE_DOWNGRADE,
+    UnsafeDowngrade = upgrade_type::UNSAFE_DOWNGRADE,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -147,8 +145,8 @@ impl Client {
         delete: &[String],
         set: &[(String, String)],
     ) -> Result<(), ClientError> {
-        let deletions = delete.iter().map(|name| (name.as_str(), OP_DELETE, ""));
-        let settings = set.iter().map(|(name, value)| (name.as_str(), OP_SET, value.as_str()));
+        let deletions = delete.iter().map(|name| (name.as_str(), config_operation::DELETE, ""));
+        let settings = set.iter().map(|(name, value)| (name.as_str(), config_operation::SET, value.as_str()));
         let changes: Vec<(&str, i8, &str)> = deletions.chain(settings).collect();
         let build = |_: i16| IncrementalAlterConfigsRequest {
             resources: vec![AlterConfigsResource {
@@ -354,7 +352,7 @@ impl<'a> FeatureUpdates<'a> {
             feature: update.name.as_str().into(),
             max_version_level: update.level,
             // The first version knew only of downgrades that are allowed.
-            allow_downgrade: self.version == 0 && update.upgrade != Upgrade::Upgrade,
+            allow_downgrade: self.version < FeatureUpdateKey::UPGRADE_TYPE_SINCE && update.upgrade != Upgrade::Upgrade,
             upgrade_type: update.upgrade as i8,
             ..Default::default()
         };

@@ -236,8 +236,16 @@ impl Connection {
     /// KIP-511: a broker that does not know our version says so in a version 0 answer that lists its own.
     fn negotiate(&mut self, deadline: Instant) -> Result<(), ClientError> {
         let request = |version: i16| ApiVersionsRequest {
-            client_software_name: if version >= 3 { "zwirn".into() } else { "".into() },
-            client_software_version: if version >= 3 { env!("CARGO_PKG_VERSION").into() } else { "".into() },
+            client_software_name: if version >= ApiVersionsRequest::CLIENT_SOFTWARE_NAME_SINCE {
+                "zwirn".into()
+            } else {
+                "".into()
+            },
+            client_software_version: if version >= ApiVersionsRequest::CLIENT_SOFTWARE_VERSION_SINCE {
+                env!("CARGO_PKG_VERSION").into()
+            } else {
+                "".into()
+            },
             ..Default::default()
         };
         let mut version = *ApiKey::ApiVersions.versions().end();

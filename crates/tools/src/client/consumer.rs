@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
+use protocol::enums::{list_offsets_timestamp, replica_id};
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use protocol::messages::fetch_response::PartitionData;
@@ -15,8 +16,8 @@ use protocol::wire::Uuid;
 use super::metadata::Topics;
 use super::{Answer, Client, ClientError, Target};
 
-pub const LATEST: i64 = -1;
-pub const EARLIEST: i64 = -2;
+pub const LATEST: i64 = list_offsets_timestamp::LATEST;
+pub const EARLIEST: i64 = list_offsets_timestamp::EARLIEST;
 
 pub type TopicPartition = (String, i32);
 
@@ -190,11 +191,11 @@ impl Consumer {
         for (key, offset) in partitions {
             let epoch = self.client.metadata.partition(&key.0, key.1).map_or(-1, |partition| partition.leader_epoch);
             let id = self.client.metadata.topics.get(&key.0).map_or(Uuid::ZERO, |topic| topic.id);
-            let by_id = version >= 13;
+            let by_id = version >= FetchTopic::TOPIC_ID_SINCE;
             let (name, id) = if by_id { ("", id) } else { (key.0.as_str(), Uuid::ZERO) };
             let partition = FetchPartition {
                 partition: key.1,
-                current_leader_epoch: if version >= 9 { epoch } else { -1 },
+                current_leader_epoch: if version >= FetchPartition::CURRENT_LEADER_EPOCH_SINCE { epoch } else { -1 },
                 fetch_offset: *offset,
                 partition_max_bytes: self.config.partition_max_bytes,
                 ..Default::default()
@@ -467,7 +468,7 @@ impl Client {
                 }
             }
             ListOffsetsRequest {
-                replica_id: -1,
+                replica_id: replica_id::CONSUMER,
                 isolation_level: i8::from(read_committed),
                 topics,
                 ..Default::default()

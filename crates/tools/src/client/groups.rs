@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use protocol::api::ApiKey;
 use protocol::codec::{Request, decode_all};
+use protocol::enums::{coordinator_type, member_type};
 use protocol::error::ErrorCode;
 use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use protocol::messages::offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
@@ -71,8 +72,8 @@ impl Default for Committer<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
 pub enum CoordinatorKind {
-    Group = 0,
-    Transaction = 1,
+    Group = coordinator_type::GROUP,
+    Transaction = coordinator_type::TRANSACTION,
 }
 
 pub type PerPartition = BTreeMap<TopicPartition, Result<(), ClientError>>;
@@ -102,9 +103,13 @@ impl Client {
     /// The coordinator of a group or of a transactional id; its address joins the known brokers. One attempt.
     pub fn find_coordinator(&mut self, kind: CoordinatorKind, key: &str) -> Result<i32, ClientError> {
         let answer = self.once(Target::Any, |version| FindCoordinatorRequest {
-            key: if version < 4 { key.into() } else { "".into() },
+            key: if version < FindCoordinatorRequest::COORDINATOR_KEYS_SINCE { key.into() } else { "".into() },
             key_type: kind as i8,
-            coordinator_keys: if version < 4 { vec![] } else { vec![key.into()] },
+            coordinator_keys: if version < FindCoordinatorRequest::COORDINATOR_KEYS_SINCE {
+                vec![]
+            } else {
+                vec![key.into()]
+            },
             ..Default::default()
         })?;
         let response = answer.get()?;
@@ -179,8 +184,16 @@ impl Client {
         let mut out = Vec::new();
         for node in nodes {
             let build = |version: i16| ListGroupsRequest {
-                states_filter: if version >= 4 { states.iter().map(|s| s.as_str().into()).collect() } else { vec![] },
-                types_filter: if version >= 5 { types.iter().map(|s| s.as_str().into()).collect() } else { vec![] },
+                states_filter: if version >= ListGroupsRequest::STATES_FILTER_SINCE {
+                    states.iter().map(|s| s.as_str().into()).collect()
+                } else {
+                    vec![]
+                },
+                types_filter: if version >= ListGroupsRequest::TYPES_FILTER_SINCE {
+                    types.iter().map(|s| s.as_str().into()).collect()
+                } else {
+                    vec![]
+                },
                 ..Default::default()
             };
             let answer = self
@@ -245,7 +258,7 @@ impl Client {
                     epoch: Some(member.member_epoch),
                     assignment: partitions(&member.assignment),
                     target: partitions(&member.target_assignment),
-                    upgraded: (member.member_type >= 0).then_some(member.member_type == 1),
+                    upgraded: (member.member_type >= 0).then_some(member.member_type == member_type::CONSUMER),
                 })
                 .collect(),
         })
@@ -291,7 +304,7 @@ impl Client {
         let build = |version: i16| {
             use offset_fetch_request::{OffsetFetchRequestTopic, OffsetFetchRequestTopics};
             let group_id = group.into();
-            if version < 8 {
+            if version < OffsetFetchRequest::GROUPS_SINCE {
                 let topics = grouped.as_ref().map(|topics| {
                     let topic = |(name, partitions): (&String, &Vec<i32>)| OffsetFetchRequestTopic {
                         name: name.clone().into(),

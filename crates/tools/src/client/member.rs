@@ -65,6 +65,11 @@ pub struct ClassicMember {
 }
 
 impl ClassicMember {
+    /// The `group.instance.id`, for a request whose version has the field.
+    fn instance_id(&self, has_field: bool) -> Option<protocol::wire::Str<'static>> {
+        self.config.instance_id.clone().filter(|_| has_field).map(Into::into)
+    }
+
     pub fn new(config: MemberConfig) -> ClassicMember {
         let now = Instant::now();
         ClassicMember {
@@ -219,9 +224,13 @@ impl ClassicMember {
         let version = self.send(consumer, |member, version| JoinGroupRequest {
             group_id: member.config.group.clone().into(),
             session_timeout_ms: member.config.session_timeout_ms,
-            rebalance_timeout_ms: if version >= 1 { member.config.rebalance_timeout_ms } else { -1 },
+            rebalance_timeout_ms: if version >= JoinGroupRequest::REBALANCE_TIMEOUT_MS_SINCE {
+                member.config.rebalance_timeout_ms
+            } else {
+                -1
+            },
             member_id: member.member_id.clone().into(),
-            group_instance_id: member.config.instance_id.clone().filter(|_| version >= 5).map(Into::into),
+            group_instance_id: member.instance_id(version >= JoinGroupRequest::GROUP_INSTANCE_ID_SINCE),
             protocol_type: PROTOCOL_TYPE.into(),
             protocols: vec![JoinGroupRequestProtocol {
                 name: ASSIGNOR.into(),
@@ -262,9 +271,9 @@ impl ClassicMember {
             group_id: member.config.group.clone().into(),
             generation_id: member.generation,
             member_id: member.member_id.clone().into(),
-            group_instance_id: member.config.instance_id.clone().filter(|_| version >= 3).map(Into::into),
-            protocol_type: (version >= 5).then(|| PROTOCOL_TYPE.into()),
-            protocol_name: (version >= 5).then(|| protocol.clone().into()),
+            group_instance_id: member.instance_id(version >= SyncGroupRequest::GROUP_INSTANCE_ID_SINCE),
+            protocol_type: (version >= SyncGroupRequest::PROTOCOL_TYPE_SINCE).then(|| PROTOCOL_TYPE.into()),
+            protocol_name: (version >= SyncGroupRequest::PROTOCOL_NAME_SINCE).then(|| protocol.clone().into()),
             assignments: assignments
                 .iter()
                 .map(|(member, bytes)| SyncGroupRequestAssignment {
@@ -351,7 +360,7 @@ impl ClassicMember {
             group_id: member.config.group.clone().into(),
             generation_id: member.generation,
             member_id: member.member_id.clone().into(),
-            group_instance_id: member.config.instance_id.clone().filter(|_| version >= 3).map(Into::into),
+            group_instance_id: member.instance_id(version >= HeartbeatRequest::GROUP_INSTANCE_ID_SINCE),
             ..Default::default()
         })?;
         let frame = self.connection(consumer)?.receive(now + ANSWER)?;
@@ -393,13 +402,17 @@ impl ClassicMember {
         let sent = self.send(consumer, |member, version| {
             let identity = MemberIdentity {
                 member_id: member.member_id.clone().into(),
-                reason: (version >= 5).then(|| "the consumer is being closed".into()),
+                reason: (version >= MemberIdentity::REASON_SINCE).then(|| "the consumer is being closed".into()),
                 ..Default::default()
             };
             LeaveGroupRequest {
                 group_id: member.config.group.clone().into(),
-                member_id: if version < 3 { member.member_id.clone().into() } else { "".into() },
-                members: if version < 3 { vec![] } else { vec![identity] },
+                member_id: if version < LeaveGroupRequest::MEMBERS_SINCE {
+                    member.member_id.clone().into()
+                } else {
+                    "".into()
+                },
+                members: if version < LeaveGroupRequest::MEMBERS_SINCE { vec![] } else { vec![identity] },
                 ..Default::default()
             }
         });

@@ -140,12 +140,16 @@ fn request(topics: Topics<'_>, create: bool, version: i16) -> MetadataRequest<'_
             .collect::<Vec<_>>()
     };
     let topics = match topics {
-        Topics::All if version == 0 => Some(vec![]),
+        Topics::All if version < MetadataRequest::TOPICS_NULLABLE_SINCE => Some(vec![]),
         Topics::All => None,
         Topics::None => Some(vec![]),
         Topics::Named(names) => Some(named(names)),
     };
-    MetadataRequest { topics, allow_auto_topic_creation: create || version < 4, ..Default::default() }
+    MetadataRequest {
+        topics,
+        allow_auto_topic_creation: create || version < MetadataRequest::ALLOW_AUTO_TOPIC_CREATION_SINCE,
+        ..Default::default()
+    }
 }
 
 impl Client {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use protocol::enums::member_epoch;
 use protocol::error::ErrorCode;
 use protocol::messages::consumer_group_heartbeat_request::TopicPartitions;
 use protocol::messages::consumer_group_heartbeat_response::Assignment;
@@ -19,8 +20,6 @@ use crate::random::random_uuid;
 
 /// Epochs with a meaning of their own.
 const JOINING: i32 = 0;
-const LEAVING: i32 = -1;
-const LEAVING_FOR_NOW: i32 = -2;
 const BACKOFF: Duration = Duration::from_millis(100);
 
 pub struct NewMember {
@@ -233,11 +232,11 @@ impl NewMember {
             return;
         }
         self.auto_commit(consumer);
-        let epoch = if self.config.instance_id.is_some() { LEAVING_FOR_NOW } else { LEAVING };
+        let epoch = if self.config.instance_id.is_some() { member_epoch::LEAVE_STATIC } else { member_epoch::LEAVE };
         self.owes_owned = false;
         self.subscription_told = true;
         // Whatever the answer: there is nothing left to do about it.
         let _ = self.send(epoch, consumer);
-        self.epoch = LEAVING;
+        self.epoch = member_epoch::LEAVE;
     }
 }

@@ -1,5 +1,6 @@
 //! Client quotas, as the admin client asks for them.
 
+use protocol::enums::quota_match_type;
 use protocol::error::ErrorCode;
 use protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use protocol::messages::describe_client_quotas_request::ComponentData;
@@ -34,11 +35,12 @@ pub struct Filter {
 impl Filter {
     /// One entity, or the default one.
     pub fn one(kind: &str, name: Option<String>) -> Filter {
-        Filter { kind: kind.to_owned(), match_type: i8::from(name.is_none()), name }
+        let match_type = if name.is_some() { quota_match_type::EXACT } else { quota_match_type::DEFAULT };
+        Filter { kind: kind.to_owned(), match_type, name }
     }
 
     pub fn any(kind: &str) -> Filter {
-        Filter { kind: kind.to_owned(), match_type: 2, name: None }
+        Filter { kind: kind.to_owned(), match_type: quota_match_type::SPECIFIED, name: None }
     }
 }
 

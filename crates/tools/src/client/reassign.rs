@@ -34,9 +34,10 @@ impl Client {
                 partitions,
                 ..Default::default()
             });
+            let has_flag = version >= AlterPartitionReassignmentsRequest::ALLOW_REPLICATION_FACTOR_CHANGE_SINCE;
             AlterPartitionReassignmentsRequest {
                 timeout_ms: REQUEST_TIMEOUT_MS,
-                allow_replication_factor_change: version < 1 || may_change_factor,
+                allow_replication_factor_change: !has_flag || may_change_factor,
                 topics: topics.collect(),
                 ..Default::default()
             }

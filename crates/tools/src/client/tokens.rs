@@ -35,7 +35,8 @@ impl Client {
     ) -> Result<DelegationToken, ClientError> {
         let build = |version: i16| {
             // Older versions know no owner; then the default is the only value that can be written.
-            let named = |text: fn(&Principal) -> &str| match (owner, version >= 3) {
+            let has_owner = version >= CreateDelegationTokenRequest::OWNER_PRINCIPAL_TYPE_SINCE;
+            let named = |text: fn(&Principal) -> &str| match (owner, has_owner) {
                 (Some(owner), _) => Some(text(owner).into()),
                 (None, true) => None,
                 (None, false) => Some("".into()),

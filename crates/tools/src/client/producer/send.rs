@@ -141,7 +141,9 @@ impl Producer {
         let Some(link) = self.links.get(&node) else { return false };
         let version = match link.versions.common(protocol::api::ApiKey::Produce) {
             // From version 12 on a broker takes it for granted that it may add partitions to the transaction (KIP-890).
-            Ok(version) if self.config.transactional_id.is_some() => version.min(11),
+            Ok(version) if self.config.transactional_id.is_some() => {
+                version.min(ProduceRequest::TRANSACTION_V2_SINCE - 1)
+            }
             Ok(version) => version,
             Err(error) => {
                 self.fail_everything(&error);
@@ -204,7 +206,7 @@ impl Producer {
                 records: Some(Records::Inline(batch.bytes().into())),
                 ..Default::default()
             };
-            let by_id = version >= 13;
+            let by_id = version >= TopicProduceData::TOPIC_ID_SINCE;
             let topic_id = self.client.metadata.topics.get(&key.0).map_or(Uuid::ZERO, |topic| topic.id);
             let name = if by_id { "" } else { key.0.as_str() };
             let topic_id = if by_id { topic_id } else { Uuid::ZERO };
