@@ -1,5 +1,5 @@
-//! SHA-2, HMAC and PBKDF2 without type parameters, so that all of their code is made in this crate, which the dev profile
-//! optimizes: thousands of rounds make a key of a password.
+//! SHA-2, HMAC and PBKDF2 behind functions without type parameters. Their code is therefore generated in this crate,
+//! which the dev profile optimizes, because PBKDF2 runs thousands of rounds per password.
 
 use hmac::digest::KeyInit;
 use hmac::{Hmac, Mac};
@@ -23,7 +23,7 @@ impl Hash {
         }
     }
 
-    /// HMAC of `text`, whose parts follow each other.
+    /// The HMAC of the concatenated parts of `text`.
     pub fn mac(self, key: &[u8], text: &[&[u8]]) -> Vec<u8> {
         match self {
             Hash::Sha256 => mac::<Hmac<Sha256>>(key, text),
@@ -31,11 +31,11 @@ impl Hash {
         }
     }
 
-    /// PBKDF2 with one block, as long as the hash.
+    /// PBKDF2 with one block, so the key is as long as the hash.
     pub fn key_of_password(self, password: &[u8], salt: &[u8], iterations: i32) -> Vec<u8> {
         match self {
-            Hash::Sha256 => rounds::<Hmac<Sha256>>(password, salt, iterations),
-            Hash::Sha512 => rounds::<Hmac<Sha512>>(password, salt, iterations),
+            Hash::Sha256 => pbkdf2::<Hmac<Sha256>>(password, salt, iterations),
+            Hash::Sha512 => pbkdf2::<Hmac<Sha512>>(password, salt, iterations),
         }
     }
 }
@@ -50,7 +50,7 @@ fn mac<M: Mac + KeyInit>(key: &[u8], text: &[&[u8]]) -> Vec<u8> {
     mac.finalize().into_bytes().to_vec()
 }
 
-fn rounds<M: Mac + KeyInit + Clone>(password: &[u8], salt: &[u8], iterations: i32) -> Vec<u8> {
+fn pbkdf2<M: Mac + KeyInit + Clone>(password: &[u8], salt: &[u8], iterations: i32) -> Vec<u8> {
     let keyed = keyed::<M>(password);
     let mut block = keyed.clone().chain_update(salt).chain_update([0, 0, 0, 1]).finalize().into_bytes();
     let mut out = block.to_vec();
@@ -69,9 +69,9 @@ mod tests {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// RFC 4231, case 2, and the same password, salt and rounds that RFC 6070 has for SHA-1.
+    /// The vectors are case 2 of RFC 4231, and the password, salt and iterations that RFC 6070 uses for SHA-1.
     #[test]
-    fn as_others_reckon() {
+    fn results_match_the_reference_vectors() {
         let macs =
             [Hash::Sha256, Hash::Sha512].map(|hash| hex(&hash.mac(b"Jefe", &[b"what do ya want ", b"for nothing?"])));
         assert_eq!(macs[0], "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843");

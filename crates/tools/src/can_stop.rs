@@ -1,4 +1,4 @@
-//! `zwirn can-stop`: may a node be restarted now, what would be missing meanwhile, and what helps.
+//! `zwirn can-stop` reports whether a node can be restarted now, what would be unavailable without it, and what to do.
 
 use chronicle::stop::{judge, to_json};
 
@@ -9,7 +9,7 @@ use crate::why::named;
 
 const PROGRAM: Program = Program {
     name: "can-stop",
-    about: "Says whether a node may be restarted now without anybody missing it. Exit code: 0 yes, 1 no, 2 it cannot be said.",
+    about: "Checks whether a node can be restarted now without an outage. Exit code: 0 yes, 1 no, 2 unknown.",
     examples: &[
         "zwirn can-stop 2 --bootstrap-server localhost:9092",
         "until zwirn can-stop 2 --bootstrap-server localhost:9092; do sleep 5; done",
@@ -17,8 +17,8 @@ const PROGRAM: Program = Program {
     options: &[
         value("bootstrap-server", "", "Brokers to start from."),
         value("command-config", "", "Properties file for the client."),
-        value("node", "", "The node's node.id; may stand without the option's name."),
-        flag("json", "", "Print one object."),
+        value("node", "", "The node's node.id; the option name may be omitted."),
+        flag("json", "", "Print one JSON object."),
     ],
     commands: &[],
 };

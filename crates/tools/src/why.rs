@@ -1,4 +1,4 @@
-//! `zwirn why`: what became of a topic, a broker or a group, and why, as all nodes remember it.
+//! `zwirn why` explains what happened to a topic, a broker or a group, from the recordings of all nodes.
 
 use chronicle::{About, Recording, Seen, Sentence, merge, tell};
 use protocol::json::quoted;
@@ -11,7 +11,7 @@ use crate::terminal::{Terminal, timestamp};
 
 const PROGRAM: Program = Program {
     name: "why",
-    about: "Says in sentences what became of a topic, a broker or a group, and why. The newest comes last; times are UTC.",
+    about: "Explains what happened to a topic, a broker or a group, and why. The newest event comes last. Times are UTC.",
     examples: &[
         "zwirn why orders --bootstrap-server localhost:9092",
         "zwirn why orders:7 --bootstrap-server localhost:9092",
@@ -22,25 +22,25 @@ const PROGRAM: Program = Program {
         value("bootstrap-server", "", "Brokers to start from."),
         value("bootstrap-controller", "", "Controllers to start from, instead of brokers."),
         value("command-config", "", "Properties file for the client."),
-        value("topic", "", "The topic, or topic:partition; may stand without the option's name."),
+        value("topic", "", "The topic, or topic:partition; the option name may be omitted."),
         value("broker", "", "A node, by its node.id."),
         value("group", "", "A group of consumers."),
         value("last", "", "How many sentences to print, 40 if not given."),
-        flag("json", "", "One object a line, with the events that a sentence is made of."),
+        flag("json", "", "Print one JSON object per sentence, with the events behind it."),
     ],
     commands: &[],
 };
 
 const LAST: usize = 40;
 
-/// What was found out, for people and programs.
+/// The result of a query, for the terminal and for the web page.
 pub struct Why {
-    /// How things are now.
+    /// Lines that describe the current state.
     pub now: Vec<String>,
     pub sentences: Vec<Sentence>,
-    /// What the sentences point into.
+    /// The events that the sentences refer to by index.
     pub seen: Vec<Seen>,
-    /// Whose part is missing, and why.
+    /// One line for each node whose recording is missing, with the reason.
     pub missing: Vec<String>,
 }
 
@@ -63,7 +63,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
 }
 
-/// What stands alone gets the name of its option.
+/// Inserts the option `name` before each positional argument.
 pub(crate) fn named(args: &[String], program: &Program, name: &str) -> Vec<String> {
     let takes_value = |arg: &String| {
         let is_it = |option: &Option_| option.kind != crate::argparse::Kind::Flag && arg[2..] == *option.long;
@@ -89,7 +89,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         (None, Some(broker), None) => ask(&mut client, None, About::Broker(broker), Vec::new())?,
         (None, None, Some(group)) => of_group(&mut client, group)?,
         (None, None, None) => ask(&mut client, None, About::Everything, Vec::new())?,
-        _ => return Err("one question at a time: a topic, --broker or --group".to_owned()),
+        _ => return Err("specify only one of a topic, --broker and --group".to_owned()),
     };
     let earlier = why.sentences.len().saturating_sub(last);
     if parsed.has("json") {
@@ -112,7 +112,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         terminal.line(format_args!("{} {}", time.trim(), sentence.text));
     }
     if why.sentences.is_empty() {
-        terminal.line("Nothing has happened to it that any node remembers.");
+        terminal.line("No node has recorded an event about it.");
     }
     why.missing.iter().for_each(|line| terminal.line(line));
     Ok(())
@@ -140,7 +140,7 @@ pub fn of_topic(client: &mut Client, asked: &str) -> Result<Why, String> {
     ask(client, Some(topic), About::Topic { topic: topic.to_owned(), partition, replicas }, now)
 }
 
-/// Healthy partitions are counted, the others named.
+/// Describes the current state. Healthy partitions are counted, and the others are listed.
 fn state(topic: &TopicDescription, partition: Option<i32>) -> Vec<String> {
     let name = &topic.name;
     let mut out = Vec::new();
@@ -181,16 +181,16 @@ pub fn of_group(client: &mut Client, group: &str) -> Result<Why, String> {
     ask(client, Some(HOME), About::Group { group: group.to_owned(), home }, Vec::new())
 }
 
-/// What all nodes remember; of what happened to partitions only that of `topic`, if there is one.
+/// Fetches the recordings of all nodes. With a `topic`, they include only that topic's partition events.
 pub fn ask(client: &mut Client, topic: Option<&str>, about: About, now: Vec<String>) -> Result<Why, String> {
     let recordings = client.recordings(topic).map_err(|error| error.exception())?;
     if let (true, Some((_, Silence::Denied))) = (recordings.told.is_empty(), recordings.silent.first()) {
-        return Err("Cluster authorization failed: it takes the right to DESCRIBE the cluster.".to_owned());
+        return Err("Cluster authorization failed: this command needs DESCRIBE on the cluster.".to_owned());
     }
     let missing = recordings.silent.iter().map(|(id, silence)| match silence {
-        Silence::Away => format!("Node {id} does not answer: what it alone knows is missing."),
-        Silence::Stranger => format!("Node {id} has nothing to tell: it is one of Apache Kafka, or older than this."),
-        Silence::Denied => format!("Node {id} does not tell you: it takes the right to DESCRIBE the cluster."),
+        Silence::Away => format!("Node {id} does not answer, so its own events are missing."),
+        Silence::Stranger => format!("Node {id} records no events: it runs Apache Kafka or an older Zwirn."),
+        Silence::Denied => format!("Node {id} denied the request: it needs DESCRIBE on the cluster."),
     });
     let missing = missing.collect();
     let seen = merge(recordings.told.into_iter().collect::<Vec<Recording>>());
