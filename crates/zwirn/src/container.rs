@@ -1,5 +1,5 @@
-//! The first process of a container: makes a configuration of its variables, formats at the first start, and becomes the
-//! server, so that signals reach that. As root it first becomes the user whom the volume belongs to.
+//! The first process of a container. It writes the configuration, formats at the first start, and execs the server, so that
+//! signals reach the server. If it runs as root, it first switches to the volume's owner.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -11,25 +11,25 @@ use std::process::{Command, ExitCode};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::geteuid;
-use tools::container::{Place, wanted};
+use tools::container::{Context, plan};
 
 use crate::local;
 use crate::platform;
 use crate::say::{complain, say};
 
-/// The start scripts of other images, whose places are taken by links to this program.
+/// The paths of other images' start scripts. In this image they are links to this program.
 const STARTS: [&str; 4] =
     ["/etc/kafka/docker/run", "/opt/bitnami/scripts/kafka/run.sh", CONFIGURES_AND_STARTS, STARTS_ONLY];
 const CONFIGURES_AND_STARTS: &str = "/etc/confluent/docker/run";
 const STARTS_ONLY: &str = "/etc/confluent/docker/launch";
-/// Test kits add commands to this script, which do their work between the making of the configuration and the start.
+/// Test kits append commands to this script. They run after the configuration is written and before the server starts.
 const CONFIGURE: &str = "/etc/confluent/docker/configure";
-/// What images run before the command that they are given.
+/// Other images' entrypoints, which exec their arguments.
 const ENTRIES: [&str; 2] = ["/__cacert_entrypoint.sh", "/opt/bitnami/scripts/kafka/entrypoint.sh"];
 const CONFIG: &str = "/opt/kafka/config/server.properties";
-/// Where images keep data. The first is a volume of the image itself, and so the last to be asked whether it is one.
+/// The images' data directories. The first is always a volume, so a mount there says nothing about the user's intent.
 const DATA: [&str; 4] = ["/var/lib/kafka/data", "/bitnami/kafka/data", "/tmp/kafka-logs", "/tmp/kraft-combined-logs"];
-/// What users mount to say how much is logged; the image has no such files.
+/// Users mount these files to set log levels. The image itself has none of them.
 const LOG4J: [&str; 4] = [
     "/mnt/shared/config/log4j2.yaml",
     "/mnt/shared/config/log4j.properties",
@@ -37,12 +37,12 @@ const LOG4J: [&str; 4] = [
     "/opt/kafka/config/log4j.properties",
 ];
 const LOG4J_OPTS: &str = "KAFKA_LOG4J_OPTS";
-/// Of apache/kafka and confluentinc/cp-kafka, and of bitnami/kafka.
+/// The user id of Apache's and Confluent's images, and that of Bitnami's.
 const USERS: [u32; 2] = [1000, 1001];
-/// Looked at for their owner. A volume belongs to one user, or has been meddled with at its root.
+/// The number of a directory's entries whose permissions are checked. A wrong owner shows at the top of a volume.
 const ENTRIES_MAX: usize = 100;
 
-/// Does what is wanted of a start script, if this program was called by the name of one.
+/// Acts as a start script or entrypoint if the program was called by the path of one.
 pub fn called(called: &str, args: &[String]) -> Option<ExitCode> {
     match args {
         [command, rest @ ..] if ENTRIES.contains(&called) => {
@@ -58,9 +58,8 @@ pub fn called(called: &str, args: &[String]) -> Option<ExitCode> {
 const HELP: &str = "\
 zwirn container [configure] [NAME=VALUE]...
 
-Runs the node that the environment describes: with the variables and mounted files of the images apache/kafka,
-confluentinc/cp-kafka and bitnami/kafka. docs/containers.md says more. After configure it only writes the
-server.properties of that node.
+Runs the node that the environment describes. It reads the variables and mounted files of Apache's, Confluent's and
+Bitnami's Kafka images; see docs/containers.md. With configure, it only writes the node's server.properties.
 ";
 
 pub fn run(args: &[String], called: &str) -> ExitCode {
@@ -69,7 +68,7 @@ pub fn run(args: &[String], called: &str) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let result = match called {
-        CONFIGURES_AND_STARTS => additions().and_then(|()| start(args, STARTS_ONLY)),
+        CONFIGURES_AND_STARTS => run_appended_commands().and_then(|()| start(args, STARTS_ONLY)),
         _ => start(args, called),
     };
     match result {
@@ -81,8 +80,8 @@ pub fn run(args: &[String], called: &str) -> ExitCode {
     }
 }
 
-/// Runs [`CONFIGURE`], if somebody has added something to it.
-fn additions() -> Result<(), String> {
+/// Runs [`CONFIGURE`] if commands were appended to it.
+fn run_appended_commands() -> Result<(), String> {
     let text = fs::read_to_string(CONFIGURE).unwrap_or_default();
     let is_own = |line: &str| line.trim().is_empty() || line.starts_with('#') || line == "zwirn container configure";
     if text.lines().all(is_own) {
@@ -92,54 +91,55 @@ fn additions() -> Result<(), String> {
     if status.success() { Ok(()) } else { Err(format!("{CONFIGURE}: {status}")) }
 }
 
-/// Returns only if nothing but the configuration is wanted.
+/// Execs the server. It returns `Ok` only for `configure`.
 fn start(args: &[String], called: &str) -> Result<(), String> {
-    let again = args;
-    let (is_for_others, args) = match args {
+    let original_args = args;
+    let (only_configures, args) = match args {
         [first, rest @ ..] if first == "configure" => (true, rest),
         _ => (false, args),
     };
     let mounts = mounts();
     let is_mount = |path: &str| mounts.iter().any(|mount| mount == path);
-    let place = Place {
+    let context = Context {
         is_bitnami: called.starts_with("/opt/bitnami/"),
         mounted: is_mount(CONFIG).then(|| CONFIG.to_owned()),
         data_dir: &|is_bitnami| data_dir(is_bitnami, &mounts),
     };
-    let wanted = wanted(args, &place)?;
-    let dirs = wanted.directories();
+    let plan = plan(args, &context)?;
+    let dirs = plan.directories();
     let own = local::own_file()?;
     if geteuid().is_root() {
-        let usual = USERS[usize::from(wanted.is_bitnami)];
+        let usual = USERS[usize::from(plan.is_bitnami)];
         let (user, group) = owner(&dirs, usual).map_err(|(dir, error)| format!("{}: {error}", dir.display()))?;
         if user != 0 {
             let config_dir = CONFIG.rsplit_once('/').map_or("/", |(dir, _)| dir);
             if !is_mount(config_dir) {
-                // Where that fails there is another place for the file.
+                // If this fails, `write` keeps the file in memory.
                 let _ = chown(config_dir, Some(user), None);
                 let _ = fs::remove_file(CONFIG).or_else(|_| chown(CONFIG, Some(user), None));
             }
-            let error = Command::new(own).arg0(called).args(own_args(called)).args(again).uid(user).gid(group).exec();
+            let error =
+                Command::new(own).arg0(called).args(own_args(called)).args(original_args).uid(user).gid(group).exec();
             return Err(format!("cannot become user {user}: {error}"));
         }
     }
-    for remark in &wanted.remarks {
+    for remark in &plan.remarks {
         complain!("zwirn container: {remark}");
     }
-    let write = || write(&wanted.properties, is_mount(CONFIG)).map_err(|error| format!("{CONFIG}: {error}"));
-    if is_for_others {
+    let write = || write(&plan.properties, is_mount(CONFIG)).map_err(|error| format!("{CONFIG}: {error}"));
+    if only_configures {
         return write().map(drop);
     }
     for dir in &dirs {
         usable(dir)?;
     }
-    for line in wanted.format().map_err(explained)? {
+    for line in plan.format().map_err(explained)? {
         say!("{line}");
     }
     let file = write()?;
-    // As a JVM's command line has it, for whoever looks for a broker's process.
+    // Scripts find a broker's process by the `kafka.Kafka` in its command line.
     let mut server = Command::new(own);
-    server.env("KAFKA_OPTS", &wanted.kafka_opts);
+    server.env("KAFKA_OPTS", &plan.kafka_opts);
     if let Some(file) =
         LOG4J.iter().find(|file| Path::new(file).exists()).filter(|_| std::env::var_os(LOG4J_OPTS).is_none())
     {
@@ -149,18 +149,18 @@ fn start(args: &[String], called: &str) -> Result<(), String> {
     Err(format!("the server cannot be started: {error}"))
 }
 
-/// To come here again: by the name of a start script, or by the command.
+/// Returns the arguments that lead back here after an exec. A start script is recognized by its path and needs none.
 fn own_args(called: &str) -> &'static [&'static str] {
     if STARTS.contains(&called) || ENTRIES.contains(&called) { &[] } else { &["container"] }
 }
 
-/// Places that something is mounted at.
+/// Returns the mount points.
 fn mounts() -> Vec<String> {
     let text = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     text.lines().filter_map(|line| Some(line.split(' ').nth(4)?.replace("\\040", " "))).collect()
 }
 
-/// Where data are already, or else where something is mounted, or else where the image has its volume.
+/// Prefers a directory that has data, then one on a mounted volume, then the image's default.
 fn data_dir(is_bitnami: bool, mounts: &[String]) -> String {
     let has_data = |dir: &&&str| Path::new(dir).join("meta.properties").exists();
     let is_below_mount = |dir: &&&str| mounts.iter().any(|mount| mount != "/" && Path::new(dir).starts_with(mount));
@@ -168,7 +168,7 @@ fn data_dir(is_bitnami: bool, mounts: &[String]) -> String {
     (*found.unwrap_or(&DATA[usize::from(is_bitnami)])).to_owned()
 }
 
-/// Whose data these are; directories without any are made, and given away if they are root's.
+/// Returns the user and group that own the data. It creates missing directories and hands root's unformatted ones to that user.
 fn owner(dirs: &[PathBuf], usual: u32) -> Result<(u32, u32), (PathBuf, io::Error)> {
     let with_data = dirs.iter().find_map(|dir| fs::metadata(dir.join("meta.properties")).ok());
     let made = dirs.iter().find_map(|dir| fs::metadata(dir).ok().filter(|found| found.uid() != 0));
@@ -180,7 +180,7 @@ fn owner(dirs: &[PathBuf], usual: u32) -> Result<(u32, u32), (PathBuf, io::Error
             if is_roots { chown(dir, Some(user), Some(group)) } else { Ok(()) }
         };
         match give() {
-            // The user is told when it matters.
+            // `usable` reports this later.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
             result => result.map_err(|error| (dir.clone(), error))?,
         }
@@ -192,7 +192,7 @@ fn usable(dir: &Path) -> Result<(), String> {
     let made = fs::create_dir_all(dir);
     let existing = dir.ancestors().find(|dir| dir.exists()).unwrap_or(dir);
     let entries = fs::read_dir(existing).into_iter().flatten().flatten().take(ENTRIES_MAX).map(|entry| entry.path());
-    // What a file system keeps for itself is none of ours.
+    // `lost+found` belongs to root on every ext4 volume.
     let entries = entries.filter(|path| !path.ends_with("lost+found"));
     for path in [existing.to_owned()].into_iter().chain(entries) {
         match access(&path, Access::READ_OK | Access::WRITE_OK) {
@@ -217,12 +217,12 @@ fn usable(dir: &Path) -> Result<(), String> {
 
 fn explained(why: String) -> String {
     match why.contains("os error 28") {
-        true => format!("{why}. The volume is full: make room on it, or mount a larger one"),
+        true => format!("{why}. The volume is full: free some space, or mount a larger one"),
         false => why,
     }
 }
 
-/// Returns the file's path. It is for its owner only, since it has passwords.
+/// Returns the file's path. Only its owner can read it, because it contains passwords.
 fn write(text: &str, is_taken: bool) -> io::Result<String> {
     let create = || {
         let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(CONFIG)?;
@@ -231,6 +231,6 @@ fn write(text: &str, is_taken: bool) -> io::Result<String> {
     if !is_taken && create().is_ok() {
         return Ok(CONFIG.to_owned());
     }
-    // A root directory that is read-only, or another user's: memory that the server inherits.
+    // The path is read-only or belongs to another user, so the server inherits an in-memory file.
     platform::memory_file("server.properties", text)
 }

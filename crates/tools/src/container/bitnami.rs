@@ -1,4 +1,4 @@
-//! What the start scripts of bitnami/kafka make of variables that are no settings: log-ins, and the stores for TLS.
+//! Translates the login and TLS variables of bitnami/kafka into settings.
 
 use super::jaas_file::JaasFile;
 use super::settings::Settings;
@@ -11,7 +11,7 @@ const DEFAULT_PASSWORD_WARNING: &str = "a user has the image's public default pa
 const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
 const SCRAM: &str = "org.apache.kafka.common.security.scram.ScramLoginModule required";
 
-/// Users and passwords, separated by commas, semicolons or blanks; the image has these if none are given.
+/// Returns the clients' names and passwords. Commas, semicolons or spaces separate them.
 fn users(variables: &Variables) -> Result<Vec<(String, String)>, String> {
     let list = |name: &str, default: &str| -> Vec<String> {
         let text = variables.get(name).unwrap_or(default);
@@ -20,9 +20,7 @@ fn users(variables: &Variables) -> Result<Vec<(String, String)>, String> {
     let (users, passwords) = (list("KAFKA_CLIENT_USERS", "user"), list("KAFKA_CLIENT_PASSWORDS", DEFAULT_PASSWORD));
     if users.len() != passwords.len() {
         let (n, m) = (users.len(), passwords.len());
-        return Err(format!(
-            "KAFKA_CLIENT_USERS has {n} users, KAFKA_CLIENT_PASSWORDS {m} passwords: give one to each"
-        ));
+        return Err(format!("KAFKA_CLIENT_USERS has {n} users, but KAFKA_CLIENT_PASSWORDS has {m} passwords"));
     }
     Ok(users.into_iter().zip(passwords).collect())
 }
@@ -31,13 +29,13 @@ fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// The user by whom nodes log in to each other, or to controllers.
+/// Returns the name and password with which a node logs in to brokers or to controllers.
 fn node_user(variables: &Variables, of: &str, default: &str) -> (String, String) {
     let get = |what: &str, default: &str| variables.get(&format!("KAFKA_{of}_{what}")).unwrap_or(default).to_owned();
     (get("USER", default), get("PASSWORD", DEFAULT_PASSWORD))
 }
 
-/// Listeners and what is spoken on them.
+/// Returns each listener's name and security protocol.
 fn protocols(settings: &Settings) -> Vec<(String, String)> {
     let map = settings.get("listener.security.protocol.map");
     let map = map.unwrap_or("PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL");
@@ -64,7 +62,7 @@ fn variables_define_users(variables: &Variables, file: &JaasFile, remarks: &mut 
 pub type ScramUser = (String, (String, String));
 
 /// Adds the login settings that are not set yet, and returns the SCRAM users that the first format creates.
-pub fn log_ins(
+pub fn logins_from_variables(
     variables: &Variables,
     file: &JaasFile,
     settings: &mut Settings,
@@ -78,16 +76,20 @@ pub fn log_ins(
     let get = |settings: &Settings, key: &str| settings.get(key).unwrap_or_default().to_owned();
     let enabled = get(settings, "sasl.enabled.mechanisms");
     let users = users(variables)?;
-    let between = node_user(variables, "INTER_BROKER", "user");
+    let inter_broker = node_user(variables, "INTER_BROKER", "user");
     let controller = node_user(variables, "CONTROLLER", "controller_user");
-    let between_name = settings.get("inter.broker.listener.name").unwrap_or("INTERNAL").to_owned();
+    let inter_broker_listener = settings.get("inter.broker.listener.name").unwrap_or("INTERNAL").to_owned();
     let controllers = settings.get("controller.listener.names").unwrap_or("CONTROLLER").to_owned();
     let uses_variables = variables_define_users(variables, file, remarks);
     let mut has_default = false;
     for (listener, _) in protocols.iter().filter(|(_, protocol)| protocol.starts_with("SASL_")) {
         let name = listener.to_lowercase();
         let is_controller = controllers.split(',').any(|other| other.trim() == listener);
-        let own = if is_controller { Some(&controller) } else { (*listener == between_name).then_some(&between) };
+        let own = if is_controller {
+            Some(&controller)
+        } else {
+            (*listener == inter_broker_listener).then_some(&inter_broker)
+        };
         let mechanisms =
             if is_controller { get(settings, "sasl.mechanism.controller.protocol") } else { enabled.clone() };
         if is_controller && !mechanisms.is_empty() {
@@ -98,17 +100,10 @@ pub fn log_ins(
             if !uses_variables || settings.has(&key) {
                 continue;
             }
-            let is_plain = mechanism == "PLAIN";
-            let mut jaas = if is_plain { PLAIN } else { SCRAM }.to_owned();
-            if let Some((user, password)) = own {
-                jaas.push_str(&format!(" username={} password={}", quoted(user), quoted(password)));
-            }
             let clients = users.iter().filter(|_| !is_controller);
-            for (user, password) in clients.chain(own).filter(|_| is_plain) {
-                jaas.push_str(&format!(" user_{user}={}", quoted(password)));
-                has_default |= password == DEFAULT_PASSWORD;
-            }
-            settings.offer(&key, jaas + ";");
+            let accepted: Vec<_> = clients.chain(own).filter(|_| mechanism == "PLAIN").collect();
+            has_default |= accepted.iter().any(|(_, password)| password == DEFAULT_PASSWORD);
+            settings.offer(&key, jaas_config(mechanism, own, &accepted));
         }
     }
     // DIFFERS: bitnami/kafka creates SCRAM users with its default password even if a JAAS file defines the users. Zwirn then
@@ -119,7 +114,7 @@ pub fn log_ins(
         scram.extend(users.iter().map(|user| (mechanism.to_owned(), user.clone())));
     }
     for (key, user, password) in [
-        ("sasl.mechanism.inter.broker.protocol", between, "KAFKA_INTER_BROKER_PASSWORD"),
+        ("sasl.mechanism.inter.broker.protocol", inter_broker, "KAFKA_INTER_BROKER_PASSWORD"),
         ("sasl.mechanism.controller.protocol", controller, "KAFKA_CONTROLLER_PASSWORD"),
     ] {
         let entry = (get(settings, key), user);
@@ -134,7 +129,19 @@ pub fn log_ins(
     Ok(scram)
 }
 
-/// Stores lie in one of [`CERTS`] under names that are given.
+/// `own` is the user that the node logs in as, and `accepted` are the users that may log in to it.
+fn jaas_config(mechanism: &str, own: Option<&(String, String)>, accepted: &[&(String, String)]) -> String {
+    let mut jaas = if mechanism == "PLAIN" { PLAIN } else { SCRAM }.to_owned();
+    if let Some((user, password)) = own {
+        jaas.push_str(&format!(" username={} password={}", quoted(user), quoted(password)));
+    }
+    for (user, password) in accepted {
+        jaas.push_str(&format!(" user_{user}={}", quoted(password)));
+    }
+    jaas + ";"
+}
+
+/// The key and trust stores have fixed names in one of [`CERTS`].
 pub fn stores(variables: &Variables, file: ReadFile<'_>, settings: &mut Settings) -> Result<(), String> {
     let protocols = protocols(settings);
     if !protocols.iter().any(|(_, protocol)| protocol.ends_with("SSL")) {
@@ -188,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_ins_for_clients_and_nodes() {
+    fn logins_for_clients_and_nodes() {
         let env = [
             ("KAFKA_CLIENT_USERS", "alice;bob"),
             ("KAFKA_CLIENT_PASSWORDS", "a\",b"),
@@ -206,7 +213,7 @@ mod tests {
         ] {
             settings.set(key, value, "");
         }
-        let scram = log_ins(&variables, &JaasFile::None, &mut settings, &mut Vec::new()).unwrap();
+        let scram = logins_from_variables(&variables, &JaasFile::None, &mut settings, &mut Vec::new()).unwrap();
         let expected = [("alice", "a\""), ("bob", "b"), ("user", "bit,nami")];
         let with_mechanism =
             |(user, password): (&str, &str)| ("SCRAM-SHA-256".to_owned(), (user.into(), password.into()));
@@ -222,7 +229,7 @@ mod tests {
         let (mut variables, mut settings, mut remarks) = (Variables::default(), Settings::default(), Vec::new());
         variables.set("KAFKA_CLIENT_PASSWORDS", passwords.to_owned());
         settings.set("listeners", "SASL_PLAINTEXT://:1", "");
-        let scram = log_ins(&variables, file, &mut settings, &mut remarks).unwrap();
+        let scram = logins_from_variables(&variables, file, &mut settings, &mut remarks).unwrap();
         (format!("{}{scram:?}", settings.text()), remarks)
     }
 

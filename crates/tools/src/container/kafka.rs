@@ -1,5 +1,4 @@
-//! What the start scripts of apache/kafka and confluentinc/cp-kafka do besides translating variables, and the node that
-//! a container is if nobody says anything else.
+//! The settings that the start scripts of apache/kafka and confluentinc/cp-kafka derive, and the defaults of a single node.
 
 use super::settings::Settings;
 use super::variables::{ReadFile, Variables};
@@ -7,7 +6,7 @@ use crate::cub::everywhere;
 
 const SECRETS: &str = "/etc/kafka/secrets";
 
-/// The variables for key and trust stores name files below [`SECRETS`]: the stores, and those with their passwords.
+/// The variables for key and trust stores name files in [`SECRETS`]: the stores, and the files that hold their passwords.
 pub fn stores(variables: &Variables, file: ReadFile<'_>, settings: &mut Settings) -> Result<(), String> {
     let locations = [
         ("KAFKA_SSL_KEYSTORE_FILENAME", "ssl.keystore.location"),
@@ -33,7 +32,7 @@ pub fn stores(variables: &Variables, file: ReadFile<'_>, settings: &mut Settings
     Ok(())
 }
 
-/// A broker that says only where it is to be found listens there on all addresses.
+/// Without `listeners`, a broker listens on its advertised ports, on all addresses.
 pub fn listeners(settings: &mut Settings) {
     let Some(advertised) = settings.get("advertised.listeners").map(str::to_owned) else { return };
     if settings.has("listeners") || settings.get("process.roles") == Some("controller") {
@@ -43,21 +42,22 @@ pub fn listeners(settings: &mut Settings) {
     settings.set("listeners", everywhere(&advertised), &origin);
 }
 
-/// A broker that had a ZooKeeper for itself does without: one with the id of a first broker, whose ZooKeeper is beside it, or
-/// whose internal topics have one copy, or that only its own machine finds. Any other may have been one of several.
-// DIFFERS: Apache Kafka 4 refuses every configuration of the time of ZooKeeper.
+/// Drops the ZooKeeper settings of a single broker. A broker counts as single if its id is 0 or 1, and its ZooKeeper is on
+/// localhost, its internal topics have one replica, or it advertises only localhost. Any other may belong to a larger cluster.
+// DIFFERS: A container with a single broker ignores its ZooKeeper settings. Apache Kafka 4 refuses to start.
 fn leave_zookeeper(settings: &mut Settings, remarks: &mut Vec<String>) -> Result<(), String> {
     let Some(address) = settings.get("zookeeper.connect") else { return Ok(()) };
     let origin = settings.origin("zookeeper.connect").unwrap_or("zookeeper.connect").to_owned();
     let is_first = |key| settings.get(key).is_none_or(|id| ["0", "1"].contains(&id));
-    let is_beside = ["localhost:", "127.0.0.1:"].iter().any(|host| address.starts_with(host)) && !address.contains(',');
-    let is_single = is_beside || settings.get(COPIES[0]) == Some("1") || is_found_here_only(settings);
+    let is_local = ["localhost:", "127.0.0.1:"].iter().any(|host| address.starts_with(host)) && !address.contains(',');
+    let is_single =
+        is_local || settings.get(INTERNAL_REPLICATION[0]) == Some("1") || advertises_only_localhost(settings);
     if !(is_single && is_first("node.id") && is_first("broker.id")) {
         return Err(format!(
-            "{origin}: Kafka needs no ZooKeeper any more. For a single node remove this variable and the service zookeeper, \
-             nothing else is needed. Several nodes need KAFKA_PROCESS_ROLES=broker,controller, KAFKA_NODE_ID, \
-             KAFKA_CONTROLLER_LISTENER_NAMES=CONTROLLER, KAFKA_CONTROLLER_QUORUM_VOTERS=1@first:9093,2@second:9093,… and in \
-             KAFKA_LISTENERS a CONTROLLER://:9093 as well. Data of a cluster with ZooKeeper are migrated with Apache Kafka 3.9."
+            "{origin}: Kafka needs no ZooKeeper any more. For a single node remove this variable and the zookeeper service. \
+              Several nodes need KAFKA_PROCESS_ROLES=broker,controller, KAFKA_NODE_ID, \
+             KAFKA_CONTROLLER_LISTENER_NAMES=CONTROLLER, KAFKA_CONTROLLER_QUORUM_VOTERS=1@first:9093,2@second:9093,… and \
+             CONTROLLER://:9093 in KAFKA_LISTENERS. Migrate the data of a ZooKeeper cluster with Apache Kafka 3.9."
         ));
     }
     settings.remove_all("zookeeper.");
@@ -67,15 +67,15 @@ fn leave_zookeeper(settings: &mut Settings, remarks: &mut Vec<String>) -> Result
         settings.set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer", &origin);
     }
     remarks.push(format!(
-        "{origin} has no effect: this broker is a cluster of its own, and needs no ZooKeeper. If it had others beside it, give \
-         all of them KAFKA_PROCESS_ROLES"
+        "{origin} has no effect: this broker runs as a single-node cluster without ZooKeeper. If the cluster has more \
+         brokers, set KAFKA_PROCESS_ROLES on all of them"
     ));
     Ok(())
 }
 
-/// A node of its own, broker and controller, unless a role is given.
+/// Makes the node a single broker and controller, unless the settings give it roles and a quorum.
 pub fn single_node(settings: &mut Settings, remarks: &mut Vec<String>) -> Result<(), String> {
-    if settings.has("process.roles") {
+    if settings.has("process.roles") && !is_incomplete_combined_node(settings) {
         return Ok(());
     }
     leave_zookeeper(settings, remarks)?;
@@ -95,9 +95,12 @@ pub fn single_node(settings: &mut Settings, remarks: &mut Vec<String>) -> Result
         Some(address) => address.rsplit(':').next().unwrap_or_default().to_owned(),
         None => {
             let taken = |port: &u16| listeners.split(',').any(|l| l.trim().ends_with(&format!(":{port}")));
-            let port = (9093..).find(|port| !taken(port)).unwrap_or(9093);
-            append(settings, "listeners", &format!("{start}localhost:{port}"));
-            port.to_string()
+            let free = || format!("localhost:{}", (9093..).find(|port| !taken(port)).unwrap_or(9093));
+            let mut voters = settings.get("controller.quorum.voters").unwrap_or_default().split(',');
+            let own = voters.find_map(|voter| voter.trim().strip_prefix(&format!("{id}@")));
+            let address = own.map_or_else(free, str::to_owned);
+            append(settings, "listeners", &format!("{start}{address}"));
+            address.rsplit(':').next().unwrap_or_default().to_owned()
         }
     };
     // Beside an SSL or SASL listener, the controller listener has no default protocol.
@@ -117,25 +120,39 @@ pub fn single_node(settings: &mut Settings, remarks: &mut Vec<String>) -> Result
     if !settings.has("controller.quorum.bootstrap.servers") {
         settings.offer("controller.quorum.voters", format!("{id}@localhost:{port}"));
     }
-    one_copy(settings);
+    one_replica(settings);
     Ok(())
 }
 
-/// Whom nobody else can find has no other brokers, and nowhere to put the copies of internal topics that Kafka wants if
-/// nothing is said.
-// DIFFERS: Apache Kafka's image leaves such a node without consumer groups.
-pub fn alone(settings: &mut Settings, remarks: &mut Vec<String>) {
+/// Such a node cannot start as it is. confluentinc/confluent-local fills in the rest.
+fn is_incomplete_combined_node(settings: &Settings) -> bool {
+    let needed: [&[&str]; 3] = [
+        &["node.id", "broker.id"],
+        &["controller.listener.names"],
+        &["controller.quorum.voters", "controller.quorum.bootstrap.servers"],
+    ];
+    is_only_controller(settings) && !needed.iter().all(|keys| keys.iter().any(|key| settings.has(key)))
+}
+
+/// Whether the node is a broker and names no controller but itself.
+pub fn is_only_controller(settings: &Settings) -> bool {
     let get = |key: &str| settings.get(key).unwrap_or_default();
-    let is_all = ["broker", "controller"].iter().all(|role| get("process.roles").contains(role))
+    ["broker", "controller"].iter().all(|role| get("process.roles").contains(role))
         && !get("controller.quorum.voters").contains(',')
-        && !get("controller.quorum.bootstrap.servers").contains(',');
-    if is_all && is_found_here_only(settings) && !settings.has(COPIES[0]) {
-        one_copy(settings);
-        remarks.push("advertised on localhost only: this node is alone, and internal topics have one copy".to_owned());
+        && !get("controller.quorum.bootstrap.servers").contains(',')
+}
+
+/// A node that advertises only localhost has no other brokers, so its internal topics cannot have three replicas.
+// DIFFERS: A container that advertises only localhost gives internal topics one replica. In Apache Kafka's image, consumer
+// groups do not work on such a node.
+pub fn localhost_only(settings: &mut Settings, remarks: &mut Vec<String>) {
+    if is_only_controller(settings) && advertises_only_localhost(settings) && !settings.has(INTERNAL_REPLICATION[0]) {
+        one_replica(settings);
+        remarks.push("this node advertises only localhost, so internal topics have one replica".to_owned());
     }
 }
 
-fn is_found_here_only(settings: &Settings) -> bool {
+fn advertises_only_localhost(settings: &Settings) -> bool {
     let is_here = |listener: &str| {
         let host = listener.split_once("://").and_then(|(_, address)| address.rsplit_once(':')).map(|(host, _)| host);
         host.is_some_and(|host| ["localhost", "127.0.0.1"].contains(&host))
@@ -143,7 +160,7 @@ fn is_found_here_only(settings: &Settings) -> bool {
     settings.get("advertised.listeners").is_some_and(|advertised| advertised.split(',').all(is_here))
 }
 
-const COPIES: [&str; 5] = [
+const INTERNAL_REPLICATION: [&str; 5] = [
     "offsets.topic.replication.factor",
     "transaction.state.log.replication.factor",
     "transaction.state.log.min.isr",
@@ -151,9 +168,9 @@ const COPIES: [&str; 5] = [
     "share.coordinator.state.topic.min.isr",
 ];
 
-/// Internal topics as Kafka's own file for a single node has them.
-pub fn one_copy(settings: &mut Settings) {
-    for key in COPIES {
+/// Gives internal topics one replica, as Kafka's own file for a single node does.
+pub fn one_replica(settings: &mut Settings) {
+    for key in INTERNAL_REPLICATION {
         settings.offer(key, "1");
     }
 }
@@ -173,12 +190,12 @@ mod tests {
         pairs.iter().for_each(|(key, value)| settings.set(key, *value, "KAFKA_X"));
         listeners(&mut settings);
         single_node(&mut settings, &mut Vec::new())?;
-        alone(&mut settings, &mut Vec::new());
+        localhost_only(&mut settings, &mut Vec::new());
         Ok(settings)
     }
 
     #[test]
-    fn a_node_of_its_own() {
+    fn a_single_node_gets_a_controller_listener() {
         let map = ("listener.security.protocol.map", "HOST:PLAINTEXT");
         let made = made_of(&[("advertised.listeners", "HOST://localhost:9093"), map]).unwrap();
         assert_eq!(made.get("listeners"), Some("HOST://0.0.0.0:9093,CONTROLLER://localhost:9094"));
@@ -192,7 +209,7 @@ mod tests {
     #[test]
     fn only_a_single_broker_leaves_its_zookeeper() {
         let (there, beside) = (("zookeeper.connect", "z:2181"), ("zookeeper.connect", "localhost:2181"));
-        let copies = (COPIES[0], "1");
+        let copies = (INTERNAL_REPLICATION[0], "1");
         let (here, acls) = (
             ("advertised.listeners", "A://localhost:9092"),
             ("authorizer.class.name", "kafka.security.authorizer.AclAuthorizer"),
@@ -202,13 +219,15 @@ mod tests {
             assert!(!made.has("zookeeper.connect") && made.has("controller.quorum.voters"));
             assert!(made.get(acls.0).is_none_or(|name| name.ends_with(".StandardAuthorizer")));
         }
-        for one_of_several in [&[there][..], &[there, copies, ("broker.id", "2")], &[there, (COPIES[0], "3")]] {
+        for one_of_several in
+            [&[there][..], &[there, copies, ("broker.id", "2")], &[there, (INTERNAL_REPLICATION[0], "3")]]
+        {
             assert!(made_of(one_of_several).unwrap_err().starts_with("KAFKA_X: Kafka needs no ZooKeeper"));
         }
     }
 
     #[test]
-    fn only_who_is_alone_has_single_copies() {
+    fn only_an_unreachable_node_defaults_to_one_replica() {
         let copies = |address: &str| {
             let roles = [("process.roles", "broker,controller"), ("controller.quorum.voters", "1@a:9093")];
             let made = made_of(&[roles[0], roles[1], ("advertised.listeners", address)]).unwrap();

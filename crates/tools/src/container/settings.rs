@@ -1,4 +1,4 @@
-//! The `server.properties` that is made of variables, with the origin of each key.
+//! The generated `server.properties`, with the origin of each key.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -7,12 +7,12 @@ use std::fmt::Write;
 pub struct Settings(BTreeMap<String, (String, String)>);
 
 impl Settings {
-    /// `origin`: the variable, for messages; empty if nobody set it.
+    /// `origin` is the variable or file that messages name. It is empty for a default.
     pub fn set(&mut self, key: &str, value: impl Into<String>, origin: &str) {
         self.0.insert(key.to_owned(), (value.into(), origin.to_owned()));
     }
 
-    /// For what nobody has said anything about.
+    /// Sets a key unless it has a value.
     pub fn offer(&mut self, key: &str, value: impl Into<String>) {
         if !self.has(key) {
             self.set(key, value, "");
@@ -27,7 +27,7 @@ impl Settings {
         self.0.remove(key);
     }
 
-    /// One that is empty is none.
+    /// An empty value counts as unset.
     pub fn get(&self, key: &str) -> Option<&str> {
         self.0.get(key).map(|(value, _)| value.trim()).filter(|value| !value.is_empty())
     }
@@ -36,12 +36,12 @@ impl Settings {
         self.get(key).is_some()
     }
 
-    /// The variable that set a key.
+    /// Returns the variable or file that set a key.
     pub fn origin(&self, key: &str) -> Option<&str> {
         self.0.get(key).map(|(_, origin)| origin.as_str()).filter(|origin| !origin.is_empty())
     }
 
-    /// Keys that variables have set, and these.
+    /// Returns each key that is not a default, with its origin.
     pub fn origins(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0
             .iter()
@@ -61,7 +61,7 @@ impl Settings {
     }
 }
 
-/// So that `java.util.Properties` reads the same text again.
+/// Escapes text so that `java.util.Properties` reads it back unchanged.
 fn escape(text: &str, is_key: bool, out: &mut String) {
     for (at, c) in text.char_indices() {
         match c {
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn special_characters_survive_a_round_trip() {
         let mut settings = Settings::default();
         let value = " ü\u{1f980}\\ a=b:c\n\tpassword=\"x#!\" ";
         settings.set("a b=c", value, "KAFKA_X");

@@ -5,11 +5,11 @@ use std::io;
 
 use metadata::config::{broker_key, parse_properties};
 
-/// Reads a file whole.
+/// Reads a whole file.
 pub type ReadFile<'a> = &'a dyn Fn(&str) -> io::Result<String>;
 
-/// Variables that begin as settings do and are for the JVM, for scripts, or for what is done here with the other ones.
-const NO_SETTINGS: &[&str] = &[
+/// Variables that have the prefix of a setting but configure the JVM or the start scripts.
+const NOT_SETTINGS: &[&str] = &[
     "KAFKA_VERSION",
     "KAFKA_HOME",
     "KAFKA_MODE",
@@ -34,8 +34,8 @@ const NO_SETTINGS: &[&str] = &[
     "KAFKA_SSL_TRUSTSTORE_CREDENTIALS",
 ];
 
-/// Those of bitnami/kafka that are no settings either.
-const OF_BITNAMI: &[&str] = &[
+/// The variables that configure Bitnami's start scripts.
+const BITNAMI_OPTIONS: &[&str] = &[
     "KAFKA_ENABLE_KRAFT",
     "KAFKA_KRAFT_CLUSTER_ID",
     "KAFKA_SKIP_KRAFT_STORAGE_INIT",
@@ -58,25 +58,37 @@ const OF_BITNAMI: &[&str] = &[
     "KAFKA_CONTROLLER_QUORUM_VOTERS_COMMAND",
 ];
 
-const OTHERS: [&str; 4] = ["CLUSTER_ID", "CLUSTER_ID_FILE", "STORAGE_FORMAT_ARGS", "ALLOW_PLAINTEXT_LISTENER"];
+/// Bitnami's variables that often stay in a compose file after a move to another image.
+const LEFTOVERS: [&str; 3] = ["ALLOW_PLAINTEXT_LISTENER", "KAFKA_ENABLE_KRAFT", "KAFKA_KRAFT_CLUSTER_ID"];
+/// The variables without the prefix `KAFKA_` that matter here.
+const UNPREFIXED: [&str; 5] =
+    ["CLUSTER_ID", "CLUSTER_ID_FILE", "STORAGE_FORMAT_ARGS", "ALLOW_PLAINTEXT_LISTENER", "JAVA_TOOL_OPTIONS"];
 const CFG: &str = "KAFKA_CFG_";
+
+/// How strongly the variables suggest that the container stands in for bitnami/kafka.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BitnamiEvidence {
+    None,
+    /// Some variables are Bitnami's, but those that define the node follow the rule of the other images.
+    Weak,
+    Strong,
+}
 
 #[derive(Debug, Default)]
 pub struct Variables(BTreeMap<String, String>);
 
 impl Variables {
-    /// `NAME=VALUE` among the arguments counts before the environment. A variable whose name ends with `_FILE` has its value
-    /// in that file.
+    /// An argument `NAME=VALUE` overrides the environment. `NAME_FILE` names a file that holds the value of `NAME`.
     pub fn read(
         env: impl Iterator<Item = (String, String)>,
         args: &[String],
         file: ReadFile<'_>,
         remarks: &mut Vec<String>,
     ) -> Result<Variables, String> {
-        let is_ours = |name: &str| name.starts_with("KAFKA_") || OTHERS.contains(&name);
+        let is_ours = |name: &str| name.starts_with("KAFKA_") || UNPREFIXED.contains(&name);
         let mut all: BTreeMap<String, String> = env.filter(|(name, _)| is_ours(name)).collect();
         for arg in args {
-            let (name, value) = arg.split_once('=').ok_or_else(|| format!("{arg}: only NAME=VALUE can stand here"))?;
+            let (name, value) = arg.split_once('=').ok_or_else(|| format!("{arg}: expected NAME=VALUE"))?;
             all.insert(name.to_owned(), value.to_owned());
         }
         let named: Vec<(String, String)> =
@@ -89,13 +101,13 @@ impl Variables {
             let text = file(&path).map_err(|error| format!("{name}_FILE={path}: {error}"))?;
             let value = text.trim_end_matches(['\r', '\n']).to_owned();
             if all.insert(name.clone(), value.clone()).is_some_and(|before| !before.is_empty() && before != value) {
-                remarks.push(format!("{name} and {name}_FILE differ; the file counts"));
+                remarks.push(format!("{name} and {name}_FILE differ; the file wins"));
             }
         }
         Ok(Variables(all))
     }
 
-    /// One that is empty is none.
+    /// An empty variable is unset.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
@@ -104,55 +116,74 @@ impl Variables {
         self.0.insert(name.to_owned(), value);
     }
 
-    pub fn are_bitnamis(&self) -> bool {
-        let mut names = self.0.keys();
-        names.any(|name| name.starts_with(CFG) || name == "ALLOW_PLAINTEXT_LISTENER" || is_one_of(OF_BITNAMI, name))
+    pub fn has_prefix(&self, prefix: &str) -> bool {
+        self.0.keys().any(|name| name.starts_with(prefix))
     }
 
-    /// The settings among them: the variable, its key and its value. `bitnami`: by the rules of that image, `KAFKA_CFG_…`
-    /// behind the others. One that is empty is none, but where that means something.
-    pub fn settings(&self, bitnami: bool) -> Vec<(&str, String, String)> {
-        let is_setting = |name: &str| {
-            name.starts_with("KAFKA_") && !is_one_of(NO_SETTINGS, name) && !(bitnami && is_one_of(OF_BITNAMI, name))
-        };
-        let says =
+    pub fn bitnami_evidence(&self) -> BitnamiEvidence {
+        let names = || self.0.keys().map(String::as_str);
+        let is_bitnamis = |name: &&str| name.starts_with(CFG) || is_bitnami_option(name) || LEFTOVERS.contains(name);
+        let is_decisive =
+            |name: &str| if name.starts_with(CFG) { defines_node(name) } else { !LEFTOVERS.contains(&name) };
+        if !names().any(|name| is_bitnamis(&name)) {
+            BitnamiEvidence::None
+        } else if names().filter(is_bitnamis).any(is_decisive) || !names().filter(|n| !is_bitnamis(n)).any(defines_node)
+        {
+            BitnamiEvidence::Strong
+        } else {
+            BitnamiEvidence::Weak
+        }
+    }
+
+    /// Returns each setting's variable, key and value, with `KAFKA_CFG_…` last so that it wins. An empty variable is unset,
+    /// except for the one key whose empty value has a meaning.
+    pub fn settings(&self, is_bitnami: bool) -> Vec<(&str, String, String)> {
+        let is_setting =
+            |name: &str| name.starts_with("KAFKA_") && !NOT_SETTINGS.contains(&name) && !is_bitnami_option(name);
+        let is_set =
             |name: &str, value: &str| !value.is_empty() || name.ends_with("SSL_ENDPOINT_IDENTIFICATION_ALGORITHM");
-        let mut out: Vec<_> = self.0.iter().filter(|(name, value)| is_setting(name) && says(name, value)).collect();
+        let mut out: Vec<_> = self.0.iter().filter(|(name, value)| is_setting(name) && is_set(name, value)).collect();
         out.sort_by_key(|(name, _)| name.starts_with(CFG));
-        let key = |name: &str| if bitnami { bitnami_key(name) } else { key_of(name) };
+        let key = |name: &str| if is_bitnami || name.starts_with(CFG) { bitnami_key(name) } else { key_of(name) };
         out.into_iter().map(|(name, value)| (name.as_str(), key(name), as_in_file(value))).collect()
     }
 }
 
-fn is_one_of(names: &[&str], name: &str) -> bool {
-    names.contains(&name) || name.starts_with("KAFKA_TLS_") && names == OF_BITNAMI && name.ends_with("_CLIENT_AUTH")
+fn is_bitnami_option(name: &str) -> bool {
+    BITNAMI_OPTIONS.contains(&name) || name.starts_with("KAFKA_TLS_") && name.ends_with("_CLIENT_AUTH")
 }
 
-/// The variable whose value stands in a file, if this names one.
+/// Whether the variable sets the node's identity, its listeners or their security.
+fn defines_node(name: &str) -> bool {
+    let words = ["NODE_ID", "BROKER_ID", "PROCESS_ROLES", "QUORUM", "ZOOKEEPER_CONNECT", "LISTENER", "SASL_", "SSL_"];
+    words.iter().any(|word| name.contains(word))
+}
+
+/// Returns `NAME` for a `NAME_FILE` whose `NAME` is known.
 fn in_file(name: &str) -> Option<String> {
     let stem = name.strip_suffix("_FILE")?;
     let is_key = |key: &str| broker_key(key).is_some() || key.starts_with("listener.name.");
     let is_known = stem == "CLUSTER_ID"
-        || NO_SETTINGS.contains(&stem)
-        || OF_BITNAMI.contains(&stem)
+        || NOT_SETTINGS.contains(&stem)
+        || BITNAMI_OPTIONS.contains(&stem)
         || stem.starts_with("KAFKA_") && is_key(&if stem.starts_with(CFG) { bitnami_key(stem) } else { key_of(stem) });
     is_known.then(|| stem.to_owned())
 }
 
-/// As the images of Apache and of Confluent have it: `_` is a dot, `__` a `_`, `___` a `-`.
+/// The rule of Apache's and Confluent's images: `_` becomes `.`, `__` becomes `_`, and `___` becomes `-`.
 pub fn key_of(variable: &str) -> String {
     let name = variable.strip_prefix("KAFKA_").unwrap_or(variable).to_ascii_lowercase();
     name.replace('_', ".").replace("...", "-").replace("..", "_")
 }
 
-/// As Bitnami's has it: every `_` is a dot, but in the names of two protocols. Some write those with `__`.
+/// Bitnami's rule: every `_` becomes a dot, except in `SASL_SSL` and `SASL_PLAINTEXT`. Some users write those with `__`.
 fn bitnami_key(variable: &str) -> String {
     let name = variable.strip_prefix(CFG).or_else(|| variable.strip_prefix("KAFKA_")).unwrap_or(variable);
     let key = name.to_ascii_lowercase().replace("__", "_").replace('_', ".");
     key.replace("sasl.ssl", "sasl_ssl").replace("sasl.plaintext", "sasl_plaintext")
 }
 
-/// The variable that is to be set for a key.
+/// Returns the variable that sets a key.
 pub fn variable_of(key: &str, bitnami: bool) -> String {
     let name = key.to_ascii_uppercase();
     if bitnami {
@@ -161,8 +192,8 @@ pub fn variable_of(key: &str, bitnami: bool) -> String {
     format!("KAFKA_{}", name.replace('_', "__").replace('-', "___").replace('.', "_"))
 }
 
-/// The images write values into a properties file as they are, so that escapes in them count. What would be cut off there,
-/// lines after the first, is kept here.
+/// The images copy values into a properties file unchanged, so escapes in them take effect. Unlike the images, this keeps
+/// the lines after the first.
 fn as_in_file(value: &str) -> String {
     let mut text = String::from("x=");
     let mut is_escaped = false;
@@ -210,6 +241,21 @@ mod tests {
     }
 
     #[test]
+    fn leftover_bitnami_variables_do_not_select_its_rules() {
+        let evidence =
+            |names: &[&str]| read(&names.iter().map(|name| (*name, "x")).collect::<Vec<_>>(), &[]).0.bitnami_evidence();
+        let plain = "KAFKA_ADVERTISED_LISTENERS";
+        assert_eq!(evidence(&[plain]), BitnamiEvidence::None);
+        for leftover in LEFTOVERS.into_iter().chain(["KAFKA_CFG_NUM_PARTITIONS"]) {
+            assert_eq!(evidence(&[plain, leftover]), BitnamiEvidence::Weak, "{leftover}");
+            assert_eq!(evidence(&[leftover]), BitnamiEvidence::Strong, "{leftover}");
+        }
+        for decisive in ["KAFKA_CFG_LISTENERS", "KAFKA_CFG_NODE_ID", "KAFKA_CLIENT_USERS", "KAFKA_TLS_TYPE"] {
+            assert_eq!(evidence(&[plain, decisive]), BitnamiEvidence::Strong, "{decisive}");
+        }
+    }
+
+    #[test]
     fn files_and_arguments_have_values_too() {
         let env =
             [("KAFKA_SSL_KEY_PASSWORD_FILE", "/run/secrets/pw"), ("KAFKA_SSL_KEY_PASSWORD", "other"), ("HOME", "/")];
@@ -218,7 +264,7 @@ mod tests {
         let node = ("KAFKA_NODE_ID", "node.id".to_owned(), "7".to_owned());
         let password = ("KAFKA_SSL_KEY_PASSWORD", "ssl.key.password".to_owned(), "secret".to_owned());
         assert_eq!(settings, [node, password]);
-        assert_eq!(remarks, ["KAFKA_SSL_KEY_PASSWORD and KAFKA_SSL_KEY_PASSWORD_FILE differ; the file counts"]);
+        assert_eq!(remarks, ["KAFKA_SSL_KEY_PASSWORD and KAFKA_SSL_KEY_PASSWORD_FILE differ; the file wins"]);
     }
 
     #[test]
