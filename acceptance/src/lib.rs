@@ -1,6 +1,7 @@
 //! What a user of Apache Kafka must find again, checked with real processes: stories of a cluster, clients of many
 //! languages, Kafka's own tools and tests, and comparisons of both brokers, question by question. `cargo xtask` runs it.
 
+pub mod batch;
 pub mod clients;
 pub mod cluster;
 pub mod compaction;
@@ -13,10 +14,12 @@ pub mod jars;
 mod jvm;
 pub mod kafka_tests;
 mod kdc;
+pub mod metric_names;
 pub mod missing;
 mod openid;
 pub mod oracle;
 pub mod page;
+pub mod platform;
 pub mod ports;
 pub mod process;
 pub mod random_conversations;

@@ -39,6 +39,8 @@ mod why;
 
 use std::path::Path;
 
+pub use disks::http_get;
+
 use crate::cluster;
 use crate::env::{Env, Side, expect, wait_until};
 use crate::jars::Kafka;

@@ -1,5 +1,4 @@
-//! The packages by which other people's tests have a cluster (`testkit/`): how they are made, and whether the quick starts
-//! of docs/testing.md do what they say.
+//! Builds the packages of `testkit/`, which start a cluster for a user's tests, and runs the quick starts of docs/testing.md.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,6 +7,7 @@ use std::process::Command;
 use crate::clients::{Failure, install};
 use crate::env::Env;
 use crate::missing::require;
+use crate::platform::Platform;
 use crate::process::{output, target_dir};
 use crate::stages::{Outcome, Skip};
 
@@ -15,14 +15,17 @@ pub const KINDS: [&str; 4] = ["wheel", "npm", "maven", "crate"];
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const NAME: &str = "zwirn-testkit";
 
-/// A copy without symbols.
+/// Copies a binary without its symbols. A binary for another platform keeps them, because `strip` cannot read it.
 pub fn strip(binary: &Path, to: &Path) -> Result<(), String> {
+    if !Platform::of(binary)?.is_native() {
+        return copy(binary, to);
+    }
     let mut strip = Command::new("strip");
     strip.arg("-o").arg(to).arg(binary);
     output(strip).map(drop)
 }
 
-/// Puts a package into `out`, with this program inside.
+/// Builds a package in `out` that contains `program`.
 pub fn package(root: &Path, kind: &str, program: &Path, out: &Path) -> Result<PathBuf, String> {
     let (kit, scratch) = (root.join("testkit"), out.join(format!("{kind}-files")));
     fresh(&scratch)?;
@@ -40,17 +43,21 @@ pub fn package(root: &Path, kind: &str, program: &Path, out: &Path) -> Result<Pa
 }
 
 fn wheel(source: &Path, binary: &Path, out: &Path) -> Result<PathBuf, String> {
-    let platform = format!("linux_{}", std::env::consts::ARCH);
     let mut python = Command::new("python3");
-    python.arg(source.join("wheel.py")).arg(binary).args([VERSION, &platform]).arg(out);
+    python.arg(source.join("wheel.py")).arg(binary).args([VERSION, Platform::of(binary)?.wheel]).arg(out);
     output(python).map(|said| PathBuf::from(said.trim()))
 }
 
 fn npm(source: &Path, binary: &Path, scratch: &Path, out: &Path) -> Result<PathBuf, String> {
     let package = scratch.join("package");
-    for file in ["package.json", "index.js", "index.d.ts"] {
+    for file in ["index.js", "index.d.ts"] {
         copy(&source.join(file), &package.join(file))?;
     }
+    let manifest = fs::read_to_string(source.join("package.json")).map_err(|e| format!("package.json: {e}"))?;
+    let mut manifest: serde_json::Value = serde_json::from_str(&manifest).map_err(|e| format!("package.json: {e}"))?;
+    let platform = Platform::of(binary)?;
+    (manifest["os"], manifest["cpu"]) = (vec![platform.npm_os].into(), vec![platform.npm_cpu].into());
+    put(&package.join("package.json"), &format!("{manifest:#}\n"))?;
     copy(binary, &package.join("bin/zwirn"))?;
     let made = out.join(format!("zwirn-{VERSION}.tgz"));
     let mut tar = Command::new("tar");
@@ -85,14 +92,14 @@ fn rust(source: &Path, binary: &Path, out: &Path) -> Result<PathBuf, String> {
     Ok(made)
 }
 
-/// Rights included.
+/// The copy keeps the permissions.
 fn copy(from: &Path, to: &Path) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{}: {error}", to.display());
     fs::create_dir_all(to.parent().expect("a file is in a directory")).map_err(failed)?;
     fs::copy(from, to).map(drop).map_err(failed)
 }
 
-/// A directory that is empty.
+/// Creates an empty directory, replacing an existing one.
 pub fn fresh(dir: &Path) -> Result<(), String> {
     if dir.exists() {
         fs::remove_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
@@ -100,7 +107,7 @@ pub fn fresh(dir: &Path) -> Result<(), String> {
     fs::create_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))
 }
 
-/// The files of `deploy/kubernetes`, by the schema that Kubernetes publishes; a package of Python's brings it.
+/// Validates `deploy/kubernetes` against Kubernetes' schema, which a Python package provides.
 pub fn manifests(root: &Path) -> Result<Outcome, String> {
     let bin = match install::python_packages("kubernetes-validate==1.37.0", &target_dir(root).join("manifests")) {
         Ok(bin) => bin,
@@ -117,7 +124,7 @@ pub fn manifests(root: &Path) -> Result<Outcome, String> {
     Ok(Outcome::Passed)
 }
 
-/// Every quick start, with its package installed as the page says.
+/// Installs each package as the page says and runs its quick start.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
     let env = Env::new(root)?;
     let page = fs::read_to_string(root.join("docs/testing.md")).map_err(|e| format!("docs/testing.md: {e}"))?;
@@ -147,14 +154,14 @@ pub fn stage(root: &Path) -> Result<Outcome, String> {
     Ok(Outcome::of_parts(passed.join(", "), skips))
 }
 
-/// What stands between the fences of the page's first block in a language.
+/// Returns the page's first code block in a language.
 fn block<'a>(page: &'a str, language: &str) -> Option<&'a str> {
     let (_, rest) = page.split_once(&format!("```{language}\n"))?;
     rest.split_once("```").map(|(text, _)| text)
 }
 
-/// A program of a quick start: with none but the packaged binary.
-fn tried(mut command: Command) -> Result<(), Failure> {
+/// Runs a quick start so that it can find only the packaged binary.
+fn run_quick_start(mut command: Command) -> Result<(), Failure> {
     command.env_remove("ZWIRN_BINARY");
     output(command)?;
     Ok(())
@@ -174,7 +181,7 @@ fn try_python(_: &Env, place: &Path, wheel: &Path, text: &str) -> Result<(), Fai
     put(&test, text)?;
     let mut pytest = Command::new(bin.join("pytest"));
     pytest.args(["-q", "-p", "no:cacheprovider"]).arg(&test);
-    tried(pytest)
+    run_quick_start(pytest)
 }
 
 fn try_node(_: &Env, place: &Path, package: &Path, text: &str) -> Result<(), Failure> {
@@ -188,17 +195,17 @@ fn try_node(_: &Env, place: &Path, package: &Path, text: &str) -> Result<(), Fai
     put(&dir.join("orders.test.js"), text)?;
     let mut node = Command::new("node");
     node.current_dir(&dir).env("KAFKAJS_NO_PARTITIONER_WARNING", "1").args(["--test", "orders.test.js"]);
-    tried(node)
+    run_quick_start(node)
 }
 
 fn try_java(env: &Env, place: &Path, jar: &Path, text: &str) -> Result<(), Failure> {
-    // Kafka's own client is beside its tools.
+    // Kafka's jars include its client.
     let kafka = env.kafka.as_ref().map_err(|missing| Failure::Skipped(missing.clone()))?;
     let source = place.join("Orders.java");
     put(&source, text)?;
     let mut java = Command::new("java");
     java.arg("-cp").arg(format!("{}:{}", jar.display(), kafka.libs().join("*").display())).arg(&source);
-    tried(java)
+    run_quick_start(java)
 }
 
 fn try_rust(_: &Env, place: &Path, package: &Path, text: &str) -> Result<(), Failure> {
@@ -213,5 +220,5 @@ fn try_rust(_: &Env, place: &Path, package: &Path, text: &str) -> Result<(), Fai
     put(&dir.join("tests/orders.rs"), text)?;
     let mut cargo = Command::new("cargo");
     cargo.current_dir(&dir).env_remove("CARGO_TARGET_DIR").args(["test", "--quiet", "--offline"]);
-    tried(cargo)
+    run_quick_start(cargo)
 }

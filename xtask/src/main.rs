@@ -17,8 +17,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use acceptance::{
-    clients, compaction, conversations, damage, dump_log, jars, kafka_tests, oracle, random_conversations, stories,
-    takeover, tools,
+    clients, compaction, conversations, damage, dump_log, jars, kafka_tests, metric_names, oracle,
+    random_conversations, stories, takeover, tools,
 };
 
 const USAGE: &str = "\
@@ -45,9 +45,10 @@ usage: cargo xtask <command>
                           the command-line tools of Apache Kafka and of Zwirn, and what they say compared
   kafka-tests [--against zwirn|kafka] [--only CLASS[#METHOD]]...
                           Apache Kafka's own integration tests, with Zwirn's processes for its brokers
-  package NAME            what is installed: container images, packages; without a name it lists them
-  compose FILE...         starts what compose files (as docker compose config --format json prints them) have of Kafka with
-                          the image that package made, and has clients write and read
+  metric-names NAMES RULES.yml [--exporter VERSION]
+                          compares zwirn.metrics.names=NAMES with what the JMX exporter and these rules make of Apache Kafka
+  package NAME            builds a container image or a package; without a name it lists them
+  compose FILE...         starts the Kafka services of compose files with Zwirn's image, and has a client write and read
   deny                    licences and advisories, by cargo-deny
   fuzz [TARGET]... [--seconds N]
                           libFuzzer on what comes from sockets and disks; needs cargo-fuzz and a nightly toolchain
@@ -98,6 +99,7 @@ fn main() -> ExitCode {
         ["logins", ref names @ ..] => clients::logins::run(&root, names),
         ["tools", ref rest @ ..] => tools::run(&root, rest),
         ["kafka-tests", ref rest @ ..] => kafka_tests::run(&root, rest),
+        ["metric-names", ref rest @ ..] => metric_names::run(&root, rest),
         ["package", ref rest @ ..] => package::run(&root, rest),
         ["compose", ref files @ ..] if !files.is_empty() => package::compose(&root, files),
         ["deny"] => ci::run(&root, &["--only", "deny", "--only", "advisories", "--fail-on-skip"]),

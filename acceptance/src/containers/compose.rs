@@ -1,4 +1,4 @@
-//! Services of a compose file in the form that `docker compose config --format json` prints.
+//! Finds the Kafka services of a compose file and translates them for the engine.
 
 use std::path::Path;
 
@@ -6,32 +6,45 @@ use serde_json::Value;
 
 use super::engine::{Network, Service};
 
-/// Images whose place ours takes.
-const KAFKA: [&str; 6] = [
+/// The images that Zwirn's image replaces.
+pub const KAFKA: [&str; 9] = [
     "apache/kafka",
+    "apache/kafka-native",
     "confluentinc/cp-kafka",
+    "confluentinc/cp-server",
+    "confluentinc/cp-enterprise-kafka",
     "confluentinc/confluent-local",
     "bitnami/kafka",
     "bitnamilegacy/kafka",
     "zwirn",
 ];
 
-/// Those that run an image of Kafka; `dir` is where the file lies.
-pub fn services(file: &Value, dir: &Path, network: &Network) -> Result<Vec<Service>, String> {
-    let all = file["services"].as_object().ok_or("the file has no services")?;
-    let is_kafka = |service: &Value| {
-        let image = service["image"].as_str().unwrap_or_default();
-        KAFKA.iter().any(|name| image.trim_start_matches("docker.io/").starts_with(name))
-    };
-    let chosen = all.iter().filter(|(_, service)| is_kafka(service));
-    chosen.map(|(name, service)| read(name, service, dir, network)).collect()
+/// Compares the image's name without its registry, tag and digest.
+pub fn is_kafka(service: &Value) -> bool {
+    let image = service["image"].as_str().unwrap_or_default();
+    let image = image.split('@').next().unwrap_or_default();
+    let name = image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(image, |(name, _)| name);
+    KAFKA
+        .iter()
+        .any(|kafka| name.strip_suffix(kafka).is_some_and(|registry| registry.is_empty() || registry.ends_with('/')))
 }
 
-fn text(value: &Value) -> String {
+/// Returns the names of the services that run a Kafka image, and the names of the others.
+pub fn service_names(file: &Value) -> (Vec<&str>, Vec<&str>) {
+    let names = file["services"].as_object().into_iter().flat_map(|all| all.keys()).map(String::as_str);
+    names.partition(|name| is_kafka(&file["services"][*name]))
+}
+
+/// Returns the services that run a Kafka image. Relative paths start at `dir`.
+pub fn services(file: &Value, dir: &Path, network: &Network) -> Result<Vec<Service>, String> {
+    service_names(file).0.into_iter().map(|name| read(name, &file["services"][name], dir, network)).collect()
+}
+
+pub fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// A command as a list, or as a line that is taken apart as a shell does it.
+/// Returns the words of a command, which is a list or a line with shell quoting.
 fn words(value: &Value) -> Vec<String> {
     if let Some(list) = value.as_array() {
         return list.iter().map(text).collect();
@@ -55,15 +68,18 @@ fn words(value: &Value) -> Vec<String> {
     words
 }
 
-fn read(name: &str, service: &Value, dir: &Path, network: &Network) -> Result<Service, String> {
-    let env = match &service["environment"] {
+pub fn environment(service: &Value) -> Vec<(String, String)> {
+    match &service["environment"] {
         Value::Object(map) => map.iter().filter(|(_, v)| !v.is_null()).map(|(k, v)| (k.clone(), text(v))).collect(),
         Value::Array(list) => {
             let pairs = list.iter().filter_map(Value::as_str).filter_map(|pair| pair.split_once('='));
             pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
         }
         _ => Vec::new(),
-    };
+    }
+}
+
+fn read(name: &str, service: &Value, dir: &Path, network: &Network) -> Result<Service, String> {
     let entry = words(&service["entrypoint"]);
     let mut command = words(&service["command"]);
     if entry.is_empty() && command.is_empty() {
@@ -71,7 +87,7 @@ fn read(name: &str, service: &Value, dir: &Path, network: &Network) -> Result<Se
     }
     let mut volumes = Vec::new();
     for volume in service["volumes"].as_array().into_iter().flatten() {
-        let (source, target, is_fixed) = match volume.as_str() {
+        let (source, target, is_read_only) = match volume.as_str() {
             Some(line) => {
                 let parts: Vec<&str> = line.split(':').collect();
                 match parts[..] {
@@ -91,10 +107,10 @@ fn read(name: &str, service: &Value, dir: &Path, network: &Network) -> Result<Se
         } else {
             network.volume(&source, &target)?
         };
-        volumes.push((path, target, is_fixed));
+        volumes.push((path, target, is_read_only));
     }
     let port = |value: &Value| {
-        // HOST:PORT, or an object with both; one that has none on the host is of no use here.
+        // A port is `HOST:CONTAINER` or an object. One without a host port is ignored.
         let line = text(value);
         let (published, target) = match value {
             Value::Object(_) => (text(&value["published"]), text(&value["target"])),
@@ -107,7 +123,7 @@ fn read(name: &str, service: &Value, dir: &Path, network: &Network) -> Result<Se
     Ok(Service {
         name: name.to_owned(),
         aliases: aliases.filter(|alias| *alias != name).map(str::to_owned).collect(),
-        env,
+        env: environment(service),
         command: entry.into_iter().chain(command).collect(),
         user: if service["user"].is_null() { String::new() } else { text(&service["user"]) },
         volumes,
@@ -115,7 +131,7 @@ fn read(name: &str, service: &Value, dir: &Path, network: &Network) -> Result<Se
     })
 }
 
-/// The health check, as the command that is run for it.
+/// Returns the command of a service's health check.
 pub fn health_check(file: &Value, name: &str) -> Option<Vec<String>> {
     let test = &file["services"][name]["healthcheck"]["test"];
     match test {
@@ -128,5 +144,25 @@ pub fn health_check(file: &Value, name: &str) -> Option<Vec<String>> {
             _ => None,
         },
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_broker_images_are_replaced() {
+        let is_replaced = |image: &str| is_kafka(&serde_json::json!({ "image": image }));
+        for image in
+            ["zwirn", "confluentinc/cp-server:7.9.0", "mirror:5000/bitnami/kafka", "apache/kafka:4.1.0@sha256:ab"]
+        {
+            assert!(is_replaced(image), "{image}");
+        }
+        for image in
+            ["confluentinc/cp-kafka-connect:7.9.0", "confluentinc/cp-kafka-rest", "bitnami/kafka-exporter", "a/nozwirn"]
+        {
+            assert!(!is_replaced(image), "{image}");
+        }
     }
 }

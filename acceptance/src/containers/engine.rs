@@ -1,5 +1,5 @@
-//! Containers without an engine: the root directory of an image, in namespaces of its own, with a network of its own in which
-//! containers find each other by name. Needs to be root, and what util-linux and iproute2 have.
+//! Runs an image's root directory in namespaces, without a container engine. The containers share a private network and
+//! resolve each other's names. It needs root, util-linux and iproute2.
 
 use std::fs;
 use std::io::{self, Write};
@@ -15,7 +15,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use crate::env::wait_until;
 use crate::process::{Output, Running, finish, run};
 
-/// What an engine does before the first process: `$1` the container's directory, `$2` its name, `$3` its user.
+/// Prepares a container and execs its command. `$1` is its directory, `$2` its name and `$3` its user.
 const SETUP: &str = r#"
 set -e; dir=$1; name=$2; user=$3; shift 3; root=$dir/root
 mount --make-rprivate /
@@ -33,39 +33,39 @@ read -r go
 exec chroot --userspec="$user" "$root" "$@" < /dev/null
 "#;
 
-/// The containers' network, which ends with the value.
+/// The containers' network. Dropping it removes the network.
 pub struct Network {
     dir: PathBuf,
     hub: Running,
-    /// Addresses given so far.
+    /// The lines of `/etc/hosts`.
     hosts: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Service {
     pub name: String,
-    /// Other names that it is found by.
+    /// Further host names.
     pub aliases: Vec<String>,
     pub env: Vec<(String, String)>,
-    /// What the first process is; the image's own if there is none.
+    /// The command of the first process.
     pub command: Vec<String>,
-    /// As `--user` has it; empty for the image's, which is root.
+    /// The value of `--user`. Empty means root.
     pub user: String,
-    /// Source on this machine, place in the container, and whether it is read-only.
+    /// The path on the host, the path in the container, and whether the mount is read-only.
     pub volumes: Vec<(PathBuf, String, bool)>,
-    /// Ports of the host of containers, and those behind them.
+    /// Each published port and its port in the container.
     pub ports: Vec<(u16, u16)>,
 }
 
 pub struct Container {
     process: Child,
-    /// The first process, as this machine counts.
+    /// The id of the first process, as the host sees it.
     first: u32,
     env: Vec<(String, String)>,
     dir: PathBuf,
 }
 
-/// Whether this machine lets us have namespaces and networks in them.
+/// Whether this process may create namespaces and bridges in them.
 pub fn are_possible() -> bool {
     let mut command = words("unshare", "--net --mount --pid --fork ip link add hub type bridge");
     command.stdin(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
@@ -107,7 +107,7 @@ impl Network {
         run(words("nsenter", &format!("-t {process} -n ip {line}")))
     }
 
-    /// A volume that lives as long as the network; it begins as the image's directory, as an engine has it.
+    /// A volume that lives as long as the network; it starts as a copy of the image's directory, as in Docker.
     pub fn volume(&self, name: &str, target: &str) -> Result<PathBuf, String> {
         let path = self.dir.join("volumes").join(name);
         if !path.exists() {
@@ -122,7 +122,7 @@ impl Network {
         Ok(path)
     }
 
-    /// Starts them together: each knows the others' addresses.
+    /// Starts the services together, so that each knows the others' addresses.
     pub fn start(&mut self, services: &[Service]) -> Result<Vec<Container>, String> {
         let begin = self.hosts.len();
         for service in services {
@@ -174,7 +174,7 @@ impl Network {
         listening.recv().map_err(|error| error.to_string())?.map_err(failed)
     }
 
-    /// A command on the host of the containers, with the image's programs.
+    /// Runs the image's binary on the containers' host.
     pub fn client(&self, args: &[&str], input: &str, limit: Duration) -> Result<Output, String> {
         let mut command = words("nsenter", &format!("-t {} -n", self.hub.0.id()));
         command.arg(self.dir.join("image/usr/bin/zwirn")).args(args);
@@ -189,8 +189,8 @@ impl Network {
         }
         let hosts = format!("127.0.0.1 localhost\n{}\n", self.hosts.join("\n"));
         fs::write(dir.join("upper/etc/hosts"), hosts).map_err(failed)?;
-        let line = |(source, target, is_fixed): &(PathBuf, String, bool)| {
-            format!("{}|{target}|{}\n", source.display(), if *is_fixed { "ro" } else { "rw" })
+        let line = |(source, target, is_read_only): &(PathBuf, String, bool)| {
+            format!("{}|{target}|{}\n", source.display(), if *is_read_only { "ro" } else { "rw" })
         };
         fs::write(dir.join("volumes"), service.volumes.iter().map(line).collect::<String>()).map_err(failed)?;
         let log = fs::File::create(dir.join("log")).map_err(failed)?;
@@ -229,24 +229,24 @@ impl Container {
         finish(command, input, limit)
     }
 
-    /// What its processes wrote.
+    /// Returns the container's output.
     pub fn log(&self) -> String {
         fs::read_to_string(self.dir.join("log")).unwrap_or_default()
     }
 
-    /// How it ended, if it did.
+    /// Returns the exit code if the container has exited.
     pub fn ended(&mut self) -> Option<i32> {
         self.process.try_wait().ok().flatten().map(|status| status.code().unwrap_or(-1))
     }
 
-    /// As `docker stop`: the first process alone gets the signal. Returns how it ended.
+    /// As `docker stop`: only the first process gets the signal. Returns the exit code.
     pub fn stop(&mut self) -> Result<i32, String> {
         run(words("kill", &self.first.to_string()))?;
         let mut code = None;
         let end = Duration::from_secs(20);
         wait_until(end, "the end of a container", || {
             code = self.ended();
-            code.map(drop).ok_or_else(|| "it goes on".to_owned())
+            code.map(drop).ok_or_else(|| "it is still running".to_owned())
         })?;
         Ok(code.unwrap_or(-1))
     }
@@ -254,7 +254,7 @@ impl Container {
 
 impl Drop for Container {
     fn drop(&mut self) {
-        // `--kill-child` forgets a process that has become another user. All others end with the first.
+        // `--kill-child` misses a process that has changed its user. The other processes die with the first.
         let first = i32::try_from(self.first).ok().and_then(Pid::from_raw);
         if let Some(first) = first.filter(|_| self.ended().is_none()) {
             let _ = kill_process(first, Signal::KILL);

@@ -3,7 +3,7 @@
 //! (`script.rs` has their notation), with what may differ in `rules.txt` and deliberate differences beside the requests.
 
 pub mod answer;
-pub mod batch;
+mod batch;
 pub mod codec;
 pub mod compare;
 pub mod conversation;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use crate::batch::crc32c;
 use crate::cluster::files_under;
-use crate::conversations::batch::crc32c;
 use crate::wire;
 
 const HEADER_BYTES: usize = 61;

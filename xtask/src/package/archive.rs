@@ -1,9 +1,10 @@
-//! An archive laid out like Apache Kafka's, for scripts that know `$KAFKA_HOME`.
+//! An archive laid out like Apache Kafka's, for scripts that use `$KAFKA_HOME`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use acceptance::platform::Platform;
 use acceptance::process::run;
 
 use super::{link, make_dir, put};
@@ -16,8 +17,8 @@ pub fn make(repository: &Path, binary: &Path) -> Result<PathBuf, String> {
     let bin = root.join("bin");
     make_dir(&bin)?;
     super::strip(binary, &bin.join("zwirn"))?;
-    for script in super::scripts(binary, &dir.join("scripts"))? {
-        // Kafka's have the ending.
+    for script in super::scripts(repository, binary, &dir.join("scripts"))? {
+        // Kafka's archive has only the names that end with `.sh`.
         if script.ends_with(".sh") {
             link("zwirn", &bin.join(script))?;
         }
@@ -29,7 +30,9 @@ pub fn make(repository: &Path, binary: &Path) -> Result<PathBuf, String> {
     for file in ["README.md", "LICENSE"] {
         fs::copy(repository.join(file), root.join(file)).map_err(|error| format!("{file}: {error}"))?;
     }
-    let archive = dir.join(format!("{name}.tgz"));
+    let Platform { os, arch, .. } = Platform::of(binary)?;
+    // npm's package is `zwirn-*.tgz`, and that pattern must match only one file.
+    let archive = dir.join(format!("{name}-{os}-{arch}.tar.gz"));
     let mut tar = Command::new("tar");
     tar.args(["--owner=0", "--group=0", "--sort=name", "-czf"])
         .arg(&archive)

@@ -1,13 +1,13 @@
 //! A Debian package: the binary under all its names, a user, directories, a service and its first node.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use acceptance::process::{output, run};
+use acceptance::platform::Platform;
+use acceptance::process::run;
 
-use super::{link, make_dir, put};
+use super::{link, make_dir, put, set_mode};
 
 const SERVICE: &str = include_str!("files/zwirn@.service");
 const SCRIPTS: [(&str, &str); 2] =
@@ -15,6 +15,7 @@ const SCRIPTS: [(&str, &str); 2] =
 const CONFIG_FILES: &str = "/etc/zwirn/server.properties\n/etc/logrotate.d/zwirn\n";
 
 pub fn make(repository: &Path, binary: &Path) -> Result<PathBuf, String> {
+    let architecture = Platform::of_linux(binary)?.debian;
     let dir = super::dir(repository)?;
     let root = dir.join("deb");
     super::fresh(&root)?;
@@ -24,23 +25,23 @@ pub fn make(repository: &Path, binary: &Path) -> Result<PathBuf, String> {
         make_dir(path)?;
     }
     super::strip(binary, &root.join("usr/bin/zwirn"))?;
-    for name in super::scripts(binary, &dir.join("scripts"))? {
+    for name in super::scripts(repository, binary, &dir.join("scripts"))? {
         link("/usr/bin/zwirn", &bin.join(&name))?;
-        // As other distributions of Kafka have them in the path.
+        // Other Kafka packages put the tools on the path without `.sh`.
         if !name.ends_with(".sh") {
             link("zwirn", &root.join("usr/bin").join(&name))?;
         }
     }
     put(&service, SERVICE)?;
-    put(&root.join("etc/zwirn/server.properties"), &super::server_properties("/var/lib/zwirn/data"))?;
+    let config = root.join("etc/zwirn/server.properties");
+    put(&config, &super::server_properties("/var/lib/zwirn/data"))?;
+    // Operators add passwords to this file. `postinst` gives it to the service's group.
+    set_mode(&config, 0o640)?;
     put(&root.join("etc/logrotate.d/zwirn"), include_str!("files/logrotate"))?;
     for (from, to) in [("README.md", "README.md"), ("LICENSE", "copyright")] {
         let text = fs::read_to_string(repository.join(from)).map_err(|error| format!("{from}: {error}"))?;
         put(&root.join("usr/share/doc/zwirn").join(to), &text)?;
     }
-    let mut architecture = Command::new("dpkg");
-    architecture.arg("--print-architecture");
-    let architecture = output(architecture)?.trim().to_owned();
     let version = super::VERSION;
     put(
         &root.join("DEBIAN/control"),
@@ -55,8 +56,7 @@ pub fn make(repository: &Path, binary: &Path) -> Result<PathBuf, String> {
     for (name, text) in SCRIPTS {
         let path = root.join("DEBIAN").join(name);
         put(&path, text)?;
-        let open = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(&path, open).map_err(|error| format!("{}: {error}", path.display()))?;
+        set_mode(&path, 0o755)?;
     }
     let package = dir.join(format!("zwirn_{version}_{architecture}.deb"));
     let mut build = Command::new("dpkg-deb");

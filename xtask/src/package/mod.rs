@@ -1,4 +1,4 @@
-//! `cargo xtask package NAME`: what is installed, made from the binary with the least CPU under load.
+//! `cargo xtask package NAME`: builds packages and images from the binary of the `dist` profile.
 
 mod archive;
 mod deb;
@@ -6,7 +6,7 @@ pub mod image;
 mod oci;
 
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -14,26 +14,28 @@ use std::time::Duration;
 use acceptance::containers;
 use acceptance::env::release_binary;
 use acceptance::missing::{Missing, require};
+use acceptance::platform::Platform;
 use acceptance::process::{self, cargo, output, target_dir};
 use acceptance::stages::{Outcome, Skip};
 use acceptance::testkit::{self, fresh, put, strip};
 
 const USAGE: &str = "\
 usage: cargo xtask package <name>
-  image           a container image for everybody who has one of Apache Kafka: target/packages/zwirn-image.tar
-  image-static    the same with nothing but the binary in it: target/packages/zwirn-static-image.tar
-  deb             a Debian package with a user, a service and its first node
+  image           a container image that replaces Kafka's images: target/packages/zwirn-image.tar
+  image-static    an image with only the binary: target/packages/zwirn-static-image.tar
+  deb             a Debian package with a user, a service and a first node
   archive         bin/ and config/ as in Apache Kafka's archive
-  static          the binary for any Linux
+  static          a statically linked binary
   wheel, npm, maven, crate
-                  a cluster for tests in Python, Node.js, Java and Rust: docs/testing.md";
+                  a test cluster for Python, Node.js, Java or Rust; see docs/testing.md
+ZWIRN_BINARY=PATH packages that binary instead of building one, except for static and image-static.";
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let made = match args {
         ["image"] => image::debian(root, &binary(root)?)?,
-        ["image-static"] => image::alone(root, &static_binary(root)?)?,
+        ["image-static"] => image::binary_only(root, &static_binary(root)?)?,
         ["deb"] => deb::make(root, &binary(root)?)?,
         ["archive"] => archive::make(root, &binary(root)?)?,
         ["static"] => {
@@ -52,17 +54,18 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
-/// With the image that was made last.
+/// Uses the image that was built last, or builds one.
 pub fn compose(root: &Path, files: &[&str]) -> Result<(), String> {
+    prerequisites()?;
     let dir = dir(root)?;
-    let archive = dir.join(image::ARCHIVE);
-    if !archive.exists() {
-        run(root, &["image"])?;
-    }
+    let archive = || match dir.join(image::ARCHIVE) {
+        archive if archive.exists() => Ok(archive),
+        _ => image::debian(root, &binary(root)?),
+    };
     containers::run(&archive, &dir.join("containers"), files)
 }
 
-/// What is made of the binary that all stages share, as its users meet it.
+/// Packages the release binary, installs the packages, and runs the most telling compose files with the image.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
     if let Err(missing) = prerequisites() {
         return Ok(Outcome::Skipped(missing));
@@ -81,19 +84,19 @@ fn prerequisites() -> Result<(), Missing> {
     if containers::are_possible() { Ok(()) } else { Err(Missing::new("network namespaces need root")) }
 }
 
-/// All published ones, of which [`stage`] tries a few.
+/// Runs all recorded compose files, of which [`stage`] runs a few.
 pub fn compose_files(root: &Path) -> Result<Outcome, String> {
     if let Err(missing) = prerequisites() {
         return Ok(Outcome::Skipped(missing));
     }
-    // Beside the other stage, whose image this is not.
+    // The stage `packages` may run at the same time, so this one has its own image.
     let dir = dir(root)?.join("compose-files");
-    let archive = image::debian_in(&dir, &release_binary(root)?)?;
+    let archive = image::debian_in(root, &dir, &release_binary(root)?)?;
     let count = containers::check(&archive, &dir.join("containers"), true)?;
     Ok(Outcome::Note(format!("{count} compose files")))
 }
 
-/// Installs them, starts a node of each, and has a client write and read.
+/// Installs both packages, starts a node of each, and has a client write and read.
 fn try_packages(root: &Path, deb: &Path, archive: &Path) -> Result<(), String> {
     let work = dir(root)?.join("installed");
     fresh(&work)?;
@@ -101,18 +104,17 @@ fn try_packages(root: &Path, deb: &Path, archive: &Path) -> Result<(), String> {
     put(&steps, include_str!("files/try-packages.sh"))?;
     let mut script = Command::new("unshare");
     script.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "sh"]).args([&steps, &work, deb, archive]);
-    let said = process::finish(script, "", Duration::from_secs(120))?;
-    said.good().map(drop)
+    process::finish(script, "", Duration::from_secs(120))?.good().map(drop)
 }
 
-/// Where packages are put.
+/// Returns the output directory.
 fn dir(root: &Path) -> Result<PathBuf, String> {
     let dir = target_dir(root).join("packages");
     fs::create_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     Ok(dir)
 }
 
-/// `ZWIRN_BINARY` names another, which tests have already.
+/// Builds the binary unless `ZWIRN_BINARY` names one.
 fn binary(root: &Path) -> Result<PathBuf, String> {
     if let Some(binary) = std::env::var_os("ZWIRN_BINARY") {
         return Ok(binary.into());
@@ -121,17 +123,19 @@ fn binary(root: &Path) -> Result<PathBuf, String> {
     Ok(target_dir(root).join("dist/zwirn"))
 }
 
-/// Without any library of the system.
+/// Builds a binary that needs no system library.
 fn static_binary(root: &Path) -> Result<PathBuf, String> {
-    const TARGET: &str = "x86_64-unknown-linux-musl";
-    cargo(root, &["build", "--quiet", "--profile", "dist", "-p", "zwirn", "--target", TARGET])?;
-    Ok(target_dir(root).join(TARGET).join("dist/zwirn"))
+    let target = format!("{}-unknown-linux-musl", std::env::consts::ARCH);
+    cargo(root, &["build", "--quiet", "--profile", "dist", "-p", "zwirn", "--target", &target])?;
+    Ok(target_dir(root).join(target).join("dist/zwirn"))
 }
 
-/// The names of Kafka's scripts that the binary stands for.
-fn scripts(binary: &Path, scratch: &Path) -> Result<Vec<String>, String> {
+/// Returns the names of Kafka's scripts that the binary replaces.
+fn scripts(repository: &Path, binary: &Path, scratch: &Path) -> Result<Vec<String>, String> {
     fresh(scratch)?;
-    let mut links = Command::new(binary);
+    let is_native = Platform::of(binary)?.is_native();
+    let mut links =
+        Command::new(if is_native { binary.to_owned() } else { process::dev_program(repository, "zwirn")? });
     links.arg("links").arg(scratch);
     output(links)?;
     let failed = |error: std::io::Error| format!("{}: {error}", scratch.display());
@@ -142,7 +146,7 @@ fn scripts(binary: &Path, scratch: &Path) -> Result<Vec<String>, String> {
     Ok(names)
 }
 
-/// For a node of its own.
+/// Returns the configuration of a single node.
 fn server_properties(log_dirs: &str) -> String {
     include_str!("files/server.properties").replace("@LOG_DIRS@", log_dirs)
 }
@@ -153,6 +157,10 @@ fn make_dir(dir: &Path) -> Result<(), String> {
 
 fn link(to: &str, path: &Path) -> Result<(), String> {
     symlink(to, path).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+fn set_mode(path: &Path, mode: u32) -> Result<(), String> {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 fn size(path: &Path) -> Result<String, String> {

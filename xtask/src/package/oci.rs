@@ -1,5 +1,5 @@
-//! A directory as a container image of one layer, in an archive that `docker load`, podman and skopeo take: the layout of
-//! OCI, with the `manifest.json` that older engines look for.
+//! Writes a directory as a single-layer image for `docker load`, podman and skopeo. The archive has the OCI layout, and the
+//! `manifest.json` that older engines need.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,16 +9,17 @@ use acceptance::process::{output, run};
 use serde_json::{Value, json};
 
 pub struct Image<'a> {
-    /// What it is found by.
+    pub architecture: &'a str,
+    /// The image's names, each with its tag.
     pub names: &'a [&'a str],
     pub command: &'a [&'a str],
     pub path: &'a str,
-    /// Directories below the root, and whom they belong to; everything else is root's.
+    /// Directories and their owners. Everything else belongs to root.
     pub owned: &'a [(&'a str, u32)],
 }
 
 impl Image<'_> {
-    /// `work` is for this call alone.
+    /// `work` is a scratch directory, which this call empties and removes.
     pub fn write(&self, root: &Path, work: &Path, archive: &Path) -> Result<(), String> {
         super::fresh(work)?;
         let blobs = work.join("blobs/sha256");
@@ -31,7 +32,7 @@ impl Image<'_> {
         run(gzip)?;
         let layer = add(&blobs, &work.join("layer.tar.gz"))?;
         let config = json!({
-            "architecture": "amd64",
+            "architecture": self.architecture,
             "os": "linux",
             "config": {
                 "Env": [format!("PATH={}", self.path)],
@@ -71,7 +72,7 @@ impl Image<'_> {
         fs::remove_dir_all(work).map_err(|error| format!("{}: {error}", work.display()))
     }
 
-    /// The same bytes for the same files.
+    /// The same files give the same bytes.
     fn tar(&self, root: &Path, to: &Path) -> Result<(), String> {
         let mut all = tar();
         all.args(["--owner=0", "--group=0"]).args(self.owned.iter().map(|(dir, _)| format!("--exclude=./{dir}")));

@@ -1,4 +1,4 @@
-# Installs and starts both packages over the root directory of this machine, of which nothing is changed.
+# Installs and starts both packages in an overlay of this machine's root directory, which stays unchanged.
 # $1 an empty directory, $2 the Debian package, $3 the archive
 set -e
 mount --make-rprivate /
@@ -12,7 +12,7 @@ cp "$3" "$1/root/zwirn.tgz"
 cat > "$1/root/try.sh" <<'SCRIPT'
 set -e
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
-# Called where "set -e" does not count.
+# "set -e" has no effect in a function that is followed by "||".
 write_and_read() {
   "$1/kafka-topics$2" --bootstrap-server localhost:9092 --create --topic try &&
   echo "$3" | "$1/kafka-console-producer$2" --bootstrap-server localhost:9092 --topic try &&
@@ -20,7 +20,15 @@ write_and_read() {
   [ "$read" = "$3" ]
 }
 cd /
+check_config_mode() {
+  mode=$(stat -c '%a %U %G' /etc/zwirn/server.properties)
+  [ "$mode" = '640 root zwirn' ] || { echo "server.properties has the mode $mode after $1"; exit 1; }
+}
 dpkg --install zwirn.deb
+check_config_mode 'the installation'
+chmod 644 /etc/zwirn/server.properties
+dpkg --install zwirn.deb
+check_config_mode 'an upgrade'
 unit=/usr/lib/systemd/system/zwirn@.service
 if command -v systemd-analyze >/dev/null; then systemd-analyze verify "$unit"; fi
 command=$(sed -n 's/^ExecStart=//p' "$unit" | sed 's/%i/server/')
