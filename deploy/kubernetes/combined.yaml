@@ -28,7 +28,7 @@ data:
     default.replication.factor=3
     min.insync.replicas=2
 ---
-# A name for each pod, from its first moment on: nodes find each other before they are ready.
+# Each pod has a DNS name from its start, because nodes must find each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -42,7 +42,7 @@ spec:
     - {name: clients, port: 9092}
     - {name: controller, port: 9093}
 ---
-# Where clients begin; they are then told the brokers' own names.
+# Clients bootstrap here and then connect to the brokers' own names.
 apiVersion: v1
 kind: Service
 metadata:
@@ -53,7 +53,7 @@ spec:
   ports:
     - {name: clients, port: 9092}
 ---
-# Whoever empties machines takes one node at a time.
+# A drain evicts one node at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -71,7 +71,7 @@ metadata:
 spec:
   serviceName: kafka-nodes
   replicas: 3
-  # A quorum needs the others to become ready. An update still takes one node after the other.
+  # A node becomes ready only with a quorum, so pods start in parallel. Updates still go one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app.kubernetes.io/name: kafka, app.kubernetes.io/component: node}
@@ -80,7 +80,7 @@ spec:
       labels: {app.kubernetes.io/name: kafka, app.kubernetes.io/component: node}
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "9404"}
     spec:
-      # A stop in good order moves leaderships first; afterwards the node is killed.
+      # A controlled shutdown moves leaderships first. Kubernetes kills the node after this time.
       terminationGracePeriodSeconds: 120
       securityContext:
         runAsNonRoot: true
@@ -108,7 +108,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            # Since Kubernetes 1.28.
+            # This label needs Kubernetes 1.28.
             - name: NODE_ID
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
           volumeMounts: &mounts
@@ -121,7 +121,7 @@ spec:
       containers:
         - name: kafka
           image: zwirn:latest
-          # No shell in between: SIGTERM reaches the node.
+          # The node runs without a shell, so SIGTERM reaches it.
           command: [zwirn, server, /etc/kafka/server.properties]
           env: *env
           ports:

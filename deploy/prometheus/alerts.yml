@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. Each names its fault and what to do first; docs/monitoring.md says how to use them.
+# Alert rules for Prometheus. Each describes the fault and the first step to take. See docs/monitoring.md.
 groups:
   - name: zwirn
     rules:
@@ -7,32 +7,32 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          action: Look at the end of the node's log, and start it again.
+          summary: "{{ $labels.instance }} is not responding"
+          action: Read the end of the node's log, then restart the node.
 
       - alert: KafkaBrokerFenced
         expr: max(kafka_controller_kafkacontroller_fencedbrokercount) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} registered broker(s) do not serve"
-          action: Start them, or have them forgotten by kafka-cluster.sh unregister.
+          summary: "{{ $value }} registered broker(s) are fenced"
+          action: Start them, or remove them with kafka-cluster.sh unregister.
 
       - alert: KafkaNoController
         expr: sum(kafka_controller_kafkacontroller_activecontrollercount) != 1 or absent(kafka_controller_kafkacontroller_activecontrollercount)
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: The cluster has no active controller, or more than one is told of
-          action: A majority of the controllers has to run and to reach each other.
+          summary: The cluster has no active controller, or more than one node claims to be active
+          action: Check that a majority of the controllers are running and can reach each other.
 
       - alert: KafkaPartitionsOffline
         expr: max(kafka_controller_kafkacontroller_offlinepartitionscount) > 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} partition(s) have no leader: nobody reads or writes them"
-          action: Bring back the brokers that have their replicas; kafka-topics.sh --describe --unavailable-partitions names them.
+          summary: "{{ $value }} partition(s) have no leader and cannot be read or written"
+          action: Restart the brokers that hold their replicas. kafka-topics.sh --describe --unavailable-partitions lists the partitions.
 
       - alert: KafkaPartitionsUnderMinIsr
         expr: sum(kafka_server_replicamanager_underminisrpartitioncount) > 0
@@ -40,7 +40,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} partition(s) refuse writes with acks=all"
-          action: Bring back the brokers that are missing; kafka-topics.sh --describe --under-min-isr-partitions names the partitions.
+          action: Restart the missing brokers. kafka-topics.sh --describe --under-min-isr-partitions lists the partitions.
 
       - alert: KafkaPartitionsUnderReplicated
         expr: sum(kafka_server_replicamanager_underreplicatedpartitions) > 0
@@ -48,7 +48,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} partition(s) have replicas out of sync"
-          action: See whether a broker is down, full, or too slow.
+          action: Check whether a broker is down, full, or too slow.
 
       - alert: KafkaUncleanElection
         expr: sum(increase(kafka_controller_controllerstats_uncleanleaderelections_total[15m])) > 0
@@ -75,23 +75,23 @@ groups:
         expr: zwirn_log_directory_full == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.directory }} on {{ $labels.instance }} takes no more records"
-          action: Delete topics, shorten their retention, or give the disk more room.
+          summary: "{{ $labels.directory }} on {{ $labels.instance }} is full and refuses records"
+          action: Delete topics, shorten their retention, or enlarge the disk.
 
       - alert: KafkaDiskFillsUp
         expr: zwirn_log_directory_free_bytes / zwirn_log_directory_total_bytes < 0.1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.directory }} on {{ $labels.instance }} has {{ $value | humanizePercentage }} of its room left"
-          action: Delete topics, shorten their retention, or give the disk more room.
+          summary: "{{ $labels.directory }} on {{ $labels.instance }} has {{ $value | humanizePercentage }} free space left"
+          action: Delete topics, shorten their retention, or enlarge the disk.
 
       - alert: KafkaLogDirectoryOffline
         expr: kafka_log_logmanager_offlinelogdirectorycount > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} of the log directories of {{ $labels.instance }} failed"
-          action: Replace the disk; the node's log names it. The broker fetches its replicas anew.
+          action: Replace the disk that the node's log names. The broker then copies its replicas again.
 
       - alert: KafkaGroupFallsBehind
         expr: >
@@ -100,16 +100,16 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Group {{ $labels.consumergroup }} is {{ $value }} records behind in {{ $labels.topic }}, and more and more"
-          action: See whether its members run (kafka-consumer-groups.sh --describe), and give it more of them.
+          summary: "Group {{ $labels.consumergroup }} is {{ $value }} records behind in {{ $labels.topic }}, and the lag is growing"
+          action: Check that its members are running (kafka-consumer-groups.sh --describe), and add members.
 
       - alert: KafkaNodeBusy
         expr: kafka_server_kafkarequesthandlerpool_requesthandleravgidle_percent < 0.1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is idle for {{ $value | humanizePercentage }} of the time only"
-          action: Move leaders to other brokers, or clients to larger batches.
+          summary: "{{ $labels.instance }} is idle only {{ $value | humanizePercentage }} of the time"
+          action: Move leaders to other brokers, or have clients send larger batches.
 
       - alert: KafkaInternalTopicMissing
         expr: zwirn_internal_topics_missing > 0
@@ -117,11 +117,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Groups or transactions wait for a topic that cannot be created
-          action: /readyz of {{ $labels.instance }} says why; most often there are fewer brokers than offsets.topic.replication.factor.
+          action: /readyz of {{ $labels.instance }} gives the reason. Usually there are fewer brokers than offsets.topic.replication.factor.
 
       - alert: KafkaCertificateEnds
         expr: zwirn_tls_certificate_not_after_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of listener {{ $labels.listener }} on {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          action: Put a new one into its key store; the node takes it while it runs.
+          summary: "The certificate of listener {{ $labels.listener }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          action: Put a new certificate into the key store. The node reloads it without a restart.

@@ -1,4 +1,4 @@
-# promtool test rules alerts_test.yml: alerts whose faults nobody makes on purpose. The others are tried on a cluster.
+# Run with: promtool test rules alerts_test.yml. It covers the alerts that the monitoring story cannot trigger on a real cluster.
 rule_files:
   - alerts.yml
 
