@@ -35,6 +35,6 @@ pub use node::{Node, StartError};
 pub use planted::PlantedFaults;
 pub use registration::lifecycle;
 pub use status::{
-    BrokerStatus, CleanerStatus, ClusterStatus, DirStatus, GroupStatus, NodeStatus, PartitionStatus, QuarantineStatus,
-    QuorumStatus, TopicOffsets, Waiting,
+    BrokerStatus, CleanerStatus, ClusterStatus, DirStatus, GroupStatus, LatencySample, NodeStatus, PartitionStatus,
+    QuarantineStatus, QuorumStatus, TopicOffsets, Waiting,
 };

@@ -116,6 +116,16 @@ pub struct QuorumStatus {
     pub vote: Option<i32>,
     pub voters: usize,
     pub channel: QuorumChannel,
+    pub commit_latency: LatencySample,
+    pub election_latency: LatencySample,
+}
+
+/// The durations that were recorded in a period.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LatencySample {
+    pub count: u64,
+    pub sum_ms: i64,
+    pub max_ms: i64,
 }
 
 /// A group that this broker coordinates.

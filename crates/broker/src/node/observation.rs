@@ -32,6 +32,7 @@ impl Node {
         let raft = self.quorum.raft();
         let leader = raft.leader_and_epoch();
         let end = raft.log_end();
+        let (commit_latency, election_latency) = self.quorum.latencies();
         QuorumStatus {
             leader: leader.leader,
             epoch: leader.epoch,
@@ -43,6 +44,8 @@ impl Node {
             vote: raft.voted_for(),
             voters: raft.voters().len(),
             channel: self.links.quorum_channel,
+            commit_latency,
+            election_latency,
         }
     }
 

@@ -3,6 +3,7 @@
 //!
 //! [`MetadataQuorum`] says what it wants done ([`Outcome`]). What is committed goes into the image that the node gives it.
 
+mod latency;
 mod notes;
 mod outcome;
 mod replay;
@@ -20,6 +21,8 @@ use storage::FlushWork;
 
 use crate::effect::ConnId;
 use crate::gateway::ReplyTo;
+use crate::status::LatencySample;
+use latency::Latencies;
 use replay::Replay;
 
 pub(crate) use notes::Note;
@@ -51,6 +54,7 @@ pub(crate) struct MetadataQuorum {
     token_next: u64,
     /// Wait for the vote that is being written.
     answers: Vec<(ReplyTo, Result<Vec<u8>, EncodeError>)>,
+    latencies: Latencies,
 }
 
 impl MetadataQuorum {
@@ -65,6 +69,7 @@ impl MetadataQuorum {
             voter_changes: BTreeMap::new(),
             token_next: 0,
             answers: Vec::new(),
+            latencies: Latencies::default(),
         }
     }
 
@@ -88,7 +93,13 @@ impl MetadataQuorum {
         std::mem::take(&mut self.replay.bootstrap)
     }
 
+    /// The recent latencies of commits and of elections.
+    pub fn latencies(&self) -> (LatencySample, LatencySample) {
+        (self.latencies.commits.recent(), self.latencies.elections.recent())
+    }
+
     pub fn tick(&mut self, now: Now) {
+        self.latencies.tick(now.mono_ms);
         if self.raft.next_deadline() <= now.mono_ms {
             self.raft.tick(now);
         }
@@ -110,7 +121,7 @@ impl MetadataQuorum {
 
     /// Appends records of the active controller; the offset of the last one.
     pub fn append(&mut self, epoch: i32, records: &[Vec<u8>], now: Now) -> Result<i64, AppendError> {
-        self.raft.append(epoch, records, now)
+        self.raft.append(epoch, records, now).inspect(|offset| self.latencies.on_append(*offset, now.mono_ms))
     }
 
     pub fn resign(&mut self, epoch: i32, now: Now) {

@@ -21,7 +21,7 @@ impl MetadataQuorum {
     /// What is to be done now; more may come of doing it.
     pub fn take_outcomes(&mut self, now: Now) -> Vec<Outcome> {
         for effect in self.raft.take_effects(now) {
-            self.carry_out(effect);
+            self.carry_out(effect, now);
         }
         if self.outcomes.is_empty() && self.raft.may_answer() {
             let answers = std::mem::take(&mut self.answers);
@@ -30,7 +30,7 @@ impl MetadataQuorum {
         std::mem::take(&mut self.outcomes)
     }
 
-    fn carry_out(&mut self, effect: raft::Effect) {
+    fn carry_out(&mut self, effect: raft::Effect, now: Now) {
         let outcome = match effect {
             raft::Effect::Send { to, request, token } => self.ask(to.endpoint, request, token),
             raft::Effect::GiveUp { token, .. } => match self.requests.remove(&token) {
@@ -50,8 +50,14 @@ impl MetadataQuorum {
             },
             raft::Effect::Flush(work) => Outcome::Flush(FlushOf::Log, work),
             raft::Effect::Write(work) => Outcome::Flush(FlushOf::Vote, work),
-            raft::Effect::Committed { .. } => Outcome::Committed,
-            raft::Effect::LeaderChanged { leader, epoch, is_me } => Outcome::LeaderChanged { leader, epoch, is_me },
+            raft::Effect::Committed { .. } => {
+                self.latencies.on_commit(self.raft.high_watermark().unwrap_or(0), now.mono_ms);
+                Outcome::Committed
+            }
+            raft::Effect::LeaderChanged { leader, epoch, is_me } => {
+                self.latencies.on_leader_change(leader.is_some(), self.raft.is_voter(), now.mono_ms);
+                Outcome::LeaderChanged { leader, epoch, is_me }
+            }
             raft::Effect::LeaderLost { leader, epoch, is_refused } => Outcome::LeaderLost { leader, epoch, is_refused },
             raft::Effect::ShutdownComplete => Outcome::ShutDown,
             raft::Effect::Fatal { message } => Outcome::Fail(message),

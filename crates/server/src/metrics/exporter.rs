@@ -1,5 +1,5 @@
-//! The names of kafka_exporter, which asks a cluster from outside: topics, and how far groups are behind. Here each broker
-//! tells of the partitions that it leads and of the groups that it coordinates, so that sums over all brokers are right.
+//! The topic and consumer lag metrics of kafka_exporter, which queries a cluster from outside. In Zwirn each broker
+//! reports the partitions that it leads and the groups that it coordinates, so that sums over all brokers are right.
 
 use broker::{GroupStatus, PartitionStatus, TopicOffsets};
 
@@ -9,7 +9,11 @@ use super::page::{Page, escape};
 
 pub fn write(page: &mut Page, facts: &Facts) {
     if let Some(cluster) = facts.cluster.filter(|_| facts.node.active_controller) {
-        page.gauge("kafka_brokers", "Brokers that serve, as the active controller knows them.", cluster.active_brokers);
+        page.gauge(
+            "kafka_brokers",
+            "Brokers that are not fenced, reported by the active controller.",
+            cluster.active_brokers,
+        );
     }
     if let Some(broker) = &facts.node.broker {
         topics(page, &broker.partitions);
@@ -30,13 +34,13 @@ fn topics(page: &mut Page, partitions: &[PartitionStatus]) {
     }
     type Read = fn(&PartitionStatus) -> i64;
     let families: [(&str, &str, Read); 7] = [
-        ("current_offset", "Where a partition ends for its readers.", |p| p.high_watermark),
-        ("oldest_offset", "Where it begins.", |p| p.log_start),
-        ("in_sync_replica", "Its replicas in sync.", |p| p.isr.len() as i64),
-        ("leader", "The broker that leads it.", |p| p.leader.unwrap_or(-1).into()),
-        ("leader_is_preferred", "1 if that is its first replica.", |p| p.is_preferred.into()),
-        ("replicas", "Its replicas.", |p| p.replicas as i64),
-        ("under_replicated_partition", "1 while some of them are out of sync.", |p| (p.isr.len() < p.replicas).into()),
+        ("current_offset", "High watermark of a partition.", |p| p.high_watermark),
+        ("oldest_offset", "Log start offset of a partition.", |p| p.log_start),
+        ("in_sync_replica", "ISR size of a partition.", |p| p.isr.len() as i64),
+        ("leader", "Id of a partition's leader.", |p| p.leader.unwrap_or(-1).into()),
+        ("leader_is_preferred", "1 if the preferred replica leads the partition.", |p| p.is_preferred.into()),
+        ("replicas", "Replicas of a partition.", |p| p.replicas as i64),
+        ("under_replicated_partition", "1 while a replica is out of sync.", |p| (p.isr.len() < p.replicas).into()),
     ];
     for (name, help, read) in families {
         let name = format!("kafka_topic_partition_{name}");
@@ -62,7 +66,7 @@ fn groups(page: &mut Page, groups: &[GroupStatus]) {
     };
     type Read = fn((i32, i64, Option<i64>)) -> Option<i64>;
     let offset: Read = |(_, offset, _)| Some(offset);
-    // A group may have committed what was lost with an unclean election.
+    // After an unclean election, a committed offset can be beyond the end of the log.
     let lag: Read = |(_, offset, end)| Some((end? - offset).max(0));
     let sums = [
         ("kafka_consumergroup_current_offset_sum", "Sum of a group's offsets in a topic.", offset),
@@ -71,7 +75,7 @@ fn groups(page: &mut Page, groups: &[GroupStatus]) {
     for (name, help, read) in sums {
         page.family(name, "gauge", help);
         for (group, topic) in topics() {
-            // Of a sum that lacks a part nothing is known.
+            // The sum is omitted if one of its parts is unknown.
             if let Some(sum) = topic.partitions.iter().copied().map(read).sum::<Option<i64>>() {
                 page.value(name, &of(group, topic), sum);
             }
@@ -81,7 +85,7 @@ fn groups(page: &mut Page, groups: &[GroupStatus]) {
         return;
     }
     let each = [
-        ("kafka_consumergroup_current_offset", "What a group has committed.", offset),
+        ("kafka_consumergroup_current_offset", "A group's committed offset.", offset),
         ("kafka_consumergroup_lag", "Records of a partition that a group has yet to read.", lag),
     ];
     for (name, help, read) in each {

@@ -1,23 +1,23 @@
-//! What the loop measures as it goes: how long requests take, how large they are, how fast something grows.
+//! The measurements that the event loop takes: request times, request sizes and rates.
 
 use std::collections::VecDeque;
 
-/// The share of requests that each of Kafka's quantiles speaks of.
+/// The label and the value of each of Kafka's quantiles.
 pub const QUANTILES: [(&str, f64); 6] =
     [("0.50", 0.5), ("0.75", 0.75), ("0.95", 0.95), ("0.98", 0.98), ("0.99", 0.99), ("0.999", 0.999)];
 
-/// Small values have a bucket each, larger ones share one with what differs by a sixteenth at most.
+/// Each value below this has its own bucket. Above it, the values in a bucket differ by at most a sixteenth.
 const EXACT: usize = 32;
 const STEPS: usize = 16;
-/// Up to 2^40.
+/// The buckets cover values up to 2^40.
 const BUCKETS: usize = EXACT + STEPS * 35;
-/// Quantiles speak of this long, and of up to as long again.
+/// Quantiles cover the current window and the one before it.
 const WINDOW_MS: i64 = 60_000;
 
-/// How values are spread, lately.
+/// The distribution of recent values.
 #[derive(Clone, Debug)]
-pub struct Spread {
-    /// In all the time.
+pub struct Histogram {
+    /// The count and the sum cover all values since the start.
     pub count: u64,
     pub sum: f64,
     since_ms: i64,
@@ -25,13 +25,13 @@ pub struct Spread {
     before: Vec<u32>,
 }
 
-impl Default for Spread {
+impl Default for Histogram {
     fn default() -> Self {
-        Spread { count: 0, sum: 0.0, since_ms: 0, now: vec![0; BUCKETS], before: vec![0; BUCKETS] }
+        Histogram { count: 0, sum: 0.0, since_ms: 0, now: vec![0; BUCKETS], before: vec![0; BUCKETS] }
     }
 }
 
-impl Spread {
+impl Histogram {
     pub fn add(&mut self, value: u64, now_ms: i64) {
         self.forget(now_ms);
         self.count += 1;
@@ -40,8 +40,8 @@ impl Spread {
         *bucket = bucket.saturating_add(1);
     }
 
-    /// Takes in what has been added elsewhere just now.
-    pub fn absorb(&mut self, other: &Spread, now_ms: i64) {
+    /// Adds another thread's values to the current window.
+    pub fn absorb(&mut self, other: &Histogram, now_ms: i64) {
         self.forget(now_ms);
         self.count += other.count;
         self.sum += other.sum;
@@ -58,7 +58,7 @@ impl Spread {
         }
     }
 
-    /// The value that this share of all is not above; `None` before the first.
+    /// Returns `None` if there are no values.
     pub fn quantile(&self, share: f64) -> Option<f64> {
         let counts = || self.now.iter().zip(&self.before).map(|(a, b)| u64::from(*a) + u64::from(*b));
         let total: u64 = counts().sum();
@@ -94,16 +94,16 @@ fn middle_of(bucket: usize) -> f64 {
 /// Upper ends of the buckets of `zwirn_request_seconds`.
 pub const SECONDS: [f64; 13] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// Of the requests of one API.
+/// The measurements of one API's requests.
 #[derive(Clone, Debug, Default)]
 pub struct Times {
     /// From the last byte of a request to its answer, in ms.
-    pub total_ms: Spread,
-    /// The same, by [`SECONDS`].
+    pub total_ms: Histogram,
+    /// The total times, counted in the buckets of [`SECONDS`].
     pub within: [u64; SECONDS.len()],
-    /// What this node's thread spent on it, in µs.
-    pub local_us: Spread,
-    pub bytes: Spread,
+    /// The processing time, in µs.
+    pub local_us: Histogram,
+    pub bytes: Histogram,
 }
 
 impl Times {
@@ -123,7 +123,7 @@ impl Times {
     }
 }
 
-/// How fast a counter grows: over the last half a minute, as Kafka's sensors have it.
+/// The rate of a counter over the last 30 s, which is the window of Kafka's sensors.
 #[derive(Clone, Debug, Default)]
 pub struct Growth(VecDeque<(i64, f64)>);
 
@@ -131,7 +131,7 @@ const GROWTH_MS: i64 = 30_000;
 const SAMPLE_MS: i64 = 1_000;
 
 impl Growth {
-    /// To be told now and then.
+    /// Records the counter, at most once a second.
     pub fn note(&mut self, value: f64, now_ms: i64) {
         if self.0.back().is_some_and(|(at_ms, _)| now_ms - at_ms < SAMPLE_MS) {
             return;
@@ -142,10 +142,25 @@ impl Growth {
         }
     }
 
-    /// `None` until there is something to compare with.
+    /// Returns `None` until there are two samples.
     pub fn per_second(&self) -> Option<f64> {
         let ((from_ms, from), (to_ms, to)) = (self.0.front()?, self.0.back()?);
         (to_ms > from_ms).then(|| (to - from).max(0.0) * 1000.0 / (to_ms - from_ms) as f64)
+    }
+}
+
+/// The idle time since the start, which is the count of Kafka's idle meter.
+#[derive(Debug, Default)]
+pub struct IdleTime {
+    pub nanos: f64,
+    updated_ms: Option<i64>,
+}
+
+impl IdleTime {
+    /// Adds `share` of the time since the last call.
+    pub fn add(&mut self, share: f64, now_ms: i64) {
+        let elapsed_ms = now_ms - self.updated_ms.replace(now_ms).unwrap_or(now_ms);
+        self.nanos += (share * elapsed_ms as f64 * 1e6).round();
     }
 }
 
@@ -155,30 +170,30 @@ mod tests {
 
     #[test]
     fn quantiles_are_near_the_truth_and_forget() {
-        let mut spread = Spread::default();
-        assert_eq!(spread.quantile(0.5), None);
-        (1..=10_000).for_each(|value| spread.add(value, 1));
+        let mut histogram = Histogram::default();
+        assert_eq!(histogram.quantile(0.5), None);
+        (1..=10_000).for_each(|value| histogram.add(value, 1));
         for (_, share) in QUANTILES {
             let truth = share * 10_000.0;
-            let told = spread.quantile(share).expect("there are values");
-            assert!((told - truth).abs() <= truth / 16.0, "{share}: {told} for {truth}");
+            let estimate = histogram.quantile(share).expect("there are values");
+            assert!((estimate - truth).abs() <= truth / 16.0, "{share}: {estimate} for {truth}");
         }
-        spread.add(7, WINDOW_MS + 2);
-        spread.add(7, 2 * WINDOW_MS + 3);
-        assert_eq!(spread.quantile(0.999), Some(7.0));
-        assert_eq!(spread.count, 10_002);
-        spread.add(u64::MAX, 1);
+        histogram.add(7, WINDOW_MS + 2);
+        histogram.add(7, 2 * WINDOW_MS + 3);
+        assert_eq!(histogram.quantile(0.999), Some(7.0));
+        assert_eq!(histogram.count, 10_002);
+        histogram.add(u64::MAX, 1);
     }
 
     #[test]
-    fn what_several_threads_counted_is_one_spread() {
-        let (mut all, mut other) = (Spread::default(), Spread::default());
+    fn the_histograms_of_several_threads_add_up() {
+        let (mut all, mut other) = (Histogram::default(), Histogram::default());
         (1..=10).for_each(|value| all.add(value, 1));
         (11..=20).for_each(|value| other.add(value, WINDOW_MS + 5));
         all.absorb(&other, WINDOW_MS + 6);
         assert_eq!((all.count, all.sum), (20, 210.0));
         assert_eq!((all.quantile(0.5), all.quantile(1.0)), (Some(10.0), Some(20.0)));
-        all.absorb(&Spread::default(), 2 * WINDOW_MS + 7);
+        all.absorb(&Histogram::default(), 2 * WINDOW_MS + 7);
         assert_eq!(all.quantile(0.01), Some(11.0), "the older half is forgotten");
     }
 

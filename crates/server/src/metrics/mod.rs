@@ -1,8 +1,7 @@
-//! What a node tells of itself: the loop's counters, and the page that Prometheus reads.
+//! A node's metrics: the event loop's counters, and the page that Prometheus scrapes.
 //!
-//! The loop only takes a picture of the node ([`Facts`]); a worker makes the page of it. `beans` says where the value of
-//! each of Kafka's MBeans comes from, and `naming` what the usual rules of the JMX exporter make of its name; `exporter`
-//! speaks as kafka_exporter does, and `own` has the rest.
+//! The loop only takes a snapshot of the node ([`Facts`]), and a worker renders the page. `beans` has the values of Kafka's
+//! MBeans, `naming` their names under the JMX exporter's rules, `exporter` the metrics of kafka_exporter, and `own` the rest.
 
 mod beans;
 mod exporter;
@@ -20,8 +19,8 @@ use broker::{ClusterStatus, GroupStatus, LogIns, NodeStatus, Origin, Traffic};
 use protocol::api::ApiKey;
 use tls::Expiry;
 
-pub use measures::Growth;
-use measures::{Spread, Times};
+pub use measures::{Growth, IdleTime};
+use measures::{Histogram, Times};
 use naming::Naming;
 pub use own::clients;
 use page::Page;
@@ -30,14 +29,14 @@ pub use reference::reference;
 
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
-    /// By API key and version; −1 stands for what Kafka does not have.
+    /// By API key and version; −1 stands for an unknown key or version.
     requests: BTreeMap<(i16, i16), u64>,
     /// By API key.
     times: Vec<Option<Box<Times>>>,
-    /// Fetches again, by who made them.
+    /// Fetches are counted a second time, for consumers and for followers.
     fetches: [Option<Box<Times>>; 2],
-    /// Syncs of logs, in µs.
-    flushes_us: Spread,
+    /// The durations of log flushes, in µs.
+    flushes_us: Histogram,
     pub bytes_in: u64,
     pub bytes_out: u64,
     pub accepted: u64,
@@ -45,15 +44,15 @@ pub struct Metrics {
     pub refused: u64,
     pub handshakes: u64,
     pub handshakes_failed: u64,
-    /// By a handshake, where nothing more is asked for.
+    /// Logins by TLS handshake, on listeners without SASL.
     pub log_ins: LogIns,
 }
 
-/// As Kafka names fetches by who made them.
+/// Kafka's names for the two kinds of fetch.
 const FETCHES: [&str; 2] = ["FetchConsumer", "FetchFollower"];
 
 impl Metrics {
-    /// One that the node has taken, and how long it worked on it.
+    /// Counts a request and its processing time.
     pub fn count_request(&mut self, frame: &[u8], took: Duration, now_ms: i64) {
         let number = |at: usize| Some(i16::from_be_bytes([*frame.get(at)?, *frame.get(at + 1)?]));
         let key = number(0).and_then(|key| ApiKey::try_from(key).ok());
@@ -79,7 +78,7 @@ impl Metrics {
         self.flushes_us.add(took.as_micros() as u64, now_ms);
     }
 
-    /// What another thread has counted since it was last asked. Only requests and bytes are there to count for all threads.
+    /// Adds what another thread has counted since its last report. Other threads count only requests and bytes.
     pub fn add(&mut self, other: &Metrics, now_ms: i64) {
         other.requests.iter().for_each(|(of, count)| *self.requests.entry(*of).or_default() += count);
         for (key, times) in (0..).zip(&other.times) {
@@ -145,9 +144,9 @@ pub struct ListenerFacts {
 pub struct Facts {
     pub node: NodeStatus,
     pub traffic: Traffic,
-    /// By SASL.
+    /// Logins by SASL.
     pub log_ins: LogIns,
-    /// On a controller.
+    /// Only a controller has this.
     pub cluster: Option<ClusterStatus>,
     pub groups: Vec<GroupStatus>,
     pub metrics: Metrics,
@@ -155,12 +154,13 @@ pub struct Facts {
     pub links: usize,
     pub receive_bytes: usize,
     pub idle: f64,
-    /// How fast the metadata log grows here.
+    pub idle_nanos: f64,
+    /// The growth of this node's metadata log, in records.
     pub metadata_per_second: Option<f64>,
     /// By listener.
     pub certificates: Vec<(String, Expiry)>,
     pub uptime_ms: i64,
-    /// Since 1970.
+    /// The wall clock.
     pub now_ms: i64,
     pub process: Process,
     /// See [`clients`].
@@ -173,14 +173,14 @@ impl Facts {
     }
 }
 
-/// Whose names a page speaks beside our own.
+/// The name sets that a page has besides Zwirn's own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Names {
     rules: Vec<Naming>,
     exporter: bool,
 }
 
-/// What `zwirn.metrics.names` calls the names of kafka_exporter.
+/// The value of `zwirn.metrics.names` for the names of kafka_exporter.
 const EXPORTER: &str = "kafka-exporter";
 
 impl Names {
@@ -191,9 +191,16 @@ impl Names {
             let rules = wanted.iter().filter_map(|name| Naming::ALL.into_iter().find(|naming| naming.key() == name));
             return Names { rules: rules.collect(), exporter: wanted.iter().any(|name| name == EXPORTER) };
         }
-        // Rules that count without `_total` are in Confluent's way, whoever wrote them.
-        let is_plain = rules.is_some_and(|text| text.contains("pattern") && !text.contains("_total\n"));
-        Names { rules: vec![if is_plain { Naming::Confluent } else { Naming::Strimzi }], exporter: true }
+        let rules = match rules.filter(|text| text.contains("pattern")) {
+            // Only Confluent's rules have no generic rule that appends `_total` to a captured name.
+            Some(text) if !text.lines().any(|line| line.contains('$') && line.contains("_total")) => {
+                vec![Naming::Confluent]
+            }
+            // The exporter's examples lack Strimzi's special names. Where the two sets differ, the page has both.
+            Some(text) if !text.contains("raftmetrics") => vec![Naming::Strimzi, Naming::JmxExporter],
+            _ => vec![Naming::Strimzi],
+        };
+        Names { rules, exporter: true }
     }
 }
 
@@ -214,4 +221,18 @@ pub fn page(facts: &Facts, names: &Names) -> String {
     }
     own::write(&mut page, facts);
     page.text + &facts.clients
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_file_selects_its_names() {
+        let names = |rules: &str| Names::new(&[], Some(&format!("rules:\n- pattern: x\n{rules}"))).to_string();
+        assert_eq!(names("  name: kafka_$1_$2_$3\n  name: idlepercent_total\n"), "confluent,kafka-exporter");
+        assert_eq!(names("  name: \"kafka_$1_$2_$3_total\"\r\n"), "strimzi,jmx-exporter,kafka-exporter");
+        assert_eq!(names("  name: kafka_$1_total\n  name: kafka_server_raftmetrics_$1\n"), "strimzi,kafka-exporter");
+        assert_eq!(Names::new(&[], None).to_string(), "strimzi,kafka-exporter");
+    }
 }

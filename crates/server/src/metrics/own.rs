@@ -1,4 +1,4 @@
-//! What Kafka has no name for.
+//! Zwirn's own metrics, which have no counterpart in Kafka.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,9 @@ use crate::log_output;
 
 pub fn write(page: &mut Page, facts: &Facts) {
     let status = &facts.node;
-    page.gauge("zwirn_node_ready", "Whether this node serves clients in full.", i32::from(status.is_ready()));
+    page.gauge("zwirn_node_ready", "1 if this node is ready to serve clients.", i32::from(status.is_ready()));
     let name = "zwirn_metadata_applied_offset";
-    page.gauge(name, "Last offset of the metadata log that this node acts on.", status.metadata_offset);
+    page.gauge(name, "Last offset of the metadata log that this node has applied.", status.metadata_offset);
     if let Some(broker) = &status.broker {
         self::broker(page, broker);
     }
@@ -22,7 +22,7 @@ pub fn write(page: &mut Page, facts: &Facts) {
     process(page, facts);
 }
 
-/// What clients have pushed (KIP-714); nothing if none has.
+/// The metrics that clients have pushed (KIP-714). The text is empty if there are none.
 pub fn clients<'a>(series: impl Iterator<Item = ClientSeries<'a>>) -> String {
     let mut page = Page::default();
     for one in series {
@@ -43,12 +43,12 @@ pub fn clients<'a>(series: impl Iterator<Item = ClientSeries<'a>>) -> String {
 }
 
 fn broker(page: &mut Page, broker: &BrokerStatus) {
-    page.gauge("zwirn_broker_epoch", "Epoch of this broker's registration, -1 before it.", broker.epoch);
-    let help = "Internal topics that cannot be created, and that groups or transactions wait for; the log says why.";
+    page.gauge("zwirn_broker_epoch", "Epoch of this broker's registration, -1 until it is registered.", broker.epoch);
+    let help = "Internal topics that groups or transactions need and that cannot be created; the log says why.";
     page.gauge("zwirn_internal_topics_missing", help, broker.topics_waited_for.len());
     let offline = broker.partitions.iter().filter(|p| p.leader.is_none()).count();
-    page.gauge("zwirn_log_directories_offline", "Directories of log.dirs that cannot be used.", broker.offline_dirs);
-    let help = "Directories of log.dirs that get no new replicas.";
+    page.gauge("zwirn_log_directories_offline", "Offline log directories.", broker.offline_dirs);
+    let help = "Cordoned log directories, which get no new replicas.";
     page.gauge("zwirn_log_directories_cordoned", help, broker.cordoned_dirs);
     page.gauge("zwirn_partitions_without_leader", "Replicas on this broker whose partition has no leader.", offline);
     page.gauge(
@@ -65,9 +65,9 @@ fn broker(page: &mut Page, broker: &BrokerStatus) {
 fn directories(page: &mut Page, dirs: &[DirStatus]) {
     type Read = fn(&DirStatus) -> u64;
     let families: [(&str, &str, Read); 3] = [
-        ("zwirn_log_directory_free_bytes", "Free space of the disk below a directory of log.dirs.", |d| d.free_bytes),
-        ("zwirn_log_directory_total_bytes", "Size of the disk below a directory of log.dirs.", |d| d.total_bytes),
-        ("zwirn_log_directory_full", "1 while a directory takes no records for want of room.", |d| d.is_full.into()),
+        ("zwirn_log_directory_free_bytes", "Free space on a log directory's disk.", |d| d.free_bytes),
+        ("zwirn_log_directory_total_bytes", "Size of a log directory's disk.", |d| d.total_bytes),
+        ("zwirn_log_directory_full", "1 while a full log directory refuses records.", |d| d.is_full.into()),
     ];
     for (name, help, read) in families {
         page.family(name, "gauge", help);
@@ -97,7 +97,7 @@ fn quarantine(page: &mut Page, reasons: &[QuarantineStatus]) {
     }
 }
 
-/// Sums per topic: a series per partition is too much for clusters with many.
+/// These are sums per topic, because large clusters cannot afford a series per partition.
 fn topics(page: &mut Page, broker: &BrokerStatus) {
     #[derive(Default)]
     struct Topic {
@@ -141,16 +141,16 @@ fn topics(page: &mut Page, broker: &BrokerStatus) {
 fn network(page: &mut Page, facts: &Facts) {
     let metrics = &facts.metrics;
     page.gauge("zwirn_links", "Connections that this node opened to others.", facts.links);
-    page.gauge("zwirn_receive_buffer_bytes", "Memory of frames that are not complete yet.", facts.receive_bytes);
-    page.counter("zwirn_connections_accepted_total", "Connections taken.", metrics.accepted);
-    page.counter("zwirn_connections_closed_total", "Connections that ended.", metrics.closed);
-    page.counter("zwirn_connections_refused_total", "Connections beyond a limit.", metrics.refused);
-    page.counter("zwirn_tls_handshakes_total", "TLS handshakes that came to their end.", metrics.handshakes);
-    let help = "TLS handshakes that did not: foreign certificates, plain text, peers that hung up.";
+    page.gauge("zwirn_receive_buffer_bytes", "Memory held by partly received frames.", facts.receive_bytes);
+    page.counter("zwirn_connections_accepted_total", "Connections accepted.", metrics.accepted);
+    page.counter("zwirn_connections_closed_total", "Connections closed.", metrics.closed);
+    page.counter("zwirn_connections_refused_total", "Connections refused because of a limit.", metrics.refused);
+    page.counter("zwirn_tls_handshakes_total", "Completed TLS handshakes.", metrics.handshakes);
+    let help = "Failed TLS handshakes: untrusted certificates, plain text, or peers that disconnected.";
     page.counter("zwirn_tls_handshakes_failed_total", help, metrics.handshakes_failed);
     if !facts.certificates.is_empty() {
         let name = "zwirn_tls_certificate_not_after_seconds";
-        page.family(name, "gauge", "When a listener's certificate ends, in seconds since 1970.");
+        page.family(name, "gauge", "When a listener's certificate expires, in seconds since 1970.");
         for (listener, ending) in &facts.certificates {
             let labels = format!("listener=\"{}\",subject=\"{}\"", escape(listener), escape(&ending.subject));
             page.value(name, &labels, ending.not_after);
@@ -163,7 +163,7 @@ fn network(page: &mut Page, facts: &Facts) {
 /// A histogram, which unlike quantiles can be added up over nodes.
 fn requests(page: &mut Page, facts: &Facts) {
     let name = "zwirn_request_seconds";
-    page.family(name, "histogram", "From a request to its answer.");
+    page.family(name, "histogram", "Time from request to response.");
     for (request, times) in facts.metrics.times() {
         let mut sum = 0;
         for (end, count) in SECONDS.iter().zip(times.within) {
@@ -179,21 +179,21 @@ fn requests(page: &mut Page, facts: &Facts) {
 
 fn process(page: &mut Page, facts: &Facts) {
     let process = &facts.process;
-    page.gauge("zwirn_uptime_seconds", "Since the start of this process.", facts.uptime_ms as f64 / 1000.0);
-    let help = "Log lines that could not be written: a full disk, or a reader that died or stood still.";
+    page.gauge("zwirn_uptime_seconds", "Time since this process started.", facts.uptime_ms as f64 / 1000.0);
+    let help = "Log lines that could not be written: the disk was full, or the reader died or stalled.";
     page.counter("zwirn_log_lines_lost_total", help, log_output::lost());
     let started = (facts.now_ms - facts.uptime_ms) as f64 / 1000.0;
-    page.gauge("process_start_time_seconds", "When this process began, in seconds since 1970.", started);
+    page.gauge("process_start_time_seconds", "When this process started, in seconds since 1970.", started);
     if let Some(seconds) = process.cpu_seconds {
-        page.counter("process_cpu_seconds_total", "Processor time used.", seconds);
+        page.counter("process_cpu_seconds_total", "CPU time used.", seconds);
     }
     let mut gauge = |name: &str, help: &str, value: Option<u64>| {
         if let Some(value) = value {
             page.gauge(name, help, value);
         }
     };
-    gauge("process_resident_memory_bytes", "Memory in use.", process.resident_bytes);
+    gauge("process_resident_memory_bytes", "Resident memory.", process.resident_bytes);
     gauge("process_virtual_memory_bytes", "Address space in use.", process.virtual_bytes);
     gauge("process_open_fds", "Open files and sockets.", process.open_files.map(|count| count as u64));
-    gauge("process_max_fds", "How many there may be.", process.open_files_max);
+    gauge("process_max_fds", "Limit on open files and sockets.", process.open_files_max);
 }

@@ -1,4 +1,4 @@
-//! The text that Prometheus reads, family by family.
+//! Writes Prometheus' text format, one family at a time.
 
 use std::collections::HashSet;
 use std::fmt::Write;
@@ -6,17 +6,17 @@ use std::fmt::Write;
 use super::Facts;
 use super::beans::{BEANS, Labels, Rows, Value};
 use super::measures::QUANTILES;
-use super::naming::Naming;
+use super::naming::{Attributes, Family, Naming};
 
 #[derive(Default)]
 pub struct Page {
     pub text: String,
-    /// A family has one place on a page; two rules may give the same name.
+    /// A family may appear only once on a page, but two rule sets can produce the same name.
     families: HashSet<String>,
 }
 
 impl Page {
-    /// `false` if the family is there already.
+    /// Starts a family. Returns `false` if the page already has it.
     pub fn family(&mut self, name: &str, kind: &str, help: &str) -> bool {
         let is_new = self.families.insert(name.to_owned());
         if is_new {
@@ -44,40 +44,33 @@ impl Page {
         }
     }
 
-    /// All of Kafka's beans under the names of one set of rules.
+    /// Writes all of Kafka's beans under the names of one rule set.
     pub fn beans(&mut self, naming: Naming, facts: &Facts) {
         for bean in BEANS {
-            let names = naming.names(bean);
             let mut rows = Rows::default();
             (bean.read)(facts, &mut rows);
-            if rows.0.is_empty() || !self.family(&names.family, names.kind, bean.about) {
-                continue;
-            }
-            for (labels, value) in &rows.0 {
-                let labels = written(naming, labels);
-                match value {
-                    Value::Number(number) => self.value(&names.family, &labels, number),
-                    Value::Spread(spread, unit) => {
-                        for (name, share) in QUANTILES {
-                            if let Some(value) = spread.quantile(share) {
-                                let quantile = format!("quantile=\"{name}\"");
-                                self.value(&names.family, &joined(&labels, &quantile), value * unit);
-                            }
-                        }
-                    }
+            for family in naming.families(bean) {
+                if !rows.0.is_empty() && self.family(&family.name, family.kind, bean.about) {
+                    rows.0.iter().for_each(|(labels, value)| self.row(&family, &written(naming, labels), value));
                 }
             }
-            if let (Some(again), [(_, Value::Number(number))]) = (&names.again, &rows.0[..]) {
-                self.gauge(again, bean.about, number);
-            }
-            for count in &names.counts {
-                if *count != names.family {
-                    self.family(count, "counter", "How many there were.");
-                }
-                for (labels, value) in &rows.0 {
-                    if let Value::Spread(spread, _) = value {
-                        self.value(count, &written(naming, labels), spread.count);
+        }
+    }
+
+    fn row(&mut self, family: &Family, labels: &str, value: &Value<'_>) {
+        let name = &family.name;
+        match value {
+            Value::Number(number) => self.value(name, labels, number),
+            Value::Meter { count, .. } if family.attributes == Attributes::Count => self.value(name, labels, count),
+            Value::Meter { rate, .. } => self.value(name, labels, rate),
+            Value::Histogram(histogram, unit) => {
+                for (quantile, share) in QUANTILES.into_iter().filter(|_| family.attributes != Attributes::Count) {
+                    if let Some(value) = histogram.quantile(share) {
+                        self.value(name, &joined(labels, &format!("quantile=\"{quantile}\"")), value * unit);
                     }
+                }
+                if family.attributes != Attributes::Value {
+                    self.value(name, labels, histogram.count);
                 }
             }
         }
@@ -97,7 +90,7 @@ pub fn joined(some: &str, more: &str) -> String {
     if some.is_empty() { more.to_owned() } else { format!("{some},{more}") }
 }
 
-/// A label's value, quoted as the format asks for.
+/// Escapes a label value.
 pub fn escape(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }

@@ -1,4 +1,4 @@
-//! `zwirn metrics`: the page docs/metrics.md, made from the tables.
+//! `zwirn metrics`: generates docs/metrics.md from the tables.
 
 use std::fmt::Write;
 
@@ -8,20 +8,20 @@ use super::naming::Naming;
 const HEAD: &str = "\
 # Metrics
 
-What `/metrics` says, for dashboards and alerts that were made for Apache Kafka. Written by `zwirn metrics`; a test
-holds the page to the tables in the code. [monitoring.md](monitoring.md) tells how to use it.
+These are the Apache Kafka metrics that `/metrics` has. [monitoring.md](monitoring.md) explains how to use them.
+`zwirn metrics` generates this page, and a test checks that it is current.
 
-`zwirn.metrics.names` says which of the columns a page speaks. Labels are those that the rules make, such as `topic`,
-`partition`, `request` and `quantile`. What has quantiles has its count as `_count` (and `_count_total`, as newer
-versions of the exporter write it); with Confluent's rules the count is the series without a quantile.
+`zwirn.metrics.names` selects the columns. Where a cell has several names, the rules or the exporter have changed over time,
+or the MBean has a count besides its value. The labels are those of the rules, such as `topic`, `partition`, `request` and
+`quantile`. With Confluent's rules, a histogram's count is the series without `quantile`.
 ";
 
 const OWN: &str = "
-## Without an equal here
+## Metrics that Zwirn does not have
 
-Absent, and not 0:
+These are absent, not 0:
 
-| Asked for | Look at |
+| Metric | Replacement |
 |---|---|
 ";
 
@@ -34,7 +34,11 @@ pub fn reference() -> String {
             let columns = Naming::ALL.map(Naming::key).join(" | ");
             let _ = write!(page, "\n## kafka.{domain}\n\n| MBean | {columns} | Meaning |\n|---|---|---|---|---|\n");
         }
-        let names = Naming::ALL.map(|naming| format!("`{}`", naming.names(bean).family)).join(" | ");
+        let cell = |naming: Naming| {
+            let names: Vec<String> = naming.families(bean).iter().map(|family| format!("`{}`", family.name)).collect();
+            names.join(", ")
+        };
+        let names = Naming::ALL.map(cell).join(" | ");
         let _ = writeln!(page, "| {} {} | {names} | {} |", bean.kind, bean.name, bean.about);
     }
     page.push_str(OWN);
@@ -47,7 +51,7 @@ pub fn reference() -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_page_is_that_of_the_tables() {
+    fn the_page_matches_the_tables() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/metrics.md");
         let page = std::fs::read_to_string(path).expect("docs/metrics.md is there");
         assert!(page == super::reference(), "run: zwirn metrics > docs/metrics.md");

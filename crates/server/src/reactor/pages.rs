@@ -6,7 +6,7 @@ use mio::Token;
 use crate::clock;
 use crate::encrypted_http;
 use crate::http::{Answer, HttpStream, Reply};
-use crate::metrics::{self, Facts, Growth, ListenerFacts, Names, Process};
+use crate::metrics::{self, Facts, Growth, IdleTime, ListenerFacts, Names, Process};
 use crate::workers::Job;
 
 use super::Reactor;
@@ -62,11 +62,18 @@ pub(super) struct MetricsPage {
     made: Option<String>,
     /// The growth of the metadata log.
     growth: Growth,
+    idle_time: IdleTime,
 }
 
 impl MetricsPage {
     pub fn new(names: Names) -> Self {
-        MetricsPage { names, is_under_way: false, made: None, growth: Growth::default() }
+        MetricsPage {
+            names,
+            is_under_way: false,
+            made: None,
+            growth: Growth::default(),
+            idle_time: IdleTime::default(),
+        }
     }
 }
 
@@ -126,6 +133,7 @@ impl Reactor {
     /// Samples counters at regular intervals, so that rates do not depend on scrapes.
     pub(super) fn note_growth(&mut self, now_ms: i64) {
         self.metrics_page.growth.note(self.node.quorum_status().log_end as f64, now_ms);
+        self.metrics_page.idle_time.add(self.node.shared_ref().idle(), now_ms);
         for open in &mut self.listening.open {
             open.taken_growth.note(open.taken as f64, now_ms);
         }
@@ -151,6 +159,7 @@ impl Reactor {
             links: self.node.shared_ref().links.len(),
             receive_bytes: self.channels.receive_bytes(),
             idle: self.node.shared_ref().idle(),
+            idle_nanos: self.metrics_page.idle_time.nanos,
             metadata_per_second: self.metrics_page.growth.per_second(),
             certificates: self.secured.expiries().map(|(name, ending)| (name.to_owned(), ending.clone())).collect(),
             uptime_ms: now.mono_ms - self.started_ms,

@@ -230,7 +230,8 @@ mod tests {
     fn only_an_unreachable_node_defaults_to_one_replica() {
         let copies = |address: &str| {
             let roles = [("process.roles", "broker,controller"), ("controller.quorum.voters", "1@a:9093")];
-            let made = made_of(&[roles[0], roles[1], ("advertised.listeners", address)]).unwrap();
+            let own = [("node.id", "1"), ("controller.listener.names", "C")];
+            let made = made_of(&[roles[0], roles[1], own[0], own[1], ("advertised.listeners", address)]).unwrap();
             made.get("offsets.topic.replication.factor").map(str::to_owned)
         };
         assert_eq!(copies("A://localhost:9092").as_deref(), Some("1"));
