@@ -1,5 +1,5 @@
-//! Nodes of Zwirn and of Apache Kafka as processes, three of them unless somebody wants more, with ordinary
-//! server.properties files. Every cluster of the suite is one of these.
+//! Runs a cluster of Zwirn and Apache Kafka processes with ordinary server.properties files. It has three nodes by
+//! default.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,8 +10,8 @@ use crate::env::{Env, Side, expect, wait_until};
 use crate::ports::free_ports;
 use crate::wire::{self, Metadata};
 
-/// The last JVM of a cluster now and then waits five minutes for a controller that would let it go; after this time it
-/// is killed.
+/// The last JVM of a cluster sometimes waits five minutes for a controller to allow its shutdown. It is killed after
+/// this time.
 pub const FORSAKEN: Duration = Duration::from_secs(20);
 
 /// A JVM on a busy machine takes a while.
@@ -26,12 +26,12 @@ pub struct Cluster {
 
 pub struct Node {
     pub id: i32,
-    /// For clients.
+    /// The port for clients.
     pub port: u16,
     pub controller_port: u16,
     pub properties: PathBuf,
     pub log_dir: PathBuf,
-    /// Has a listener for clients.
+    /// The node has a listener for clients.
     pub is_broker: bool,
     child: Option<Child>,
     starts: u32,
@@ -39,13 +39,13 @@ pub struct Node {
 
 /// Any sixteen bytes will do.
 pub const CLUSTER_ID: &str = "Zndpcm4tc3Rvcmllcy0tLQ";
-/// Of the first voters of a dynamic quorum.
+/// The directory ids of a dynamic quorum's first voters.
 pub const DIRECTORIES: [&str; 3] = ["ZGlyZWN0b3J5LW9mLTAwMQ", "ZGlyZWN0b3J5LW9mLTAwMg", "ZGlyZWN0b3J5LW9mLTAwMw"];
 
-/// One node of a cluster that is being laid out.
+/// The id, ports and directory of a node whose properties are being written.
 pub struct Plan {
     pub id: usize,
-    /// One per node for clients, and then one per node for controllers.
+    /// The client port of each node, followed by the controller port of each node.
     ports: Vec<u16>,
     pub log_dir: PathBuf,
 }
@@ -59,14 +59,14 @@ impl Plan {
         self.ports[self.ports.len() / 2 + id - 1]
     }
 
-    /// The first nodes are voters.
+    /// Returns the setting that makes the first `count` nodes voters.
     pub fn static_voters(&self, count: usize) -> String {
         let voters: Vec<String> =
             (1..=count).map(|id| format!("{id}@127.0.0.1:{}", self.controller_port(id))).collect();
         format!("controller.quorum.voters={}\n", voters.join(","))
     }
 
-    /// The voters are in the log; this is where the first three are found.
+    /// Returns the bootstrap servers of a dynamic quorum, which are the first three nodes.
     pub fn dynamic_voters(&self) -> String {
         let servers = [1, 2, 3].map(|id| format!("127.0.0.1:{}", self.controller_port(id)));
         format!("controller.quorum.bootstrap.servers={}\n", servers.join(","))
@@ -82,19 +82,19 @@ impl Plan {
 }
 
 impl Cluster {
-    /// Three combined nodes with their properties files written, nothing formatted.
+    /// Writes the properties of three combined nodes, without formatting them.
     pub fn prepare(env: &Env, name: &str, extra: &str) -> Result<Cluster, String> {
         Cluster::prepare_as(env, name, &|plan| {
             format!("process.roles=broker,controller\n{}{}{}", plan.static_voters(3), plan.combined_listeners(), extra)
         })
     }
 
-    /// Three nodes; `properties` says what each is, beyond its id, its directory and what all have in common.
+    /// Writes the properties of three nodes. `properties` adds to the id, the directory and the common settings.
     pub fn prepare_as(env: &Env, name: &str, properties: &dyn Fn(&Plan) -> String) -> Result<Cluster, String> {
         Cluster::lay_out(env, name, 3, properties)
     }
 
-    /// As [`Cluster::prepare_as`], with so many nodes.
+    /// As [`Cluster::prepare_as`], with `count` nodes.
     pub fn lay_out(
         env: &Env,
         name: &str,
@@ -119,7 +119,7 @@ impl Cluster {
                 replicas.min(2),
                 properties(&plan),
             );
-            // The last of a key counts in a properties file, so that a story may say otherwise.
+            // The last value of a key wins, so a story can override the common settings.
             let is_broker = text.contains("process.roles=broker");
             fs::write(&path, text).map_err(|e| format!("{}: {e}", path.display()))?;
             nodes.push(Node {
@@ -136,12 +136,12 @@ impl Cluster {
         Ok(Cluster { dir, binary: env.binary.clone(), nodes, is_told: false })
     }
 
-    /// Three combined nodes of Zwirn that serve.
+    /// Starts three combined Zwirn nodes and waits until they serve.
     pub fn start(env: &Env, name: &str, extra: &str) -> Result<Cluster, String> {
         Cluster::serving(env, Side::Zwirn, name, 3, &|_| extra.to_owned())
     }
 
-    /// Combined nodes of either side, formatted by its own tool, and all of them in the metadata.
+    /// Formats and starts combined nodes of either implementation, and waits until the metadata lists all of them.
     pub fn serving(
         env: &Env,
         side: Side,
@@ -164,7 +164,7 @@ impl Cluster {
         self.format_as(env, Side::Zwirn, id, flags)
     }
 
-    /// By the tool of either side.
+    /// Formats a node with the tool of either implementation.
     pub fn format_as(&self, env: &Env, side: Side, id: i32, flags: &[&str]) -> Result<(), String> {
         let config = self.node(id).properties.to_string_lossy().into_owned();
         let args = [&["format", "-t", CLUSTER_ID, "-c", &config][..], flags].concat();
@@ -175,7 +175,7 @@ impl Cluster {
         said?.good().map(drop)
     }
 
-    /// A topic with this many partitions, each with three replicas.
+    /// Creates a topic with three replicas per partition.
     pub fn create_topic(&self, env: &Env, name: &str, partitions: u32, flags: &[&str]) -> Result<(), String> {
         let (servers, count) = (self.bootstrap(), partitions.to_string());
         let args = ["topics", "--bootstrap-server", &servers, "--create", "--topic", name, "--partitions", &count];
@@ -187,7 +187,7 @@ impl Cluster {
         &self.nodes[(id - 1) as usize]
     }
 
-    /// The first three nodes, as `--initial-controllers` names them.
+    /// Returns the value of `--initial-controllers` for the first three nodes.
     pub fn initial_controllers(&self) -> String {
         let voter =
             |(node, directory): (&Node, &str)| format!("{}@127.0.0.1:{}:{directory}", node.id, node.controller_port);
@@ -198,7 +198,7 @@ impl Cluster {
         self.start_node_with(id, &[])
     }
 
-    /// With words behind the properties file.
+    /// Starts a node with further arguments after the properties file.
     pub fn start_node_with(&mut self, id: i32, more: &[&str]) -> Result<(), String> {
         let mut command = Command::new(&self.binary);
         command.arg("server");
@@ -214,7 +214,7 @@ impl Cluster {
         self.start_with(id, command, &[])
     }
 
-    /// As [`Cluster::start_command`], with words behind the properties file.
+    /// As [`Cluster::start_command`], with further arguments after the properties file.
     pub fn start_with(&mut self, id: i32, mut command: Command, more: &[&str]) -> Result<(), String> {
         let node = &mut self.nodes[(id - 1) as usize];
         node.starts += 1;
@@ -227,22 +227,22 @@ impl Cluster {
         Ok(())
     }
 
-    /// What the node has written to its terminal since its last start.
+    /// Returns the node's output since its last start.
     pub fn output_of(&self, id: i32) -> String {
         let log = self.dir.join(format!("node-{id}-{}.log", self.node(id).starts));
         fs::read_to_string(log).unwrap_or_default()
     }
 
-    /// As `kill -9`.
+    /// Sends SIGKILL.
     pub fn kill(&mut self, id: i32) -> Result<(), String> {
         let child = self.nodes[(id - 1) as usize].child.take();
         let mut child = child.ok_or_else(|| format!("node {id} does not run"))?;
         child.kill().and_then(|()| child.wait()).map_err(|e| format!("node {id}: {e}")).map(|_| ())
     }
 
-    /// SIGTERM, and the node must come to its end by itself, with exit code 0.
+    /// Sends SIGTERM. The node must exit with 0 within the limit.
     pub fn stop(&mut self, id: i32, limit: Duration) -> Result<Duration, String> {
-        // A process that has just begun does not know the signal yet.
+        // A process that has just started has no signal handler yet.
         if self.node(id).is_broker {
             let port = self.node(id).port;
             wait_until(Duration::from_secs(10), "a node to listen", || wire::connect(port).map(drop))?;
@@ -251,7 +251,7 @@ impl Cluster {
         self.wait_for_end(id, limit)
     }
 
-    /// SIGTERM to all at once.
+    /// Sends SIGTERM to all nodes at once.
     pub fn stop_all(&mut self, limit: Duration) -> Result<Duration, String> {
         let started = Instant::now();
         let running = self.running();
@@ -268,7 +268,7 @@ impl Cluster {
         self.signal(id, "-TERM")
     }
 
-    /// SIGSTOP and SIGCONT: the node hears nothing and says nothing, but its sockets stay open.
+    /// Sends SIGSTOP or SIGCONT. A frozen node does not respond, but its sockets stay open.
     pub fn freeze(&self, id: i32, frozen: bool) -> Result<(), String> {
         self.signal(id, if frozen { "-STOP" } else { "-CONT" })
     }
@@ -285,7 +285,7 @@ impl Cluster {
         let started = Instant::now();
         loop {
             if let Some(status) = child.try_wait().map_err(|e| e.to_string())? {
-                // A JVM ends with 143 after SIGTERM whatever it did before.
+                // A JVM always exits with 143 after SIGTERM.
                 let is_clean = status.success() || status.code() == Some(143);
                 expect(is_clean, || format!("node {id} ended with {status} after SIGTERM"))?;
                 return Ok(started.elapsed());
@@ -301,13 +301,13 @@ impl Cluster {
         }
     }
 
-    /// The nodes that run, but for those that are waited for.
+    /// Returns the running nodes, except those that a caller is waiting for.
     pub fn running(&mut self) -> Vec<i32> {
         let is_running = |node: &mut Node| node.child.as_mut().is_some_and(|c| matches!(c.try_wait(), Ok(None)));
         self.nodes.iter_mut().filter_map(|node| is_running(node).then_some(node.id)).collect()
     }
 
-    /// Of the nodes that run.
+    /// Returns the process ids of the running nodes.
     pub fn pids(&self) -> Vec<u32> {
         self.nodes.iter().filter_map(|node| node.child.as_ref()).map(Child::id).collect()
     }
@@ -330,14 +330,14 @@ impl Cluster {
         Some((user + system) / 100.0)
     }
 
-    /// Of the nodes that run; of all, if none does.
+    /// Returns the addresses of the running nodes, or of all nodes if none runs.
     pub fn bootstrap(&self) -> String {
         let is_up = |n: &&Node| n.is_broker && (n.child.is_some() || self.nodes.iter().all(|n| n.child.is_none()));
         let servers: Vec<String> = self.nodes.iter().filter(is_up).map(|n| format!("127.0.0.1:{}", n.port)).collect();
         servers.join(",")
     }
 
-    /// What the first node that answers knows.
+    /// Returns the metadata from the first node that responds.
     pub fn metadata(&self, topic: &str) -> Result<Metadata, String> {
         let mut why = "no node runs".to_owned();
         for node in self.nodes.iter().filter(|n| n.is_broker && n.child.is_some()) {
@@ -349,7 +349,7 @@ impl Cluster {
         Err(why)
     }
 
-    /// Every running node sees this many brokers.
+    /// Waits until every running node sees `count` brokers.
     pub fn wait_for_brokers(&mut self, count: usize) -> Result<Duration, String> {
         let mut running = self.running();
         running.retain(|id| self.node(*id).is_broker);
@@ -362,7 +362,7 @@ impl Cluster {
         })
     }
 
-    /// A node's log is written by a thread of its own, a moment after what it tells of.
+    /// Waits for a log line. A separate thread writes the log, so a line appears shortly after its event.
     pub fn wait_until_said(&self, said: &str) -> Result<(), String> {
         wait_until(Duration::from_secs(20), &format!("a node's log to say: {said}"), || {
             let is_there = self.nodes.iter().any(|node| self.output_of(node.id).contains(said));
@@ -389,7 +389,8 @@ impl Cluster {
         })
     }
 
-    /// The metadata name a leader a moment before it has the log. Clients ask again; what a story says itself is said once.
+    /// The metadata names a leader shortly before that leader has its log. Clients retry, but a story's own requests do
+    /// not.
     pub fn wait_until_served(&self, topic: &str) -> Result<(), String> {
         wait_until(Duration::from_secs(20), &format!("{topic} to be served"), || {
             let metadata = self.metadata(topic)?;
@@ -404,7 +405,7 @@ impl Cluster {
         .map(drop)
     }
 
-    /// The replicas of a partition hold the same bytes. Retried: followers may be a fetch behind.
+    /// Checks that a partition's replicas hold the same bytes. It retries, because a follower may be one fetch behind.
     pub fn replicas_are_equal(&self, partition: &str, segment: &str) -> Result<usize, String> {
         let holders: Vec<&Node> = self.nodes.iter().filter(|n| n.is_broker).collect();
         let mut size = 0;
@@ -427,7 +428,7 @@ impl Cluster {
         Ok(size)
     }
 
-    /// The story went well: nothing of it is kept, unless `ZWIRN_STORIES_KEEP` is set.
+    /// Marks the story as passed and removes its directory, unless `ZWIRN_STORIES_KEEP` is set.
     pub fn done(mut self) {
         self.is_told = std::env::var_os("ZWIRN_STORIES_KEEP").is_none();
     }
@@ -447,7 +448,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Files under a directory whose name ends like this.
+/// Returns the files below `dir` whose names end with `suffix`.
 pub fn files_under(dir: &Path, suffix: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut open = vec![dir.to_owned()];

@@ -1,4 +1,4 @@
-//! `cargo xtask compaction`: log directories compacted by Kafka's cleaner and by ours, and the results compared.
+//! `cargo xtask compaction`: compacts the same logs with Kafka's cleaner and with Zwirn's, and compares the results.
 
 use std::fs;
 use std::path::Path;
@@ -8,10 +8,10 @@ use crate::jars::Kafka;
 use crate::process;
 use crate::stages::Outcome;
 
-/// Log directories in CI.
+/// The number of log directories in CI.
 const ROUNDS: &str = "8";
 
-/// With `--rounds N` and `--seed N`.
+/// Accepts `--rounds N` and `--seed N`.
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     compare(root, Kafka::get(root)?.libs(), args)
 }

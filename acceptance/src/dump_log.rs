@@ -1,4 +1,5 @@
-//! `cargo xtask dump-log [DIR]`: Apache Kafka's dump-log and ours have to say the same of the same files, in every mode.
+//! `cargo xtask dump-log [DIR]`: checks that Kafka's and Zwirn's dump-log print the same for the same files, in every
+//! mode.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,11 +13,11 @@ use crate::stages::Outcome;
 const RECORDED: &str = "crates/tools/tests/golden";
 const CLASS: &str = "org.apache.kafka.tools.DumpLogSegments";
 
-/// Which files, and the options that are tried on them.
+/// A set of files and the options to run on them.
 struct Mode {
     options: &'static [&'static str],
     endings: &'static [&'static str],
-    /// A part of the path; empty for all.
+    /// Only paths that contain this text are used. Empty means all.
     within: &'static str,
 }
 
@@ -38,7 +39,7 @@ const MODES: &[Mode] = &[
     mode(&["--transaction-log-decoder"], LOGS, "__transaction_state"),
     mode(&["--share-group-state-decoder"], LOGS, "__share_group_state"),
     mode(&["--cluster-metadata-decoder"], LOGS, "metadata"),
-    // The wrong decoder: what is said of records that are none of its own.
+    // These modes apply a decoder to records of another kind.
     mode(&["--remote-log-metadata-decoder", "--skip-record-metadata"], LOGS, "disk/plain"),
 ];
 
@@ -110,7 +111,7 @@ fn files_below(dir: &Path, out: &mut Vec<String>) -> Result<(), String> {
     Ok(())
 }
 
-/// Kafka's tool ends at a file whose name is not an offset.
+/// Kafka's tool stops at a file whose name is not an offset.
 fn is_named_by_offset(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name == "bootstrap.checkpoint"
@@ -119,7 +120,7 @@ fn is_named_by_offset(path: &Path) -> bool {
 
 struct Said {
     out: String,
-    /// Without the order of files in it, which is that of a hash map.
+    /// The order of files is ignored, because it comes from a hash map.
     err: Vec<String>,
     code: Option<i32>,
 }
@@ -135,7 +136,7 @@ fn said(mut command: Command) -> Result<Said, String> {
 fn difference(theirs: &Said, ours: &Said) -> Option<String> {
     let both = theirs.out.lines().zip(ours.out.lines()).enumerate();
     for (i, (kafka, zwirn)) in both {
-        // What is wrong with a record is told in our own words.
+        // Zwirn words its messages about bad records differently.
         let is_error = |line: &str| line.contains("payload: Error at ") || line.contains("key: Error at ");
         if kafka != zwirn && !(is_error(kafka) && is_error(zwirn)) {
             return Some(format!("line {}\nkafka: {kafka}\nzwirn: {zwirn}", i + 1));

@@ -1,5 +1,4 @@
-//! What the suite needs of this machine: the release binary under test, and Apache Kafka if there is a JDK. Every process
-//! of either begins here.
+//! The programs that the suite runs: the release binary under test, and Apache Kafka if the machine has a JDK.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,7 +11,7 @@ use crate::missing::Missing;
 use crate::process::{Output, cargo, finish, target_dir};
 use crate::stages::Skip;
 
-/// Whose program runs.
+/// The implementation that a process belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     Zwirn,
@@ -41,7 +40,7 @@ pub struct Env {
     pub kafka: Result<Kafka, Missing>,
     /// Clusters have their directories here.
     pub stories: PathBuf,
-    /// Runs Kafka's tools, once the first one is wanted.
+    /// The JVM that runs Kafka's tools. It starts when the first tool is needed.
     jvm: Mutex<Option<Jvm>>,
     skips: Mutex<Vec<Skip>>,
 }
@@ -75,7 +74,7 @@ impl Env {
         std::mem::take(&mut self.skips.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The program of a node, which wants the path of its properties file.
+    /// Returns the command that starts a node. The caller adds the path of the properties file.
     pub fn server(&self, side: Side) -> Result<Command, String> {
         match side {
             Side::Zwirn => {
@@ -91,7 +90,7 @@ impl Env {
         self.zwirn_with_input(args, "")
     }
 
-    /// A command line without paths: words between blanks.
+    /// Runs Zwirn with a command line that is split at whitespace, so it must not contain paths.
     pub fn line(&self, line: &str) -> Result<Output, String> {
         self.zwirn(&line.split_whitespace().collect::<Vec<_>>())
     }
@@ -102,7 +101,7 @@ impl Env {
         finish(command, input, Duration::from_secs(60))
     }
 
-    /// A tool of Apache Kafka, by its main class.
+    /// Runs the Apache Kafka tool with this main class.
     pub fn kafka(&self, class: &str, args: &[&str], input: &str) -> Result<Output, String> {
         let kafka = self.kafka.as_ref().map_err(String::from)?;
         let mut place = self.jvm.lock().unwrap_or_else(PoisonError::into_inner);
@@ -120,7 +119,7 @@ impl Env {
         self.kafka(&format!("org.apache.kafka.tools.{class}"), &line.split_whitespace().collect::<Vec<_>>(), "")
     }
 
-    /// A tool in a JVM of its own, which can be followed and killed.
+    /// Returns a command that runs a tool in its own JVM, so that the caller can follow and kill it.
     pub fn kafka_command(&self, class: &str, args: &[&str]) -> Result<Command, String> {
         let mut command = self.kafka.as_ref().map_err(String::from)?.tool(class);
         command.args(args);
@@ -140,7 +139,7 @@ pub fn release_binary(root: &Path) -> Result<PathBuf, String> {
     binary.canonicalize().map_err(|e| format!("{}: {e}", binary.display()))
 }
 
-/// Asks until the answer is yes; the last "no" is the reason of the failure.
+/// Polls until `ask` succeeds. After the limit, its last error becomes the failure.
 pub fn wait_until(
     limit: Duration,
     what: &str,
@@ -158,7 +157,7 @@ pub fn wait_until(
     }
 }
 
-/// A condition of a story.
+/// Fails with the message if the condition is false.
 pub fn expect(holds: bool, what: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(what()) }
 }

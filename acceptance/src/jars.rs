@@ -1,5 +1,5 @@
-//! Apache Kafka's jars from Maven Central, for tests that compare with it or use its tools. Kept in `target/kafka`, those
-//! of older versions beside it in `target/kafka-X`.
+//! Downloads Apache Kafka's jars from Maven Central for tests that compare with Kafka or use its tools. They are cached
+//! in `target/kafka`, and older versions in `target/kafka-X`.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -10,24 +10,24 @@ use crate::process;
 
 pub const KAFKA_VERSION: &str = "4.3.1";
 const LOG4J_VERSION: &str = "2.25.4";
-/// Before 4.0 Kafka logged by log4j 1, today by its successor reload4j.
+/// Kafka before 4.0 logs through log4j 1, whose successor is reload4j.
 const RELOAD4J_BINDING_VERSION: &str = "1.7.36";
 
 /// A JVM and the jars, ready to run any of Kafka's main classes.
 pub struct Kafka {
     version: String,
     libs: PathBuf,
-    /// The system property that names the configuration of the log, ready for the command line.
+    /// The JVM option that names the log configuration.
     log_option: String,
 }
 
 impl Kafka {
-    /// The jars of the version that we compare ourselves with.
+    /// Returns the version that Zwirn is compared with.
     pub fn get(root: &Path) -> Result<Kafka, Missing> {
         Kafka::of_version(root, KAFKA_VERSION)
     }
 
-    /// The jars that are there, or else those of Maven Central.
+    /// Downloads the jars unless they are cached.
     pub fn of_version(root: &Path, version: &str) -> Result<Kafka, Missing> {
         let name = if version == KAFKA_VERSION { "kafka".to_owned() } else { format!("kafka-{version}") };
         let dir = root.join("target").join(name);
@@ -56,34 +56,33 @@ impl Kafka {
         &self.libs
     }
 
-    /// A tool by its main class; arguments are added by the caller. Tools live for a second or two: a quick start is worth
-    /// more than fast code.
+    /// Returns the command for a tool's main class. Tools run for a second or two, so the options favor a quick start.
     pub fn tool(&self, class: &str) -> Command {
         self.java(class, &["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto", "-Xmx256m"])
     }
 
-    /// A broker, whose command line ends with its properties file. The heap is as small as it can be: three of them run at
-    /// once, on a machine of two cores perhaps.
+    /// Returns the command for a broker; the caller adds the properties file. The heap is small because three brokers
+    /// run at once.
     pub fn server(&self) -> Command {
         let options = ["-Xms320m", "-Xmx320m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto"];
         self.java("kafka.Kafka", &options)
     }
 
-    /// Runs a program of one source file, compiled as it starts.
+    /// Returns the command that compiles and runs a single source file.
     pub fn java_source(&self, source: &Path, options: &[&str]) -> Command {
         let mut command = self.java(&source.to_string_lossy(), options);
         command.stdin(std::process::Stdio::piped());
         command
     }
 
-    /// As [`Kafka::java`], for a class of our own among those below `classes`.
+    /// As [`Kafka::java`], for one of our classes in the directory `classes`.
     pub fn java_among(&self, classes: &Path, class: &str, options: &[&str]) -> Command {
         let mut command = self.java("-cp", options);
         command.arg(format!("{}:{}", classes.display(), self.libs.join("*").display())).arg(class);
         command
     }
 
-    /// A JVM with these options.
+    /// Returns the command that runs a class with these JVM options.
     pub fn java(&self, class: &str, options: &[&str]) -> Command {
         let mut command = Command::new("java");
         command.args(options);
@@ -92,7 +91,7 @@ impl Kafka {
     }
 }
 
-/// Others that want these jars wait until the file is closed.
+/// Other processes that need these jars wait until the returned file is closed.
 fn lock(dir: &Path) -> std::io::Result<File> {
     fs::create_dir_all(dir)?;
     let file = File::create(dir.join("lock"))?;
@@ -104,7 +103,7 @@ fn logs_by_log4j_1(version: &str) -> bool {
     version.starts_with("3.")
 }
 
-/// What connects Kafka's log calls with something that writes them.
+/// Returns the Maven coordinates of the SLF4J binding for this version.
 fn log_binding(version: &str) -> (&'static str, &'static str, &'static str) {
     if logs_by_log4j_1(version) {
         ("org.slf4j", "slf4j-reload4j", RELOAD4J_BINDING_VERSION)
@@ -113,7 +112,7 @@ fn log_binding(version: &str) -> (&'static str, &'static str, &'static str) {
     }
 }
 
-/// Whether a run of maven has come to its end here.
+/// Whether a Maven download has completed in this directory.
 fn is_complete(libs: &Path, version: &str) -> bool {
     let has = |artifact: &str, version: &str| libs.join(format!("{artifact}-{version}.jar")).is_file();
     let (_, binding, binding_version) = log_binding(version);
@@ -125,7 +124,7 @@ fn fetch(dir: &Path, libs: &Path, version: &str) -> Result<(), String> {
     let failed = |e: std::io::Error| format!("{}: {e}", dir.display());
     let pom = dir.join("pom.xml");
     fs::write(&pom, pom_text(version)).map_err(failed)?;
-    // Into a directory of its own first: what is there under the final name is complete.
+    // Maven writes to a temporary directory, so that the final one is always complete.
     let part = dir.join("libs.part");
     let mut command = Command::new("mvn");
     command.current_dir(dir).args(["-q", "-B", "-f"]).arg(&pom).arg("dependency:copy-dependencies");
@@ -157,7 +156,7 @@ fn pom_text(kafka_version: &str) -> String {
     )
 }
 
-/// Warnings and worse, on standard error: what tools print on standard output is compared.
+/// Logs warnings and errors to standard error, because tests compare the tools' standard output.
 const LOG4J_CONFIG: &str = r#"<Configuration status="error">
   <Appenders><Console name="stderr" target="SYSTEM_ERR"><PatternLayout pattern="[%d] %p %m (%c)%n"/></Console></Appenders>
   <Loggers><Root level="warn"><AppenderRef ref="stderr"/></Root></Loggers>

@@ -1,4 +1,5 @@
-//! Kafka's tools, one after the other in one JVM (`acceptance/java/Tools.java`): a command line takes a tenth of the time.
+//! Runs Kafka's tools one after another in one JVM (`acceptance/java/Tools.java`), which is ten times as fast as a JVM
+//! each.
 
 use std::io::{BufReader, BufWriter, Read, Write};
 use std::path::Path;
@@ -25,13 +26,13 @@ impl Jvm {
         let requests = BufWriter::new(child.stdin.take().ok_or("the JVM has no input")?);
         let mut stdout = BufReader::new(child.stdout.take().ok_or("the JVM has no output")?);
         let (send, answers) = channel();
-        // Ends with the JVM.
+        // The thread ends when the JVM exits.
         std::thread::spawn(move || while answer(&mut stdout).is_ok_and(|said| send.send(said).is_ok()) {});
         Ok(Jvm { _child: Running(child), requests, answers })
     }
 
-    /// The first word is the main class. After an error the JVM is of no use: its answer, should there be one, would be
-    /// taken for the next.
+    /// The first word is the main class. The caller must drop the JVM after an error, because a late response would be
+    /// taken for the next one.
     pub fn run(&mut self, words: &[&str], stdin: &str, limit: Duration) -> Result<Output, String> {
         let failed = |e: std::io::Error| format!("the JVM of the tools: {e}");
         self.requests.write_all(&(words.len() as u32).to_be_bytes()).map_err(failed)?;

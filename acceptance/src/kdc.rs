@@ -11,7 +11,7 @@ use crate::ports::free_ports;
 use crate::process::{Running, output};
 
 const REALM: &str = "ZWIRN.TEST";
-/// Debian's packages put servers there, where ordinary users do not look.
+/// Debian installs the servers here, and an ordinary user's path does not include it.
 const SERVERS: &str = "/usr/sbin";
 
 pub struct Kdc {
@@ -67,13 +67,13 @@ impl Kdc {
     fn ask(&self, question: &str) -> Result<(), String> {
         let mut kadmin = command(&self.dir, "kadmin.local");
         kadmin.args(["-r", REALM, "-q", question]);
-        // It ends with 0 whatever happens.
+        // kadmin.local exits with 0 even after an error.
         let finished = kadmin.output().map_err(|e| format!("kadmin.local: {e}"))?;
         let said = String::from_utf8_lossy(&finished.stderr).into_owned();
         expect(finished.status.success() && !said.contains("while "), || format!("{question}: {said}"))
     }
 
-    /// Makes a principal and a file with its keys.
+    /// Creates a principal and returns its keytab.
     pub fn keytab(&self, principal: &str) -> Result<PathBuf, String> {
         let path = self.dir.join(format!("{}.keytab", principal.replace('/', "-")));
         self.ask(&format!("addprinc -randkey {principal}"))?;
@@ -81,12 +81,12 @@ impl Kdc {
         Ok(path)
     }
 
-    /// What is in its keytab is not its key any more.
+    /// Gives the principal new keys, which makes its keytab stale.
     pub fn change_keys(&self, principal: &str) -> Result<(), String> {
         self.ask(&format!("cpw -randkey {principal}"))
     }
 
-    /// A ticket cache, as `kinit` leaves it.
+    /// Runs `kinit` and returns the ticket cache.
     pub fn cache(&self, principal: &str, keytab: &Path, lasts: &str) -> Result<PathBuf, String> {
         let path = self.dir.join(format!("{principal}-{lasts}.cache"));
         let mut kinit = Command::new("kinit");

@@ -1,5 +1,5 @@
-//! What a user of Apache Kafka must find again, checked with real processes: stories of a cluster, clients of many
-//! languages, Kafka's own tools and tests, and comparisons of both brokers, question by question. `cargo xtask` runs it.
+//! Acceptance tests with real processes: cluster stories, clients in several languages, Kafka's own tools and tests,
+//! and request-by-request comparisons with Apache Kafka. `cargo xtask` runs them.
 
 pub mod batch;
 pub mod clients;

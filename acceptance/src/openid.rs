@@ -1,4 +1,4 @@
-//! An OpenID server as a package ships it, whose tokens nodes and clients log in by.
+//! Runs an OpenID server from npm. Nodes and clients log in with its tokens.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,18 +11,18 @@ use crate::ports::free_ports;
 use crate::process::{Follower, output, target_dir};
 
 pub const MODULE: &str = "org.apache.kafka.common.security.oauthbearer";
-/// Certificates, among them the server's own.
+/// The directory with the test certificates, including the server's.
 const STORES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/tls/tests/data");
 
 pub struct OpenId {
     _server: Follower,
     pub url: String,
-    /// Has the key of the client `signer`.
+    /// The directory that holds the key of the client `signer`.
     pub dir: PathBuf,
 }
 
 impl OpenId {
-    /// Its tokens hold for so many seconds.
+    /// The server's tokens are valid for `seconds`.
     pub fn start(dir: &Path, seconds: u32) -> Result<OpenId, Failure> {
         require(&["keytool", "openssl"])?;
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
@@ -50,12 +50,12 @@ impl OpenId {
         Ok(OpenId { _server: server, url: format!("https://127.0.0.1:{port}"), dir: dir.to_owned() })
     }
 
-    /// Who has signed the server's certificate.
+    /// Returns the path of the CA certificate that signed the server's.
     pub fn authority() -> String {
         format!("{STORES}/ca.pem")
     }
 
-    /// What Java's properties have to allow.
+    /// Returns the JVM options that allow the server's URLs and the key file.
     pub fn allowed(&self) -> String {
         let (url, key) = (&self.url, self.dir.join("signer.pem"));
         let allowed = "org.apache.kafka.sasl.oauthbearer.allowed";
@@ -69,7 +69,7 @@ impl OpenId {
         )
     }
 
-    /// One for `alice`. With the scope `other` it is for others than nodes.
+    /// Returns a token for `alice`. With the scope `other`, its audience is not the nodes.
     pub fn token(&self, scope: &str) -> Result<String, String> {
         let script = "const [url, scope] = process.argv.slice(1); \
             const body = new URLSearchParams({ grant_type: 'client_credentials', scope }); \

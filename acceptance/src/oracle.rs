@@ -1,4 +1,5 @@
-//! `cargo xtask oracle`: compiles the program that asks Kafka's own classes, and starts the comparison with our codec.
+//! `cargo xtask oracle`: compiles the Java program that calls Kafka's own classes, and compares them with Zwirn's
+//! codec.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +12,7 @@ use crate::stages::Outcome;
 /// Values per message and version in CI; a nightly run takes thousands.
 const VALUES: &str = "24";
 
-/// With the options of the command line after the directories that only we know.
+/// Passes the command line's options on to the oracle.
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     ask(root, Kafka::get(root)?.libs(), args)
 }

@@ -1,5 +1,6 @@
-//! Ports for nodes. A node that is down has to find its port again: no outgoing connection is given one from here, since
-//! `net.ipv4.ip_local_port_range` begins above, and no other run on this machine takes it meanwhile.
+//! Allocates ports for nodes. A restarted node needs its port again, so the ports are below
+//! `net.ipv4.ip_local_port_range`, where outgoing connections do not get them, and reserved against other runs on this
+//! machine.
 
 use std::net::TcpListener;
 use std::sync::{Mutex, PoisonError};
@@ -8,7 +9,7 @@ const FIRST: u16 = 11_300;
 const BLOCKS: u16 = 97;
 const BLOCK: u16 = 100;
 
-/// Ports of this process, for as long as it holds the first of them.
+/// A range of ports. This process owns it as long as it listens on the first.
 struct Block {
     first: u16,
     given: u16,
@@ -17,7 +18,7 @@ struct Block {
 
 static OURS: Mutex<Option<Block>> = Mutex::new(None);
 
-/// Ports that nobody listens on, all different; the oldest are given out again after a hundred.
+/// Returns distinct free ports. After a hundred, the oldest are reused.
 pub fn free_ports(count: usize) -> Result<Vec<u16>, String> {
     let mut ours = OURS.lock().unwrap_or_else(PoisonError::into_inner);
     let block = match &mut *ours {

@@ -1,4 +1,4 @@
-//! Processes: commands that run to their end, within a limit if they are under test, and ones whose output is followed.
+//! Runs child processes: to completion, with a time limit, or in the background while their output is read.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Runs cargo in the repository; its output goes through.
+/// Runs cargo in the repository without capturing its output.
 pub fn cargo(root: &Path, args: &[&str]) -> Result<(), String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
@@ -16,21 +16,21 @@ pub fn cargo(root: &Path, args: &[&str]) -> Result<(), String> {
     run(command)
 }
 
-/// A program of this workspace in the dev profile. It is built with the features that the whole workspace asks for, and
-/// so with the libraries that the tests were built with.
+/// Builds a program of this workspace in the dev profile. `--workspace` selects the same features as the tests, so no
+/// library is built twice.
 pub fn dev_program(root: &Path, name: &str) -> Result<PathBuf, String> {
     cargo(root, &["build", "--quiet", "--workspace", "--bin", name])?;
     Ok(target_dir(root).join("debug").join(name))
 }
 
-/// Runs a command to its end; an exit other than 0 is an error that names it.
+/// Runs a command to completion. A non-zero exit is an error that names the command.
 pub fn run(mut command: Command) -> Result<(), String> {
     let shown = show(&command);
     let status = command.status().map_err(|e| format!("cannot run {shown}: {e}"))?;
     if status.success() { Ok(()) } else { Err(format!("{shown}: {status}")) }
 }
 
-/// As [`run`], with what the command wrote to its standard output.
+/// As [`run`], but returns the command's standard output.
 pub fn output(mut command: Command) -> Result<String, String> {
     output_of(&mut command)
 }
@@ -52,7 +52,7 @@ pub fn has_program(name: &str) -> bool {
     std::env::split_paths(&path).any(|dir| dir.join(name).is_file())
 }
 
-/// Where cargo puts what it builds.
+/// Returns Cargo's target directory.
 pub fn target_dir(root: &Path) -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {
         Some(dir) => root.join(dir),
@@ -60,7 +60,7 @@ pub fn target_dir(root: &Path) -> PathBuf {
     }
 }
 
-/// What a finished command said.
+/// The result of a finished command.
 #[derive(Clone, Debug)]
 pub struct Output {
     pub command: String,
@@ -134,7 +134,7 @@ fn collect(mut stream: impl Read + Send + 'static) -> JoinHandle<Vec<u8>> {
     })
 }
 
-/// The command as somebody would type it, without the long class path.
+/// Formats a command for messages, without JVM options and the class path.
 fn show(command: &Command) -> String {
     let name = |text: &std::ffi::OsStr| Path::new(text).file_name().unwrap_or(text).to_string_lossy().into_owned();
     let args = command.get_args().map(|arg| arg.to_string_lossy().into_owned());
@@ -144,11 +144,11 @@ fn show(command: &Command) -> String {
     format!("{} {}", name(command.get_program()), args.join(" "))
 }
 
-/// A process that ends with the value.
+/// A child process that is killed on drop.
 pub struct Running(pub Child);
 
 impl Running {
-    /// Its standard output is heard line by line, by a thread that ends with it.
+    /// Starts a process, and a thread that passes each line of its standard output to `hear`.
     pub fn heard(
         mut command: Command,
         stderr: &Path,
@@ -165,13 +165,13 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Already dead is as good.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A process whose standard output is read while it runs, each line with the time it came.
+/// A process whose standard output is collected while it runs, with the arrival time of each line.
 pub struct Follower {
     child: Running,
     lines: Arc<Mutex<Vec<(Instant, String)>>>,
@@ -195,7 +195,7 @@ impl Follower {
         self.lines.lock().expect("no panic while it is held").len()
     }
 
-    /// Waits for its end and hands out all lines.
+    /// Waits for the process to exit and returns all lines.
     pub fn finish(mut self, limit: Duration) -> Result<Vec<(Instant, String)>, String> {
         let started = Instant::now();
         while self.child.0.try_wait().map_err(|e| e.to_string())?.is_none() {
@@ -209,7 +209,8 @@ impl Follower {
     }
 }
 
-/// A process that answers one line at a time: with lines that begin with "| ", and then "ok" or "failed: why".
+/// A process that answers one request per line. A response is lines that start with "| ", followed by "ok" or "failed:
+/// why".
 pub struct Dialogue {
     _child: Running,
     stdin: ChildStdin,
@@ -225,7 +226,7 @@ impl Dialogue {
         Ok(Dialogue { _child: child, stdin, lines })
     }
 
-    /// The answer's lines.
+    /// Sends a request and returns the lines of the response.
     pub fn ask(&mut self, question: &str, limit: Duration) -> Result<String, String> {
         writeln!(self.stdin, "{question}").map_err(|e| format!("{question}: {e}"))?;
         let end = Instant::now() + limit;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-/// Inclusive.
+/// Both ends are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
     pub lo: i16,
@@ -57,7 +57,7 @@ pub struct Field {
     pub tag: Option<(u32, Versions)>,
     pub default: Option<String>,
     pub ignorable: bool,
-    /// Never in the compact form, whatever the version (RequestHeader.ClientId).
+    /// The field never uses the compact form, in any version (RequestHeader.ClientId).
     pub never_flexible: bool,
 }
 
@@ -68,7 +68,7 @@ pub struct Message {
     pub attributes: BTreeMap<String, String>,
     pub versions: Versions,
     pub flexible: Versions,
-    /// In the order of their first mention; the message's own struct is first.
+    /// The structs are in order of first mention, so the message's own struct is first.
     pub structs: Vec<(String, Vec<Field>)>,
 }
 
@@ -78,7 +78,7 @@ impl Message {
         &found.unwrap_or_else(|| panic!("{}: no struct {name}", self.name)).1
     }
 
-    /// Carries its number where it is stored, so that a reader of the log knows what it is.
+    /// A stored message starts with its type's number, which tells a reader of the log what it is.
     pub fn is_record(&self) -> bool {
         matches!(self.kind.as_str(), "metadata" | "coordinator-key" | "coordinator-value")
     }

@@ -1,4 +1,4 @@
-//! Nodes of either side that let nobody in without a log-in, and ask ACLs what they may do.
+//! Settings for nodes of either implementation that require a login and enforce ACLs.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::wire;
 
 pub const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required";
 
-/// Its one listener for brokers and clients keeps the name PLAINTEXT, and wants a log-in all the same.
+/// The listener for brokers and clients keeps the name PLAINTEXT, although it requires a login.
 pub fn start(env: &Env, side: Side, name: &str, more: &str) -> Result<Cluster, String> {
     let mut cluster = format(env, side, name, more)?;
     cluster.start_as(env, side, 1)?;
@@ -22,7 +22,7 @@ pub fn wait_until_listening(cluster: &Cluster) -> Result<(), String> {
     wait_until(Duration::from_secs(60), "a node to listen", || wire::connect(port).map(drop)).map(drop)
 }
 
-/// One node that is yet to be started.
+/// Prepares one node without starting it.
 pub fn format(env: &Env, side: Side, name: &str, more: &str) -> Result<Cluster, String> {
     let settings = format!(
         "{more}process.roles=broker,controller\n\
@@ -44,19 +44,19 @@ pub fn format(env: &Env, side: Side, name: &str, more: &str) -> Result<Cluster, 
 }
 
 const MODULES: &str = "org.apache.kafka.common.security";
-/// Makes the administrator, where a node is formatted.
+/// These options of `storage format` create the administrator.
 pub const ADD_ADMIN: [&str; 2] = ["--add-scram", "SCRAM-SHA-512=[name=admin,password=a-secret]"];
 
 /// Certificates for the nodes of a cluster that speaks TLS and logs in on every listener.
 pub struct Certificates(PathBuf);
 
 impl Certificates {
-    /// In the cluster's directory, as those of its nodes are.
+    /// The certificates are in the cluster's directory, next to the nodes' directories.
     pub fn beside(log_dir: &Path) -> Certificates {
         Certificates(log_dir.with_file_name("certificates"))
     }
 
-    /// Made by the binary under test; the next call replaces those of the nodes.
+    /// Has the binary under test create the certificates. Another call replaces those of the nodes.
     pub fn make(&self, env: &Env, nodes: usize) -> Result<(), String> {
         let nodes: Vec<String> = (1..=nodes).map(|id| format!("--node=node-{id},127.0.0.1")).collect();
         let directory = self.0.to_string_lossy();
@@ -65,7 +65,7 @@ impl Certificates {
         env.zwirn(&args)?.good().map(drop)
     }
 
-    /// For a client with that name, signed by the same authority.
+    /// Creates a client certificate that the same CA signs.
     pub fn make_client(&self, env: &Env, name: &str) -> Result<PathBuf, String> {
         let directory = self.0.to_string_lossy();
         env.zwirn(&["storage", "certificates", "--directory", &directory, "--node", name])?.good()?;
@@ -76,19 +76,19 @@ impl Certificates {
         self.0.join("authority.pem")
     }
 
-    /// Whom a client or a node trusts.
+    /// Returns the CA certificate that clients and nodes trust.
     pub fn authority(&self) -> String {
         format!("ssl.truststore.type=PEM\nssl.truststore.location={}\n", self.authority_file().display())
     }
 
-    /// By what a node shows who it is, and knows others.
+    /// Returns the settings for a node's key store and trust store.
     pub fn node_stores(&self, id: usize) -> String {
         let own = self.0.join(format!("node-{id}.pem"));
         format!("ssl.keystore.type=PEM\nssl.keystore.location={}\n{}", own.display(), self.authority())
     }
 
-    /// What a node's file has besides its listeners, SASL_SSL and CONTROLLER. Nodes know each other by PLAIN, clients log in
-    /// by SCRAM.
+    /// Returns a node's settings apart from its listeners SASL_SSL and CONTROLLER. Nodes log in with PLAIN, and clients
+    /// with SCRAM.
     pub fn node_settings(&self, id: usize) -> String {
         let plain =
             format!("{MODULES}.plain.PlainLoginModule required username=\"node\" password=\"n\" user_node=\"n\";");

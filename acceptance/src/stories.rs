@@ -1,5 +1,5 @@
-//! What a user does, with real processes: the stories of the README, with our own tools and with Apache Kafka's. Three
-//! nodes are formatted and started, nodes are killed, garbage is thrown at them, and what was promised is checked.
+//! A story does what a user would do, with real processes and with Zwirn's and Apache Kafka's tools. It starts nodes,
+//! injects faults or bad input, and checks the guarantees.
 //!
 //! A story that lacks a prerequisite calls [`Env::skip`] or [`Env::skip_story`]. Each story has a directory under
 //! `target/stories`, which is kept if the story fails. Every wait has a limit, and every process is stopped by its id.
@@ -48,10 +48,10 @@ use crate::process;
 use crate::stages::{Outcome, Stage};
 use crate::wire;
 
-/// Figures and remarks go to the notes, one each.
+/// A story adds its figures and remarks to the notes. The table shows the last one.
 type Story = fn(&Env, &mut Vec<String>) -> Result<(), String>;
 
-/// Name, whether Apache Kafka's tools are needed, and the story.
+/// Each story's name, whether it needs Apache Kafka, and its function.
 const STORIES: &[(&str, bool, Story)] = &[
     ("story by-hand", false, by_hand::story),
     ("story same-as-kafka", true, by_hand::same_as_kafka),
@@ -104,7 +104,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story why", false, why::story),
 ];
 
-/// Told with `--long` only: what they show is also seen by shorter ones, by `takeover`, or by the simulator.
+/// These run only with `--long`, because shorter stories, `takeover` or the simulator cover the same ground.
 const LONG: [&str; 12] = [
     "story monitoring",
     "story kubernetes",

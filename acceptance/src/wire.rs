@@ -1,4 +1,4 @@
-//! Just enough of Kafka's protocol, by hand: the stories must not trust the code that they test.
+//! A minimal Kafka client, written separately so that the stories do not depend on the code under test.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -16,7 +16,7 @@ pub struct Partition {
     pub isr: Vec<i32>,
 }
 
-/// Metadata, version 4, of one topic that is not to be created by asking.
+/// Sends Metadata version 4 for one topic, without auto-creation.
 pub fn metadata(port: u16, topic: &str) -> Result<Metadata, String> {
     let mut body = Vec::new();
     body.extend(1i32.to_be_bytes());
@@ -49,7 +49,7 @@ pub fn metadata(port: u16, topic: &str) -> Result<Metadata, String> {
     Ok(Metadata { brokers, partitions })
 }
 
-/// Produce, version 8, acks=all, of one batch to partition 0: error code and base offset.
+/// Sends Produce version 8 with acks=all and one batch for partition 0. Returns the error code and the base offset.
 pub fn produce(port: u16, topic: &str, records: &[u8]) -> Result<(i16, i64), String> {
     produced(&request(port, 0, 8, &produce_request(topic, 0, records))?)
 }
@@ -79,7 +79,7 @@ pub fn produced(answer: &[u8]) -> Result<(i16, i64), String> {
     Ok((error, offset))
 }
 
-/// ListOffsets, version 1: the offset after the last one.
+/// Sends ListOffsets version 1 and returns the end offset.
 pub fn end_offset(port: u16, topic: &str, partition: i32) -> Result<i64, String> {
     let mut body = Vec::new();
     body.extend((-1i32).to_be_bytes());
@@ -100,7 +100,7 @@ pub fn end_offset(port: u16, topic: &str, partition: i32) -> Result<i64, String>
     if error == 0 { Ok(offset) } else { Err(format!("{topic}-{partition}: error {error}")) }
 }
 
-/// Fetch, version 4: what a partition has from an offset on, a batch at least.
+/// Sends Fetch version 4 and returns the records from an offset on, at least one batch.
 pub fn fetch(port: u16, topic: &str, partition: i32, offset: i64) -> Result<Vec<u8>, String> {
     fetch_with(port, topic, partition, offset, 1_000, 1)
 }
@@ -138,7 +138,7 @@ pub fn fetch_with(
     if error == 0 { Ok(r.take(len)?.to_vec()) } else { Err(format!("{topic}-{partition}: error {error}")) }
 }
 
-/// The body of the answer to one request with a header of version 1.
+/// Sends a request with header version 1 and returns the response's body.
 pub fn request(port: u16, api: i16, version: i16, body: &[u8]) -> Result<Vec<u8>, String> {
     let mut stream = connect(port)?;
     send(&mut stream, api, version, body).and_then(|()| receive(&mut stream)).map_err(|e| format!("port {port}: {e}"))
@@ -156,7 +156,7 @@ pub fn send(stream: &mut TcpStream, api: i16, version: i16, body: &[u8]) -> Resu
     stream.write_all(&bytes).map_err(|e| e.to_string())
 }
 
-/// The body of the next answer.
+/// Returns the body of the next response.
 pub fn receive(stream: &mut TcpStream) -> Result<Vec<u8>, String> {
     let mut length = [0; 4];
     stream.read_exact(&mut length).map_err(|e| e.to_string())?;

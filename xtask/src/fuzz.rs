@@ -1,5 +1,5 @@
-//! `cargo xtask fuzz`: the targets of crates/fuzzing under libFuzzer. What it finds is made as small as possible and
-//! kept in `fuzz/regressions`, from where a test of crates/fuzzing replays it with any toolchain.
+//! `cargo xtask fuzz`: runs the targets of crates/fuzzing under libFuzzer. Failing inputs are minimized and saved in
+//! `fuzz/regressions`, where a test of crates/fuzzing replays them with any toolchain.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,17 +8,17 @@ use std::process::Command;
 use acceptance::process::{has_program, output, run as run_command};
 use acceptance::stages::Outcome;
 
-/// Mutated inputs for each target in CI, which takes half a minute. libFuzzer finds more, but cargo-fuzz and a
-/// nightly build of everything cost more time than all of that.
+/// The number of mutated inputs per target in CI, which takes half a minute. libFuzzer finds more, but cargo-fuzz and a
+/// nightly build would take too long.
 const CI_INPUTS: &str = "250";
-/// No input of a few kilobytes takes a second, not even in a build that checks everything.
+/// An input of a few kilobytes takes less than a second, even with debug assertions.
 const TIMEOUT_SECONDS: u32 = 20;
 const MEMORY_MB: u32 = 4096;
 const SMALLER_RUNS: u32 = 20_000;
 
-/// All tests, of which one plays the fuzz targets.
+/// Runs all unit tests, one of which runs the fuzz targets.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
-    // A child of its own, since the number is handed over in the environment.
+    // The test reads the number of inputs from the environment.
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root).env("FUZZ_INPUTS", CI_INPUTS).args(["test", "--quiet", "--workspace"]);
     run_command(command)?;
@@ -69,7 +69,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     if failed.is_empty() { Ok(()) } else { Err(format!("failed: {}; see fuzz/regressions", failed.join(", "))) }
 }
 
-/// Nothing of ours is unsafe: without a sanitizer more inputs are tried.
+/// The targets run without a sanitizer, which is faster; Zwirn's code is safe Rust.
 fn fuzz_command(root: &Path, args: &[&str]) -> Command {
     let mut command = Command::new("cargo");
     command.current_dir(root).args(["+nightly", "fuzz", args[0], "--sanitizer", "none", "--debug-assertions"]);
@@ -82,12 +82,12 @@ fn artifacts(root: &Path, target: &str) -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).filter(|path| !path.display().to_string().contains("minimized")).collect()
 }
 
-/// The smallest input that still fails goes to the regressions; if none is found, the one that was.
+/// Saves the smallest input that still fails, or the original one if minimizing finds none.
 fn keep(root: &Path, target: &str, artifact: &Path) -> Result<(), String> {
     let before = all_in(artifact.parent().unwrap_or(root));
     let mut shrink = fuzz_command(root, &["tmin", target]);
     shrink.arg("--runs").arg(SMALLER_RUNS.to_string()).arg(artifact);
-    // It ends with an error as soon as nothing smaller is found.
+    // `tmin` exits with an error when it finds nothing smaller.
     let _ = run_command(shrink);
     let mut made: Vec<PathBuf> = all_in(artifact.parent().unwrap_or(root));
     made.retain(|path| !before.contains(path));

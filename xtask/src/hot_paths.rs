@@ -1,5 +1,5 @@
-//! How many instructions a node needs for a request, counted by callgrind while `simulator --hot-path` sends the same ones
-//! each time. The counts of the commit stand in a file, so that nobody slows the hot paths unseen.
+//! Counts a node's instructions per request with callgrind, while `simulator --hot-path` sends a fixed workload. The
+//! expected counts are committed, so a slower hot path fails CI.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,9 +12,9 @@ const COUNTS: &str = "xtask/instructions.txt";
 const HEAD: &str = "# Instructions of all three nodes for one request, by callgrind: `cargo xtask hot-paths`.\n\
                     # What is more on purpose, or less, is written by `cargo xtask hot-paths --write`.\n";
 const PATHS: [&str; 4] = ["produce", "replicate", "replicate-single", "fetch"];
-/// Another compiler makes that much of a difference without anybody's doing.
+/// A different compiler alone changes the counts by this much.
 const TOLERANCE: f64 = 0.05;
-/// What belongs to nodes; the rest is of whoever drives them here.
+/// Only these functions count. The rest belongs to the simulator.
 const NODE: [&str; 3] =
     ["broker::node::Node::turn", "broker::node::Node::link_frame", "broker::node::requests::*::frame"];
 
@@ -55,7 +55,7 @@ fn check(root: &Path, is_written: bool) -> Result<String, String> {
     Ok(shown.join(", "))
 }
 
-/// For one request.
+/// Returns the instructions per request.
 fn count(root: &Path, path: &str) -> Result<u64, String> {
     let dir = target_dir(root).join("hot-paths");
     std::fs::create_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;

@@ -1,4 +1,4 @@
-//! Everything that is run on this repository: `cargo xtask <command>`.
+//! The repository's development commands: `cargo xtask <command>`.
 
 mod bench;
 mod ci;

@@ -10,10 +10,10 @@ use super::Failure;
 use crate::missing::{Missing, download, require};
 use crate::process::{self, has_program};
 
-/// Without it the clients of Kafka complain that they cannot log.
+/// Without this binding, Kafka's clients warn that they cannot log.
 pub const SLF4J: &str = "org.slf4j:slf4j-simple:1.7.36";
 
-/// Warnings and worse.
+/// Limits the log to warnings and errors.
 const QUIET: &str = "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn";
 
 /// A program that is ready to run.
@@ -30,7 +30,7 @@ pub fn java(sources: &[PathBuf], libs: &Path, place: &Path) -> Result<Installed,
     let mut javac = Command::new("javac");
     javac.arg("-nowarn").arg("-d").arg(&classes).arg("-cp").arg(libs.join("*")).args(sources);
     process::output(javac).map_err(Failure::Failed)?;
-    // Short lives: a quick start is worth more than fast code.
+    // The programs run briefly, so the options favor a quick start.
     let mut args: Vec<OsString> =
         ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx384m", QUIET, "-cp"].iter().map(OsString::from).collect();
     args.push(format!("{}:{}", classes.display(), libs.join("*").display()).into());
@@ -38,7 +38,8 @@ pub fn java(sources: &[PathBuf], libs: &Path, place: &Path) -> Result<Installed,
     Ok(Installed { program: "java".into(), args, envs: Vec::new() })
 }
 
-/// Jars and what they need, from Maven Central. Coordinates are `group:artifact:version`, or with a classifier behind it.
+/// Downloads jars and their dependencies. A coordinate is `group:artifact:version`, optionally followed by
+/// `:classifier`.
 pub fn jars(place: &Path, coordinates: &[&str]) -> Result<(), Failure> {
     require(&["java"])?;
     once(place, &coordinates.join("\n"), || {
@@ -48,7 +49,7 @@ pub fn jars(place: &Path, coordinates: &[&str]) -> Result<(), Failure> {
         let mut mvn = Command::new("mvn");
         mvn.args(["-q", "-B", "-f"]).arg(&pom).arg("dependency:copy-dependencies");
         mvn.arg(format!("-DoutputDirectory={}", place.join("libs").display()));
-        // An older half of a library whose newer one is there as well.
+        // This is an older artifact of a library whose newer one is downloaded too.
         mvn.arg("-DexcludeArtifactIds=bcprov-jdk15on");
         fetch(mvn)
     })
@@ -72,14 +73,14 @@ fn pom_text(coordinates: &[&str]) -> String {
     )
 }
 
-/// `program` is without its extension.
+/// `program` is a path without the extension.
 pub fn python(program: &Path, place: &Path) -> Result<Installed, Failure> {
     let bin = python_packages(&read(&program.with_extension("txt"))?, place)?;
     let args = vec!["-B".into(), program.with_extension("py").into_os_string()];
     Ok(Installed { program: bin.join("python3"), args, envs: Vec::new() })
 }
 
-/// What a requirements file asks for, in an environment of its own. Returns where its programs are.
+/// Installs the requirements in a virtual environment and returns its `bin` directory.
 pub fn python_packages(requirements: &str, place: &Path) -> Result<PathBuf, Failure> {
     require(&["python3"])?;
     let venv = place.join("venv");
@@ -96,7 +97,7 @@ pub fn python_packages(requirements: &str, place: &Path) -> Result<PathBuf, Fail
     Ok(venv.join("bin"))
 }
 
-/// A program of the module, by its name. The go tool itself knows what has changed.
+/// Builds a program of the Go module. The go tool caches the result.
 pub fn go(source: &Path, name: &str, place: &Path) -> Result<Installed, Failure> {
     if !has_program("go") {
         // Debian's Go is older than the modules need.
@@ -120,7 +121,7 @@ pub fn go(source: &Path, name: &str, place: &Path) -> Result<Installed, Failure>
     Ok(Installed { program, args: Vec::new(), envs: Vec::new() })
 }
 
-/// A crate of its own, which brings the C library that it wraps. Cargo itself knows what has changed.
+/// Builds a separate crate, which bundles the C library that it wraps. Cargo caches the result.
 pub fn rust(source: &Path, place: &Path) -> Result<Installed, Failure> {
     let cargo = |command: &str| {
         let mut cargo = Command::new("cargo");
@@ -164,8 +165,8 @@ fn read(path: &Path) -> Result<String, Failure> {
     fs::read_to_string(path).map_err(|e| Failure::Failed(format!("{}: {e}", path.display())))
 }
 
-/// Installs into an empty directory, unless what is there was installed from the same lock to its end. Stages that run at the
-/// same time need the same clients: the second waits for the first.
+/// Installs into an empty directory, unless an installation from the same lock has completed there. If two stages need
+/// the same client, the second waits for the first.
 pub fn once(place: &Path, lock: &str, install: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
     let failed = |e: std::io::Error| Failure::Failed(format!("{}: {e}", place.display()));
     fs::create_dir_all(place.parent().unwrap_or(place)).map_err(failed)?;

@@ -1,6 +1,6 @@
-//! `cargo xtask logins`: clients of many languages log in to three locked nodes over TLS by every mechanism that they have,
-//! write with acks=all and read in a group; wrong credentials must come back as such. Each program tries all of it, and
-//! says a line for each; see the README of `acceptance/clients`.
+//! `cargo xtask logins`: clients in several languages log in to three secured nodes over TLS with every mechanism they
+//! have. They write with acks=all and read in a group. Wrong credentials must give an authentication error. Each
+//! program prints one line per attempt; see the README of `acceptance/clients`.
 
 use std::fs;
 use std::path::Path;
@@ -19,29 +19,29 @@ use crate::process::{Output, finish};
 use crate::secured::{ADD_ADMIN, Certificates};
 use crate::stages::{Outcome, Skip};
 
-/// What CI runs every time: what `clients` installs there as well.
+/// CI runs the clients that the stage `clients` installs anyway.
 const EVERY_TIME: [&str; 3] = ["java", "librdkafka", "franz-go"];
 const TOPIC: &str = "logins";
 const NODES: usize = 3;
 const SOON: Duration = Duration::from_secs(40);
-/// For all that one program tries.
+/// The limit for all attempts of one program.
 const LIMIT: Duration = Duration::from_secs(120);
 const TOKEN_SECONDS: u32 = 3_600;
-/// KafkaJS and aiokafka do not read what a broker says to a token, and only find that their connection ends.
+/// KafkaJS and aiokafka ignore the broker's response to a token and only see their connection close.
 const SEE_REFUSED_TOKENS: &[&str] = &["java", "librdkafka", "franz-go", "sarama"];
-/// `{"alg":"none"}`, and what it says of alice until the year 2100.
+/// A token for alice with `{"alg":"none"}` that expires in 2100.
 const UNSIGNED: &str = "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhbGljZSIsImlhdCI6MTcwMDAwMDAwMCwiZXhwIjo0MTAyNDQ0ODAwfQ.";
 
-/// One attempt: its name, and what the programs are told of it, `key=value` with commas between.
+/// One login attempt. `words` are its parameters for the programs, as comma-separated `key=value` pairs.
 struct Login {
     name: String,
     words: String,
     is_right: bool,
-    /// Empty if it is for every client.
+    /// The clients that make this attempt. Empty means all.
     only: &'static [&'static str],
 }
 
-/// What a client did, or why there is nothing to tell.
+/// A client's name and result.
 type Line = (&'static str, Result<String, Failure>);
 
 pub fn run(root: &Path, names: &[&str]) -> Result<(), String> {
@@ -77,7 +77,7 @@ fn play(root: &Path, names: &[&str]) -> Result<(Vec<Line>, Vec<Skip>), String> {
     let env = Env::new(root)?;
     let locked = Locked::start(&env)?;
     let logins = locked.logins(&env)?;
-    // They wait for their groups most of the time.
+    // The clients run in parallel, because they mostly wait for their groups.
     let lines: Vec<Line> = std::thread::scope(|scope| {
         let play = |(row, installed): (&&'static Row, Result<Installed, Failure>)| {
             let (name, logins) = (row.name, &logins);
@@ -93,7 +93,7 @@ fn play(root: &Path, names: &[&str]) -> Result<(Vec<Line>, Vec<Skip>), String> {
     Ok((lines, env.take_skips()))
 }
 
-/// What the client can; every attempt must end as it should.
+/// Runs the attempts that the client supports and checks each result.
 fn try_all(client: &str, program: &Installed, logins: &[Login]) -> Result<String, Failure> {
     let logins: Vec<&Login> =
         logins.iter().filter(|login| login.only.is_empty() || login.only.contains(&client)).collect();
@@ -118,13 +118,13 @@ fn tail(output: &Output) -> String {
     lines[lines.len().saturating_sub(20)..].join("\n")
 }
 
-/// Nodes with a listener for passwords and signed tokens, one for tokens that nobody has signed, and one for certificates.
-/// ACLs let nobody but alice write and read.
+/// Nodes with one listener for passwords and signed tokens, one for unsigned tokens, and one for certificates. ACLs
+/// allow only alice to write and read.
 struct Locked {
     cluster: Cluster,
     certificates: Certificates,
     openid: Result<OpenId, Missing>,
-    /// Three of each node, in the order of the listeners.
+    /// Each node's three ports, in the order of the listeners.
     ports: Vec<u16>,
 }
 
@@ -169,7 +169,7 @@ impl Locked {
         Ok(path.to_string_lossy().into_owned())
     }
 
-    /// A topic, and the right to use it.
+    /// Creates the topic and its ACLs.
     fn prepare(&self, env: &Env) -> Result<(), String> {
         let config = self.write("admin.properties", &self.certificates.client_settings())?;
         let at = format!("--bootstrap-server {} --command-config {config}", self.servers(0).replace(';', ","));
@@ -238,7 +238,7 @@ fn listeners(plan: &Plan, ports: &[u16]) -> String {
     )
 }
 
-/// What stands last in a node's file, and counts. Without an OpenID server nobody can check signed tokens.
+/// Returns the login settings, which override earlier ones in a node's file. Signed tokens need the OpenID server.
 fn log_ins(openid: Option<&OpenId>) -> String {
     let modules = "org.apache.kafka.common.security";
     let mut text = format!(

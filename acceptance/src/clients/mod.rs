@@ -1,6 +1,6 @@
-//! `cargo xtask clients`: real clients of many languages, unchanged, against three nodes of which one is killed in the
-//! middle. The programs are in `acceptance/clients`; each plays the same ledger in its language's idiom (see the README
-//! there), this side installs their clients, runs the cluster, kills and restarts its nodes, and prints the table.
+//! `cargo xtask clients`: runs unmodified clients in several languages against three nodes, and kills a node meanwhile.
+//! The programs in `acceptance/clients` all run the same scenario; see the README there. This module installs their
+//! clients, runs the cluster and prints the table.
 
 pub mod install;
 pub mod logins;
@@ -18,16 +18,16 @@ use install::Installed;
 use rows::{ROWS, Row};
 use run::{Run, Size};
 
-/// Each program plays those that its client can.
+/// Each program runs the parts that its client supports.
 const PARTS: &str = "ledger,consumer,shapes,admin,transactions,streams,connect";
-/// What CI runs every time.
+/// The clients that CI runs.
 const EVERY_TIME: [&str; 3] = ["java", "librdkafka", "franz-go"];
 
 const USAGE: &str = "\
 usage: cargo xtask clients [--against zwirn|kafka] [--short] [--parts LIST] [NAME]...
   parts: ledger, consumer (the ledger with group.protocol=consumer), shapes, admin, transactions, streams, connect";
 
-/// What came of one row.
+/// The result of one client.
 struct Line<'a> {
     row: &'a Row,
     seconds: f64,
@@ -91,7 +91,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     }
 }
 
-/// As a stage of CI: the rows of [`EVERY_TIME`], in their short form.
+/// Runs the clients of [`EVERY_TIME`] in their short form.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
     let lines = play(root, Side::Zwirn, Size::Short, PARTS, &chosen(&EVERY_TIME)?)?;
     print_table(&lines);
@@ -117,7 +117,7 @@ fn outcome<'a>(
     if has_failed { Err(note) } else { Ok(Outcome::of_parts(note, skips)) }
 }
 
-/// The program of one client, ready to play any part.
+/// Installs one client and returns its program.
 pub fn program(root: &Path, env: &Env, name: &str) -> Result<Installed, Failure> {
     let row = ROWS.iter().find(|row| row.name == name);
     row.ok_or_else(|| Failure::Failed("there is no such client".to_owned()))?.install(root, &env.kafka)
@@ -132,7 +132,7 @@ fn chosen(names: &[&str]) -> Result<Vec<&'static Row>, String> {
 }
 
 fn play<'a>(root: &Path, against: Side, size: Size, parts: &str, rows: &[&'a Row]) -> Result<Vec<Line<'a>>, String> {
-    // All are installed before the cluster starts: its nodes have nothing to wait for then.
+    // All clients are installed first, so that the cluster does not idle during downloads.
     let kafka = Kafka::get(root);
     let installed: Vec<Result<Installed, Failure>> = rows.iter().map(|row| row.install(root, &kafka)).collect();
     let env = Env::new(root)?;
@@ -142,7 +142,7 @@ fn play<'a>(root: &Path, against: Side, size: Size, parts: &str, rows: &[&'a Row
         let started = Instant::now();
         let result = installed.and_then(|installed| {
             let parts = row.parts(parts)?;
-            // No cluster for nobody.
+            // The cluster starts only if a client can run.
             let run = match &mut run {
                 Some(run) => run,
                 none => none.insert(Run::start(&env, against, size).map_err(Failure::Failed)?),

@@ -1,4 +1,4 @@
-//! The clients, and how each of them is got and started.
+//! The list of clients, and how each is installed and started.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,23 +10,23 @@ use crate::missing::Missing;
 
 pub struct Row {
     pub name: &'static str,
-    /// Under `acceptance/clients`.
+    /// The directory below `acceptance/clients`.
     dir: &'static str,
     how: How,
-    /// What it plays of the plot; of [`EVERYTHING`] the programs know themselves what their clients have.
+    /// The parts that the client runs. With [`EVERYTHING`], the program itself omits what its client lacks.
     parts: &'static str,
 }
 
 const EVERYTHING: &str = "ledger,consumer,shapes,admin,transactions";
 
 enum How {
-    /// Sources of Java, the first with `main`, and jars from Maven Central: `group:artifact:version`. No jars are those of
-    /// the distribution of Kafka that is here anyway.
+    /// Java sources, of which the first has `main`, and jars as `group:artifact:version`. Without jars, the program
+    /// uses Apache Kafka's.
     Java {
         sources: &'static [&'static str],
         jars: &'static [&'static str],
     },
-    /// A program of `acceptance/clients/python`; the file of the same name with `.txt` locks what it needs.
+    /// A program in `acceptance/clients/python`. The `.txt` file of the same name pins its dependencies.
     Python {
         program: &'static str,
     },
@@ -79,7 +79,7 @@ pub const ROWS: &[Row] = &[
 ];
 
 impl Row {
-    /// Those of the wanted parts that it plays.
+    /// Returns the requested parts that this client runs.
     pub fn parts(&self, wanted: &str) -> Result<String, Failure> {
         let is_wanted = |part: &&str| wanted.split(',').any(|wanted| wanted == *part);
         let parts: Vec<&str> = self.parts.split(',').filter(is_wanted).collect();
@@ -89,7 +89,7 @@ impl Row {
         Ok(parts.join(","))
     }
 
-    /// Gets the client unless it is there already; `Err` says why it cannot be had.
+    /// Installs the client unless it is cached.
     pub fn install(&self, root: &Path, kafka: &Result<Kafka, Missing>) -> Result<Installed, Failure> {
         let source = root.join("acceptance/clients").join(self.dir);
         let place = crate::process::target_dir(root).join("clients").join(self.name);
@@ -112,7 +112,7 @@ impl Row {
 }
 
 impl Row {
-    /// Whether there is a program that logs in with this client; the others wrap clients that have one.
+    /// Whether this client has a login program. The other clients wrap one that does.
     pub fn logs_in(&self) -> bool {
         ["java", "librdkafka", "franz-go", "sarama", "kafkajs", "aiokafka"].contains(&self.name)
     }
@@ -137,14 +137,14 @@ impl Row {
 }
 
 impl Installed {
-    /// Another program for the same interpreter, whose last word the program is.
+    /// Replaces the interpreter's last argument with another program.
     fn with_program(mut self, program: PathBuf) -> Installed {
         self.args.pop();
         self.args.push(program.into_os_string());
         self
     }
 
-    /// The program with its arguments, `key=value` each.
+    /// Returns the command with these `key=value` arguments.
     pub fn command(&self, args: &[String]) -> Command {
         let mut command = Command::new(&self.program);
         command.args(&self.args).args(args).envs(self.envs.iter().map(|(key, value)| (key, value)));

@@ -1,4 +1,4 @@
-//! The cluster, the program beside it, and the blows that the program asks for.
+//! Runs a client program against the cluster and kills the nodes that it asks for.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -13,18 +13,18 @@ use crate::cluster::Cluster;
 use crate::env::{Env, Side, expect, wait_until};
 use crate::process::Running;
 
-/// How long a killed node stays away.
+/// How long a killed node stays down.
 const AWAY: Duration = Duration::from_secs(2);
 const OFFSETS: &str = "__consumer_offsets";
 const TRANSACTIONS: &str = "__transaction_state";
-/// Programs form groups in their first seconds; Kafka's default of 3 s would be most of a short run. Kafka's own group
-/// assignor for the new protocol looks for news every 5 s of a member's heartbeat.
+/// These settings shorten rebalances. Kafka's initial delay of 3 s would be most of a short run, and members of the new
+/// protocol learn of an assignment only with a heartbeat, every 5 s by default.
 const SETTINGS: &str = "group.initial.rebalance.delay.ms=500\ngroup.consumer.heartbeat.interval.ms=1000\n\
                         group.consumer.min.heartbeat.interval.ms=1000\n";
 
 #[derive(Clone, Copy)]
 pub enum Size {
-    /// For CI.
+    /// CI uses this size.
     Short,
     Long,
 }
@@ -37,7 +37,7 @@ impl Size {
         }
     }
 
-    /// Records a second.
+    /// Returns the records per second.
     fn rate(self) -> u32 {
         match self {
             Size::Short => 200,
@@ -45,7 +45,7 @@ impl Size {
         }
     }
 
-    /// For one program. Apache Kafka notices a killed broker after nine seconds.
+    /// Returns the time limit for one program. Apache Kafka notices a killed broker after nine seconds.
     fn limit(self, against: Side) -> Duration {
         let (short, long) = match against {
             Side::Zwirn => (90, 240),
@@ -58,7 +58,7 @@ impl Size {
     }
 }
 
-/// What a program says at its end.
+/// The report that a program prints before it exits.
 pub struct Report {
     pub version: String,
     pub records: u64,
@@ -73,22 +73,22 @@ pub struct Run<'a> {
     cluster: Cluster,
     against: Side,
     size: Size,
-    /// Plays so far, so that no two share a name.
+    /// The number of runs so far, which makes their names unique.
     plays: u32,
 }
 
-/// A node that was killed and comes back.
+/// A killed node that will be restarted.
 struct Down {
     id: i32,
     since: Instant,
 }
 
-/// The program as it runs.
+/// The state of a running program.
 struct Playing {
     child: Running,
     lines: Receiver<String>,
     down: Option<Down>,
-    /// Topic and key of coordinators that are still to be killed.
+    /// The topic and key of each coordinator that is still to be killed.
     wanted: Vec<(&'static str, String)>,
     blows: Vec<String>,
     last: Option<String>,
@@ -105,7 +105,7 @@ impl<'a> Run<'a> {
         self.cluster.start_as(self.env, self.against, id)
     }
 
-    /// One program from its start to its end.
+    /// Runs one program to completion.
     pub fn play(&mut self, row: &Row, installed: &Installed, parts: &str) -> Result<Report, String> {
         self.plays += 1;
         let name = format!("{}-{}", row.name, self.plays);
@@ -121,7 +121,7 @@ impl<'a> Run<'a> {
         let mut playing = Playing::start(installed.command(&args), &errors)?;
         let limit = self.size.limit(self.against);
         let ended = self.watch(&mut playing, limit);
-        // Whatever became of the program, the next one finds three nodes.
+        // The next program needs three nodes, even if this one failed.
         if let Some(down) = playing.down.take() {
             self.start_node(down.id)?;
         }
@@ -130,7 +130,7 @@ impl<'a> Run<'a> {
         told.map_err(|why| format!("{why}\n{}\n  {}", playing.blows.join("\n"), tail(&errors)))
     }
 
-    /// Until the program ends, with the blows that it asks for.
+    /// Kills the nodes that the program asks for, until it exits.
     fn watch(&mut self, playing: &mut Playing, limit: Duration) -> Result<(), String> {
         let end = Instant::now() + limit;
         loop {
@@ -149,7 +149,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Kills the coordinator that is wanted, once the replicas of its topic are all in sync: two of three must be left.
+    /// Kills the requested coordinator once all replicas of its topic are in sync, so that two of three remain.
     fn maybe_strike(&mut self, playing: &mut Playing) -> Result<(), String> {
         let Some((topic, key)) = playing.wanted.first() else { return Ok(()) };
         let Ok(metadata) = self.cluster.metadata(topic) else { return Ok(()) };
@@ -197,7 +197,7 @@ impl Playing {
         }
     }
 
-    /// Its last word, which counts only if nodes were killed as it wanted.
+    /// Parses the program's report, which is valid only if the requested nodes were killed.
     fn report(&mut self) -> Result<Report, String> {
         let status = self.child.0.wait().map_err(|e| e.to_string())?;
         let last = self.last.take().unwrap_or_default();
@@ -223,12 +223,12 @@ impl Playing {
     }
 }
 
-/// Coordinators are found by the hash that Java gives a string.
+/// Java's `String.hashCode` selects a key's coordinator.
 fn java_hash(text: &str) -> u32 {
     text.encode_utf16().fold(0u32, |hash, unit| hash.wrapping_mul(31).wrapping_add(u32::from(unit))) & 0x7fff_ffff
 }
 
-/// The last that a program wrote to its standard error.
+/// Returns the end of a program's standard error.
 fn tail(path: &Path) -> String {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();

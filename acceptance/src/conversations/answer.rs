@@ -1,4 +1,4 @@
-//! An answer as lines `path = value`, without what no two clusters have in common.
+//! Renders a response as `path = value` lines, without the values that differ between any two clusters.
 
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -6,11 +6,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::codec::Value;
 use super::rules::Rules;
 
-/// How the length of a list is shown.
+/// The suffix that shows the length of a list.
 pub const ELEMENTS: &str = " elements";
 const DAY_MS: i128 = 86_400_000;
 
-/// Ids in the order in which a cluster first mentioned them.
+/// A cluster's ids, in the order in which it first mentioned them.
 #[derive(Default)]
 pub struct Seen {
     ids: BTreeMap<(String, String), usize>,
@@ -27,7 +27,7 @@ impl Seen {
     }
 }
 
-/// The lines of an answer, each under its path with indexes.
+/// Returns a response's lines, each with its indexed path.
 pub fn lines(api: &str, value: &Value, rules: &Rules, seen: &mut Seen) -> Vec<(String, String)> {
     let mut out = Vec::new();
     let mut value = value.clone();
@@ -39,7 +39,7 @@ pub fn lines(api: &str, value: &Value, rules: &Rules, seen: &mut Seen) -> Vec<(S
 fn sort(path: &str, value: &mut Value, rules: &Rules) {
     match value {
         Value::List(items) => {
-            // What is inside first: a list may be the key.
+            // Inner lists are sorted first, because a list may be the sort key.
             items.iter_mut().for_each(|item| sort(path, item, rules));
             if let Some(key) = rules.sort_key(path) {
                 let text = |item: &Value| match item {
@@ -60,7 +60,7 @@ fn sort(path: &str, value: &mut Value, rules: &Rules) {
     }
 }
 
-/// Elements of a sorted list go by their key.
+/// The elements of a sorted list are identified by their key.
 fn key_of(item: &Value, key: &str) -> Option<String> {
     let Value::Struct(fields) = item else { return None };
     match &fields.iter().find(|(n, _)| n == key)?.1 {
@@ -69,7 +69,7 @@ fn key_of(item: &Value, key: &str) -> Option<String> {
     }
 }
 
-/// Numbers by their value.
+/// Numbers sort by value.
 fn sort_text(value: &Value) -> (i64, String) {
     match value {
         Value::Word(word) => (word.parse().unwrap_or(0), word.clone()),
@@ -115,7 +115,7 @@ fn flatten(at: &str, plain: &str, value: &Value, rules: &Rules, seen: &mut Seen,
     out.push((at.to_owned(), text));
 }
 
-/// A time of today, in milliseconds.
+/// Whether a number is a recent timestamp in milliseconds.
 fn is_now(word: &str) -> bool {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as i128);
     word.parse::<i128>().is_ok_and(|time| (time - now).abs() < DAY_MS)

@@ -4,7 +4,7 @@ use super::codec::{Value, number};
 use super::script::{Node, hex};
 use crate::batch::{Batch, crc, record};
 
-/// The bytes of `batch{…}`, a list of such, or `hex`.
+/// Returns the bytes of `batch{…}`, of a list of batches, or of a hexadecimal word.
 pub fn records(node: &Node, resolve: &dyn Fn(&str) -> Result<String, String>) -> Result<Vec<u8>, String> {
     match node {
         Node::Word(word) => hex(word),
@@ -14,8 +14,8 @@ pub fn records(node: &Node, resolve: &dyn Fn(&str) -> Result<String, String>) ->
     }
 }
 
-/// `values` and `keys` are words; one more or less makes no difference: the records are as many as the values. `step` is
-/// the time between two. All others are fields of the header, or `cut`, how many bytes are missing at the end.
+/// Each of `values` becomes a record, with the matching entry of `keys` if there is one. `step` is the time between two
+/// records, and `cut` the number of bytes to remove from the end. The other names are header fields.
 fn batch(fields: &[(String, Node)], resolve: &dyn Fn(&str) -> Result<String, String>) -> Result<Vec<u8>, String> {
     let find = |name: &str| fields.iter().find(|(n, _)| n == name).map(|(_, v)| v);
     let words = |name: &str| match find(name) {
@@ -82,7 +82,7 @@ const KNOWN: &[&str] = &[
     "cut",
 ];
 
-/// What is given of the header; returns how many bytes are to be cut off.
+/// Sets the given header fields and returns the number of bytes to cut off.
 fn set_header(
     batch: &mut Batch,
     fields: &[(String, Node)],
@@ -117,7 +117,7 @@ fn text(node: &Node) -> Option<String> {
     }
 }
 
-/// Every codec has a form for what cannot be made smaller, and that is easily written by hand.
+/// Wraps the payload in each codec's uncompressed block format, which needs no library.
 fn compressed(codec: &str, payload: &[u8]) -> Result<(Vec<u8>, i16), String> {
     let length = u16::try_from(payload.len()).map_err(|_| "only small batches are compressed")?;
     let mut out = Vec::new();
@@ -140,7 +140,7 @@ fn compressed(codec: &str, payload: &[u8]) -> Result<(Vec<u8>, i16), String> {
             2
         }
         "lz4" => {
-            // Independent blocks of 64 KB, no checksums; the header's own is that of these two bytes.
+            // The frame has independent blocks of 64 KB and no checksums, except for that of its two header bytes.
             out.extend([0x04, 0x22, 0x4d, 0x18, 0x60, 0x40, 0x82]);
             out.extend((u32::from(length) | 0x8000_0000).to_le_bytes());
             out.extend(payload);
@@ -158,7 +158,7 @@ fn compressed(codec: &str, payload: &[u8]) -> Result<(Vec<u8>, i16), String> {
     Ok((out, codec))
 }
 
-/// The batches of an answer, field by field; a last one that is not whole by its size.
+/// Shows a response's batches field by field. An incomplete last batch is shown by its size.
 pub fn shown(mut bytes: &[u8]) -> Value {
     let mut batches = Vec::new();
     while !bytes.is_empty() {

@@ -1,4 +1,4 @@
-//! Requests and answers by the schema alone. The generated codec is not used: it is part of what is tested.
+//! Encodes requests and decodes responses from the schema alone, because the generated codec is under test.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub struct Schema {
     messages: BTreeMap<String, Message>,
 }
 
-/// What words stand for: `$name` and `#topic`.
+/// Resolves `$name` and `#topic`.
 #[derive(Default)]
 pub struct Names {
     pub variables: BTreeMap<String, String>,
@@ -29,7 +29,7 @@ pub struct Names {
 }
 
 impl Names {
-    /// The last of several comes first, so that `$m$v` is `$m7` where `$v` is 7.
+    /// The last variable is replaced first, so `$m$v` becomes `$m7` if `$v` is 7.
     pub fn resolve(&self, word: &str) -> Result<String, String> {
         let mut word = word.to_owned();
         while let Some((head, tail)) = word.rsplit_once('$') {
@@ -56,7 +56,7 @@ impl Schema {
         key.and_then(|k| k.parse().ok()).ok_or_else(|| format!("{api} has no key"))
     }
 
-    /// `5`, `0-3`, `0,2-4` or `all`.
+    /// Parses `5`, `0-3`, `0,2-4` or `all`.
     pub fn versions(&self, api: &str, text: &str) -> Result<Vec<i16>, String> {
         let known = self.message(&format!("{api}Request"))?.versions;
         if text == "all" {
@@ -71,7 +71,7 @@ impl Schema {
         Ok(out)
     }
 
-    /// The frame behind its length. A version that nobody knows has the body of the last known one.
+    /// Returns the frame without its length. An unknown version gets the body of the last known one.
     pub fn request(&self, api: &str, version: i16, id: i32, body: &Node, names: &Names) -> Result<Vec<u8>, String> {
         let message = self.message(&format!("{api}Request"))?;
         let flexible = message.flexible.contains(version);
@@ -89,7 +89,7 @@ impl Schema {
         Ok(out)
     }
 
-    /// A body of an answer.
+    /// Decodes the body of a response.
     pub fn response(&self, api: &str, version: i16, frame: &[u8]) -> Result<Value, String> {
         let message = self.message(&format!("{api}Response"))?;
         let flexible = message.flexible.contains(version);
@@ -214,7 +214,7 @@ impl Encoder<'_> {
             Some(Node::Null) => None,
             None => Some(Vec::new()),
             Some(node) if field.type_name == "records" => Some(batch::records(node, &|word| self.names.resolve(word))?),
-            // What `let` took from an answer is as a list is shown.
+            // A value that `let` took from a response has the notation of a list.
             Some(Node::Word(word)) if field.type_name == "bytes" => {
                 Some(hex(&self.names.resolve(word)?.replace(['[', ']', ',', ' '], ""))?)
             }
@@ -245,7 +245,7 @@ impl Encoder<'_> {
                 let topic = self.names.resolve(topic)?;
                 self.names.topic_ids.get(&topic).copied().ok_or_else(|| format!("the id of {topic} is not known"))
             }
-            // Any number is an id, too.
+            // A number is also accepted as an id.
             None => Ok((number(word)? as u128).to_be_bytes()),
         }
     }

@@ -1,4 +1,4 @@
-//! Two nodes' answers to the same questions.
+//! Compares two nodes' responses to the same requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,14 +8,14 @@ use super::conversation::Said;
 use super::rules::{self, Rules};
 use super::script::{Differs, Script, What};
 
-/// Where the other one said something.
+/// This stands for a field that only the other node returned.
 const MISSING: &str = "nothing";
-/// Lines of one answer's differences that are shown.
+/// The number of differences that are shown per response.
 const SHOWN_MAX: usize = 8;
 
 pub fn script(script: &Script, theirs: &[Said], ours: &[Said], rules: &Rules, result: &mut Compared) {
     let mut seen = BTreeSet::new();
-    // The same difference in several versions is told once.
+    // A difference that occurs in several versions is reported once.
     let mut told: Vec<(usize, Vec<String>, Vec<String>)> = Vec::new();
     for (theirs, ours) in theirs.iter().zip(ours) {
         result.counts.requests += 1;
@@ -42,7 +42,7 @@ pub fn script(script: &Script, theirs: &[Said], ours: &[Said], rules: &Rules, re
         }
     }
     for (step, mut lines, request) in told {
-        // What is near the root says most.
+        // Differences near the root are the most informative.
         lines.sort_by_key(|line| line.split(':').next().unwrap_or_default().matches('.').count());
         let more = lines.len().saturating_sub(SHOWN_MAX);
         lines.truncate(SHOWN_MAX);
@@ -68,7 +68,7 @@ fn excuses(rule: &Differs, api: &str, path: &str, ours: &str) -> bool {
     is_there && (!rule.is_lack || ours == MISSING || ours.ends_with(ELEMENTS))
 }
 
-/// Path, what Kafka says, what Zwirn says.
+/// Each entry is a path, Kafka's value and Zwirn's value.
 pub fn differences(theirs: &Said, ours: &Said, rules: &Rules, fields: &mut usize) -> Vec<(String, String, String)> {
     let table = |said: &Said| said.lines.iter().cloned().collect::<BTreeMap<String, String>>();
     let (a, b) = (table(theirs), table(ours));

@@ -13,14 +13,14 @@ use super::rules::Rules;
 use super::script::{self, Listener, Script, What};
 use crate::cluster::Node;
 
-/// Nobody needs that long.
+/// No response takes this long.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 const AWAIT_MAX: Duration = Duration::from_secs(20);
-/// From here on an answer has been waited for, not merely been slow.
+/// A response that takes longer was held back, and not merely slow.
 const WAITED_FROM: Duration = Duration::from_millis(700);
 const ANSWER_BYTES_MAX: i32 = 100 << 20;
 
-/// An answer, and what it was an answer to.
+/// A response and the request that it belongs to.
 pub struct Said {
     /// The step in the script.
     pub step: usize,
@@ -37,7 +37,7 @@ impl Said {
     }
 }
 
-/// What was said, and why no more than that if the script could not be followed to its end.
+/// The responses, and the reason if the script could not be followed to its end.
 pub fn hold(script: &Script, schema: &Schema, rules: &Rules, node: &Node) -> (Vec<Said>, Result<(), String>) {
     let mut conversation = Conversation {
         schema,
@@ -71,15 +71,15 @@ struct Conversation<'a> {
     rules: &'a Rules,
     node: &'a Node,
     listener: Listener,
-    /// Connections by their names, and which of them is used.
+    /// The connections by name, and the current one.
     streams: BTreeMap<String, TcpStream>,
     who: String,
     from: Vec<String>,
-    /// What was sent and not yet taken, by connection.
+    /// The requests whose responses have not been taken yet, by connection.
     due: BTreeMap<String, Due>,
     correlation_id: i32,
     names: Names,
-    /// What `each` is about now, for whoever reads of it.
+    /// The current value of `each`, for messages.
     word: String,
     seen: Seen,
     said: Vec<Said>,
@@ -94,7 +94,7 @@ struct Due {
     request: script::Request,
 }
 
-/// What comes back.
+/// The result of waiting for a response.
 enum Heard {
     Frame(Vec<u8>),
     Closed,
@@ -171,7 +171,7 @@ impl Conversation<'_> {
         Ok(())
     }
 
-    /// The answer to what was sent over the connection by this name.
+    /// Reads the pending response on the named connection.
     fn take(&mut self, who: &str) -> Result<(), String> {
         let due = self.due.remove(who).ok_or_else(|| format!("nothing was sent as {who}"))?;
         let stream = self.streams.remove(who).ok_or_else(|| format!("{who} has no connection"))?;
@@ -210,7 +210,7 @@ impl Conversation<'_> {
         self.schema.versions(&request.api, &request.versions)
     }
 
-    /// The answer; that of ApiVersions may have version 0 whatever was asked.
+    /// Decodes a response. An ApiVersions response may have version 0 whatever the request's version was.
     fn decode(&self, due: &Due, frame: &[u8]) -> Result<Option<Value>, String> {
         let (api, version) = (due.request.api.as_str(), due.version);
         if frame.get(..4) != Some(&due.id.to_be_bytes()) {
@@ -224,7 +224,7 @@ impl Conversation<'_> {
         }
     }
 
-    /// Ids of topics, wherever they stand beside a name.
+    /// Collects topic ids wherever they appear next to a name.
     fn learn_ids(&mut self, value: &Value) {
         match value {
             Value::List(items) => items.iter().for_each(|item| self.learn_ids(item)),
@@ -243,7 +243,7 @@ impl Conversation<'_> {
 
     fn raw(&mut self, step: usize, line: usize, bytes: &[u8]) -> Result<(), String> {
         let heard = self.exchange(bytes, false)?;
-        // What is in it is a matter of the moment.
+        // The content depends on timing.
         let lines = Vec::new();
         self.note((step, line), ("bytes", String::new()), &heard, lines);
         Ok(())
@@ -260,7 +260,7 @@ impl Conversation<'_> {
         self.said.push(Said { step, line, api: api.to_owned(), version, lines });
     }
 
-    /// The present one, or a new one.
+    /// Returns the current connection, or opens one.
     fn connection(&mut self) -> Result<TcpStream, String> {
         let port = match self.listener {
             Listener::Broker => self.node.port,
@@ -278,7 +278,7 @@ impl Conversation<'_> {
         Ok(stream)
     }
 
-    /// Sends bytes and waits for what comes. With `is_quiet` a second request shows that the first has no answer.
+    /// Sends bytes and waits for a response. With `is_quiet`, a second request proves that the first has none.
     fn exchange(&mut self, bytes: &[u8], is_quiet: bool) -> Result<Heard, String> {
         let mut stream = self.connection()?;
         const PROBE_ID: i32 = -7;
@@ -306,7 +306,7 @@ impl Conversation<'_> {
         Ok(heard)
     }
 
-    /// The next frame; the connection is kept if there was one.
+    /// Reads the next frame, and keeps the connection if there was one.
     fn read(&mut self, mut stream: TcpStream) -> Heard {
         match read_frame(&mut stream) {
             Ok(frame) => {
@@ -318,7 +318,7 @@ impl Conversation<'_> {
         }
     }
 
-    /// Asks until the topic is there and its leaders answer, or until it is gone. `name/3` has three partitions.
+    /// Polls until the topic exists and its leaders respond, or until it is gone. `name/3` has three partitions.
     fn until(&mut self, topic: &str, wanted: bool) -> Result<(), String> {
         let started = Instant::now();
         let (topic, partitions) = match topic.split_once('/') {
@@ -386,7 +386,7 @@ impl Conversation<'_> {
     }
 }
 
-/// The standard library lets the system choose where a connection comes from.
+/// The standard library cannot choose a connection's source address.
 fn connect_from(address: Ipv4Addr, port: u16) -> std::io::Result<TcpStream> {
     let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
     rustix::net::bind(&socket, &SocketAddrV4::new(address, 0))?;

@@ -1,4 +1,4 @@
-//! `docs/conversations.md`: what the scripts ask, and where the answers differ on purpose.
+//! Generates `docs/conversations.md`, which lists the scripts' requests and the deliberate differences.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -14,7 +14,7 @@ const HEAD: &str = "# Conversations with Apache Kafka and with Zwirn\n\n\
     here; a difference that is not listed fails the run, and so does one that is listed and has gone. Collected by \
     `cargo xtask tidy --write`.\n";
 
-/// A difference, and where it is.
+/// A difference and its place.
 #[derive(PartialEq)]
 struct Line {
     title: String,
@@ -46,7 +46,7 @@ pub fn document(root: &Path) -> Result<String, String> {
     Ok(out)
 }
 
-/// How many requests the script sends, and of which APIs.
+/// Returns the number of requests that a script sends, and their APIs.
 fn asked<'s>(script: &'s Script, schema: &Schema) -> Result<(usize, Vec<&'s str>), String> {
     let mut count = 0;
     let mut apis = Vec::new();

@@ -1,6 +1,7 @@
-//! The same conversations with Apache Kafka and with Zwirn: every API that we advertise, in every version, asked for
-//! ordinary and for faulty things, and the answers compared field by field. The scripts are in `acceptance/conversations`
-//! (`script.rs` has their notation), with what may differ in `rules.txt` and deliberate differences beside the requests.
+//! Holds the same conversations with Apache Kafka and with Zwirn and compares the responses field by field. They cover
+//! every advertised API in every version, with valid and invalid requests. The scripts are in
+//! `acceptance/conversations`, and `script.rs` describes their notation. `rules.txt` lists what may always differ;
+//! deliberate differences are marked at their requests.
 
 pub mod answer;
 mod batch;
@@ -28,18 +29,18 @@ use script::{Nodes, Script};
 
 const SCRIPTS: &str = "acceptance/conversations";
 
-/// Old records stay, however long it takes.
+/// Retention must not delete old records, however long a run takes.
 const RETENTION: &str = "log.retention.ms=-1\n";
-/// Nobody logs in: callers differ by their addresses. The first may do everything until there are ACLs.
+/// Callers do not log in and differ only by address. The first may do everything until ACLs exist.
 const LOCKED: &str = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
                       allow.everyone.if.no.acl.found=true\n";
 
-/// `cargo xtask conversations [NAME]...`: some or all, with every difference.
+/// `cargo xtask conversations [NAME]...`: runs some or all scripts and prints every difference.
 pub fn run(root: &Path, names: &[&str]) -> Result<(), String> {
     hold(root, names, &Env::new(root)?).map(|summary| println!("{summary}"))
 }
 
-/// The stage of CI: all scripts but the slow ones.
+/// Runs all scripts except the slow ones.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
     let env = Env::new(root)?;
     match &env.kafka {
@@ -73,7 +74,7 @@ pub fn rules_text(root: &Path) -> Result<String, String> {
     read(&root.join(SCRIPTS).join("rules.txt"))
 }
 
-/// All scripts by name, and the rules.
+/// Reads the rules and all scripts by name.
 fn scripts(root: &Path) -> Result<(Vec<Script>, Rules), String> {
     let mut files: Vec<_> = fs::read_dir(root.join(SCRIPTS))
         .map_err(|e| format!("{SCRIPTS}: {e}"))?
@@ -128,7 +129,7 @@ impl Work {
         Ok(Work { dir, schema, rules, scripts })
     }
 
-    /// Both are talked to at the same time; what they said is kept beside each other.
+    /// Runs the script on both nodes in parallel and saves both transcripts.
     fn compare(&self, env: &Env) -> Result<Compared, String> {
         let (theirs, ours) = std::thread::scope(|scope| {
             let theirs = scope.spawn(|| self.talk_to(env, Side::Kafka));

@@ -1,9 +1,9 @@
-//! What may differ between any two clusters, and the order in which lists without an order are compared.
+//! The fields that may differ between any two clusters, and the sort order of unordered lists.
 
 #[derive(Default)]
 pub struct Rules {
     ignored: Vec<String>,
-    /// With the kind of the ids.
+    /// Each entry includes the kind of id.
     numbered: Vec<(String, String)>,
     worded: Vec<String>,
     told: Vec<String>,
@@ -28,22 +28,22 @@ impl Rules {
         Ok(rules)
     }
 
-    /// Of no interest, but there or not there all the same.
+    /// The value is ignored, but its presence must match.
     pub fn is_ignored(&self, path: &str) -> bool {
         self.ignored.iter().any(|rule| matches(rule, path))
     }
 
-    /// The kind of an id that a cluster makes up: such ids are the first, second, … of their kind.
+    /// Returns the kind of a generated id. Such ids are compared by their order of appearance.
     pub fn numbered(&self, path: &str) -> Option<&str> {
         self.numbered.iter().find(|(rule, _)| matches(rule, path)).map(|(_, kind)| kind.as_str())
     }
 
-    /// Texts for people: each has its own words.
+    /// The field is a message for people, which each implementation words differently.
     pub fn is_worded(&self, path: &str) -> bool {
         self.worded.iter().any(|rule| matches(rule, path))
     }
 
-    /// Where we have words and Kafka has none.
+    /// Zwirn has a message here, and Kafka has none.
     pub fn is_told(&self, path: &str) -> bool {
         self.told.iter().any(|rule| matches(rule, path))
     }
@@ -53,7 +53,7 @@ impl Rules {
     }
 }
 
-/// `Api.Field.Field`, without indexes; `*` for any API, or at the end for all that is below.
+/// A pattern is `Api.Field.Field` without indexes. `*` matches any API, or at the end everything below.
 pub fn matches(rule: &str, path: &str) -> bool {
     match (rule.strip_prefix("*."), path.split_once('.')) {
         (Some(rule), Some((_, path))) => path == rule || path.strip_suffix(rule).is_some_and(|p| p.ends_with('.')),
@@ -61,7 +61,7 @@ pub fn matches(rule: &str, path: &str) -> bool {
     }
 }
 
-/// A path without its indexes.
+/// Removes the indexes from a path.
 pub fn plain(path: &str) -> String {
     let mut out = String::new();
     let mut inside = false;

@@ -1,4 +1,4 @@
-//! The notation of a conversation: what is said, in which versions, and which answers may differ.
+//! The notation of a conversation: its requests, their versions, and the responses that may differ.
 //!
 //! ```text
 //! title What the steps below are about
@@ -26,13 +26,13 @@
 
 use std::fmt;
 
-/// A value as it is written, before it is known of which type it has to be.
+/// A value as written, before its type is known.
 #[derive(Clone, Debug)]
 pub enum Node {
     Null,
     Word(String),
     List(Vec<Node>),
-    /// `{…}`, or `batch{…}`; what it has to be is known where it stands.
+    /// `{…}` or `batch{…}`. Its position decides which it must be.
     Struct(Vec<(String, Node)>),
 }
 
@@ -40,12 +40,12 @@ pub enum Node {
 pub struct Script {
     pub name: String,
     pub steps: Vec<Step>,
-    /// Too long for every run of CI.
+    /// The script is too slow for CI.
     pub is_slow: bool,
     pub nodes: Nodes,
 }
 
-/// Whom the nodes let in that a conversation is held with.
+/// The security settings of the nodes that a script runs on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Nodes {
     Open,
@@ -61,28 +61,28 @@ pub struct Step {
 
 #[derive(Debug)]
 pub enum What {
-    /// For the reader of the script, and of the document.
+    /// A title for readers of the script and of the document.
     Title(String),
     Unasked(String),
     Slow,
     With(Nodes),
     Request(Request),
-    /// A frame by its bytes behind the length.
+    /// Sends these bytes as a frame, with the length added.
     Frame(Vec<u8>),
-    /// Bytes as they are.
+    /// Sends these bytes unchanged.
     Bytes(Vec<u8>),
-    /// Wait until the topics are there.
+    /// Waits until the topics exist.
     Await(Vec<String>),
     Gone(Vec<String>),
-    /// Ask until the answer has this value at this place.
+    /// Repeats the request until the response has this value at this path.
     Settle(Request, (String, String)),
     PauseMs(u64),
-    /// A new connection.
+    /// Opens a new connection.
     New,
-    /// The connection by this name; one that is named by an address comes from there.
+    /// Switches to the named connection. If the name is an address, the connection comes from there.
     As(String),
     From(Vec<String>),
-    /// The answer that is due on the connection by this name.
+    /// Reads the pending response on the named connection.
     Take(String),
     /// From here on requests go to the controller's listener, or back to the broker's.
     At(Listener),
@@ -97,19 +97,19 @@ pub enum Listener {
 #[derive(Clone, Debug)]
 pub struct Request {
     pub api: String,
-    /// As written: the schema says what `all` is.
+    /// The versions as written. The schema decides what `all` means.
     pub versions: String,
     pub body: Node,
-    /// A variable, and what it is in each repetition.
+    /// A variable and its value in each repetition.
     pub each: Option<(String, Vec<String>)>,
-    /// Variables and where in the answer their values are.
+    /// Variables and the paths of their values in the response.
     pub lets: Vec<(String, String)>,
     pub differs: Vec<Differs>,
-    /// Whether an answer comes at all is asked by a second request.
+    /// A second request checks whether a response comes at all.
     pub is_quiet: bool,
-    /// The answer is taken later.
+    /// The response is read later.
     pub is_sent: bool,
-    /// Whether the answer came at once or was waited for belongs to it.
+    /// The comparison includes whether the response came at once or was held back.
     pub is_timed: bool,
 }
 
@@ -118,7 +118,7 @@ pub struct Request {
 pub struct Differs {
     pub path: String,
     pub why: String,
-    /// Only what Kafka has and we have not.
+    /// Only Kafka's response may have more fields.
     pub is_lack: bool,
 }
 

@@ -1,7 +1,7 @@
-//! `cargo xtask kafka-tests`: Apache Kafka's own integration tests, as they are published on Maven Central, against `zwirn`
-//! processes. Tests start brokers as objects of `kafka.server.BrokerServer` and `ControllerServer`. The classes of
-//! `acceptance/kafka-tests` have these names and come first on the class path; each starts a process where Kafka's would start a
-//! broker in the JVM. Nothing of the tests is changed, and without these classes they run against Apache Kafka.
+//! `cargo xtask kafka-tests`: runs Apache Kafka's own integration tests from Maven Central against `zwirn` processes.
+//! The tests start brokers as `kafka.server.BrokerServer` and `ControllerServer` objects. `acceptance/kafka-tests` has
+//! classes of these names, which come first on the class path and start a process instead. The tests are unmodified,
+//! and without these classes they run against Apache Kafka.
 
 mod report;
 
@@ -20,15 +20,16 @@ use report::{Known, Outcome, Test};
 
 const USAGE: &str = "usage: cargo xtask kafka-tests [--against zwirn|kafka] [--only CLASS[#METHOD]]...";
 
-/// What `cargo xtask test` runs: few seconds, and much of what clients and tools ask of a locked cluster.
+/// `cargo xtask test` runs these. They take a few seconds and cover much of what clients and tools ask of a secured
+/// cluster.
 const EVERY_TIME: [&str; 2] = ["DelegationTokenCommandTest", "DescribeAuthorizedOperationsTest"];
 
-/// What runs without `--only`: everything that core has on single requests, administration, transactions and the group
-/// coordinator's log, and on log-ins, TLS, ACLs and delegation tokens. Left out are classes that need what is not offered as a
-/// whole, such as share and streams groups, and those whose brokers load a Java class that decides more than a door can
-/// (`acceptance/kafka-tests/src/Doors.scala`): GroupAuthorizerIntegrationTest, GroupEndToEndAuthorizationTest,
-/// SaslPlainSslEndToEndAuthorizationTest, SslAdminIntegrationTest, AlterUserScramCredentialsRequestTest, and
-/// DescribeUserScramCredentialsRequestNotAuthorizedTest.
+/// These run without `--only`: all of core's tests of single requests, administration, transactions, the group
+/// coordinator's log, logins, TLS, ACLs and delegation tokens. The list omits classes that need a missing feature, such
+/// as share and streams groups. It also omits those whose brokers load a Java class that
+/// `acceptance/kafka-tests/src/Doors.scala` cannot replace: GroupAuthorizerIntegrationTest,
+/// GroupEndToEndAuthorizationTest, SaslPlainSslEndToEndAuthorizationTest, SslAdminIntegrationTest,
+/// AlterUserScramCredentialsRequestTest and DescribeUserScramCredentialsRequestNotAuthorizedTest.
 const CLASSES: [&str; 63] = [
     "integration.kafka.api.ClientOAuthIntegrationTest",
     "kafka.api.AuthorizerIntegrationTest",
@@ -95,7 +96,7 @@ const CLASSES: [&str; 63] = [
     "org.apache.kafka.tools.consumer.group.SaslClientsWithInvalidCredentialsTest",
 ];
 
-/// Modules of Apache Kafka whose tests can be named, or whose helpers these tests need.
+/// The Apache Kafka modules whose tests can be selected, or whose helpers those tests need.
 const TEST_JARS: [&str; 13] = [
     "kafka_2.13",
     "kafka-clients",
@@ -113,10 +114,10 @@ const TEST_JARS: [&str; 13] = [
 ];
 const MAIN_JARS: [&str; 5] =
     ["kafka_2.13", "kafka-streams", "kafka-test-common-internal-api", "kafka-test-common-runtime", "kafka-tools"];
-/// What Kafka's build gives its tests, and the compiler for ours, of the version of Kafka's Scala library.
+/// The test dependencies of Kafka's build, and a Scala compiler of the same version as Kafka's Scala library.
 const OTHER_JARS: [&str; 17] = [
     "no.nav.security:mock-oauth2-server:2.2.1",
-    // Every test that logs in has Kafka's Kerberos server among its fields, whether it starts it or not.
+    // Every login test has a field of Kafka's Kerberos server, even if it does not start one.
     "org.apache.directory.api:api-ldap-codec-standalone:1.0.0",
     "org.apache.directory.server:apacheds-core-api:2.0.0-M24",
     "org.apache.directory.server:apacheds-interceptor-kerberos:2.0.0-M24",
@@ -137,7 +138,7 @@ const OTHER_JARS: [&str; 17] = [
 
 const KNOWN: &str = "acceptance/kafka-tests/known.txt";
 
-/// A class, and those of its methods that were asked for; none means all.
+/// A class and its selected methods. No methods means all.
 struct Selected {
     class: String,
     methods: Vec<String>,
@@ -156,7 +157,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     }
     let selection = selection(&only);
     let jvm = Jvm::new(root, against)?;
-    // Against Apache Kafka there is nothing that it may fail.
+    // Apache Kafka has no known failures.
     let known = match against {
         Side::Zwirn => Known::read(&root.join(KNOWN))?,
         Side::Kafka => Known::default(),
@@ -192,7 +193,7 @@ pub fn stage(root: &Path) -> Result<stages::Outcome, String> {
     Ok(stages::Outcome::Note(format!("{passed} tests")))
 }
 
-/// One entry for each class, since each has a JVM of its own. Those of [`CLASSES`] need no package.
+/// Returns one entry per class, because each runs in its own JVM. The names in [`CLASSES`] need no package.
 fn selection(only: &[&str]) -> Vec<Selected> {
     let whole = |class: &str| Selected { class: class.to_owned(), methods: Vec::new() };
     if only.is_empty() {
@@ -211,7 +212,7 @@ fn selection(only: &[&str]) -> Vec<Selected> {
     out
 }
 
-/// Of one class; a line for each test that did not pass.
+/// The results of one class, with a line for each test that did not pass.
 struct Results {
     passed: usize,
     failures: Vec<String>,
@@ -234,7 +235,7 @@ impl Results {
     }
 }
 
-/// Prints the line of a class and what failed below it; returns how many that were.
+/// Prints a class's line and its failures, and returns their number.
 fn print_class(class: &str, tests: &Result<Vec<Test>, String>, known: &Known, seconds: u64) -> usize {
     let tests = match tests {
         Ok(tests) => tests,
@@ -249,11 +250,11 @@ fn print_class(class: &str, tests: &Result<Vec<Test>, String>, known: &Known, se
     failures.len()
 }
 
-/// The jars, our classes, and where the runs go.
+/// The jars, our classes, and the directory for the runs.
 struct Jvm {
     place: PathBuf,
     class_path: String,
-    /// None where the tests are to start Kafka's own brokers.
+    /// This is `None` if the tests should start Kafka's own brokers.
     zwirn: Option<PathBuf>,
 }
 
@@ -281,7 +282,7 @@ impl Jvm {
         Ok(Jvm { place, class_path, zwirn })
     }
 
-    /// Runs what is selected of a class. That tests fail is no error here.
+    /// Runs the selected tests of a class. Failing tests are a result, not an error.
     fn run(&self, selected: &Selected) -> Result<Vec<Test>, String> {
         let dir = self.place.join("runs").join(&selected.class);
         let failed = |e: std::io::Error| format!("{}: {e}", dir.display());
@@ -292,9 +293,9 @@ impl Jvm {
         let output = fs::File::create(dir.join("output.txt")).map_err(failed)?;
         let mut java = Command::new("java");
         java.current_dir(&dir).stdout(output.try_clone().map_err(failed)?).stderr(output);
-        // Mockito makes its objects by an agent, which it loads into the JVM that runs.
+        // Mockito loads an agent into the running JVM to create its objects.
         java.args(["-Xmx2g", "-XX:+EnableDynamicAgentLoading", "-Djava.awt.headless=true"]);
-        // Kafka's Kerberos server has the JVM read its configuration anew.
+        // Kafka's Kerberos server makes the JVM reload its Kerberos configuration.
         java.args(["--add-exports=java.security.jgss/sun.security.krb5=ALL-UNNAMED"]);
         java.arg(format!("-Djava.io.tmpdir={}", dir.join("tmp").display()));
         if let Some(zwirn) = &self.zwirn {
@@ -320,7 +321,8 @@ impl Jvm {
     }
 }
 
-/// With Scala's compiler from the same jars, unless these very sources are compiled already. That they cannot be is a fault.
+/// Compiles with the Scala compiler in the same jars, unless these sources are compiled already. A compile error is a
+/// failure.
 fn compile(sources: &Path, libs: &Path, classes: &Path) -> Result<(), Failure> {
     let failed = |e: std::io::Error| Failure::Failed(format!("{}: {e}", sources.display()));
     let entries = fs::read_dir(sources).map_err(failed)?;

@@ -1,11 +1,11 @@
-//! What JUnit reports, and which failures are no news: `acceptance/kafka-tests/known.txt`.
+//! Parses JUnit's reports and matches failures against `acceptance/kafka-tests/known.txt`.
 
 use std::fs;
 use std::path::Path;
 
 #[derive(Debug, PartialEq)]
 pub struct Test {
-    /// The class without its package, `#`, the method, and which of its repetitions.
+    /// The class without its package, `#`, the method, and the repetition.
     pub name: String,
     pub outcome: Outcome,
 }
@@ -13,16 +13,16 @@ pub struct Test {
 #[derive(Debug, PartialEq)]
 pub enum Outcome {
     Passed,
-    /// By the test itself, which found that it does not apply.
+    /// The test found that it does not apply.
     Skipped,
     Failed {
         message: String,
-        /// With all causes and their stacks.
+        /// The failure, with all causes and their stack traces.
         text: String,
     },
 }
 
-/// The tests in JUnit's XML. It is always written by the same program, a tag to a line, so that no parser is needed.
+/// Parses JUnit's XML. One program always writes it with one tag per line, so no XML parser is needed.
 pub fn tests(xml: &str) -> Vec<Test> {
     xml.split("\n<testcase ").skip(1).map(test).collect()
 }
@@ -56,7 +56,7 @@ fn unescaped(text: &str) -> String {
     characters.iter().fold(text.to_owned(), |text, (escaped, character)| text.replace(escaped, character))
 }
 
-/// Failures that say nothing about Zwirn, or nothing new, each with its reason.
+/// Failures that are known or unrelated to Zwirn, each with its reason.
 #[derive(Default)]
 pub struct Known(Vec<(String, String)>);
 
@@ -75,7 +75,7 @@ impl Known {
         lines.map(entry).collect::<Result<_, _>>().map(Known)
     }
 
-    /// The reason for a test that is named, whichever repetition it is, or whose failure has one of the texts in it.
+    /// Returns the reason if the list names the test, in any repetition, or a text that its failure contains.
     pub fn reason(&self, test: &Test) -> Option<&str> {
         let Outcome::Failed { text, .. } = &test.outcome else { return None };
         let name = test.name.split('[').next().unwrap_or_default();

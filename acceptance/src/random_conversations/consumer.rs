@@ -1,4 +1,4 @@
-//! Members of the consumer protocol (KIP-848), who name their topics.
+//! Generates requests of consumer protocol members (KIP-848) that subscribe by topic name.
 
 use super::pair::Answers;
 use super::{Conversation, Fault};
@@ -7,15 +7,15 @@ use crate::conversations::conversation::find;
 
 const OUT: u32 = 0;
 const IN: u32 = 1;
-/// It was told of partitions and has not said yet that it has them.
+/// The member has an assignment that it has not acknowledged yet.
 const TOLD: u32 = 2;
 /// A static member that will come back.
 const AWAY: u32 = 3;
 
-/// They are called B11 to B15: a small Java `HashMap` has these in their order.
+/// The members are B11 to B15, which a small Java `HashMap` keeps in this order.
 const CLIENTS: [u64; 5] = [11, 12, 13, 14, 15];
 
-/// The last two are one instance.
+/// The last two members share one instance id.
 fn instance(client: u64) -> &'static str {
     if client >= 14 { "InstanceId:two" } else { "" }
 }
@@ -58,7 +58,7 @@ fn topics(conversation: &mut Conversation<'_>) -> &'static str {
 
 fn join(conversation: &mut Conversation<'_>, client: u64) -> Result<(), Fault> {
     let topics = topics(conversation);
-    // A group asks for one of the two: where both have the same number of votes the order of a Java map decides.
+    // A group asks for only one of the two assignors, because the order of a Java map would break a tie.
     let asked = if conversation.seed.is_multiple_of(2) { "ServerAssignor:range" } else { "ServerAssignor:uniform" };
     let assignor = conversation.choose(&["", asked]);
     let more = format!("RebalanceTimeoutMs:60000 SubscribedTopicNames:{topics} {assignor} TopicPartitions:[]");
@@ -92,7 +92,7 @@ fn beat(conversation: &mut Conversation<'_>, client: u64, epoch: &str, more: &st
     Ok(())
 }
 
-/// Keeps the partitions that the answer gives the member, if it speaks of any.
+/// Stores the response's assignment, if it has one.
 fn is_told(conversation: &mut Conversation<'_>, client: u64, answers: &Answers) -> bool {
     let parts = [0, 1].map(|side: usize| assigned(&conversation.pair.named(side, &answers[side])));
     if parts.iter().any(Option::is_none) {
@@ -102,7 +102,7 @@ fn is_told(conversation: &mut Conversation<'_>, client: u64, answers: &Answers) 
     true
 }
 
-/// The assignment of an answer (with topics by their names) as a part of the next request.
+/// Turns a response's assignment, with topic names, into a part of the next request.
 pub fn assigned(answer: &Value) -> Option<String> {
     let field = |value: &Value, name: &str| match value {
         Value::Struct(fields) => fields.iter().find(|(n, _)| n == name).map(|(_, v)| v.clone()),

@@ -1,4 +1,4 @@
-//! What anybody may ask of a group.
+//! Generates the group requests that do not need membership.
 
 use super::{Conversation, Fault};
 

@@ -1,6 +1,6 @@
-//! Random conversations of groups' members and of transactional producers, with Apache Kafka and with Zwirn side by side. A seed
-//! makes a conversation: requests over several connections, each chosen with what the answers before it said. Both are asked the
-//! same, and a conversation ends where their answers differ.
+//! Holds random conversations of group members and transactional producers with Apache Kafka and Zwirn side by side. A
+//! seed generates requests over several connections, each based on the earlier responses. A conversation ends at the
+//! first difference.
 
 mod classic;
 mod consumer;
@@ -19,12 +19,12 @@ use crate::stages::Outcome;
 use pair::{Pair, Speech};
 
 const USAGE: &str = "usage: cargo xtask random-conversations [--seeds N] [--seed N] [--steps N] [--only KIND]...";
-/// As long as a run of CI begins new conversations.
+/// CI starts new conversations for this long.
 const CI_BUDGET: Duration = Duration::from_secs(30);
 const STEPS: u32 = 40;
-/// Differences of one kind say the same again and again.
+/// The run stops after this many faults, because differences of one kind repeat.
 const FAULTS_MAX: usize = 12;
-/// Nothing happens but by a request: timers would not go off at the same moment on both sides.
+/// Only requests may change state, because timers would not fire at the same moment on both sides.
 const SETTINGS: &str = "\
     group.initial.rebalance.delay.ms=0\n\
     group.min.session.timeout.ms=1000\n\
@@ -48,29 +48,29 @@ fn mixed(conversation: &mut Conversation<'_>) -> Result<(), Fault> {
     if conversation.random(2) == 0 { classic::step(conversation) } else { consumer::step(conversation) }
 }
 
-/// Why a conversation cannot go on.
+/// The reason why a conversation cannot continue.
 pub enum Fault {
     /// The answers differ.
     Differs(String),
-    /// Both have assigned as well, but to other members: from here on the two go their own ways.
+    /// Both assignments are equally good but name different members, so the two sides diverge from here on.
     Parts,
-    /// The test cannot do its work.
+    /// The test itself failed.
     Broken(String),
 }
 
-/// What one conversation knows.
+/// The state of one conversation.
 pub struct Conversation<'a> {
     pair: &'a mut Pair,
     seed: u64,
     state: u64,
-    /// Part of every name, so that no conversation sees another's.
+    /// This is part of every name, which keeps conversations apart.
     name: String,
-    /// What clients have become, by their numbers.
+    /// The state of each client, by its number.
     clients: BTreeMap<u64, u32>,
 }
 
 impl Conversation<'_> {
-    /// Below `n`.
+    /// Returns a random number below `n`.
     fn random(&mut self, n: u64) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.state;
@@ -84,19 +84,19 @@ impl Conversation<'_> {
     }
 }
 
-/// What differs from run to run of Kafka alone, or is a difference that we want.
+/// Whether a difference is deliberate, or also occurs between two runs of Kafka.
 fn is_known(kind: &str, what: &str, story: &str) -> bool {
-    // The first member of another protocol in a group that has not completed a rebalance yet: Kafka fails, see
+    // Kafka fails when the first member of another protocol joins a group that has not completed a rebalance. See
     // `crates/coordinator/src/consumer/migrate.rs`.
     let fails = kind == "mixed" && what.contains("ErrorCode: Kafka -1, Zwirn 0");
-    // The leader has left: the next one is the first in a map of random ids.
+    // After the leader leaves, the next leader is the first entry in a map of random ids.
     let has_other_leader = story.contains("LeaveGroup") && what.contains("JoinGroup.Leader: Kafka #");
-    // Kafka describes what is committed, which a group without any record is from the next record of others on.
+    // Kafka describes committed state. A group without records appears there only after another group's next record.
     let is_uncommitted = what.contains("GroupState: Kafka \"Dead\", Zwirn \"Empty\"");
     fails || has_other_leader || is_uncommitted
 }
 
-/// One step. Other owners are noticed at once: when they have changed again, nothing but who holds what would tell.
+/// Runs one step. It compares partition owners at once, because a later change would hide the difference.
 fn go_on(conversation: &mut Conversation<'_>, kind: &str, step: Live) -> Result<(), Fault> {
     let stepped = step(conversation);
     if matches!(kind, "consumer" | "mixed") && !matches!(stepped, Err(Fault::Broken(_))) {
@@ -108,7 +108,7 @@ fn go_on(conversation: &mut Conversation<'_>, kind: &str, step: Live) -> Result<
 struct Options {
     first: u64,
     seeds: u64,
-    /// No conversation begins later.
+    /// No conversation starts after this time.
     budget: Duration,
     steps: u32,
     only: Vec<String>,
@@ -129,7 +129,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     hold(root, &Env::new(root)?, &options).map(|summary| println!("{summary}"))
 }
 
-/// The stage of CI.
+/// Runs the conversations of CI.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
     let options = Options { first: 1, seeds: u64::from(u32::MAX), budget: CI_BUDGET, steps: STEPS, only: Vec::new() };
     let env = Env::new(root)?;
@@ -161,7 +161,7 @@ fn hold(root: &Path, env: &Env, options: &Options) -> Result<String, String> {
             let mut conversation = Conversation { pair: &mut pair, seed, state: seed, name, clients: BTreeMap::new() };
             (0..options.steps).try_for_each(|_| go_on(&mut conversation, kind, step))
         };
-        // Kafka makes up ids, and machines are slow at times: what does not happen again was chance.
+        // Kafka generates random ids and machines can be slow, so a difference counts only if it repeats.
         let lived = match play(1) {
             Err(Fault::Differs(_) | Fault::Broken(_)) => play(2),
             lived => lived,

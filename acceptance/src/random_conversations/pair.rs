@@ -1,4 +1,4 @@
-//! Both clusters: asked the same, and their answers compared.
+//! Sends the same requests to both clusters and compares the responses.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
@@ -14,22 +14,22 @@ use crate::conversations::conversation::{Said, find, read_frame};
 use crate::conversations::rules::Rules;
 use crate::conversations::script::{self, What};
 
-/// What is not answered by then waits for another request.
+/// A request without a response by then is waiting for another request.
 const PROMPT: Duration = Duration::from_millis(60);
-/// The other one has answered.
+/// The time to wait for one side once the other has responded.
 const LATE: Duration = Duration::from_secs(8);
-/// For what lasts a moment: a coordinator that loads, a transaction that ends.
+/// The limit for transient states, such as a loading coordinator or an ending transaction.
 const PASSING_MAX: Duration = Duration::from_secs(2);
 const SETTLE_MAX: Duration = Duration::from_secs(20);
-/// Rules for conversations only; they come before those of the conversations.
+/// These rules apply only to random conversations, and take precedence over the common ones.
 const RULES: &str = include_str!("../../random-conversations.txt");
-/// Lines of one answer's differences.
+/// The number of differences that are shown per response.
 const SHOWN_MAX: usize = 10;
 const TOPICS: [(&str, i32); 3] = [("la", 3), ("lb", 2), ("lc", 1)];
 const KAFKA: usize = 0;
 pub const SIDES: [usize; 2] = [KAFKA, 1];
 
-/// How requests and answers are written, read and compared.
+/// Encodes, decodes and compares requests and responses.
 pub struct Speech {
     schema: Schema,
     rules: Rules,
@@ -42,11 +42,11 @@ impl Speech {
     }
 }
 
-/// What is known of one of the two.
+/// The state of one side.
 struct Side {
     port: u16,
     names: Names,
-    /// Parts of requests by their names: `@name` in a body.
+    /// Named parts of requests, which `@name` in a body refers to.
     parts: BTreeMap<String, String>,
     seen: Seen,
     streams: BTreeMap<u64, TcpStream>,
@@ -62,16 +62,16 @@ struct Due {
 pub struct Pair {
     speech: Speech,
     sides: [Side; 2],
-    /// Requests without an answer yet, by client; neither side has answered.
+    /// The requests that neither side has responded to yet, by client.
     due: BTreeMap<u64, Due>,
-    /// The prefix of its names.
+    /// The prefix of the conversation's names.
     conversation: String,
     story: Vec<String>,
     correlation_id: i32,
     pub asked: usize,
 }
 
-/// Of Kafka and of Zwirn.
+/// The responses of Kafka and of Zwirn.
 pub type Answers = [Value; 2];
 
 impl Pair {
@@ -95,7 +95,7 @@ impl Pair {
         }
     }
 
-    /// Topics, and coordinators that have loaded.
+    /// Creates the topics and waits until the coordinators have loaded.
     pub fn prepare(&mut self) -> Result<(), String> {
         let topics: String =
             TOPICS.iter().map(|(n, p)| format!("{{Name:{n} NumPartitions:{p} ReplicationFactor:1}}")).collect();
@@ -127,7 +127,7 @@ impl Pair {
         Ok(())
     }
 
-    /// A new conversation: new connections, and nothing known but the topics.
+    /// Starts a conversation with new connections and no state except the topics.
     pub fn begin(&mut self, conversation: &str) {
         conversation.clone_into(&mut self.conversation);
         self.due.clear();
@@ -148,7 +148,7 @@ impl Pair {
         self.due.contains_key(&client)
     }
 
-    /// A name that each side fills with its own value: `$name` for a word, `@name` for a part of a request.
+    /// Defines a name that has its own value on each side: `$name` for a word, `@name` for a part of a request.
     pub fn set(&mut self, name: &str, answers: &Answers, path: &str) {
         for (side, answer) in self.sides.iter_mut().zip(answers) {
             if let Some(value) = find(answer, path) {
@@ -157,7 +157,7 @@ impl Pair {
         }
     }
 
-    /// An answer with names that both have in common.
+    /// Returns a response in terms of the names that both sides share.
     pub fn named(&self, side: usize, answer: &Value) -> Value {
         self.sides[side].with_names(answer)
     }
@@ -186,7 +186,7 @@ impl Pair {
         }
     }
 
-    /// Asks both and compares what they say. `None` if both keep the answer back.
+    /// Sends a request to both sides and compares the responses. Returns `None` if both hold theirs back.
     pub fn ask(&mut self, client: u64, api: &str, version: i16, body: &str) -> Result<Option<Answers>, Fault> {
         self.story.push(format!("  {client}: {api} {version} {body}"));
         let Some(mut answers) = self.both(client, (api, version), body, PROMPT).map_err(Fault::Broken)? else {
@@ -203,7 +203,7 @@ impl Pair {
         Ok(Some(answers))
     }
 
-    /// Asks both and compares no more than whether they refuse.
+    /// Sends a request to both sides and compares only whether they refuse it.
     pub fn ask_whether(&mut self, client: u64, api: &str, version: i16, body: &str) -> Result<Answers, Fault> {
         self.story.push(format!("  {client}: {api} {version} {body}"));
         let answers = self.both(client, (api, version), body, LATE).map_err(Fault::Broken)?;
@@ -212,7 +212,7 @@ impl Pair {
         if codes[0] == codes[1] { Ok(answers) } else { Err(Fault::Differs(format!("    ErrorCode: {codes:?}"))) }
     }
 
-    /// Asks each until what it says will do.
+    /// Repeats a request on each side until its response is acceptable.
     pub fn until(
         &mut self,
         client: u64,
@@ -232,7 +232,7 @@ impl Pair {
         Ok(())
     }
 
-    /// Asks one of the two, without comparing anything.
+    /// Sends a request to one side, without comparing.
     pub fn again(&mut self, side: usize, client: u64, what: (&str, i16), body: &str) -> Result<Value, String> {
         self.correlation_id += 1;
         let (id, (api, version)) = (self.correlation_id, what);
@@ -241,13 +241,13 @@ impl Pair {
         self.sides[side].read(client, &self.speech.schema, &due)
     }
 
-    /// Answers that were kept back and have come since, with their clients.
+    /// Returns the held-back responses that have arrived since, with their clients.
     pub fn poll(&mut self) -> Result<Vec<(u64, String, Answers)>, Fault> {
         let mut out = Vec::new();
         if self.due.is_empty() {
             return Ok(out);
         }
-        // Whatever a coordinator has decided so far leaves before the answer to this.
+        // A coordinator sends everything that it has decided before it responds to this request.
         let fence = "{GroupId:fence GenerationIdOrMemberEpoch:-1 Topics:[{Name:la Partitions:[{PartitionIndex:0 CommittedOffset:5}]}]}";
         self.both(99, ("OffsetCommit", 7), fence, LATE).map_err(Fault::Broken)?;
         let mut wait = Duration::from_millis(15);
@@ -263,8 +263,8 @@ impl Pair {
         Ok(out)
     }
 
-    /// Whether both have assigned the group's partitions to the same members. If not, each member's share decides what
-    /// that is: which partitions it gets follows from the order of Java maps in Kafka, and from that of ids in Zwirn.
+    /// Whether both sides assigned the group's partitions to the same members. If not, only the size of each share must
+    /// match: the partitions follow from the order of Java maps in Kafka, and from the order of ids in Zwirn.
     pub fn compare_owners(&mut self) -> Result<(), Fault> {
         const WATCHER: u64 = 98;
         let body = format!("{{GroupIds:[{}]}}", self.conversation);
@@ -281,7 +281,7 @@ impl Pair {
         if epochs != our_epochs || targets == our_targets {
             return Ok(());
         }
-        // Who is first among equals is decided by ids: those of classic members are random.
+        // Ids break ties, and those of classic members are random.
         let is_random = |(id, _): &(String, Vec<String>)| !id.starts_with('B');
         if targets.iter().any(is_random) || shares(targets) == shares(our_targets) {
             return Err(Fault::Parts);
@@ -305,7 +305,7 @@ impl Pair {
         Ok(answers)
     }
 
-    /// The answers to what is due, if one of the two has answered by then.
+    /// Returns the pending responses if either side has responded by then.
     fn take(&mut self, client: u64, wait: Duration) -> Result<Option<Answers>, String> {
         let mut has = [false; 2];
         has[1] = self.sides[1].has_answer(client, wait)?;
@@ -328,7 +328,7 @@ impl Pair {
     fn compare(&mut self, client: u64, api: &str, version: i16, answers: &Answers) -> Result<(), Fault> {
         let mut said = Vec::new();
         for (side, answer) in self.sides.iter_mut().zip(answers) {
-            // A member knows its own id from now on.
+            // From here on, the member knows its own id.
             if let (true, Some(id)) = (api == "JoinGroup", find(answer, "MemberId")) {
                 side.names.variables.insert(format!("m{client}"), id);
             }
@@ -413,14 +413,14 @@ impl Side {
         }
     }
 
-    /// With names that both have in common: of topics for their ids, and of members for what the coordinator called them.
+    /// Replaces topic ids and generated member ids with the names that both sides share.
     fn with_names(&self, value: &Value) -> Value {
         match value {
             Value::List(items) => Value::List(items.iter().map(|item| self.with_names(item)).collect()),
             Value::Struct(fields) => {
                 let mut named: Vec<(String, Value)> =
                     fields.iter().map(|(name, field)| (name.clone(), self.with_names(field))).collect();
-                // Members whom nobody has told of their ids yet: the instance tells them apart.
+                // A member that does not know its id yet is identified by its instance id.
                 let instance = find(value, "GroupInstanceId").filter(|_| find(value, "MemberId").is_some());
                 let id = named.iter_mut().find(|(name, _)| name == "MemberId");
                 if let (Some(instance), Some((_, Value::Text(id)))) = (instance, id) {
@@ -442,7 +442,7 @@ impl Side {
     }
 }
 
-/// What the members of a described group shall have, partition by partition.
+/// Returns the target assignment of a described group, by partition.
 fn targets(described: &Value) -> Vec<(String, Vec<String>)> {
     let member = |i: usize| {
         let at = format!("Groups[0].Members[{i}]");
@@ -459,7 +459,7 @@ fn targets(described: &Value) -> Vec<(String, Vec<String>)> {
     (0..).map_while(member).collect()
 }
 
-/// How many partitions each member has.
+/// Returns the number of partitions of each member.
 fn shares(targets: &[(String, Vec<String>)]) -> Vec<(&str, usize)> {
     targets.iter().map(|(id, partitions)| (id.as_str(), partitions.len())).collect()
 }
@@ -484,8 +484,8 @@ fn id_at(metadata: &Value) -> Option<[u8; 16]> {
     }
 }
 
-/// Whether an answer says no more than that something is under way: that a coordinator loads or a transaction is being
-/// ended. Which moments these are is nobody's promise.
+/// Whether a response only says that a coordinator is loading or a transaction is ending. The timing of those is not
+/// specified.
 fn passes(answers: &Answers, side: usize) -> bool {
     const UNSTABLE_OFFSET_COMMIT: &str = "88";
     let codes = answers.each_ref().map(errors);
@@ -494,7 +494,7 @@ fn passes(answers: &Answers, side: usize) -> bool {
     is_unstable || ["14", "16", "51"].iter().any(|code| has(side, code))
 }
 
-/// Lists of all groups or transactions there are name those of other conversations as well.
+/// A list of all groups or transactions also has those of other conversations.
 fn only_of(conversation: &str, api: &str, mut answer: Value) -> Value {
     let is_ours = |item: &Value| {
         let id = find(item, "GroupId").or_else(|| find(item, "TransactionalId"));
@@ -510,7 +510,8 @@ fn only_of(conversation: &str, api: &str, mut answer: Value) -> Value {
     answer
 }
 
-/// The coordinator itself assigns to classic members of a consumer group: Kafka in the order of a map of topic ids.
+/// The coordinator assigns partitions to the classic members of a consumer group. Kafka uses the order of a map of
+/// topic ids.
 fn with_sorted_topics(mut answer: Value) -> Value {
     if let Value::Struct(fields) = &mut answer {
         for (_, field) in fields.iter_mut().filter(|(name, _)| name == "Assignment") {
@@ -522,7 +523,7 @@ fn with_sorted_topics(mut answer: Value) -> Value {
     answer
 }
 
-/// A `ConsumerProtocolAssignment`, in hexadecimal digits: a version and a number of topics, each with partitions.
+/// Sorts the topics of a hexadecimal `ConsumerProtocolAssignment`, which has a version and topics with partitions.
 fn sorted_by_topic(assignment: &str) -> Option<String> {
     let digits = assignment.trim_matches(['[', ']']).split(", ");
     let bytes: Vec<u8> = digits.map(|byte| u8::from_str_radix(byte, 16).ok()).collect::<Option<_>>()?;
@@ -541,7 +542,7 @@ fn sorted_by_topic(assignment: &str) -> Option<String> {
     Some(format!("{:02x?}", [&bytes[..6], &topics.concat(), &bytes[end..]].concat()))
 }
 
-/// Every error code of an answer.
+/// Returns every error code of a response.
 fn errors(answer: &Value) -> Vec<String> {
     match answer {
         Value::List(items) => items.iter().flat_map(errors).collect(),

@@ -1,5 +1,5 @@
-//! A member of the consumer protocol who subscribes by a pattern. Kafka resolves a pattern after it has answered, under an
-//! epoch of its own, so that only what comes of it is compared: the partitions that the member has in the end.
+//! A consumer protocol member that subscribes by pattern. Kafka resolves a pattern after it responds, in a separate
+//! epoch, so only the member's final partitions are compared.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ const PATTERNS: [&str; 9] =
     ["l.*", "l[ab]", "la|lc", r"\x{6c}\pL", "(?i)L[^C]", r"[^\PL]{2}", r"l\C", r"\Qlb\E", "l(?=a)"];
 const SETTLE_MAX: Duration = Duration::from_secs(30);
 
-/// A group's next new pattern would wait ten seconds in Kafka: one is enough for a conversation.
+/// Kafka would delay a group's next new pattern by ten seconds, so a conversation has only one.
 pub fn step(conversation: &mut Conversation<'_>) -> Result<(), Fault> {
     if conversation.clients.insert(CLIENT, 0).is_some() {
         return Ok(());
@@ -43,7 +43,7 @@ fn hear(conversation: &mut Conversation<'_>, side: usize, answer: &Value) {
     }
 }
 
-/// The member goes on until it has the same partitions on both sides.
+/// The member sends heartbeats until it has the same partitions on both sides.
 fn settle(conversation: &mut Conversation<'_>) -> Result<(), Fault> {
     let started = Instant::now();
     let body = format!(

@@ -1,4 +1,4 @@
-//! Producers of transactions: three share two names, and fence each other.
+//! Generates requests of three transactional producers that share two ids and fence each other.
 
 use super::{Conversation, Fault};
 use crate::conversations::conversation::find;
@@ -8,7 +8,7 @@ const READY: u32 = 1;
 
 const CLIENTS: [u64; 4] = [21, 22, 23, 24];
 
-/// Of transactional ids, which end with tx and 10 to 12.
+/// Patterns for the transactional ids, which end with tx10 to tx12.
 const PATTERNS: [&str; 7] = ["", ".*", "tx1.", r"\pL+\d+\Q.tx1\E[^0]", "(?i)LIFE.*1[02]", r".*\x{31}1", ".*(?=1)"];
 
 pub fn step(conversation: &mut Conversation<'_>) -> Result<(), Fault> {
@@ -60,7 +60,7 @@ pub fn step(conversation: &mut Conversation<'_>) -> Result<(), Fault> {
 fn say(conversation: &mut Conversation<'_>, client: u64, api: &str, version: i16, body: &str) -> Result<(), Fault> {
     let answers = conversation.pair.ask(client, api, version, body)?;
     let error = answers.and_then(|answers| find(&answers[0], "ErrorCode")).unwrap_or_default();
-    // A producer that was fenced begins anew.
+    // A fenced producer initializes again.
     if matches!(error.as_str(), "47" | "90" | "49") {
         conversation.clients.insert(client, OUT);
     }
@@ -82,7 +82,7 @@ fn begin(conversation: &mut Conversation<'_>, client: u64, id: &str, state: u32)
     Ok(())
 }
 
-/// Ends a transaction and waits until its partitions know.
+/// Ends a transaction and waits until its partitions have the markers.
 fn end(conversation: &mut Conversation<'_>, client: u64, id: &str, who: &str) -> Result<(), Fault> {
     let version = conversation.choose(&[0, 3, 4, 5]);
     let committed = conversation.random(3) > 0;

@@ -1,5 +1,5 @@
-//! Every method of Kafka's Admin client (`acceptance/java/AdminCalls.java`), called against Apache Kafka and against Zwirn:
-//! what came of each is compared, line by line.
+//! Calls every method of Kafka's Admin client (`acceptance/java/AdminCalls.java`) against Apache Kafka and against
+//! Zwirn, and compares the results line by line.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use super::cluster::Cluster;
 use super::process::finish;
 use super::{Env, Side, expect};
 
-/// Methods that need what is not offered so far, as they are named in the output; what they say is told, not compared.
+/// These methods need features that Zwirn lacks. Their results are printed but not compared.
 const NOT_OFFERED: &[&str] = &[
     "describeShareGroups",
     "listShareGroupOffsets",
@@ -26,7 +26,7 @@ const SETTINGS: &str = "\
     share.coordinator.state.topic.num.partitions=1\n\
     group.initial.rebalance.delay.ms=0\n";
 
-/// The lines of all calls, by what was called.
+/// Returns each call's result line, keyed by the call.
 fn calls(env: &Env, side: Side) -> Result<Vec<(String, String)>, String> {
     let cluster = Cluster::serving(env, side, &format!("admin-{}", side.name()), 1, &|_| SETTINGS.to_owned())?;
     let kafka = env.kafka.as_ref().map_err(String::from)?;
@@ -56,7 +56,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         }
     }
     expect(different.is_empty(), || different.join("\n"))?;
-    // What has become the same is to stay so.
+    // A method that no longer differs must leave the list of exceptions.
     for method in NOT_OFFERED {
         let differs = left_out.iter().any(|(of, _)| of == method);
         expect(differs, || format!("{method} does not differ any more: take it out of NOT_OFFERED"))?;
@@ -65,6 +65,6 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     for (_, call) in &left_out {
         notes.push(format!("not offered: {call}"));
     }
-    notes.push(format!("{same} of {} calls of the Admin client end as with Apache Kafka", of_kafka.len()));
+    notes.push(format!("{same} of {} calls of the Admin client have Apache Kafka's result", of_kafka.len()));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Garbage on hundreds of connections, while others are served as if nothing happened.
+//! Sends garbage on hundreds of connections and checks that other clients are still served.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -8,10 +8,10 @@ use super::cluster::Cluster;
 use super::{Env, expect, wire};
 
 const OFFENDERS_PER_KIND: usize = 60;
-/// Far above what a node needs at rest, far below what the announced frames would take.
+/// This is far above an idle node's memory, and far below the size of the announced frames.
 const RESIDENT_MB_MAX: u64 = 400;
 
-/// What an offender sends; then it keeps its connection open and says no more.
+/// An offender sends these bytes and then keeps its connection open.
 fn offences() -> Vec<(&'static str, Vec<u8>)> {
     let frame = |length: i32, body: &[u8]| [&length.to_be_bytes()[..], body].concat();
     let header = |api: i16, version: i16| {
@@ -65,7 +65,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     for (kind, bytes) in offences() {
         for i in 0..OFFENDERS_PER_KIND {
             let mut stream = wire::connect(ports[i % ports.len()]).map_err(|e| format!("{kind}: {e}"))?;
-            // Whoever is cut off while still writing has got what it deserves.
+            // The write may fail, because the node closes the connection.
             let _ = stream.write_all(&bytes);
             open.push(stream);
         }

@@ -1,5 +1,4 @@
-//! Record batches that are wrong in every way: each is answered as Apache Kafka 4.3.1 answers it, and nothing of it is
-//! appended. Batches and requests are made by hand here, so that the code under test does not check itself.
+//! Sends invalid record batches of every kind. Each must get Apache Kafka 4.3.1's response, and none may be appended.
 
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ fn record(offset_delta: i32, value: &[u8]) -> Vec<u8> {
     batch::record(offset_delta, 0, None, Some(value))
 }
 
-/// What is sent, and the error code and base offset that Apache Kafka 4.3.1 answers with.
+/// A case's name and bytes, and the error code and base offset that Apache Kafka 4.3.1 returns.
 type Case = (&'static str, Vec<u8>, i16, i64);
 
 fn cases() -> Vec<Case> {
@@ -66,8 +65,8 @@ fn cases() -> Vec<Case> {
         ("epoch 0 after epoch 1", of_producer(4711, 0, 2), 47, -1),
         ("a producer without sequence", of_producer(4711, 1, -1), 87, -1),
         ("an unknown producer from 7", of_producer(815, 0, 7), 0, 4),
-        // Refused on purpose where Apache Kafka says something else: it takes the first two (and drops the bytes behind
-        // the batch, but keeps the inner offset), and has nothing but UNKNOWN_SERVER_ERROR for the others.
+        // Zwirn refuses these on purpose. Apache Kafka accepts the first two: it drops the bytes after the batch and
+        // keeps the inner offset. For the others it returns UNKNOWN_SERVER_ERROR.
         ("bytes behind the batch", tail, 87, -1),
         ("an inner offset of 5", Batch::with(|b| b.records = record(5, b"value")), 87, -1),
         ("an unknown codec", garbage(5), 76, -1),

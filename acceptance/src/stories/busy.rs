@@ -1,4 +1,4 @@
-//! A node with more to do than one thread can: others help it, and what it has acknowledged is there after kill -9.
+//! Loads a node beyond one thread's capacity. More threads must start, and acknowledged records must survive kill -9.
 
 use std::fs;
 use std::net::TcpStream;
@@ -13,14 +13,14 @@ const TOPIC: &str = "busy";
 const CLIENTS: usize = 16;
 const PARTITIONS: usize = 4;
 const VALUE_BYTES: usize = 32 * 1024;
-/// Under way on each connection.
+/// The number of requests in flight on each connection.
 const IN_FLIGHT: usize = 5;
-/// However busy the machine is.
+/// The node uses three threads however busy the machine is.
 const THREADS: &str = "zwirn.network.threads.min=3\n";
-/// Of each client: what the node had in hand when it was killed.
+/// The story checks each client's last batches, which the node was handling when it was killed.
 const LOOKED_AT: usize = 20;
 
-/// One that sends the same record until its node is gone.
+/// A client that sends the same record until its node is gone.
 struct Client {
     partition: i32,
     batch: Vec<u8>,
@@ -32,7 +32,7 @@ impl Client {
         Client { partition: (number % PARTITIONS) as i32, batch: with_value(&value) }
     }
 
-    /// The offsets that were acknowledged, in the order of the answers.
+    /// Returns the acknowledged offsets in the order of the responses.
     fn write(&self, mut stream: TcpStream) -> Result<Vec<i64>, String> {
         let request = wire::produce_request(TOPIC, self.partition, &self.batch);
         let mut acknowledged = Vec::new();
@@ -90,7 +90,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         count += acknowledged.len();
         for offset in acknowledged.iter().rev().take(LOOKED_AT) {
             let found = wire::fetch(port, TOPIC, client.partition, *offset)?;
-            // The broker sets offset and epoch, which lie before and between what the client has sent.
+            // The broker sets the offset and the leader epoch, so the comparison skips those fields.
             let is_same = found.get(..8) == Some(&offset.to_be_bytes())
                 && found.get(16..client.batch.len()) == client.batch.get(16..);
             expect(is_same, || {

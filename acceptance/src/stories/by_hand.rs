@@ -1,5 +1,5 @@
-//! The walkthrough of any Kafka book with our own tools, and the same commands with Apache Kafka's tools beside them:
-//! what users see must be the same.
+//! Runs the usual Kafka walkthrough with Zwirn's tools, and the same commands with Apache Kafka's. The output must be
+//! the same.
 
 use std::time::Duration;
 
@@ -91,7 +91,7 @@ fn format_and_start(env: &Env, cluster: &mut Cluster, notes: &mut Vec<String>) -
     Ok(())
 }
 
-/// What users do wrong, and what they are told: Kafka's lines and exit codes.
+/// Common mistakes must give Kafka's messages and exit codes.
 fn mistakes(topics: &dyn Fn(&[&str]) -> Result<Output, String>) -> Result<(), String> {
     let wrong: &[(&[&str], &str)] = &[
         (
@@ -138,7 +138,7 @@ fn mistakes(topics: &dyn Fn(&[&str]) -> Result<Output, String>) -> Result<(), St
     Ok(())
 }
 
-/// Each command with our tool and with Apache Kafka's, on the same cluster: same output, same exit code.
+/// Runs each command with both tools on the same cluster, and compares output and exit code.
 pub fn same_as_kafka(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = Cluster::start(env, "same-as-kafka", "")?;
     let servers = cluster.bootstrap();

@@ -1,7 +1,6 @@
-//! Compaction on a running cluster, with small segments and a cleaner that hardly rests: keyed updates, tombstones and
-//! transactions while brokers are killed, offsets and transactional ids that coordinators load from compacted logs, and
-//! Apache Kafka that takes the directories over and gives them back. `acceptance/java/CompactClient.java` knows what must be
-//! left.
+//! Tests compaction on a running cluster with small segments and a short cleaner backoff. It covers keyed updates,
+//! tombstones and transactions while brokers are killed, coordinators that load compacted logs, and Apache Kafka taking
+//! over the directories and handing them back. `acceptance/java/CompactClient.java` knows what must remain.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +14,7 @@ use super::{Env, Side, expect, wait_until};
 const TOPIC: &str = "latest-0";
 const ANSWER_MAX: Duration = Duration::from_secs(150);
 const CLEANED_MAX: Duration = Duration::from_secs(60);
-/// A segment ends after a second, whatever is in it: those of the internal topics, too.
+/// Every segment rolls after a second, including those of the internal topics.
 const SETTINGS: &str = "\
     log.roll.ms=1000\n\
     log.cleaner.backoff.ms=300\n\
@@ -27,7 +26,7 @@ const SETTINGS: &str = "\
     log.retention.hours=1000\n\
     log.segment.delete.delay.ms=1000\n";
 
-/// What the client read: records, tombstones, and how many were ever sent.
+/// The numbers of records and tombstones that the client read, and of records ever sent.
 struct Read {
     records: u64,
     tombstones: u64,
@@ -54,7 +53,7 @@ impl Story<'_> {
         Ok(Read { records: number("records")?, tombstones: number("tombstones")?, sent: number("sent")? })
     }
 
-    /// New segments come, old ones are cleaned, until what is read is as wanted.
+    /// Rolls and cleans segments until the client reads what is expected.
     fn until(&mut self, what: &str, mut is_so: impl FnMut(&Read) -> bool) -> Result<Read, String> {
         let mut last = None;
         wait_until(CLEANED_MAX, what, || {
@@ -68,7 +67,8 @@ impl Story<'_> {
         last.ok_or_else(|| "nothing was read".to_owned())
     }
 
-    /// Up to where a log was compacted on a node, by the file that both sides keep.
+    /// Returns the offset up to which a node has compacted a log, from the checkpoint file that both implementations
+    /// keep.
     fn cleaned(&self, id: i32, log: &str) -> Result<u64, String> {
         let (topic, partition) = log.rsplit_once('-').unwrap_or((log, "0"));
         let path = self.cluster.node(id).log_dir.join("cleaner-offset-checkpoint");
@@ -157,7 +157,7 @@ fn killed(story: &mut Story<'_>, notes: &mut Vec<String>) -> Result<(), String> 
     Ok(())
 }
 
-/// Offsets and transactions whose logs were compacted, loaded by new coordinators.
+/// New coordinators load offsets and transactions from compacted logs.
 fn coordinators(story: &mut Story<'_>, notes: &mut Vec<String>) -> Result<(), String> {
     for _ in 0..3 {
         story.ask("commit 4")?;
@@ -185,7 +185,7 @@ fn coordinators(story: &mut Story<'_>, notes: &mut Vec<String>) -> Result<(), St
     Ok(())
 }
 
-/// Both sides go on compacting where the other one was.
+/// Each implementation continues compacting where the other stopped.
 fn taken_over(story: &mut Story<'_>, notes: &mut Vec<String>) -> Result<(), String> {
     for by_kafka in [true, false] {
         let name = if by_kafka { "Kafka" } else { "Zwirn" };

@@ -1,5 +1,5 @@
-//! Consumer groups of both protocols with Apache Kafka's own consumers: members come and go, groups change their
-//! protocol while they work, coordinators are killed. Every record is processed, and a partition has one owner at a time.
+//! Tests both group protocols with Apache Kafka's consumers. Members join and leave, groups change protocol while they
+//! work, and coordinators are killed. Every record must be processed, and a partition must have one owner at a time.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use super::cluster::Cluster;
 use super::process::Dialogue;
 use super::{Env, expect, wait_until};
 
-/// Short intervals: what takes a minute in production takes seconds here.
+/// These intervals are much shorter than in production.
 const SETTINGS: &str = "\
     offsets.topic.num.partitions=3\n\
     group.initial.rebalance.delay.ms=0\n\
@@ -36,7 +36,7 @@ impl Groups<'_> {
         expect(answer == expected, || format!("{line}: {answer:?} instead of {expected:?}"))
     }
 
-    /// As `kill -9`, while everybody works; how long until the group could commit again.
+    /// Kills the coordinator under load and returns the time until the group commits again.
     fn kill_coordinator(&mut self, group: &str, partitions: usize) -> Result<u64, String> {
         self.cluster.wait_for_isr("work", 3, Duration::from_secs(30))?;
         let id: i32 = self.ask(&format!("coordinator {group}"))?.parse().map_err(|e| format!("coordinator: {e}"))?;
@@ -93,7 +93,7 @@ fn members_come_and_go(groups: &mut Groups<'_>) -> Result<(), String> {
         "settle modern 6",
         "start b modern consumer topics work",
         "settle modern 6",
-        // A static member that goes keeps its partitions, and finds them again.
+        // A static member keeps its partitions across a restart.
         "start c modern consumer topics work group.instance.id=c",
         "settle modern 6",
     ])?;
@@ -119,7 +119,7 @@ fn tools_describe(groups: &mut Groups<'_>) -> Result<(), String> {
     expect(listed.contains("modern Consumer consumer"), || format!("groups: {listed}"))
 }
 
-/// Classic consumers work; one of the new protocol comes, and the last of it goes.
+/// A member of the new protocol joins a classic group and leaves again.
 fn protocols_change(groups: &mut Groups<'_>) -> Result<(), String> {
     groups.all(&[
         "start k1 migrating classic topics work",

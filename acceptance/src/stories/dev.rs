@@ -1,4 +1,4 @@
-//! `zwirn dev` as somebody uses it who has just heard of it, from two terminals.
+//! Uses `zwirn dev` from two terminals, as a new user would.
 
 use std::fs;
 use std::net::TcpListener;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::process::{Output, Running, finish};
 use super::{Env, expect, wait_until, wire};
 
-/// The first of three ports a hundred apart, each with the next one for controllers, that are free now.
+/// Returns a base port for three nodes. Their ports are a hundred apart, and each controller port is one higher.
 fn free_base() -> Result<u16, String> {
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let mut candidates = (21_092..60_000u16).step_by(307).skip(std::process::id() as usize % 50);
@@ -22,7 +22,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     in_foreground(env, "dev", &[], |dir, base| second_terminal(env, dir, base, started, notes))
 }
 
-/// With what it prints a client gets in, and without it nobody does.
+/// A client with the printed properties can log in, and one without them cannot.
 pub fn secure(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     in_foreground(env, "dev-secure", &["--secure"], |dir, base| {
         let client = dir.join(".zwirn/client.properties").display().to_string();
@@ -42,12 +42,12 @@ pub fn secure(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
              --allow-principal User:other --operation Read --topic secured"
         );
         expect(env.line(&line)?.code != Some(0), || "the client may do what is the administrator's".to_owned())?;
-        notes.push("a client by the properties that were printed".to_owned());
+        notes.push("a client logs in with the printed properties".to_owned());
         Ok(())
     })
 }
 
-/// `work` is done from a second terminal.
+/// `work` runs the commands of the second terminal.
 fn in_foreground(
     env: &Env,
     name: &str,
@@ -65,7 +65,7 @@ fn in_foreground(
     command.current_dir(&dir).stdin(Stdio::null()).stdout(log).stderr(errors);
     let mut first = Running(command.spawn().map_err(|e| format!("zwirn dev: {e}"))?);
     let told = work(&dir, base);
-    // Ctrl-C in the first terminal, if it is still there; whatever happened, nothing stays behind.
+    // This is Ctrl-C in the first terminal. No process may remain, even after a failure.
     let _ = Command::new("kill").arg("-INT").arg(first.0.id().to_string()).stderr(Stdio::null()).status();
     let ended = wait_until(Duration::from_secs(20), "zwirn dev to end", || {
         let status = first.0.try_wait().map_err(|e| e.to_string())?.ok_or("it still runs")?;

@@ -1,5 +1,4 @@
-//! Disks that fill up and disks that go, as the kernel has them: small file systems in a namespace of their own, which
-//! the story makes itself where the system lets it.
+//! Tests full and vanishing disks with real file systems. The story mounts small ones in a private namespace.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,19 +13,19 @@ use crate::process::Running;
 const KAFKA_STORAGE_ERROR: i16 = 56;
 const RECOVERED_MAX: Duration = Duration::from_secs(60);
 
-/// A process that keeps file systems mounted which only those see that enter its namespaces.
+/// A process that holds private mounts. Only processes that enter its namespaces see them.
 pub(super) struct Namespace {
     holder: Running,
 }
 
 impl Namespace {
-    /// `None`: this system lets nobody do so.
+    /// Returns `None` if the system does not allow it.
     pub fn with_disk(dir: &Path, megabytes: u32) -> Option<Namespace> {
         let dir = dir.display();
         Namespace::with_mounts(&format!("mount -t tmpfs -o size={megabytes}m tmpfs '{dir}'"), &format!(" {dir} tmpfs "))
     }
 
-    /// These files in the place of those of their names in `/etc`.
+    /// Mounts these files over those of the same names in `/etc`.
     pub fn with_files(files: &[PathBuf]) -> Option<Namespace> {
         let name = |file: &PathBuf| file.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let mounts = files.iter().map(|file| format!("mount --bind '{}' /etc/{}", file.display(), name(file)));
@@ -34,7 +33,7 @@ impl Namespace {
         Namespace::with_mounts(&mounts.collect::<Vec<_>>().join(" && "), &format!(" /etc/{last} "))
     }
 
-    /// `last`: what the kernel says once all is mounted.
+    /// `last` appears in the mount table once everything is mounted.
     fn with_mounts(mounts: &str, last: &str) -> Option<Namespace> {
         let script = format!("{mounts} && exec sleep 600");
         let mut command = Command::new("unshare");
@@ -59,7 +58,7 @@ impl Namespace {
         expect(is_done, || "the small disk cannot be formatted".to_owned())
     }
 
-    /// As [`Cluster::start_with`], inside.
+    /// As [`Cluster::start_with`], inside the namespace.
     pub fn start(&self, env: &Env, cluster: &mut Cluster, id: i32, more: &[&str]) -> Result<(), String> {
         let mut command = self.command(&env.binary.to_string_lossy());
         command.arg("server");
@@ -88,7 +87,7 @@ fn combined(plan: &Plan) -> String {
     )
 }
 
-/// Starts the nodes, the second of them inside. Where the others are Apache Kafka, so is the active controller.
+/// Starts the nodes, the second one inside the namespace. If the others are Apache Kafka, so is the active controller.
 fn start(env: &Env, cluster: &mut Cluster, namespace: &Namespace, http: &str, others: Side) -> Result<(), String> {
     for id in [1, 3] {
         cluster.format(env, id, &[])?;
@@ -140,13 +139,13 @@ pub(super) fn no_user_namespaces() -> Missing {
     Missing::new("this system does not allow mounts in a user namespace")
 }
 
-/// A broker whose only disk fills up: it refuses records, leaves to others what they have too, and serves the rest; once
-/// something was deleted it is whole again.
+/// A broker's only disk fills up. It refuses records, hands over the replicated partitions and serves reads of the
+/// rest. It recovers once a topic is deleted.
 pub fn full(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     full_among(env, notes, "disk-full", Side::Zwirn)
 }
 
-/// As [`full`], with a controller of Apache Kafka that is told which replicas to take for lost.
+/// As [`full`], with an Apache Kafka controller that learns from the broker which replicas are lost.
 pub fn full_among_jvms(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     full_among(env, notes, "disk-full-kafka", Side::Kafka)
 }
@@ -179,7 +178,7 @@ fn full_among(env: &Env, notes: &mut Vec<String>, name: &str, others: Side) -> R
         expect(ready.contains("503") && ready.contains("no room"), || ready)
     })?;
     cluster.wait_until_said("the disk is full")?;
-    // What others have too goes on there.
+    // Replicated partitions continue on other brokers.
     let mut leader = 2;
     wait_until(RECOVERED_MAX, "another leader", || {
         leader = cluster.leader("shared")?;
@@ -190,7 +189,7 @@ fn full_among(env: &Env, notes: &mut Vec<String>, name: &str, others: Side) -> R
         expect(code == 0, || format!("the leader with room says {code}"))?;
     }
     cluster.wait_for_isr("shared", 2, RECOVERED_MAX)?;
-    // And what they do not have can be read here.
+    // Partitions without other replicas can still be read here.
     let servers = cluster.bootstrap();
     let read = format!(
         "console-consumer --bootstrap-server {servers} --topic hog --partition 0 --offset earliest \
@@ -199,7 +198,7 @@ fn full_among(env: &Env, notes: &mut Vec<String>, name: &str, others: Side) -> R
     let read = env.line(&read)?.good()?;
     expect(read.stdout.lines().count() == taken, || read.complaint("all of it should be there"))?;
     notes.push(format!("full after {taken} batches of 500 kB, which can be read; the others go on"));
-    // What is deleted makes room, and the replica comes back.
+    // A deletion frees space, and the replica comes back.
     env.line(&format!("topics --bootstrap-server {servers} --delete --topic hog"))?.good()?;
     let took = cluster.wait_for_isr("shared", 3, RECOVERED_MAX)?;
     let ready = http_get(&http, "/readyz")?;
@@ -210,13 +209,13 @@ fn full_among(env: &Env, notes: &mut Vec<String>, name: &str, others: Side) -> R
     Ok(())
 }
 
-/// One of two disks of a broker goes away under it: only what lies there is offline, and led elsewhere; with an empty
-/// disk in its place the broker gets it back.
+/// One of a broker's two disks disappears. Only its partitions go offline, and other brokers lead them. The broker
+/// copies them again onto an empty replacement disk.
 pub fn gone(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     gone_among(env, notes, "disk-gone", Side::Zwirn)
 }
 
-/// As [`gone`], with a controller of Apache Kafka that has to make sense of what the broker says of its directories.
+/// As [`gone`], with an Apache Kafka controller that must understand the broker's reports about its directories.
 pub fn gone_among_jvms(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     gone_among(env, notes, "disk-gone-kafka", Side::Kafka)
 }
@@ -245,7 +244,7 @@ fn gone_among(env: &Env, notes: &mut Vec<String>, name: &str, others: Side) -> R
     for topic in ["here", "there"] {
         expect(produce(&cluster, 2, topic, 1_000)? == 0, || format!("{topic} should take a record"))?;
     }
-    // Lazily, as a disk goes: who has a file open keeps it.
+    // A lazy unmount resembles a failing disk: open files stay open.
     let away = second.to_string_lossy().into_owned();
     expect(namespace.run("umount", &["--lazy", &away]), || "the disk cannot be taken away".to_owned())?;
     let mut taken = 0;
@@ -272,13 +271,13 @@ fn gone_among(env: &Env, notes: &mut Vec<String>, name: &str, others: Side) -> R
     cluster.wait_until_said(&away)?;
     notes.push(format!("a disk gone: its replicas led elsewhere after {taken} more batches, the rest serves"));
     replaced(env, &mut cluster, &namespace, &http)?;
-    notes.push("whole again with an empty disk".to_owned());
+    notes.push("the broker recovers with an empty disk".to_owned());
     cluster.stop_all(Duration::from_secs(20))?;
     cluster.done();
     Ok(())
 }
 
-/// One of node 2's replicas in either of its directories.
+/// Puts one of node 2's replicas in each of its directories.
 fn one_in_either(env: &Env, cluster: &Cluster, second: &Path) -> Result<(), String> {
     let moves = format!(
         "{{\"version\":1,\"partitions\":[{{\"topic\":\"here\",\"partition\":0,\"replicas\":[2,1,3],\
@@ -303,7 +302,7 @@ fn one_in_either(env: &Env, cluster: &Cluster, second: &Path) -> Result<(), Stri
     .map(drop)
 }
 
-/// An empty disk in the place of the one that has gone.
+/// Replaces the lost disk with an empty one.
 fn replaced(env: &Env, cluster: &mut Cluster, namespace: &Namespace, http: &str) -> Result<(), String> {
     let second = second_dir(cluster);
     let away = second.to_string_lossy().into_owned();

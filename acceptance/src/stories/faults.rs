@@ -1,4 +1,4 @@
-//! Nodes die and are stopped while a producer writes with acks=all; what was acknowledged must be there, once and in order.
+//! Kills and stops nodes while a producer writes with acks=all. Acknowledged records must be there, once and in order.
 
 use std::fs;
 use std::process::Command;
@@ -22,7 +22,7 @@ fn cluster_with_topic(env: &Env, name: &str, partitions: u32) -> Result<Cluster,
     Ok(cluster)
 }
 
-/// kill -9 of the leader, twice, each time restarted.
+/// Kills the leader twice and restarts it each time.
 pub fn leader_killed(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = cluster_with_topic(env, "leader-killed", 1)?;
     let producer = Producer::start(env, client(&cluster, 1)?, 20)?;
@@ -57,7 +57,7 @@ pub fn leader_killed(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     Ok(())
 }
 
-/// A node that comes back says nothing of the cluster, or what is true now.
+/// A restarted node must report either no metadata or current metadata.
 fn tells_no_past(cluster: &Cluster, restarted: i32, leader: i32) -> Result<(), String> {
     let port = cluster.node(restarted).port;
     let mut told = 0;
@@ -72,7 +72,7 @@ fn tells_no_past(cluster: &Cluster, restarted: i32, leader: i32) -> Result<(), S
     expect(told > 0, || format!("restarted node {restarted} tells nothing for {:?}", asked.elapsed()))
 }
 
-/// A minute of bad luck: nodes are killed, frozen and stopped one after the other, in an order that a seed decides.
+/// Kills, freezes and stops nodes for a minute, in an order that a seed decides.
 pub fn bad_minute(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = cluster_with_topic(env, "bad-minute", BAD_MINUTE_PARTITIONS)?;
     let seed = u64::from(std::process::id());
@@ -92,7 +92,7 @@ pub fn bad_minute(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         match random(4) {
             0 => {
                 cluster.freeze(id, true)?;
-                // Longer than a session, one time in three.
+                // One pause in three is longer than a broker session.
                 let frozen = if random(3) == 0 { Duration::from_secs(11) } else { pause };
                 std::thread::sleep(frozen);
                 cluster.freeze(id, false)?;
@@ -111,7 +111,7 @@ pub fn bad_minute(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
                 deeds.push(format!("killed {id}"));
             }
         }
-        // Half of the time the next blow falls before the ISR is whole; min.insync.replicas=2 is what protects then.
+        // Half of the faults come before the ISR is complete again. min.insync.replicas=2 protects the records then.
         if random(2) == 0 {
             cluster.wait_for_isr(TOPIC, 3, Duration::from_secs(40))?;
         }
@@ -130,7 +130,7 @@ pub fn bad_minute(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     Ok(())
 }
 
-/// SIGTERM of the leader: leaderships move first, and clients see no error.
+/// Stops the leader with SIGTERM. Leaderships move first, and clients see no error.
 pub fn leader_stopped(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = cluster_with_topic(env, "leader-stopped", 1)?;
     let producer = Producer::start(env, client(&cluster, 1)?, 12)?;
@@ -152,7 +152,7 @@ pub fn leader_stopped(env: &Env, notes: &mut Vec<String>) -> Result<(), String> 
     Ok(())
 }
 
-/// kill -9 of all three at once while records flow, then a restart of all.
+/// Kills all three nodes at once under load, and restarts them.
 pub fn all_killed(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = cluster_with_topic(env, "all-killed", 1)?;
     let producer = Producer::start(env, client(&cluster, 1)?, 15)?;
@@ -176,7 +176,7 @@ pub fn all_killed(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     Ok(())
 }
 
-/// A thousand partitions that nobody writes to, and the time that they need after kill -9 of all nodes.
+/// Measures how long a thousand idle partitions need to recover after kill -9 of all nodes.
 pub fn thousand_partitions(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     const PARTITIONS: u32 = 1_000;
     const IDLE: Duration = Duration::from_secs(10);
@@ -211,7 +211,7 @@ pub fn thousand_partitions(env: &Env, notes: &mut Vec<String>) -> Result<(), Str
         led.as_millis(),
         whole.as_millis()
     ));
-    // Far from the aims, which are for an idle machine: these are for noticing that something is badly wrong.
+    // These limits only catch gross regressions. The targets for an idle machine are much lower.
     expect(idle < 30.0, || format!("{idle:.1} % of a core while nothing happens"))?;
     expect(led < Duration::from_secs(10), || format!("{led:?} without leaders"))?;
     let took = cluster.stop_all(Duration::from_secs(30))?;
@@ -220,14 +220,14 @@ pub fn thousand_partitions(env: &Env, notes: &mut Vec<String>) -> Result<(), Str
     Ok(())
 }
 
-/// Command one of the README.
+/// Runs the README's demo.
 pub fn demo(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let dir = env.stories.join(format!("demo-{}", std::process::id()));
     fs::create_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
     let mut command = Command::new(&env.binary);
     command.arg("demo").current_dir(&dir);
     let told = finish(command, "", Duration::from_secs(90))?.good()?;
-    notes.push(format!("{} lines told", told.stdout.lines().count()));
+    notes.push(format!("{} lines of output", told.stdout.lines().count()));
     let _ = fs::remove_dir_all(&dir);
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! A hanging transaction, which no coordinator knows any more: the partition's leader, a node of ours, aborts it, after it has
-//! asked coordinators of both kinds.
+//! Creates a hanging transaction that no coordinator knows. The partition's Zwirn leader must abort it after asking
+//! both Zwirn and Apache Kafka coordinators.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
@@ -11,10 +11,10 @@ use super::cluster::Cluster;
 use super::process::Dialogue;
 use super::{Env, Side, expect, wait_until};
 
-/// One partition for each broker, so that each is a coordinator.
+/// `__transaction_state` has one partition per broker, so that each is a coordinator.
 const SETTINGS: &str = "offsets.topic.num.partitions=1\ntransaction.state.log.num.partitions=3\n\
     transaction.abort.timed.out.transaction.cleanup.interval.ms=500\n";
-/// For the second life of the nodes: a transaction of more than twice this age is suspect.
+/// After the nodes' restart, a transaction older than twice this age is suspect.
 const SHORT: &str = "transaction.max.timeout.ms=2000\n";
 const TOPIC: &str = "held";
 const STATE: &str = "__transaction_state";
@@ -80,7 +80,7 @@ fn client(env: &Env, cluster: &Cluster) -> Result<Dialogue, String> {
     Dialogue::start(command, &cluster.dir.join("client.err"))
 }
 
-/// Every replica of what the coordinators knew is gone.
+/// This deletes every replica of the coordinators' state.
 fn forget(cluster: &Cluster) -> Result<(), String> {
     for node in &cluster.nodes {
         let failed = |e: std::io::Error| format!("{}: {e}", node.log_dir.display());

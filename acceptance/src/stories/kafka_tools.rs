@@ -1,4 +1,4 @@
-//! Apache Kafka's own tools, unchanged, and librdkafka's kcat: clients that know nothing of us.
+//! Runs Apache Kafka's unmodified tools, and kcat, against Zwirn.
 
 use std::process::Command;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let args = ["--print-data-log", "--files", &log.to_string_lossy()];
     env.kafka("org.apache.kafka.tools.DumpLogSegments", &args, "")?.good()?.has("payload: test message2")?;
     tool("TopicCommand", &["--delete", "--topic", TOPIC], "")?.good()?;
-    // A topic that nobody created: the producer's metadata request does.
+    // The producer's metadata request creates this topic.
     tool("ConsoleProducer", &["--topic", "made-by-itself", "--sync"], "first\n")?.good()?;
     tool("GetOffsetShell", &["--topic", "made-by-itself"], "")?.good()?.stdout_is("made-by-itself:0:1\n")?;
     notes.push(
@@ -60,7 +60,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     Ok(())
 }
 
-/// `kafka-dump-log --index-sanity-check` over every index, and every segment read with its checksums.
+/// Runs `kafka-dump-log --index-sanity-check` on every index, and verifies every segment's checksums.
 pub fn sanity_check(env: &Env, cluster: &Cluster) -> Result<String, String> {
     let mut indexes = Vec::new();
     let mut segments = Vec::new();
@@ -97,7 +97,7 @@ pub fn sanity_check(env: &Env, cluster: &Cluster) -> Result<String, String> {
     Ok(format!("{} indexes and {} segments pass kafka-dump-log", indexes.len(), segments.len()))
 }
 
-/// kafka-producer-perf-test with every kind of acknowledgement and every codec.
+/// Runs kafka-producer-perf-test with every value of acks and every codec.
 pub fn producer_perf(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     const RECORDS: usize = 20_000;
     let mut cluster = Cluster::start(env, "producer-perf", "min.insync.replicas=2")?;
@@ -137,7 +137,7 @@ pub fn producer_perf(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     Ok(())
 }
 
-/// librdkafka's command line, if it is installed.
+/// Runs kcat, which is librdkafka's command-line client.
 pub fn kcat(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     if let Err(missing) = require(&["kcat"]) {
         env.skip_story(missing);

@@ -1,5 +1,5 @@
-//! kraft.version is raised in a running cluster of both kinds, with either in office and by the tool of either; then its
-//! static quorum has become one whose voters come and go.
+//! Raises kraft.version in a running mixed cluster, with either implementation as leader and with either tool. The
+//! static quorum must then allow adding and removing voters.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use super::cluster::{Cluster, Plan};
 use super::voters::{add_args, change, directory_of, ids, remove_args, voters};
 use super::{Env, Side, expect, wait_until};
 
-/// What a voter is called that has no directory id.
+/// The directory id that is shown for a voter without one.
 const NO_DIRECTORY: &str = "AAAAAAAAAAAAAAAAAAAAAA";
 
 pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = prepare(env, "kraft-version")?;
-    // Two of three elect a leader among themselves, before the third is there.
+    // Two nodes elect a leader before the third starts.
     cluster.start_node(1)?;
     cluster.start_node(2)?;
     cluster.wait_for_brokers(2)?;
@@ -21,7 +21,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         let line = format!("--bootstrap-server {servers} upgrade --release-version 4.3");
         env.kafka_line("FeatureCommand", &line)?.good()?.has("kraft.version was upgraded to 1.").map(drop)
     })?;
-    // The JVM goes and comes again, as only a dynamic quorum allows.
+    // Removing and adding the JVM works only in a dynamic quorum.
     let jvm = directory_of(&voters(env, &cluster)?, 3)?;
     change(env, &cluster, "a voter to go", &remove_args(&cluster, 3, &jvm), "Removed  KRaft controller 3")?;
     change(env, &cluster, "it to come back", &add_args(&cluster, 3), "Added controller 3 with directory id")?;
@@ -37,7 +37,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         let args = ["features", "--bootstrap-server", servers, "upgrade", "--feature", "kraft.version=1"];
         env.zwirn(&args)?.good()?.has("kraft.version was upgraded to 1.").map(drop)
     })?;
-    // What stands in the log counts, also for a voter that starts with the old file.
+    // The voter set in the log wins, even for a voter that starts with the old file.
     cluster.stop(3, Duration::from_secs(30))?;
     cluster.start_node(3)?;
     cluster.wait_for_brokers(3)?;
@@ -48,7 +48,9 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     change(env, &cluster, "it to come back", &add_args(&cluster, 3), "Added controller 3 with directory id")?;
     quiet(&cluster, &[1, 2])?;
     end(cluster, &[1, 2])?;
-    notes.push("raised by either tool with either kind in office; voters removed and added afterwards".to_owned());
+    notes.push(
+        "raised by either tool with either implementation as leader; voters removed and added afterwards".to_owned(),
+    );
     Ok(())
 }
 
@@ -64,7 +66,7 @@ fn static_voters(plan: &Plan) -> String {
     format!("process.roles=broker,controller\n{}{}", plan.static_voters(3), plan.combined_listeners())
 }
 
-/// Once every voter has told the leader about itself, a few seconds after it came into touch.
+/// This succeeds once every voter has reported to the leader, a few seconds after it connected.
 fn raised(
     env: &Env,
     cluster: &mut Cluster,
@@ -79,7 +81,7 @@ fn raised(
     let after = voters(env, cluster)?;
     let is_dynamic = ids(&after) == [1, 2, 3] && after.iter().all(|(_, directory)| directory != NO_DIRECTORY);
     expect(is_dynamic, || format!("{who}: three voters with directories, not {after:?}"))?;
-    // Each node says so.
+    // Each node must report the new version.
     for id in 1..=3 {
         let own = format!("127.0.0.1:{}", cluster.node(id).port);
         wait_until(Duration::from_secs(20), &format!("{who}: node {id} to say it"), || {
@@ -91,11 +93,12 @@ fn raised(
     Ok(())
 }
 
-/// Nothing that a JVM would call an error.
+/// The JVM must not have logged an error.
 fn quiet(cluster: &Cluster, jvms: &[i32]) -> Result<(), String> {
     for id in jvms {
         let says = cluster.output_of(*id);
-        // A leader that has no majority yet says so, and is asked again; Apache Kafka calls its own answer unexpected.
+        // A leader without a majority refuses, so the request is retried. Apache Kafka calls its own response
+        // unexpected.
         let is_known = |line: &&str| line.contains("REQUEST_TIMED_OUT in UPDATE_RAFT_VOTER");
         let is_loud = |line: &&str| line.contains("] ERROR ") || line.contains("] FATAL ");
         let loud = says.lines().find(|line| is_loud(line) && !is_known(line));
@@ -104,7 +107,7 @@ fn quiet(cluster: &Cluster, jvms: &[i32]) -> Result<(), String> {
     Ok(())
 }
 
-/// A JVM that is left without a quorum waits for minutes before it ends: so they go first.
+/// A JVM without a quorum takes minutes to exit, so the JVMs stop first.
 fn end(mut cluster: Cluster, jvms: &[i32]) -> Result<(), String> {
     for id in jvms {
         cluster.stop(*id, Duration::from_secs(60))?;

@@ -1,6 +1,5 @@
-//! What Kubernetes does to the nodes of `deploy/kubernetes`, played with processes: names that resolve late, an update that
-//! takes one pod after the other while clients write, pods that come back under another address with their volume on
-//! another machine. The configuration is that of the manifest.
+//! Simulates Kubernetes with plain processes and the configuration of `deploy/kubernetes`. Names resolve late, a
+//! rolling update runs while clients write, and pods return with another address and their volume on another machine.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -13,13 +12,13 @@ use crate::ports::free_ports;
 use crate::process::{Follower, Running, finish};
 
 const READY_MAX: Duration = Duration::from_secs(60);
-/// As the manifest has it, in a hurry.
+/// The manifest's grace period, shortened for the test.
 const GRACE: Duration = Duration::from_secs(30);
 const RECORDS: usize = 1_500;
 
 struct Pod {
     index: usize,
-    /// Of how many machines it has been on.
+    /// The number of machines that the pod has run on.
     moves: usize,
     child: Running,
 }
@@ -28,7 +27,7 @@ struct Play<'a> {
     env: &'a Env,
     dir: PathBuf,
     namespace: Namespace,
-    /// Of the manifest, with ports that are free here.
+    /// The manifest's configuration, with ports that are free on this machine.
     properties: String,
     clients: u16,
     http: u16,
@@ -60,7 +59,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     told
 }
 
-/// What stands in the first ConfigMap.
+/// Returns the content of the first ConfigMap.
 fn properties_of(manifest: &str) -> Option<String> {
     let (_, rest) = manifest.split_once("  server.properties: |\n")?;
     Some(rest.lines().map_while(|line| line.strip_prefix("    ")).map(|line| format!("{line}\n")).collect())
@@ -69,7 +68,7 @@ fn properties_of(manifest: &str) -> Option<String> {
 impl Play<'_> {
     fn tell(&self, notes: &mut Vec<String>) -> Result<(), String> {
         let mut pods = (0..3).map(|index| self.start(index, 0)).collect::<Result<Vec<_>, _>>()?;
-        // A name server that is behind.
+        // The name server does not know the pods yet.
         std::thread::sleep(Duration::from_secs(2));
         for pod in &mut pods {
             let ended = pod.child.0.try_wait().map_err(|e| e.to_string())?;
@@ -85,7 +84,7 @@ impl Play<'_> {
         let mut writer = self.namespace.command(&self.env.binary.to_string_lossy());
         writer.args(["verifiable-producer", "--bootstrap-server", &servers, "--topic", "orders", "--acks", "-1"]);
         writer.args(["--throughput", "100", "--max-messages", &RECORDS.to_string()]);
-        // Of its own it sends nothing twice, as Kafka's; real clients do when a leader moves.
+        // By default this tool does not retry, like Kafka's. Real clients retry when a leader moves.
         let settings = self.dir.join("writer.properties");
         std::fs::write(&settings, "retries=1000\n").map_err(|e| e.to_string())?;
         writer.arg("--command-config").arg(&settings);
@@ -110,8 +109,8 @@ impl Play<'_> {
         Ok(())
     }
 
-    /// As an update does: a stop with its time of grace, the volume on another machine, another address, and the next one
-    /// only when the probe says so.
+    /// Performs a rolling update. Each pod gets its grace period, a new machine and a new address, and the next follows
+    /// only when the readiness probe passes.
     fn replace(&self, pods: &mut [Pod], at: usize) -> Result<(), String> {
         let pid = pods[at].child.0.id().to_string();
         let sent = Command::new("kill").args(["-TERM", &pid]).status();
@@ -122,14 +121,14 @@ impl Play<'_> {
         })?;
         let (index, moves) = (pods[at].index, pods[at].moves);
         let (from, to) = (self.volume(index, moves), self.volume(index, moves + 1));
-        // Files of another machine: nothing but their bytes is the same.
+        // The copy has the same bytes but new files, as on another machine.
         let copied = Command::new("cp").arg("-r").arg(&from).arg(&to).status();
         expect(copied.is_ok_and(|status| status.success()), || format!("{} cannot be copied", from.display()))?;
         std::fs::remove_dir_all(&from).map_err(|e| e.to_string())?;
         pods[at] = self.start(index, moves + 1)?;
         self.publish(pods)?;
         self.wait_ready(&pods[at])?;
-        // The next one may go only now: clients would try again and again, and tell nobody.
+        // The next pod may stop only now. Clients would hide a violation by retrying.
         let itself = format!("{}:{}", pods[at].host(), self.clients);
         let late = ["topics", "--bootstrap-server", &itself, "--describe", "--under-replicated-partitions"];
         let late = self.tool(&late)?;
@@ -144,7 +143,7 @@ impl Play<'_> {
     fn start(&self, index: usize, moves: usize) -> Result<Pod, String> {
         let address = address(index, moves);
         let config = self.dir.join(format!("server-{index}.properties"));
-        // A pod has an address of its own; here it is one of this machine's. The last of a key counts.
+        // Each pod has its own loopback address. The last value of a key wins.
         let port = |name: &str| {
             let line = self.properties.lines().find(|line| line.starts_with("listeners=")).unwrap_or_default();
             let rest = line.split_once(&format!("{name}://:")).map(|(_, rest)| rest.to_owned()).unwrap_or_default();
@@ -173,7 +172,7 @@ impl Play<'_> {
         Ok(Pod { index, moves, child: Running(child.map_err(|e| e.to_string())?) })
     }
 
-    /// The names of all pods, with the addresses that they have now.
+    /// Writes the names of all pods with their current addresses.
     fn publish(&self, pods: &[Pod]) -> Result<(), String> {
         let mut hosts = "127.0.0.1 localhost\n".to_owned();
         for pod in pods {
@@ -208,7 +207,7 @@ impl Pod {
     }
 }
 
-/// Another one on every machine.
+/// A pod has a different address on every machine.
 fn address(index: usize, moves: usize) -> String {
     format!("127.0.{}.{}", 1 + moves, 1 + index)
 }

@@ -1,4 +1,4 @@
-//! A listener comes and goes while its broker serves: what only real sockets show.
+//! Adds and removes a listener on a running broker, which only real sockets can test.
 
 use std::net::TcpStream;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let own = text.lines().find_map(|line| line.strip_prefix("listeners=")).ok_or("the node has no listeners")?;
     let listen = |port: u16| format!("--add-config listeners=[{own},NEW://127.0.0.1:{port}]");
 
-    // Somebody else is there.
+    // Another program has the port.
     let other = std::net::TcpListener::bind("127.0.0.1:0").map_err(|e| e.to_string())?;
     let taken = other.local_addr().map_err(|e| e.to_string())?.port();
     let refused = alter(&listen(taken))?;

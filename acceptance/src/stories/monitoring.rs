@@ -1,5 +1,5 @@
-//! The Grafana board and the alert rules of `deploy/`, with a real Prometheus that looks at a real cluster: every query of
-//! the board has an answer, no alert fires while all is well, and each does once its fault is made.
+//! Tests the Grafana dashboard and the alert rules of `deploy/` with a real Prometheus and a real cluster. Every query
+//! must return data, no alert may fire on a healthy cluster, and each must fire for its fault.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -25,7 +25,7 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    /// Looks at these ports twice a second.
+    /// Starts a Prometheus that scrapes these ports twice a second.
     fn start(dir: &Path, rules: &Path, ports: &[u16]) -> Result<Prometheus, String> {
         let targets: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let config = serde_json::json!({
@@ -44,7 +44,7 @@ impl Prometheus {
         Ok(Prometheus { _server: server, url: format!("http://{address}"), small_disk: ports[1] })
     }
 
-    /// One line for each series.
+    /// Returns one line per series.
     fn ask(&self, query: &str) -> Result<String, String> {
         let mut command = Command::new("promtool");
         command.args(["query", "instant", &self.url, query]);
@@ -52,14 +52,14 @@ impl Prometheus {
     }
 
     fn firing(&self) -> Result<BTreeSet<String>, String> {
-        // How full the disk of this machine is says nothing; that of node 2 is the story's own.
+        // This machine's own disk may be nearly full. Only node 2's disk is under the story's control.
         let own = format!("{{alertname=\"KafkaDiskFillsUp\",instance!=\"127.0.0.1:{}\"}}", self.small_disk);
         let said = self.ask(&format!("ALERTS{{alertstate=\"firing\"}} unless ALERTS{own}"))?;
         let name = |line: &str| Some(line.split_once("alertname=\"")?.1.split_once('"')?.0.to_owned());
         Ok(said.lines().filter_map(name).collect())
     }
 
-    /// All of these, whatever else does.
+    /// Waits until all these alerts fire. Others may fire too.
     fn wait_for(&self, what: &str, alerts: &[&str]) -> Result<(), String> {
         wait_until(SEEN_MAX, &format!("{what}: {}", alerts.join(", ")), || {
             let firing = self.firing()?;
@@ -69,7 +69,7 @@ impl Prometheus {
     }
 }
 
-/// The queries of the board, with what Grafana would put in for its variables.
+/// Returns the dashboard's queries with Grafana's variables replaced.
 fn queries(board: &Value) -> Vec<String> {
     let panels = board["panels"].as_array().into_iter().flatten();
     let targets = panels.flat_map(|panel| panel["targets"].as_array().into_iter().flatten());
@@ -78,7 +78,7 @@ fn queries(board: &Value) -> Vec<String> {
     targets.filter_map(query).collect()
 }
 
-/// Nobody waits in a test: alerts fire as soon as their condition holds.
+/// Removes the `for` clauses, so that alerts fire as soon as their condition holds.
 fn impatient(rules: &str) -> String {
     let is_wait = |line: &&str| line.trim_start().starts_with("for:");
     rules.lines().filter(|line| !is_wait(line)).map(|line| format!("{line}\n")).collect()
@@ -125,9 +125,9 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     cluster.wait_for_brokers(3)?;
     let prometheus = Prometheus::start(&cluster.dir, &rules, &http)?;
     let count = all_is_well(env, &cluster, &prometheus, &queries(&board))?;
-    notes.push(format!("{count} queries of the board have an answer, and no alert fires"));
+    notes.push(format!("{count} dashboard queries return data, and no alert fires"));
     let fired = faults(env, &mut cluster, &prometheus, disk.is_some())?;
-    notes.push(format!("{fired} alerts fired, each by its fault"));
+    notes.push(format!("{fired} alerts fired, each for its fault"));
     cluster.done();
     Ok(())
 }
@@ -142,7 +142,7 @@ fn all_is_well(env: &Env, cluster: &Cluster, prometheus: &Prometheus, queries: &
     let mut open: Vec<&String> = queries.iter().collect();
     expect(!open.is_empty(), || "the board asks nothing".to_owned())?;
     wait_until(SEEN_MAX, "an answer to every query of the board", || {
-        // Rates want traffic.
+        // Rates need traffic.
         env.zwirn_with_input(&write, "one\n")?.good()?;
         env.line(&read)?.good()?;
         let mut failed = None;
@@ -160,7 +160,7 @@ fn all_is_well(env: &Env, cluster: &Cluster, prometheus: &Prometheus, queries: &
     Ok(queries.len())
 }
 
-/// How many alerts have fired.
+/// Returns the number of alerts that have fired.
 fn faults(env: &Env, cluster: &mut Cluster, prometheus: &Prometheus, has_small_disk: bool) -> Result<usize, String> {
     let mut all = Vec::new();
     let mut fires = |what: &str, alerts: &[&'static str]| {

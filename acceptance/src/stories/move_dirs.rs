@@ -1,5 +1,5 @@
-//! Replicas move between the directories of their brokers: while a producer writes, with a throttle, taken back, with a
-//! broker killed in the middle, by our own tool and by Apache Kafka's; and a move that one side began and the other ends.
+//! Moves replicas between a broker's directories with Zwirn's and Apache Kafka's tool: under load, throttled,
+//! cancelled, and with a broker killed meanwhile. One implementation also finishes a move that the other began.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,10 +15,10 @@ const PARTITIONS: usize = 4;
 const ARRIVED_MAX: Duration = Duration::from_secs(60);
 const SETTINGS: &str = "log.segment.delete.delay.ms=1000\nlog.segment.bytes=4194304\n";
 
-/// By partition and broker.
+/// The key is the partition and the broker.
 type Places = BTreeMap<(usize, i32), PathBuf>;
 
-/// Two directories for each node; they are formatted with the first.
+/// Each node has two directories, which are formatted together.
 fn dirs_of(cluster: &Cluster, id: i32) -> [PathBuf; 2] {
     let first = cluster.node(id).log_dir.clone();
     let second = PathBuf::from(format!("{}-more", first.display()));
@@ -29,7 +29,8 @@ fn two_dirs(log_dir: &Path) -> String {
     format!("log.dirs={0},{0}-more\n", log_dir.display())
 }
 
-/// Where the replicas are, once each is in one place: a new log is made a moment after its topic is known.
+/// Returns the replicas' directories once each replica has exactly one. A log is created shortly after its topic is
+/// known.
 fn places(cluster: &Cluster, brokers: &[i32]) -> Result<Places, String> {
     let mut found = Places::new();
     wait_until(Duration::from_secs(20), "every replica to have its place", || {
@@ -39,7 +40,7 @@ fn places(cluster: &Cluster, brokers: &[i32]) -> Result<Places, String> {
     Ok(found)
 }
 
-/// Read from the disks.
+/// Reads the replicas' places from the disks.
 fn look(cluster: &Cluster, brokers: &[i32]) -> Result<Places, String> {
     let mut found = Places::new();
     for partition in 0..PARTITIONS {
@@ -55,7 +56,7 @@ fn look(cluster: &Cluster, brokers: &[i32]) -> Result<Places, String> {
     Ok(found)
 }
 
-/// Every replica in the other directory of its broker.
+/// Maps every replica to its broker's other directory.
 fn turned(cluster: &Cluster, places: &Places) -> Places {
     let other = |id: i32, dir: &PathBuf| {
         let [first, second] = dirs_of(cluster, id);
@@ -64,7 +65,7 @@ fn turned(cluster: &Cluster, places: &Places) -> Places {
     places.iter().map(|((partition, id), dir)| ((*partition, *id), other(*id, dir))).collect()
 }
 
-/// A plan that leaves the replicas on their brokers. The leaders stay who they are.
+/// Writes a plan that keeps the replicas on their brokers and keeps the leaders.
 fn plan(cluster: &Cluster, path: &Path, places: &Places) -> Result<String, String> {
     let mut partitions = Vec::new();
     for partition in cluster.metadata(TOPIC)?.partitions {
@@ -80,7 +81,7 @@ fn plan(cluster: &Cluster, path: &Path, places: &Places) -> Result<String, Strin
     write_plan(path, &partitions)
 }
 
-/// Moves replicas by the tool, ours or Kafka's.
+/// Moves replicas with Zwirn's or Kafka's tool.
 struct Mover<'a>(Tool<'a>);
 
 impl Mover<'_> {
@@ -109,7 +110,7 @@ impl Mover<'_> {
     }
 }
 
-/// Nothing on its way, and nothing left of what was.
+/// Checks that no move is in progress and no old copy remains.
 fn is_tidy(cluster: &Cluster, brokers: &[i32]) -> Result<(), String> {
     wait_until(Duration::from_secs(20), "old directories to go", || {
         for dir in brokers.iter().flat_map(|id| dirs_of(cluster, *id)) {
@@ -157,7 +158,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     notes.push(format!("{} replicas moved by our tool under load: {ms} ms", away.len()));
     let ms = kafkas.carry_out(&cluster, &plan(&cluster, &path, &home)?, &home, &[])?.as_millis();
     notes.push(format!("and back by Kafka's: {ms} ms"));
-    // Slowly, so that it can be looked at and taken back.
+    // The throttle leaves time to inspect and cancel the move.
     let wanted = plan(&cluster, &path, &away)?;
     ours.begin(&servers, &wanted, &["--replica-alter-log-dirs-throttle", "1000000"])?;
     let listed = kafkas.0.run(&servers, &["--verify", "--reassignment-json-file", &wanted])?.good()?;
@@ -167,7 +168,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     kafkas.0.run(&servers, &["--cancel", "--reassignment-json-file", &wanted])?.good()?;
     is_tidy(&cluster, &swap::NODES)?;
     expect(places(&cluster, &swap::NODES)? == home, || "a move that was taken back has moved something".to_owned())?;
-    // Again, with a broker killed in the middle.
+    // The move runs again, and a broker is killed meanwhile.
     ours.begin(&servers, &wanted, &["--replica-alter-log-dirs-throttle", "2000000"])?;
     std::thread::sleep(Duration::from_millis(500));
     cluster.kill(2)?;
@@ -183,7 +184,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     cluster.wait_for_isr(TOPIC, 3, Duration::from_secs(20))?;
     let total = count(env, &cluster)?;
     expect(total == records, || format!("{total} records are there, {records} were sent"))?;
-    notes.push(format!("{records} records sent meanwhile, {records} there"));
+    notes.push(format!("{records} records sent meanwhile, {records} in the topic"));
     is_tidy(&cluster, &swap::NODES)?;
     cluster.stop_all(Duration::from_secs(20))?;
     cluster.done();
@@ -196,7 +197,7 @@ fn count(env: &Env, cluster: &Cluster) -> Result<u64, String> {
     Ok(offsets.stdout.lines().filter_map(|line| line.rsplit(':').next()?.parse::<u64>().ok()).sum())
 }
 
-/// One node, killed while its replicas are on their way, and gone on with by the other side.
+/// Kills a node while its replicas move, and has the other implementation finish the move.
 pub fn swapped(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = Cluster::prepare_as(env, "move-dirs-swap", &|plan| {
         let (voters, listeners) = (plan.static_voters(1), plan.combined_listeners());
@@ -237,7 +238,7 @@ pub fn swapped(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         let total = count(env, &cluster)?;
         expect(total == records, || format!("{total} records are there, {records} were sent"))?;
         let (from, to) = if by_kafka { ("Zwirn", "Kafka") } else { ("Kafka", "Zwirn") };
-        notes.push(format!("moves begun by {from}, killed, and gone on with by {to}: {ms} ms"));
+        notes.push(format!("moves begun by {from}, killed, and finished by {to}: {ms} ms"));
     }
     is_tidy(&cluster, &[1])?;
     cluster.stop_all(Duration::from_secs(20))?;

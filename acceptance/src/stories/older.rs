@@ -1,6 +1,6 @@
-//! Zwirn in a cluster of an older Apache Kafka: its nodes become ours one after the other, while records flow and the
-//! cluster's level stays what it was; the level is raised by the tools of either side; nodes of both kinds come and go;
-//! in the end all are the older Kafka's again.
+//! Takes over a cluster of an older Apache Kafka node by node, under load and at its old metadata version. The tools of
+//! both implementations then raise the version, nodes of both kinds come and go, and the older Kafka takes the cluster
+//! back.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::jars::Kafka;
 
 pub struct Older<'a> {
     pub kafka: Kafka,
-    /// The level that the cluster is formatted with, such as `3.5`; the version's own if left out.
+    /// The metadata version of the format, such as `3.5`. The default is that of the Kafka release.
     pub release: Option<&'a str>,
 }
 
@@ -24,7 +24,7 @@ impl Older<'_> {
         finish(command, "", Duration::from_secs(90))?.good().map(|output| output.stdout)
     }
 
-    /// `4.0` of `4.0.2`.
+    /// Returns `4.0` for `4.0.2`.
     fn line(&self) -> String {
         self.kafka.version().split('.').take(2).collect::<Vec<_>>().join(".")
     }
@@ -39,12 +39,12 @@ pub fn story(env: &Env, older: &Older<'_>, seed: u64, steps: u32, notes: &mut Ve
     let cluster = formatted(env, older, is_dynamic)?;
     let mut swap = Swap::against(env, &older.kafka, cluster)?;
     swap.start_all(Side::Kafka)?;
-    // Three virtual machines at once take their time.
+    // Three JVMs take long to start at once.
     NODES.iter().try_for_each(|id| swap.wait_for_node(*id).map(drop))?;
     swap.cluster.wait_for_brokers(3)?;
     swap.ask("topics")?;
     swap.ask("flow 200")?;
-    // A leader that dies before its followers have heard of a producer loses the order of its first batches.
+    // If a leader dies before its followers know a producer, the order of that producer's first batches is lost.
     swap.ask("send 20")?;
     swap.ask("check")?;
     let level = features(env, &swap)?;
@@ -73,14 +73,14 @@ pub fn story(env: &Env, older: &Older<'_>, seed: u64, steps: u32, notes: &mut Ve
     end_mixed(swap, notes)
 }
 
-/// What one side's coordinators have written the other's go on with.
+/// Each implementation's coordinators continue with what the other's wrote.
 fn coordinators(swap: &mut Swap<'_>) -> Result<(), String> {
     let round = swap.round;
     if round > 1 {
         swap.ask(&format!("committed {}", round - 1))?;
     }
     swap.ask(&format!("commit {round}"))?;
-    // Two ids: every other round meets the transactions of the one before it.
+    // There are two ids, so every other round meets the transactions of an earlier one.
     swap.ask(&format!("transactions {}", round % 2)).map(drop)
 }
 
@@ -100,19 +100,19 @@ fn formatted(env: &Env, older: &Older<'_>, is_dynamic: bool) -> Result<Cluster, 
     Ok(cluster)
 }
 
-/// The finalized levels, as our tool shows them.
+/// Returns the finalized feature levels, as Zwirn's tool prints them.
 fn features(env: &Env, swap: &Swap<'_>) -> Result<String, String> {
     let output = env.zwirn(&["features", "--bootstrap-server", &swap.cluster.bootstrap(), "describe"])?;
     let finalized = |line: &str| {
         let name = line.strip_prefix("Feature:")?.split_whitespace().next()?;
         let level = line.split("FinalizedVersionLevel:").nth(1)?.split_whitespace().next()?;
-        // Who answers lists what it supports, finalized or not.
+        // The responding node lists every feature that it supports, finalized or not.
         (level != "0").then(|| format!("{name}={level}\n"))
     };
     Ok(output.good()?.stdout.lines().filter_map(finalized).collect())
 }
 
-/// First our tool raises the cluster a little, then the older Kafka's to the level of its own release.
+/// Zwirn's tool raises the version a little, and then the older Kafka's tool raises it to its own release.
 fn raise(env: &Env, older: &Older<'_>, swap: &mut Swap<'_>, side: Side, notes: &mut Vec<String>) -> Result<(), String> {
     let servers = swap.cluster.bootstrap();
     let before = features(env, swap)?;
@@ -120,8 +120,8 @@ fn raise(env: &Env, older: &Older<'_>, swap: &mut Swap<'_>, side: Side, notes: &
         let to = "3.8";
         env.zwirn(&["features", "--bootstrap-server", &servers, "upgrade", "--metadata", to])?.good()?;
     } else {
-        // With the release comes kraft.version, which static voters cannot have: it is refused, or written where it has
-        // no meaning (KAFKA-18979).
+        // The release includes kraft.version, which static voters cannot have. Kafka refuses it, or writes it where it
+        // has no effect (KAFKA-18979).
         let args = ["--bootstrap-server", &servers, "upgrade", "--release-version", &older.line()];
         if let Err(why) = older.tool("org.apache.kafka.tools.FeatureCommand", &args) {
             notes.push(format!("      {}", why.lines().last().unwrap_or_default()));
@@ -132,7 +132,7 @@ fn raise(env: &Env, older: &Older<'_>, swap: &mut Swap<'_>, side: Side, notes: &
     let after = features(env, swap)?;
     expect(before != after, || format!("the levels are as before: {before}"))?;
     if side == Side::Kafka {
-        // Nothing has come to the log between the two levels, so that there is a way back; and up again.
+        // The log has no new record types between the two levels, so a downgrade works. The level is then raised again.
         let lower = match older.line().as_str() {
             "3.9" => "3.8-IV0",
             "4.0" => "4.0-IV2",
@@ -148,7 +148,7 @@ fn raise(env: &Env, older: &Older<'_>, swap: &mut Swap<'_>, side: Side, notes: &
     Ok(())
 }
 
-/// Whatever a node of Kafka calls an error while we are among its peers is our fault until shown otherwise.
+/// An error in the log of a Kafka node with Zwirn peers counts as Zwirn's fault, unless it is listed here.
 fn jvms_are_content(swap: &Swap<'_>) -> Result<(), String> {
     for (id, side) in NODES.iter().zip(swap.sides) {
         if side == Side::Zwirn {
@@ -167,11 +167,11 @@ fn jvms_are_content(swap: &Swap<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// What it says among its own kind, too.
+/// Apache Kafka also logs these in a cluster of its own.
 fn is_usual(line: &str, cause: &str) -> bool {
-    // Of every partition that is added to a topic.
+    // Kafka logs this for every partition that is added to a topic.
     let is_added = line.contains("Expected partition") && line.ends_with("(state.change.logger)");
-    // Of a request that comes while a controller takes office or has just lost it, and of batches behind one that came
-    // to the leader before; what becomes of those the client knows.
+    // Kafka logs these for a request during a controller change, and for batches that follow one sent to the previous
+    // leader. The client checks what became of those.
     is_added || ["NotControllerException", "OutOfOrderSequenceException"].iter().any(|name| cause.contains(name))
 }

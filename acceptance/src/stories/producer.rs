@@ -1,5 +1,5 @@
-//! A client that writes with acks=all while a story goes on, and whether everything is there that it was told is. It is Apache
-//! Kafka's VerifiableProducer, which reports every acknowledgement.
+//! Runs Apache Kafka's VerifiableProducer with acks=all during a story, and checks that every acknowledged record is in
+//! the topic.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,12 +12,12 @@ use super::{Env, expect, wait_until};
 
 const RECORDS_PER_SECOND: u32 = 2_000;
 
-/// How clients reach the topic that a story is about.
+/// How clients reach a story's topic.
 pub struct Client {
     topic: &'static str,
     partitions: u32,
     servers: String,
-    /// Properties by which they log in, if they have to.
+    /// The properties for logging in, if the cluster requires it.
     pub config: PathBuf,
 }
 
@@ -34,10 +34,10 @@ pub struct Producer {
     client: Client,
 }
 
-/// What the producer was told.
+/// The acknowledgements that the producer received.
 pub struct Acknowledged {
     client: Client,
-    /// In the order of acknowledgement.
+    /// These are in the order of acknowledgement.
     values: Vec<u64>,
     times: Vec<Instant>,
     errors: Vec<String>,
@@ -45,7 +45,7 @@ pub struct Acknowledged {
 
 impl Producer {
     pub fn start(env: &Env, client: Client, seconds: u32) -> Result<Producer, String> {
-        // Its defaults would neither retry nor be idempotent.
+        // By default the tool neither retries nor is idempotent.
         let config = client.config.with_file_name("producer.properties");
         let more = "enable.idempotence=true\nretries=2147483647\ndelivery.timeout.ms=60000\nrequest.timeout.ms=5000\n\
                     linger.ms=1\n";
@@ -99,8 +99,8 @@ impl Acknowledged {
         self.times.windows(2).map(|w| w[1] - w[0]).max().unwrap_or_default()
     }
 
-    /// Everything acknowledged is in the topic exactly once, and each partition is in the order of sending. A consumer that
-    /// is slow to begin on a busy machine gives up before it has read all: it gets a second chance.
+    /// Checks that every acknowledged record is in the topic exactly once, in the order of sending within each
+    /// partition. On a busy machine the consumer may time out early, so it gets a second attempt.
     pub fn check(&self, env: &Env) -> Result<String, String> {
         self.check_within(env, 4_000).or_else(|_| self.check_within(env, 40_000))
     }

@@ -1,5 +1,5 @@
-//! Partitions move while a producer writes: to other brokers, to fewer replicas and to more, half way back, and with a
-//! broker killed in the middle; with our own tool and with Apache Kafka's.
+//! Reassigns partitions under load with Zwirn's and Apache Kafka's tool: to other brokers, to fewer and more replicas,
+//! cancelled halfway, and with a broker killed meanwhile.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ const TOPIC: &str = "wanders";
 const PARTITIONS: usize = 4;
 const MOVED_MAX: Duration = Duration::from_secs(60);
 
-/// A plan that gives every partition these replicas, turned by its number.
+/// Writes a plan that gives every partition these replicas, rotated by its number.
 fn plan(path: &Path, replicas: &[i32]) -> Result<String, String> {
     let partition = |number: usize| {
         let turned: Vec<String> =
@@ -24,14 +24,14 @@ fn plan(path: &Path, replicas: &[i32]) -> Result<String, String> {
     write_plan(path, &partitions)
 }
 
-/// A reassignment plan of partitions that are JSON already; answers what its file is called.
+/// Writes a reassignment plan from partitions in JSON and returns the file's path.
 pub(super) fn write_plan(path: &Path, partitions: &[String]) -> Result<String, String> {
     let text = format!("{{\"version\":1,\"partitions\":[{}]}}", partitions.join(","));
     fs::write(path, text).map_err(|e| format!("{}: {e}", path.display()))?;
     Ok(path.to_string_lossy().into_owned())
 }
 
-/// Runs the tool, ours or Kafka's.
+/// Runs Zwirn's or Kafka's tool.
 pub(super) struct Tool<'a> {
     pub env: &'a Env,
     pub is_kafkas: bool,
@@ -46,7 +46,7 @@ impl Tool<'_> {
         self.env.zwirn(&[&["reassign-partitions"], &args[..]].concat())
     }
 
-    /// Begins a plan and asks until it is done.
+    /// Executes a plan and polls until it is complete.
     fn carry_out(&self, servers: &str, path: &str, more: &[&str]) -> Result<Duration, String> {
         let execute = ["--execute", "--reassignment-json-file", path];
         self.run(servers, &[&execute[..], more].concat())?
@@ -60,7 +60,7 @@ impl Tool<'_> {
     }
 }
 
-/// What the metadata says of the topic's replicas and leaders.
+/// Checks the topic's replicas and leaders in the metadata.
 fn replicas_are(cluster: &Cluster, brokers: &[i32]) -> Result<(), String> {
     for partition in cluster.metadata(TOPIC)?.partitions {
         let mut replicas = partition.replicas.clone();
@@ -71,7 +71,7 @@ fn replicas_are(cluster: &Cluster, brokers: &[i32]) -> Result<(), String> {
     Ok(())
 }
 
-/// Removed replicas leave the directory, at once by name and a little later for good.
+/// A removed replica's directory is renamed at once and deleted a little later.
 fn is_gone(cluster: &Cluster, broker: i32) -> Result<(), String> {
     let dir = &cluster.node(broker).log_dir;
     let left = |number: usize| dir.join(format!("{TOPIC}-{number}")).exists();
@@ -112,7 +112,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
             std::process::Command::new(zwirn).args(args.split_whitespace()).output()
         })
     };
-    // Fewer replicas, then other ones, then all.
+    // The plans reduce the replicas, replace them, and then use all brokers.
     let ms = ours.carry_out(&servers, &plan(&path, &[1, 2])?, &[])?.as_millis();
     replicas_are(&cluster, &[1, 2])?;
     is_gone(&cluster, 3)?;
@@ -127,14 +127,14 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     replicas_are(&cluster, &[1, 3])?;
     kafkas.run(&servers, &["--list"])?.good()?.stdout_is("No partition reassignments found.\n")?;
     notes.push(format!("by Kafka's own tool to 3 and 1: {ms} ms"));
-    // A broker that replicas are to come to hears nothing and then dies: they wait for it, and are called back.
+    // A target broker freezes and then dies. The reassignment waits for it and is cancelled.
     let others = format!("127.0.0.1:{},127.0.0.1:{}", cluster.node(1).port, cluster.node(3).port);
     cluster.freeze(2, true)?;
     let wanted = plan(&path, &[1, 2, 3])?;
     ours.run(&others, &["--execute", "--reassignment-json-file", &wanted])?.good()?;
     cluster.kill(2)?;
     ours.run(&others, &["--list"])?.good()?.has("adding: 2.")?;
-    // With its throttles Kafka's tool would wait for the dead broker.
+    // Kafka's tool would wait for the dead broker to clear its throttles.
     let cancel = ["--cancel", "--reassignment-json-file", &wanted, "--preserve-throttles"];
     kafkas.run(&others, &cancel)?.good()?.has("Successfully cancelled partition reassignment")?;
     replicas_are(&cluster, &[1, 3])?;
@@ -155,7 +155,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let ends = offsets.stdout.lines().filter_map(|line| line.rsplit(':').next()?.parse::<u64>().ok());
     let total: u64 = ends.sum();
     expect(total == records, || format!("{total} records are there, {records} were sent"))?;
-    notes.push(format!("{records} records sent meanwhile, {records} there, replicas equal"));
+    notes.push(format!("{records} records sent meanwhile, {records} in the topic, replicas equal"));
     leave_a_dead_broker(&mut cluster, &ours, &others, &path)?;
     cluster.stop_all(Duration::from_secs(20))?;
     cluster.done();

@@ -1,4 +1,4 @@
-//! Three controllers and three brokers that speak TLS and log in everywhere, with certificates that the binary made. A
+//! Runs three controllers and three brokers with TLS and SASL on every listener, and certificates that Zwirn created. A
 //! broker is killed and every certificate is replaced while a client writes.
 
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     wait_until(SOON, "a topic with three replicas", || {
         topics(&servers, "--create --partitions 1 --replication-factor 3 --config min.insync.replicas=2").map(drop)
     })?;
-    // `… Leader: 4 …`, and the ISR with three members.
+    // The output has `… Leader: 4 …` and an ISR of three.
     let leader = |cluster: &Cluster, is_whole: bool| -> Result<i32, String> {
         let said = topics(&cluster.bootstrap(), "--describe")?.stdout;
         let word = |name: &str| said.split(name).nth(1).and_then(|rest| rest.split_whitespace().next());

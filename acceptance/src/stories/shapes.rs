@@ -1,5 +1,5 @@
-//! Clusters of other shapes than three combined nodes with a static quorum, and lives that they lead: roles apart,
-//! quorums formatted as dynamic, several directories, disks that were replaced, logs of many segments.
+//! Tests clusters other than three combined nodes with a static quorum: separate roles, dynamic quorums, several
+//! directories, replaced disks, and logs with many segments.
 
 use std::fs;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::cluster::{Cluster, DIRECTORIES, files_under};
 use super::{Env, expect, wait_until};
 
-/// One controller and two brokers, each a process of its own.
+/// One controller and two brokers run as separate processes.
 pub fn roles_apart(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = Cluster::prepare_as(env, "roles-apart", &|plan| match plan.id {
         1 => format!(
@@ -24,7 +24,7 @@ pub fn roles_apart(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     for id in 1..=3 {
         cluster.format(env, id, &[])?;
     }
-    // Brokers may be there before their controller.
+    // Brokers may start before their controller.
     for id in [3, 2, 1] {
         cluster.start_node(id)?;
     }
@@ -35,7 +35,7 @@ pub fn roles_apart(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         ["topics", "--bootstrap-server", &servers, "--create", "--topic", "apart", "--replication-factor", "2"];
     env.zwirn(&create)?.good()?;
     produce_and_read(env, &cluster, "apart", "one\ntwo\n", "one\ntwo\n")?;
-    // The controller's death stops nothing that runs.
+    // Brokers keep serving when the controller dies.
     cluster.kill(1)?;
     produce_and_read(env, &cluster, "apart", "three\n", "one\ntwo\nthree\n")?;
     cluster.start_node(1)?;
@@ -55,7 +55,7 @@ pub fn roles_apart(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     Ok(())
 }
 
-/// `--initial-controllers`: the voters are in the log, with their directories, and no file names them.
+/// With `--initial-controllers`, the voters and their directories are in the log, and no file names them.
 pub fn dynamic_quorum(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = Cluster::prepare_as(env, "dynamic-quorum", &|plan| {
         format!("process.roles=broker,controller\n{}{}", plan.dynamic_voters(), plan.combined_listeners())
@@ -108,8 +108,8 @@ pub fn disk_replaced(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     produce_and_read(env, &cluster, "read", "after\n", "before\nafter\n")?;
     cluster.replicas_are_equal("read-0", "00000000000000000000.log")?;
     let snapshots = files_under(&old.join("__cluster_metadata-0"), ".checkpoint").len();
-    notes.push(format!("48 partitions whole again on an empty disk; {snapshots} snapshots of the metadata there"));
-    // Once more, by all of them at once.
+    notes.push(format!("48 partitions restored on an empty disk, which has {snapshots} metadata snapshots"));
+    // All nodes then restart at once.
     for id in 1..=3 {
         cluster.kill(id)?;
     }
@@ -125,7 +125,7 @@ pub fn disk_replaced(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     Ok(())
 }
 
-/// Many small segments in two directories; the oldest go, and a consumer that asks for them gets what is left.
+/// Writes many small segments in two directories. Retention deletes the oldest, and a consumer gets what is left.
 pub fn segments(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = Cluster::prepare_as(env, "segments", &|plan| {
         format!(
@@ -164,7 +164,7 @@ pub fn segments(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     };
     let latest = offsets("-1")?;
     expect(latest.iter().sum::<u64>() == records, || format!("{records} records sent, ends are {latest:?}"))?;
-    // As in Apache Kafka, the first look at retention comes half a minute after the start.
+    // As in Apache Kafka, the first retention check runs half a minute after the start.
     wait_until(Duration::from_secs(45), "old segments to be deleted", || {
         let earliest = offsets("-2")?;
         expect(earliest.iter().all(|o| *o > 0), || format!("first offsets {earliest:?}"))
@@ -186,7 +186,7 @@ pub fn segments(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     Ok(())
 }
 
-/// What an operator may have done wrong is refused at the start, in one sentence that names it.
+/// A node must refuse an operator's mistake at the start, with one sentence that names it.
 pub fn refused_at_start(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut cluster = Cluster::prepare(env, "refused-at-start", "")?;
     let config = |cluster: &Cluster, id: i32| cluster.node(id).properties.to_string_lossy().into_owned();
@@ -214,9 +214,9 @@ pub fn refused_at_start(env: &Env, notes: &mut Vec<String>) -> Result<(), String
         cluster.start_node(id)?;
     }
     cluster.wait_for_brokers(3)?;
-    // The same file again: its directory is locked.
+    // A second node with the same file finds the directory locked.
     refused(&[&two], &[&other, ".lock"])?;
-    // A directory of another cluster.
+    // This directory belongs to another cluster.
     let foreign = cluster.dir.join("foreign");
     let path = foreign.to_string_lossy().into_owned();
     cluster.kill(3)?;
@@ -253,7 +253,7 @@ fn produce_and_read(env: &Env, cluster: &Cluster, topic: &str, lines: &str, all:
              --timeout-ms 1500"
         );
         let wanted = wanted - read.lines().count().min(wanted);
-        // What is expected of the last partition is read without waiting for more.
+        // The expected records of the last partition are read without waiting for more.
         let enough = if partition + 1 == partitions { format!(" --max-messages {wanted}") } else { String::new() };
         read.push_str(&env.line(&(line + &enough))?.stdout);
     }

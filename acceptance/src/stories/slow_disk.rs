@@ -1,4 +1,4 @@
-//! A disk that does not come back from an fsync: what needs none goes on.
+//! Blocks an fsync and checks that work which needs no fsync continues.
 
 use std::fs;
 use std::process::Command;
@@ -10,7 +10,7 @@ use crate::missing::require;
 use crate::process::output;
 
 const SOON: Duration = Duration::from_secs(30);
-/// Calls of the C library that wait as long as a file is there.
+/// These wrappers of C library calls block as long as a gate file exists.
 const GATE: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -70,7 +70,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         let answer = produce("usual")?;
         expect(answer == (0, offset), || format!("record {offset} while the disk is busy: {answer:?}"))?;
     }
-    // What takes a second is remembered.
+    // The node records an fsync that takes a second or more.
     std::thread::sleep(Duration::from_millis(1_500));
     expect(!flushed.is_finished(), || "a record is acknowledged that is not on the disk".to_owned())?;
     fs::remove_file(&gate).map_err(|e| e.to_string())?;

@@ -1,6 +1,6 @@
-//! The swap: Apache Kafka on the directories of a Zwirn cluster and Zwirn on those of Apache Kafka, with the same
-//! properties files, several times in a row; and clusters in which both are at work at once. One client lives through
-//! all of it (`acceptance/java/SwapClient.java`) and knows what every partition must hold.
+//! Runs Apache Kafka on a Zwirn cluster's directories and the reverse, with the same properties files, several times in
+//! a row and also in mixed clusters. One client (`acceptance/java/SwapClient.java`) runs throughout and knows what
+//! every partition must hold.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use super::process::Dialogue;
 use super::{Env, Side, expect, kafka_tools, wait_until, wire};
 use crate::jars::Kafka as Jars;
 
-/// Small everywhere, so that a few seconds are enough for snapshots, rolls and internal topics.
+/// These limits are small, so that snapshots, rolls and internal topics take only seconds.
 const SETTINGS: &str = "\
     metadata.log.max.record.bytes.between.snapshots=4096\n\
     offsets.topic.num.partitions=2\n\
@@ -22,7 +22,7 @@ const SETTINGS: &str = "\
 pub(super) const NODES: [i32; 3] = [1, 2, 3];
 const ANSWER_MAX: Duration = Duration::from_secs(150);
 
-/// How the nodes come to their end.
+/// How the nodes are stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     Stop,
@@ -35,18 +35,18 @@ use Side::{Kafka, Zwirn};
 /// A cluster, and the client that watches it.
 pub(super) struct Swap<'a> {
     env: &'a Env,
-    /// Whose brokers those of Kafka are; the client is of our own version.
+    /// The Apache Kafka version of the brokers. The client always has the current version.
     kafka: &'a Jars,
     pub cluster: Cluster,
     client: Dialogue,
     /// What the client saw before the last stop.
     seen: Option<String>,
-    /// Who runs on each node.
+    /// The implementation on each node.
     pub sides: [Side; 3],
     pub round: u32,
-    /// How those before came to their end.
+    /// How the previous nodes were stopped.
     ended: End,
-    /// As last committed, by a coordinator of Kafka's.
+    /// The offsets that a Kafka coordinator committed last.
     committed: Option<u32>,
     started: Instant,
 }
@@ -88,7 +88,7 @@ impl<'a> Swap<'a> {
         }
     }
 
-    /// It answers itself, and counts itself in.
+    /// The node responds and lists itself.
     pub fn wait_for_node(&self, id: i32) -> Result<Duration, String> {
         wait_until(Duration::from_secs(60), &format!("node {id} to serve"), || {
             let brokers = wire::metadata(self.cluster.node(id).port, "no-such-topic")?.brokers;
@@ -103,7 +103,7 @@ impl<'a> Swap<'a> {
         }
     }
 
-    /// Whoever finds what the other left in order has nothing to say about it.
+    /// After a clean shutdown of the other implementation, a node must log no complaints.
     fn finds_no_damage(&self, id: i32) -> Result<(), String> {
         let says = self.cluster.output_of(id);
         let is_known = |line: &&str| line.contains("Non-monotonic update of high watermark");
@@ -135,7 +135,7 @@ impl<'a> Swap<'a> {
         }
     }
 
-    /// One side takes over, is looked at, works a little, and goes.
+    /// One implementation takes over, is checked, does some work, and stops.
     fn life(&mut self, side: Side, end: End, notes: &mut Vec<String>) -> Result<(), String> {
         self.round += 1;
         let begun = Instant::now();
@@ -167,7 +167,7 @@ impl<'a> Swap<'a> {
         self.ask("send 40")?;
         self.ask(&format!("change {round}"))?;
         if side == Kafka {
-            // Only there, so far, is a coordinator.
+            // This part runs only with Apache Kafka's coordinator.
             if let Some(offset) = self.committed {
                 self.ask(&format!("committed {offset}"))?;
             }
@@ -182,7 +182,7 @@ impl<'a> Swap<'a> {
     }
 }
 
-/// `zwirn storage check` finds nothing against directories that either side left.
+/// `zwirn storage check` must accept the directories of either implementation.
 fn can_be_taken_over(env: &Env, cluster: &Cluster) -> Result<(), String> {
     NODES.iter().try_for_each(|id| {
         let dir = cluster.node(*id).log_dir.to_string_lossy().into_owned();
@@ -190,7 +190,7 @@ fn can_be_taken_over(env: &Env, cluster: &Cluster) -> Result<(), String> {
     })
 }
 
-/// Lines that only one of two texts has.
+/// Returns the lines that only one of two texts has.
 fn difference(before: &str, now: &str) -> String {
     let gone = before.lines().filter(|l| !now.lines().any(|n| n == *l)).map(|l| format!("  - {l}"));
     let new = now.lines().filter(|l| !before.lines().any(|b| b == *l)).map(|l| format!("  + {l}"));
@@ -205,13 +205,13 @@ pub(super) fn dynamic_quorum(plan: &Plan) -> String {
     format!("process.roles=broker,controller\n{}{}{SETTINGS}", plan.dynamic_voters(), plan.combined_listeners())
 }
 
-/// Static voters, directories that Zwirn formatted; clean stops and kills.
+/// Uses static voters and directories that Zwirn formatted, with clean stops and kills.
 pub fn swapped(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let cluster = static_cluster(env, "swap")?;
     rounds(env, cluster, &[(Zwirn, Stop), (Kafka, Stop), (Zwirn, Kill), (Kafka, Kill)], notes)
 }
 
-/// A quorum whose voters are in the log, in directories that Kafka formatted.
+/// Uses a dynamic quorum and directories that Kafka formatted.
 pub fn swapped_dynamic(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let cluster = dynamic_cluster(env, "swap-dynamic")?;
     rounds(env, cluster, &[(Kafka, Stop), (Zwirn, Kill)], notes)
@@ -226,7 +226,7 @@ fn dynamic_cluster(env: &Env, name: &str) -> Result<Cluster, String> {
     Ok(cluster)
 }
 
-/// Lives of the cluster, one after the other, under a producer that hears only that brokers come and go.
+/// Restarts the cluster several times under a producer, which sees only brokers coming and going.
 fn rounds(env: &Env, cluster: Cluster, lives: &[(Side, End)], notes: &mut Vec<String>) -> Result<(), String> {
     let mut swap = Swap::new(env, cluster)?;
     swap.start_all(lives[0].0)?;
@@ -239,7 +239,7 @@ fn rounds(env: &Env, cluster: Cluster, lives: &[(Side, End)], notes: &mut Vec<St
     for (side, end) in &lives[1..] {
         swap.life(*side, *end, notes)?;
     }
-    // Once more, to see what the last of them left.
+    // One more start checks what the last nodes left.
     let last = if lives[lives.len() - 1].0 == Zwirn { Kafka } else { Zwirn };
     swap.start_all(last)?;
     swap.ask("isr 3")?;
@@ -253,13 +253,13 @@ fn rounds(env: &Env, cluster: Cluster, lives: &[(Side, End)], notes: &mut Vec<St
     Ok(())
 }
 
-/// Snapshots of the metadata on the first node, and on all.
+/// Counts the metadata snapshots on the first node, and on all nodes.
 fn snapshots(cluster: &Cluster) -> (usize, usize) {
     let count = |id: i32| files_under(&cluster.node(id).log_dir, ".checkpoint").len();
     (count(1), NODES.iter().map(|id| count(*id)).sum())
 }
 
-/// All replicas of what was written hold the same bytes, and Kafka's own checks have nothing to say.
+/// All replicas must hold the same bytes and pass Kafka's own checks.
 fn equal_and_sane(env: &Env, cluster: &Cluster) -> Result<(), String> {
     for log in files_under(&cluster.node(1).log_dir, ".log") {
         let name = |path: Option<&Path>| path.and_then(Path::file_name).map(|n| n.to_string_lossy().into_owned());
@@ -271,7 +271,7 @@ fn equal_and_sane(env: &Env, cluster: &Cluster) -> Result<(), String> {
     kafka_tools::sanity_check(env, cluster).map(drop)
 }
 
-/// One node after the other becomes one of Kafka's, and then one of Zwirn's again, while records flow.
+/// Each node in turn changes to Apache Kafka and then back to Zwirn, under load.
 pub fn mixed(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let mut swap = begin_mixed(env, static_cluster(env, "swap-mixed")?)?;
     for (side, end) in [(Kafka, Stop), (Zwirn, Kill)] {
@@ -282,8 +282,8 @@ pub fn mixed(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     end_mixed(swap, notes)
 }
 
-/// Nodes of either side come and go in an order that a seed decides, one at a time or all at once, for as long as
-/// somebody likes to wait: `cargo xtask swap`.
+/// `cargo xtask swap`: replaces nodes with either implementation, one at a time or all at once, in an order that a seed
+/// decides.
 pub fn wander(env: &Env, seed: u64, steps: u32, notes: &mut Vec<String>) -> Result<(), String> {
     let mut random = dice(seed);
     let is_dynamic = random(2) == 0;
@@ -305,7 +305,7 @@ pub fn wander(env: &Env, seed: u64, steps: u32, notes: &mut Vec<String>) -> Resu
     end_mixed(swap, notes)
 }
 
-/// Numbers below the one asked for.
+/// Returns random numbers below a given bound.
 pub(super) fn dice(seed: u64) -> impl FnMut(u64) -> u64 {
     let mut state = seed;
     move |n: u64| {
@@ -342,7 +342,7 @@ pub(super) fn end_mixed(mut swap: Swap<'_>, notes: &mut Vec<String>) -> Result<(
     Ok(())
 }
 
-/// All end, and others take their places.
+/// Stops all nodes and starts others in their place.
 fn replace_all(swap: &mut Swap<'_>, sides: [Side; 3], end: End, notes: &mut Vec<String>) -> Result<(), String> {
     let begun = Instant::now();
     swap.end_all(end)?;
@@ -356,7 +356,8 @@ fn replace_all(swap: &mut Swap<'_>, sides: [Side; 3], end: End, notes: &mut Vec<
     settle(swap, begun, &what, notes).map_err(|why| format!("{what}: {why}"))
 }
 
-/// The active controller last when Kafka comes, first when it goes: both sides are in office for a while.
+/// The active controller changes to Kafka last and changes back first, so that both implementations are active for a
+/// while.
 pub(super) fn replace_next(swap: &mut Swap<'_>, side: Side, end: End, notes: &mut Vec<String>) -> Result<(), String> {
     let active: i32 = swap.ask("controller")?.trim().parse().map_err(|e| format!("active controller: {e}"))?;
     let open: Vec<i32> = NODES.into_iter().filter(|id| swap.sides[*id as usize - 1] != side).collect();
@@ -379,12 +380,12 @@ pub(super) fn replace_one(
     swap.end_node(id, end)?;
     swap.start_node(id, side)?;
     let what = format!("after {end:?} of {before:?} node {id} is {side:?}");
-    // Until then the ISR may look as it did before the end.
+    // Until then, the ISR may still be the one from before the stop.
     let serves = swap.wait_for_node(id).map(drop);
     serves.and_then(|()| settle(swap, begun, &what, notes)).map_err(|why| format!("{what}: {why}"))
 }
 
-/// Whole again, and everything works.
+/// Waits until the cluster is complete, and checks that everything works.
 fn settle(swap: &mut Swap<'_>, begun: Instant, what: &str, notes: &mut Vec<String>) -> Result<(), String> {
     swap.round += 1;
     swap.ask("isr 3")?;

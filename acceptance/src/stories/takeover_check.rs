@@ -1,5 +1,5 @@
-//! `zwirn takeover check` and the server's own look, beside a real Apache Kafka: first a node that can be taken over as it
-//! is, then the same node with almost everything that is not served yet.
+//! Tests `zwirn takeover check` and the server's own check on a real Apache Kafka node. The node is first one that
+//! Zwirn can take over, and then one that uses almost every unsupported feature.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +22,8 @@ fn plain(plan: &Plan) -> String {
     format!("process.roles=broker,controller\n{}{}{SETTINGS}", plan.static_voters(1), plan.combined_listeners())
 }
 
-/// What the second life of the node has besides; `port` is free, `classes` has those of a storage that keeps nothing.
+/// The further settings for the node's second start. `port` is free, and `classes` holds a remote storage that keeps
+/// nothing.
 fn rich(port: u16, listeners: &str, classes: &str) -> String {
     format!(
         "listeners={listeners},SECURE://127.0.0.1:{port}\n\
@@ -41,7 +42,7 @@ fn rich(port: u16, listeners: &str, classes: &str) -> String {
     )
 }
 
-/// Lines that the look at the running cluster must have, and at the files.
+/// The lines that the check must print for the running cluster, and for the files.
 const RUNNING: &[&str] = &[
     "REFUSED  share groups",
     "g-share): their consumers would stop",
@@ -103,7 +104,7 @@ impl Node<'_> {
             .good()?
             .has("ok       classic groups")?
             .has("Can be taken over as it is.")?;
-        // A JVM at work is in the way of everything that would touch its files.
+        // A running JVM must block every command that would touch its files.
         self.check_files(&[])?.code_is(1)?.has("in use")?;
         refused(&self.server(&[])?, "a running process holds .lock")?;
         self.stop()?;
@@ -133,7 +134,7 @@ impl Node<'_> {
         FILES.iter().try_fold(said, |said, line| said.has(line))?;
         let before = self.content();
         refused(&self.server(&[])?, "remote.log.storage.system.enable")?;
-        // The keys are gone, but not what they were for.
+        // The keys are removed, but the data that they produced remains.
         fs::write(&self.properties, &was).map_err(|e| e.to_string())?;
         refused(&self.server(&[])?, "set zwirn.takeover.accept=share-groups,tiered-topics")
             .or_else(|_| refused(&self.server(&[])?, "set zwirn.takeover.accept=tiered-topics,share-groups"))?;
@@ -144,17 +145,17 @@ impl Node<'_> {
         self.start_zwirn()?;
         self.reads("plain")?;
         self.stop()?;
-        // And back: the share group is where it was.
+        // Back on Apache Kafka, the share group is unchanged.
         self.start_kafka()?;
         let list = format!("--bootstrap-server {} --list", self.servers);
-        // Until its coordinator has loaded them, a JVM lists no groups.
+        // A JVM lists no groups until its coordinator has loaded them.
         wait_until(Duration::from_secs(30), "the share group", || {
             self.env.kafka_line("consumer.group.ShareGroupCommand", &list)?.good()?.has("g-share").map(drop)
         })?;
         self.stop()
     }
 
-    /// Compiles it, and returns the directory to load it from.
+    /// Compiles the remote storage and returns its class directory.
     fn storage_class(&self) -> Result<String, String> {
         let kafka = self.env.kafka.as_ref().map_err(String::from)?;
         let dir = self.cluster.dir.join("classes");
@@ -190,7 +191,7 @@ impl Node<'_> {
         self.env.zwirn(&[&["takeover", "check", "--config", &self.properties][..], more].concat())
     }
 
-    /// One that is expected to end by itself.
+    /// Runs a node that is expected to exit by itself.
     fn server(&self, more: &[&str]) -> Result<Output, String> {
         self.env.zwirn(&[&["server", &self.properties][..], more].concat())
     }
@@ -230,7 +231,7 @@ impl Node<'_> {
         self.cluster.stop(1, Duration::from_secs(60)).map(drop)
     }
 
-    /// Every file of the node.
+    /// Returns every file of the node.
     fn content(&self) -> BTreeMap<String, Vec<u8>> {
         let files = files_under(&self.cluster.node(1).log_dir, "");
         files.into_iter().map(|path| (path.display().to_string(), fs::read(&path).unwrap_or_default())).collect()

@@ -1,6 +1,6 @@
-//! Transactions of Apache Kafka's own clients (`acceptance/java/TransactionClient.java`): loops that consume, produce and commit
-//! offsets, while brokers are killed; producers that are fenced, or too slow; and Kafka's tool for transactions. All of it
-//! with both ways of keeping transactions, `transaction.version` 2 and 1.
+//! Tests transactions with Apache Kafka's clients (`acceptance/java/TransactionClient.java`) and Kafka's transactions
+//! tool. It covers consume-transform-produce loops while brokers are killed, and fenced and timed-out producers, at
+//! `transaction.version` 2 and 1.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ const SETTINGS: &str = "\
     transaction.abort.timed.out.transaction.cleanup.interval.ms=1000\n\
     group.initial.rebalance.delay.ms=0\n";
 const ANSWER_MAX: Duration = Duration::from_secs(90);
-/// What the loops have to bring from one topic to the other.
+/// The number of records that the loops copy from one topic to the other.
 const RECORDS: usize = 400;
 
 pub(super) fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
@@ -54,11 +54,11 @@ fn exactly_once(
     for pump in ["a", "b"] {
         client.ask(&format!("pump {name}-{pump} {from} {to}"), ANSWER_MAX)?;
     }
-    // Until both are in the group, so that both have something to do.
+    // The story waits until both loops are in the group, so that both have work.
     std::thread::sleep(Duration::from_secs(2));
     client.ask(&format!("fill {from} {RECORDS}"), ANSWER_MAX)?;
     for (count, id) in killed.iter().enumerate() {
-        // Only when the loops are at work is there something to be lost.
+        // A kill can lose something only while the loops are working.
         client.ask(&format!("await {to} {}", 1 + count * RECORDS / 10), ANSWER_MAX)?;
         cluster.kill(*id)?;
         std::thread::sleep(Duration::from_millis(300));
@@ -73,8 +73,8 @@ fn exactly_once(
     Ok(format!("{name}: {} ({pumps}; {} killed, {:.1} s)", seen.trim(), killed.len(), started.elapsed().as_secs_f64()))
 }
 
-/// Transactions that somebody else ends: a second producer of the same id, and the clock. Kafka's tool takes seconds, so
-/// that it watches once only.
+/// Tests transactions that a second producer with the same id or a timeout ends. Kafka's tool takes seconds, so it runs
+/// only once.
 fn ends(env: &Env, cluster: &Cluster, client: &mut Dialogue, topic: &str, is_watched: bool) -> Result<(), String> {
     let before = client.ask(&format!("count {topic}"), ANSWER_MAX)?;
     client.ask(&format!("begin fenced {topic} 60000"), ANSWER_MAX)?;
@@ -101,14 +101,14 @@ fn ends(env: &Env, cluster: &Cluster, client: &mut Dialogue, topic: &str, is_wat
     expect(number(&after)? == number(&before)? + 1, || format!("{before} records became {after}"))
 }
 
-/// `kafka-transactions.sh`
+/// Runs `kafka-transactions.sh`.
 fn transactions(env: &Env, cluster: &Cluster, line: &str) -> Result<String, String> {
     let servers = cluster.bootstrap();
     let output = env.kafka_line("TransactionsCommand", &format!("--bootstrap-server {servers} {line}"))?.good()?;
     Ok(output.stdout)
 }
 
-/// An operator looks at a transaction in its partition, and ends it there.
+/// An operator inspects a transaction in its partition and aborts it there.
 fn tools(env: &Env, cluster: &Cluster, client: &mut Dialogue, topic: &str) -> Result<(), String> {
     client.ask(&format!("begin stray {topic} 60000"), ANSWER_MAX)?;
     let found = transactions(env, cluster, &format!("describe-producers --topic {topic} --partition 0"))?;
@@ -123,7 +123,7 @@ fn tools(env: &Env, cluster: &Cluster, client: &mut Dialogue, topic: &str) -> Re
     expect(!is_open, || format!("aborted, and still open:\n{again}"))
 }
 
-/// Kafka reads what we have written to `__transaction_state`, and it is all there.
+/// Kafka must be able to read everything that Zwirn wrote to `__transaction_state`.
 fn state_topic_is_kafkas(env: &Env, cluster: &mut Cluster) -> Result<(), String> {
     cluster.stop_all(Duration::from_secs(20))?;
     let node = cluster.node(1);

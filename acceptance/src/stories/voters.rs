@@ -1,5 +1,5 @@
-//! Voters of the metadata quorum come and go while the cluster serves: a quorum that begins with one controller, gets
-//! two more, one of them Apache Kafka's if there is a JVM, loses the first one, and takes it back with a new disk.
+//! Adds and removes voters while the cluster serves. The quorum starts with one controller and gets two more, one of
+//! them Apache Kafka if there is a JVM. It then loses the first and takes it back with a new disk.
 
 use std::fs;
 use std::process::Command;
@@ -24,7 +24,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     cluster.create_topic(env, "voters", 1, &[])?;
     expect(voters(env, &cluster)?.len() == 1, || "only the first one votes at the beginning".to_owned())?;
 
-    // Ours by our tool, the third by Kafka's if it is there.
+    // Zwirn's tool adds the second voter, and Kafka's tool the third if it is available.
     change(env, &cluster, "a second voter", &add_args(&cluster, 2), "Added controller 2 with directory id")?;
     let third = add_args(&cluster, 3);
     if env.can_run("a voter of Apache Kafka", &env.kafka) {
@@ -39,7 +39,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let before = voters(env, &cluster)?;
     expect(ids(&before) == [1, 2, 3], || format!("three voters, not {before:?}"))?;
 
-    // The first one is killed and its place is given away.
+    // The first voter is killed and removed.
     cluster.kill(1)?;
     wait_until(Duration::from_secs(20), "another leader of the quorum", || voters(env, &cluster).map(drop))?;
     let old = directory_of(&before, 1)?;
@@ -55,7 +55,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
 
     comes_back(env, &mut cluster, &old)?;
 
-    // Its vote counts: each of the others can go.
+    // The returned voter's vote counts, so either of the others can fail.
     for id in [2, 3] {
         let is_kafka = id == 3 && env.kafka.is_ok();
         cluster.kill(id)?;
@@ -64,14 +64,14 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         cluster.wait_for_isr("voters", 3, Duration::from_secs(60))?;
     }
     notes.push(format!("one voter became three (the third {kind}), the first was removed and joined again by itself"));
-    // A JVM that is left without a quorum waits for minutes before it ends.
+    // A JVM without a quorum takes minutes to exit.
     cluster.stop(3, Duration::from_secs(60))?;
     cluster.stop_all(Duration::from_secs(60))?;
     cluster.done();
     Ok(())
 }
 
-/// The first node, removed, gets an empty disk and joins by itself.
+/// The removed first node gets an empty disk and joins by itself.
 fn comes_back(env: &Env, cluster: &mut Cluster, old: &str) -> Result<(), String> {
     let dir = cluster.node(1).log_dir.clone();
     fs::remove_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
@@ -116,15 +116,15 @@ pub(super) fn remove_args(cluster: &Cluster, id: i32, directory: &str) -> Vec<St
     words.iter().map(|word| (*word).to_owned()).collect()
 }
 
-/// A change may have to wait: for the change before, or for the new voter to catch up.
+/// A change may have to wait for the previous change, or for the new voter to catch up.
 pub(super) fn change(env: &Env, cluster: &Cluster, what: &str, args: &[String], says: &str) -> Result<(), String> {
     let args: Vec<&str> = ["metadata-quorum"].into_iter().chain(args.iter().map(String::as_str)).collect();
     wait_until(Duration::from_secs(30), what, || env.zwirn(&args)?.good()?.has(says).map(drop))?;
-    // Nobody is asked before it is committed everywhere.
+    // The next request waits until every node has committed the change.
     voters(env, cluster).map(drop)
 }
 
-/// Id and directory of every voter, as the quorum's leader knows them.
+/// Returns every voter's id and directory id, as the quorum's leader knows them.
 pub(super) fn voters(env: &Env, cluster: &Cluster) -> Result<Vec<(i32, String)>, String> {
     let servers = cluster.bootstrap();
     let said = env.zwirn(&["metadata-quorum", "--bootstrap-server", &servers, "describe", "--replication"])?.good()?;

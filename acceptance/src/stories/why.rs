@@ -1,5 +1,5 @@
-//! What an operator asks at night: why is this so, and may I restart that node? Three nodes go through a few misfortunes, and
-//! the tools name each of them.
+//! Tests the answers to an operator's questions: why is the cluster in this state, and may I restart that node? Three
+//! nodes go through several faults, and the tools must name each one.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     wait_until(SOON, "node 1 to be needed", || {
         can_stop(1)?.code_is(1)?.has("under min.insync.replicas")?.has("bring broker 2 back").map(drop)
     })?;
-    // Its own page says the same.
+    // The node's own HTTP endpoint gives the same answer.
     let http = format!("127.0.0.1:{}", free_ports(1)?[0]);
     cluster.start_node_with(2, &["--http-listen", &http])?;
     cluster.wait_for_isr("orders", 3, SOON)?;
@@ -46,7 +46,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     env.line(&format!("{group} --bootstrap-server {servers}"))?;
     tells("--group readers", "client console-consumer at 127.0.0.1 left")?;
 
-    // All of it is remembered after everybody was gone.
+    // The history survives a restart of all nodes.
     cluster.stop_all(SOON)?;
     (1..=3).try_for_each(|id| cluster.start_node(id))?;
     cluster.wait_for_brokers(3)?;

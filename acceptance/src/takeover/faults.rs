@@ -1,5 +1,5 @@
-//! The rarer steps: a certain kind in office and killed there, partitions that move, a node that has lost its metadata
-//! log, and histories that part.
+//! The rarer steps of a takeover: killing an active controller of a chosen implementation, moving partitions, losing a
+//! node's metadata log, and diverging logs.
 
 use std::fs;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::cluster::files_under;
 use crate::env::{Side, expect};
 
 impl Field<'_> {
-    /// The active controller becomes one of this kind, and is killed while the load goes on.
+    /// Makes a node of this implementation the active controller, and kills it under load.
     pub fn killed_in_office(&mut self, side: Side) -> Result<(), String> {
         let is_there = self.shape.nodes().iter().any(|id| self.shape.is_controller(*id) && self.side(*id) == side);
         if !is_there {
@@ -22,7 +22,8 @@ impl Field<'_> {
                 if field.side(active) == side {
                     return again(field, active);
                 }
-                // Whoever comes next may be one of them. One of Kafka's that resigns prefers the lowest id, always.
+                // The next leader may be of the same kind again. A Kafka controller that resigns always prefers the
+                // lowest id.
                 field.end_node(active, if turn % 2 == 0 { End::Stop } else { End::Kill })?;
                 field.start_node(active, field.side(active))?;
                 field.wait_for_node(active)?;
@@ -59,10 +60,11 @@ impl Field<'_> {
         })
     }
 
-    /// A node's metadata log is lost but for its vote: the other kind starts there and has to fetch a snapshot.
+    /// Deletes a node's metadata log except for its vote. The other implementation starts there and must fetch a
+    /// snapshot.
     pub fn forgets(&mut self, id: i32) -> Result<(), String> {
         let side = self.side(id).other();
-        // Its leader may have been there from the beginning, and has to have dropped what came before a snapshot.
+        // The leader may have run from the start, so it must first drop the log before a snapshot.
         for round in 0..3 {
             self.ask(&format!("change forgotten-{round}"))?;
         }
@@ -86,8 +88,8 @@ impl Field<'_> {
         })
     }
 
-    /// A leader that its followers do not hear takes records, and is killed. When it comes back, as the other kind, what
-    /// it has alone must go.
+    /// A leader accepts records that its followers do not receive, and is killed. When it returns as the other
+    /// implementation, it must truncate those records.
     pub fn diverges(&mut self) -> Result<(), String> {
         let brokers = self.brokers();
         let id = self.random.one_of(&brokers);
@@ -103,7 +105,7 @@ impl Field<'_> {
             others.iter().try_for_each(|other| field.cluster.freeze(*other, false))?;
             let taken = taken?;
             killed?;
-            // Long enough for another to lead.
+            // This is long enough for another node to become leader.
             std::thread::sleep(Duration::from_secs(2));
             field.start_node(id, side)?;
             field.wait_for_node(id)?;

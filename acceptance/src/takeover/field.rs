@@ -1,4 +1,4 @@
-//! A cluster of nodes of both kinds and the load on it. Every step leaves it whole, or is a finding.
+//! A mixed cluster and its load. After every step the cluster must be healthy, or the step is a finding.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use crate::secured::Certificates;
 use crate::wire;
 
 const ANSWER_MAX: Duration = Duration::from_secs(180);
-/// A JVM that shares two cores with others takes its time to come to an end.
+/// A JVM that shares two cores with others is slow to stop.
 const STOP_MAX: Duration = Duration::from_secs(90);
 
 const STOP_ALL_MAX: Duration = Duration::from_secs(20);
@@ -23,14 +23,14 @@ const PLAIN: &str = "plain";
 /// The last byte of the first batch's leader epoch, which its checksum does not cover.
 const LEADER_EPOCH_END: usize = 15;
 
-/// How a node comes to its end.
+/// How a node is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     Stop,
     Kill,
 }
 
-/// The same seed, the same steps.
+/// The same seed gives the same steps.
 pub struct Random(pub u64);
 
 impl Random {
@@ -56,15 +56,15 @@ pub struct Field<'a> {
     pub told: &'a mut Told,
     load: Dialogue,
     sides: BTreeMap<i32, Side>,
-    /// What must be the same whoever answers.
+    /// The description of the cluster, which must not depend on the node that responds.
     facts: String,
-    /// What nodes said before they ended, without numbers, and how often.
+    /// The log lines of stopped nodes, without numbers, and how often each occurred.
     pub said: BTreeMap<String, u32>,
     started: Instant,
 }
 
 impl<'a> Field<'a> {
-    /// A cluster of Apache Kafka, whole, with its topics and the load on it.
+    /// Starts an Apache Kafka cluster with its topics and its load.
     pub fn begin(
         ground: &'a Ground,
         shape: Shape,
@@ -74,7 +74,7 @@ impl<'a> Field<'a> {
     ) -> Result<Field<'a>, String> {
         let cluster = shape.cluster(ground, &format!("takeover-{name}"))?;
         let mut command = ground.program("Load", "-Xmx512m")?;
-        // Kafka 3.9 has the new groups, but as a preview that is switched off.
+        // Kafka 3.9 has the new group protocol only as a preview that is off by default.
         let has_new_groups = !ground.kafka.version().starts_with("3.");
         command.arg(cluster.bootstrap()).arg(if has_new_groups { "all" } else { "classic" });
         let client = cluster.dir.join("client.properties");
@@ -91,12 +91,12 @@ impl<'a> Field<'a> {
         Ok(Field { ground, shape, cluster, random, told, load, sides, facts, said, started })
     }
 
-    /// All nodes, and the load.
+    /// Starts all nodes and the load.
     pub fn start(&mut self) -> Result<(), String> {
         self.start_all(&[])?;
         self.ask("topics")?;
         if self.shape.is_secured {
-            // ACLs, a token that stays open, and a user of its own for each.
+            // Creates ACLs, a long-lived delegation token, and a separate user for each client.
             self.ask("guard")?;
         }
         self.ask("start")?;
@@ -123,7 +123,7 @@ impl<'a> Field<'a> {
     }
 
     pub fn stop_all(&mut self) -> Result<(), String> {
-        // A JVM among them whose controllers are gone already would wait five minutes for their leave.
+        // A JVM whose controllers are already gone would wait five minutes for permission to shut down.
         if self.cluster.stop_all(STOP_ALL_MAX).is_err() {
             for id in self.cluster.running() {
                 self.cluster.kill(id)?;
@@ -152,7 +152,7 @@ impl<'a> Field<'a> {
         self.sides.get(&id).copied().unwrap_or(Side::Kafka)
     }
 
-    /// Whose program runs: in a control run only Apache Kafka's.
+    /// Returns the implementation that really runs, which in a control run is always Apache Kafka.
     fn program_of(&self, id: i32) -> Side {
         if self.ground.is_control { Side::Kafka } else { self.side(id) }
     }
@@ -183,7 +183,7 @@ impl<'a> Field<'a> {
         self.cluster.start_with(id, command, more)
     }
 
-    /// As docs/takeover.md has it: what Zwirn is to take over is looked at first.
+    /// As in docs/takeover.md, the check runs before Zwirn takes over a node.
     pub fn take_over(&mut self, id: i32, side: Side) -> Result<(), String> {
         if side == Side::Zwirn && !self.ground.is_control {
             let properties = self.cluster.node(id).properties.to_string_lossy().into_owned();
@@ -192,7 +192,7 @@ impl<'a> Field<'a> {
         self.start_node(id, side)
     }
 
-    /// A broker answers itself, and counts itself in; a controller listens.
+    /// A broker is up when it responds and lists itself, and a controller when it listens.
     pub fn wait_for_node(&mut self, id: i32) -> Result<(), String> {
         let is_broker = self.shape.is_broker(id);
         let running = self.cluster.running();
@@ -202,7 +202,7 @@ impl<'a> Field<'a> {
                 return Ok(());
             }
             if self.shape.is_secured {
-                // It wants a log-in; whether all is well is asked by `settle`.
+                // This listener requires a login, so `settle` does the real check.
                 return wire::connect(self.cluster.node(id).port).map(drop);
             }
             let brokers = wire::metadata(self.cluster.node(id).port, "no-such-topic")?.brokers;
@@ -230,13 +230,13 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Every ISR whole, all brokers there, nobody behind in the quorum.
+    /// Waits until all ISRs are complete, all brokers are registered, and no voter lags.
     pub fn settle(&mut self) -> Result<(), String> {
         let brokers = self.brokers().len();
         self.ask(&format!("settle {brokers}")).map(drop)
     }
 
-    /// Something happens while a transaction is open, and afterwards the cluster is whole and the same.
+    /// Runs a step while a transaction is open. Afterwards the cluster must be healthy and unchanged.
     pub fn step(&mut self, what: &str, happens: impl FnOnce(&mut Self) -> Result<(), String>) -> Result<(), String> {
         let number = self.told.steps;
         self.told.steps += 1;
@@ -267,12 +267,12 @@ impl<'a> Field<'a> {
         Ok(())
     }
 
-    /// Who is who: "KZK".
+    /// Returns one letter per node for its implementation, such as "KZK".
     fn shown(&self) -> String {
         self.sides.keys().map(|id| if self.program_of(*id) == Side::Zwirn { 'Z' } else { 'K' }).collect()
     }
 
-    /// No more load; what was acknowledged against what is read.
+    /// Stops the load and compares the acknowledged records with those that are read.
     pub fn end(mut self) -> Result<(), String> {
         self.settle()?;
         self.ask("finish")?;
@@ -291,7 +291,8 @@ impl<'a> Field<'a> {
         Ok(())
     }
 
-    /// What nodes said: our errors and what ends a virtual machine are findings, its other errors are complaints.
+    /// Classifies the nodes' logs. Zwirn's errors and a JVM's fatal errors are findings, and a JVM's other errors are
+    /// complaints.
     pub fn tell_logs(&mut self) {
         for (line, times) in std::mem::take(&mut self.said) {
             let told = format!("{times} × {line}");
@@ -327,7 +328,7 @@ impl<'a> Field<'a> {
         if self.told.findings.is_empty() { self.damage_is_seen() } else { Ok(()) }
     }
 
-    /// A comparison that notices nothing would pass every round: one bit of a leader epoch is turned, and turned back.
+    /// Proves that the comparison works: it flips one bit of a leader epoch, expects a difference, and flips it back.
     fn damage_is_seen(&self) -> Result<(), String> {
         let replica = format!("{PLAIN}-0");
         let dirs = self.shape.nodes().into_iter().flat_map(|id| self.shape.log_dirs(&self.cluster, id));
@@ -345,7 +346,7 @@ impl<'a> Field<'a> {
     }
 }
 
-/// Lines that only one of two texts has.
+/// Returns the lines that only one of two texts has.
 fn difference(before: &str, now: &str) -> String {
     let gone = before.lines().filter(|l| !now.lines().any(|n| n == *l)).map(|l| format!("  - {l}"));
     let new = now.lines().filter(|l| !before.lines().any(|b| b == *l)).map(|l| format!("  + {l}"));

@@ -1,8 +1,8 @@
-//! What nodes and clients write to their logs during a takeover: the ordinary talk of leaders that change is left out.
+//! Filters the logs of nodes and clients during a takeover, dropping the usual messages about leader changes.
 
 use crate::env::Side;
 
-/// Brokers that come and go are spoken of by everybody.
+/// Every node logs these when brokers come and go.
 const ORDINARY: &[&str] = &[
     "could not be established",
     "Connection to node",
@@ -16,7 +16,7 @@ const ORDINARY: &[&str] = &[
     "Non-monotonic update of high watermark",
     "deprecated",
     "Connection refused",
-    // What a JVM says of the same things.
+    // A JVM logs these for the same events.
     "was disconnected before the response was read",
     "Error in response for fetch request",
     "NotControllerException",
@@ -26,17 +26,17 @@ const ORDINARY: &[&str] = &[
     "Performing controller activation",
     "Attempting to close NetworkClient that has already been closed",
     "with a network exception",
-    // All nodes stopped at once.
+    // These appear when all nodes stop at once.
     "Graceful shutdown",
-    // A partition that was added to a topic.
+    // This appears when a partition is added to a topic.
     "to exist, but it was missing. Creating...",
     "the coordinator is loading",
     "The coordinator is loading",
     "This is not the correct coordinator",
     "The coordinator is not available",
-    // A retry that overtakes its elder at a new leader; what a producer cannot mend itself it reports itself.
+    // A retry can overtake an earlier batch at a new leader. The producer itself reports what it cannot repair.
     "OutOfOrderSequenceException",
-    // JVMs at their start and at their end.
+    // A JVM logs these when it starts and stops.
     "ControllerServer.raftManager()",
     "KafkaRaftManager.client()",
     "RequestMetrics$ErrorMeter",
@@ -44,7 +44,7 @@ const ORDINARY: &[&str] = &[
     "Auto topic creation failed",
     "Could not delete offsets for deleted topics",
     "Unable to cleanup state for the deleted topics",
-    // Seen where no node but JVMs was there.
+    // These also appear in a cluster of JVMs only.
     "TransactionCoordinatorFencedException",
     "Stopped loading records from",
     "Coordinator loader is closed",
@@ -54,13 +54,13 @@ const ORDINARY: &[&str] = &[
     "in UPDATE_RAFT_VOTER response",
     "assignments failed; global error",
     "handling request RequestHeader(apiKey=ASSIGN_REPLICAS_TO_DIRS",
-    // What a killed follower holds up until a JVM's controller has waited out its session.
+    // A killed follower delays these until a JVM controller has waited for its session to expire.
     "failed due to CoordinatorWriteEvent",
-    // A machine with too much to do.
+    // These appear on an overloaded machine.
     "Exceptionally slow controller event",
 ];
 
-/// Warnings and worse of a node, without what makes one of them unlike the next.
+/// Returns a node's warnings and errors, without the parts that vary between occurrences.
 pub fn worth_reading(side: Side, text: &str) -> Vec<String> {
     let words: [&str; 3] = match side {
         Side::Kafka => [" WARN ", " ERROR ", " FATAL "],
@@ -74,7 +74,7 @@ pub fn worth_reading(side: Side, text: &str) -> Vec<String> {
         if !is_loud(line) {
             continue;
         }
-        // The exception that goes with it, which says more than the line.
+        // The exception that follows the line is more informative than the line.
         let cause = lines.peek().filter(|next| !next.starts_with('[')).copied().unwrap_or_default();
         if !is_ordinary(line) && !is_ordinary(cause) {
             let cause = if cause.is_empty() { String::new() } else { format!(": {}", without_numbers(cause)) };
@@ -88,18 +88,18 @@ pub fn of_clients(text: &str) -> Vec<String> {
     worth_reading(Side::Kafka, text)
 }
 
-/// What a line of [`worth_reading`], with its side in front, says about the round.
+/// What a line of [`worth_reading`], prefixed with its implementation, means for the round.
 pub enum Weight {
     /// Something is wrong.
     Finding,
-    /// An error that a virtual machine reports and lives on with. Most are its own: `--control` shows what it says where no
-    /// other kind is near.
+    /// An error that a JVM reports and survives. Most have nothing to do with Zwirn; `--control` shows those of a pure
+    /// Kafka cluster.
     Complaint,
     Remark,
 }
 
 pub fn weight(line: &str) -> Weight {
-    // Apache Kafka's fault handlers speak of metadata that cannot be loaded or published, and of what ends the process.
+    // Apache Kafka's fault handlers report metadata that cannot be loaded or published, and fatal errors.
     if ["panicked at", " FATAL", " fault: "].iter().any(|words| line.contains(words)) {
         return Weight::Finding;
     }
@@ -110,7 +110,7 @@ pub fn weight(line: &str) -> Weight {
     }
 }
 
-/// Without time and numbers.
+/// Removes the time and all numbers.
 fn plain(line: &str) -> String {
     let from = ["WARN", "ERROR", "FATAL", "panicked"].iter().filter_map(|word| line.find(word)).min().unwrap_or(0);
     format!(" {}", without_numbers(&line[from..]))

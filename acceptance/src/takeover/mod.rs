@@ -1,9 +1,10 @@
-//! `cargo xtask takeover`: a live cluster of Apache Kafka becomes one of Zwirn and goes back, node by node, on the same
-//! directories and properties files, while clients of every kind are at work (`acceptance/java/takeover`). Nodes are stopped,
-//! killed and frozen on the way. In the end an independent ledger is compared with what consumers see, and the replicas
-//! of both kinds with each other.
+//! `cargo xtask takeover`: turns a live Apache Kafka cluster into a Zwirn cluster and back, node by node, on the same
+//! directories and properties files. Clients of every kind run meanwhile (`acceptance/java/takeover`), and nodes are
+//! stopped, killed and frozen. At the end it compares an independent ledger with what consumers see, and the replicas
+//! with each other.
 //!
-//! `rounds` says what happens to a cluster, `field` does it, `faults` are the rarer steps, `shape` lays the cluster out.
+//! `rounds` defines the scenarios, `field` performs their steps, `faults` has the rarer steps, and `shape` lays out the
+//! cluster.
 
 mod faults;
 mod field;
@@ -23,13 +24,13 @@ use crate::process;
 use crate::stages::Outcome;
 use rounds::Round;
 
-/// What a run needs of this machine.
+/// The programs that a run needs.
 struct Ground {
     env: Env,
-    /// Of the nodes. The clients are always of the newest version.
+    /// The nodes' Kafka version. The clients always have the newest.
     kafka: Kafka,
     classes: PathBuf,
-    /// Apache Kafka takes Zwirn's part as well: what is found then is its own.
+    /// In a control run Apache Kafka also takes Zwirn's part, so every finding is Kafka's own.
     is_control: bool,
 }
 
@@ -43,7 +44,7 @@ impl Ground {
         Ok(Ground { env, kafka, classes, is_control })
     }
 
-    /// One of our programs among Kafka's classes.
+    /// Returns the command for one of our Java programs, with Kafka's jars on the class path.
     fn program(&self, class: &str, heap: &str) -> Result<Command, String> {
         let kafka = self.env.kafka.as_ref().map_err(String::from)?;
         let options = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto", heap];
@@ -61,7 +62,7 @@ fn compile(root: &Path, libs: &Path, classes: &Path) -> Result<(), String> {
     process::output(javac).map(drop)
 }
 
-/// What became of a round.
+/// The result of a round.
 struct Told {
     round: String,
     version: String,
@@ -72,9 +73,9 @@ struct Told {
     silence: Duration,
     took: Duration,
     findings: Vec<String>,
-    /// Errors in the logs of virtual machines that nobody has explained yet.
+    /// Errors in the JVMs' logs that are not explained yet.
     complaints: Vec<String>,
-    /// What nodes and clients said that is worth reading, and no fault.
+    /// Log lines of nodes and clients that are worth reading but are not faults.
     remarks: Vec<String>,
 }
 
@@ -135,8 +136,8 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     }
 }
 
-/// One node there and back, with a kill in between. A busy virtual machine finds new words for old troubles, which are
-/// printed and do not fail it; the long rounds want them explained.
+/// Takes over one node and hands it back, with a kill in between. A busy JVM logs harmless errors in ever new forms, so
+/// this stage only prints them. The long rounds require an explanation.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
     if let Err(missing) = Kafka::get(root) {
         return Ok(Outcome::Skipped(missing));

@@ -1,4 +1,4 @@
-//! What happens to a cluster: rolled to Zwirn and back, or mixed for long.
+//! The scenarios of a takeover: a roll to Zwirn and back, or a long run as a mixed cluster.
 
 use std::time::{Duration, Instant};
 
@@ -10,17 +10,17 @@ use crate::env::Side;
 pub struct Round {
     pub name: &'static str,
     shape: Shape,
-    /// Apache Kafka starts with an authorizer and gets its ACLs, and has it again in the end.
+    /// Apache Kafka starts with an authorizer and gets its ACLs, and has the authorizer again at the end.
     has_acls: bool,
     course: Course,
 }
 
 enum Course {
-    /// One node there and back.
+    /// One node changes to Zwirn and back.
     Short,
-    /// All nodes there, and back.
+    /// All nodes change to Zwirn and back.
     Roll,
-    /// Steps at random, for so long.
+    /// Random steps run for this long.
     Wander(Duration),
 }
 
@@ -70,7 +70,7 @@ impl Round {
         let mut field = Field::begin(ground, self.shape, self.name, seed, told)?;
         let played = self.run(&mut field);
         if played.is_err() {
-            // What the clients and the nodes say is wanted all the more.
+            // After a failure, the logs of clients and nodes are needed most.
             let found = field.ask("findings").unwrap_or_default();
             found.lines().for_each(|line| field.finding(format!("client: {line}")));
             field.tell_logs();
@@ -100,7 +100,7 @@ impl Round {
     }
 }
 
-/// Only a cluster with an authorizer takes ACLs; Zwirn keeps them without one.
+/// Only a cluster with an authorizer accepts ACLs. Zwirn keeps them without one.
 fn make_acls(field: &mut Field<'_>) -> Result<String, String> {
     field.start_all(&AUTHORIZER)?;
     let acls = field.ask("acls make")?;
@@ -114,8 +114,8 @@ fn short(field: &mut Field<'_>) -> Result<(), String> {
     turn(field, 1, Side::Kafka, End::Stop)
 }
 
-/// Each node in turn, the active controller last on the way there and first on the way back, so that controllers of both
-/// kinds are in office; with a node killed somewhere in every other step.
+/// Changes each node in turn. The active controller goes last on the way to Zwirn and first on the way back, so that
+/// both implementations are active for a while. Every other step also kills a node.
 fn roll(field: &mut Field<'_>) -> Result<(), String> {
     for side in [Side::Zwirn, Side::Kafka] {
         loop {
@@ -142,7 +142,7 @@ fn roll(field: &mut Field<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// A node ends, and the other kind starts on its directories.
+/// Stops a node and starts the other implementation on its directories.
 pub fn turn(field: &mut Field<'_>, id: i32, side: Side, end: End) -> Result<(), String> {
     field.step(&format!("after {end:?} node {id} is {side:?}"), |field| {
         field.end_node(id, end)?;
@@ -151,7 +151,7 @@ pub fn turn(field: &mut Field<'_>, id: i32, side: Side, end: End) -> Result<(), 
     })
 }
 
-/// As [`turn`], and somewhere in the middle some node is killed and comes back.
+/// As [`turn`], and a random node is killed and restarted meanwhile.
 fn turn_and_kill(field: &mut Field<'_>, id: i32, side: Side, end: End) -> Result<(), String> {
     let nodes = field.shape.nodes();
     let victim = field.random.one_of(&nodes);
@@ -170,20 +170,20 @@ fn turn_and_kill(field: &mut Field<'_>, id: i32, side: Side, end: End) -> Result
     })
 }
 
-/// Killed, and started again as what it was.
+/// Kills a node and restarts the same implementation.
 pub fn again(field: &mut Field<'_>, id: i32) -> Result<(), String> {
     field.end_node(id, End::Kill)?;
     field.start_node(id, field.side(id))?;
     field.wait_for_node(id)
 }
 
-/// What may happen; each of them happens once before one happens again.
+/// The possible steps. Each runs once before any runs again.
 const CARDS: u32 = 9;
 
-/// Nodes of both kinds side by side, and everything that may happen to them.
+/// Runs a mixed cluster through all kinds of steps.
 fn wander(field: &mut Field<'_>, long: Duration) -> Result<(), String> {
     let until = Instant::now() + long;
-    // From now on at least one of each kind.
+    // From here on, the cluster has at least one node of each implementation.
     let nodes = field.shape.nodes();
     let first = field.random.one_of(&nodes[..3]);
     turn(field, first, Side::Zwirn, End::Stop)?;

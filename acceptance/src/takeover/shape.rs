@@ -1,4 +1,4 @@
-//! What a cluster looks like: roles together or apart, voters in the file or in the log.
+//! The layout of a cluster: combined or separate roles, and static or dynamic voters.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,17 +10,17 @@ use crate::secured::{ADD_ADMIN, Certificates};
 
 #[derive(Clone, Copy)]
 pub struct Shape {
-    /// Three controllers and three brokers instead of three nodes that are both.
+    /// The cluster has three controllers and three brokers instead of three combined nodes.
     pub is_apart: bool,
     /// The voters are in the log (`--initial-controllers`), not in `controller.quorum.voters`.
     pub is_dynamic: bool,
     /// Every node has two log directories.
     pub has_two_dirs: bool,
-    /// TLS and log-ins on every listener, and ACLs that count.
+    /// Every listener has TLS and logins, and ACLs are enforced.
     pub is_secured: bool,
 }
 
-/// Small everywhere, so that minutes are enough for snapshots, rolls, compaction and retention of the metadata log.
+/// These limits are small, so that snapshots, rolls, compaction and metadata retention happen within minutes.
 const SETTINGS: &str = "\
     metadata.log.max.record.bytes.between.snapshots=4096\n\
     metadata.log.max.snapshot.interval.ms=5000\n\
@@ -68,12 +68,12 @@ impl Shape {
         if self.has_two_dirs { vec![dir.join("a"), dir.join("b")] } else { vec![dir.to_owned()] }
     }
 
-    /// The first of them has the metadata log.
+    /// The first directory holds the metadata log.
     pub fn log_dirs(self, cluster: &Cluster, id: i32) -> Vec<PathBuf> {
         self.dirs_in(&cluster.node(id).log_dir)
     }
 
-    /// Laid out, and formatted by Apache Kafka's tool.
+    /// Lays out the cluster and formats it with Apache Kafka's tool.
     pub fn cluster(self, ground: &Ground, name: &str) -> Result<Cluster, String> {
         let nodes = self.nodes();
         let cluster = Cluster::lay_out(&ground.env, name, nodes.len(), &|plan| self.properties(plan))?;
@@ -81,7 +81,7 @@ impl Shape {
             Certificates::beside(&cluster.node(1).log_dir).make(&ground.env, nodes.len())?;
         }
         let voters = cluster.initial_controllers();
-        // A JVM each, at the same time.
+        // Each format needs a JVM, so they run in parallel.
         std::thread::scope(|scope| {
             let formats: Vec<_> = nodes
                 .iter()

@@ -1,4 +1,4 @@
-//! Both tools against one broker of Apache Kafka.
+//! Runs both tools against one Apache Kafka broker.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -10,9 +10,9 @@ use crate::process::{Output, Running, finish};
 
 pub struct Alone<'b> {
     env: &'b Env,
-    /// What stands for what in command lines.
+    /// The placeholders of command lines, and their values.
     words: Vec<(&'static str, String)>,
-    /// Command lines that each side wants run first.
+    /// The command lines that run before each side's next case.
     before: Vec<Vec<String>>,
     stdin: String,
     pub same: usize,

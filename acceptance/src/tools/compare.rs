@@ -1,7 +1,6 @@
-//! What two tools said, compared without what differs from run to run.
+//! Compares the output of two tools, ignoring what varies between runs.
 
-/// A mistake is followed by help, which each has in its own words. The names that it lists are in an order that differs
-/// from run to run.
+/// After a usage error, each tool prints its own help. The order of the names in Kafka's help varies between runs.
 pub fn difference(kafka: &str, zwirn: &str) -> Option<String> {
     if kafka == zwirn {
         return None;
@@ -31,19 +30,19 @@ pub fn difference(kafka: &str, zwirn: &str) -> Option<String> {
     Some(format!("kafka: {kafka}\nzwirn: {zwirn}"))
 }
 
-/// What is said behind the help, whose lines Kafka's parser breaks at blanks and dashes.
+/// Returns the text after the help, whose lines Kafka's parser wraps at spaces and dashes.
 fn mistake(text: &str) -> String {
     text.rsplit_once("error: ").map_or(text, |(_, mistake)| mistake).split_whitespace().collect()
 }
 
-/// Without what differs from run to run: dates, ids, moments, and where in Java something happened. Of a file that is not
-/// there Kafka says the name only.
+/// Removes what varies between runs: dates, ids, times and Java stack traces. For a missing file, Kafka prints only the
+/// name.
 pub fn masked(text: &str) -> String {
     let text = text.replace(": No such file or directory (os error 2)", "");
     without_dates(&text).lines().map(|line| format!("{}\n", without_ids(line))).collect()
 }
 
-/// The parts of what is said, sorted: Java's hash maps order by what differs here, such as paths.
+/// Sorts the parts of the output, because Java's hash maps order them by values that differ here, such as paths.
 pub fn mixed(text: &str) -> String {
     let text = masked(text);
     let is_between = |c: char| c.is_whitespace() || ",{}[]".contains(c);
@@ -52,7 +51,7 @@ pub fn mixed(text: &str) -> String {
     parts.join("\n")
 }
 
-/// Without ids and keys, each of which has letters of its own; numbers and columns do not count.
+/// Removes ids and keys, which are random, and ignores numbers and column widths.
 pub fn secrets(text: &str) -> String {
     let text = shape(text);
     let words = text.split_whitespace().map(|word| {
@@ -62,7 +61,7 @@ pub fn secrets(text: &str) -> String {
     words.collect::<Vec<_>>().join("\n")
 }
 
-/// Whether anything was said.
+/// Keeps only whether there was any output.
 pub fn silence(text: &str) -> String {
     if text.trim().is_empty() { String::new() } else { "something".to_owned() }
 }
@@ -71,7 +70,7 @@ fn without_dates(text: &str) -> String {
     let mut out = String::new();
     let mut last = "";
     for line in text.lines().filter(|line| !is_trace(line)) {
-        // Where a trace begins, the exception says again what stands above.
+        // At the start of a stack trace, the exception repeats the message above it.
         let repeats = line.split_once(": ").is_some_and(|(class, said)| class.contains('.') && last.ends_with(said));
         last = line;
         if repeats {
@@ -89,7 +88,7 @@ fn is_trace(line: &str) -> bool {
     line.starts_with("\tat ") || line.starts_with("Caused by: ") || line.starts_with("\t... ") || line.is_empty()
 }
 
-/// Numbers of ten digits and more, and UUIDs in both ways of writing them.
+/// Masks numbers of ten or more digits, and UUIDs in both notations.
 fn without_ids(line: &str) -> String {
     let mut out = String::new();
     let mut rest = line;
@@ -97,7 +96,7 @@ fn without_ids(line: &str) -> String {
         let is_uuid = |c: char| c.is_ascii_hexdigit() || c == '-';
         let len = rest.find(|c| !is_uuid(c)).unwrap_or(rest.len());
         let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
-        // What looks like an id inside of a longer word is none.
+        // Text inside a longer word is not an id.
         let is_base64 = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
         let word = rest.find(|c| !is_base64(c)).unwrap_or(rest.len());
         let begins = !line[..line.len() - rest.len()].ends_with(is_base64);
@@ -123,7 +122,7 @@ fn without_ids(line: &str) -> String {
     out
 }
 
-/// Every number is one, whatever its length, and the blanks that fill a column are one blank.
+/// Treats all numbers as equal, and a run of spaces as one.
 pub fn shape(text: &str) -> String {
     let mut out = String::new();
     for c in without_dates(text).chars() {

@@ -1,4 +1,4 @@
-//! An Apache Kafka that lets nobody in without a log-in, and asks ACLs what they may do.
+//! An Apache Kafka broker that requires a login and enforces ACLs.
 
 use super::SETTINGS;
 use crate::cluster::Cluster;
@@ -9,7 +9,7 @@ pub fn start(env: &Env) -> Result<Cluster, String> {
     secured::start(env, Side::Kafka, "tools-locked", SETTINGS)
 }
 
-/// What command lines call its address, and who speaks.
+/// The placeholders for its address and its users.
 pub fn words(cluster: &Cluster) -> Result<Vec<(&'static str, String)>, String> {
     let mut words = vec![("$B", cluster.bootstrap())];
     for (name, user, password) in

@@ -1,22 +1,23 @@
-//! `cargo xtask tools [--broker HOST:PORT] [NAME]...`: Apache Kafka's command-line tools and ours with the same command
-//! lines, and what they say compared.
+//! `cargo xtask tools [--broker HOST:PORT] [NAME]...`: runs Apache Kafka's and Zwirn's command-line tools with the same
+//! arguments and compares their output.
 //!
-//! The cases are in `acceptance/tools`, a file per subject. A line is a verb and a command line; `$B` is the broker's address,
-//! `$C` the controller's. In an ordinary file both speak with one broker of Apache Kafka: `prepare` runs ours once;
-//! `before` runs ours before each of the two that the next case compares; `stdin "text"` is what the next case reads;
-//! `same` compares every word; `like` takes all numbers for equal, which is right for measurements; `wait 2` waits so
-//! many seconds; `cut 2` runs ours and kills it after so many.
+//! The cases are in `acceptance/tools`, one file per subject. A line is a verb and a command line. `$B` is the broker's
+//! address and `$C` the controller's. In an ordinary file, both tools use one Apache Kafka broker. `prepare` runs
+//! Zwirn's tool once. `before` runs it before each side of the next case. `stdin "text"` is the next case's input.
+//! `same` compares every word. `like` treats all numbers as equal, which suits measurements. `wait 2` waits two
+//! seconds. `cut 2` runs Zwirn's tool and kills it after two seconds.
 //!
-//! In a file that begins with `locked` both speak with an Apache Kafka that lets nobody in without a log-in, as the
-//! properties `$A` of an administrator, `$U` of a user without rights, or `$W` with a wrong password have it. `mixed` and
-//! `agree` are as below; `secrets` compares without long words of random letters.
+//! In a file that starts with `locked`, the broker requires a login. The properties `$A` are an administrator's, `$U`
+//! those of a user without rights, and `$W` have a wrong password. `mixed` and `agree` are described below. `secrets`
+//! ignores long random words.
 //!
-//! A file that begins with `pair` or `pair 3` is of tools that change things: Kafka's speak with one or three nodes of
-//! Apache Kafka, ours with as many of Zwirn, and the brokers' part of an answer is compared, too. `both` and `alike` are
-//! what `same` and `like` are elsewhere, `mixed` compares the parts in any order, `agree` only where something is said
-//! and the exit code: mistakes that each explains in its own words. `prepare` runs ours with each cluster, `file NAME TEXT` makes a file in `$T`,
-//! `$B1` is the first broker alone, `$D` holds the nodes' directories (`node-1`, and its second `node-1b`), `stop 3` and `start 3` are nodes, and
-//! `differs "reason"` says that the next case does, on purpose.
+//! A file that starts with `pair` or `pair 3` tests tools that change the cluster. Kafka's tools use one or three
+//! Apache Kafka nodes and Zwirn's as many Zwirn nodes, so the brokers are compared too. `both` and `alike` correspond
+//! to `same` and `like`. `mixed` compares the parts in any order. `agree` compares only the exit code and which streams
+//! have output, for errors that each tool words differently. `prepare` runs Zwirn's tool on both clusters. `file NAME
+//! TEXT` creates a file in `$T`. `$B1` is the first broker, and `$D` holds the nodes' directories (`node-1`, and its
+//! second one `node-1b`). `stop 3` and `start 3` act on a node. `differs "reason"` marks the next case as a deliberate
+//! difference.
 
 mod alone;
 mod compare;
@@ -34,18 +35,18 @@ use alone::Alone;
 use pair::Pair;
 
 const CASES: &str = "acceptance/tools";
-/// What CI compares: what needs neither three nodes nor a JVM for each line.
+/// CI runs the files that need neither three nodes nor a JVM per line.
 const SHORT: [&str; 7] = ["cluster", "configs", "console-producer", "features", "records", "storage", "topics"];
-/// Small, and things happen soon.
+/// These settings keep things small and intervals short.
 pub const SETTINGS: &str = "\
     offsets.topic.num.partitions=5\n\
     transaction.state.log.num.partitions=5\n\
     group.initial.rebalance.delay.ms=100\n\
     group.min.session.timeout.ms=1000\n";
-/// Worth a line.
+/// A case that takes this long is reported.
 const SLOW: Duration = Duration::from_secs(10);
 
-/// Main classes of Kafka, those of `org.apache.kafka.tools` without it.
+/// Kafka's main classes. Those in `org.apache.kafka.tools` are listed without the package.
 const CLASSES: &[(&str, &str)] = &[
     ("acls", "AclCommand"),
     ("broker-api-versions", "BrokerApiVersionsCommand"),
@@ -101,7 +102,7 @@ pub fn stage(root: &Path) -> Result<Outcome, String> {
 struct Cases {
     name: String,
     text: String,
-    /// How many nodes each side has for itself; none if both speak with one broker.
+    /// The number of nodes on each side, or none if both tools use one broker.
     nodes: Option<usize>,
     is_locked: bool,
 }
@@ -125,7 +126,7 @@ impl Cases {
     }
 }
 
-/// Runs the lines; what differs goes into `faults`.
+/// Runs the lines and adds the differences to `faults`.
 fn play(cases: &Cases, faults: &mut Vec<String>, mut line: impl FnMut(&str) -> Result<(), String>) {
     let start = Instant::now();
     println!("    {}", cases.name);
@@ -195,12 +196,12 @@ fn compare(root: &Path, env: &Env, broker: Option<String>, names: &[&str]) -> Re
         }
     }
     match faults.len() {
-        0 => Ok(format!("{same} command lines say the same")),
+        0 => Ok(format!("{same} command lines have the same output")),
         n => Err(format!("{n} command lines differ, {same} say the same\n{}", faults.join("\n"))),
     }
 }
 
-/// As a shell splits them: blanks, single and double quotes.
+/// Splits a line as a shell does, at spaces and with single and double quotes.
 fn words(line: &str) -> Result<Vec<String>, String> {
     let mut out = Vec::new();
     let (mut word, mut quote, mut is_word) = (String::new(), None, false);

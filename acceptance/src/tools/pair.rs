@@ -1,4 +1,4 @@
-//! Kafka's tools against Apache Kafka, ours against Zwirn: what a user of either sees.
+//! Runs Kafka's tools against Apache Kafka and Zwirn's tools against Zwirn, as a user of either would.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub struct Pair<'p> {
     kafka: Half,
     zwirn: Half,
     stdin: String,
-    /// Why the next case differs.
+    /// The reason why the next case differs.
     differs: Option<String>,
     pub same: usize,
 }
@@ -92,7 +92,7 @@ impl<'p> Pair<'p> {
         let found = [("stdout", &theirs.stdout, &ours.stdout), ("stderr", &theirs.stderr, &ours.stderr)]
             .into_iter()
             .find_map(|(what, theirs, ours)| {
-                // Help is in words of our own, but where theirs is.
+                // Zwirn's help has its own wording, but must appear where Kafka's does.
                 if is_help && theirs.is_empty() == ours.is_empty() {
                     return None;
                 }
@@ -143,7 +143,7 @@ impl Half {
             .replace("$D", &dir)
     }
 
-    /// Without what belongs to this cluster only.
+    /// Removes the values that are specific to this cluster.
     fn masked(&self, text: &str) -> String {
         let mut text = text.replace(&self.cluster.dir.display().to_string(), "DIR");
         for node in &self.cluster.nodes {

@@ -1,5 +1,5 @@
-//! Lengths of files and functions. What is too long already stands in `xtask/lengths.txt` with its length: it may only
-//! get shorter, and nothing new joins it without a hand's writing it there.
+//! Limits the lengths of files and functions. `xtask/lengths.txt` lists the exceptions with their lengths. They may
+//! only shrink, and new ones must be added by hand.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,14 +22,14 @@ pub fn check(root: &Path, sources: &[Source], write: bool, faults: &mut Vec<Stri
         match known.get(what) {
             Some(&max) if lines <= max => {}
             Some(&max) => faults.push(format!("{what}: has grown from {max} to {lines} lines; split it")),
-            None => faults.push(format!("{what}: {lines} lines are too long; split it")),
+            None => faults.push(format!("{what}: is too long with {lines} lines; split it")),
         }
     }
     let lowered: BTreeMap<&String, usize> =
         known.iter().filter_map(|(what, &max)| Some((what, max.min(*found.get(what)?)))).collect();
     if known.iter().any(|(what, max)| lowered.get(what) != Some(max)) {
         if !write {
-            faults.push(format!("{RATCHET}: something has become shorter; run `cargo xtask tidy --write`"));
+            faults.push(format!("{RATCHET}: an entry has become shorter; run `cargo xtask tidy --write`"));
             return Ok(());
         }
         let lines: String = lowered.iter().map(|(what, lines)| format!("{what} {lines}\n")).collect();
@@ -64,7 +64,7 @@ fn too_long(sources: &[Source]) -> BTreeMap<String, usize> {
     out
 }
 
-/// Names and lengths of functions: rustfmt puts the brace that ends one at the indentation at which it began.
+/// Returns each function's name and length. rustfmt puts the closing brace at the indentation of the first line.
 fn functions(source: &Source) -> Vec<(String, usize)> {
     let mut out = Vec::new();
     let mut open: Vec<(usize, String, usize)> = Vec::new();

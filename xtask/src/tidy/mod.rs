@@ -1,8 +1,8 @@
-//! `cargo xtask tidy`: what the compiler does not check. Layers between crates and inside the broker, calls that a crate may not make,
-//! lengths of files and functions, differences from Kafka collected into a document, traces of one machine, settings that
-//! nobody reads, rules that comments cite.
+//! `cargo xtask tidy` checks what the compiler does not: the layers of crates and of the broker's components, forbidden
+//! calls, file and function lengths, generated pages, machine-specific paths, unread settings, and the replication rules
+//! that comments cite.
 //!
-//! Sources are read as text. That they are formatted by rustfmt is what makes it reliable.
+//! It reads sources as text, which is reliable because rustfmt formats them.
 
 mod components;
 mod differences;
@@ -19,7 +19,7 @@ use std::process::Command;
 
 use acceptance::{conversations, process};
 
-/// A file of the repository, by its path from the root with `/` between.
+/// A file of the repository. `path` is relative to the root and uses `/`.
 pub struct Source {
     pub path: String,
     pub text: String,
@@ -34,7 +34,7 @@ impl Source {
         self.path.contains("/generated/")
     }
 
-    /// The crate's name, or "" for what belongs to none.
+    /// Returns the crate's name, or "" for a file outside any crate.
     pub fn krate(&self) -> &str {
         match self.path.strip_prefix("crates/") {
             Some(rest) => rest.split('/').next().unwrap_or_default(),
@@ -48,7 +48,7 @@ impl Source {
         self.path.contains("/tests/") || self.path.ends_with("/tests.rs")
     }
 
-    /// Numbered lines before the tests at the end of the file, if there are any; none of a file of tests.
+    /// Returns the numbered lines before the file's test module. A test file has none.
     pub fn code_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         let lines = if self.is_test() { "" } else { self.text.as_str() };
         let mut before = "";
@@ -82,14 +82,14 @@ pub fn run(root: &Path, write: bool) -> Result<(), String> {
     Err(format!("{}\n{} faults", faults.join("\n"), faults.len()))
 }
 
-/// The text files that git knows or would take.
+/// Returns the text files that git tracks or does not ignore.
 pub fn sources(root: &Path) -> Result<Vec<Source>, String> {
     let mut git = Command::new("git");
     git.current_dir(root).args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]);
     let mut out = Vec::new();
     for path in process::output(git)?.split('\0').filter(|path| !path.is_empty()) {
         let full: PathBuf = root.join(path);
-        // What is deleted but not committed yet is listed too; what is not text is nothing for us.
+        // This skips binary files, and deleted files that git still lists.
         if let Ok(text) = fs::read_to_string(full) {
             out.push(Source { path: path.to_owned(), text });
         }
@@ -97,7 +97,7 @@ pub fn sources(root: &Path) -> Result<Vec<Source>, String> {
     Ok(out)
 }
 
-/// A line without its comment and without the contents of its string literals.
+/// Returns a line without its comment and without the contents of its string literals.
 pub fn bare(line: &str) -> String {
     let mut out = String::new();
     let mut chars = line.chars().peekable();

@@ -1,5 +1,5 @@
-//! The rules of replication, which comments cite by number: every number has its row in docs/replication.md, and every
-//! row is cited.
+//! Checks the replication rules that comments cite by number. Every number must have a row in docs/replication.md, and
+//! every row must be cited.
 
 use std::collections::BTreeSet;
 

@@ -1,14 +1,14 @@
-//! Configuration keys that are accepted must do what they say: who claims an effect in the tables has a reader.
+//! Checks that some code reads each configuration key whose table row claims an effect.
 //!
-//! The tables are read as text: a row begins with the key's name, says where the key takes effect, and ends with the
-//! field that its value is read into, if it has one.
+//! The tables are read as text. A row starts with the key's name, says where the key takes effect, and ends with the
+//! field that holds its value, if there is one.
 
 use std::collections::BTreeSet;
 
 use super::{Source, bare};
 
 const CONFIG: &str = "crates/metadata/src/config/";
-/// Who acts on settings. `tools` does so before a node starts.
+/// The crates that act on settings. `tools` does so before a node starts.
 const READERS: [&str; 7] = ["broker", "console", "credentials", "metadata", "server", "tls", "tools"];
 const TOPIC_CONFIG: &str = "crates/metadata/src/config/topic.rs";
 
@@ -61,7 +61,7 @@ impl Row<'_> {
     }
 }
 
-/// Names behind a point that are no calls.
+/// Returns the names after a dot that are not calls.
 fn fields_read(code: &str) -> Vec<String> {
     let behind_points = code.split('.').skip(1);
     let names = behind_points.filter_map(|rest| {

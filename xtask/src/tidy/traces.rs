@@ -1,15 +1,15 @@
-//! Nothing here may depend on, or tell of, the machine on which it was written.
+//! Finds paths that exist only on one developer's machine.
 
 use super::Source;
 
-/// Directories that exist on some machine only, and what is none of that machine's: Kafka's own default.
+/// These paths are Kafka's own defaults.
 const NOT_A_TRACE: [&str; 2] = ["/tmp/kafka-logs", "/tmp/kraft-combined-logs"];
 
 pub fn check(sources: &[Source], faults: &mut Vec<String>) {
-    // Put together here, or this file would have to be left out.
+    // The patterns are built at run time, so that this file passes the check.
     let traces: Vec<String> = ["tmp", "work", "root", "home"].iter().map(|dir| format!("/{dir}/")).collect();
     for source in sources {
-        // What was recorded from Apache Kafka is kept as it is.
+        // Recordings of Apache Kafka stay unchanged.
         let is_recorded = source.path.contains("/golden/");
         let is_ours = source.is_rust() || source.path.ends_with(".md") || source.path.ends_with(".toml");
         if is_recorded || !is_ours {
