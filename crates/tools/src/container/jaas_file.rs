@@ -2,16 +2,13 @@
 
 use std::io::ErrorKind;
 
-use security::jaas;
+use security::{jaas, jvm};
 
 use super::variables::{ReadFile, Variables};
 
 /// That image copies its mounted configuration directory over this one before it starts Kafka.
 const CONFIG_DIR: &str = "/opt/bitnami/kafka/config/";
 pub const FILE_NAME: &str = "kafka_jaas.conf";
-/// The variables whose options reach the JVM, in the order in which it reads them.
-const JVM_OPTIONS: [&str; 5] =
-    ["JAVA_TOOL_OPTIONS", "KAFKA_HEAP_OPTS", "KAFKA_JVM_PERFORMANCE_OPTS", "KAFKA_JMX_OPTS", "KAFKA_OPTS"];
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum JaasFile {
@@ -25,8 +22,7 @@ pub enum JaasFile {
 impl JaasFile {
     /// A file that exists but cannot be read is an error, because the fallback could be the default password.
     pub fn find(variables: &Variables, read: ReadFile<'_>) -> Result<JaasFile, String> {
-        let options: Vec<&str> = JVM_OPTIONS.iter().filter_map(|name| variables.get(name)).collect();
-        let properties = jaas::properties(&options.join(" "));
+        let properties = jvm::system_properties(&|name| variables.get(name).map(str::to_owned));
         let named = jaas::file_of(&properties);
         let standard = format!("{CONFIG_DIR}{FILE_NAME}");
         let mut missing = named.map(str::to_owned);
@@ -81,7 +77,7 @@ mod tests {
 
     #[test]
     fn any_variable_with_jvm_options_can_name_the_file() {
-        for name in JVM_OPTIONS {
+        for name in jvm::OPTION_VARIABLES {
             let env = [(name.to_owned(), "-Xmx1g -Djava.security.auth.login.config=/own.conf".to_owned())];
             let read = |path: &str| match path {
                 "/own.conf" => Ok("KafkaServer { M required; };".to_owned()),

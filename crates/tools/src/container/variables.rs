@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use metadata::config::{broker_key, parse_properties};
+use security::jvm::OPTION_VARIABLES;
 
 /// Reads a whole file.
 pub type ReadFile<'a> = &'a dyn Fn(&str) -> io::Result<String>;
@@ -60,9 +61,8 @@ const BITNAMI_OPTIONS: &[&str] = &[
 
 /// Bitnami's variables that often stay in a compose file after a move to another image.
 const LEFTOVERS: [&str; 3] = ["ALLOW_PLAINTEXT_LISTENER", "KAFKA_ENABLE_KRAFT", "KAFKA_KRAFT_CLUSTER_ID"];
-/// The variables without the prefix `KAFKA_` that matter here.
-const UNPREFIXED: [&str; 5] =
-    ["CLUSTER_ID", "CLUSTER_ID_FILE", "STORAGE_FORMAT_ARGS", "ALLOW_PLAINTEXT_LISTENER", "JAVA_TOOL_OPTIONS"];
+/// The variables without the prefix `KAFKA_` that matter here, apart from those with JVM options.
+const UNPREFIXED: [&str; 4] = ["CLUSTER_ID", "CLUSTER_ID_FILE", "STORAGE_FORMAT_ARGS", "ALLOW_PLAINTEXT_LISTENER"];
 const CFG: &str = "KAFKA_CFG_";
 
 /// How strongly the variables suggest that the container stands in for bitnami/kafka.
@@ -85,7 +85,8 @@ impl Variables {
         file: ReadFile<'_>,
         remarks: &mut Vec<String>,
     ) -> Result<Variables, String> {
-        let is_ours = |name: &str| name.starts_with("KAFKA_") || UNPREFIXED.contains(&name);
+        let is_ours =
+            |name: &str| name.starts_with("KAFKA_") || UNPREFIXED.contains(&name) || OPTION_VARIABLES.contains(&name);
         let mut all: BTreeMap<String, String> = env.filter(|(name, _)| is_ours(name)).collect();
         for arg in args {
             let (name, value) = arg.split_once('=').ok_or_else(|| format!("{arg}: expected NAME=VALUE"))?;
