@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::enums::config_operation;
 use protocol::error::ErrorCode;
 use protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 
@@ -134,22 +135,20 @@ impl Loggers {
     }
 
     fn check(config: &AlterableConfig<'_>) -> Result<(&'static str, Option<LogLevel>), (ErrorCode, String)> {
-        const SET: i8 = 0;
-        const DELETE: i8 = 1;
         let name = config.name.as_ref();
         let known = LOGGERS.iter().map(|(known, _)| *known).find(|known| *known == name);
         let missing = || (ErrorCode::InvalidConfig, format!("Logger {name} does not exist!"));
         let invalid = |why: String| Err((ErrorCode::InvalidRequest, why));
         match (config.config_operation, config.value.as_deref()) {
-            (SET, None) => invalid(format!("Null value not supported for : {name}")),
-            (SET, Some(level)) => {
+            (config_operation::SET, None) => invalid(format!("Null value not supported for : {name}")),
+            (config_operation::SET, Some(level)) => {
                 let known = known.ok_or_else(missing)?;
                 let found = LEVELS.iter().find(|(name, _)| *name == level).map(|(_, level)| *level);
                 let valid = || LEVELS.map(|(name, _)| name).join(", ");
                 let unknown = || format!("Cannot set the log level of {name} to {level}: valid are {}", valid());
                 Ok((known, Some(found.ok_or_else(|| (ErrorCode::InvalidConfig, unknown()))?)))
             }
-            (DELETE, _) => match known.ok_or_else(missing)? {
+            (config_operation::DELETE, _) => match known.ok_or_else(missing)? {
                 ROOT => invalid("Removing the log level of the root logger is not allowed".to_owned()),
                 known => Ok((known, None)),
             },

@@ -1,5 +1,6 @@
 //! Handles DescribeQuorum from admin clients, and UpdateRaftVoter, with which voters report their current endpoints.
 
+use protocol::enums::kraft_version;
 use protocol::error::ErrorCode;
 use protocol::messages::{
     DescribeQuorumRequest, DescribeQuorumResponse, UpdateRaftVoterRequest, UpdateRaftVoterResponse,
@@ -77,7 +78,7 @@ impl Quorum {
         let Some(high_watermark) = leader.high_watermark.filter(|_| leader.change.is_none()) else {
             return Err(ErrorCode::RequestTimedOut);
         };
-        let is_dynamic = kraft_version >= 1;
+        let is_dynamic = kraft_version >= kraft_version::DYNAMIC_VOTERS;
         if is_dynamic && voters_offset.is_none_or(|offset| offset >= high_watermark) {
             return Err(ErrorCode::RequestTimedOut);
         }

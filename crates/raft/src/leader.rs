@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::enums::kraft_version;
 use protocol::time::Now;
 
 use crate::config::{PlantedFaults, QuorumConfig};
@@ -94,7 +95,9 @@ pub struct Leader {
 impl Leader {
     pub fn new(own: Voter, voters: &VoterSet, kraft_version: i16, start: i64, cfg: &QuorumConfig, now: Now) -> Self {
         let mut leader = Self {
-            volatile_voters: (kraft_version == 0).then(|| voters.updated_ignoring_directory(own.clone())).flatten(),
+            volatile_voters: (kraft_version == kraft_version::STATIC_VOTERS)
+                .then(|| voters.updated_ignoring_directory(own.clone()))
+                .flatten(),
             own,
             change: None,
             epoch_start_offset: start,

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use protocol::enums::kraft_version;
 use protocol::wire::Uuid;
 use storage::{DiskRef, FlushWork};
 
@@ -51,7 +52,7 @@ pub fn render(state: &ElectionState, voters: &VoterSet, kraft_version: i16) -> S
     let leader = state.leader.unwrap_or(-1);
     let epoch = state.epoch;
     let voted = state.voted.map_or(-1, |key| key.id);
-    if kraft_version == 0 {
+    if kraft_version == kraft_version::STATIC_VOTERS {
         let voters: Vec<String> = voters.ids().map(|id| format!("{{\"voterId\":{id}}}")).collect();
         let voters = voters.join(",");
         format!(

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::io;
 
+use protocol::enums::kraft_version;
 use protocol::time::Now;
 use storage::FlushWork;
 
@@ -192,7 +193,7 @@ impl Quorum {
         let last = id.offset - 1;
         let mut head = vec![ControlRecord::snapshot_header(last_timestamp)];
         let kraft_version = self.history.kraft_version_at(last);
-        if kraft_version >= 1 {
+        if kraft_version >= kraft_version::DYNAMIC_VOTERS {
             head.push(ControlRecord::kraft_version(kraft_version));
             head.extend(self.history.voters_at(last).map(ControlRecord::voters));
         }

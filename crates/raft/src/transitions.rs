@@ -1,5 +1,6 @@
 //! Role changes and each role's timed work (Kafka's `QuorumState` and the `poll…` methods of `KafkaRaftClient`).
 
+use protocol::enums::kraft_version;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
@@ -155,7 +156,7 @@ impl Quorum {
     /// With kraft.version 0, each leader is told once.
     fn should_update_voter(&self) -> bool {
         let Role::Follower(follower) = &self.role else { return false };
-        if self.history.kraft_version() >= 1 {
+        if self.history.kraft_version() >= kraft_version::DYNAMIC_VOTERS {
             self.history.voters().needs_update(&self.own_voter())
         } else {
             !follower.has_updated_leader
@@ -354,7 +355,7 @@ impl Quorum {
         let ids: Vec<i32> = voters.ids().collect();
         let mut records = vec![control::ControlRecord::leader_change(self.cfg.node_id, &ids, granting)];
         let kraft_version = self.history.kraft_version();
-        if kraft_version >= 1 {
+        if kraft_version >= kraft_version::DYNAMIC_VOTERS {
             let own = self.own_voter();
             let only_in_bootstrap = self.history.voters_offset() == Some(-1);
             if only_in_bootstrap || voters.needs_update(&own) {

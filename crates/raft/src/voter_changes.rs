@@ -5,6 +5,7 @@
 //! committed, so that the majorities of consecutive sets overlap. The checks, their order and their errors match
 //! Kafka's `AddVoterHandler` and `RemoveVoterHandler`.
 
+use protocol::enums::kraft_version;
 use protocol::error::ErrorCode;
 use protocol::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, ApiVersionsResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
@@ -156,7 +157,7 @@ impl Quorum {
             return Err((ErrorCode::RequestTimedOut, Some(message)));
         };
         let kraft_version = self.history.kraft_version();
-        if kraft_version < 1 {
+        if kraft_version < kraft_version::DYNAMIC_VOTERS {
             let message = format!("changing the voters requires kraft.version 1, but the level is {kraft_version}");
             return Err((ErrorCode::UnsupportedVersion, Some(message)));
         }
@@ -261,7 +262,10 @@ impl Quorum {
 
     /// Whether this observer should ask to become a voter.
     pub(crate) fn wants_to_join(&self) -> bool {
-        self.cfg.auto_join && self.cfg.can_be_voter && self.history.kraft_version() >= 1 && !self.is_voter()
+        self.cfg.auto_join
+            && self.cfg.can_be_voter
+            && self.history.kraft_version() >= kraft_version::DYNAMIC_VOTERS
+            && !self.is_voter()
     }
 
     /// Asks the leader to add this node. If the voter set still has the node with an earlier directory id, that entry

@@ -21,6 +21,7 @@ use coordinator::OFFSETS_TOPIC;
 use metadata::config::NodeConfig;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
+use protocol::messages::{AddPartitionsToTxnRequest, EndTxnRequest};
 use protocol::refusal::Refuse;
 use protocol::time::Now;
 use replication::{AppendRefused, PartitionKey};
@@ -44,7 +45,9 @@ pub(crate) use cluster_view::ClientClusterView;
 pub(crate) use groups::for_version as txn_offset_commit_for_version;
 pub(crate) use outcome::Outcome;
 pub(crate) use runtime::EndMarker;
-pub(crate) use transactions::{CoordinatorOp, END_TELLS_PRODUCER_FROM, MANY_TRANSACTIONS_FROM, Waiting};
+pub(crate) use transactions::{
+    AddPartitionsToTxnRequest::TRANSACTIONS_SINCE, CoordinatorOp, EndTxnRequest::TRANSACTION_V2_SINCE, Waiting,
+};
 pub(crate) use verification::{
     BlockedRequest, HeldFrame, HeldProduce, TransactionSupport, VerificationRequest, VerificationResults,
 };

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::codec::decode_all;
+use protocol::enums::list_offsets_timestamp;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use protocol::time::Now;
@@ -21,7 +22,6 @@ const PERIOD_MS: i64 = 5_000;
 /// No more partitions than this are tracked. More series would also burden Prometheus.
 const PARTITIONS_MAX: usize = 10_000;
 const CONSUMER: i32 = -1;
-const LATEST: i64 = -1;
 
 /// Invariant: `ends` has only partitions of the latest poll.
 #[derive(Default)]
@@ -70,7 +70,7 @@ impl Coordinators {
             let asked = ListOffsetsPartition {
                 partition_index,
                 current_leader_epoch: -1,
-                timestamp: LATEST,
+                timestamp: list_offsets_timestamp::LATEST,
                 ..Default::default()
             };
             let topics = by_leader.entry(partition.leader).or_default();

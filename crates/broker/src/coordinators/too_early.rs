@@ -15,7 +15,7 @@ use protocol::messages::{
 };
 use protocol::wire::Str;
 
-use super::{Coordinators, MANY_TRANSACTIONS_FROM};
+use super::Coordinators;
 use crate::gateway::{Context, HeldRequest, PutAside};
 use crate::world::World;
 
@@ -121,7 +121,9 @@ fn topic_of(cx: &Context) -> Option<&'static str> {
         ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit | ApiKey::OffsetFetch => Some(OFFSETS_TOPIC),
         ApiKey::InitProducerId | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn => Some(TRANSACTIONS_TOPIC),
         // Later versions come from brokers. Holding one would also delay unrelated requests on the same connection.
-        ApiKey::AddPartitionsToTxn if cx.reply.version < MANY_TRANSACTIONS_FROM => Some(TRANSACTIONS_TOPIC),
+        ApiKey::AddPartitionsToTxn if cx.reply.version < AddPartitionsToTxnRequest::TRANSACTIONS_SINCE => {
+            Some(TRANSACTIONS_TOPIC)
+        }
         _ => None,
     }
 }

@@ -157,7 +157,7 @@ impl Coordinators {
                 self.respond(reply, &response);
             }
             (Waiting::End(reply), TransactionResponse::Ended(Ok(next))) => {
-                let next = next.filter(|_| reply.version >= END_TELLS_PRODUCER_FROM);
+                let next = next.filter(|_| reply.version >= EndTxnRequest::TRANSACTION_V2_SINCE);
                 let response = EndTxnResponse {
                     producer_id: next.map_or(NO_ID, |p| p.id),
                     producer_epoch: next.map_or(NO_EPOCH, |p| p.epoch),
@@ -235,7 +235,7 @@ impl Coordinators {
 
     fn finish_adding(&mut self, request: u64) {
         let Some(PendingAdd { reply, mut results, .. }) = self.transactions.adds.remove(&request) else { return };
-        let response = match reply.version < MANY_TRANSACTIONS_FROM {
+        let response = match reply.version < AddPartitionsToTxnRequest::TRANSACTIONS_SINCE {
             true => AddPartitionsToTxnResponse {
                 results_by_topic_v3_and_below: results.pop().map(|r| r.topic_results).unwrap_or_default(),
                 ..Default::default()
@@ -272,8 +272,3 @@ impl Coordinators {
         }
     }
 }
-
-/// The first AddPartitionsToTxn version that batches transactions. Only brokers send these versions.
-pub(crate) const MANY_TRANSACTIONS_FROM: i16 = AddPartitionsToTxnRequest::TRANSACTIONS_SINCE;
-/// The first EndTxn version whose response has a new producer epoch (transaction version 2).
-pub(crate) const END_TELLS_PRODUCER_FROM: i16 = EndTxnRequest::TRANSACTION_V2_SINCE;

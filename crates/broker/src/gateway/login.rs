@@ -10,7 +10,7 @@ use metadata::config::SaslListener;
 use protocol::api::ApiKey;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
-use protocol::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
+use protocol::messages::{SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse};
 use protocol::refusal::{self, RefusalParams};
 use security::Principal;
 use security::sasl::{Mechanism, Refusal, Server, Step, Users};
@@ -203,7 +203,7 @@ impl Gateway {
             return None;
         };
         let session = self.connections.get_mut(conn)?.session.as_mut()?;
-        let is_bare = cx.reply.version == 0;
+        let is_bare = cx.reply.version < SaslHandshakeRequest::SASL_AUTHENTICATE_SINCE;
         session.stage = Stage::Proving { mechanism, server: Server::New(mechanism), is_bare };
         Some(response)
     }

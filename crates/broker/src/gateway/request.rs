@@ -6,6 +6,7 @@ use std::sync::Arc;
 use protocol::api::ApiKey;
 use protocol::codec::Decode;
 use protocol::header::decode_request_header;
+use protocol::messages::AddPartitionsToTxnRequest;
 use protocol::wire::{DecodeError, Reader};
 use security::Principal;
 
@@ -78,7 +79,7 @@ fn may_pipeline(head: &Head, connection: &Connection) -> bool {
     match head.key {
         ApiKey::Produce | ApiKey::WriteTxnMarkers => true,
         // Older ones are clients'.
-        ApiKey::AddPartitionsToTxn => head.version >= 4,
+        ApiKey::AddPartitionsToTxn => head.version >= AddPartitionsToTxnRequest::TRANSACTIONS_SINCE,
         // An administrator may speak with a controller directly (KIP-919).
         key => connection.kind == ListenerKind::Controller && (connection.broker.is_some() || !is_forwarded(key)),
     }

@@ -8,13 +8,13 @@ use metadata::Preprocessed;
 use metadata::config::{NodeConfig, Trial};
 use protocol::api::ApiKey;
 use protocol::codec::encode_all;
+use protocol::enums::config_resource_type::BROKER_LOGGER;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
 use protocol::time::Now;
 use protocol::wire::DecodeError;
 use security::acl::Operation;
 
-use super::describe_configs::BROKER_LOGGER;
 use super::{Call, Handled};
 use crate::authorization::NOT_AUTHORIZED;
 use crate::forwarding::{ConfigResult, Forwarder, LocalResults, respond_to_alter_configs};

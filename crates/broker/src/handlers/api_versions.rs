@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use protocol::api::ApiKey;
+use protocol::enums::kraft_version;
 use protocol::error::ErrorCode;
 use protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
@@ -36,7 +37,7 @@ pub(crate) fn handle(
         return Ok(ReplyTo { version: 0, ..call.cx.reply }.respond(&response));
     }
     let request: ApiVersionsRequest<'_> = call.decode(body)?;
-    let valid = call.version() < 3
+    let valid = call.version() < ApiVersionsRequest::CLIENT_SOFTWARE_NAME_SINCE
         || (software_is_valid(&request.client_software_name) && software_is_valid(&request.client_software_version));
     if !valid {
         let response = ApiVersionsResponse { error_code: ErrorCode::InvalidRequest.into(), ..Default::default() };
@@ -64,7 +65,7 @@ fn api_versions(
     let supported_features = metadata::features::SUPPORTED
         .iter()
         // KAFKA-17011: clients before version 4 of this response do not take a minimum of 0.
-        .filter(|feature| call.version() >= 4 || feature.min > 0)
+        .filter(|feature| call.version() >= ApiVersionsRequest::FEATURE_MIN_ZERO_SINCE || feature.min > 0)
         .map(|feature| SupportedFeatureKey {
             name: feature.name.into(),
             min_version: feature.min,
@@ -93,7 +94,7 @@ fn api_versions(
 fn finalized_features(call: &Call<'_>, quorum: &MetadataQuorum) -> impl Iterator<Item = (String, i16)> {
     let mut levels: BTreeMap<String, i16> = call.world.image.features.clone();
     let kraft_version = quorum.raft().kraft_version();
-    if kraft_version > 0 {
+    if kraft_version > kraft_version::STATIC_VOTERS {
         levels.insert(metadata::features::KRAFT_VERSION.to_owned(), kraft_version);
     }
     levels.into_iter()

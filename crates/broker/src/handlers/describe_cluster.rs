@@ -1,5 +1,6 @@
 //! DescribeCluster (KIP-700, KIP-919): brokers to those who ask a broker, controllers to those who ask a controller.
 
+use protocol::enums::endpoint_type;
 use protocol::error::ErrorCode;
 use protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
@@ -11,9 +12,6 @@ use crate::gateway::Gateway;
 use crate::quorum::MetadataQuorum;
 use crate::recorder::Recorder;
 
-const BROKERS: i8 = 1;
-const CONTROLLERS: i8 = 2;
-
 pub(crate) fn handle(
     call: &Call<'_>,
     body: &[u8],
@@ -23,18 +21,18 @@ pub(crate) fn handle(
     rng: &mut fastrand::Rng,
 ) -> Handled {
     let request: DescribeClusterRequest = call.decode(body)?;
-    let here = if call.cx.kind == ListenerKind::Broker { BROKERS } else { CONTROLLERS };
+    let here = if call.cx.kind == ListenerKind::Broker { endpoint_type::BROKER } else { endpoint_type::CONTROLLER };
     if request.endpoint_type != here {
         let (code, message) = match request.endpoint_type {
             // Version 0 did not know of types.
-            _ if call.version() == 0 => {
+            _ if call.version() < DescribeClusterRequest::ENDPOINT_TYPE_SINCE => {
                 (ErrorCode::InvalidRequest, "a controller is asked for controllers, in version 1 or newer")
             }
-            BROKERS => (
+            endpoint_type::BROKER => (
                 ErrorCode::MismatchedEndpointType,
                 "endpoints of type BROKER are asked for, and this one is of type CONTROLLER",
             ),
-            CONTROLLERS => (
+            endpoint_type::CONTROLLER => (
                 ErrorCode::MismatchedEndpointType,
                 "endpoints of type CONTROLLER are asked for, and this one is of type BROKER",
             ),
@@ -48,7 +46,9 @@ pub(crate) fn handle(
         return Ok(call.respond(&response));
     }
     let (brokers, controller_id) = match here {
-        BROKERS => (cluster_brokers(call, request.include_fenced_brokers, gateway), random_broker(call, rng)),
+        endpoint_type::BROKER => {
+            (cluster_brokers(call, request.include_fenced_brokers, gateway), random_broker(call, rng))
+        }
         _ => (cluster_controllers(call, gateway), quorum.raft().leader_and_epoch().leader.unwrap_or(-1)),
     };
     let cluster_authorized_operations = match request.include_cluster_authorized_operations {
@@ -78,7 +78,7 @@ fn cluster_brokers(call: &Call<'_>, with_fenced: bool, gateway: &Gateway) -> Vec
                 host: endpoint.host.clone().into(),
                 port: i32::from(endpoint.port),
                 rack: broker.rack.clone().map(Into::into),
-                is_fenced: broker.fenced && call.version() >= 2,
+                is_fenced: broker.fenced && call.version() >= DescribeClusterBroker::IS_FENCED_SINCE,
                 ..Default::default()
             })
         })

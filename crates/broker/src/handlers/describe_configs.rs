@@ -8,6 +8,8 @@ use metadata::config::{
     ConfigEntry, ConfigKey, ConfigSource, DynamicConfigs, describe_broker_configs, describe_broker_defaults,
     describe_client_metrics_configs, describe_group_configs, describe_topic_configs,
 };
+use protocol::enums::config_resource_type::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
+use protocol::enums::config_type;
 use protocol::error::ErrorCode;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
 use protocol::messages::describe_configs_response::{
@@ -25,12 +27,6 @@ use crate::gateway::Reply;
 use crate::loggers::{LogLevel, Loggers};
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::is_valid_topic_name;
-
-const TOPIC: i8 = ConfigResource::TOPIC;
-const BROKER: i8 = ConfigResource::BROKER;
-pub(super) const BROKER_LOGGER: i8 = 8;
-const CLIENT_METRICS: i8 = 16;
-const GROUP: i8 = 32;
 
 pub(crate) fn describe_configs(call: &Call<'_>, body: &[u8], loggers: &Loggers, holds: &mut RequestHolds) -> Handled {
     let request: DescribeConfigsRequest<'_> = call.decode(body)?;
@@ -78,7 +74,7 @@ pub(crate) fn list_config_resources(call: &Call<'_>, body: &[u8]) -> Handled {
     let request: ListConfigResourcesRequest = call.decode(body)?;
     // The first version knew of client metrics only, and asked for them without saying so.
     let wanted: &[i8] = match (call.version(), request.resource_types.as_slice()) {
-        (0, _) => &[CLIENT_METRICS],
+        (..ListConfigResourcesRequest::RESOURCE_TYPES_SINCE, _) => &[CLIENT_METRICS],
         (_, []) => &[TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP],
         (_, kinds) => kinds,
     };
@@ -149,7 +145,7 @@ fn logger((name, level): (&str, LogLevel)) -> ConfigEntry {
         source: ConfigSource::DynamicBrokerLoggerConfig,
         is_sensitive: false,
         read_only: false,
-        config_type: 0,
+        config_type: config_type::UNKNOWN,
         key: None,
         synonyms: Vec::new(),
     }

@@ -1,6 +1,7 @@
 //! Fetch: consumers and followers, with sessions (KIP-227), long polls, and file ranges instead of copies.
 
 use metadata::config::RACK_AWARE_SELECTOR;
+use protocol::enums::isolation_level;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::FetchTopic;
 use protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
@@ -16,11 +17,6 @@ use crate::replicas::{FetchAnswer, FetchWait, Replicas};
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::world::World;
 
-/// From here on the replica's id comes with its broker's epoch (KIP-903).
-const REPLICA_STATE_FROM: i16 = 15;
-/// From here on a consumer may read from any replica (KIP-392).
-const ANY_REPLICA_FROM: i16 = 11;
-
 pub(crate) fn handle(
     call: &Call<'_>,
     body: &[u8],
@@ -35,7 +31,7 @@ pub(crate) fn handle(
     let isolation = match (reader, request.isolation_level) {
         (Reader::Follower { .. }, _) => Isolation::LogEnd,
         (_, 0) => Isolation::HighWatermark,
-        (_, 1) => Isolation::Committed,
+        (_, isolation_level::READ_COMMITTED) => Isolation::Committed,
         _ => return Ok(call.refuse(&request, ErrorCode::UnknownServerError)),
     };
     let is_follower = matches!(reader, Reader::Follower { .. });
@@ -88,12 +84,12 @@ pub(crate) fn handle(
 
 fn reader_of(request: &FetchRequest<'_>, version: i16) -> Reader {
     let (replica_id, broker_epoch) = match version {
-        ..REPLICA_STATE_FROM => (request.replica_id, -1),
+        ..FetchRequest::REPLICA_STATE_SINCE => (request.replica_id, -1),
         _ => (request.replica_state.replica_id, request.replica_state.replica_epoch),
     };
     match replica_id {
         id if id >= 0 => Reader::Follower { id, broker_epoch },
-        _ => Reader::Consumer { from_any_replica: version >= ANY_REPLICA_FROM },
+        _ => Reader::Consumer { from_any_replica: version >= FetchRequest::FOLLOWER_FETCHING_SINCE },
     }
 }
 

@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator::transactions::TRANSACTIONS_TOPIC;
 use coordinator::{CONSUMER, ClientInfo, OFFSETS_TOPIC, OffsetTopic, partition_of};
+use protocol::enums::{coordinator_type, group_version, member_type};
 use protocol::error::ErrorCode;
 use protocol::header::decode_request_header;
-use protocol::messages::consumer_group_describe_response::DescribedGroup;
+use protocol::messages::consumer_group_describe_response::{DescribedGroup, Member};
+use protocol::messages::describe_groups_response::DescribedGroupMember;
 use protocol::messages::find_coordinator_response::Coordinator;
 use protocol::messages::list_groups_response::ListedGroup;
+use protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
 use protocol::messages::*;
 use protocol::wire::{DecodeError, Reader};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
@@ -22,21 +25,7 @@ use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::leader_hint;
 
-const GROUP: i8 = 0;
-const TRANSACTION: i8 = 1;
-/// From here on many coordinators are asked for at a time.
-const MANY_KEYS_FROM: i16 = 4;
-/// From here on topics go by id.
-const COMMIT_TOPIC_IDS_FROM: i16 = 10;
-/// From here on a member says which protocol it speaks.
-const MEMBER_TYPE_FROM: i16 = 1;
-/// From here on an unknown group is an error and not a dead group.
-const GROUP_NOT_FOUND_FROM: i16 = 6;
 const NOT_AVAILABLE: &str = "the coordinator's partition has no leader yet";
-/// From here on a member has to say which protocol it believes in.
-const SYNC_PROTOCOL_FROM: i16 = 5;
-/// The feature level from which on there are consumer groups.
-const CONSUMER_GROUPS_FROM: i16 = 1;
 
 fn may_be_member(call: &Call<'_>, group: &str) -> bool {
     call.authorize(Operation::Read, ResourceType::Group, group)
@@ -60,7 +49,7 @@ pub(crate) fn join_group(call: &Call<'_>, frame: &[u8], body_at: usize, coordina
 pub(crate) fn sync_group(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
     let request: SyncGroupRequest<'_> = call.decode(body)?;
     let has_protocol = request.protocol_type.is_some() && request.protocol_name.is_some();
-    if call.version() >= SYNC_PROTOCOL_FROM && !has_protocol {
+    if call.version() >= SyncGroupRequest::PROTOCOL_TYPE_SINCE && !has_protocol {
         return Ok(call.refuse(&request, ErrorCode::InconsistentGroupProtocol));
     }
     if !may_be_member(call, &request.group_id) {
@@ -115,7 +104,7 @@ pub(crate) fn find_coordinator(
     topic_creation: &mut AutoTopicCreation,
 ) -> Handled {
     let request: FindCoordinatorRequest<'_> = call.decode(body)?;
-    let keys = match call.version() < MANY_KEYS_FROM {
+    let keys = match call.version() < FindCoordinatorRequest::COORDINATOR_KEYS_SINCE {
         true => vec![&request.key],
         false => request.coordinator_keys.iter().collect(),
     };
@@ -123,11 +112,11 @@ pub(crate) fn find_coordinator(
     let mut found: Vec<Coordinator<'_>> = found.collect();
     let nobody = found.iter().filter(|found| found.error_code == ErrorCode::CoordinatorNotAvailable as i16);
     let nobody: Vec<String> = nobody.map(|found| found.key.clone().into()).collect();
-    let topic = if request.key_type == GROUP { OFFSETS_TOPIC } else { TRANSACTIONS_TOPIC };
+    let topic = if request.key_type == coordinator_type::GROUP { OFFSETS_TOPIC } else { TRANSACTIONS_TOPIC };
     if !nobody.is_empty() && coordinators.hold_for_coordinators(call.cx, body, (topic, nobody), &call.world) {
         return Ok(Reply::Later);
     }
-    if call.version() < MANY_KEYS_FROM {
+    if call.version() < FindCoordinatorRequest::COORDINATOR_KEYS_SINCE {
         let found = found.remove(0);
         let response = FindCoordinatorResponse {
             error_code: found.error_code,
@@ -158,20 +147,21 @@ fn coordinator_of(
         ..Default::default()
     };
     let denied = match key_type {
-        GROUP if !call.authorize(Operation::Describe, ResourceType::Group, key) => {
+        coordinator_type::GROUP if !call.authorize(Operation::Describe, ResourceType::Group, key) => {
             Some(ErrorCode::GroupAuthorizationFailed)
         }
-        TRANSACTION if !call.authorize(Operation::Describe, ResourceType::TransactionalId, key) => {
+        coordinator_type::TRANSACTION if !call.authorize(Operation::Describe, ResourceType::TransactionalId, key) => {
             Some(ErrorCode::TransactionalIdAuthorizationFailed)
         }
         _ => None,
     };
     if let Some(code) = denied {
-        return failed(code, if call.version() < MANY_KEYS_FROM { NOT_AUTHORIZED } else { "" });
+        let is_batched = call.version() >= FindCoordinatorRequest::COORDINATOR_KEYS_SINCE;
+        return failed(code, if is_batched { "" } else { NOT_AUTHORIZED });
     }
     let name = match key_type {
-        GROUP => OFFSETS_TOPIC,
-        TRANSACTION => TRANSACTIONS_TOPIC,
+        coordinator_type::GROUP => OFFSETS_TOPIC,
+        coordinator_type::TRANSACTION => TRANSACTIONS_TOPIC,
         _ => return failed(ErrorCode::InvalidRequest, "there is no coordinator of this type here"),
     };
     let Some(topic) = call.world.image.topic(name) else {
@@ -206,7 +196,7 @@ pub(crate) fn offset_commit(
         return Ok(call.refuse(&request, ErrorCode::GroupAuthorizationFailed));
     }
     let rights = call.rights();
-    let by_id = call.version() >= COMMIT_TOPIC_IDS_FROM;
+    let by_id = call.version() >= OffsetCommitRequestTopic::TOPIC_ID_SINCE;
     let denied = |name: &str| {
         let may_read = rights.may(Operation::Read, ResourceType::Topic, name);
         (!may_read).then_some(ErrorCode::TopicAuthorizationFailed)
@@ -313,8 +303,8 @@ pub(crate) fn list_groups(call: &Call<'_>, body: &[u8], coordinators: &Coordinat
             let groups = wanted.map(|g| ListedGroup {
                 group_id: g.group.into(),
                 protocol_type: g.protocol_type.into(),
-                group_state: if version >= 4 { g.state.into() } else { "".into() },
-                group_type: if version >= 5 { g.kind.into() } else { "".into() },
+                group_state: if version >= ListedGroup::GROUP_STATE_SINCE { g.state.into() } else { "".into() },
+                group_type: if version >= ListedGroup::GROUP_TYPE_SINCE { g.kind.into() } else { "".into() },
                 ..Default::default()
             });
             ListGroupsResponse { groups: groups.collect(), ..Default::default() }
@@ -365,7 +355,7 @@ fn has_consumer_groups(call: &Call<'_>, replicas: &Replicas) -> Result<(), Error
     }
     let is_enabled = call.world.config.group_coordinator_rebalance_protocols.iter().any(|name| name == CONSUMER);
     let level = call.world.image.features.get("group.version").copied().unwrap_or(0);
-    if is_enabled && level >= CONSUMER_GROUPS_FROM { Ok(()) } else { Err(ErrorCode::UnsupportedVersion) }
+    if is_enabled && level >= group_version::CONSUMER_GROUPS { Ok(()) } else { Err(ErrorCode::UnsupportedVersion) }
 }
 
 pub(crate) fn consumer_group_describe(
@@ -400,8 +390,8 @@ pub(crate) fn consumer_group_describe(
                 failed(ErrorCode::GroupIdNotFound, Some(message))
             }),
         };
-        if call.version() < MEMBER_TYPE_FROM {
-            described.members.iter_mut().for_each(|member| member.member_type = -1);
+        if call.version() < Member::MEMBER_TYPE_SINCE {
+            described.members.iter_mut().for_each(|member| member.member_type = member_type::UNKNOWN);
         }
         let assignments = described.members.iter().flat_map(|m| [&m.assignment, &m.target_assignment]);
         let topics: BTreeSet<&str> =
@@ -439,7 +429,7 @@ pub(crate) fn describe_groups(call: &Call<'_>, body: &[u8], coordinators: &mut C
                     (false, false) => Some(format!("Group {name} not found.")),
                     (false, true) => None,
                 };
-                if let Some(message) = missing.filter(|_| version >= GROUP_NOT_FOUND_FROM) {
+                if let Some(message) = missing.filter(|_| version >= DescribeGroupsRequest::GROUP_ID_NOT_FOUND_SINCE) {
                     described.error_code = ErrorCode::GroupIdNotFound.into();
                     described.error_message = Some(message.into());
                 }
@@ -451,7 +441,7 @@ pub(crate) fn describe_groups(call: &Call<'_>, body: &[u8], coordinators: &mut C
                 ..Default::default()
             },
         };
-        if version < 4 {
+        if version < DescribedGroupMember::GROUP_INSTANCE_ID_SINCE {
             described.members.iter_mut().for_each(|m| m.group_instance_id = None);
         }
         let is_told = request.include_authorized_operations && described.error_code == 0;

@@ -1,5 +1,6 @@
 //! ListOffsets: offsets by time, and the ends of a log.
 
+use protocol::enums::{isolation_level, list_offsets_timestamp, replica_id};
 use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
 use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
@@ -12,12 +13,6 @@ use crate::gateway::Reply;
 use crate::replicas::{Reader, Replicas};
 use crate::request_holds::RequestHolds;
 
-/// From here on a client knows OFFSET_NOT_AVAILABLE (KIP-207).
-const OFFSET_NOT_AVAILABLE_FROM: i16 = 5;
-/// Replica id of tools that want to see a log as it is.
-const DEBUGGING: i32 = -2;
-/// The timestamp that asks for the latest record (KIP-734).
-const MAX_TIMESTAMP: i64 = -3;
 /// After so many steps a request is answered, whatever has left memory again meanwhile.
 const STEPS_MAX: u8 = 2;
 
@@ -39,8 +34,8 @@ pub(crate) fn handle(
         return Ok(Reply::Later);
     }
     let isolation = match (request.replica_id, request.isolation_level) {
-        (0.. | DEBUGGING, _) => Isolation::LogEnd,
-        (_, 1) => Isolation::Committed,
+        (0.. | replica_id::DEBUGGING, _) => Isolation::LogEnd,
+        (_, isolation_level::READ_COMMITTED) => Isolation::Committed,
         _ => Isolation::HighWatermark,
     };
     let mut topics = Vec::with_capacity(request.topics.len());
@@ -58,7 +53,7 @@ pub(crate) fn handle(
                     id,
                     p.timestamp,
                     (isolation, epoch),
-                    request.replica_id == DEBUGGING,
+                    request.replica_id == replica_id::DEBUGGING,
                     replicas,
                 ),
             };
@@ -93,7 +88,8 @@ fn reads_times_first(
     for step in step..STEPS_MAX {
         let mut reads = Vec::new();
         for topic in &request.topics {
-            for p in topic.partitions.iter().filter(|p| p.timestamp >= 0 || p.timestamp == MAX_TIMESTAMP) {
+            let needs_search = |timestamp| timestamp >= 0 || timestamp == list_offsets_timestamp::MAX_TIMESTAMP;
+            for p in topic.partitions.iter().filter(|p| needs_search(p.timestamp)) {
                 let timestamp = (p.timestamp >= 0).then_some(p.timestamp);
                 let key = call.world.image.partition_key(&topic.name, p.partition_index);
                 reads.extend(key.and_then(|key| replicas.cold_times(key, timestamp, step)));
@@ -120,7 +116,7 @@ fn offset_for(
     let query = match timestamp {
         -1 => TimestampQuery::Latest,
         -2 => TimestampQuery::Earliest,
-        MAX_TIMESTAMP => TimestampQuery::MaxTimestamp,
+        list_offsets_timestamp::MAX_TIMESTAMP => TimestampQuery::MaxTimestamp,
         -4 => TimestampQuery::EarliestLocal,
         // KIP-1005 and KIP-1023: no tiered storage, so that nothing is there.
         -5 | -6 => return Ok(None),
@@ -142,10 +138,10 @@ fn offset_for(
 /// The version that brought a negative timestamp's meaning.
 fn knows_timestamp_from(timestamp: i64) -> i16 {
     match timestamp {
-        MAX_TIMESTAMP => 7,
-        -4 => 8,
-        -5 => 9,
-        -6 => 11,
+        list_offsets_timestamp::MAX_TIMESTAMP => ListOffsetsRequest::MAX_TIMESTAMP_SINCE,
+        list_offsets_timestamp::EARLIEST_LOCAL => ListOffsetsRequest::EARLIEST_LOCAL_SINCE,
+        list_offsets_timestamp::LATEST_TIERED => ListOffsetsRequest::LATEST_TIERED_SINCE,
+        list_offsets_timestamp::EARLIEST_PENDING_UPLOAD => ListOffsetsRequest::EARLIEST_PENDING_UPLOAD_SINCE,
         _ => 0,
     }
 }
@@ -177,11 +173,15 @@ fn part(
         Ok(Some(found)) => ListOffsetsPartitionResponse {
             timestamp: found.timestamp,
             offset: found.offset,
-            leader_epoch: if version >= 4 { found.leader_epoch.unwrap_or(-1) } else { -1 },
+            leader_epoch: if version >= ListOffsetsPartitionResponse::LEADER_EPOCH_SINCE {
+                found.leader_epoch.unwrap_or(-1)
+            } else {
+                -1
+            },
             ..none
         },
         Ok(None) => none,
-        Err(ErrorCode::OffsetNotAvailable) if version < OFFSET_NOT_AVAILABLE_FROM => {
+        Err(ErrorCode::OffsetNotAvailable) if version < ListOffsetsRequest::OFFSET_NOT_AVAILABLE_SINCE => {
             ListOffsetsPartitionResponse { error_code: ErrorCode::LeaderNotAvailable.into(), ..none }
         }
         Err(code) => ListOffsetsPartitionResponse { error_code: code.into(), ..none },

@@ -20,10 +20,6 @@ use crate::peers::Peers;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name};
 
-/// From here on topics may be asked for by their ids; 10 and 11 have the field, but it must be empty.
-const TOPIC_IDS_FROM: i16 = 12;
-const LISTENER_NOT_FOUND_FROM: i16 = 6;
-
 pub(crate) fn handle(
     call: &Call<'_>,
     body: &[u8],
@@ -36,7 +32,9 @@ pub(crate) fn handle(
     let request: MetadataRequest<'_> = call.decode(body)?;
     let version = call.version();
     let listener = gateway.listener_name(call.cx.listener, call.world.config).to_owned();
-    if version < TOPIC_IDS_FROM && request.topics.iter().flatten().any(|t| t.name.is_none() || !t.topic_id.is_zero()) {
+    if version < MetadataRequest::LOOKUP_BY_TOPIC_ID_SINCE
+        && request.topics.iter().flatten().any(|t| t.name.is_none() || !t.topic_id.is_zero())
+    {
         return Ok(call.refuse(&request, ErrorCode::InvalidRequest));
     }
     let mut missing = Vec::new();
@@ -44,7 +42,9 @@ pub(crate) fn handle(
     let mut topics = match &request.topics {
         // Version 0 has no null; there an empty list asks for all.
         None => all_topics(call, &listener, &rights),
-        Some(names) if names.is_empty() && version == 0 => all_topics(call, &listener, &rights),
+        Some(names) if names.is_empty() && version < MetadataRequest::TOPICS_NULLABLE_SINCE => {
+            all_topics(call, &listener, &rights)
+        }
         Some(asked) => topics_asked_for(call, asked, &listener, &rights, &mut missing),
     };
     if topics.iter().any(|topic| topic.error_code != 0)
@@ -66,7 +66,7 @@ pub(crate) fn handle(
         true => rights.cluster_operations(),
         false => OPERATIONS_NOT_ASKED,
     };
-    if version < 10 {
+    if version < MetadataResponseTopic::TOPIC_ID_SINCE {
         topics.iter_mut().for_each(|t| t.topic_id = Uuid::ZERO);
     }
     adapt_to_old_clients(call, &mut topics, version, &listener);
@@ -79,7 +79,7 @@ pub(crate) fn handle(
     };
     let response = MetadataResponse {
         brokers: metadata_brokers(call, &listener, client, gateway, peers),
-        cluster_id: (version >= 2).then(|| call.cluster_id.to_owned().into()),
+        cluster_id: (version >= MetadataResponse::CLUSTER_ID_SINCE).then(|| call.cluster_id.to_owned().into()),
         controller_id: random_broker(call, rng),
         topics,
         cluster_authorized_operations,
@@ -90,7 +90,7 @@ pub(crate) fn handle(
 
 /// What clients of the first versions are told otherwise.
 fn adapt_to_old_clients(call: &Call<'_>, topics: &mut [MetadataResponseTopic<'_>], version: i16, listener: &str) {
-    if version >= LISTENER_NOT_FOUND_FROM {
+    if version >= MetadataRequest::LISTENER_NOT_FOUND_SINCE {
         return;
     }
     let is_reachable = |id: &i32| {
@@ -101,7 +101,7 @@ fn adapt_to_old_clients(call: &Call<'_>, topics: &mut [MetadataResponseTopic<'_>
             partition.error_code = ErrorCode::LeaderNotAvailable.into();
         }
         // They look up each replica among the brokers, and do not expect to find none.
-        if version == 0 {
+        if version < MetadataRequest::UNAVAILABLE_REPLICAS_SINCE {
             let listed = partition.replica_nodes.len() + partition.isr_nodes.len();
             partition.replica_nodes.retain(is_reachable);
             partition.isr_nodes.retain(is_reachable);

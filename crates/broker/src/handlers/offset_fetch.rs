@@ -16,15 +16,6 @@ use crate::coordinators::Coordinators;
 use crate::gateway::Reply;
 use crate::request_holds::{PartitionRef, RequestHolds};
 
-/// From here on many groups are asked about at a time.
-const MANY_GROUPS_FROM: i16 = 8;
-/// From here on a member of a consumer group says who it is, and in which epoch.
-const MEMBER_EPOCH_FROM: i16 = 9;
-/// From here on topics go by id.
-const TOPIC_IDS_FROM: i16 = 10;
-/// From here on the whole answer can fail.
-const TOP_LEVEL_ERROR_FROM: i16 = 2;
-
 pub(crate) fn handle(
     call: &Call<'_>,
     body: &[u8],
@@ -35,10 +26,12 @@ pub(crate) fn handle(
     let version = call.version();
     let topics = request.groups.iter().flat_map(|group| group.topics.iter().flatten());
     let topics = topics.map(|topic| PartitionRef::ById((topic.topic_id, 0)));
-    if version >= TOPIC_IDS_FROM && holds.hold_for_metadata((call.cx, body), topics, &call.world) {
+    if version >= OffsetFetchRequestTopics::TOPIC_ID_SINCE
+        && holds.hold_for_metadata((call.cx, body), topics, &call.world)
+    {
         return Ok(Reply::Later);
     }
-    if version >= MANY_GROUPS_FROM {
+    if version >= OffsetFetchRequest::GROUPS_SINCE {
         let stable = request.require_stable;
         let groups = request.groups.iter().map(|group| fetch_group(call, group, stable, coordinators)).collect();
         return Ok(call.respond(&OffsetFetchResponse { groups, ..Default::default() }));
@@ -58,7 +51,11 @@ pub(crate) fn handle(
     let partition = |p: OffsetFetchResponsePartitions<'static>| OffsetFetchResponsePartition {
         partition_index: p.partition_index,
         committed_offset: p.committed_offset,
-        committed_leader_epoch: if version >= 5 { p.committed_leader_epoch } else { -1 },
+        committed_leader_epoch: if version >= OffsetFetchResponsePartition::COMMITTED_LEADER_EPOCH_SINCE {
+            p.committed_leader_epoch
+        } else {
+            -1
+        },
         metadata: p.metadata,
         error_code: p.error_code,
         ..Default::default()
@@ -69,7 +66,7 @@ pub(crate) fn handle(
         ..Default::default()
     };
     let response = OffsetFetchResponse {
-        error_code: if version >= TOP_LEVEL_ERROR_FROM { found.error_code } else { 0 },
+        error_code: if version >= OffsetFetchResponse::ERROR_CODE_SINCE { found.error_code } else { 0 },
         topics: found.topics.into_iter().map(topic).collect(),
         ..Default::default()
     };
@@ -87,13 +84,13 @@ fn fetch_group(
     let is_denied = !call.authorize(Operation::Describe, ResourceType::Group, &asked.group_id);
     let group = asked.group_id.clone().into_owned();
     let checked = coordinators.group_shard(&group, &call.world).and_then(|shard| {
-        let member = asked.member_id.as_deref().filter(|_| version >= MEMBER_EPOCH_FROM);
-        let epoch = if version >= MEMBER_EPOCH_FROM { asked.member_epoch } else { -1 };
+        let member = asked.member_id.as_deref().filter(|_| version >= OffsetFetchRequestGroup::MEMBER_EPOCH_SINCE);
+        let epoch = if version >= OffsetFetchRequestGroup::MEMBER_EPOCH_SINCE { asked.member_epoch } else { -1 };
         shard.check_fetch(&group, member, epoch)
     });
     let checked = if is_denied { Err(ErrorCode::GroupAuthorizationFailed) } else { checked };
     let (error, topics) = match checked {
-        Err(code) if version >= TOP_LEVEL_ERROR_FROM => (code, Vec::new()),
+        Err(code) if version >= OffsetFetchResponse::ERROR_CODE_SINCE => (code, Vec::new()),
         Err(code) => (code, asked.topics.as_ref().map(|t| failed_topics(t, code)).unwrap_or_default()),
         Ok(_) => {
             let topics = match &asked.topics {
@@ -120,7 +117,9 @@ fn fetch_topic(
 ) -> (bool, OffsetFetchResponseTopics<'static>) {
     let version = call.version();
     let name = match version {
-        TOPIC_IDS_FROM.. => call.world.image.topics.get(&asked.topic_id).map(|t| t.name.clone()),
+        OffsetFetchRequestTopics::TOPIC_ID_SINCE.. => {
+            call.world.image.topics.get(&asked.topic_id).map(|t| t.name.clone())
+        }
         _ => Some(asked.name.clone().into_owned()),
     };
     let Some(name) = name else {
@@ -138,7 +137,7 @@ fn fetch_topic(
     };
     let partitions = asked.partition_indexes.iter().map(of_topic).collect();
     let topic = OffsetFetchResponseTopics {
-        name: if version >= TOPIC_IDS_FROM { "".into() } else { name.into() },
+        name: if version >= OffsetFetchRequestTopics::TOPIC_ID_SINCE { "".into() } else { name.into() },
         topic_id: asked.topic_id,
         partitions,
         ..Default::default()
@@ -165,7 +164,7 @@ fn fetch_all(
     for (name, topic_id, part) in offsets {
         let id = call.world.image.topic_ids.get(&name).copied();
         let is_of = |id: Uuid| topic_id.is_zero() || topic_id == id;
-        if version >= TOPIC_IDS_FROM && !id.is_some_and(is_of) {
+        if version >= OffsetFetchRequestTopics::TOPIC_ID_SINCE && !id.is_some_and(is_of) {
             continue;
         }
         if let Some((_, topic)) = topics.last_mut().filter(|(known, _)| *known == name) {
@@ -173,8 +172,12 @@ fn fetch_all(
             continue;
         }
         let topic = OffsetFetchResponseTopics {
-            name: if version >= TOPIC_IDS_FROM { "".into() } else { name.clone().into() },
-            topic_id: if version >= TOPIC_IDS_FROM { id.unwrap_or_default() } else { Uuid::ZERO },
+            name: if version >= OffsetFetchRequestTopics::TOPIC_ID_SINCE { "".into() } else { name.clone().into() },
+            topic_id: if version >= OffsetFetchRequestTopics::TOPIC_ID_SINCE {
+                id.unwrap_or_default()
+            } else {
+                Uuid::ZERO
+            },
             partitions: vec![part],
             ..Default::default()
         };

@@ -30,15 +30,6 @@ use crate::settings;
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name, leader_hint};
 use crate::world::World;
 
-/// From here on topics go by id (KIP-516).
-const TOPIC_IDS_FROM: i16 = 13;
-/// From here on partitions are added to their transaction by the leader (transaction version 2).
-const ADDS_FROM: i16 = 12;
-/// From here on clients know TRANSACTION_ABORTABLE.
-const ABORTABLE_FROM: i16 = 11;
-/// From here on an error names the new leader (KIP-951).
-const LEADER_HINTS_FROM: i16 = 10;
-
 /// One partition's records: where they are in the frame.
 struct Piece {
     topic: usize,
@@ -254,7 +245,10 @@ fn begin_verifications(
     replicas: &mut Replicas,
 ) -> Result<VerificationResults, Box<Unverified>> {
     let version = call.version();
-    let support = TransactionSupport { adds: version >= ADDS_FROM, knows_abortable: version >= ABORTABLE_FROM };
+    let support = TransactionSupport {
+        adds: version >= ProduceRequest::TRANSACTION_V2_SINCE,
+        knows_abortable: version >= ProduceRequest::TRANSACTION_ABORTABLE_SINCE,
+    };
     let is_off = !settings::verifies_transactions(call.world.image, call.world.config);
     let mut verified = VerificationResults { is_off, ..Default::default() };
     let Some(conn) = call.cx.reply.to.conn().filter(|_| support.adds || !is_off) else { return Ok(verified) };
@@ -319,7 +313,7 @@ fn split(
     frame: &[u8],
     replicas: &Replicas,
 ) -> (Vec<Target>, Vec<Piece>) {
-    let by_id = call.version() >= TOPIC_IDS_FROM;
+    let by_id = call.version() >= TopicProduceData::TOPIC_ID_SINCE;
     let rights = call.rights();
     let mut targets: Vec<Target> = Vec::with_capacity(request.topic_data.len());
     let mut pieces: Vec<Piece> = Vec::new();
@@ -383,7 +377,7 @@ fn append_produced(
     if let Some(Err(code)) = verified.partitions.get(&key) {
         return Err(Refused::before_log(*code));
     }
-    let by_id = version >= TOPIC_IDS_FROM;
+    let by_id = version >= TopicProduceData::TOPIC_ID_SINCE;
     let (partition, config) = replicas.writable(key, by_id, bytes.len(), &call.world)?;
     let rules = settings::produce_rules(config, version, call.world.now);
     let refused = |error: ValidationError| Refused { code: error.code, error: Some(error) };
@@ -418,7 +412,7 @@ fn append_produced(
 /// Builds the response, with the new leaders' addresses where the producer asked the wrong broker.
 pub(crate) fn respond(wait: ProduceWait, world: &World<'_>, gateway: &Gateway) -> Reply {
     let ProduceWait { reply, listener, mut response } = wait;
-    if reply.version >= LEADER_HINTS_FROM {
+    if reply.version >= ProduceResponse::NODE_ENDPOINTS_SINCE {
         let mut endpoints: Vec<NodeEndpoint<'static>> = Vec::new();
         for topic in &mut response.responses {
             let id = world.image.topic_ids.get(topic.name.as_ref()).copied().unwrap_or(topic.topic_id);
@@ -446,7 +440,7 @@ pub(crate) fn respond(wait: ProduceWait, world: &World<'_>, gateway: &Gateway) -
         }
         response.node_endpoints = endpoints;
     }
-    let by_id = reply.version >= TOPIC_IDS_FROM;
+    let by_id = reply.version >= TopicProduceData::TOPIC_ID_SINCE;
     for topic in &mut response.responses {
         if by_id {
             topic.name = "".into();

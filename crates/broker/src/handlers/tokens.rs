@@ -63,7 +63,11 @@ fn objection_to_token(
 
 fn refuse_token(call: &Call<'_>, request: &CreateDelegationTokenRequest<'_>, error: ErrorCode) -> Reply {
     let (asker, owner) = people(call.cx, request);
-    let asker = if call.version() > 2 { (asker.kind, asker.name) } else { Default::default() };
+    let asker = if call.version() >= CreateDelegationTokenResponse::TOKEN_REQUESTER_PRINCIPAL_TYPE_SINCE {
+        (asker.kind, asker.name)
+    } else {
+        Default::default()
+    };
     let response = CreateDelegationTokenResponse {
         error_code: error.into(),
         principal_type: owner.kind.into(),

@@ -4,6 +4,7 @@
 use coordinator::transactions::{ListFilter, TopicPartition, TransactionState};
 use coordinator::{OFFSETS_TOPIC, Pattern, Producer};
 use metadata::controller::topic_name_fault;
+use protocol::enums::transaction_version;
 use protocol::error::ErrorCode;
 use protocol::messages::add_partitions_to_txn_request::{AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
 use protocol::messages::add_partitions_to_txn_response::{
@@ -16,14 +17,12 @@ use security::acl::{Operation, ResourceType};
 
 use super::{Call, Handled};
 use crate::authorization::NOT_AUTHORIZED;
-use crate::coordinators::{Coordinators, END_TELLS_PRODUCER_FROM, MANY_TRANSACTIONS_FROM, Waiting};
+use crate::coordinators::{Coordinators, Waiting};
 use crate::gateway::{Gateway, Reply};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::INTERNAL_TOPICS;
 
-/// Transaction version 2, of clients that have their partitions added for them.
-const WITH_OWN_EPOCHS: i16 = 2;
 /// Tools show it.
 const NO_SUCH_TOPIC: &str = "This server does not host this topic-partition.";
 
@@ -35,7 +34,7 @@ pub(crate) fn add_partitions(
     holds: &mut RequestHolds,
 ) -> Handled {
     let request: AddPartitionsToTxnRequest<'_> = call.decode(body)?;
-    let transactions = match call.version() < MANY_TRANSACTIONS_FROM {
+    let transactions = match call.version() < AddPartitionsToTxnRequest::TRANSACTIONS_SINCE {
         true => vec![AddPartitionsToTxnTransaction {
             transactional_id: request.v3_and_below_transactional_id,
             producer_id: request.v3_and_below_producer_id,
@@ -45,7 +44,7 @@ pub(crate) fn add_partitions(
         }],
         false => request.transactions,
     };
-    let is_broker = call.version() >= MANY_TRANSACTIONS_FROM;
+    let is_broker = call.version() >= AddPartitionsToTxnRequest::TRANSACTIONS_SINCE;
     if is_broker && !call.authorize_cluster(Operation::ClusterAction) {
         return call.refuse_raw(body, ErrorCode::ClusterAuthorizationFailed, None);
     }
@@ -73,7 +72,11 @@ pub(crate) fn add_partitions(
     // The call answers at the end of the turn, never at once: the request is there by then.
     let left = calls.len();
     coordinators.begin_adding(id, call.cx.reply, results, left);
-    let version = if call.version() < MANY_TRANSACTIONS_FROM { 0 } else { WITH_OWN_EPOCHS };
+    let version = if call.version() < AddPartitionsToTxnRequest::TRANSACTIONS_SINCE {
+        transaction_version::ORIGINAL
+    } else {
+        transaction_version::EPOCH_PER_TRANSACTION
+    };
     for (index, transaction) in calls {
         let producer = Producer { id: transaction.producer_id, epoch: transaction.producer_epoch };
         let name = transaction.transactional_id.as_ref();
@@ -216,7 +219,11 @@ pub(crate) fn end_txn(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinat
     if !call.authorize(Operation::Write, ResourceType::TransactionalId, id) {
         return Ok(call.refuse(&request, ErrorCode::TransactionalIdAuthorizationFailed));
     }
-    let version = if call.version() < END_TELLS_PRODUCER_FROM { 0 } else { WITH_OWN_EPOCHS };
+    let version = if call.version() < EndTxnRequest::TRANSACTION_V2_SINCE {
+        transaction_version::ORIGINAL
+    } else {
+        transaction_version::EPOCH_PER_TRANSACTION
+    };
     match coordinators.transaction_call(id, Waiting::End(call.cx.reply), &call.world) {
         Ok((shard, token)) => shard.end(id, producer, request.committed, version, token, call.world.now),
         Err(code) => coordinators.refuse_transaction_request(Waiting::End(call.cx.reply), code),

@@ -18,9 +18,6 @@ use crate::gateway::Reply;
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 
-/// From here on the group's coordinator adds its partition to the transaction.
-const ADDS_FROM: i16 = 5;
-const ABORTABLE_FROM: i16 = 4;
 const NO_SEQUENCE: i32 = -1;
 
 /// The id of each partition's topic, or why nothing is committed there.
@@ -34,8 +31,10 @@ pub(crate) fn handle(
     holds: &mut RequestHolds,
 ) -> Handled {
     let request: TxnOffsetCommitRequest<'_> = call.decode(body)?;
-    let support =
-        TransactionSupport { adds: call.version() >= ADDS_FROM, knows_abortable: call.version() >= ABORTABLE_FROM };
+    let support = TransactionSupport {
+        adds: call.version() >= TxnOffsetCommitRequest::TRANSACTION_V2_SINCE,
+        knows_abortable: call.version() >= TxnOffsetCommitRequest::TRANSACTION_ABORTABLE_SINCE,
+    };
     let rights = call.rights();
     let denied = if !rights.may(Operation::Write, ResourceType::TransactionalId, &request.transactional_id) {
         Some(ErrorCode::TransactionalIdAuthorizationFailed)

@@ -15,10 +15,8 @@ use security::sasl;
 use super::{Contact, Failure, Link, Links, State};
 use crate::effect::{Effect, Frame, LinkId};
 
-/// After version 0 the exchange has no headers.
-const HANDSHAKE_VERSION: i16 = 1;
-/// From here on the peer says how long it remembers.
-const LIFETIME_FROM: i16 = 1;
+const HANDSHAKE_VERSION: i16 = SaslHandshakeRequest::SASL_AUTHENTICATE_SINCE;
+
 /// The share of that time after which a link logs in anew.
 const RENEWAL_PERCENT: i64 = 85;
 
@@ -94,7 +92,7 @@ impl<P> Links<P> {
                     let error = ErrorCode::from_i16(response.error_code).name();
                     return Err(format!("{error}: {}", response.error_message.unwrap_or_default()));
                 }
-                if version >= LIFETIME_FROM && response.session_lifetime_ms > 0 {
+                if version >= SaslAuthenticateResponse::SESSION_LIFETIME_MS_SINCE && response.session_lifetime_ms > 0 {
                     let lasts_ms = response.session_lifetime_ms.saturating_mul(RENEWAL_PERCENT) / 100;
                     link.renew_ms = now.mono_ms.saturating_add(lasts_ms);
                 }

@@ -13,6 +13,7 @@ use coordinator::{OFFSETS_TOPIC, partition_of};
 use metadata::MetadataImage;
 use metadata::image::Topic;
 use protocol::api::ApiKey;
+use protocol::enums::coordinator_type;
 use protocol::messages::{DescribeTopicPartitionsRequest, FindCoordinatorRequest, MetadataRequest};
 
 use super::Peers;
@@ -129,7 +130,7 @@ fn leaders_asked_for(cx: &Context, body: &[u8], image: &MetadataImage) -> BTreeS
         },
         ApiKey::FindCoordinator => {
             let Ok(request) = cx.decode::<FindCoordinatorRequest<'_>>(body) else { return BTreeSet::new() };
-            let name = if request.key_type == 0 { OFFSETS_TOPIC } else { TRANSACTIONS_TOPIC };
+            let name = if request.key_type == coordinator_type::GROUP { OFFSETS_TOPIC } else { TRANSACTIONS_TOPIC };
             let Some(topic) = image.topic(name) else { return BTreeSet::new() };
             let partitions = topic.partition_count();
             // Older versions have a single key in a field of its own.

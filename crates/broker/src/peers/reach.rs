@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use chronicle::What;
 use protocol::codec::decode_all;
+use protocol::enums::endpoint_type;
 use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use protocol::time::Now;
 use raft::Quorum;
@@ -21,8 +22,6 @@ const REPORT_INTERVAL_MIN_MS: i64 = 5_000;
 const REPORT_INTERVAL_MAX_MS: i64 = 60_000;
 /// An address that is still needed is tried more often than this.
 const FORGET_MS: i64 = 10_000;
-/// DescribeCluster's endpoint type for controllers.
-const CONTROLLERS: i8 = 2;
 
 #[derive(Debug)]
 struct Trouble {
@@ -97,7 +96,7 @@ impl Peers {
 
     /// Asks for the peer's cluster id, which its rejection does not contain.
     fn ask_stranger(&mut self, peer: &Peer) {
-        let request = DescribeClusterRequest { endpoint_type: CONTROLLERS, ..Default::default() };
+        let request = DescribeClusterRequest { endpoint_type: endpoint_type::CONTROLLER, ..Default::default() };
         let question = Question::Cluster { address: format!("{}:{}", peer.host, peer.port) };
         self.outcomes.push(Outcome::Ask(peer.clone(), Outgoing::within((1, 1), request), question));
     }

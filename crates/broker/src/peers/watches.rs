@@ -14,6 +14,7 @@ use metadata::MetadataImage;
 use metadata::config::{NodeConfig, SecurityProtocol};
 use metadata::image::{BrokerRegistration, Endpoint};
 use protocol::codec::decode_all;
+use protocol::enums::{config_resource_type, endpoint_type};
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
 use protocol::messages::{
     ApiVersionsRequest, DescribeClusterRequest, DescribeClusterResponse, DescribeConfigsRequest,
@@ -33,7 +34,6 @@ const RETRY_MIN_MS: i64 = 100;
 const RETRY_MAX_MS: i64 = 60_000;
 /// A heartbeat that was in flight when the process died is handled within this time after the connection broke.
 const UNDER_WAY_MS: i64 = 100;
-const BROKER: i8 = 4;
 const NODE_ID: &str = "node.id";
 
 /// The requests that a watch sends to a broker's address.
@@ -268,7 +268,7 @@ impl Peers {
         }
         for (broker, epoch, peer) in asked {
             let question = Question::Watch { broker, epoch, question: WatchQuestion::Cluster };
-            let request = DescribeClusterRequest { endpoint_type: 1, ..Default::default() };
+            let request = DescribeClusterRequest { endpoint_type: endpoint_type::BROKER, ..Default::default() };
             self.outcomes.push(Outcome::Ask(peer, Outgoing::within((0, 1), request), question));
         }
     }
@@ -327,7 +327,7 @@ impl Peers {
             }
             (Some(peer), WatchQuestion::Cluster) => {
                 let resource = DescribeConfigsResource {
-                    resource_type: BROKER,
+                    resource_type: config_resource_type::BROKER,
                     resource_name: broker.to_string().into(),
                     configuration_keys: Some(vec![NODE_ID.into()]),
                     ..Default::default()

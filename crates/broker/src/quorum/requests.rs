@@ -3,7 +3,7 @@
 use protocol::api::ApiKey;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
-use protocol::messages::{AddRaftVoterRequest, FetchRequest, RemoveRaftVoterRequest, VoteRequest};
+use protocol::messages::{AddRaftVoterRequest, FetchRequest, RemoveRaftVoterRequest, VoteRequest, vote_request};
 use protocol::time::Now;
 use protocol::wire::Reader;
 use raft::{FetchToken, Quorum, Request, RequestContext, RequestToken, Response, VoterChangeToken};
@@ -11,11 +11,6 @@ use raft::{FetchToken, Quorum, Request, RequestContext, RequestToken, Response, 
 use super::{FlushOf, MetadataQuorum, Outcome};
 use crate::gateway::ReplyTo;
 use crate::links::{Contact, Failure, Outgoing, Peer, Purpose};
-
-/// KIP-996.
-const PRE_VOTE_FROM: i16 = 2;
-/// KIP-1186: AddRaftVoter that is answered before its record is committed.
-const EARLY_ACK_FROM: i16 = 1;
 
 impl MetadataQuorum {
     /// What is to be done now; more may come of doing it.
@@ -70,7 +65,9 @@ impl MetadataQuorum {
         self.requests.insert(token, endpoint);
         let request = match request {
             // Voters before Apache Kafka 4.0 know no PreVote; the quorum is told, and goes on without.
-            Request::Vote(m) if is_pre_vote(&m) => Outgoing::within((PRE_VOTE_FROM, i16::MAX), m),
+            Request::Vote(m) if is_pre_vote(&m) => {
+                Outgoing::within((vote_request::PartitionData::PRE_VOTE_SINCE, i16::MAX), m)
+            }
             Request::Vote(m) => Outgoing::new(m),
             Request::BeginQuorumEpoch(m) => Outgoing::new(m),
             Request::EndQuorumEpoch(m) => Outgoing::new(m),
@@ -78,7 +75,7 @@ impl MetadataQuorum {
             Request::FetchSnapshot(m) => Outgoing::new(m),
             Request::UpdateRaftVoter(m) => Outgoing::new(m),
             // A new voter commits its own record: an answer that waits for that would hold up its fetches.
-            Request::AddRaftVoter(m) => Outgoing::within((EARLY_ACK_FROM, i16::MAX), m),
+            Request::AddRaftVoter(m) => Outgoing::within((AddRaftVoterRequest::ACK_WHEN_COMMITTED_SINCE, i16::MAX), m),
             Request::RemoveRaftVoter(m) => Outgoing::new(m),
             Request::ApiVersions(m) => Outgoing::new(m),
         };

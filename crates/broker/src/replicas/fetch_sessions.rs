@@ -2,15 +2,12 @@
 
 use protocol::error::ErrorCode;
 use protocol::messages::FetchRequest;
-use protocol::messages::fetch_request::ForgottenTopic;
+use protocol::messages::fetch_request::{FetchTopic, ForgottenTopic};
 use protocol::wire::Uuid;
 use replication::{FetchSession, Isolation, PartitionKey, ReadRequest, Reader, SessionEntry, SessionId};
 
 use super::purgatory::FetchSource;
 use super::{Outcome, Replicas, World};
-
-/// From here on topics go by id (KIP-516).
-pub(super) const TOPIC_IDS_FROM: i16 = 13;
 
 /// A partition as a request names it; the name is given only where topics go by names.
 struct Named<'r> {
@@ -28,7 +25,7 @@ impl Replicas {
         version: i16,
         world: &World<'_>,
     ) -> Result<(FetchSource, bool), ErrorCode> {
-        let by_id = version >= TOPIC_IDS_FROM;
+        let by_id = version >= FetchTopic::TOPIC_ID_SINCE;
         let is_follower = matches!(reader, Reader::Follower { .. });
         let id = SessionId(request.session_id);
         if request.session_epoch > 0 {

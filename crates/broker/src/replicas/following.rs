@@ -2,6 +2,7 @@
 
 use chronicle::What;
 use protocol::codec::decode_all;
+use protocol::enums::list_offsets_timestamp;
 use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
@@ -17,8 +18,6 @@ use crate::links::{Failure, Peer, Purpose};
 const METADATA_BACKOFF_MS: i64 = 20;
 /// A leader that refuses connections is gone or starting; metadata will say which.
 const REFUSED_BACKOFF_MS: i64 = 50;
-const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
 
 impl Replicas {
     pub(super) fn drive_fetchers(&mut self, world: &World<'_>) {
@@ -244,7 +243,7 @@ impl Replicas {
         let asked = ListOffsetsPartition {
             partition_index: key.1,
             current_leader_epoch: partition.leader_epoch(),
-            timestamp: if asks_latest { LATEST } else { EARLIEST },
+            timestamp: if asks_latest { list_offsets_timestamp::LATEST } else { list_offsets_timestamp::EARLIEST },
             ..Default::default()
         };
         let topic =

@@ -4,6 +4,7 @@ use metadata::MetadataImage;
 use metadata::image::Topic;
 use protocol::error::ErrorCode;
 use protocol::messages::FetchResponse;
+use protocol::messages::fetch_request::FetchTopic;
 use protocol::messages::fetch_response::{
     AbortedTransaction, EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
 };
@@ -11,7 +12,6 @@ use protocol::wire::{Records, Uuid};
 use replication::{Isolation, Partition, PartitionKey, ReadFailure, ReadRequest, ReadResult, Reader, SessionEntry};
 use security::acl::{Operation, ResourceType};
 
-use super::fetch_sessions::TOPIC_IDS_FROM;
 use super::purgatory::{FetchSource, FetchWait};
 use super::throttles::Throttles;
 use super::{Outcome, Replica, Replicas, World};
@@ -19,8 +19,6 @@ use crate::authorization::Rights;
 use crate::effect::Region;
 use crate::topics::{LeaderHint, leader_hint};
 
-/// From here on an error names the new leader (KIP-951).
-const LEADER_HINTS_FROM: i16 = 16;
 /// Ranges up to this size are copied into the frame: cheaper than a system call of their own.
 const COPY_BYTES_MAX: u32 = 16 << 10;
 
@@ -194,7 +192,7 @@ impl Replicas {
             }
         }
         let mut topics = std::mem::take(&mut answer.topics);
-        if wait.reply.version < TOPIC_IDS_FROM {
+        if wait.reply.version < FetchTopic::TOPIC_ID_SINCE {
             self.name_topics(wait, &mut topics);
             topics.extend(missing.into_iter().map(|(name, partition)| {
                 let code = match rights.may(Operation::Read, ResourceType::Topic, &name) {
@@ -230,7 +228,7 @@ impl Replicas {
         answer: &mut Reading<'_>,
         world: &World<'_>,
     ) -> PartitionData<'static> {
-        let by_id = wait.reply.version >= TOPIC_IDS_FROM;
+        let by_id = wait.reply.version >= FetchTopic::TOPIC_ID_SINCE;
         let mut nearer = None;
         let outcome = match self.all.get_mut(&key) {
             None => Err(self.missing(key, by_id, world.image)),
@@ -281,7 +279,7 @@ impl Replicas {
                     data.aborted_transactions = None;
                 }
                 let hinted = matches!(code, ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch);
-                if hinted && wait.reply.version >= LEADER_HINTS_FROM {
+                if hinted && wait.reply.version >= FetchResponse::NODE_ENDPOINTS_SINCE {
                     answer.add_hint(leader_hint(world.image, key, answer.listener), &mut data);
                 }
                 data

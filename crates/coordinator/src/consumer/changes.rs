@@ -3,14 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use protocol::enums::member_epoch;
 use protocol::messages::consumer_group_current_member_assignment_value::TopicPartitions;
 use protocol::messages::consumer_group_member_metadata_value::{ClassicMemberMetadata, ClassicProtocol};
 use protocol::messages::consumer_group_target_assignment_member_value::TopicPartition;
 use protocol::messages::*;
 
-use super::group::{
-    ConsumerGroup, CurrentAssignment, LEAVE_EPOCH, MemberInfo, OwnedPartitions, Partitions, ResolvedRegex,
-};
+use super::group::{ConsumerGroup, CurrentAssignment, MemberInfo, OwnedPartitions, Partitions, ResolvedRegex};
 use crate::context::{Context, OnCommit};
 use crate::records::{Record, record};
 
@@ -125,8 +124,8 @@ impl ConsumerGroup {
             Change::CurrentAssignment(id, None) => {
                 if self.members.contains_key(&id) {
                     let gone = CurrentAssignment {
-                        epoch: LEAVE_EPOCH,
-                        previous_epoch: LEAVE_EPOCH,
+                        epoch: member_epoch::LEAVE,
+                        previous_epoch: member_epoch::LEAVE,
                         ..CurrentAssignment::default()
                     };
                     self.set_current(&id, gone);

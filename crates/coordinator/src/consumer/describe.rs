@@ -2,15 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use protocol::enums::member_type;
 use protocol::messages::consumer_group_describe_response::{Assignment, DescribedGroup, Member, TopicPartitions};
 use protocol::wire::Uuid;
 
 use super::group::{ConsumerGroup, ConsumerMember};
 use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
-
-const CLASSIC_MEMBER: i8 = 0;
-const CONSUMER_MEMBER: i8 = 1;
 
 impl ConsumerGroup {
     pub fn describe(&self, cluster: &dyn ClusterView, config: &GroupConfig) -> DescribedGroup<'static> {
@@ -51,7 +49,7 @@ fn describe_member(
         subscribed_topic_regex: Some(info.regex.clone().into()),
         assignment: assignment(owned.map(|(topic, partitions)| (*topic, partitions.keys().copied())), cluster),
         target_assignment: target,
-        member_type: if info.classic.is_some() { CLASSIC_MEMBER } else { CONSUMER_MEMBER },
+        member_type: if info.classic.is_some() { member_type::CLASSIC } else { member_type::CONSUMER },
         ..Default::default()
     }
 }

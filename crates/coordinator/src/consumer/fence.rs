@@ -5,12 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use protocol::enums::member_epoch;
 use protocol::error::ErrorCode;
 use protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use protocol::time::Now;
 
 use super::changes::{Change, Changes};
-use super::group::{ConsumerGroup, CurrentAssignment, OwnedPartitions, STATIC_LEAVE_EPOCH};
+use super::group::{ConsumerGroup, CurrentAssignment, OwnedPartitions};
 use super::heartbeat::{Refusal, refuse};
 use crate::classic::ClassicGroup;
 use crate::cluster::ClusterView;
@@ -50,7 +51,7 @@ impl ConsumerGroup {
             member_epoch: request.member_epoch,
             ..Default::default()
         };
-        if request.instance_id.is_some() && request.member_epoch == STATIC_LEAVE_EPOCH {
+        if request.instance_id.is_some() && request.member_epoch == member_epoch::LEAVE_STATIC {
             tracing::info!(group = group_id, member = id, "static member leaves temporarily");
             self.suspend_static_member(id, cx);
             return Ok((response, None));
@@ -67,7 +68,7 @@ impl ConsumerGroup {
         let mut assigned = member.current.assigned.clone();
         assigned.values_mut().flat_map(|partitions| partitions.values_mut()).for_each(|epoch| *epoch = 0);
         let current = CurrentAssignment {
-            epoch: STATIC_LEAVE_EPOCH,
+            epoch: member_epoch::LEAVE_STATIC,
             assigned,
             revoking: OwnedPartitions::new(),
             ..member.current.clone()

@@ -15,11 +15,6 @@ pub type Partitions = BTreeMap<Uuid, BTreeSet<i32>>;
 /// Partitions by topic, each with the epoch in which it was assigned to its owner.
 pub(crate) type OwnedPartitions = BTreeMap<Uuid, BTreeMap<i32, i32>>;
 
-/// The epoch of a static member that leaves temporarily.
-pub(crate) const STATIC_LEAVE_EPOCH: i32 = -2;
-/// The epoch of a member that leaves.
-pub(crate) const LEAVE_EPOCH: i32 = -1;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConsumerGroupState {
     Empty,

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::enums::member_epoch;
 use protocol::error::ErrorCode;
 use protocol::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
 use protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
@@ -13,8 +14,7 @@ use protocol::wire::Uuid;
 
 use super::changes::{Change, Changes, partitions_of};
 use super::group::{
-    ConsumerGroup, CurrentAssignment, LEAVE_EPOCH, MemberInfo, MemberState, OwnedPartitions, Partitions, ResolvedRegex,
-    STATIC_LEAVE_EPOCH,
+    ConsumerGroup, CurrentAssignment, MemberInfo, MemberState, OwnedPartitions, Partitions, ResolvedRegex,
 };
 use super::reconcile::ReconcileStep;
 use super::regex::Pattern;
@@ -60,7 +60,7 @@ pub(crate) fn validate_heartbeat(
     let invalid = |message: &str| refuse(ErrorCode::InvalidRequest, message);
     let epoch = request.member_epoch;
     let needs_id =
-        version >= ConsumerGroupHeartbeatRequest::CLIENT_MEMBER_ID_SINCE || epoch > 0 || epoch == LEAVE_EPOCH;
+        version >= ConsumerGroupHeartbeatRequest::CLIENT_MEMBER_ID_SINCE || epoch > 0 || epoch == member_epoch::LEAVE;
     let is_blank = |text: &Option<protocol::wire::Str<'_>>| text.as_ref().is_some_and(|t| t.trim().is_empty());
     if needs_id && request.member_id.trim().is_empty() {
         return invalid("MemberId can't be empty.");
@@ -84,9 +84,9 @@ pub(crate) fn validate_heartbeat(
         if request.subscribed_topic_names.is_none() && request.subscribed_topic_regex.is_none() {
             return invalid("A member must subscribe to topic names or to a regular expression when it joins.");
         }
-    } else if epoch == STATIC_LEAVE_EPOCH && request.instance_id.is_none() {
+    } else if epoch == member_epoch::LEAVE_STATIC && request.instance_id.is_none() {
         return invalid("InstanceId can't be null.");
-    } else if epoch < STATIC_LEAVE_EPOCH {
+    } else if epoch < member_epoch::LEAVE_STATIC {
         return invalid("MemberEpoch is invalid.");
     }
     if let Some(requested) = &request.server_assignor {
@@ -255,7 +255,7 @@ impl ConsumerGroup {
                     return refuse(ErrorCode::UnknownMemberId, format!("Instance id {instance} is unknown."));
                 }
                 (Some((known_id, known)), true) => {
-                    if known.info.classic.is_none() && known.current.epoch != STATIC_LEAVE_EPOCH {
+                    if known.info.classic.is_none() && known.current.epoch != member_epoch::LEAVE_STATIC {
                         let message = format!(
                             "Static member {id} with instance id {instance} cannot join the group because the instance \
                              id is owned by {known_id} member."

@@ -1,9 +1,10 @@
 //! EndTxn, and the aborts that the coordinator starts itself when it fences a producer or a transaction times out.
 
+use protocol::enums::transaction_version;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
-use super::state::{EPOCH_PER_TRANSACTION, NO_EPOCH, NO_ID, Transaction, is_exhausted};
+use super::state::{NO_EPOCH, NO_ID, Transaction, is_exhausted};
 use super::{Entry, TransactionResponse, TransactionShard, TransactionState};
 use crate::machine::{Producer, Token};
 
@@ -19,7 +20,7 @@ enum RequestEpoch {
 impl TransactionShard {
     /// Handles EndTxn. `client_version` is the transaction version that the producer uses.
     pub fn end(&mut self, id: &str, producer: Producer, commit: bool, client_version: i16, token: Token, now: Now) {
-        let outcome = match client_version >= EPOCH_PER_TRANSACTION {
+        let outcome = match client_version >= transaction_version::EPOCH_PER_TRANSACTION {
             true => self.end_with_new_epoch(id, producer, commit, token, now),
             false => self.end_with_same_epoch(id, producer, commit, token, now),
         };
@@ -130,7 +131,7 @@ impl TransactionShard {
         next.last_epoch = current.epoch;
         // Only the coordinator uses the highest epoch, and only once.
         next.epoch = current.epoch.saturating_add(1);
-        next.client_version = EPOCH_PER_TRANSACTION;
+        next.client_version = transaction_version::EPOCH_PER_TRANSACTION;
         let exhausted = current.is_epoch_exhausted();
         next.next_producer_id = if exhausted { self.take_id()? } else { NO_ID };
         Ok(next)
@@ -138,7 +139,7 @@ impl TransactionShard {
 
     /// Aborts an open transaction with a bumped epoch, which fences its producer.
     pub(super) fn fence_and_abort(&mut self, id: &str, now: Now) -> Result<(), ErrorCode> {
-        let next = match self.version >= EPOCH_PER_TRANSACTION {
+        let next = match self.version >= transaction_version::EPOCH_PER_TRANSACTION {
             true => self.prepare_with_new_epoch(id, false, now)?,
             false => {
                 let current = &self.entries.get(id).ok_or(ErrorCode::InvalidProducerIdMapping)?.current;

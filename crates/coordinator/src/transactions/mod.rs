@@ -14,6 +14,7 @@ mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use protocol::enums::transaction_version;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
@@ -189,7 +190,7 @@ impl TransactionShard {
     }
 
     fn write_and_answer(&mut self, id: &str, next: Transaction, answers: Vec<(Token, TransactionResponse)>) {
-        let record = next.record(id, if self.version >= 1 { 1 } else { 0 });
+        let record = next.record(id, if self.version >= transaction_version::FLEXIBLE_RECORDS { 1 } else { 0 });
         self.entries.get_mut(id).expect("the caller has it").is_changing = true;
         let ticket = self.new_ticket();
         let is_end = matches!(answers[..], [(_, TransactionResponse::Ended(_))]);

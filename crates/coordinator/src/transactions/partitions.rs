@@ -1,10 +1,10 @@
 //! AddPartitionsToTxn and AddOffsetsToTxn add partitions to a transaction before the producer writes to them. Partition
 //! leaders also use AddPartitionsToTxn to verify that a partition was added (KIP-890).
 
+use protocol::enums::transaction_version;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
-use super::state::EPOCH_PER_TRANSACTION;
 use super::{TopicPartition, TransactionResponse, TransactionShard, TransactionState};
 use crate::machine::{Producer, Token};
 
@@ -42,7 +42,7 @@ impl TransactionShard {
             // DIFFERS: a partition leader's AddPartitionsToTxn waits for a state change that is in progress. Kafka
             // answers CONCURRENT_TRANSACTIONS and the leader retries after 20 ms, so a transaction that spans three
             // leaders pays that delay three times, even on an idle cluster.
-            Some(entry) if entry.is_busy() && client_version >= EPOCH_PER_TRANSACTION => {
+            Some(entry) if entry.is_busy() && client_version >= transaction_version::EPOCH_PER_TRANSACTION => {
                 entry.held.push(addition);
                 self.held_due.push_back((now.mono_ms + HOLD_MS, id.to_owned()));
                 return;

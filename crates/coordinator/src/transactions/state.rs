@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use protocol::codec::Message;
+use protocol::enums::transaction_version;
 use protocol::messages::transaction_log_value::PartitionsSchema;
 use protocol::messages::{TransactionLogKey, TransactionLogValue};
 use protocol::wire::DecodeError;
@@ -16,8 +18,6 @@ pub(crate) const NO_ID: i64 = -1;
 pub(crate) const NO_EPOCH: i16 = -1;
 /// The highest epoch that a producer gets. The coordinator reserves the next one for fencing.
 const EPOCH_MAX: i16 = i16::MAX - 1;
-/// The transaction version that gives each transaction an epoch of its own.
-pub(crate) const EPOCH_PER_TRANSACTION: i16 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransactionState {
@@ -121,7 +121,7 @@ impl Transaction {
     }
 
     pub fn has_epoch_per_transaction(&self) -> bool {
-        self.client_version >= EPOCH_PER_TRANSACTION
+        self.client_version >= transaction_version::EPOCH_PER_TRANSACTION
     }
 
     /// Returns the state to write once all markers are written.
@@ -161,7 +161,7 @@ impl Transaction {
                 }),
             }
         }
-        let is_flexible = log_version >= 1;
+        let is_flexible = log_version >= TransactionLogValue::FLEXIBLE_FROM;
         let value = TransactionLogValue {
             producer_id: self.producer_id,
             previous_producer_id: if is_flexible { self.previous_producer_id } else { NO_ID },
