@@ -1,7 +1,7 @@
 //! Whether this node may be stopped now, as its HTTP endpoint says it. The partitions are in the image; which controllers
 //! follow closely only their leader knows, and it is asked.
 
-use chronicle::stop::{Facts, Held, Verdict, judge};
+use chronicle::stop::{ClusterState, HostedPartition, Verdict, judge};
 use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, describe_quorum_request as request};
 use protocol::time::Now;
 
@@ -73,9 +73,9 @@ impl StopCheck {
         };
     }
 
-    fn facts(&self, world: &World<'_>) -> Facts {
+    fn facts(&self, world: &World<'_>) -> ClusterState {
         let node = world.config.node_id;
-        let mut held = Vec::new();
+        let mut partitions = Vec::new();
         for topic in world.image.topics.values() {
             let mine = topic.partitions.iter().filter(|(_, partition)| partition.replicas.contains(&node));
             let mut mine = mine.peekable();
@@ -83,7 +83,7 @@ impl StopCheck {
                 continue;
             }
             let min_isr = settings::topic_config(world.image, world.config, &topic.name).min_insync_replicas;
-            held.extend(mine.map(|(number, partition)| Held {
+            partitions.extend(mine.map(|(number, partition)| HostedPartition {
                 topic: topic.name.clone(),
                 partition: *number,
                 replicas: partition.replicas.clone(),
@@ -91,6 +91,12 @@ impl StopCheck {
                 min_isr: usize::try_from(min_isr).unwrap_or(1),
             }));
         }
-        Facts { node, is_known: true, held, voters: self.voters.clone(), voters_in_touch: self.in_touch.clone() }
+        ClusterState {
+            node,
+            is_known: true,
+            partitions,
+            voters: self.voters.clone(),
+            voters_caught_up: self.in_touch.clone(),
+        }
     }
 }

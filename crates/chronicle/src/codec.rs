@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use protocol::json::quoted;
 use protocol::wire::{DecodeError, Reader, Writer};
 
-use crate::event::{Event, What};
+use crate::event::{Event, EventKind};
 
 /// A larger length prefix is treated as corruption.
 const EVENT_BYTES_MAX: usize = 16 << 10;
@@ -96,8 +96,8 @@ impl Event {
         w.varlong(self.seq);
         w.varlong(self.at_ms);
         w.varlong(self.offset);
-        w.i8(self.what.id() as i8);
-        for (_, value) in self.what.values() {
+        w.i8(self.kind.id() as i8);
+        for (_, value) in self.kind.values() {
             value.write(&mut w);
         }
         w.finish_inline().expect("strings are truncated")
@@ -107,14 +107,14 @@ impl Event {
     pub fn from_bytes(bytes: &[u8]) -> Result<Option<Event>, DecodeError> {
         let mut r = Reader::new(bytes);
         let (seq, at_ms, offset) = (r.varlong()?, r.varlong()?, r.varlong()?);
-        let what = What::read(r.i8()? as u8, &mut r)?;
-        Ok(what.map(|what| Event { seq, at_ms, offset, what }))
+        let what = EventKind::read(r.i8()? as u8, &mut r)?;
+        Ok(what.map(|what| Event { seq, at_ms, offset, kind: what }))
     }
 
     /// Formats the event as a JSON object.
     pub fn to_json(&self) -> String {
-        let mut out = format!("{{\"kind\":\"{}\",\"metadata_offset\":{}", self.what.name(), self.offset);
-        for (name, value) in self.what.values() {
+        let mut out = format!("{{\"kind\":\"{}\",\"metadata_offset\":{}", self.kind.name(), self.offset);
+        for (name, value) in self.kind.values() {
             let _ = write!(out, ",\"{name}\":{}", value.json());
         }
         out.push('}');
@@ -160,7 +160,7 @@ mod tests {
             seq,
             at_ms: 1_795_410_169_032,
             offset: 7,
-            what: What::Rebalanced {
+            kind: EventKind::Rebalanced {
                 group: "g".repeat(400),
                 generation: -1,
                 member: String::new(),
@@ -182,9 +182,9 @@ mod tests {
         let read = decode(&bytes);
         assert_eq!(read.iter().map(|event| event.seq).collect::<Vec<_>>(), [1, 2, 4]);
         assert!(
-            matches!(&read[2].what, What::Rebalanced { host, cause, .. } if host == "10.0.0.1" && cause.is_empty())
+            matches!(&read[2].kind, EventKind::Rebalanced { host, cause, .. } if host == "10.0.0.1" && cause.is_empty())
         );
-        let What::Rebalanced { group, client, .. } = &read[0].what else { panic!("{:?}", read[0]) };
+        let EventKind::Rebalanced { group, client, .. } = &read[0].kind else { panic!("{:?}", read[0]) };
         assert_eq!((group.chars().count(), client.as_str()), (TEXT_CHARS_MAX + 1, "Straße \"1\"\n"));
         assert!(read[0].to_json().contains(r#""client":"Straße \"1\"\n""#), "{}", read[0].to_json());
         assert_eq!(decode(&bytes[..at - 1]).len(), 1);

@@ -1,35 +1,35 @@
 //! Sentences about damaged replicas and the quarantine.
 
-use crate::event::What;
+use crate::event::EventKind;
 use crate::text::sanitize;
 
-impl What {
+impl EventKind {
     /// The topic and partition of an event that a broker reports about its own replica.
     pub fn replica(&self) -> Option<(&str, i32)> {
         match self {
-            What::Truncated { topic, partition, .. }
-            | What::Quarantined { topic, partition, .. }
-            | What::QuarantineEvicted { topic, partition, .. }
-            | What::ReplicaDamaged { topic, partition, .. }
-            | What::ReplicaOffline { topic, partition, .. } => Some((topic, *partition)),
+            EventKind::Truncated { topic, partition, .. }
+            | EventKind::Quarantined { topic, partition, .. }
+            | EventKind::QuarantineEvicted { topic, partition, .. }
+            | EventKind::ReplicaDamaged { topic, partition, .. }
+            | EventKind::ReplicaOffline { topic, partition, .. } => Some((topic, *partition)),
             _ => None,
         }
     }
 }
 
 /// Returns the text before and after the partition's name.
-pub(crate) fn sentence(node: i32, what: &What) -> Option<(String, String)> {
+pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> {
     Some(match what {
         // Routine sentences name no offsets, so that one sentence covers all partitions of a failover.
-        What::Quarantined { reason, .. } if reason == "diverged" => (
+        EventKind::Quarantined { reason, .. } if reason == "diverged" => (
             format!("broker {node} keeps the records that it truncated from "),
             " in its quarantine, as after any failover.".to_owned(),
         ),
-        What::Quarantined { reason, .. } if reason == "torn-write" => (
+        EventKind::Quarantined { reason, .. } if reason == "torn-write" => (
             format!("broker {node} keeps an incomplete last write to "),
             " in its quarantine, as after any crash.".to_owned(),
         ),
-        What::Quarantined { topic, reason, first_offset, last_offset, bytes, .. } => {
+        EventKind::Quarantined { topic, reason, first_offset, last_offset, bytes, .. } => {
             let cause = match reason.as_str() {
                 "lost-by-leader" => "the leader lacks records that were committed".to_owned(),
                 "damaged" => "the log was damaged".to_owned(),
@@ -40,11 +40,11 @@ pub(crate) fn sentence(node: i32, what: &What) -> Option<(String, String)> {
                 format!(": {cause}. `zwirn quarantine show --topic {}` prints the records.", sanitize(topic)),
             )
         }
-        What::QuarantineEvicted { first_offset, last_offset, bytes, cause, .. } => (
+        EventKind::QuarantineEvicted { first_offset, last_offset, bytes, cause, .. } => (
             format!("broker {node} deleted {} of ", extent(*first_offset, *last_offset, *bytes)),
             format!(" from its quarantine: {}.", sanitize(cause)),
         ),
-        What::ReplicaDamaged { problem, .. } => (
+        EventKind::ReplicaDamaged { problem, .. } => (
             format!("broker {node}'s replica of "),
             format!(
                 " is damaged or incomplete: {}. If another replica is in sync, this one leaves the ISR and copies the \
@@ -52,7 +52,7 @@ pub(crate) fn sentence(node: i32, what: &What) -> Option<(String, String)> {
                 sanitize(problem.trim_end_matches('.'))
             ),
         ),
-        What::ReplicaOffline { error, .. } => (
+        EventKind::ReplicaOffline { error, .. } => (
             format!("broker {node}'s replica of "),
             format!(
                 " is offline: {}. It stays offline until you fix that file and restart the node. See docs/guarantees.md.",

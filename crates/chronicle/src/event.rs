@@ -16,34 +16,34 @@ pub struct Event {
     /// For committed metadata, the offset of the record. For other events, the last metadata offset that the node had
     /// applied.
     pub offset: i64,
-    pub what: What,
+    pub kind: EventKind,
 }
 
 /// The number identifies the kind in files and responses and is never reused. Variant and field names appear in JSON
 /// output. Fields may be appended: an older node ignores them, and a newer node reads missing fields as zero or empty.
 macro_rules! events {
-    ($($(#[$doc:meta])* $name:ident = $id:literal { $($(#[$about:meta])* $field:ident: $type:ty),* $(,)? })*) => {
+    ($($(#[$doc:meta])* $name:ident = $id:literal { $($(#[$subject:meta])* $field:ident: $type:ty),* $(,)? })*) => {
         #[derive(Clone, Debug, PartialEq, Eq)]
-        pub enum What { $($(#[$doc])* $name { $($(#[$about])* $field: $type),* }),* }
+        pub enum EventKind { $($(#[$doc])* $name { $($(#[$subject])* $field: $type),* }),* }
 
-        impl What {
+        impl EventKind {
             pub fn name(&self) -> &'static str {
-                match self { $(What::$name { .. } => stringify!($name)),* }
+                match self { $(EventKind::$name { .. } => stringify!($name)),* }
             }
 
             pub(crate) fn id(&self) -> u8 {
-                match self { $(What::$name { .. } => $id),* }
+                match self { $(EventKind::$name { .. } => $id),* }
             }
 
             /// The fields with their names.
             pub(crate) fn values(&self) -> Values<'_> {
-                match self { $(What::$name { $($field),* } => vec![$((stringify!($field), $field as &dyn Value)),*]),* }
+                match self { $(EventKind::$name { $($field),* } => vec![$((stringify!($field), $field as &dyn Value)),*]),* }
             }
 
             /// Returns `None` for a kind that only a newer release knows.
-            pub(crate) fn read(id: u8, r: &mut Reader<'_>) -> Result<Option<What>, DecodeError> {
+            pub(crate) fn read(id: u8, r: &mut Reader<'_>) -> Result<Option<EventKind>, DecodeError> {
                 Ok(Some(match id {
-                    $($id => What::$name { $($field: value(r)?),* },)*
+                    $($id => EventKind::$name { $($field: value(r)?),* },)*
                     _ => return Ok(None),
                 }))
             }

@@ -1,7 +1,7 @@
 //! The events that nodes record about the cluster, and the sentences that explain them.
 //!
 //! Each node's recorder stores [`Event`]s. [`merge`] puts the recordings of several nodes into causal order, and
-//! [`tell`] explains what happened to a topic, a broker or a group, and why. [`stop::judge`] decides whether a node can
+//! [`explain`] explains what happened to a topic, a broker or a group, and why. [`stop::judge`] decides whether a node can
 //! be restarted safely. Everything here is a pure function, so nodes, tools and the simulator get the same answers.
 
 mod codec;
@@ -15,9 +15,9 @@ mod story;
 mod text;
 
 pub use codec::{decode, encode};
-pub use event::{Event, What};
-pub use merge::{Recording, Seen, merge};
-pub use story::{About, Sentence, tell};
+pub use event::{Event, EventKind};
+pub use merge::{MergedEvent, Recording, merge};
+pub use story::{Sentence, Subject, explain};
 
 /// The Zwirn-specific tagged field that requests a node's recording and carries it in the response. Apache Kafka
 /// ignores unknown tagged fields (KIP-482).

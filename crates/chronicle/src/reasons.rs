@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::event::What;
-use crate::merge::Seen;
+use crate::event::EventKind;
+use crate::merge::MergedEvent;
 use crate::text::{duration, sanitize};
 
 /// A problem on a node counts as a cause for this long afterwards.
@@ -47,7 +47,7 @@ pub enum Departure {
 
 /// All events, with indexes of those that can explain others.
 pub struct Reasons<'a> {
-    all: &'a [Seen],
+    all: &'a [MergedEvent],
     /// The controllers' decisions, keyed by the offset of their last record.
     decisions: BTreeMap<i64, usize>,
     /// `FellBehind` events, keyed by topic, partition, partition epoch and follower.
@@ -59,7 +59,7 @@ pub struct Reasons<'a> {
 }
 
 impl<'a> Reasons<'a> {
-    pub fn new(all: &'a [Seen]) -> Self {
+    pub fn new(all: &'a [MergedEvent]) -> Self {
         let mut reasons = Reasons {
             all,
             decisions: BTreeMap::new(),
@@ -67,19 +67,21 @@ impl<'a> Reasons<'a> {
             changes: BTreeMap::new(),
             problems: Vec::new(),
         };
-        for (at, seen) in all.iter().enumerate() {
-            match &seen.event.what {
+        for (at, entry) in all.iter().enumerate() {
+            match &entry.event.kind {
                 // A later controller may overwrite uncommitted records, so the later decision wins.
-                What::Decided { last, .. } => drop(reasons.decisions.insert(*last, at)),
-                What::FellBehind { topic, partition, partition_epoch, follower, .. } => {
+                EventKind::Decided { last, .. } => drop(reasons.decisions.insert(*last, at)),
+                EventKind::FellBehind { topic, partition, partition_epoch, follower, .. } => {
                     reasons.behind.insert((topic, *partition, *partition_epoch, *follower), at);
                 }
-                What::BrokerChanged { broker, .. } => drop(reasons.changes.insert((*broker, seen.event.offset), at)),
-                What::StoodStill { .. }
-                | What::SlowDisk { .. }
-                | What::DirectoryFailed { .. }
-                | What::DirectoryFull { .. }
-                | What::OutOfReach { .. } => reasons.problems.push(at),
+                EventKind::BrokerChanged { broker, .. } => {
+                    reasons.changes.insert((*broker, entry.event.offset), at);
+                }
+                EventKind::StoodStill { .. }
+                | EventKind::SlowDisk { .. }
+                | EventKind::DirectoryFailed { .. }
+                | EventKind::DirectoryFull { .. }
+                | EventKind::OutOfReach { .. } => reasons.problems.push(at),
                 _ => {}
             }
         }
@@ -87,16 +89,16 @@ impl<'a> Reasons<'a> {
     }
 
     /// Returns the decision that wrote the record at `offset`.
-    pub fn decision(&self, offset: i64) -> Option<(usize, &What)> {
+    pub fn decision(&self, offset: i64) -> Option<(usize, &EventKind)> {
         let (_, at) = self.decisions.range(offset..).next()?;
-        let what = &self.all[*at].event.what;
-        matches!(what, What::Decided { first, .. } if *first <= offset).then_some((*at, what))
+        let what = &self.all[*at].event.kind;
+        matches!(what, EventKind::Decided { first, .. } if *first <= offset).then_some((*at, what))
     }
 
     /// Returns ` at the request of User:alice from 10.0.0.1`, or an empty string.
     pub fn requester(&self, offset: i64) -> (String, Vec<usize>) {
         match self.decision(offset) {
-            Some((at, What::Decided { by, .. })) if !by.is_empty() => {
+            Some((at, EventKind::Decided { by, .. })) if !by.is_empty() => {
                 (format!(" at the request of {}", sanitize(by)), vec![at])
             }
             _ => (String::new(), Vec::new()),
@@ -107,9 +109,9 @@ impl<'a> Reasons<'a> {
     pub fn explain_fencing(&self, broker: i32, offset: i64, at_ms: i64) -> Reason {
         let before = self.changes.range((broker, i64::MIN)..(broker, offset)).next_back().map(|(_, at)| *at);
         let leaving = before.filter(
-            |at| matches!(&self.all[*at].event.what, What::BrokerChanged { change, .. } if change == "leaving"),
+            |at| matches!(&self.all[*at].event.kind, EventKind::BrokerChanged { change, .. } if change == "leaving"),
         );
-        let Some((at, What::Decided { cause, silent_ms, .. })) = self.decision(offset) else {
+        let Some((at, EventKind::Decided { cause, silent_ms, .. })) = self.decision(offset) else {
             // The deciding controller's recording is missing. It may be the node that was stopped.
             return match leaving {
                 Some(at) => Reason::of("it was stopped cleanly", at),
@@ -136,15 +138,15 @@ impl<'a> Reasons<'a> {
     /// the record at `offset`.
     pub fn departure(&self, broker: i32, offset: i64, at_ms: i64) -> Option<(usize, Departure)> {
         let (first, last) = match self.decision(offset) {
-            Some((_, What::Decided { first, last, .. })) => (*first, *last),
+            Some((_, EventKind::Decided { first, last, .. })) => (*first, *last),
             _ => (offset - BATCH_RECORDS_MAX, offset + BATCH_RECORDS_MAX),
         };
         let (_, at) = self.changes.range((broker, first)..=(broker, last)).next_back()?;
-        let seen = &self.all[*at];
-        match &seen.event.what {
-            _ if (seen.at_ms - at_ms).abs() > CAUSE_WINDOW_MS => None,
-            What::BrokerChanged { change, .. } if change == "fenced" => Some((*at, Departure::Fenced)),
-            What::BrokerChanged { change, .. } if change == "leaving" => Some((*at, Departure::Leaving)),
+        let entry = &self.all[*at];
+        match &entry.event.kind {
+            _ if (entry.at_ms - at_ms).abs() > CAUSE_WINDOW_MS => None,
+            EventKind::BrokerChanged { change, .. } if change == "fenced" => Some((*at, Departure::Fenced)),
+            EventKind::BrokerChanged { change, .. } if change == "leaving" => Some((*at, Departure::Leaving)),
             _ => None,
         }
     }
@@ -152,7 +154,7 @@ impl<'a> Reasons<'a> {
     /// Explains the ISR shrink that led to this partition epoch, from what the leader knew about the follower.
     pub fn explain_lag(&self, topic: &str, partition: i32, epoch: i32, follower: i32, at_ms: i64) -> Option<Reason> {
         let at = *self.behind.get(&(topic, partition, epoch - 1, follower))?;
-        let What::FellBehind { missing_records, behind_ms, last_fetch_ms, .. } = &self.all[at].event.what else {
+        let EventKind::FellBehind { missing_records, behind_ms, last_fetch_ms, .. } = &self.all[at].event.kind else {
             return None;
         };
         let mut reason = Reason::of(format!("it had not caught up with the leader for {}", duration(*behind_ms)), at);
@@ -176,9 +178,9 @@ impl<'a> Reasons<'a> {
 
     fn is_fenced_soon(&self, broker: i32, at_ms: i64) -> bool {
         let changes = self.changes.range((broker, i64::MIN)..=(broker, i64::MAX)).map(|(_, at)| &self.all[*at]);
-        changes.into_iter().any(|seen| {
-            let is_fencing = matches!(&seen.event.what, What::BrokerChanged { change, .. } if change == "fenced");
-            is_fencing && (at_ms - CAUSE_WINDOW_MS..at_ms + SESSION_MS).contains(&seen.at_ms)
+        changes.into_iter().any(|entry| {
+            let is_fencing = matches!(&entry.event.kind, EventKind::BrokerChanged { change, .. } if change == "fenced");
+            is_fencing && (at_ms - CAUSE_WINDOW_MS..at_ms + SESSION_MS).contains(&entry.at_ms)
         })
     }
 
@@ -188,33 +190,33 @@ impl<'a> Reasons<'a> {
         let mut own: BTreeMap<u8, (i64, String, usize)> = BTreeMap::new();
         let mut reach: BTreeMap<u8, (i64, String, usize)> = BTreeMap::new();
         for at in &self.problems {
-            let seen = &self.all[*at];
-            let is_own = seen.node == node;
-            let (lasted_ms, text, found) = match &seen.event.what {
-                What::StoodStill { ms } if is_own => {
+            let entry = &self.all[*at];
+            let is_own = entry.node == node;
+            let (lasted_ms, text, found) = match &entry.event.kind {
+                EventKind::StoodStill { ms } if is_own => {
                     (*ms, format!("its process or machine was paused for {}", duration(*ms)), &mut own)
                 }
-                What::SlowDisk { ms, .. } if is_own => {
+                EventKind::SlowDisk { ms, .. } if is_own => {
                     (*ms, format!("its disk took {} for a write", duration(*ms)), &mut own)
                 }
-                What::DirectoryFailed { dir, .. } if is_own => {
+                EventKind::DirectoryFailed { dir, .. } if is_own => {
                     (0, format!("its log directory {} failed", sanitize(dir)), &mut own)
                 }
-                What::DirectoryFull { dir } if is_own => {
+                EventKind::DirectoryFull { dir } if is_own => {
                     (0, format!("its log directory {} is full", sanitize(dir)), &mut own)
                 }
-                What::OutOfReach { node: other, ms, why, .. } if *other == node => {
-                    (*ms, format!("node {} could not reach it for {}: {why}", seen.node, duration(*ms)), &mut reach)
+                EventKind::OutOfReach { node: other, ms, why, .. } if *other == node => {
+                    (*ms, format!("node {} could not reach it for {}: {why}", entry.node, duration(*ms)), &mut reach)
                 }
-                What::OutOfReach { node: other, ms, why, .. } if is_own => {
+                EventKind::OutOfReach { node: other, ms, why, .. } if is_own => {
                     (*ms, format!("it could not reach node {other} for {}: {why}", duration(*ms)), &mut reach)
                 }
                 _ => continue,
             };
-            if seen.at_ms < from_ms || seen.at_ms - lasted_ms > to_ms {
+            if entry.at_ms < from_ms || entry.at_ms - lasted_ms > to_ms {
                 continue;
             }
-            let known = found.entry(seen.event.what.id()).or_insert((-1, String::new(), 0));
+            let known = found.entry(entry.event.kind.id()).or_insert((-1, String::new(), 0));
             if lasted_ms > known.0 {
                 *known = (lasted_ms, text, *at);
             }
@@ -226,13 +228,13 @@ impl<'a> Reasons<'a> {
 
     /// Whether a later event reports the same outage with a longer duration.
     pub fn is_repeated(&self, at: usize) -> bool {
-        let seen = &self.all[at];
-        let What::OutOfReach { node, address, .. } = &seen.event.what else { return false };
+        let entry = &self.all[at];
+        let EventKind::OutOfReach { node, address, .. } = &entry.event.kind else { return false };
         self.problems.iter().filter(|later| **later > at).any(|later| {
             let later = &self.all[*later];
-            let is_same = matches!(&later.event.what, What::OutOfReach { node: n, address: a, ms, .. }
-                if (n, a) == (node, address) && later.at_ms - ms <= seen.at_ms);
-            later.node == seen.node && is_same
+            let is_same = matches!(&later.event.kind, EventKind::OutOfReach { node: n, address: a, ms, .. }
+                if (n, a) == (node, address) && later.at_ms - ms <= entry.at_ms);
+            later.node == entry.node && is_same
         })
     }
 }

@@ -6,7 +6,7 @@ use crate::text::{abbreviated, list, sanitize};
 
 /// A partition with a replica on the node.
 #[derive(Clone, Debug)]
-pub struct Held {
+pub struct HostedPartition {
     pub topic: String,
     pub partition: i32,
     pub replicas: Vec<i32>,
@@ -17,15 +17,15 @@ pub struct Held {
 
 /// The state of the cluster on which the verdict is based.
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
+pub struct ClusterState {
     pub node: i32,
     /// The node is a registered broker or a voter.
     pub is_known: bool,
-    pub held: Vec<Held>,
+    pub partitions: Vec<HostedPartition>,
     /// The voters of the metadata quorum.
     pub voters: Vec<i32>,
     /// The voters that are caught up, including the leader.
-    pub voters_in_touch: Vec<i32>,
+    pub voters_caught_up: Vec<i32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,21 +42,21 @@ pub struct Verdict {
     pub lines: Vec<String>,
 }
 
-pub fn judge(facts: &Facts) -> Verdict {
-    let node = facts.node;
-    let mut verdict = Verdict { node, may_stop: facts.is_known, ..Verdict::default() };
-    if !facts.is_known {
+pub fn judge(cluster: &ClusterState) -> Verdict {
+    let node = cluster.node;
+    let mut verdict = Verdict { node, may_stop: cluster.is_known, ..Verdict::default() };
+    if !cluster.is_known {
         verdict.lines.push(format!("no: the cluster has no node {node}"));
         return verdict;
     }
     let mut lacks_spare_replica = false;
     let mut out_of_sync: Vec<i32> = Vec::new();
-    for held in &facts.held {
-        let left = held.isr.iter().filter(|id| **id != node).count();
+    for hosted in &cluster.partitions {
+        let left = hosted.isr.iter().filter(|id| **id != node).count();
         // Kafka caps the minimum at the replication factor. Stopping a replica that is not in the ISR changes nothing.
-        let needed = held.min_isr.min(held.replicas.len());
-        let name = (held.topic.clone(), held.partition);
-        let is_in_isr = held.isr.contains(&node);
+        let needed = hosted.min_isr.min(hosted.replicas.len());
+        let name = (hosted.topic.clone(), hosted.partition);
+        let is_in_isr = hosted.isr.contains(&node);
         if left == 0 && is_in_isr {
             verdict.offline.push(name);
         } else if left < needed && is_in_isr {
@@ -64,17 +64,17 @@ pub fn judge(facts: &Facts) -> Verdict {
         } else {
             continue;
         }
-        lacks_spare_replica |= held.replicas.len() <= needed;
-        out_of_sync.extend(held.replicas.iter().filter(|id| !held.isr.contains(id)));
+        lacks_spare_replica |= hosted.replicas.len() <= needed;
+        out_of_sync.extend(hosted.replicas.iter().filter(|id| !hosted.isr.contains(id)));
     }
-    let majority = facts.voters.len() / 2 + 1;
-    let left = facts.voters_in_touch.iter().filter(|id| **id != node).count();
+    let majority = cluster.voters.len() / 2 + 1;
+    let left = cluster.voters_caught_up.iter().filter(|id| **id != node).count();
     // A quorum of one is unavailable during every restart of its voter. Waiting would not help, and no data is lost.
-    if facts.voters.contains(&node) && facts.voters.len() > 1 && left < majority {
+    if cluster.voters.contains(&node) && cluster.voters.len() > 1 && left < majority {
         verdict.quorum = Some((left, majority));
     }
     verdict.may_stop = verdict.offline.is_empty() && verdict.under_min_isr.is_empty() && verdict.quorum.is_none();
-    verdict.lines = lines(&verdict, facts, lacks_spare_replica, out_of_sync);
+    verdict.lines = lines(&verdict, cluster, lacks_spare_replica, out_of_sync);
     verdict
 }
 
@@ -98,11 +98,16 @@ pub fn to_json(verdict: &Verdict) -> String {
     )
 }
 
-fn lines(verdict: &Verdict, facts: &Facts, lacks_spare_replica: bool, mut out_of_sync: Vec<i32>) -> Vec<String> {
+fn lines(
+    verdict: &Verdict,
+    cluster: &ClusterState,
+    lacks_spare_replica: bool,
+    mut out_of_sync: Vec<i32>,
+) -> Vec<String> {
     let node = verdict.node;
     if verdict.may_stop {
         let mut out = vec![format!("yes: node {node} can be stopped now; no partition depends on it")];
-        if facts.voters == [node] {
+        if cluster.voters == [node] {
             out.push(format!("node {node} is the only controller, so cluster metadata cannot change until it is back"));
         }
         return out;
@@ -144,7 +149,8 @@ fn lines(verdict: &Verdict, facts: &Facts, lacks_spare_replica: bool, mut out_of
         );
     }
     if verdict.quorum.is_some() {
-        let away: Vec<i32> = facts.voters.iter().copied().filter(|id| !facts.voters_in_touch.contains(id)).collect();
+        let away: Vec<i32> =
+            cluster.voters.iter().copied().filter(|id| !cluster.voters_caught_up.contains(id)).collect();
         if !away.is_empty() {
             out.push(format!("to proceed: bring controller {} back first", list(&away)));
         }
@@ -156,26 +162,32 @@ fn lines(verdict: &Verdict, facts: &Facts, lacks_spare_replica: bool, mut out_of
 mod tests {
     use super::*;
 
-    fn held(isr: &[i32], replicas: &[i32], min_isr: usize) -> Held {
-        Held { topic: "t".to_owned(), partition: 0, replicas: replicas.to_vec(), isr: isr.to_vec(), min_isr }
+    fn hosted(isr: &[i32], replicas: &[i32], min_isr: usize) -> HostedPartition {
+        HostedPartition { topic: "t".to_owned(), partition: 0, replicas: replicas.to_vec(), isr: isr.to_vec(), min_isr }
     }
 
-    fn with(held: Vec<Held>, in_touch: &[i32]) -> Facts {
-        Facts { node: 2, is_known: true, held, voters: vec![1, 2, 3], voters_in_touch: in_touch.to_vec() }
+    fn with(partitions: Vec<HostedPartition>, caught_up: &[i32]) -> ClusterState {
+        ClusterState {
+            node: 2,
+            is_known: true,
+            partitions,
+            voters: vec![1, 2, 3],
+            voters_caught_up: caught_up.to_vec(),
+        }
     }
 
     #[test]
     fn a_node_that_a_partition_or_the_quorum_needs_may_not_stop() {
         let three = [1, 2, 3];
-        assert!(judge(&with(vec![held(&three, &three, 2)], &three)).may_stop);
-        let verdict = judge(&with(vec![held(&[1, 2], &three, 2)], &three));
+        assert!(judge(&with(vec![hosted(&three, &three, 2)], &three)).may_stop);
+        let verdict = judge(&with(vec![hosted(&[1, 2], &three, 2)], &three));
         assert_eq!((verdict.may_stop, verdict.under_min_isr.len()), (false, 1));
         assert!(verdict.lines[2].contains("broker 3 back"), "{:?}", verdict.lines);
-        let verdict = judge(&with(vec![held(&[2], &[2], 1)], &three));
+        let verdict = judge(&with(vec![hosted(&[2], &[2], 1)], &three));
         assert_eq!((verdict.may_stop, verdict.offline.len()), (false, 1));
         // The replica is already out of sync, so the partition does not depend on it.
-        assert!(judge(&with(vec![held(&[1], &three, 2)], &three)).may_stop);
+        assert!(judge(&with(vec![hosted(&[1], &three, 2)], &three)).may_stop);
         assert_eq!(judge(&with(Vec::new(), &[1, 2])).quorum, Some((1, 2)));
-        assert!(!judge(&Facts { node: 9, ..Facts::default() }).may_stop);
+        assert!(!judge(&ClusterState { node: 9, ..ClusterState::default() }).may_stop);
     }
 }

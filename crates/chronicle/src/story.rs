@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::durability;
-use crate::event::What;
-use crate::merge::Seen;
+use crate::event::EventKind;
+use crate::merge::MergedEvent;
 use crate::reasons::{Departure, Reasons};
 use crate::text::{abbreviated, duration, list, sanitize};
 
@@ -13,7 +13,7 @@ const TOGETHER_MS: i64 = 1_000;
 
 /// The subject of an explanation.
 #[derive(Clone, Debug)]
-pub enum About {
+pub enum Subject {
     Everything,
     /// `replicas` are the current replicas. Earlier ones are found in the events.
     Topic {
@@ -59,31 +59,31 @@ impl Draft {
 }
 
 struct Explainer<'a> {
-    all: &'a [Seen],
+    all: &'a [MergedEvent],
     reasons: Reasons<'a>,
-    about: &'a About,
+    subject: &'a Subject,
     /// The brokers that have or had a replica of the topic.
     brokers: Vec<i32>,
 }
 
 /// Returns the sentences about a subject, oldest first.
-pub fn tell(all: &[Seen], about: &About) -> Vec<Sentence> {
-    let explainer = Explainer { all, reasons: Reasons::new(all), about, brokers: brokers(all, about) };
+pub fn explain(all: &[MergedEvent], subject: &Subject) -> Vec<Sentence> {
+    let explainer = Explainer { all, reasons: Reasons::new(all), subject, brokers: brokers(all, subject) };
     let mut drafts: Vec<(Draft, Sentence)> = Vec::new();
     let mut controllers = BTreeSet::new();
-    for (at, seen) in all.iter().enumerate() {
+    for (at, entry) in all.iter().enumerate() {
         if !explainer.concerns(at) || explainer.reasons.is_repeated(at) {
             continue;
         }
         // Every node records each new controller, some of them late.
-        if let What::QuorumLeader { leader, epoch } = &seen.event.what
+        if let EventKind::QuorumLeader { leader, epoch } = &entry.event.kind
             && !controllers.insert((*epoch, *leader))
         {
             continue;
         }
-        let Some(draft) = explainer.draft(seen) else { continue };
+        let Some(draft) = explainer.draft(entry) else { continue };
         let events: Vec<usize> = [at].into_iter().chain(draft.evidence.iter().copied()).collect();
-        let recent = drafts.iter_mut().rev().take_while(|(_, other)| seen.at_ms - other.at_ms <= TOGETHER_MS);
+        let recent = drafts.iter_mut().rev().take_while(|(_, other)| entry.at_ms - other.at_ms <= TOGETHER_MS);
         let same = |(other, _): &&mut (Draft, Sentence)| other.before == draft.before && other.after == draft.after;
         match recent.into_iter().find(same) {
             Some((_, sentence)) => {
@@ -92,7 +92,7 @@ pub fn tell(all: &[Seen], about: &About) -> Vec<Sentence> {
             }
             None => {
                 let partitions = draft.partition.clone().into_iter().collect();
-                let sentence = Sentence { at_ms: seen.at_ms, text: String::new(), partitions, events };
+                let sentence = Sentence { at_ms: entry.at_ms, text: String::new(), partitions, events };
                 drafts.push((draft, sentence));
             }
         }
@@ -115,11 +115,11 @@ fn finish(draft: &Draft, mut sentence: Sentence) -> Sentence {
     sentence
 }
 
-fn brokers(all: &[Seen], about: &About) -> Vec<i32> {
-    let About::Topic { topic: wanted, partition: number, replicas } = about else { return Vec::new() };
+fn brokers(all: &[MergedEvent], subject: &Subject) -> Vec<i32> {
+    let Subject::Topic { topic: wanted, partition: number, replicas } = subject else { return Vec::new() };
     let mut out = replicas.clone();
-    for seen in all {
-        if let What::PartitionChanged { topic, partition, replicas, replicas_before, .. } = &seen.event.what
+    for entry in all {
+        if let EventKind::PartitionChanged { topic, partition, replicas, replicas_before, .. } = &entry.event.kind
             && topic == wanted
             && number.is_none_or(|number| number == *partition)
         {
@@ -132,70 +132,70 @@ fn brokers(all: &[Seen], about: &About) -> Vec<i32> {
 }
 
 /// Whether the event concerns the broker itself rather than one of its partitions.
-fn is_about_broker(seen: &Seen, id: i32) -> bool {
-    match &seen.event.what {
-        What::BrokerChanged { broker, change } => *broker == id && change != "registered",
-        What::SlowDisk { .. }
-        | What::StoodStill { .. }
-        | What::DirectoryFailed { .. }
-        | What::DirectoryFull { .. }
-        | What::Started { .. }
-        | What::Stopping { .. } => seen.node == id,
-        What::OutOfReach { node, .. } => seen.node == id || *node == id,
-        What::IdTaken { broker, .. } => *broker == id,
+fn is_about_broker(entry: &MergedEvent, id: i32) -> bool {
+    match &entry.event.kind {
+        EventKind::BrokerChanged { broker, change } => *broker == id && change != "registered",
+        EventKind::SlowDisk { .. }
+        | EventKind::StoodStill { .. }
+        | EventKind::DirectoryFailed { .. }
+        | EventKind::DirectoryFull { .. }
+        | EventKind::Started { .. }
+        | EventKind::Stopping { .. } => entry.node == id,
+        EventKind::OutOfReach { node, .. } => entry.node == id || *node == id,
+        EventKind::IdTaken { broker, .. } => *broker == id,
         _ => false,
     }
 }
 
 impl Explainer<'_> {
     fn concerns(&self, at: usize) -> bool {
-        let seen = &self.all[at];
-        let (node, what) = (seen.node, &seen.event.what);
+        let entry = &self.all[at];
+        let (node, what) = (entry.node, &entry.event.kind);
         if let Some(replica) = what.replica() {
-            return match self.about {
-                About::Everything => true,
-                About::Topic { topic, partition, .. } => replica == (topic.as_str(), partition.unwrap_or(replica.1)),
-                About::Broker(id) => node == *id,
-                About::Group { .. } => false,
+            return match self.subject {
+                Subject::Everything => true,
+                Subject::Topic { topic, partition, .. } => replica == (topic.as_str(), partition.unwrap_or(replica.1)),
+                Subject::Broker(id) => node == *id,
+                Subject::Group { .. } => false,
             };
         }
-        let is_about_quorum = matches!(what, What::QuorumLeader { .. } | What::QuorumLeaderLost { .. });
-        match (self.about, what) {
-            (_, What::Decided { .. } | What::FellBehind { .. }) => false,
-            (About::Everything, _) => true,
+        let is_about_quorum = matches!(what, EventKind::QuorumLeader { .. } | EventKind::QuorumLeaderLost { .. });
+        match (self.subject, what) {
+            (_, EventKind::Decided { .. } | EventKind::FellBehind { .. }) => false,
+            (Subject::Everything, _) => true,
             (
-                About::Topic { topic: wanted, partition: number, .. },
-                What::PartitionChanged { topic, partition, .. },
+                Subject::Topic { topic: wanted, partition: number, .. },
+                EventKind::PartitionChanged { topic, partition, .. },
             ) => topic == wanted && number.is_none_or(|number| number == *partition),
             (
-                About::Topic { topic: wanted, .. },
-                What::TopicChanged { topic, .. } | What::ConfigChanged { topic, .. },
+                Subject::Topic { topic: wanted, .. },
+                EventKind::TopicChanged { topic, .. } | EventKind::ConfigChanged { topic, .. },
             ) => topic == wanted,
-            (About::Topic { .. }, _) => is_about_quorum || self.brokers.iter().any(|id| is_about_broker(seen, *id)),
-            (About::Broker(id), What::PartitionChanged { leader_before, leader, isr_before, isr, .. }) => {
+            (Subject::Topic { .. }, _) => is_about_quorum || self.brokers.iter().any(|id| is_about_broker(entry, *id)),
+            (Subject::Broker(id), EventKind::PartitionChanged { leader_before, leader, isr_before, isr, .. }) => {
                 let has_moved = leader != leader_before && [leader, leader_before].contains(&id);
                 isr_before.contains(id) != isr.contains(id) || has_moved
             }
-            (About::Broker(id), What::Throttled { .. }) => node == *id,
-            (About::Broker(id), What::ConfigChanged { topic, broker, .. }) => {
+            (Subject::Broker(id), EventKind::Throttled { .. }) => node == *id,
+            (Subject::Broker(id), EventKind::ConfigChanged { topic, broker, .. }) => {
                 topic.is_empty() && (broker.is_empty() || *broker == id.to_string())
             }
-            (About::Broker(id), _) => is_about_quorum || is_about_broker(seen, *id),
-            (About::Group { group: wanted, .. }, What::Rebalanced { group, .. }) => group == wanted,
+            (Subject::Broker(id), _) => is_about_quorum || is_about_broker(entry, *id),
+            (Subject::Group { group: wanted, .. }, EventKind::Rebalanced { group, .. }) => group == wanted,
             (
-                About::Group { home: Some((home, number)), .. },
-                What::PartitionChanged { topic, partition, leader_before, leader, .. },
+                Subject::Group { home: Some((home, number)), .. },
+                EventKind::PartitionChanged { topic, partition, leader_before, leader, .. },
             ) => leader != leader_before && (topic, partition) == (home, number),
-            (About::Group { .. }, What::Throttled { quota, .. }) => quota == "fetch",
-            (About::Group { .. }, _) => false,
+            (Subject::Group { .. }, EventKind::Throttled { quota, .. }) => quota == "fetch",
+            (Subject::Group { .. }, _) => false,
         }
     }
 
-    fn draft(&self, seen: &Seen) -> Option<Draft> {
-        let (node, offset) = (seen.node, seen.event.offset);
-        Some(match &seen.event.what {
-            What::PartitionChanged { .. } => return self.describe_partition_change(seen),
-            What::BrokerChanged { broker, change } => match change.as_str() {
+    fn draft(&self, entry: &MergedEvent) -> Option<Draft> {
+        let (node, offset) = (entry.node, entry.event.offset);
+        Some(match &entry.event.kind {
+            EventKind::PartitionChanged { .. } => return self.describe_partition_change(entry),
+            EventKind::BrokerChanged { broker, change } => match change.as_str() {
                 "unfenced" => Draft::whole(format!("broker {broker} was unfenced and serves clients.")),
                 "leaving" => Draft::whole(format!(
                     "broker {broker} began a controlled shutdown; other brokers take over its partitions."
@@ -206,16 +206,16 @@ impl Explainer<'_> {
                     Draft::whole(format!("broker {broker} was unregistered{by}.")).with(evidence)
                 }
                 _ => {
-                    let reason = self.reasons.explain_fencing(*broker, offset, seen.at_ms);
+                    let reason = self.reasons.explain_fencing(*broker, offset, entry.at_ms);
                     Draft::whole(format!("broker {broker} was fenced{}.", reason.suffix())).with(reason.events)
                 }
             },
-            What::TopicChanged { topic, is_there } => {
+            EventKind::TopicChanged { topic, is_there } => {
                 let (by, evidence) = self.reasons.requester(offset);
                 let verb = if *is_there { "created" } else { "deleted" };
                 Draft::whole(format!("topic {} was {verb}{by}.", sanitize(topic))).with(evidence)
             }
-            What::ConfigChanged { topic, broker, key, value, is_set } => {
+            EventKind::ConfigChanged { topic, broker, key, value, is_set } => {
                 let (by, evidence) = self.reasons.requester(offset);
                 let of = match (topic.is_empty(), broker.is_empty()) {
                     (false, _) => format!("topic {}", sanitize(topic)),
@@ -229,7 +229,7 @@ impl Explainer<'_> {
                 };
                 Draft::whole(format!("{} of {of} {to}{by}.", sanitize(key))).with(evidence)
             }
-            What::Truncated { topic, partition, from, to, leader } => Draft {
+            EventKind::Truncated { topic, partition, from, to, leader } => Draft {
                 before: format!("broker {node} truncated its replica of "),
                 partition: Some((topic.clone(), *partition)),
                 after: format!(
@@ -247,8 +247,8 @@ impl Explainer<'_> {
         })
     }
 
-    fn describe_partition_change(&self, seen: &Seen) -> Option<Draft> {
-        let What::PartitionChanged {
+    fn describe_partition_change(&self, entry: &MergedEvent) -> Option<Draft> {
+        let EventKind::PartitionChanged {
             topic,
             partition,
             leader_before,
@@ -258,18 +258,18 @@ impl Explainer<'_> {
             replicas_before,
             replicas,
             ..
-        } = &seen.event.what
+        } = &entry.event.kind
         else {
             return None;
         };
         let name = Some((topic.clone(), *partition));
         if leader != leader_before {
-            return Some(Draft { partition: name, ..self.describe_leader_change(seen) });
+            return Some(Draft { partition: name, ..self.describe_leader_change(entry) });
         }
         let left: Vec<i32> = isr_before.iter().copied().filter(|id| !isr.contains(id)).collect();
         if let Some(removed) = left.first() {
             let who = broker_list(&left);
-            let (why, evidence) = self.explain_isr_shrink(seen, *removed);
+            let (why, evidence) = self.explain_isr_shrink(entry, *removed);
             return Some(Draft {
                 before: format!("{who} left the ISR of "),
                 partition: name,
@@ -282,19 +282,19 @@ impl Explainer<'_> {
             let before = format!("{} caught up and joined the ISR of ", broker_list(&joined));
             return Some(Draft { before, partition: name, after: ".".to_owned(), evidence: Vec::new() });
         }
-        let (by, evidence) = self.reasons.requester(seen.event.offset);
+        let (by, evidence) = self.reasons.requester(entry.event.offset);
         let after = format!(" was reassigned from {} to {}{by}.", broker_list(replicas_before), broker_list(replicas));
         (replicas != replicas_before).then_some(Draft { before: String::new(), partition: name, after, evidence })
     }
 
     /// Describes a change to another leader or to none.
-    fn describe_leader_change(&self, seen: &Seen) -> Draft {
-        let What::PartitionChanged { leader_before, leader, eligible, unclean, replicas, replicas_before, .. } =
-            &seen.event.what
+    fn describe_leader_change(&self, entry: &MergedEvent) -> Draft {
+        let EventKind::PartitionChanged { leader_before, leader, eligible, unclean, replicas, replicas_before, .. } =
+            &entry.event.kind
         else {
             return Draft::default();
         };
-        let (why, evidence) = self.explain_leader_change(seen);
+        let (why, evidence) = self.explain_leader_change(entry);
         if *leader < 0 {
             let after = format!(
                 " has no leader: no replica with all of its records is available. Its last leader was broker {leader_before}{why}."
@@ -317,8 +317,8 @@ impl Explainer<'_> {
     }
 
     /// Describes why a broker went out of service. The cause of a fencing is omitted if it has a sentence of its own.
-    fn departure(&self, broker: i32, seen: &Seen) -> Option<(String, Vec<usize>)> {
-        let (at, departure) = self.reasons.departure(broker, seen.event.offset, seen.at_ms)?;
+    fn departure(&self, broker: i32, entry: &MergedEvent) -> Option<(String, Vec<usize>)> {
+        let (at, departure) = self.reasons.departure(broker, entry.event.offset, entry.at_ms)?;
         Some(match departure {
             Departure::Leaving => ("was shutting down".to_owned(), vec![at]),
             Departure::Fenced if self.concerns(at) => ("was fenced".to_owned(), vec![at]),
@@ -330,23 +330,24 @@ impl Explainer<'_> {
         })
     }
 
-    fn explain_leader_change(&self, seen: &Seen) -> (String, Vec<usize>) {
-        let What::PartitionChanged { leader_before, leader, replicas, .. } = &seen.event.what else {
+    fn explain_leader_change(&self, entry: &MergedEvent) -> (String, Vec<usize>) {
+        let EventKind::PartitionChanged { leader_before, leader, replicas, .. } = &entry.event.kind else {
             return Default::default();
         };
         if *leader_before >= 0
-            && let Some((departure, evidence)) = self.departure(*leader_before, seen)
+            && let Some((departure, evidence)) = self.departure(*leader_before, entry)
         {
             return (format!(", which {departure}"), evidence);
         }
-        let Some((at, What::Decided { cause, by, .. })) = self.reasons.decision(seen.event.offset) else {
+        let Some((at, EventKind::Decided { cause, by, .. })) = self.reasons.decision(entry.event.offset) else {
             return Default::default();
         };
         let why = match cause.as_str() {
             "time" if replicas.first() == Some(leader) => ": leadership returned to the preferred replica".to_owned(),
             // A log directory is offline or full.
             "BrokerHeartbeat" | "AssignReplicasToDirs" if *leader_before >= 0 => {
-                let reason = self.reasons.problems(*leader_before, seen.at_ms - TOGETHER_MS, seen.at_ms + TOGETHER_MS);
+                let reason =
+                    self.reasons.problems(*leader_before, entry.at_ms - TOGETHER_MS, entry.at_ms + TOGETHER_MS);
                 let events = [at].into_iter().chain(reason.events.iter().copied()).collect();
                 let fallback = || ", which reported that it cannot serve the partition".to_owned();
                 let why = if reason.clauses.is_empty() { fallback() } else { reason.suffix() };
@@ -359,17 +360,17 @@ impl Explainer<'_> {
         (why, vec![at])
     }
 
-    fn explain_isr_shrink(&self, seen: &Seen, removed: i32) -> (String, Vec<usize>) {
-        let What::PartitionChanged { topic, partition, partition_epoch, leader, .. } = &seen.event.what else {
+    fn explain_isr_shrink(&self, entry: &MergedEvent, removed: i32) -> (String, Vec<usize>) {
+        let EventKind::PartitionChanged { topic, partition, partition_epoch, leader, .. } = &entry.event.kind else {
             return Default::default();
         };
-        if let Some(reason) = self.reasons.explain_lag(topic, *partition, *partition_epoch, removed, seen.at_ms) {
+        if let Some(reason) = self.reasons.explain_lag(topic, *partition, *partition_epoch, removed, entry.at_ms) {
             return (reason.suffix(), reason.events);
         }
-        if let Some((departure, evidence)) = self.departure(removed, seen) {
+        if let Some((departure, evidence)) = self.departure(removed, entry) {
             return (format!(" because it {departure}"), evidence);
         }
-        let reason = self.reasons.problems(removed, seen.at_ms - TOGETHER_MS, seen.at_ms + TOGETHER_MS);
+        let reason = self.reasons.problems(removed, entry.at_ms - TOGETHER_MS, entry.at_ms + TOGETHER_MS);
         match reason.clauses.is_empty() {
             true => (format!("; the leader, broker {leader}, does not tell why"), reason.events),
             false => (reason.suffix(), reason.events),
@@ -384,34 +385,36 @@ fn broker_list(ids: &[i32]) -> String {
 }
 
 /// Describes an event about the recording node itself or its clients.
-fn describe_node_event(node: i32, what: &What) -> Option<String> {
+fn describe_node_event(node: i32, what: &EventKind) -> Option<String> {
     Some(match what {
-        What::QuorumLeader { leader: ..0, .. } => return None,
-        What::QuorumLeader { leader, epoch } => format!("node {leader} became the active controller in epoch {epoch}."),
-        What::QuorumLeaderLost { leader, is_refused: true, .. } => {
+        EventKind::QuorumLeader { leader: ..0, .. } => return None,
+        EventKind::QuorumLeader { leader, epoch } => {
+            format!("node {leader} became the active controller in epoch {epoch}.")
+        }
+        EventKind::QuorumLeaderLost { leader, is_refused: true, .. } => {
             format!("node {leader}, the active controller, went down: its port refused connections.")
         }
-        What::QuorumLeaderLost { leader, .. } => {
+        EventKind::QuorumLeaderLost { leader, .. } => {
             format!(
                 "node {node} did not hear of node {leader}, the active controller, in time and started an election."
             )
         }
-        What::SlowDisk { what, ms } => {
+        EventKind::SlowDisk { what, ms } => {
             format!("node {node}'s disk took {} to write {}.", duration(*ms), sanitize(what))
         }
-        What::StoodStill { ms } => {
+        EventKind::StoodStill { ms } => {
             format!(
                 "node {node} was paused for {}: its process was frozen or its machine was overloaded.",
                 duration(*ms)
             )
         }
-        What::Throttled { user, client, quota, ms_max } => format!(
+        EventKind::Throttled { user, client, quota, ms_max } => format!(
             "broker {node} throttled client {} of user {} for up to {}: the client exceeded its {quota} quota.",
             sanitize(client),
             sanitize(user),
             duration(*ms_max)
         ),
-        What::Rebalanced { group, generation, member, client, host, cause } => format!(
+        EventKind::Rebalanced { group, generation, member, client, host, cause } => format!(
             "group {} began a rebalance after generation {generation}: client {} at {} {} (member id {}).",
             sanitize(group),
             sanitize(client),
@@ -419,24 +422,24 @@ fn describe_node_event(node: i32, what: &What) -> Option<String> {
             sanitize(cause),
             sanitize(member)
         ),
-        What::DirectoryFailed { dir, error } => {
+        EventKind::DirectoryFailed { dir, error } => {
             format!(
                 "node {node}'s log directory {} failed: {}. Other log directories are not affected.",
                 sanitize(dir),
                 sanitize(error)
             )
         }
-        What::DirectoryFull { dir } => format!("node {node}'s log directory {} is full.", sanitize(dir)),
-        What::Started { before } => match before.as_str() {
+        EventKind::DirectoryFull { dir } => format!("node {node}'s log directory {} is full.", sanitize(dir)),
+        EventKind::Started { before } => match before.as_str() {
             "killed" => format!("node {node} started; its previous process was killed or crashed."),
             "lost" => format!("node {node} started; its previous process ended when the machine went down."),
             _ => format!("node {node} started."),
         },
-        What::Stopping { .. } => format!("node {node} was told to stop."),
-        What::OutOfReach { node: other, address, ms, why } => {
+        EventKind::Stopping { .. } => format!("node {node} was told to stop."),
+        EventKind::OutOfReach { node: other, address, ms, why } => {
             format!("node {node} could not reach node {other} at {} for {}: {why}.", sanitize(address), duration(*ms))
         }
-        What::IdTaken { broker, address } => format!(
+        EventKind::IdTaken { broker, address } => format!(
             "another process, at {}, tried to register as broker {broker} and was rejected because that broker is alive. Give each \
              node its own node.id.",
             sanitize(address)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronicle::About;
+use chronicle::Subject;
 use chronicle::stop::{judge, to_json};
 use serde_json::{Value, json};
 use tools::client::{Client, ClientError};
@@ -74,9 +74,9 @@ pub fn query(session: &mut Session, path: &str, request: &Request) -> Result<Opt
 fn explain(client: &mut Client, request: &Request) -> Result<Why> {
     match (request.text("topic"), request.number("node"), request.text("group")) {
         (Some(topic), ..) => why::of_topic(client, topic),
-        (_, Some(node), _) => why::ask(client, None, About::Broker(node), Vec::new()),
+        (_, Some(node), _) => why::ask(client, None, Subject::Broker(node), Vec::new()),
         (.., Some(group)) => why::of_group(client, group),
-        _ => why::ask(client, None, About::Everything, Vec::new()),
+        _ => why::ask(client, None, Subject::Everything, Vec::new()),
     }
 }
 

@@ -32,7 +32,7 @@ impl Hash {
     }
 
     /// PBKDF2 with one block, so the key is as long as the hash.
-    pub fn key_of_password(self, password: &[u8], salt: &[u8], iterations: i32) -> Vec<u8> {
+    pub fn pbkdf2_key(self, password: &[u8], salt: &[u8], iterations: i32) -> Vec<u8> {
         match self {
             Hash::Sha256 => pbkdf2::<Hmac<Sha256>>(password, salt, iterations),
             Hash::Sha512 => pbkdf2::<Hmac<Sha512>>(password, salt, iterations),
@@ -76,7 +76,7 @@ mod tests {
             [Hash::Sha256, Hash::Sha512].map(|hash| hex(&hash.mac(b"Jefe", &[b"what do ya want ", b"for nothing?"])));
         assert_eq!(macs[0], "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843");
         assert!(macs[1].starts_with("164b7a7bfcf819e2e395fbe73b56e0a3") && macs[1].len() == 128);
-        let keys = [Hash::Sha256, Hash::Sha512].map(|hash| hex(&hash.key_of_password(b"password", b"salt", 4096)));
+        let keys = [Hash::Sha256, Hash::Sha512].map(|hash| hex(&hash.pbkdf2_key(b"password", b"salt", 4096)));
         assert_eq!(keys[0], "c5e478d59288c841aa530db6845c4c8d962893a001ce4e11a4963873aa98134a");
         assert!(keys[1].starts_with("d197b1b33db0143e018b12f3d1d1479e") && keys[1].len() == 128);
     }

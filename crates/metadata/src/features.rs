@@ -35,7 +35,7 @@ pub fn find(name: &str) -> Option<&'static Feature> {
 
 /// Returns the reason why this release cannot join a cluster that finalized the feature at `level`. Levels below the
 /// supported range pass, because the log may begin at an old level and be upgraded later.
-pub fn reason_not_understood(name: &str, level: i16) -> Option<String> {
+pub fn unsupported_feature_reason(name: &str, level: i16) -> Option<String> {
     let remedy = "lower it with kafka-features downgrade, or use a release of Zwirn that supports it";
     match find(name) {
         _ if level == 0 => None,

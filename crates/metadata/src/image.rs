@@ -124,7 +124,7 @@ impl Partition {
     }
 
     /// Whether a reassignment is adding or removing replicas (KIP-455).
-    pub fn is_moving(&self) -> bool {
+    pub fn is_reassigning(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
@@ -216,7 +216,7 @@ pub enum ReplayError {
         what: String,
     },
     /// The cluster is at a feature level that this release does not support.
-    NotUnderstood(String),
+    Unsupported(String),
 }
 
 impl fmt::Display for ReplayError {
@@ -224,7 +224,7 @@ impl fmt::Display for ReplayError {
         match self {
             Self::Decode(error) => write!(f, "metadata record cannot be read: {error}"),
             Self::Unknown { record, what } => write!(f, "{record} names unknown {what}"),
-            Self::NotUnderstood(why) => f.write_str(why),
+            Self::Unsupported(why) => f.write_str(why),
         }
     }
 }
@@ -247,7 +247,7 @@ impl MetadataImage {
     }
 
     /// Returns the reason why this release cannot run in the cluster. Call it after the whole log is replayed.
-    pub fn reason_not_served(&self) -> Option<String> {
+    pub fn unsupported_cluster_reason(&self) -> Option<String> {
         /// `ZkMigrationState`: PRE_MIGRATION and MIGRATION.
         const MIGRATING: [i8; 2] = [1, 2];
         if MIGRATING.contains(&self.zk_migration) {
@@ -401,8 +401,8 @@ impl MetadataImage {
             // authoritative.
             return Ok(());
         }
-        if let Some(why) = features::reason_not_understood(&r.name, r.feature_level) {
-            return Err(ReplayError::NotUnderstood(why));
+        if let Some(why) = features::unsupported_feature_reason(&r.name, r.feature_level) {
+            return Err(ReplayError::Unsupported(why));
         }
         delta.features_changed = true;
         if r.feature_level == 0 {

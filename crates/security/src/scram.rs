@@ -55,7 +55,7 @@ impl Mechanism {
 
     /// The password is taken as it is, without SASLprep, as Kafka does.
     pub fn salted_password(self, password: &[u8], salt: &[u8], iterations: i32) -> Vec<u8> {
-        self.hash().key_of_password(password, salt, iterations)
+        self.hash().pbkdf2_key(password, salt, iterations)
     }
 
     /// StoredKey and ServerKey.

@@ -2,7 +2,7 @@
 //! events that the nodes have recorded must name it as the cause.
 
 use broker::{Node, NodeStatus, PlantedFaults};
-use chronicle::{About, merge, tell};
+use chronicle::{Subject, explain, merge};
 
 use crate::client::TOPIC;
 use crate::network::CLIENTS;
@@ -30,18 +30,18 @@ struct Case {
     name: &'static str,
     seed: u64,
     fault: fn(&mut World, Roles),
-    about: fn(Roles) -> About,
+    about: fn(Roles) -> Subject,
     /// Each text must appear in some sentence. `{leader}`, `{follower}` and `{controller}` stand
     /// for the node ids.
     expected: &'static [&'static str],
 }
 
-fn topic(_: Roles) -> About {
-    About::Topic { topic: TOPIC.to_owned(), partition: Some(0), replicas: Vec::new() }
+fn topic(_: Roles) -> Subject {
+    Subject::Topic { topic: TOPIC.to_owned(), partition: Some(0), replicas: Vec::new() }
 }
 
-fn group(_: Roles) -> About {
-    About::Group { group: GROUP.to_owned(), home: None }
+fn group(_: Roles) -> Subject {
+    Subject::Group { group: GROUP.to_owned(), home: None }
 }
 
 fn set_disk_latency(world: &mut World, id: i32, ms: Option<i64>) {
@@ -143,7 +143,7 @@ const CASES: &[Case] = &[
                 world.net.cut(roles.follower, other);
             }
         },
-        about: |roles| About::Broker(roles.follower),
+        about: |roles| Subject::Broker(roles.follower),
         expected: &["{follower} was fenced: the controller had received no heartbeat from it for", "could not reach"],
     },
     Case {
@@ -165,7 +165,7 @@ const CASES: &[Case] = &[
             run_for(world, 6_000);
             set_disk_latency(world, roles.controller, None);
         },
-        about: |roles| About::Broker(roles.controller),
+        about: |roles| Subject::Broker(roles.controller),
         expected: &["node {controller}'s disk took 2.5 s"],
     },
     Case {
@@ -240,7 +240,7 @@ const CASES: &[Case] = &[
         name: "the active controller is stopped in order",
         seed: SEED,
         fault: |world, roles| world.stop(roles.controller),
-        about: |roles| About::Broker(roles.controller),
+        about: |roles| Subject::Broker(roles.controller),
         expected: &["{controller} was fenced: it was stopped cleanly", "became the active controller in epoch"],
     },
     Case {
@@ -251,7 +251,7 @@ const CASES: &[Case] = &[
                 world.net.cut(roles.controller, other);
             }
         },
-        about: |roles| About::Broker(roles.controller),
+        about: |roles| Subject::Broker(roles.controller),
         expected: &["did not hear of node {controller}, the active controller, in time"],
     },
     Case {
@@ -294,7 +294,7 @@ const CASES: &[Case] = &[
             run_for(world, 6_000);
             set_disk_latency(world, roles.leader, None);
         },
-        about: |roles| About::Broker(roles.leader),
+        about: |roles| Subject::Broker(roles.leader),
         expected: &["node {leader}'s disk took 2.5 s"],
     },
     Case {
@@ -327,7 +327,7 @@ fn run_case(case: &Case, is_printed: bool) -> bool {
     run_for(&mut world, 2 * STEADY_MS);
     let recordings = world.hosts.values().filter_map(|host| host.node.as_ref()).map(Node::recording);
     let seen = merge(recordings.collect());
-    let sentences = tell(&seen, &(case.about)(roles));
+    let sentences = explain(&seen, &(case.about)(roles));
     let names = [("{leader}", roles.leader), ("{follower}", roles.follower), ("{controller}", roles.controller)];
     let is_present = |expected: &&&str| {
         let expected =

@@ -1,6 +1,6 @@
 //! `zwirn why` explains what happened to a topic, a broker or a group, from the recordings of all nodes.
 
-use chronicle::{About, Recording, Seen, Sentence, merge, tell};
+use chronicle::{MergedEvent, Recording, Sentence, Subject, explain, merge};
 use protocol::json::quoted;
 
 use crate::argparse::{Option_, Parsed, Program, flag, value};
@@ -39,7 +39,7 @@ pub struct Why {
     pub now: Vec<String>,
     pub sentences: Vec<Sentence>,
     /// The events that the sentences refer to by index.
-    pub seen: Vec<Seen>,
+    pub seen: Vec<MergedEvent>,
     /// One line for each node whose recording is missing, with the reason.
     pub missing: Vec<String>,
 }
@@ -86,9 +86,9 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let mut client = connect(parsed)?;
     let why = match (parsed.get("topic"), parsed.number("broker")?, parsed.get("group")) {
         (Some(topic), None, None) => of_topic(&mut client, topic)?,
-        (None, Some(broker), None) => ask(&mut client, None, About::Broker(broker), Vec::new())?,
+        (None, Some(broker), None) => ask(&mut client, None, Subject::Broker(broker), Vec::new())?,
         (None, None, Some(group)) => of_group(&mut client, group)?,
-        (None, None, None) => ask(&mut client, None, About::Everything, Vec::new())?,
+        (None, None, None) => ask(&mut client, None, Subject::Everything, Vec::new())?,
         _ => return Err("specify only one of a topic, --broker and --group".to_owned()),
     };
     let earlier = why.sentences.len().saturating_sub(last);
@@ -137,7 +137,7 @@ pub fn of_topic(client: &mut Client, asked: &str) -> Result<Why, String> {
     let in_question =
         described.iter().flat_map(|d| &d.partitions).filter(|p| partition.is_none_or(|n| n == p.partition));
     let replicas = in_question.flat_map(|p| p.replicas.iter().copied()).collect();
-    ask(client, Some(topic), About::Topic { topic: topic.to_owned(), partition, replicas }, now)
+    ask(client, Some(topic), Subject::Topic { topic: topic.to_owned(), partition, replicas }, now)
 }
 
 /// Describes the current state. Healthy partitions are counted, and the others are listed.
@@ -178,11 +178,11 @@ pub fn of_group(client: &mut Client, group: &str) -> Result<Why, String> {
         let hash = (string_hash(group) as i32).checked_abs().unwrap_or(0);
         (HOME.to_owned(), hash % topic.partitions.len() as i32)
     });
-    ask(client, Some(HOME), About::Group { group: group.to_owned(), home }, Vec::new())
+    ask(client, Some(HOME), Subject::Group { group: group.to_owned(), home }, Vec::new())
 }
 
 /// Fetches the recordings of all nodes. With a `topic`, they include only that topic's partition events.
-pub fn ask(client: &mut Client, topic: Option<&str>, about: About, now: Vec<String>) -> Result<Why, String> {
+pub fn ask(client: &mut Client, topic: Option<&str>, about: Subject, now: Vec<String>) -> Result<Why, String> {
     let recordings = client.recordings(topic).map_err(|error| error.exception())?;
     if let (true, Some((_, Silence::Denied))) = (recordings.told.is_empty(), recordings.silent.first()) {
         return Err("Cluster authorization failed: this command needs DESCRIBE on the cluster.".to_owned());
@@ -194,10 +194,10 @@ pub fn ask(client: &mut Client, topic: Option<&str>, about: About, now: Vec<Stri
     });
     let missing = missing.collect();
     let seen = merge(recordings.told.into_iter().collect::<Vec<Recording>>());
-    Ok(Why { now, sentences: tell(&seen, &about), seen, missing })
+    Ok(Why { now, sentences: explain(&seen, &about), seen, missing })
 }
 
-pub fn json(sentence: &Sentence, seen: &[Seen]) -> String {
+pub fn json(sentence: &Sentence, seen: &[MergedEvent]) -> String {
     let events = sentence.events.iter().filter_map(|at| seen.get(*at));
     let events: Vec<String> = events
         .map(|seen| format!("{{\"node\":{},\"at_ms\":{},\"event\":{}}}", seen.node, seen.at_ms, seen.event.to_json()))

@@ -7,7 +7,7 @@ mod term;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use chronicle::What;
+use chronicle::EventKind;
 use metadata::config::NodeConfig;
 use metadata::controller::{Controller, ControllerResult};
 use protocol::api::ApiKey;
@@ -25,7 +25,7 @@ use term::Term;
 pub(crate) enum Outcome {
     Reply(ReplyTo, Reply),
     /// An event for the recorder.
-    Event(What),
+    Event(EventKind),
     /// A registered broker has sent a request over this connection.
     BrokerConnected {
         to: Destination,
@@ -138,7 +138,7 @@ impl ActiveController {
     }
 
     pub fn on_duplicate_registration(&mut self, broker: i32, address: String) {
-        self.outcomes.push(Outcome::Event(What::IdTaken { broker, address }));
+        self.outcomes.push(Outcome::Event(EventKind::IdTaken { broker, address }));
     }
 
     /// Runs what is due, and returns whether anything was.

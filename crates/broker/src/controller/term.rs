@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use chronicle::What;
+use chronicle::EventKind;
 use metadata::config::NodeConfig;
 use metadata::controller::{Bootstrap, Controller, ControllerResult, ControllerSettings};
 use metadata::{MetadataImage, ReplayError};
@@ -31,7 +31,7 @@ pub(super) struct Term {
     /// An append has failed, so the controller's image is ahead of the log.
     pub has_resigned: bool,
     /// The causes of the appended records, for the recorder.
-    pub causes: Vec<What>,
+    pub causes: Vec<EventKind>,
 }
 
 /// One broker that dies may change tens of thousands of partitions: more than one batch holds. What makes the changes
@@ -64,13 +64,13 @@ impl Term {
         seed: u64,
         now: Now,
     ) -> Result<Term, String> {
-        if let Some(why) = image.reason_not_served() {
+        if let Some(why) = image.unsupported_cluster_reason() {
             return Err(why);
         }
         let bootstrap = match Bootstrap::new(quorum.take_bootstrap()) {
             Ok(bootstrap) => bootstrap,
             Err(_) if !image.features.is_empty() => Bootstrap::default(),
-            Err(ReplayError::NotUnderstood(why)) => return Err(format!("bootstrap.checkpoint: {why}")),
+            Err(ReplayError::Unsupported(why)) => return Err(format!("bootstrap.checkpoint: {why}")),
             Err(error) => {
                 tracing::warn!(%error, "bootstrap.checkpoint is not usable; the defaults of this version are written");
                 Bootstrap::default()
@@ -128,7 +128,7 @@ impl Term {
     fn note_cause(&mut self, before: i64, cause: &str, (broker, silent_ms): (i32, i64), by: String) {
         let (first, last, cause) = (before + 1, self.last_offset, cause.to_owned());
         if last > before {
-            self.causes.push(What::Decided { first, last, cause, broker, silent_ms, by });
+            self.causes.push(EventKind::Decided { first, last, cause, broker, silent_ms, by });
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronicle::What;
+use chronicle::EventKind;
 use coordinator::{Assignor, GroupConfig, GroupShard, MigrationPolicy, OFFSETS_TOPIC, PlantedGroupFaults};
 use coordinator::{RebalanceEvent, Response, Token, partition_of};
 use metadata::MetadataDelta;
@@ -86,10 +86,10 @@ fn assignors(names: &[String]) -> [Option<Assignor>; 2] {
     [known.next(), known.next()]
 }
 
-fn to_event(event: RebalanceEvent) -> What {
+fn to_event(event: RebalanceEvent) -> EventKind {
     let RebalanceEvent { group, generation, member, client, cause } = event;
     let host = client.client_host.trim_start_matches('/').to_owned();
-    What::Rebalanced { group, generation, member, client: client.client_id, host, cause: cause.to_owned() }
+    EventKind::Rebalanced { group, generation, member, client: client.client_id, host, cause: cause.to_owned() }
 }
 
 impl Coordinators {

@@ -21,7 +21,6 @@ use coordinator::OFFSETS_TOPIC;
 use metadata::config::NodeConfig;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
-use protocol::messages::{AddPartitionsToTxnRequest, EndTxnRequest};
 use protocol::refusal::Refuse;
 use protocol::time::Now;
 use replication::{AppendRefused, PartitionKey};
@@ -45,9 +44,7 @@ pub(crate) use cluster_view::ClientClusterView;
 pub(crate) use groups::for_version as txn_offset_commit_for_version;
 pub(crate) use outcome::Outcome;
 pub(crate) use runtime::EndMarker;
-pub(crate) use transactions::{
-    AddPartitionsToTxnRequest::TRANSACTIONS_SINCE, CoordinatorOp, EndTxnRequest::TRANSACTION_V2_SINCE, Waiting,
-};
+pub(crate) use transactions::{CoordinatorOp, Waiting};
 pub(crate) use verification::{
     BlockedRequest, HeldFrame, HeldProduce, TransactionSupport, VerificationRequest, VerificationResults,
 };

@@ -1,6 +1,6 @@
 //! The work that the coordinators ask the node to do.
 
-use chronicle::What;
+use chronicle::EventKind;
 use protocol::error::ErrorCode;
 use protocol::messages::AllocateProducerIdsRequest;
 use protocol::wire::EncodeError;
@@ -24,7 +24,7 @@ pub(crate) enum Outcome {
     },
     AllocateProducerIds(AllocateProducerIdsRequest),
     /// Records an event for `zwirn why`.
-    Noted(What),
+    Noted(EventKind),
 
     // These resume requests that waited for verification by the transaction coordinator.
     Produce(HeldProduce),

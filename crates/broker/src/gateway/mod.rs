@@ -24,7 +24,7 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use chronicle::What;
+use chronicle::EventKind;
 use metadata::config::NodeConfig;
 use metadata::{MetadataDelta, MetadataImage};
 use security::{Nonces, Principal};
@@ -83,7 +83,7 @@ impl Gateway {
     }
 
     /// Clients that had to wait, for the recorder.
-    pub fn take_delays(&mut self) -> Vec<What> {
+    pub fn take_delays(&mut self) -> Vec<EventKind> {
         self.delays.take_news()
     }
 

@@ -3,7 +3,7 @@
 
 use coordinator::transactions::{ListFilter, TopicPartition, TransactionState};
 use coordinator::{OFFSETS_TOPIC, Pattern, Producer};
-use metadata::controller::topic_name_fault;
+use metadata::controller::topic_name_error;
 use protocol::enums::transaction_version;
 use protocol::error::ErrorCode;
 use protocol::messages::add_partitions_to_txn_request::{AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
@@ -308,7 +308,7 @@ pub(crate) fn describe_producers(
         let key = call.world.image.partition_key(topic, partition).filter(|_| may_read);
         let log = key.and_then(|key| replicas.get(key)).map(|p| p.log());
         let (code, message) = match (key, log) {
-            (None, _) => match topic_name_fault(topic) {
+            (None, _) => match topic_name_error(topic) {
                 Some(why) => (ErrorCode::InvalidTopicException, Some(why)),
                 None if !may_read => (ErrorCode::TopicAuthorizationFailed, Some(NOT_AUTHORIZED.to_owned())),
                 None => (ErrorCode::UnknownTopicOrPartition, Some(NO_SUCH_TOPIC.to_owned())),

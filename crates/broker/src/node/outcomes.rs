@@ -1,6 +1,6 @@
 //! Carries out the components' outcomes: replies, requests to other nodes, and news for other components.
 
-use chronicle::What;
+use chronicle::EventKind;
 use protocol::messages::FetchResponse;
 use protocol::time::Now;
 
@@ -267,11 +267,11 @@ impl Node {
                 Err(why) => self.fail(why),
             },
             Outcome::LeaderChanged { leader, epoch, is_me } => {
-                self.record(What::QuorumLeader { leader: leader.unwrap_or(-1), epoch }, now);
+                self.record(EventKind::QuorumLeader { leader: leader.unwrap_or(-1), epoch }, now);
                 self.on_quorum_leader(leader, epoch, is_me, now);
             }
             Outcome::LeaderLost { leader, epoch, is_refused } => {
-                self.record(What::QuorumLeaderLost { leader, epoch, is_refused }, now);
+                self.record(EventKind::QuorumLeaderLost { leader, epoch, is_refused }, now);
             }
             Outcome::Noted(quorum::Note { what, offset, at_ms }) => self.recorder.committed(what, offset, at_ms),
             Outcome::ShutDown => self.on_quorum_shut_down(),

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use chronicle::What;
+use chronicle::EventKind;
 use metadata::config::NodeConfig;
 use metadata::{MetadataDelta, MetadataImage};
 use protocol::records::{Batches, Scratch};
@@ -124,7 +124,7 @@ impl Node {
             rng,
         };
         node.set_secret(secret);
-        node.record(What::Started { before: before.to_owned() }, now);
+        node.record(EventKind::Started { before: before.to_owned() }, now);
         if node.config.roles.broker {
             node.replicas.load_all_logs(&world!(node, now)).map_err(StartError::Log)?;
         }

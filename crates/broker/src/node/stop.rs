@@ -1,7 +1,7 @@
 //! A controlled stop: followers catch up, leaderships move away, workers close the logs, the quorum hands over, and the
 //! directories get the mark of a clean shutdown. The node answers throughout, but refuses clients once the logs are closing.
 
-use chronicle::What;
+use chronicle::EventKind;
 use protocol::time::Now;
 use storage::FlushWork;
 
@@ -58,7 +58,7 @@ impl Node {
         }
         let controlled = self.config.controlled_shutdown_enable;
         tracing::info!(node = self.config.node_id, controlled, "shutdown begins");
-        self.record(What::Stopping { is_controlled: controlled }, now);
+        self.record(EventKind::Stopping { is_controlled: controlled }, now);
         self.shutdown = Shutdown::Broker { until_ms: now.mono_ms };
         if controlled && self.registration.broker().is_some() {
             self.replicas.begin_drain(now);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use chronicle::What;
+use chronicle::EventKind;
 use metadata::config::Trial;
 use protocol::time::Now;
 use security::sasl::Answered;
@@ -172,6 +172,6 @@ impl Node {
             // The other flushes can take long on a healthy disk.
             _ => return,
         };
-        self.record(What::SlowDisk { what, ms }, now);
+        self.record(EventKind::SlowDisk { what, ms }, now);
     }
 }

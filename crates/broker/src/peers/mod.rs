@@ -7,7 +7,7 @@ mod doubts;
 mod reach;
 mod watches;
 
-use chronicle::What;
+use chronicle::EventKind;
 use protocol::time::Now;
 
 use crate::effect::ConnId;
@@ -30,7 +30,7 @@ pub(crate) enum Outcome {
     /// The address of this node refuses connections.
     Refused(i32),
     /// An event for the recorder.
-    Noted(What),
+    Noted(EventKind),
 }
 
 pub(crate) struct Peers {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use chronicle::What;
+use chronicle::EventKind;
 use protocol::codec::decode_all;
 use protocol::enums::endpoint_type;
 use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
@@ -133,7 +133,13 @@ impl Peers {
 }
 
 /// Logs the failure, and returns an event for the recorder if the address belongs to a known node.
-fn report_failure(peer: &Peer, contact: Contact, voter: Option<i32>, for_ms: i64, world: &World<'_>) -> Option<What> {
+fn report_failure(
+    peer: &Peer,
+    contact: Contact,
+    voter: Option<i32>,
+    for_ms: i64,
+    world: &World<'_>,
+) -> Option<EventKind> {
     let address = format!("{}:{}", peer.host, peer.port);
     let is_here = |e: &metadata::image::Endpoint| e.host == peer.host && e.port == peer.port;
     let broker = world.image.brokers.values().find(|broker| broker.endpoints.iter().any(is_here)).map(|b| b.id);
@@ -163,7 +169,7 @@ fn report_failure(peer: &Peer, contact: Contact, voter: Option<i32>, for_ms: i64
             tracing::warn!(broker, address, for_ms, "a broker cannot be reached at its advertised address: {why}");
         }
     }
-    voter.or(broker).map(|node| What::OutOfReach { node, address, ms: for_ms, why: why.to_owned() })
+    voter.or(broker).map(|node| EventKind::OutOfReach { node, address, ms: for_ms, why: why.to_owned() })
 }
 
 fn voter_at((host, port): &(String, u16), raft: &Quorum) -> Option<i32> {

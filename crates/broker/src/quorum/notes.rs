@@ -1,13 +1,13 @@
 //! What a committed record changes, in the words of the recorder.
 
-use chronicle::What;
+use chronicle::EventKind;
 use metadata::ConfigResource;
 use metadata::image::{MetadataImage, Partition};
 use protocol::messages::MetadataRecord;
 
 /// A change with the offset of its record and the time at which it was written.
 pub(crate) struct Note {
-    pub what: What,
+    pub what: EventKind,
     pub offset: i64,
     pub at_ms: i64,
 }
@@ -22,8 +22,12 @@ pub(super) fn before(record: &MetadataRecord<'_>, image: &MetadataImage) -> Opti
 
 /// What is worth remembering once the record is applied; `before` is what it changed. A topic that goes is asked for by its
 /// name while it is still there.
-pub(super) fn after(record: &MetadataRecord<'_>, before: Option<Partition>, image: &MetadataImage) -> Option<What> {
-    let of_broker = |broker: i32, change: &str| Some(What::BrokerChanged { broker, change: change.to_owned() });
+pub(super) fn after(
+    record: &MetadataRecord<'_>,
+    before: Option<Partition>,
+    image: &MetadataImage,
+) -> Option<EventKind> {
+    let of_broker = |broker: i32, change: &str| Some(EventKind::BrokerChanged { broker, change: change.to_owned() });
     match record {
         MetadataRecord::PartitionChange(r) => {
             let topic = image.topics.get(&r.topic_id)?.name.clone();
@@ -39,7 +43,9 @@ pub(super) fn after(record: &MetadataRecord<'_>, before: Option<Partition>, imag
             (_, 1) => of_broker(r.broker_id, "leaving"),
             _ => None,
         },
-        MetadataRecord::Topic(r) => Some(What::TopicChanged { topic: r.name.clone().into_owned(), is_there: true }),
+        MetadataRecord::Topic(r) => {
+            Some(EventKind::TopicChanged { topic: r.name.clone().into_owned(), is_there: true })
+        }
         MetadataRecord::Config(r) => {
             let name = r.resource_name.clone().into_owned();
             let (topic, broker) = match r.resource_type {
@@ -49,7 +55,7 @@ pub(super) fn after(record: &MetadataRecord<'_>, before: Option<Partition>, imag
             };
             // Settings of brokers may be passwords; those of topics are none.
             let value = r.value.as_deref().filter(|_| !topic.is_empty()).unwrap_or_default().to_owned();
-            Some(What::ConfigChanged {
+            Some(EventKind::ConfigChanged {
                 topic,
                 broker,
                 key: r.name.clone().into_owned(),
@@ -61,10 +67,10 @@ pub(super) fn after(record: &MetadataRecord<'_>, before: Option<Partition>, imag
     }
 }
 
-pub(super) fn removed(record: &MetadataRecord<'_>, image: &MetadataImage) -> Option<What> {
+pub(super) fn removed(record: &MetadataRecord<'_>, image: &MetadataImage) -> Option<EventKind> {
     let MetadataRecord::RemoveTopic(r) = record else { return None };
     let topic = image.topics.get(&r.topic_id)?.name.clone();
-    Some(What::TopicChanged { topic, is_there: false })
+    Some(EventKind::TopicChanged { topic, is_there: false })
 }
 
 fn partition_change(
@@ -73,7 +79,7 @@ fn partition_change(
     before: &Partition,
     now: &Partition,
     image: &MetadataImage,
-) -> Option<What> {
+) -> Option<EventKind> {
     let is_same = before.leader == now.leader && before.isr == now.isr && before.replicas == now.replicas;
     if is_same {
         return None;
@@ -84,7 +90,7 @@ fn partition_change(
         others.filter(|id| *id != before.leader && *id != now.leader && image.is_active_broker(*id)).collect();
     eligible.sort_unstable();
     eligible.dedup();
-    Some(What::PartitionChanged {
+    Some(EventKind::PartitionChanged {
         topic,
         partition,
         partition_epoch: now.partition_epoch,

@@ -14,7 +14,7 @@ mod lane;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use chronicle::{Event, What};
+use chronicle::{Event, EventKind};
 use protocol::time::Now;
 use storage::{Disk, DiskRef, FlushWork, OpenMode};
 
@@ -92,34 +92,34 @@ impl Recorder {
         };
         for event in read(&*recorder.disk, &recorder.path) {
             recorder.seq_next = recorder.seq_next.max(event.seq.saturating_add(1));
-            match event.what.is_committed() {
+            match event.kind.is_committed() {
                 true => recorder.committed = recorder.committed.max(event.offset),
                 // A clock that was ahead, or a damaged file: the past is no reason to speak of the future.
                 false => recorder.at_ms = recorder.at_ms.max(event.at_ms.min(now.wall_ms)),
             }
-            recorder.lane(&event.what).push(event.to_bytes());
+            recorder.lane(&event.kind).push(event.to_bytes());
         }
         recorder
     }
 
-    fn lane(&mut self, what: &What) -> &mut Lane {
+    fn lane(&mut self, what: &EventKind) -> &mut Lane {
         match what {
-            What::PartitionChanged { .. } | What::FellBehind { .. } => &mut self.partitions,
+            EventKind::PartitionChanged { .. } | EventKind::FellBehind { .. } => &mut self.partitions,
             _ if what.replica().is_some() => &mut self.partitions,
             _ => &mut self.others,
         }
     }
 
-    fn push(&mut self, at_ms: i64, offset: i64, what: What) {
-        let event = Event { seq: self.seq_next, at_ms, offset, what };
+    fn push(&mut self, at_ms: i64, offset: i64, what: EventKind) {
+        let event = Event { seq: self.seq_next, at_ms, offset, kind: what };
         self.seq_next += 1;
         self.is_dirty = true;
         let bytes = event.to_bytes();
-        self.lane(&event.what).push(bytes);
+        self.lane(&event.kind).push(bytes);
     }
 
     /// Something that this node has seen or done; `applied` is the last metadata record that it knew.
-    pub fn record(&mut self, what: What, applied: i64, now: Now) {
+    pub fn record(&mut self, what: EventKind, applied: i64, now: Now) {
         if self.is_repetition(&what, now) {
             return;
         }
@@ -128,9 +128,9 @@ impl Recorder {
     }
 
     /// What goes on and on is told once: a disk that is slow, a leader that stays away.
-    fn is_repetition(&mut self, what: &What, now: Now) -> bool {
+    fn is_repetition(&mut self, what: &EventKind, now: Now) -> bool {
         match what {
-            What::SlowDisk { ms, .. } => {
+            EventKind::SlowDisk { ms, .. } => {
                 let (last_ms, worst_ms) = self.slow_disk.unwrap_or((i64::MIN, 0));
                 let is_news = now.mono_ms.saturating_sub(last_ms) >= SLOW_AGAIN_MS || *ms >= 2 * worst_ms;
                 if is_news {
@@ -138,7 +138,7 @@ impl Recorder {
                 }
                 !is_news
             }
-            What::IdTaken { broker, .. } => {
+            EventKind::IdTaken { broker, .. } => {
                 let now_ms = now.mono_ms;
                 let goes_on = |rival: &Rival| rival.broker == *broker && now_ms - rival.last_ms < RIVAL_MS;
                 let new = Rival { broker: *broker, since_ms: now_ms, last_ms: now_ms, is_told: false };
@@ -149,8 +149,8 @@ impl Recorder {
                 self.rival = Some(rival);
                 !is_news
             }
-            What::QuorumLeaderLost { leader, .. } => self.lost_leader.replace(*leader) == Some(*leader),
-            What::QuorumLeader { leader: 0.., .. } => {
+            EventKind::QuorumLeaderLost { leader, .. } => self.lost_leader.replace(*leader) == Some(*leader),
+            EventKind::QuorumLeader { leader: 0.., .. } => {
                 self.lost_leader = None;
                 false
             }
@@ -159,7 +159,7 @@ impl Recorder {
     }
 
     /// A record of the metadata log has changed the cluster, at the time of the controller that wrote it.
-    pub fn committed(&mut self, what: What, offset: i64, at_ms: i64) {
+    pub fn committed(&mut self, what: EventKind, offset: i64, at_ms: i64) {
         if offset > self.committed {
             self.committed = offset;
             self.push(at_ms, offset, what);
@@ -172,10 +172,10 @@ impl Recorder {
     }
 
     /// A turn begins; one that is late was due at that time.
-    pub fn on_turn(&mut self, due_ms: i64, now: Now) -> Option<What> {
+    pub fn on_turn(&mut self, due_ms: i64, now: Now) -> Option<EventKind> {
         let before_ms = std::mem::replace(&mut self.turned_ms, now.mono_ms);
         let ms = now.mono_ms - due_ms.max(before_ms);
-        (ms >= LATE_MS).then_some(What::StoodStill { ms })
+        (ms >= LATE_MS).then_some(EventKind::StoodStill { ms })
     }
 
     /// Whether a flush took long, if it did. While this process stands still the disk is innocent.
@@ -188,9 +188,11 @@ impl Recorder {
     pub fn events(&self, topic: Option<&str>) -> Vec<u8> {
         let is_wanted = |event: &&[u8]| match topic {
             None => true,
-            Some(wanted) => match Event::from_bytes(event).ok().flatten().map(|event| event.what) {
-                Some(What::PartitionChanged { topic, .. } | What::FellBehind { topic, .. }) => topic == wanted,
-                other => other.as_ref().and_then(What::replica).is_none_or(|(topic, _)| topic == wanted),
+            Some(wanted) => match Event::from_bytes(event).ok().flatten().map(|event| event.kind) {
+                Some(EventKind::PartitionChanged { topic, .. } | EventKind::FellBehind { topic, .. }) => {
+                    topic == wanted
+                }
+                other => other.as_ref().and_then(EventKind::replica).is_none_or(|(topic, _)| topic == wanted),
             },
         };
         chronicle::encode(self.others.iter().chain(self.partitions.iter().filter(is_wanted)))

@@ -76,7 +76,7 @@ impl Registration {
         world: &World<'_>,
     ) {
         if response.error_code == ErrorCode::UnsupportedVersion as i16 {
-            if let Some(why) = world.image.reason_not_served() {
+            if let Some(why) = world.image.unsupported_cluster_reason() {
                 return self.outcomes.push(Outcome::Fail(why));
             }
         }

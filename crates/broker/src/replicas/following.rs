@@ -1,6 +1,6 @@
 //! This broker as a follower: one fetch at a time from each leader it follows (rules 12 to 15).
 
-use chronicle::What;
+use chronicle::EventKind;
 use protocol::codec::decode_all;
 use protocol::enums::list_offsets_timestamp;
 use protocol::error::ErrorCode;
@@ -224,7 +224,7 @@ impl Replicas {
         if let Some(replica) = self.all.get_mut(&key).filter(|_| is_done && to < from) {
             replica.last_truncation = (from, to);
             let (topic, leader) = (replica.partition.topic.clone(), replica.partition.leader().unwrap_or(-1));
-            self.outcomes.push(Outcome::Noted(What::Truncated { topic, partition: key.1, from, to, leader }));
+            self.outcomes.push(Outcome::Noted(EventKind::Truncated { topic, partition: key.1, from, to, leader }));
         }
         is_done
     }
@@ -291,7 +291,7 @@ impl Replicas {
         let cut_to = replica.partition.log().end_offset();
         if done.is_ok() && cut_to != end {
             let topic = replica.partition.topic.clone();
-            let what = What::Truncated { topic, partition: key.1, from: end, to: cut_to, leader };
+            let what = EventKind::Truncated { topic, partition: key.1, from: end, to: cut_to, leader };
             self.outcomes.push(Outcome::Noted(what));
         }
         match done {

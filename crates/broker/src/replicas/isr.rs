@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronicle::What;
+use chronicle::EventKind;
 use metadata::image::BrokerRegistration;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AlterPartitionResponse, alter_partition_request};
@@ -10,8 +10,8 @@ use replication::{AlterOutcome, LaggingFollower, Partition, PartitionKey};
 
 use super::{Ask, Outcome, Replicas, World};
 
-fn fell_behind(partition: &Partition, partition_epoch: i32, lagging: &LaggingFollower) -> What {
-    What::FellBehind {
+fn fell_behind(partition: &Partition, partition_epoch: i32, lagging: &LaggingFollower) -> EventKind {
+    EventKind::FellBehind {
         topic: partition.topic.clone(),
         partition: partition.key.1,
         partition_epoch,

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use chronicle::What;
+use chronicle::EventKind;
 use metadata::config::NodeConfig;
 use metadata::image;
 use protocol::error::ErrorCode;
@@ -89,7 +89,7 @@ impl Replicas {
             "log directory failed and is offline; other directories serve on. Mend or replace it, then restart this node"
         );
         let dir = path.display().to_string();
-        self.outcomes.push(Outcome::Noted(What::DirectoryFailed { dir, error: why.to_string() }));
+        self.outcomes.push(Outcome::Noted(EventKind::DirectoryFailed { dir, error: why.to_string() }));
         self.offline.failed.insert(index);
         for key in &lost {
             self.detach_replica(*key);

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use chronicle::What;
+use chronicle::EventKind;
 use metadata::image::{self, DIRECTORY_LOST};
 use protocol::wire::Uuid;
 use replication::PartitionKey;
@@ -88,7 +88,7 @@ impl Replicas {
     fn report_offline(&mut self, topic: &str, partition: i32, error: &dyn fmt::Display) {
         tracing::error!(topic, partition, %error, "the replica is offline, and its files are untouched");
         let (topic, error) = (topic.to_owned(), error.to_string());
-        self.outcomes.push(Outcome::Noted(What::ReplicaOffline { topic, partition, error }));
+        self.outcomes.push(Outcome::Noted(EventKind::ReplicaOffline { topic, partition, error }));
     }
 
     /// Whether a replica without an open log must stay offline instead of starting with an empty one.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chronicle::What;
+use chronicle::EventKind;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AssignReplicasToDirsRequest, FetchRequest, ListOffsetsRequest};
 use protocol::wire::Uuid;
@@ -85,7 +85,7 @@ pub(crate) enum Outcome {
     },
     DirectoryFailed(Uuid),
     /// For the recorder.
-    Noted(What),
+    Noted(EventKind),
     /// Whether others are to have all of this broker's partitions.
     WantsFence(bool),
 }

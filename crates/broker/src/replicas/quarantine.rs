@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use chronicle::What;
+use chronicle::EventKind;
 use chronicle::quarantine::{EntryInfo, PAGE_BYTES};
 use metadata::MetadataDelta;
 use protocol::wire::Uuid;
@@ -111,7 +111,7 @@ impl Replicas {
         };
         let id = entry_id(world.config.node_id, &entry);
         if is_new && !self.quarantine.entries.contains_key(&id) {
-            self.outcomes.push(Outcome::Noted(What::Quarantined {
+            self.outcomes.push(Outcome::Noted(EventKind::Quarantined {
                 topic: topic_name(&entry, world).to_owned(),
                 partition: entry.partition,
                 reason: entry.reason.name().to_owned(),
@@ -311,7 +311,7 @@ impl Replicas {
             cause,
             "quarantined records are evicted"
         );
-        let what = What::QuarantineEvicted { topic, partition, first_offset, last_offset, bytes, cause };
+        let what = EventKind::QuarantineEvicted { topic, partition, first_offset, last_offset, bytes, cause };
         self.outcomes.push(Outcome::Noted(what));
     }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use chronicle::What;
+use chronicle::EventKind;
 use metadata::image::{self, DIRECTORY_LOST};
 use replication::PartitionKey;
 use storage::StorageError;
@@ -70,7 +70,7 @@ impl Replicas {
                 problem,
                 "the replica is damaged; it copies the records again if another replica is in sync, and otherwise serves what it has"
             );
-            self.outcomes.push(Outcome::Noted(What::ReplicaDamaged { topic, partition, problem }));
+            self.outcomes.push(Outcome::Noted(EventKind::ReplicaDamaged { topic, partition, problem }));
         }
         if self.repairs.stages.is_empty() {
             self.repairs.due_ms = world.now.mono_ms + POLL_MS;

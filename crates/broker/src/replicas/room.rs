@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 
-use chronicle::What;
+use chronicle::EventKind;
 use metadata::config::TopicConfig;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
@@ -189,7 +189,7 @@ impl Replicas {
         let full: BTreeSet<usize> = online.iter().copied().filter(|index| self.rooms.is_full(*index)).collect();
         for index in full.difference(&self.rooms.told) {
             let dir = self.log_dirs[*index].path.display().to_string();
-            self.outcomes.push(Outcome::Noted(What::DirectoryFull { dir }));
+            self.outcomes.push(Outcome::Noted(EventKind::DirectoryFull { dir }));
         }
         self.rooms.told = full;
         let is_full = |replica: &Replica| online.contains(&replica.dir) && self.rooms.is_full(replica.dir);

@@ -78,8 +78,8 @@ fn delete_topic(cluster: &mut Cluster) {
 /// What `zwirn why t` says about the quarantine.
 fn why(cluster: &mut Cluster) -> Vec<String> {
     let events = chronicle::merge(vec![cluster.node(1).expect("it runs").recording()]);
-    let about = chronicle::About::Topic { topic: "t".to_owned(), partition: None, replicas: vec![1] };
-    let sentences = chronicle::tell(&events, &about).into_iter().map(|sentence| sentence.text);
+    let about = chronicle::Subject::Topic { topic: "t".to_owned(), partition: None, replicas: vec![1] };
+    let sentences = chronicle::explain(&events, &about).into_iter().map(|sentence| sentence.text);
     sentences.filter(|text| text.contains("quarantine")).collect()
 }
 

@@ -1,7 +1,7 @@
 //! What nodes remember, and what is made of it: `zwirn why` without the tool.
 
 use broker::Node;
-use chronicle::{About, merge, tell};
+use chronicle::{Subject, explain, merge};
 use protocol::messages::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use protocol::messages::elect_leaders_request::TopicPartitions;
 
@@ -9,12 +9,12 @@ use super::*;
 
 impl Cluster {
     /// By those who run.
-    fn told(&self, about: &About) -> Vec<String> {
+    fn told(&self, about: &Subject) -> Vec<String> {
         let recordings = self.members.values().filter_map(|member| member.node.as_ref()).map(Node::recording);
-        tell(&merge(recordings.collect()), about).into_iter().map(|sentence| sentence.text).collect()
+        explain(&merge(recordings.collect()), about).into_iter().map(|sentence| sentence.text).collect()
     }
 
-    fn expect_told(&self, about: &About, wanted: &[&str]) {
+    fn expect_told(&self, about: &Subject, wanted: &[&str]) {
         let told = self.told(about);
         for wanted in wanted {
             assert!(told.iter().any(|text| text.contains(wanted)), "nobody says {wanted:?}:\n{}", told.join("\n"));
@@ -22,8 +22,8 @@ impl Cluster {
     }
 }
 
-fn topic(name: &str) -> About {
-    About::Topic { topic: name.to_owned(), partition: None, replicas: Vec::new() }
+fn topic(name: &str) -> Subject {
+    Subject::Topic { topic: name.to_owned(), partition: None, replicas: Vec::new() }
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_client_over_its_quota_is_named() {
     cluster.alter_quotas(1, &[("client-id", None)], "producer_byte_rate", 100.0);
     cluster.run(100);
     cluster.produce(1, id, &"x".repeat(5_000));
-    cluster.expect_told(&About::Broker(1), &["throttled client test of user ANONYMOUS for up to"]);
+    cluster.expect_told(&Subject::Broker(1), &["throttled client test of user ANONYMOUS for up to"]);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn a_second_broker_with_the_same_id_is_named() {
     cluster.add_broker(6, 5);
     cluster.run(15_000);
     cluster.expect_told(
-        &About::Broker(5),
+        &Subject::Broker(5),
         &["another process, at host6:9092, tried to register as broker 5 and was rejected"],
     );
 }
@@ -111,7 +111,7 @@ fn a_full_directory_is_named() {
     let part = in_more(&cluster, id);
     assert_eq!(cluster.produce_to(1, (id, part), &"x".repeat(5_000)).0, ErrorCode::KafkaStorageError);
     cluster.run(2_000);
-    cluster.expect_told(&About::Broker(1), &["log directory /more is full"]);
+    cluster.expect_told(&Subject::Broker(1), &["log directory /more is full"]);
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn a_failed_directory_is_named_and_why_others_lead() {
     cluster.run_until("node 1 is out", |c| !c.partition(id, part).isr.contains(&1));
     cluster.run(1_000);
     cluster
-        .expect_told(&About::Broker(1), &["node 1's log directory /more failed", ": its log directory /more failed"]);
+        .expect_told(&Subject::Broker(1), &["node 1's log directory /more failed", ": its log directory /more failed"]);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn what_is_remembered_outlives_the_process_and_is_there_once() {
         cluster.run(2_000);
     }
     assert_eq!(created(&cluster), 1);
-    let starts = cluster.told(&About::Broker(1)).iter().filter(|text| text.contains("node 1 started")).count();
+    let starts = cluster.told(&Subject::Broker(1)).iter().filter(|text| text.contains("node 1 started")).count();
     assert_eq!(starts, 3);
 }
 

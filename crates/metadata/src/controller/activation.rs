@@ -27,8 +27,8 @@ impl Bootstrap {
             let what = "metadata.version: no FeatureLevelRecord names its level".to_owned();
             return Err(ReplayError::Unknown { record: "bootstrap.checkpoint", what });
         }
-        if let Some(why) = image.reason_not_served() {
-            return Err(ReplayError::NotUnderstood(why));
+        if let Some(why) = image.unsupported_cluster_reason() {
+            return Err(ReplayError::Unsupported(why));
         }
         Ok(Self { metadata_version: image.metadata_version(), elr: image.elr_is_on(), values })
     }

@@ -58,7 +58,7 @@ pub use preprocess::Preprocessed;
 pub use quotas::{Bucket, MutationQuota};
 use sessions::Sessions;
 use tokens::{TOKENS_MAX_PER_SWEEP, TokenIndex};
-pub use topics::topic_name_fault;
+pub use topics::topic_name_error;
 use unclean_recovery::UncleanRecovery;
 pub use unclean_recovery::{LogEnd, LogEndReport};
 

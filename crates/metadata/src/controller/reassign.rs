@@ -118,7 +118,7 @@ impl Controller {
         number: i32,
         partition: &Partition,
     ) -> Result<Option<PartitionChangeRecord>, ApiError> {
-        if !partition.is_moving() {
+        if !partition.is_reassigning() {
             return Err(ErrorCode::NoReassignmentInProgress.into());
         }
         let stays = |r: &&i32| !partition.adding.contains(r);
@@ -178,7 +178,7 @@ fn droppable(partition: &Partition, wanted: &[i32], min_isr: usize) -> Vec<i32> 
 /// Returns the running reassignments of a topic, or `None` if there are none.
 fn ongoing_reassignments(topic: &Topic, requested: Option<&Vec<i32>>) -> Option<OngoingTopicReassignment<'static>> {
     let is_requested = |number: &i32| requested.is_none_or(|requested| requested.contains(number));
-    let partitions = topic.partitions.iter().filter(|(number, p)| p.is_moving() && is_requested(number));
+    let partitions = topic.partitions.iter().filter(|(number, p)| p.is_reassigning() && is_requested(number));
     let partitions: Vec<_> = partitions
         .map(|(number, p)| OngoingPartitionReassignment {
             partition_index: *number,

@@ -260,12 +260,12 @@ fn clusters_below_the_lowest_level_and_migrations_are_not_served() {
     let mut cluster = Cluster::new(at(7));
     cluster.start(1, -1);
     let image = cluster.committed.clone();
-    assert_eq!(MetadataImage::default().reason_not_served(), None, "an empty log is a new cluster");
-    assert_eq!(image.reason_not_served(), None);
+    assert_eq!(MetadataImage::default().unsupported_cluster_reason(), None, "an empty log is a new cluster");
+    assert_eq!(image.unsupported_cluster_reason(), None);
     let with = |change: fn(&mut MetadataImage)| {
         let mut image = image.clone();
         change(&mut image);
-        image.reason_not_served()
+        image.unsupported_cluster_reason()
     };
     let low = with(|image| _ = image.features.insert(METADATA_VERSION.to_owned(), 5)).expect("3.2");
     assert!(low.contains("metadata.version 5; 3.3-IV3 is the lowest"), "{low}");

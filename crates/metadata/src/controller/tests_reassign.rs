@@ -71,11 +71,11 @@ fn a_reassignment_completes_when_all_new_replicas_are_in_sync() {
     assert_eq!((p.leader, p.isr.as_slice()), (1, &[1, 2, 3][..]), "nothing else changed yet");
     assert_eq!(cluster.listed(), [(vec![4, 5, 3, 1, 2], vec![4, 5], vec![1, 2])]);
     assert_eq!(cluster.alter_isr("t", &[1, 2, 3, 4]), ErrorCode::None);
-    assert!(cluster.partition("t").is_moving(), "5 is missing");
+    assert!(cluster.partition("t").is_reassigning(), "5 is missing");
     // The last new replica joins the ISR, which removes the leader. Its request takes effect despite the error.
     assert_eq!(cluster.alter_isr("t", &[1, 2, 3, 4, 5]), ErrorCode::NewLeaderElected);
     let p = cluster.partition("t");
-    assert_eq!((p.replicas.as_slice(), p.leader, p.is_moving()), (&[4, 5, 3][..], 4, false));
+    assert_eq!((p.replicas.as_slice(), p.leader, p.is_reassigning()), (&[4, 5, 3][..], 4, false));
     assert_eq!(p.isr, [3, 4, 5]);
     assert!(p.leader_epoch > 0 && p.directories.len() == 3);
     assert!(cluster.listed().is_empty());
@@ -87,19 +87,19 @@ fn replicas_can_be_reordered_or_only_removed() {
     cluster.assigned("t", &[1, 2, 3]);
     assert_eq!(cluster.reassign("t", Some(&[3, 1, 2])), ErrorCode::None);
     let p = cluster.partition("t");
-    assert_eq!((p.replicas.as_slice(), p.leader, p.is_moving()), (&[3, 1, 2][..], 1, false), "the leader stays");
+    assert_eq!((p.replicas.as_slice(), p.leader, p.is_reassigning()), (&[3, 1, 2][..], 1, false), "the leader stays");
     assert_eq!(cluster.reassign_within("t", Some(&[1]), false), ErrorCode::InvalidReplicationFactor);
     assert_eq!(cluster.reassign("t", Some(&[2, 3])), ErrorCode::None);
     let p = cluster.partition("t");
     assert_eq!(
-        (p.replicas.as_slice(), p.leader, p.is_moving()),
+        (p.replicas.as_slice(), p.leader, p.is_reassigning()),
         (&[2, 3][..], 2, false),
         "at once, and led by one that stays"
     );
     cluster.kill(3);
     assert_eq!(cluster.reassign("t", Some(&[3])), ErrorCode::None);
     let p = cluster.partition("t");
-    assert_eq!((p.leader, p.is_moving()), (2, true), "the one that is to stay is not in sync");
+    assert_eq!((p.leader, p.is_reassigning()), (2, true), "the one that is to stay is not in sync");
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_reassignment_can_be_cancelled_or_replaced() {
     assert_eq!(cluster.alter_isr("t", &[1, 2, 3, 4]), ErrorCode::None);
     assert_eq!(cluster.reassign("t", None), ErrorCode::None);
     let p = cluster.partition("t");
-    assert_eq!((p.replicas.as_slice(), p.isr.as_slice(), p.is_moving()), (&[1, 2, 3][..], &[1, 2, 3][..], false));
+    assert_eq!((p.replicas.as_slice(), p.isr.as_slice(), p.is_reassigning()), (&[1, 2, 3][..], &[1, 2, 3][..], false));
     assert_eq!(p.leader, 1);
 }
 
@@ -158,7 +158,7 @@ fn a_move_back_must_not_lose_records() {
     assert_eq!(cluster.alter_isr("t", &[1, 4]), ErrorCode::None);
     cluster.kill(1);
     let p = cluster.partition("t");
-    assert_eq!((p.leader, p.isr.as_slice(), p.is_moving()), (4, &[4][..], true));
+    assert_eq!((p.leader, p.isr.as_slice(), p.is_reassigning()), (4, &[4][..], true));
     assert_eq!(cluster.reassign("t", None), ErrorCode::InvalidReplicaAssignment);
     assert_eq!(cluster.alter_isr("t", &[4, 5]), ErrorCode::None);
     assert_eq!(cluster.partition("t").replicas, [4, 5], "what was to go is gone already");

@@ -17,14 +17,14 @@ const NAME_BYTES_MAX: usize = 249;
 
 /// `Topic.validate`.
 pub(super) fn validate_topic_name(name: &str) -> Result<(), ApiError> {
-    match topic_name_fault(name) {
+    match topic_name_error(name) {
         None => Ok(()),
         Some(why) => Err(ApiError::new(ErrorCode::InvalidTopicException, why)),
     }
 }
 
 /// Returns the reason why a name is invalid. The text matches Kafka's because tools print it.
-pub fn topic_name_fault(name: &str) -> Option<String> {
+pub fn topic_name_error(name: &str) -> Option<String> {
     let is_legal = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'_' | b'-');
     let why = if name.is_empty() {
         "the empty string is not allowed".to_owned()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chronicle::stop::{Facts, Held};
+use chronicle::stop::{ClusterState, HostedPartition};
 use chronicle::{Recording, TAG};
 use protocol::error::ErrorCode;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -98,7 +98,7 @@ impl Client {
     }
 
     /// What has to be known before a node is stopped; every Kafka tells it.
-    pub fn facts_of(&mut self, node: i32) -> Result<Facts, ClientError> {
+    pub fn facts_of(&mut self, node: i32) -> Result<ClusterState, ClientError> {
         let is_broker = self.describe_cluster(true)?.nodes.iter().any(|other| other.id == node);
         let quorum = self.describe_quorum()?;
         let voters: Vec<i32> = quorum.voters.iter().map(|voter| voter.id).collect();
@@ -107,12 +107,12 @@ impl Client {
             let follows = voter.log_end_offset >= quorum.high_watermark;
             voter.id == quorum.leader || (follows && latest_ms - voter.last_fetch_ms <= IN_TOUCH_MS)
         });
-        let voters_in_touch = in_touch.map(|voter| voter.id).collect();
+        let voters_caught_up = in_touch.map(|voter| voter.id).collect();
         let names: Vec<String> = self.topic_names()?.into_keys().collect();
-        let mut held = Vec::new();
+        let mut partitions = Vec::new();
         for topic in self.describe_by_metadata(&names)? {
             let mine = topic.partitions.into_iter().filter(|partition| partition.replicas.contains(&node));
-            held.extend(mine.map(|partition| Held {
+            partitions.extend(mine.map(|partition| HostedPartition {
                 topic: topic.name.clone(),
                 partition: partition.partition,
                 replicas: partition.replicas,
@@ -120,13 +120,13 @@ impl Client {
                 min_isr: 1,
             }));
         }
-        let mut topics: Vec<String> = held.iter().map(|held| held.topic.clone()).collect();
+        let mut topics: Vec<String> = partitions.iter().map(|hosted| hosted.topic.clone()).collect();
         topics.dedup();
         let min_isr = self.min_isr(&topics)?;
-        for held in &mut held {
-            held.min_isr = min_isr.get(&held.topic).copied().unwrap_or(1);
+        for hosted in &mut partitions {
+            hosted.min_isr = min_isr.get(&hosted.topic).copied().unwrap_or(1);
         }
-        Ok(Facts { node, is_known: is_broker || voters.contains(&node), held, voters, voters_in_touch })
+        Ok(ClusterState { node, is_known: is_broker || voters.contains(&node), partitions, voters, voters_caught_up })
     }
 
     fn min_isr(&mut self, topics: &[String]) -> Result<BTreeMap<String, usize>, ClientError> {

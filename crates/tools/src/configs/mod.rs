@@ -156,7 +156,7 @@ fn describe(
     let plural = entities.kinds[0].as_str();
     let names = match entities.names.first() {
         Some(name) => {
-            if let Some(why) = metadata::controller::topic_name_fault(name).filter(|_| kind == Resource::TOPIC) {
+            if let Some(why) = metadata::controller::topic_name_error(name).filter(|_| kind == Resource::TOPIC) {
                 return Err(Failure::Message(why));
             }
             if !all && !exists(kind, name, client)? {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronicle::What;
+use chronicle::EventKind;
 use protocol::time::Now;
 
 use super::{Kind, QuotaClient};
@@ -22,7 +22,7 @@ struct Delay {
 #[derive(Default)]
 pub(in crate::gateway) struct Delays {
     clients: BTreeMap<(String, String, &'static str), Delay>,
-    news: Vec<What>,
+    news: Vec<EventKind>,
 }
 
 impl Delays {
@@ -48,11 +48,11 @@ impl Delays {
         delay.ms_max = delay.ms_max.max(wait_ms);
         if now.mono_ms - delay.told_ms >= TELL_AGAIN_MS {
             let ms_max = std::mem::replace(delay, Delay { told_ms: now.mono_ms, ms_max: 0 }).ms_max;
-            self.news.push(What::Throttled { user, client, quota: quota.to_owned(), ms_max });
+            self.news.push(EventKind::Throttled { user, client, quota: quota.to_owned(), ms_max });
         }
     }
 
-    pub fn take_news(&mut self) -> Vec<What> {
+    pub fn take_news(&mut self) -> Vec<EventKind> {
         std::mem::take(&mut self.news)
     }
 }

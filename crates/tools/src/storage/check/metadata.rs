@@ -285,7 +285,7 @@ impl Cluster {
             MetadataRecord::ZkMigrationState(record) => self.zk_migration = record.zk_migration_state,
             // A node stops there, also if it was lowered again later; everything else is worth seeing all the same.
             MetadataRecord::FeatureLevel(record) => {
-                if let Some(why) = features::reason_not_understood(&record.name, record.feature_level) {
+                if let Some(why) = features::unsupported_feature_reason(&record.name, record.feature_level) {
                     self.not_understood.insert(record.name.to_string(), why);
                     return Ok(());
                 }
