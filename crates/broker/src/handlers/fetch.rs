@@ -4,18 +4,17 @@ use metadata::config::RACK_AWARE_SELECTOR;
 use protocol::enums::isolation_level;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::FetchTopic;
-use protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+use protocol::messages::fetch_response::FetchableTopicResponse;
 use protocol::messages::{FetchRequest, FetchResponse};
-use protocol::wire::Records;
 use replication::{Isolation, Reader, SessionId};
 use security::acl::{Operation, ResourceType};
 
+use super::fetch_response::{failed, respond};
 use super::{Call, Handled};
 use crate::effect::Effect;
-use crate::gateway::{Gateway, Kind, Reply};
-use crate::replicas::{FetchAnswer, FetchWait, Replicas};
+use crate::gateway::{Gateway, Reply};
+use crate::replicas::{FetchWait, Replicas};
 use crate::request_holds::{PartitionRef, RequestHolds};
-use crate::world::World;
 
 pub(crate) fn handle(
     call: &Call<'_>,
@@ -46,8 +45,9 @@ pub(crate) fn handle(
         && let Some(waiting) = replicas.take_fetch_in(SessionId(request.session_id))
     {
         // Its reader ends the session on another connection; what waits in it has done nothing wrong.
-        let reply = respond(&waiting, &call.world, replicas, gateway);
-        gateway.send(waiting.reply, reply, call.world.offset, effects);
+        let to = waiting.reply;
+        let reply = respond(waiting.into(), &call.world, replicas, gateway);
+        gateway.send(to, reply, call.world.offset, effects);
     }
     let (source, is_full) = match replicas.fetch_source(&request, reader, version, &call.world) {
         Ok(source) => source,
@@ -78,8 +78,8 @@ pub(crate) fn handle(
         asker: call.cx.asker().filter(|_| !is_follower),
         client: call.cx.client.clone(),
     };
-    let ready = replicas.begin_fetch_warm(wait, &call.world);
-    Ok(ready.map_or(Reply::Later, |wait| respond(&wait, &call.world, replicas, gateway)))
+    let ready = replicas.begin_fetch(wait, &call.world);
+    Ok(ready.map_or(Reply::Later, |fetch| respond(fetch, &call.world, replicas, gateway)))
 }
 
 fn reader_of(request: &FetchRequest<'_>, version: i16) -> Reader {
@@ -123,19 +123,10 @@ fn hold(
 
 /// Who is no broker gets nothing of what only brokers may ask for.
 fn refuse_follower(call: &Call<'_>, request: &FetchRequest<'_>) -> Handled {
-    let partition = |partition: i32| PartitionData {
-        partition_index: partition,
-        error_code: ErrorCode::TopicAuthorizationFailed.into(),
-        high_watermark: -1,
-        last_stable_offset: -1,
-        log_start_offset: -1,
-        records: Some(Records::EMPTY),
-        ..Default::default()
-    };
     let responses = request.topics.iter().map(|topic| FetchableTopicResponse {
         topic: topic.topic.clone().into_owned().into(),
         topic_id: topic.topic_id,
-        partitions: topic.partitions.iter().map(|p| partition(p.partition)).collect(),
+        partitions: topic.partitions.iter().map(|p| failed(p.partition, ErrorCode::TopicAuthorizationFailed)).collect(),
         ..Default::default()
     });
     let response = FetchResponse { responses: responses.collect(), ..Default::default() };
@@ -146,21 +137,4 @@ fn rack_of(call: &Call<'_>, request: &FetchRequest<'_>, reader: Reader) -> Optio
     let is_aware = call.world.config.replica_selector_class.as_deref() == Some(RACK_AWARE_SELECTOR);
     let may_move = reader == Reader::Consumer { from_any_replica: true };
     (is_aware && may_move && !request.rack_id.is_empty()).then(|| request.rack_id.clone().into_owned())
-}
-
-/// Reads what a fetch can get now and builds its response.
-///
-/// DIFFERS: Kafka withholds a response that would exceed the quota and reads it again when the client returns. Zwirn sends it
-/// and mutes the connection until the client is within its quota.
-pub(crate) fn respond(wait: &FetchWait, world: &World<'_>, replicas: &mut Replicas, gateway: &mut Gateway) -> Reply {
-    let listener = gateway.listener_name(wait.listener, world.config);
-    let FetchAnswer { mut response, regions, bytes, read } = replicas.read(wait, listener, world);
-    let by_follower = matches!(wait.reader, Reader::Follower { .. });
-    for (topic, bytes, has_failed) in read {
-        gateway.count_fetched(topic, world.image, by_follower, (bytes, has_failed));
-    }
-    if let Some(client) = wait.client.as_ref().filter(|_| !by_follower) {
-        response.throttle_time_ms = gateway.throttle_bytes(Kind::Fetch, wait.reply.to, client, bytes, world.now);
-    }
-    wait.reply.respond_with_regions(&response, regions)
 }

@@ -12,6 +12,7 @@ pub(crate) mod describe_configs;
 pub(crate) mod describe_log_dirs;
 pub(crate) mod envelope;
 pub(crate) mod fetch;
+pub(crate) mod fetch_response;
 pub(crate) mod groups;
 pub(crate) mod init_producer_id;
 pub(crate) mod list_offsets;

@@ -53,7 +53,7 @@ impl Node {
             }
             replicas::Outcome::Marked(wait) => self.reply(wait.reply, wait.reply.respond(&wait.response)),
             replicas::Outcome::Deleted(wait) => self.reply(wait.reply, wait.reply.respond(&wait.response)),
-            replicas::Outcome::Fetch(wait) => self.answer_fetch(&wait, now),
+            replicas::Outcome::Fetch(fetch) => self.answer_fetch(fetch, now),
             replicas::Outcome::FetchRefused(wait, code) => {
                 let (error_code, session_id) = (code.into(), wait.session_id());
                 self.reply(

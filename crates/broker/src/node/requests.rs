@@ -6,9 +6,9 @@ use super::Node;
 use super::outbound::ControllerRequest;
 use crate::effect::ConnId;
 use crate::gateway::{Context, Head, HeldRequest, Inspection, Reply, ReplyTo};
-use crate::handlers::{Handled, fetch};
+use crate::handlers::{Handled, fetch_response};
 use crate::links::Outgoing;
-use crate::replicas::FetchWait;
+use crate::replicas::ReadyFetch;
 use crate::request_holds::producer_conn;
 
 impl Node {
@@ -23,7 +23,7 @@ impl Node {
         let mut is_taken = self.gateway.admits(conn, &head);
         if !is_taken && self.gateway.ends_fetches(conn, &head) {
             for wait in self.replicas.take_fetches_of(conn) {
-                self.answer_fetch(&wait, now);
+                self.answer_fetch(wait.into(), now);
             }
             is_taken = self.gateway.admits(conn, &head);
         }
@@ -83,9 +83,10 @@ impl Node {
         self.gateway.send(to, reply, self.quorum.applied(), &mut self.effects);
     }
 
-    pub(super) fn answer_fetch(&mut self, wait: &FetchWait, now: Now) {
-        let reply = fetch::respond(wait, &world!(self, now), &mut self.replicas, &mut self.gateway);
-        self.reply(wait.reply, reply);
+    pub(super) fn answer_fetch(&mut self, fetch: ReadyFetch, now: Now) {
+        let to = fetch.wait.reply;
+        let reply = fetch_response::respond(fetch, &world!(self, now), &mut self.replicas, &mut self.gateway);
+        self.reply(to, reply);
     }
 
     /// The image has been published: what came too early is carried out now.

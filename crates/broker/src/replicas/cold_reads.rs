@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use replication::{Isolation, PartitionKey};
+use replication::PartitionKey;
 use storage::{ColdRead, ReadWork};
 
-use super::purgatory::FetchWait;
-use super::reading::{is_held_back, may_read};
 use super::{Outcome, Replicas, World};
 use crate::effect::{Effect, ReadId};
 use crate::gateway::{Context, ReplyTo};
@@ -65,50 +63,13 @@ impl Replicas {
     pub fn on_read(&mut self, id: ReadId, result: io::Result<Vec<u8>>, world: &World<'_>) {
         let Some(then) = self.cold.waiting.remove(&id) else { return self.on_copy_read(id, result, world) };
         match then {
-            Continuation::Fetch(wait) => {
-                let ready = self.fetches.warmed(wait).and_then(|wait| self.begin_fetch(wait, world));
-                self.outcomes.extend(ready.map(Outcome::Fetch));
-            }
+            Continuation::Fetch(id) => self.on_fetch_warm(id, world),
             // Logs are closed.
             Continuation::Retention(_) if !self.is_published => {}
             Continuation::Retention(keys) => self.retain(&keys, world),
             Continuation::Quarantine(reply) => self.outcomes.push(Outcome::QuarantineRead(reply, result)),
             Continuation::Other(reader) => self.outcomes.push(Outcome::Read(reader)),
         }
-    }
-
-    /// As [`Replicas::begin_fetch`], after what the fetch asks for is in memory.
-    pub fn begin_fetch_warm(&mut self, wait: FetchWait, world: &World<'_>) -> Option<FetchWait> {
-        let reads = self.cold_parts(&wait, world);
-        if reads.is_empty() {
-            return self.begin_fetch(wait, world);
-        }
-        let id = self.fetches.add_cold(wait);
-        self.read_first(reads, Continuation::Fetch(id));
-        None
-    }
-
-    fn cold_parts(&mut self, wait: &FetchWait, world: &World<'_>) -> Vec<ColdRead> {
-        let rights = wait.rights(world);
-        let session = wait.source.session(&mut self.sessions);
-        let mut reads = Vec::new();
-        let mut left = wait.max_bytes;
-        for (key, entry) in session.map(|session| session.ready()).unwrap_or_default() {
-            let Some(replica) = self.all.get(&key) else { continue };
-            if is_held_back(replica, wait.reader, &self.throttles) || !may_read(&rights, world, key) {
-                continue;
-            }
-            let bytes_max = entry.bytes_max.min(left);
-            let with_aborted = wait.isolation == Isolation::Committed;
-            if let Some(read) = replica.partition.log().cold_read(entry.offset, bytes_max, with_aborted) {
-                reads.push(read);
-                left -= bytes_max;
-                if left == 0 {
-                    break;
-                }
-            }
-        }
-        reads
     }
 
     /// What a look-up by time would have to wait for, in two steps; `None` asks for the latest record.

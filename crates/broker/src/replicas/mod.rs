@@ -11,6 +11,7 @@ mod cleaner;
 mod closing;
 mod cold_reads;
 mod directories;
+mod fetch_plan;
 mod fetch_sessions;
 mod following;
 mod found_logs;
@@ -63,10 +64,11 @@ use throttles::{Throttled, Throttles};
 use upkeep::Periodic;
 
 pub(crate) use cold_reads::Reader;
+pub(crate) use fetch_plan::ReadyFetch;
 pub(crate) use handover::{HoldReason, LEADER_CHECK_MS, Probe};
 pub(crate) use outcome::{Ask, Outcome};
 pub(crate) use purgatory::{DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait};
-pub(crate) use reading::FetchAnswer;
+pub(crate) use reading::PartitionRead;
 
 /// What a flush of the replicas was for.
 pub(crate) enum FlushOf {

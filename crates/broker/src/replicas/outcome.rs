@@ -11,6 +11,7 @@ use storage::FlushWork;
 
 use super::FlushOf;
 use super::cold_reads::Reader;
+use super::fetch_plan::ReadyFetch;
 use super::handover::Probe;
 use super::purgatory::{DeleteWait, FetchWait, MarkerWait, ProduceWait};
 use crate::effect::Effect;
@@ -57,7 +58,7 @@ pub(crate) enum Outcome {
     Produced(ProduceWait),
     Marked(MarkerWait),
     Deleted(DeleteWait),
-    Fetch(FetchWait),
+    Fetch(ReadyFetch),
     /// A fetch that ended without being looked at.
     FetchRefused(FetchWait, ErrorCode),
     /// What somebody outside of the replicas waited for is in memory.

@@ -235,7 +235,7 @@ impl Replicas {
         self.expire_deletes(world);
         for id in self.fetches.due(world.now) {
             let wait = self.take_fetch(id);
-            self.outcomes.extend(wait.map(Outcome::Fetch));
+            self.outcomes.extend(wait.map(|wait| Outcome::Fetch(wait.into())));
         }
     }
 
@@ -258,7 +258,7 @@ impl Replicas {
     pub(in crate::replicas) fn end_all_fetches(&mut self) {
         for id in self.fetches.all() {
             let wait = self.take_fetch(id);
-            self.outcomes.extend(wait.map(Outcome::Fetch));
+            self.outcomes.extend(wait.map(|wait| Outcome::Fetch(wait.into())));
         }
     }
 }

@@ -1,0 +1,118 @@
+//! Encodes what the replicas have read for a fetch.
+
+use protocol::error::ErrorCode;
+use protocol::messages::FetchResponse;
+use protocol::messages::fetch_response::{
+    AbortedTransaction, EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
+};
+use protocol::wire::{Records, Uuid};
+use replication::{Isolation, PartitionKey, Reader};
+
+use crate::gateway::{Gateway, Kind, Reply};
+use crate::replicas::{FetchWait, PartitionRead, ReadyFetch, Replicas};
+use crate::topics::leader_hint;
+use crate::world::World;
+
+/// Reads what a fetch can get now and builds its response.
+///
+/// DIFFERS: Kafka withholds a fetch response that would exceed the quota and reads it again when the client returns. Zwirn sends it
+/// and mutes the connection until the client is within its quota.
+pub(crate) fn respond(
+    mut fetch: ReadyFetch,
+    world: &World<'_>,
+    replicas: &mut Replicas,
+    gateway: &mut Gateway,
+) -> Reply {
+    let result = replicas.read(&mut fetch, world);
+    let wait = &fetch.wait;
+    let by_follower = matches!(wait.reader, Reader::Follower { .. });
+    let mut response = FetchResponse { session_id: wait.session_id(), ..Default::default() };
+    let mut last_topic = None;
+    for (key, read) in result.partitions {
+        let bytes = read.as_ref().map_or(0, |read| read.records.len());
+        gateway.count_fetched(key.0, world.image, by_follower, (bytes, read.is_err()));
+        let data = match read {
+            Ok(read) => partition_data(key.1, read, wait.isolation),
+            Err(code) => failed_read(key, code, (wait, gateway), &mut response.node_endpoints, world),
+        };
+        match response.responses.last_mut().filter(|_| last_topic == Some(key.0)) {
+            Some(topic) => topic.partitions.push(data),
+            None => response.responses.push(match result.names.get(&key.0) {
+                Some(name) => topic_response(name.clone(), Uuid::ZERO, data),
+                None => topic_response(String::new(), key.0, data),
+            }),
+        }
+        last_topic = Some(key.0);
+    }
+    let unknown = result.unknown.into_iter();
+    response.responses.extend(unknown.map(|(name, index, code)| topic_response(name, Uuid::ZERO, failed(index, code))));
+    if let Some(client) = wait.client.as_ref().filter(|_| !by_follower) {
+        response.throttle_time_ms = gateway.throttle_bytes(Kind::Fetch, wait.reply.to, client, result.bytes, world.now);
+    }
+    wait.reply.respond_with_regions(&response, result.regions)
+}
+
+fn topic_response(name: String, topic_id: Uuid, first: PartitionData<'static>) -> FetchableTopicResponse<'static> {
+    FetchableTopicResponse { topic: name.into(), topic_id, partitions: vec![first], ..Default::default() }
+}
+
+fn partition_data(partition_index: i32, read: PartitionRead, isolation: Isolation) -> PartitionData<'static> {
+    let aborted = read.state.aborted.iter().map(|transaction| AbortedTransaction {
+        producer_id: transaction.producer_id,
+        first_offset: transaction.first_offset,
+        ..Default::default()
+    });
+    let diverging = read.state.diverging;
+    let diverging =
+        diverging.map(|end| EpochEndOffset { epoch: end.epoch, end_offset: end.end_offset, ..Default::default() });
+    PartitionData {
+        partition_index,
+        high_watermark: read.state.high_watermark,
+        last_stable_offset: read.state.last_stable_offset,
+        log_start_offset: read.state.log_start,
+        diverging_epoch: diverging.unwrap_or_default(),
+        aborted_transactions: (isolation == Isolation::Committed).then(|| aborted.collect()),
+        preferred_read_replica: read.preferred_replica.unwrap_or(-1),
+        records: Some(read.records),
+        ..Default::default()
+    }
+}
+
+/// The error names the new leader if the reader has asked the wrong broker (KIP-951).
+fn failed_read(
+    key: PartitionKey,
+    code: ErrorCode,
+    (wait, gateway): (&FetchWait, &Gateway),
+    endpoints: &mut Vec<NodeEndpoint<'static>>,
+    world: &World<'_>,
+) -> PartitionData<'static> {
+    let mut data = failed(key.1, code);
+    if code != ErrorCode::TopicAuthorizationFailed && world.image.partition(key.0, key.1).is_some() {
+        // Kafka sends null for an error of the log, and an empty list for an earlier refusal.
+        data.aborted_transactions = None;
+    }
+    if matches!(code, ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch)
+        && wait.reply.version >= FetchResponse::NODE_ENDPOINTS_SINCE
+        && let Some(hint) = leader_hint(world.image, key, gateway.listener_name(wait.listener, world.config))
+    {
+        data.current_leader =
+            LeaderIdAndEpoch { leader_id: hint.leader, leader_epoch: hint.epoch, ..Default::default() };
+        if endpoints.iter().all(|endpoint| endpoint.node_id != hint.leader) {
+            let (host, rack) = (hint.host.into(), hint.rack.map(Into::into));
+            endpoints.push(NodeEndpoint { node_id: hint.leader, host, port: hint.port, rack, ..Default::default() });
+        }
+    }
+    data
+}
+
+pub(super) fn failed(partition_index: i32, code: ErrorCode) -> PartitionData<'static> {
+    PartitionData {
+        partition_index,
+        error_code: code.into(),
+        high_watermark: -1,
+        last_stable_offset: -1,
+        log_start_offset: -1,
+        records: Some(Records::EMPTY),
+        ..Default::default()
+    }
+}
