@@ -27,7 +27,7 @@ mod status;
 mod topics;
 mod world;
 
-pub use effect::{CleanId, ConnId, Effect, FlushId, Frame, LinkId, ListenerKind, Origin, ReadId, Region, TryId};
+pub use effect::{ConnId, Effect, Frame, Job, LinkId, ListenerKind, Origin, Output, Region, Work, WorkId};
 pub use gateway::{ClientSeries, IN_FLIGHT_MAX, Inspection, LogInCounts, LogIns, TopicTraffic, Traffic};
 pub use links::QuorumChannel;
 pub use loggers::{AUTHORIZER_LOGGER, LogLevel, PartLevel, REQUEST_LOGGER, parts_of_logger};

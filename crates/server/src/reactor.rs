@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{ConnId, Effect, Frame, LinkId, Node};
+use broker::{ConnId, Effect, Frame, LinkId, Node, Output, Work, WorkId};
 use metadata::config::{Listener, NodeConfig};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -520,19 +520,7 @@ impl Reactor {
                 self.dials.abandon(link, now.mono_ms);
                 self.drop_link(link);
             }
-            Effect::Flush { id, work } => self.workers.submit(Job::Flush { id, work }),
-            Effect::Read { id, work } => self.workers.submit(Job::Read { id, work }),
-            Effect::Clean { id, work } => self.workers.submit(Job::Clean { id, work }),
-            Effect::MakeLogs { work } => self.workers.submit(Job::MakeLogs { work }),
-            Effect::MakeCredential { work } => self.workers.submit(Job::MakeCredential { work }),
-            Effect::TryConfig { id, trial } => {
-                let backlog = self.config.socket_listen_backlog_size;
-                let keys = self.secured.to_check(trial.tls, &self.config);
-                self.workers.submit(Job::TryConfig { id, listeners: trial.listeners, backlog, keys });
-            }
-            Effect::Answer { link, work } => self.workers.submit(Job::Answer { link, work }),
-            Effect::Vouch { conn, listener, mechanism, message } => self.vouch(conn, (listener, mechanism), message),
-            Effect::Present { link, listener, host, message } => self.present(link, (&listener, host), message),
+            Effect::Run { id, work } => self.start_work(id, work),
             Effect::Stopped => self.stop(),
             Effect::Fatal { message } => logging::end(&message),
         }
@@ -562,28 +550,37 @@ impl Reactor {
         }
     }
 
+    fn start_work(&mut self, id: WorkId, work: Work) {
+        match work {
+            Work::Job(job) => self.workers.submit(Job::Node { id, job }),
+            Work::TryConfig(trial) => {
+                let backlog = self.config.socket_listen_backlog_size;
+                let keys = self.secured.to_check(trial.tls, &self.config);
+                self.workers.submit(Job::TryConfig { id, listeners: trial.listeners, backlog, keys });
+            }
+            Work::VerifyLogin { conn, listener, mechanism, message } => {
+                self.vouch(id, conn, (listener, mechanism), message)
+            }
+            Work::ContinueLogin { link, listener, host, message } => self.present(id, link, (&listener, host), message),
+        }
+    }
+
     fn on_workers(&mut self) {
         for done in self.workers.take_results() {
             match done {
-                JobResult::Flushed { id, took, result } => {
+                JobResult::Node { id, output, took } => {
                     let now = clock::now();
-                    self.metrics.flushed(took, now.mono_ms);
-                    self.node.flushed(id, result, now);
+                    if matches!(output, Output::Flush(_)) {
+                        self.metrics.flushed(took, now.mono_ms);
+                    }
+                    self.node.done(id, output, now);
                 }
                 JobResult::PageMade { page } => self.on_metrics_page(page),
-                JobResult::Read { id, result } => self.node.bytes_read(id, result, clock::now()),
-                JobResult::Cleaned { id, work, result } => self.node.cleaned(id, work, result, clock::now()),
-                JobResult::LogsMade { made } => self.node.logs_made(made, clock::now()),
-                JobResult::CredentialMade { work, credential } => {
-                    self.node.credential_made(*work, credential, clock::now());
-                }
-                JobResult::TriedConfig { id, result } => self.node.tried_config(id, result, clock::now()),
                 JobResult::Listening { listener, result } => self.on_listening(listener, result),
                 JobResult::Shaken { token, session, result } => self.on_shaken(token, session, result),
                 JobResult::LookedAtKeys { found } => self.secured.found(found),
-                JobResult::Answered { link, answered } => self.node.answered(link, *answered, clock::now()),
-                JobResult::Vouched { conn, exchange, verdict } => self.on_vouched(conn, exchange, verdict),
-                JobResult::Presented { link, exchange, next } => self.on_presented(link, exchange, next),
+                JobResult::Vouched { id, conn, exchange, verdict } => self.on_vouched(id, conn, exchange, verdict),
+                JobResult::Presented { id, link, exchange, next } => self.on_presented(id, link, exchange, next),
                 JobResult::ResolvedLimits { overrides, limits } => {
                     if overrides == self.config.max_connections_per_ip_overrides {
                         self.per_ip_max = limits;

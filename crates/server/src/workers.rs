@@ -2,23 +2,19 @@
 //! return through the loop's waker.
 
 use std::collections::{HashMap, VecDeque};
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
-use broker::{CleanId, ConnId, FlushId, LinkId, ReadId, TryId};
+use broker::{ConnId, LinkId, Output, WorkId};
 use credentials::{ClientExchange, ServerExchange};
 use metadata::config::Listener;
 use mio::net::TcpListener;
 use mio::{Token, Waker};
-use security::sasl::{Answered, Answering};
-use security::scram::Credential;
-use security::tokens::CredentialWork;
 use security::vouched::Verdict;
-use storage::{CleanStep, CleanWork, FlushWork, Log, NewLog, NewLogs, ReadWork, StorageError};
+use storage::FlushWork;
 use tls::Session;
 
 use crate::connection_limits::per_ip_max;
@@ -47,39 +43,28 @@ const VOUCHERS: usize = 2;
 const THROTTLE_POLL: Duration = Duration::from_millis(100);
 
 pub enum Job {
-    Flush { id: FlushId, work: FlushWork },
-    Read { id: ReadId, work: ReadWork },
-    Clean { id: CleanId, work: Box<CleanWork> },
-    MakeLogs { work: Box<NewLogs> },
-    MakeCredential { work: Box<CredentialWork> },
+    Node { id: WorkId, job: broker::Job },
     Resolve { host: String },
     ResolveLimits { overrides: String },
-    TryConfig { id: TryId, listeners: Vec<Listener>, backlog: i32, keys: Vec<NewKeys> },
+    TryConfig { id: WorkId, listeners: Vec<Listener>, backlog: i32, keys: Vec<NewKeys> },
     Listen { listener: Listener, backlog: i32 },
     Shake { token: Token, session: Box<Session>, received: Vec<u8> },
     LookAtKeys { look: Look },
     MakePage { facts: Box<Facts>, names: Names },
-    Answer { link: LinkId, work: Box<Answering> },
-    Vouch { conn: ConnId, work: Vouching },
-    Present { link: LinkId, work: Presenting },
+    Vouch { id: WorkId, conn: ConnId, work: Vouching },
+    Present { id: WorkId, link: LinkId, work: Presenting },
 }
 
 pub enum JobResult {
-    Flushed { id: FlushId, took: Duration, result: io::Result<()> },
-    Read { id: ReadId, result: io::Result<Vec<u8>> },
-    Cleaned { id: CleanId, work: Box<CleanWork>, result: io::Result<CleanStep> },
+    Node { id: WorkId, output: Output, took: Duration },
     Resolved { host: String, addresses: io::Result<Vec<SocketAddr>> },
     ResolvedLimits { overrides: String, limits: HashMap<IpAddr, i32> },
-    LogsMade { made: Vec<(NewLog, Result<Log, StorageError>)> },
-    CredentialMade { work: Box<CredentialWork>, credential: Credential },
-    TriedConfig { id: TryId, result: Result<(), String> },
     Listening { listener: Listener, result: Result<TcpListener, String> },
     Shaken { token: Token, session: Box<Session>, result: Result<(), String> },
     LookedAtKeys { found: Vec<Found> },
     PageMade { page: String },
-    Answered { link: LinkId, answered: Box<Answered> },
-    Vouched { conn: ConnId, exchange: Option<ServerExchange>, verdict: Verdict },
-    Presented { link: LinkId, exchange: Option<ClientExchange>, next: Result<Option<Vec<u8>>, String> },
+    Vouched { id: WorkId, conn: ConnId, exchange: Option<ServerExchange>, verdict: Verdict },
+    Presented { id: WorkId, link: LinkId, exchange: Option<ClientExchange>, next: Result<Option<Vec<u8>>, String> },
 }
 
 /// Nothing joins the threads, so that a hanging flush cannot keep the node from stopping.
@@ -195,18 +180,21 @@ impl Workers {
 
     pub fn submit(&self, job: Job) {
         let queue = match job {
-            Job::Flush { .. } | Job::MakeLogs { .. } => &self.flushes,
-            Job::Read { .. } => &self.reads,
+            Job::Node { ref job, .. } => match job {
+                broker::Job::Flush(_) | broker::Job::CreateLogs(_) => &self.flushes,
+                broker::Job::Read(_) => &self.reads,
+                broker::Job::Clean(_) => &self.cleanings,
+                broker::Job::DeriveCredential(_) | broker::Job::ProveScram(_) => &self.handshakes,
+            },
             Job::Resolve { .. }
             | Job::ResolveLimits { .. }
             | Job::TryConfig { .. }
             | Job::Listen { .. }
             | Job::LookAtKeys { .. } => &self.names,
             Job::MakePage { .. } => &self.pages,
-            Job::Shake { .. } | Job::Answer { .. } | Job::MakeCredential { .. } => &self.handshakes,
+            Job::Shake { .. } => &self.handshakes,
             Job::Vouch { .. } => &self.vouchings,
             Job::Present { .. } => &self.presentings,
-            Job::Clean { .. } => &self.cleanings,
         };
         queue.jobs.lock().expect("no worker panics with the lock").push_back(job);
         queue.wanted.notify_one();
@@ -251,21 +239,18 @@ fn flush(work: &FlushWork) -> io::Result<()> {
 impl Job {
     fn run(self, throttle: &CleanerThrottle) -> JobResult {
         match self {
-            Job::Flush { id, work } => {
+            Job::Node { id, job } => {
                 let begun = Instant::now();
-                let result = flush(&work);
-                JobResult::Flushed { id, took: begun.elapsed(), result }
-            }
-            Job::Read { id, work } => JobResult::Read { id, result: work.run() },
-            Job::Clean { id, mut work } => {
-                let is_cancelled = work.cancelled();
-                let result = work.run(&mut |bytes| throttle.spend(bytes, &is_cancelled));
-                JobResult::Cleaned { id, work, result }
-            }
-            Job::MakeLogs { work } => JobResult::LogsMade { made: work.run() },
-            Job::MakeCredential { work } => {
-                let credential = work.run();
-                JobResult::CredentialMade { work, credential }
+                let output = match job {
+                    broker::Job::Flush(work) => Output::Flush(flush(&work)),
+                    broker::Job::Clean(mut work) => {
+                        let is_cancelled = work.cancelled();
+                        let result = work.run(&mut |bytes| throttle.spend(bytes, &is_cancelled));
+                        Output::Clean(work, result)
+                    }
+                    job => job.run(),
+                };
+                JobResult::Node { id, output, took: begun.elapsed() }
             }
             Job::Resolve { host } => {
                 let addresses = IpPreference::from_env().resolve((host.as_str(), 0));
@@ -279,20 +264,19 @@ impl Job {
                 let opened: Result<Vec<TcpListener>, String> =
                     listeners.iter().map(|listener| listen_at(listener, backlog)).collect();
                 let result = opened.map(drop).and_then(|()| keys.iter().try_for_each(NewKeys::check));
-                JobResult::TriedConfig { id, result }
+                JobResult::Node { id, output: Output::Trial(result), took: Duration::ZERO }
             }
             Job::Shake { token, mut session, received } => {
                 let result = session.shake(&received);
                 JobResult::Shaken { token, session, result }
             }
-            Job::Answer { link, work } => JobResult::Answered { link, answered: Box::new(work.run()) },
-            Job::Vouch { conn, work } => {
+            Job::Vouch { id, conn, work } => {
                 let (exchange, verdict) = work.run();
-                JobResult::Vouched { conn, exchange, verdict }
+                JobResult::Vouched { id, conn, exchange, verdict }
             }
-            Job::Present { link, work } => {
+            Job::Present { id, link, work } => {
                 let (exchange, next) = work.run();
-                JobResult::Presented { link, exchange, next }
+                JobResult::Presented { id, link, exchange, next }
             }
             Job::LookAtKeys { look } => JobResult::LookedAtKeys { found: look.run() },
             Job::MakePage { mut facts, names } => {

@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use broker::{CleanId, ConnId, Effect, FlushId, Node, NodeStatus, PlantedFaults, ReadId};
+use broker::{ConnId, Effect, Job, Node, NodeStatus, Output, PlantedFaults, Work, WorkId};
 use metadata::config::NodeConfig;
 use protocol::time::Now;
 use storage::mem::{FSYNC, MemDisk};
-use storage::{CleanWork, FlushWork, NewLogs, ReadWork};
 
 use crate::checkers::{Checkers, compacted};
 use crate::client::{Action, Client};
@@ -64,28 +63,12 @@ enum Event {
     Dial(PipeId),
     /// Delivers a connection's next item to one of its ends.
     Deliver(PipeId, usize),
-    Flushed {
+    /// A simulated disk finishes a job.
+    Run {
         node: i32,
         incarnation: u32,
-        id: FlushId,
-        work: FlushWork,
-    },
-    Read {
-        node: i32,
-        incarnation: u32,
-        id: ReadId,
-        work: ReadWork,
-    },
-    Cleaned {
-        node: i32,
-        incarnation: u32,
-        id: CleanId,
-        work: Box<CleanWork>,
-    },
-    LogsMade {
-        node: i32,
-        incarnation: u32,
-        work: Box<NewLogs>,
+        id: WorkId,
+        job: Job,
     },
     Wake(usize),
 }
@@ -410,23 +393,7 @@ impl World {
         match event {
             Event::Dial(pipe) => self.on_dial(pipe),
             Event::Deliver(pipe, side) => self.on_deliver(pipe, side),
-            Event::Flushed { node, incarnation, id, work } => {
-                let host = self.hosts.get_mut(&node).expect("a known host");
-                if host.incarnation != incarnation || host.node.is_none() {
-                    return;
-                }
-                if host.is_paused {
-                    return self.post(RETRY_MS, Event::Flushed { node, incarnation, id, work });
-                }
-                let result = work.run();
-                self.trace.event(self.now.mono_ms, "~flushed", &[node as u8]);
-                let now = self.now;
-                self.notify(node, |node| node.flushed(id, result, now));
-                self.touched.insert(node);
-            }
-            Event::Read { node, incarnation, id, work } => self.on_read(node, incarnation, id, work),
-            Event::Cleaned { node, incarnation, id, work } => self.on_cleaned(node, incarnation, id, work),
-            Event::LogsMade { node, incarnation, work } => self.on_logs_made(node, incarnation, work),
+            Event::Run { node, incarnation, id, job } => self.on_run(node, incarnation, id, job),
             Event::Wake(client) => {
                 let now = self.now;
                 self.clients[client].on_wake(now, &mut self.checkers);
@@ -436,48 +403,37 @@ impl World {
         }
     }
 
-    fn on_read(&mut self, id: i32, incarnation: u32, read: ReadId, work: ReadWork) {
-        let host = self.hosts.get_mut(&id).expect("a known host");
+    fn on_run(&mut self, node: i32, incarnation: u32, id: WorkId, job: Job) {
+        let host = &self.hosts[&node];
         if host.incarnation != incarnation || host.node.is_none() {
             return;
         }
         if host.is_paused {
-            return self.post(RETRY_MS, Event::Read { node: id, incarnation, id: read, work });
+            return self.post(RETRY_MS, Event::Run { node, incarnation, id, job });
         }
-        let now = self.now;
-        let result = work.run();
-        self.notify(id, |node| node.bytes_read(read, result, now));
-        self.touched.insert(id);
+        let (now, output) = (self.now, job.run());
+        self.compactions += usize::from(matches!(output, Output::Clean(..)));
+        self.trace.event(now.mono_ms, "~done", &[node as u8]);
+        self.notify(node, |node| node.done(id, output, now));
+        self.touched.insert(node);
     }
 
-    fn on_cleaned(&mut self, id: i32, incarnation: u32, clean: CleanId, mut work: Box<CleanWork>) {
-        let host = self.hosts.get_mut(&id).expect("a known host");
-        if host.incarnation != incarnation || host.node.is_none() {
-            return;
+    fn start_work(&mut self, node: i32, incarnation: u32, id: WorkId, work: Work) {
+        let output = match work {
+            Work::Job(job @ (Job::DeriveCredential(_) | Job::ProveScram(_))) => job.run(),
+            Work::Job(job) => {
+                let delay = self.disk_delay(node);
+                return self.post(delay, Event::Run { node, incarnation, id, job });
+            }
+            // No port is ever in use on a simulated host.
+            Work::TryConfig(_) => Output::Trial(Ok(())),
+            Work::VerifyLogin { .. } | Work::ContinueLogin { .. } => {
+                unreachable!("the simulator uses no external identity provider")
+            }
+        };
+        if let Some(node) = &mut self.hosts.get_mut(&node).expect("a known host").node {
+            node.done(id, output, self.now);
         }
-        if host.is_paused {
-            return self.post(RETRY_MS, Event::Cleaned { node: id, incarnation, id: clean, work });
-        }
-        let result = work.run(&mut |_| {});
-        self.compactions += 1;
-        self.trace.event(self.now.mono_ms, "~cleaned", &[id as u8]);
-        let now = self.now;
-        self.notify(id, |node| node.cleaned(clean, work, result, now));
-        self.touched.insert(id);
-    }
-
-    fn on_logs_made(&mut self, id: i32, incarnation: u32, work: Box<NewLogs>) {
-        let host = self.hosts.get_mut(&id).expect("a known host");
-        if host.incarnation != incarnation || host.node.is_none() {
-            return;
-        }
-        if host.is_paused {
-            return self.post(RETRY_MS, Event::LogsMade { node: id, incarnation, work });
-        }
-        let now = self.now;
-        let made = work.run();
-        self.notify(id, |node| node.logs_made(made, now));
-        self.touched.insert(id);
     }
 
     fn on_dial(&mut self, id: PipeId) {
@@ -621,44 +577,7 @@ impl World {
                 self.disconnects += 1;
                 self.close(End::Link { node: id, incarnation, link });
             }
-            Effect::Flush { id: flush, work } => {
-                let delay = self.disk_delay(id);
-                self.post(delay, Event::Flushed { node: id, incarnation, id: flush, work });
-            }
-            Effect::Read { id: read, work } => {
-                let delay = self.disk_delay(id);
-                self.post(delay, Event::Read { node: id, incarnation, id: read, work });
-            }
-            Effect::Clean { id: clean, work } => {
-                let delay = self.disk_delay(id);
-                self.post(delay, Event::Cleaned { node: id, incarnation, id: clean, work });
-            }
-            Effect::MakeCredential { work } => {
-                let (now, credential) = (self.now, work.run());
-                if let Some(node) = &mut self.hosts.get_mut(&id).expect("a known host").node {
-                    node.credential_made(*work, credential, now);
-                }
-            }
-            Effect::MakeLogs { work } => {
-                let delay = self.disk_delay(id);
-                self.post(delay, Event::LogsMade { node: id, incarnation, work });
-            }
-            Effect::Answer { link, work } => {
-                let now = self.now;
-                if let Some(node) = &mut self.hosts.get_mut(&id).expect("a known host").node {
-                    node.answered(link, work.run(), now);
-                }
-            }
-            Effect::Vouch { .. } | Effect::Present { .. } => {
-                unreachable!("the simulator uses no external identity provider")
-            }
-            // No port is ever in use on a simulated host.
-            Effect::TryConfig { id: attempt, .. } => {
-                let now = self.now;
-                if let Some(node) = &mut self.hosts.get_mut(&id).expect("a known host").node {
-                    node.tried_config(attempt, Ok(()), now);
-                }
-            }
+            Effect::Run { id: work_id, work } => self.start_work(id, incarnation, work_id, work),
             Effect::Stopped => self.kill(id),
             Effect::Fatal { message } => {
                 self.checkers.violation(format!("node {id} stopped with a fatal error: {message}"));

@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use broker::{CleanId, ConnId, Effect, FlushId, LinkId, Node, ReadId, StartError};
+use broker::{ConnId, Effect, Job, LinkId, Node, Output, StartError, Work, WorkId};
 use metadata::config::NodeConfig;
 use protocol::time::Now;
 use storage::mem::MemDisk;
-use storage::{CleanWork, NewLogs, ReadWork};
 
 use crate::assemble;
 use crate::vouchers::{present, vouch};
@@ -51,7 +50,7 @@ pub struct Cluster {
     pub paused: BTreeSet<i32>,
     deferred: Vec<Event>,
     /// If this is `Some`, the creation of logs waits here for [`Cluster::finish_new_logs`].
-    pub new_logs: Option<Vec<(i32, Box<NewLogs>)>>,
+    pub new_logs: Option<Vec<(i32, WorkId, Job)>>,
     /// Nodes that stopped with a fatal error, and the error. If this is `None`, a fatal error
     /// panics.
     pub fatal: Option<Vec<(i32, String)>>,
@@ -66,9 +65,9 @@ enum Event {
     Down(i32, LinkId, bool),
     Request(i32, ConnId, Vec<u8>),
     Answer(i32, LinkId, Vec<u8>),
-    Flushed(i32, FlushId, std::io::Result<()>),
-    Read(i32, ReadId, ReadWork),
-    Cleaned(i32, CleanId, Box<CleanWork>),
+    /// A flush takes effect at once, and the node hears of it later.
+    Done(i32, WorkId, Output),
+    Run(i32, WorkId, Job),
 }
 
 impl Event {
@@ -76,7 +75,7 @@ impl Event {
     fn member(&self) -> i32 {
         match self {
             Event::Up(id, ..) | Event::Down(id, ..) | Event::Request(id, ..) | Event::Answer(id, ..) => *id,
-            Event::Flushed(id, ..) | Event::Read(id, ..) | Event::Cleaned(id, ..) => *id,
+            Event::Done(id, ..) | Event::Run(id, ..) => *id,
         }
     }
 }
@@ -143,8 +142,8 @@ impl Cluster {
     }
 
     pub fn finish_new_logs(&mut self) {
-        for (id, work) in self.new_logs.take().into_iter().flatten() {
-            self.execute(id, Effect::MakeLogs { work });
+        for (id, work_id, job) in self.new_logs.take().into_iter().flatten() {
+            self.start_work(id, work_id, Work::Job(job));
         }
     }
 
@@ -269,12 +268,8 @@ impl Cluster {
                 }
                 self.node(id).map(|n| n.link_frame(link, &mut frame, now))
             }
-            Event::Flushed(id, flush, result) => self.node(id).map(|n| n.flushed(flush, result, now)),
-            Event::Read(id, read, work) => self.node(id).map(|n| n.bytes_read(read, work.run(), now)),
-            Event::Cleaned(id, clean, mut work) => {
-                let result = work.run(&mut |_| {});
-                self.node(id).map(|n| n.cleaned(clean, work, result, now))
-            }
+            Event::Done(id, work_id, output) => self.node(id).map(|n| n.done(work_id, output, now)),
+            Event::Run(id, work_id, job) => self.node(id).map(|n| n.done(work_id, job.run(), now)),
         };
     }
 
@@ -303,37 +298,7 @@ impl Cluster {
                     }
                 }
             }
-            Effect::MakeCredential { work } => {
-                let credential = work.run();
-                if let Some(node) = self.node(id) {
-                    node.credential_made(*work, credential, now);
-                }
-            }
-            login @ (Effect::Answer { .. } | Effect::Vouch { .. } | Effect::Present { .. }) => {
-                if let Some(node) = self.node(id) {
-                    run_login_step(node, login, now);
-                }
-            }
-            Effect::TryConfig { id: attempt, trial } => {
-                let taken = trial.listeners.iter().find(|listener| listener.port == PORT_TAKEN);
-                let result = taken.map_or(Ok(()), |listener| Err(format!("{} is taken", listener.port)));
-                if let Some(node) = self.node(id) {
-                    node.tried_config(attempt, result, now);
-                }
-            }
-            Effect::Flush { id: flush, work } => {
-                let result = work.run();
-                self.queue.push_back(Event::Flushed(id, flush, result));
-            }
-            Effect::Read { id: read, work } => self.queue.push_back(Event::Read(id, read, work)),
-            Effect::MakeLogs { work } => {
-                if let Some(delayed) = &mut self.new_logs {
-                    delayed.push((id, work));
-                } else if let Some(node) = self.node(id) {
-                    node.logs_made(work.run(), now);
-                }
-            }
-            Effect::Clean { id: clean, work } => self.queue.push_back(Event::Cleaned(id, clean, work)),
+            Effect::Run { id: work_id, work } => self.start_work(id, work_id, work),
             Effect::Stopped => self.members.get_mut(&id).expect("a member").node = None,
             Effect::Fatal { message } => match &mut self.fatal {
                 Some(fatal) => {
@@ -342,6 +307,30 @@ impl Cluster {
                 }
                 None => panic!("node {id}: {message}"),
             },
+        }
+    }
+
+    fn start_work(&mut self, id: i32, work_id: WorkId, work: Work) {
+        let now = self.now;
+        let output = match work {
+            Work::Job(job @ Job::Flush(_)) => return self.queue.push_back(Event::Done(id, work_id, job.run())),
+            Work::Job(job @ (Job::Read(_) | Job::Clean(_))) => {
+                return self.queue.push_back(Event::Run(id, work_id, job));
+            }
+            Work::Job(job @ Job::CreateLogs(_)) if let Some(delayed) = &mut self.new_logs => {
+                return delayed.push((id, work_id, job));
+            }
+            _ if self.node(id).is_none() => return,
+            Work::Job(job) => job.run(),
+            Work::TryConfig(trial) => {
+                let taken = trial.listeners.iter().find(|listener| listener.port == PORT_TAKEN);
+                Output::Trial(taken.map_or(Ok(()), |listener| Err(format!("{} is taken", listener.port))))
+            }
+            Work::VerifyLogin { message, .. } => Output::Verdict(vouch(&message, now)),
+            Work::ContinueLogin { message, .. } => Output::LoginMessage(present(message.as_deref())),
+        };
+        if let Some(node) = self.node(id) {
+            node.done(work_id, output, now);
         }
     }
 
@@ -380,14 +369,5 @@ impl Cluster {
                 None => panic!("a client's connection was closed: {reason}"),
             },
         }
-    }
-}
-
-fn run_login_step(node: &mut Node, effect: Effect, now: Now) {
-    match effect {
-        Effect::Answer { link, work } => node.answered(link, work.run(), now),
-        Effect::Vouch { conn, message, .. } => node.vouched(conn, vouch(&message, now), now),
-        Effect::Present { link, message, .. } => node.presented(link, present(message.as_deref()), now),
-        _ => unreachable!("the effect is not a login step"),
     }
 }

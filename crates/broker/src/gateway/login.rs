@@ -19,7 +19,7 @@ use security::vouched::Verdict;
 
 use super::connections::Farewell;
 use super::{Context, Destination, Gateway, Head, LogInCounts, ReplyTo};
-use crate::effect::{ConnId, Effect, Frame};
+use crate::effect::{ConnId, Effect, Frame, Owner, Work};
 use crate::world::World;
 
 /// More of a name than this says nothing to who reads the log.
@@ -265,7 +265,7 @@ impl Gateway {
         }
         session.stage = Stage::Vouched { mechanism, reply };
         let listener = self.connections.listener(Some(listener))?.to_owned();
-        Some(Effect::Vouch { conn, listener, mechanism, message: message.to_vec() })
+        Some(Owner::Connection(conn).run(Work::VerifyLogin { conn, listener, mechanism, message: message.to_vec() }))
     }
 
     /// What others say of a client's last message; returns an answer that is due.

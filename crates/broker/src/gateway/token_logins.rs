@@ -8,7 +8,7 @@ use security::scram::{Credential, Hello, Mechanism};
 use security::tokens::CredentialWork;
 
 use super::{Context, Gateway, HeldRequest};
-use crate::effect::Effect;
+use crate::effect::{Effect, Job, Owner, Work};
 use crate::world::World;
 
 type Key = (String, Mechanism);
@@ -40,7 +40,8 @@ impl Gateway {
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let Some(mechanism) = cx.reply.to.conn().and_then(|conn| self.begins_scram(conn)) else { return false };
+        let Some(conn) = cx.reply.to.conn() else { return false };
+        let Some(mechanism) = self.begins_scram(conn) else { return false };
         let Ok(Hello { user: token, by_token: true, .. }) = Hello::read(message) else { return false };
         let Some(secret) = &world.config.token_secret else { return false };
         let key = (token, mechanism);
@@ -54,7 +55,7 @@ impl Gateway {
             return true;
         }
         let work = Box::new(secret.work_for(&key.0, mechanism, self.nonces.draw()));
-        effects.push(Effect::MakeCredential { work });
+        effects.push(Owner::Connection(conn).run(Work::Job(Job::DeriveCredential(work))));
         logins.waiting.insert(key, vec![held]);
         true
     }

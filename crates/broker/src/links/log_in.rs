@@ -13,7 +13,7 @@ use protocol::wire::{DecodeError, Reader};
 use security::sasl;
 
 use super::{Contact, Failure, Link, Links, State};
-use crate::effect::{Effect, Frame, LinkId};
+use crate::effect::{Effect, Frame, Job, LinkId, Owner, Work};
 
 const HANDSHAKE_VERSION: i16 = SaslHandshakeRequest::SASL_AUTHENTICATE_SINCE;
 
@@ -78,7 +78,7 @@ impl<P> Links<P> {
                 if login.mechanism.is_vouched() {
                     *client = Some(sasl::Client::Away);
                     let (listener, host) = (link.peer.listener.clone(), link.peer.host.clone());
-                    effects.push(Effect::Present { link: id, listener, host, message: None });
+                    effects.push(Owner::Link(id).run(Work::ContinueLogin { link: id, listener, host, message: None }));
                     return Ok(());
                 }
                 let (begun, first) = login.begin(&self.nonces.draw());
@@ -97,7 +97,7 @@ impl<P> Links<P> {
                     link.renew_ms = now.mono_ms.saturating_add(lasts_ms);
                 }
                 if let Some(work) = client.answering(login, &response.auth_bytes) {
-                    effects.push(Effect::Answer { link: id, work: Box::new(work) });
+                    effects.push(Owner::Link(id).run(Work::Job(Job::ProveScram(Box::new(work)))));
                     return Ok(());
                 }
                 if matches!(client, sasl::Client::Away) {
@@ -106,7 +106,7 @@ impl<P> Links<P> {
                     }
                     let (listener, host) = (link.peer.listener.clone(), link.peer.host.clone());
                     let message = Some(response.auth_bytes.to_vec());
-                    effects.push(Effect::Present { link: id, listener, host, message });
+                    effects.push(Owner::Link(id).run(Work::ContinueLogin { link: id, listener, host, message }));
                     return Ok(());
                 }
                 let Some(next) = client.step(login, &response.auth_bytes)? else {

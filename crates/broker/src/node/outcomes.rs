@@ -6,9 +6,10 @@ use protocol::time::Now;
 
 use super::Node;
 use super::outbound::{ControllerRequest, Pending};
-use super::work::FlushOf;
+use super::work::Task;
 use crate::controller::{self, Liveness};
 use crate::coordinators::{self};
+use crate::effect::Work;
 use crate::handlers::{produce, quarantine};
 use crate::links::{Contact, Outgoing, Purpose};
 use crate::registration::lifecycle::Due;
@@ -44,8 +45,7 @@ impl Node {
 
     fn settle_outcome(&mut self, outcome: replicas::Outcome, now: Now) {
         match outcome {
-            replicas::Outcome::Effect(effect) => self.effects.push(effect),
-            replicas::Outcome::Flush(of, work) => self.flush(FlushOf::Replicas(of), work, now),
+            replicas::Outcome::Run(task, job) => self.run(Task::Replicas(task), Work::Job(job), now),
             replicas::Outcome::Fail(message) => self.fail(message),
             replicas::Outcome::Produced(wait) => {
                 let to = wait.reply;
@@ -261,7 +261,7 @@ impl Node {
             Outcome::Useless(peer, contact) => {
                 self.peers.on_contact(&peer, contact, self.quorum.raft(), &world!(self, now));
             }
-            Outcome::Flush(of, work) => self.flush(FlushOf::Quorum(of), work, now),
+            Outcome::Flush(of, work) => self.flush(Task::Quorum(of), work, now),
             Outcome::Committed => match self.quorum.replay(&mut self.image, &mut self.delta) {
                 Ok(()) => self.on_image_changed(now),
                 Err(why) => self.fail(why),

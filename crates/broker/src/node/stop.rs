@@ -6,7 +6,7 @@ use protocol::time::Now;
 use storage::FlushWork;
 
 use super::Node;
-use super::work::FlushOf;
+use super::work::Task;
 use crate::effect::Effect;
 use crate::quorum;
 use crate::registration::lifecycle::State;
@@ -104,9 +104,7 @@ impl Node {
                         || self.is_forsaken(now)
                 }
                 // The quorum goes on meanwhile.
-                Shutdown::Flushes | Shutdown::Logs { .. } | Shutdown::Checkpoints => {
-                    self.tasks.flushes().all(|of| matches!(of, FlushOf::Quorum(_) | FlushOf::Recording))
-                }
+                Shutdown::Flushes | Shutdown::Logs { .. } | Shutdown::Checkpoints => !self.tasks.is_flushing_replicas(),
                 Shutdown::Metadata | Shutdown::Marks => self.tasks.is_disk_idle(),
             };
             if !is_over {
@@ -151,7 +149,7 @@ impl Node {
             }
             Shutdown::Metadata => match self.quorum.flush_rest() {
                 Ok(Some(work)) => {
-                    self.flush(FlushOf::Quorum(quorum::FlushOf::Log), work, now);
+                    self.flush(Task::Quorum(quorum::FlushOf::Log), work, now);
                     Shutdown::Metadata
                 }
                 Ok(None) => {

@@ -1,4 +1,4 @@
-//! Blocking work: the node hands it to its driver and routes each result to the component that asked for it.
+//! Blocking work: the node hands it to its driver and routes each output to the component that asked for it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,14 +7,10 @@ use std::sync::Arc;
 use chronicle::EventKind;
 use metadata::config::Trial;
 use protocol::time::Now;
-use security::sasl::Answered;
-use security::scram::Credential;
-use security::tokens::CredentialWork;
-use security::vouched::Verdict;
-use storage::{Backlog, CleanStep, CleanWork, FlushWork, Log, NewLog, StorageError};
+use storage::{Backlog, FlushWork, StorageError};
 
 use super::Node;
-use crate::effect::{CleanId, ConnId, Effect, FlushId, LinkId, ReadId, TryId};
+use crate::effect::{Job, Output, Owner, Work, WorkId};
 use crate::gateway::Reply;
 use crate::handlers::Handled;
 use crate::handlers::alter_configs::CheckedRequest;
@@ -23,112 +19,103 @@ use crate::{quorum, replicas};
 /// Beyond this number of running trials of listeners and keys, further ones are refused.
 const TRIALS_MAX: usize = 100;
 
-/// What a flush is for.
-pub(super) enum FlushOf {
+/// The purpose of running work.
+pub(super) enum Task {
     Quorum(quorum::FlushOf),
-    Replicas(replicas::FlushOf),
-    /// The changes of directories in the [`Backlog`].
+    Replicas(replicas::Task),
+    /// It carries out the changes of directories in the [`Backlog`].
     Backlog,
     Recording,
+    ConfigTrial(Box<CheckedRequest>),
 }
 
 pub(super) struct Tasks {
     next: u64,
-    /// Each flush with the time at which it began.
-    flushes: BTreeMap<FlushId, (FlushOf, i64)>,
-    trials: BTreeMap<TryId, CheckedRequest>,
+    /// Each task with the time at which it began.
+    running: BTreeMap<u64, (Task, i64)>,
     backlog: Arc<Backlog>,
     is_backlog_running: bool,
 }
 
 impl Tasks {
     pub fn new(backlog: Arc<Backlog>) -> Tasks {
-        Tasks { next: 0, flushes: BTreeMap::new(), trials: BTreeMap::new(), backlog, is_backlog_running: false }
+        Tasks { next: 0, running: BTreeMap::new(), backlog, is_backlog_running: false }
     }
 
-    pub fn flushes(&self) -> impl Iterator<Item = &FlushOf> {
-        self.flushes.values().map(|(of, _)| of)
+    fn any(&self, is_wanted: impl Fn(&Task) -> bool) -> bool {
+        self.running.values().any(|(task, _)| is_wanted(task))
     }
 
-    /// Whether nothing is being written or waits to be.
+    /// Whether a worker is writing to a log directory for the replicas.
+    pub fn is_flushing_replicas(&self) -> bool {
+        self.any(|task| matches!(task, Task::Replicas(replicas::Task::Flush(_)) | Task::Backlog))
+    }
+
+    /// Whether nothing is being flushed or waits to be.
     pub fn is_disk_idle(&self) -> bool {
-        self.flushes.is_empty() && self.backlog.work().is_none()
+        let is_flushing =
+            self.is_flushing_replicas() || self.any(|task| matches!(task, Task::Quorum(_) | Task::Recording));
+        !is_flushing && self.backlog.work().is_none()
     }
 }
 
 impl Node {
-    pub(super) fn flush(&mut self, of: FlushOf, work: FlushWork, now: Now) {
-        let id = FlushId(self.tasks.next);
+    pub(super) fn run(&mut self, task: Task, work: Work, now: Now) {
         self.tasks.next += 1;
-        self.tasks.flushes.insert(id, (of, now.mono_ms));
-        self.effects.push(Effect::Flush { id, work });
+        self.tasks.running.insert(self.tasks.next, (task, now.mono_ms));
+        self.effects.push(Owner::Task(self.tasks.next).run(work));
+    }
+
+    pub(super) fn flush(&mut self, task: Task, work: FlushWork, now: Now) {
+        self.run(task, Work::Job(Job::Flush(work)), now);
+    }
+
+    /// The work of an [`Effect::Run`](crate::Effect::Run) has ended.
+    pub fn done(&mut self, id: WorkId, output: Output, now: Now) {
+        let (world, effects) = (&world!(self, now), &mut self.effects);
+        match (id.0, output) {
+            (Owner::Task(number), output) => self.on_task_done(number, output, now),
+            (Owner::Connection(_), Output::Credential(derived)) => {
+                let held = self.gateway.credential_made(derived.0, derived.1, world);
+                self.handle_held(held, now);
+            }
+            (Owner::Connection(conn), Output::Verdict(verdict)) => {
+                if let Some((to, response)) = self.gateway.vouched(conn, verdict, world, effects) {
+                    self.reply(to, to.respond(&response));
+                }
+            }
+            (Owner::Link(link), Output::ScramProof(proof)) => self.links.answered(link, *proof, now, effects),
+            (Owner::Link(link), Output::LoginMessage(next)) => self.links.presented(link, next, now, effects),
+            _ => unreachable!("the driver returns the output of the work that it was given"),
+        }
+    }
+
+    fn on_task_done(&mut self, number: u64, output: Output, now: Now) {
+        let Some((task, began_ms)) = self.tasks.running.remove(&number) else { return };
+        self.note_slow_disk(&task, began_ms, now);
+        match (task, output) {
+            (Task::Replicas(task), output) => self.replicas.done(task, output, &world!(self, now)),
+            (Task::Quorum(of), Output::Flush(result)) => self.quorum.flushed(of, result, now),
+            (Task::Backlog, Output::Flush(result)) => self.on_backlog_done(result, now),
+            (Task::Recording, Output::Flush(result)) => self.recorder.written(&result, now),
+            (Task::ConfigTrial(request), Output::Trial(result)) => {
+                let to = request.request.cx.reply;
+                let handled = request.forward(result, &mut self.forwarder, now);
+                self.finish(to, handled);
+                self.settle_forwarder(now);
+            }
+            _ => unreachable!("the driver returns the output of the work that it was given"),
+        }
     }
 
     pub(super) fn try_config(&mut self, request: CheckedRequest, trial: Trial, now: Now) -> Handled {
-        if self.tasks.trials.len() >= TRIALS_MAX {
+        let trials = self.tasks.running.values().filter(|(task, _)| matches!(task, Task::ConfigTrial(_)));
+        if trials.count() >= TRIALS_MAX {
             let why = "too many changes of listeners or keys are under way".to_owned();
             return request.forward(Err(why), &mut self.forwarder, now);
         }
-        let id = TryId(self.tasks.next);
-        self.tasks.next += 1;
-        self.tasks.trials.insert(id, request);
-        self.effects.push(Effect::TryConfig { id, trial });
+        self.run(Task::ConfigTrial(Box::new(request)), Work::TryConfig(trial), now);
         Ok(Reply::Later)
-    }
-
-    pub fn tried_config(&mut self, id: TryId, result: Result<(), String>, now: Now) {
-        let Some(request) = self.tasks.trials.remove(&id) else { return };
-        let to = request.request.cx.reply;
-        let handled = request.forward(result, &mut self.forwarder, now);
-        self.finish(to, handled);
-        self.settle_forwarder(now);
-    }
-
-    pub fn vouched(&mut self, conn: ConnId, verdict: Verdict, now: Now) {
-        if let Some((to, response)) = self.gateway.vouched(conn, verdict, &world!(self, now), &mut self.effects) {
-            self.reply(to, to.respond(&response));
-        }
-    }
-
-    pub fn answered(&mut self, link: LinkId, answered: Answered, now: Now) {
-        self.links.answered(link, answered, now, &mut self.effects);
-    }
-
-    pub fn presented(&mut self, link: LinkId, next: Result<Option<Vec<u8>>, String>, now: Now) {
-        self.links.presented(link, next, now, &mut self.effects);
-    }
-
-    /// An fsync asked for by [`Effect::Flush`] has ended.
-    pub fn flushed(&mut self, id: FlushId, result: io::Result<()>, now: Now) {
-        let Some((of, began_ms)) = self.tasks.flushes.remove(&id) else { return };
-        self.note_slow_disk(&of, began_ms, now);
-        match of {
-            FlushOf::Quorum(of) => self.quorum.flushed(of, result, now),
-            FlushOf::Replicas(of) => self.replicas.flushed(of, result, &world!(self, now)),
-            FlushOf::Backlog => self.on_backlog_done(result, now),
-            FlushOf::Recording => self.recorder.written(&result, now),
-        }
-    }
-
-    /// A read asked for by [`Effect::Read`] has ended.
-    pub fn bytes_read(&mut self, id: ReadId, result: io::Result<Vec<u8>>, now: Now) {
-        self.replicas.on_read(id, result, &world!(self, now));
-    }
-
-    /// Work asked for by [`Effect::MakeLogs`] has ended.
-    pub fn logs_made(&mut self, made: Vec<(NewLog, Result<Log, StorageError>)>, now: Now) {
-        self.replicas.logs_made(made, &world!(self, now));
-    }
-
-    /// Work asked for by [`Effect::MakeCredential`] has ended.
-    pub fn credential_made(&mut self, work: CredentialWork, credential: Credential, now: Now) {
-        let held = self.gateway.credential_made(work, credential, &world!(self, now));
-        self.handle_held(held, now);
-    }
-
-    /// Work asked for by [`Effect::Clean`] has come to the end of a step.
-    pub fn cleaned(&mut self, id: CleanId, work: Box<CleanWork>, result: io::Result<CleanStep>, now: Now) {
-        self.replicas.cleaned(id, work, result, &world!(self, now));
     }
 
     /// Only one worker runs the backlog at a time, because its changes have an order.
@@ -137,7 +124,7 @@ impl Node {
             && let Some(work) = self.tasks.backlog.work()
         {
             self.tasks.is_backlog_running = true;
-            self.flush(FlushOf::Backlog, work, now);
+            self.flush(Task::Backlog, work, now);
         }
     }
 
@@ -155,21 +142,21 @@ impl Node {
             self.record(delay, now);
         }
         if let Some(work) = self.recorder.poll_write(!self.keeps_replicas(), now) {
-            self.flush(FlushOf::Recording, work, now);
+            self.flush(Task::Recording, work, now);
         }
     }
 
-    fn note_slow_disk(&mut self, of: &FlushOf, began_ms: i64, now: Now) {
+    fn note_slow_disk(&mut self, task: &Task, began_ms: i64, now: Now) {
+        use replicas::FlushOf;
         let Some(ms) = self.recorder.slowness(began_ms, now) else { return };
-        let what = match of {
-            FlushOf::Quorum(quorum::FlushOf::Log | quorum::FlushOf::Vote) => "the metadata log".to_owned(),
-            FlushOf::Replicas(replicas::FlushOf::Partition { key, .. })
-                if let Some(partition) = self.replicas.get(*key) =>
-            {
+        let what = match task {
+            Task::Quorum(quorum::FlushOf::Log | quorum::FlushOf::Vote) => "the metadata log".to_owned(),
+            Task::Replicas(replicas::Task::Flush(FlushOf::Partition { key, .. })) => {
+                let Some(partition) = self.replicas.get(*key) else { return };
                 format!("{}-{}", partition.topic, key.1)
             }
-            FlushOf::Replicas(replicas::FlushOf::Checkpoints(_)) => "small files".to_owned(),
-            // The other flushes can take long on a healthy disk.
+            Task::Replicas(replicas::Task::Flush(FlushOf::Checkpoints(_))) => "small files".to_owned(),
+            // The other tasks can take long on a healthy disk.
             _ => return,
         };
         self.record(EventKind::SlowDisk { what, ms }, now);

@@ -9,14 +9,18 @@ use protocol::time::Now;
 use replication::PartitionKey;
 use storage::{CleanLimits, CleanStep, CleanWork, Cleanable, RewrittenGroup, StorageError};
 
-use super::{Outcome, Replicas, World};
-use crate::effect::{CleanId, Effect};
+use super::{Outcome, Replicas, Task, World};
+use crate::effect::Job;
 use crate::status::CleanerStatus;
 
 /// Longest rest of a log whose passes fail; the first lasts as long as the cleaner's own pauses, each next one twice
 /// as long.
 const REST_MS_MAX: i64 = 600_000;
 const REST_MS_MIN: i64 = 1_000;
+
+/// Identifies one pass of the cleaner over a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CleanId(u64);
 
 struct Resting {
     failures: u32,
@@ -148,11 +152,17 @@ impl Replicas {
     }
 
     fn clean(&mut self, id: CleanId, work: Box<CleanWork>) {
-        self.outcomes.push(Outcome::Effect(Effect::Clean { id, work }));
+        self.outcomes.push(Outcome::Run(Task::Clean(id), Job::Clean(work)));
     }
 
-    /// Work asked for by [`Effect::Clean`] has come to the end of a step.
-    pub fn cleaned(&mut self, id: CleanId, mut work: Box<CleanWork>, result: io::Result<CleanStep>, world: &World<'_>) {
+    /// A worker has finished one step of a pass.
+    pub(super) fn cleaned(
+        &mut self,
+        id: CleanId,
+        mut work: Box<CleanWork>,
+        result: io::Result<CleanStep>,
+        world: &World<'_>,
+    ) {
         let Some(running) = self.cleaner.running.get(&id) else { return };
         let (key, begun_ms) = (running.key, running.begun_ms);
         match result {

@@ -1,17 +1,16 @@
 //! Requests and upkeep that need what is not in memory: a worker reads it first, so that nothing else waits for the disk.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use replication::PartitionKey;
 use storage::{ColdRead, ReadWork};
 
-use super::{Outcome, Replicas, World};
-use crate::effect::{Effect, ReadId};
+use super::{Outcome, Replicas, Task, World};
+use crate::effect::Job;
 use crate::gateway::{Context, ReplyTo};
 
 /// What goes on when a read has ended.
-pub(super) enum Continuation {
+pub(crate) enum Continuation {
     /// With this id among the fetches that wait.
     Fetch(u64),
     /// Of these logs.
@@ -29,19 +28,6 @@ pub(crate) enum Reader {
     Shard(PartitionKey),
 }
 
-#[derive(Default)]
-pub(crate) struct ColdReads {
-    next: u64,
-    waiting: BTreeMap<ReadId, Continuation>,
-}
-
-impl ColdReads {
-    pub fn next_id(&mut self) -> ReadId {
-        self.next += 1;
-        ReadId(self.next)
-    }
-}
-
 impl Replicas {
     /// [`Outcome::Read`] follows when everything has been read.
     pub fn read_for(&mut self, reads: Vec<ColdRead>, reader: Reader) {
@@ -54,14 +40,10 @@ impl Replicas {
     }
 
     pub(super) fn begin_read(&mut self, work: ReadWork, then: Continuation) {
-        let id = self.cold.next_id();
-        self.cold.waiting.insert(id, then);
-        self.outcomes.push(Outcome::Effect(Effect::Read { id, work }));
+        self.outcomes.push(Outcome::Run(Task::Read(then), Job::Read(work)));
     }
 
-    /// What [`Effect::Read`] has given, or why it gave nothing.
-    pub fn on_read(&mut self, id: ReadId, result: io::Result<Vec<u8>>, world: &World<'_>) {
-        let Some(then) = self.cold.waiting.remove(&id) else { return self.on_copy_read(id, result, world) };
+    pub(super) fn on_read(&mut self, then: Continuation, result: io::Result<Vec<u8>>, world: &World<'_>) {
         match then {
             Continuation::Fetch(id) => self.on_fetch_warm(id, world),
             // Logs are closed.

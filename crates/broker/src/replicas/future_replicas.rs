@@ -17,8 +17,8 @@ use replication::PartitionKey;
 use storage::disposal::{self, Deletion};
 use storage::{AppendError, Log, ReadPlan, ReadWork, StorageError};
 
-use super::{FlushOf, Outcome, Replicas, World, random_uuid};
-use crate::effect::{Effect, ReadId};
+use super::{FlushOf, Outcome, Replicas, Task, World, random_uuid};
+use crate::effect::Job;
 
 /// So much at the end of a log is copied on the node's own thread: it was just written, or is not worth the way.
 const SHORT_BYTES: u64 = 128 << 10;
@@ -35,6 +35,10 @@ const PREFERRED_MAX: usize = 10_000;
 const TOPIC_NAME_MAX: usize = 249;
 const DIR_NAME_MAX: usize = 255;
 
+/// Identifies one read for a future replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CopyId(u64);
+
 /// A replica's copy in another directory.
 pub(crate) struct FutureReplica {
     pub log: Log,
@@ -42,7 +46,7 @@ pub(crate) struct FutureReplica {
     pub dir: usize,
     /// The controller was told, or knows from before a restart, that the replica is here.
     pub is_announced: bool,
-    reading: Option<ReadId>,
+    reading: Option<CopyId>,
     stage: Stage,
 }
 
@@ -61,7 +65,8 @@ pub(crate) struct FutureReplicas {
     pub due: BTreeMap<PartitionKey, i64>,
     /// Those that wait until others have been read.
     queue: VecDeque<PartitionKey>,
-    reading: BTreeMap<ReadId, PartitionKey>,
+    reading: BTreeMap<CopyId, PartitionKey>,
+    next: u64,
     /// `num.replica.alter.log.dirs.threads`: reads at a time.
     reads_max: usize,
     /// Directories for replicas that are not here yet.
@@ -328,16 +333,17 @@ impl Replicas {
         if self.futures.reading.len() >= self.futures.reads_max {
             return self.futures.queue_up(key);
         }
-        let id = self.cold.next_id();
+        let id = CopyId(self.futures.next);
+        self.futures.next += 1;
         self.futures.reading.insert(id, key);
         if let Some(future) = self.all.get_mut(&key).and_then(|replica| replica.future.as_mut()) {
             future.reading = Some(id);
         }
-        self.outcomes.push(Outcome::Effect(Effect::Read { id, work: ReadWork::Bytes(plan) }));
+        self.outcomes.push(Outcome::Run(Task::Copy(id), Job::Read(ReadWork::Bytes(plan))));
     }
 
     /// A piece of an original has been read, or why not.
-    pub(super) fn on_copy_read(&mut self, id: ReadId, result: io::Result<Vec<u8>>, world: &World<'_>) {
+    pub(super) fn on_copy_read(&mut self, id: CopyId, result: io::Result<Vec<u8>>, world: &World<'_>) {
         let Some(key) = self.futures.reading.remove(&id) else { return };
         // Logs are closed, and what is written to them now would not be found.
         if !self.is_published {

@@ -44,16 +44,16 @@ use replication::{FetchSessions, Fetcher, Partition, PartitionKey};
 use storage::disposal::PendingDeletion;
 use storage::{DiskRef, FlushWork, Log, LogDir, StorageError};
 
-use crate::effect::ConnId;
+use crate::effect::{ConnId, Job, Output};
 use crate::planted::PlantedFaults;
 use crate::random::random_uuid;
 use crate::status::{BrokerStatus, IsrChanges, PartitionStatus, Waiting};
 use crate::world::BrokerState;
 use crate::world::World;
 use assignments::Assignments;
-use cleaner::Cleaner;
-use cold_reads::ColdReads;
-use future_replicas::{FutureReplica, FutureReplicas};
+use cleaner::{CleanId, Cleaner};
+use cold_reads::Continuation;
+use future_replicas::{CopyId, FutureReplica, FutureReplicas};
 use handover::Handovers;
 use new_replicas::NewReplicas;
 use offline::Offline;
@@ -69,6 +69,16 @@ pub(crate) use handover::{HoldReason, LEADER_CHECK_MS, Probe};
 pub(crate) use outcome::{Ask, Outcome};
 pub(crate) use purgatory::{DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait};
 pub(crate) use reading::PartitionRead;
+
+/// The purpose of a job that a worker runs for the replicas.
+pub(crate) enum Task {
+    Flush(FlushOf),
+    Read(Continuation),
+    /// It reads a piece of a log for the log's future replica.
+    Copy(CopyId),
+    Clean(CleanId),
+    CreateLogs,
+}
 
 /// What a flush of the replicas was for.
 pub(crate) enum FlushOf {
@@ -195,7 +205,6 @@ pub(crate) struct Replicas {
     deletes: Waits<DeleteWait>,
     fetches: FetchWaits,
     handovers: Handovers,
-    cold: ColdReads,
     quarantine: quarantine::Ledger,
     /// Partitions whose log, high watermark or role changed since the waiting requests were last looked at.
     touched: BTreeSet<PartitionKey>,
@@ -269,7 +278,6 @@ impl Replicas {
             deletes: Waits::default(),
             fetches: FetchWaits::default(),
             handovers: Handovers::default(),
-            cold: ColdReads::default(),
             quarantine: quarantine::Ledger::default(),
             touched: BTreeSet::new(),
             isr_candidates: BTreeSet::new(),
@@ -352,15 +360,26 @@ impl Replicas {
     }
 
     fn flush(&mut self, of: FlushOf, work: FlushWork) {
-        self.outcomes.push(Outcome::Flush(of, work));
+        self.outcomes.push(Outcome::Run(Task::Flush(of), Job::Flush(work)));
     }
 
     pub fn take_outcomes(&mut self) -> Vec<Outcome> {
         std::mem::take(&mut self.outcomes)
     }
 
-    /// An fsync asked for by [`Outcome::Flush`] has ended.
-    pub fn flushed(&mut self, of: FlushOf, result: io::Result<()>, world: &World<'_>) {
+    /// A job of [`Outcome::Run`] has ended.
+    pub fn done(&mut self, task: Task, output: Output, world: &World<'_>) {
+        match (task, output) {
+            (Task::Flush(of), Output::Flush(result)) => self.flushed(of, result, world),
+            (Task::Read(then), Output::Read(result)) => self.on_read(then, result, world),
+            (Task::Copy(id), Output::Read(result)) => self.on_copy_read(id, result, world),
+            (Task::Clean(id), Output::Clean(work, result)) => self.cleaned(id, work, result, world),
+            (Task::CreateLogs, Output::Logs(logs)) => self.logs_made(logs, world),
+            _ => unreachable!("the driver returns the output of the job that it was given"),
+        }
+    }
+
+    fn flushed(&mut self, of: FlushOf, result: io::Result<()>, world: &World<'_>) {
         match of {
             FlushOf::Partition { key, upto } => self.on_partition_flushed(key, upto, result, world),
             FlushOf::FutureReplica { key, upto } => self.on_copy_flushed(key, upto, result, world),

@@ -8,8 +8,8 @@ use replication::PartitionKey;
 use storage::disposal::Deletion;
 use storage::{Log, LogConfig, NewLog, NewLogs, StorageError};
 
-use super::{Outcome, Replica, Replicas, Unclaimed, World};
-use crate::effect::Effect;
+use super::{Outcome, Replica, Replicas, Task, Unclaimed, World};
+use crate::effect::Job;
 
 /// Logs that one worker makes before it hands them over: the first of thousands are to be of use soon.
 const LOGS_PER_WORKER: usize = 32;
@@ -105,12 +105,11 @@ impl Replicas {
         while wanted.peek().is_some() {
             let logs = wanted.by_ref().take(LOGS_PER_WORKER).collect();
             let work = Box::new(NewLogs::new(self.disk.clone(), logs, world.now));
-            self.outcomes.push(Outcome::Effect(Effect::MakeLogs { work }));
+            self.outcomes.push(Outcome::Run(Task::CreateLogs, Job::CreateLogs(work)));
         }
     }
 
-    /// Work asked for by [`Effect::MakeLogs`] has ended.
-    pub fn logs_made(&mut self, made: Vec<(NewLog, Result<Log, StorageError>)>, world: &World<'_>) {
+    pub(super) fn logs_made(&mut self, made: Vec<(NewLog, Result<Log, StorageError>)>, world: &World<'_>) {
         // The node stops: the next start finds empty logs.
         if !self.is_published {
             return;

@@ -7,14 +7,13 @@ use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AssignReplicasToDirsRequest, FetchRequest, ListOffsetsRequest};
 use protocol::wire::Uuid;
 use replication::PartitionKey;
-use storage::FlushWork;
 
-use super::FlushOf;
+use super::Task;
 use super::cold_reads::Reader;
 use super::fetch_plan::ReadyFetch;
 use super::handover::Probe;
 use super::purgatory::{DeleteWait, FetchWait, MarkerWait, ProduceWait};
-use crate::effect::Effect;
+use crate::effect::Job;
 use crate::gateway::ReplyTo;
 use crate::links::Peer;
 
@@ -48,9 +47,8 @@ pub(crate) enum Ask {
 }
 
 pub(crate) enum Outcome {
-    Effect(Effect),
-    /// Its end comes back to the replicas.
-    Flush(FlushOf, FlushWork),
+    /// The output comes back to [`Replicas::done`](super::Replicas::done).
+    Run(Task, Job),
     /// The node cannot go on.
     Fail(String),
 

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use broker::{ConnId, LinkId};
+use broker::{ConnId, LinkId, Output, WorkId};
 use credentials::{ClientExchange, ServerExchange};
 use mio::Token;
 use security::sasl::Mechanism;
@@ -18,26 +18,27 @@ use super::Reactor;
 const LOG_IN: &str = "(log-in)";
 
 impl Reactor {
-    pub(super) fn vouch(&mut self, conn: ConnId, of: (String, Mechanism), message: Vec<u8>) {
+    pub(super) fn vouch(&mut self, id: WorkId, conn: ConnId, of: (String, Mechanism), message: Vec<u8>) {
         match self.vouchers.vouching(conn, of, message) {
-            Some(work) => self.workers.submit(Job::Vouch { conn, work }),
+            Some(work) => self.workers.submit(Job::Vouch { id, conn, work }),
             None => {
                 let why = "the listener's configuration changed during the login".to_owned();
-                self.node.vouched(conn, Verdict::Refused { user: None, why, told: None }, clock::now());
+                self.node.done(id, Output::Verdict(Verdict::Refused { user: None, why, told: None }), clock::now());
             }
         }
     }
 
-    pub(super) fn on_vouched(&mut self, conn: ConnId, exchange: Option<ServerExchange>, verdict: Verdict) {
+    pub(super) fn on_vouched(&mut self, id: WorkId, conn: ConnId, exchange: Option<ServerExchange>, verdict: Verdict) {
         let token = Token(conn.0 as usize);
         if self.channels.get(token).is_some() || self.node.shared_ref().owner(token) != FIRST {
             self.vouchers.vouched(conn, exchange, &verdict);
         }
-        self.node.vouched(conn, verdict, clock::now());
+        self.node.done(id, Output::Verdict(verdict), clock::now());
     }
 
     pub(super) fn on_presented(
         &mut self,
+        id: WorkId,
         link: LinkId,
         exchange: Option<ClientExchange>,
         next: Result<Option<Vec<u8>>, String>,
@@ -56,13 +57,15 @@ impl Reactor {
         if token.is_some() {
             self.vouchers.presented(link, exchange, &next);
         }
-        self.node.presented(link, next, now);
+        self.node.done(id, Output::LoginMessage(next), now);
     }
 
-    pub(super) fn present(&mut self, link: LinkId, to: (&str, String), message: Option<Vec<u8>>) {
+    pub(super) fn present(&mut self, id: WorkId, link: LinkId, to: (&str, String), message: Option<Vec<u8>>) {
         match self.vouchers.presenting(link, to, message) {
-            Some(work) => self.workers.submit(Job::Present { link, work }),
-            None => self.node.presented(link, Err("the configuration has changed".to_owned()), clock::now()),
+            Some(work) => self.workers.submit(Job::Present { id, link, work }),
+            None => {
+                self.node.done(id, Output::LoginMessage(Err("the configuration has changed".to_owned())), clock::now())
+            }
         }
     }
 }

@@ -1,0 +1,102 @@
+//! Work that may block or take long. The node hands it to its driver, which returns the output.
+
+use std::io;
+
+use metadata::config::Trial;
+use security::sasl::{Answered, Answering, Mechanism};
+use security::scram::Credential;
+use security::tokens::CredentialWork;
+use security::vouched::Verdict;
+use storage::{CleanStep, CleanWork, FlushWork, Log, NewLog, NewLogs, ReadWork, StorageError};
+
+use super::{ConnId, Effect, LinkId};
+
+/// Tells the node where a piece of work's output belongs. It means nothing to the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WorkId(pub(crate) Owner);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Owner {
+    /// The node keeps the purpose under this number.
+    Task(u64),
+    /// The work is a step of a client's login.
+    Connection(ConnId),
+    /// The work is a step of this node's login to another.
+    Link(LinkId),
+}
+
+impl Owner {
+    pub fn run(self, work: Work) -> Effect {
+        Effect::Run { id: WorkId(self), work }
+    }
+}
+
+pub enum Work {
+    Job(Job),
+    /// The driver checks that it could open these listeners and use these keys, and changes nothing. It opens and closes its
+    /// real listeners when the node's configuration changes.
+    TryConfig(Trial),
+    /// The driver has an OAuth server or Kerberos verify a client's login message. It keeps the state of the exchange until the
+    /// connection closes.
+    VerifyLogin {
+        conn: ConnId,
+        listener: String,
+        mechanism: Mechanism,
+        message: Vec<u8>,
+    },
+    /// The driver computes this node's next message in an OAUTHBEARER or Kerberos login to `host`. `message` is the peer's last
+    /// one, or `None` at the start.
+    ContinueLogin {
+        link: LinkId,
+        listener: String,
+        host: String,
+        message: Option<Vec<u8>>,
+    },
+}
+
+/// Work that needs nothing from the driver but a thread.
+pub enum Job {
+    Flush(FlushWork),
+    Read(ReadWork),
+    /// One step of a compaction. All such jobs together have to keep to `log.cleaner.io.max.bytes.per.second`.
+    Clean(Box<CleanWork>),
+    CreateLogs(Box<NewLogs>),
+    /// Derives the SCRAM credential of a delegation token.
+    DeriveCredential(Box<CredentialWork>),
+    /// Computes this node's proof in a SCRAM login.
+    ProveScram(Box<Answering>),
+}
+
+pub enum Output {
+    Flush(io::Result<()>),
+    Read(io::Result<Vec<u8>>),
+    Clean(Box<CleanWork>, io::Result<CleanStep>),
+    Logs(Vec<(NewLog, Result<Log, StorageError>)>),
+    Credential(Box<(CredentialWork, Credential)>),
+    ScramProof(Box<Answered>),
+    /// The error is shown to the client that asked for the change.
+    Trial(Result<(), String>),
+    Verdict(Verdict),
+    /// `None` means that the login is complete.
+    LoginMessage(Result<Option<Vec<u8>>, String>),
+}
+
+impl Job {
+    /// Runs the job on the calling thread, without a rate limit.
+    pub fn run(self) -> Output {
+        match self {
+            Job::Flush(work) => Output::Flush(work.run()),
+            Job::Read(work) => Output::Read(work.run()),
+            Job::Clean(mut work) => {
+                let result = work.run(&mut |_| {});
+                Output::Clean(work, result)
+            }
+            Job::CreateLogs(work) => Output::Logs(work.run()),
+            Job::DeriveCredential(work) => {
+                let credential = work.run();
+                Output::Credential(Box::new((*work, credential)))
+            }
+            Job::ProveScram(work) => Output::ScramProof(Box::new(work.run())),
+        }
+    }
+}
