@@ -67,6 +67,11 @@ impl Groups {
         };
         Self { config, runtime, delete_next: 0, deletes: BTreeMap::new() }
     }
+
+    pub fn check(&self) {
+        self.runtime.check();
+        assert!(self.deletes.values().all(|delete| delete.left > 0), "a finished DeleteGroups request is answered");
+    }
 }
 
 /// Resolves the built-in assignors by short name or by Kafka's class name. Custom Java classes are not supported.

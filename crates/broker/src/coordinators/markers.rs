@@ -67,6 +67,11 @@ impl MarkerQueue {
             self.due.insert((at_ms, key));
         }
     }
+
+    pub fn check(&self) {
+        let keys: BTreeSet<&Key> = self.due.iter().map(|(_, key)| key).collect();
+        assert_eq!(keys.len(), self.due.len(), "a task is scheduled at most once");
+    }
 }
 
 impl Coordinators {

@@ -171,4 +171,10 @@ impl Coordinators {
     fn ask_broker(&mut self, broker: i32, op: CoordinatorOp, request: Outgoing) {
         self.outcomes.push(Outcome::AskBroker { broker, op, request });
     }
+
+    pub fn check(&self) {
+        self.groups.check();
+        self.transactions.check();
+        self.markers.check();
+    }
 }

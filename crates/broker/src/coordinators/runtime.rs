@@ -251,7 +251,7 @@ impl<S: Shard, W> Runtime<S, W> {
         now: Now,
     ) -> bool {
         self.topic = topic;
-        let mut busy = self.follow_roles(replicas, make);
+        let mut busy = !self.changed.is_empty() && self.follow_roles(replicas, make);
         while let Some((due_ms, partition)) = self.due.first().copied().filter(|(due_ms, _)| *due_ms <= now.mono_ms) {
             self.due.remove(&(due_ms, partition));
             if let Some(slot) = self.shards.get_mut(&partition) {
@@ -259,8 +259,10 @@ impl<S: Shard, W> Runtime<S, W> {
                 self.touched.insert(partition);
             }
         }
-        for partition in std::mem::take(&mut self.touched) {
-            busy |= self.drive_shard(partition, replicas, world, now);
+        if !self.touched.is_empty() {
+            for partition in std::mem::take(&mut self.touched) {
+                busy |= self.drive_shard(partition, replicas, world, now);
+            }
         }
         busy || !self.completions.is_empty()
     }
@@ -514,6 +516,17 @@ impl<S: Shard, W> Runtime<S, W> {
                 false
             }
         }
+    }
+
+    pub fn check(&self) {
+        assert!(
+            self.waiting.values().all(|(partition, _)| self.shards.contains_key(partition)),
+            "requests wait only for a shard"
+        );
+        let scheduled = self.shards.iter().filter(|(_, slot)| slot.due_ms < i64::MAX);
+        let due: BTreeSet<(i64, i32)> = scheduled.map(|(partition, slot)| (slot.due_ms, *partition)).collect();
+        assert_eq!(due, self.due, "the timers are exactly the shards' deadlines");
+        self.shards.values().filter(|slot| slot.loading.is_none()).for_each(|slot| slot.shard.check());
     }
 }
 

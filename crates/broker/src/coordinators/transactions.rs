@@ -78,6 +78,11 @@ impl Transactions {
         };
         Self { config, runtime: Runtime::new(runtime), version: 0, add_next: 0, adds: BTreeMap::new() }
     }
+
+    pub fn check(&self) {
+        self.runtime.check();
+        assert!(self.adds.values().all(|add| add.left > 0), "a finished AddPartitionsToTxn request is answered");
+    }
 }
 
 impl Coordinators {

@@ -157,60 +157,30 @@ pub(crate) fn handle(
         Some(id) => match begin_verifications(call, &id, &targets, &pieces, frame, replicas) {
             Ok(verified) => verified,
             Err(asked) => {
-                hold_produce(
-                    call,
-                    HeldFrame { cx: call.cx.clone(), frame: frame.to_vec(), body_at },
-                    *asked,
-                    coordinators,
-                    gateway,
-                );
+                let request = HeldFrame { cx: call.cx.clone(), frame: frame.to_vec(), body_at };
+                hold_produce(call, request, *asked, coordinators, gateway);
                 return Ok(Reply::Later);
             }
         },
         None => verified.unwrap_or_default(),
     };
     let mut response = empty_response(&targets);
-    let mut waiting = Vec::new();
-    let mut failed = None;
+    let (mut waiting, mut failed) = (Vec::new(), None);
     for piece in &pieces {
-        let Some(target) = targets.get(piece.topic) else { continue };
+        let (target, topic) = (&targets[piece.topic], &mut response.responses[piece.topic]);
         let key = (target.id, piece.partition);
-        let bytes = frame.get_mut(piece.start..piece.start + piece.len).unwrap_or_default();
-        let outcome = match refused.or(target.error) {
+        let batch = (frame.get_mut(piece.start..piece.start + piece.len).unwrap_or_default(), piece.inspected);
+        let result = match refused.or(target.error) {
             Some(code) => Err(code.into()),
-            None => append_produced(
-                call,
-                key,
-                (bytes, piece.inspected),
-                (call.version(), acks),
-                &verified,
-                replicas,
-                scratch,
-            ),
+            None => append_produced(call, key, batch, acks, &verified, replicas, scratch),
         };
-        gateway.count_produced(target.id, call.world.image, outcome.as_ref().ok().map(|(info, _)| info), piece.len);
-        let Some(topic) = response.responses.get_mut(piece.topic) else { continue };
-        let part = match outcome {
-            Ok((info, log_start)) => {
-                if acks != 0 {
-                    waiting.push((key, (piece.topic, topic.partition_responses.len()), info.last_offset + 1));
-                }
-                PartitionProduceResponse {
-                    index: piece.partition,
-                    base_offset: info.first_offset,
-                    log_append_time_ms: info.log_append_time,
-                    log_start_offset: log_start,
-                    ..Default::default()
-                }
-            }
-            Err(refused) => {
-                failed.get_or_insert(refused.code);
-                let log_start = replicas.get(key).filter(|_| refused.reached_log());
-                let log_start = log_start.map_or(-1, |p| p.log().log_start_offset());
-                refused_part(piece.partition, refused, log_start)
-            }
-        };
-        topic.partition_responses.push(part);
+        gateway.count_produced(target.id, call.world.image, result.as_ref().ok().map(|(info, _)| info), piece.len);
+        match &result {
+            Ok(_) if acks == 0 => {}
+            Ok((info, _)) => waiting.push((key, (piece.topic, topic.partition_responses.len()), info.last_offset + 1)),
+            Err(refused) => failed = failed.or(Some(refused.code)),
+        }
+        topic.partition_responses.push(partition_response(key, result, replicas));
     }
     response.throttle_time_ms = throttle_produce(call, frame.len(), gateway);
     if acks == 0 {
@@ -222,6 +192,26 @@ pub(crate) fn handle(
     let wait = ProduceWait { reply: call.cx.reply, response, listener: call.cx.listener };
     let done = replicas.wait_for_produced(wait, acks == -1, waiting, deadline_ms);
     Ok(done.map_or(Reply::Later, |done| respond(done, &call.world, gateway)))
+}
+
+fn partition_response(
+    key: PartitionKey,
+    result: Result<(AppendInfo, i64), Refused>,
+    replicas: &Replicas,
+) -> PartitionProduceResponse<'static> {
+    match result {
+        Ok((info, log_start_offset)) => PartitionProduceResponse {
+            index: key.1,
+            base_offset: info.first_offset,
+            log_append_time_ms: info.log_append_time,
+            log_start_offset,
+            ..Default::default()
+        },
+        Err(refused) => {
+            let partition = replicas.get(key).filter(|_| refused.reached_log());
+            refused_part(key.1, refused, partition.map_or(-1, |p| p.log().log_start_offset()))
+        }
+    }
 }
 
 fn accepts_all(targets: &[Target], pieces: &[Piece], replicas: &Replicas) -> bool {
@@ -369,7 +359,7 @@ fn append_produced(
     call: &Call<'_>,
     key: PartitionKey,
     (bytes, inspected): (&mut [u8], Option<BatchSummary>),
-    (version, acks): (i16, i16),
+    acks: i16,
     verified: &VerificationResults,
     replicas: &mut Replicas,
     scratch: &mut Scratch,
@@ -377,6 +367,7 @@ fn append_produced(
     if let Some(Err(code)) = verified.partitions.get(&key) {
         return Err(Refused::before_log(*code));
     }
+    let version = call.version();
     let by_id = version >= TopicProduceData::TOPIC_ID_SINCE;
     let (partition, config) = replicas.writable(key, by_id, bytes.len(), &call.world)?;
     let rules = settings::produce_rules(config, version, call.world.now);

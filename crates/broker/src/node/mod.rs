@@ -291,6 +291,7 @@ impl Node {
         self.peers.check(&world!(self, now));
         self.registration.check();
         self.replicas.check();
+        self.coordinators.check();
         self.topic_creation.check();
         self.recorder.check();
         self.forwarder.check();
