@@ -250,7 +250,12 @@ impl ClassicGroup {
         if self.state == GroupState::CompletingRebalance {
             self.members.values_mut().for_each(|member| member.assignment.clear());
         }
-        let waiting: Vec<Token> = self.members.values_mut().filter_map(|m| m.awaiting_sync.take()).collect();
+        let mut waiting: Vec<Token> = Vec::new();
+        for member in self.members.values_mut().filter(|member| member.awaiting_sync.is_some()) {
+            waiting.extend(member.awaiting_sync.take());
+            // The member could not send heartbeats while it waited, so it needs a new session to rejoin in.
+            member.touch(now);
+        }
         self.unsynced.clear();
         self.sync_end_ms = i64::MAX;
         self.set_state(GroupState::PreparingRebalance, now);
@@ -266,7 +271,7 @@ impl ClassicGroup {
             self.join_end_ms = now.mono_ms + timeout_ms;
         }
         tracing::info!(group = self.id, generation = self.generation, members = self.members.len(), "rebalance begins");
-        self.set_timer(self.join_end_ms, cx);
+        self.set_timer(if waiting.is_empty() { self.join_end_ms } else { self.next_deadline() }, cx);
         for token in waiting {
             refuse_sync(token, ErrorCode::RebalanceInProgress, cx);
         }

@@ -23,6 +23,7 @@ struct Harness {
     cluster: TestCluster,
     now: Now,
     token: u64,
+    rebalance_timeout_ms: i32,
     /// Everything that was committed, for a second coordinator to replay.
     log: Vec<Record>,
     answers: Vec<(Token, Response)>,
@@ -41,6 +42,7 @@ fn harness_with(config: GroupConfig) -> Harness {
         cluster,
         now,
         token: 0,
+        rebalance_timeout_ms: 5_000,
         log: Vec::new(),
         answers: Vec::new(),
     }
@@ -131,7 +133,7 @@ impl Harness {
         let request = JoinGroupRequest {
             group_id: "g".into(),
             session_timeout_ms: 10_000,
-            rebalance_timeout_ms: 5_000,
+            rebalance_timeout_ms: self.rebalance_timeout_ms,
             member_id: member.to_owned().into(),
             group_instance_id: instance.map(|i| i.to_owned().into()),
             protocol_type: "consumer".into(),
@@ -159,7 +161,7 @@ impl Harness {
         let mut request = JoinGroupRequest {
             group_id: "g".into(),
             session_timeout_ms: 10_000,
-            rebalance_timeout_ms: 5_000,
+            rebalance_timeout_ms: self.rebalance_timeout_ms,
             protocol_type: "consumer".into(),
             protocols: vec![protocol],
             ..Default::default()
@@ -334,6 +336,24 @@ fn two_members_share_a_group_and_one_dies() {
     let alone = b.joined(again);
     assert_eq!((alone.generation_id, alone.members.len()), (2, 1));
     assert_eq!(b.shard.offset("g", "t", 0).map(|o| o.offset), Some(42));
+}
+
+#[test]
+fn a_member_that_waited_long_for_its_assignment_has_time_to_rejoin() {
+    let mut b = Harness { rebalance_timeout_ms: 60_000, ..harness() };
+    let ((one, _), (two, _)) = (b.join_new_member(), b.join_new_member());
+    b.advance(100);
+    b.advance(100);
+    let waiting = b.sync(&two, 1, &[]);
+    // The leader stays alive for longer than a session, but never assigns.
+    for _ in 0..4 {
+        b.advance(3_000);
+        b.heartbeat(&one, 1);
+    }
+    b.join_new_member();
+    assert_eq!(b.synced(waiting).0, ErrorCode::RebalanceInProgress);
+    b.advance(1);
+    assert_eq!(b.heartbeat(&two, 1), ErrorCode::RebalanceInProgress, "it is still a member");
 }
 
 #[test]
