@@ -1,5 +1,6 @@
-//! Who may do what. Each row of `apis` says what a request needs; where that depends on the names in it, the handler asks
-//! here for each. What a caller may not even describe is answered as if it were not looked for.
+//! Authorization. Each row of `apis` names the permission that a request needs. If that depends on the resources in the
+//! request, the handler checks each one here. A response does not reveal whether a resource exists unless the caller
+//! may describe it.
 
 use std::cell::Cell;
 
@@ -12,14 +13,14 @@ use security::acl::{AuditLine, CLUSTER_NAME, Caller, Judge, Operation, PatternTy
 use crate::gateway::Context;
 use crate::loggers::AUTHORIZER_LOGGER;
 
-/// What tools print beside the error.
+/// The error message that tools print beside the error code.
 pub(crate) const NOT_AUTHORIZED: &str = "Authorization failed.";
 
-/// Denials that one request may write into the log.
+/// The limit on logged denials per request.
 const DENIALS_LOGGED_MAX: u32 = 10;
 const AFTER_LOGGED: u32 = DENIALS_LOGGED_MAX + 1;
 
-/// Who asks, and by which request; kept by whoever answers later.
+/// The caller and the API of a request. A component that responds later keeps a copy.
 #[derive(Clone, Debug)]
 pub(crate) struct Asker {
     caller: Caller,
@@ -34,7 +35,7 @@ impl Context {
     }
 }
 
-/// The rights of whoever asks. Without an authorizer, and for this node itself, these are all.
+/// The caller's permissions. Everything is allowed without an authorizer, and for this node itself.
 pub(crate) struct Rights<'a> {
     judged: Option<(Judge<'a>, Asker)>,
     denials: Cell<u32>,
@@ -53,7 +54,7 @@ impl<'a> Rights<'a> {
         Rights { judged: asker.and_then(judge_of), denials: Cell::new(0) }
     }
 
-    /// Nothing needs to be looked at one by one.
+    /// Whether everything is allowed, so that no resource needs a check.
     pub fn are_all(&self) -> bool {
         self.judged.is_none()
     }
@@ -62,12 +63,13 @@ impl<'a> Rights<'a> {
         self.decide(operation, kind, name, true)
     }
 
-    /// For what is only left out of an answer, or may be allowed by something else.
+    /// Checks without logging a denial. Use it to filter a response, or if another permission can still allow the
+    /// operation.
     pub fn may_quietly(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
         self.decide(operation, kind, name, false)
     }
 
-    /// Takes out what the caller may not use.
+    /// Removes and returns the items that the caller may not use.
     pub fn take_denied<T>(
         &self,
         operation: Operation,
@@ -81,7 +83,7 @@ impl<'a> Rights<'a> {
         items.extract_if(.., |item| !self.may(operation, kind, name(item))).collect()
     }
 
-    /// Whether there may be any such resource that the caller may use so.
+    /// Whether the caller may perform the operation on at least one resource of this type.
     pub fn may_somewhere(&self, operation: Operation, kind: ResourceType) -> bool {
         self.judged.as_ref().is_none_or(|(judge, _)| judge.may_somewhere(operation, kind))
     }
@@ -92,7 +94,7 @@ impl<'a> Rights<'a> {
         self.judged.as_ref().map_or_else(all, |(judge, _)| judge.operations(kind, name))
     }
 
-    /// Of the cluster they are told to those who may describe it.
+    /// The authorized cluster operations. Only a caller that may describe the cluster gets them.
     pub fn cluster_operations(&self) -> i32 {
         match self.may(Operation::Describe, ResourceType::Cluster, CLUSTER_NAME) {
             true => self.operations(ResourceType::Cluster, CLUSTER_NAME),
@@ -143,8 +145,8 @@ impl Asker {
     }
 }
 
-/// Whose right it takes to see or change a configuration: settings of brokers and subscriptions to metrics are the
-/// cluster's.
+/// Returns the resource that guards a configuration. Broker settings and client metrics subscriptions need a cluster
+/// permission.
 pub(crate) fn config_resource(kind: i8, name: &str) -> Option<(ResourceType, &str)> {
     match kind {
         2 => Some((ResourceType::Topic, name)),
@@ -154,7 +156,7 @@ pub(crate) fn config_resource(kind: i8, name: &str) -> Option<(ResourceType, &st
     }
 }
 
-/// What somebody is told who may not use a resource.
+/// The error code for a denied operation on this resource type.
 pub(crate) fn denial(kind: ResourceType) -> ErrorCode {
     match kind {
         ResourceType::Topic => ErrorCode::TopicAuthorizationFailed,

@@ -1,7 +1,7 @@
-//! Topics that clients ask for and that this broker has created (`AutoTopicCreationManager`).
+//! Automatic creation of the topics that clients ask for (`AutoTopicCreationManager`).
 //!
-//! The client only learns that it should ask again, which it does for ever. So if the controller refuses, the reason goes to
-//! the log, and for as long as no group or transaction can work without the topic to the node's status.
+//! The client only learns that it should retry, which it does forever. If the controller rejects a topic, the broker
+//! therefore logs the reason. The node's status also shows it while groups or transactions need the topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +14,11 @@ use protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicCo
 use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use protocol::time::Now;
 
-/// How long nothing more is said of a topic, if the reason is still the same.
+/// The minimum interval between log lines for the same topic and reason.
 const SILENCE_MS: i64 = 60_000;
-/// Topics that are remembered, and so spoken of within that time.
+/// The limit on tracked failures, and so on the topics logged in that interval.
 const TOPICS_MAX: usize = 100;
-/// Topics under way at a time; internal ones count for nothing.
+/// The limit on concurrent creations. Internal topics are exempt.
 const UNDER_WAY_MAX: usize = 1_000;
 const CREATE_TIMEOUT_MS: i32 = 30_000;
 
@@ -55,7 +55,7 @@ impl AutoTopicCreation {
         std::mem::take(&mut self.unsent)
     }
 
-    /// The controller has answered, or will not.
+    /// Ends the creation of these topics after a response or a failure.
     pub fn end(&mut self, names: &[String]) {
         for name in names {
             self.under_way.remove(name);
@@ -85,7 +85,7 @@ impl AutoTopicCreation {
         }
     }
 
-    /// Whether it is time to say so.
+    /// Records a failure and returns whether to log it.
     fn note(&mut self, topic: &str, code: ErrorCode, why: String, now: Now) -> bool {
         if let Some(known) = self.refused.get_mut(topic).filter(|known| known.code == code) {
             known.why = why;
@@ -121,7 +121,7 @@ fn is_internal(topic: &str) -> bool {
 }
 
 fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
-    // What this broker's file does not say is for the controller to say.
+    // The controller's defaults apply to the keys that this broker's file does not set.
     let is_told = |key| config.properties.contains_key(key);
     let (num_partitions, replication_factor, configs) = match name.as_str() {
         OFFSETS_TOPIC => {
@@ -157,7 +157,7 @@ fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
     CreatableTopic { name: name.into(), num_partitions, replication_factor, configs, ..Default::default() }
 }
 
-/// Of an internal topic: what needs it, and the key that says how many copies it is to have.
+/// Returns the feature that needs an internal topic, and the key and value of its replication factor.
 fn needed_by(topic: &str, config: &NodeConfig) -> Option<(&'static str, &'static str, i16)> {
     match topic {
         OFFSETS_TOPIC => {

@@ -1,5 +1,5 @@
-//! Whether this node may be stopped now, as its HTTP endpoint says it. The partitions are in the image; which controllers
-//! follow closely only their leader knows, and it is asked.
+//! Decides for the `/can-stop` endpoint whether this node may be stopped now. The partition state comes from the image.
+//! Only the quorum leader knows which voters have caught up, so the node asks it.
 
 use chronicle::stop::{ClusterState, HostedPartition, Verdict, judge};
 use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, describe_quorum_request as request};
@@ -8,20 +8,20 @@ use protocol::time::Now;
 use crate::settings;
 use crate::world::World;
 
-/// An answer of the quorum's leader is good for so long.
+/// How long a response from the quorum leader stays valid.
 const FRESH_MS: i64 = 1_000;
-/// After so long without one there is no controller that could answer.
+/// After this long without a response, the check reports that no controller is available.
 const PATIENCE_MS: i64 = 4_000;
-/// Voters fetch twice a second.
+/// A voter counts as caught up only if it has fetched within this time. Voters fetch twice a second.
 const IN_TOUCH_MS: i64 = 5_000;
 
-/// Voters, those of them that follow closely, and when that was known.
+/// The voters, the ones that have caught up, and the time of that information.
 #[derive(Debug, Default)]
 pub(crate) struct StopCheck {
     voters: Vec<i32>,
     in_touch: Vec<i32>,
     at_ms: Option<i64>,
-    /// Since when an answer is missing.
+    /// When the pending request was sent.
     asked_ms: Option<i64>,
 }
 

@@ -1,4 +1,4 @@
-//! The node: everything of a broker and controller above sockets, threads and clocks. Start at [`Node`].
+//! The node: all broker and controller logic, without sockets, threads or clocks. Start at [`Node`].
 
 mod apis;
 mod authorization;

@@ -1,6 +1,6 @@
-//! The levels of this node's log, under the names of Apache Kafka's loggers (KIP-412): what run-books set to DEBUG for an
-//! hour speaks of the same part of the node here. They last until the node ends. The log itself is the driver's, who asks
-//! for [`crate::Node::take_log_levels`] after each turn.
+//! This node's log levels under the names of Apache Kafka's loggers (KIP-412), so that a runbook that sets a logger to
+//! DEBUG reaches the equivalent modules. Changes last until the node stops. The driver owns the log and calls
+//! [`crate::Node::take_log_levels`] after each turn.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use protocol::messages::incremental_alter_configs_request::{AlterConfigsResource
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogLevel {
     Off,
-    /// Nothing is logged with it: what ends the node is said on standard error as well.
+    /// Nothing is logged at this level. Fatal errors also go to standard error.
     Fatal,
     Error,
     Warn,
@@ -35,17 +35,17 @@ impl LogLevel {
     }
 }
 
-/// Who was allowed or denied what.
+/// The logger for authorization decisions.
 pub const AUTHORIZER_LOGGER: &str = "kafka.authorizer.logger";
-/// Each request as it comes.
+/// The logger for incoming requests.
 pub const REQUEST_LOGGER: &str = "kafka.request.logger";
 const ROOT: &str = "root";
 
-/// Kafka's loggers, and the parts of this program that say what they say. Where parts lie within each other the longer name
-/// counts. Those without parts stand for all loggers below them.
+/// Kafka's loggers and the equivalent module prefixes. The longest matching prefix wins. A logger without modules
+/// stands for all loggers below it.
 const LOGGERS: &[(&str, &[&str])] = &[
     ("kafka", &[]),
-    // What callers were denied, and with DEBUG what they were allowed.
+    // This logger records denials, and at DEBUG also allowed operations.
     (AUTHORIZER_LOGGER, &[AUTHORIZER_LOGGER]),
     ("kafka.cluster.Partition", &["replication"]),
     (
@@ -76,23 +76,23 @@ const LOGGERS: &[(&str, &[&str])] = &[
     (ROOT, &[]),
 ];
 
-/// The parts that a logger of Apache Kafka stands for, with those of all loggers below it.
+/// Returns the module prefixes of a Kafka logger and of all loggers below it.
 pub fn parts_of_logger(logger: &str) -> impl Iterator<Item = &'static str> {
-    // Its name up to 3.x.
+    // Kafka 3.x and earlier use this name.
     let logger = if logger == "kafka.controller" { "org.apache.kafka.controller" } else { logger };
     let is_meant =
         move |name: &str| name.strip_prefix(logger).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
     LOGGERS.iter().filter(move |(name, _)| is_meant(name)).flat_map(|(_, parts)| parts.iter().copied())
 }
 
-/// A part of the program, by the beginning of its modules' names, and its level; the empty one is all that has no other.
+/// A module prefix and its level. The empty prefix sets the default.
 pub type PartLevel = (String, LogLevel);
 
 #[derive(Debug)]
 pub struct Loggers {
-    /// What the log was started with.
+    /// The levels at startup.
     start: Vec<PartLevel>,
-    /// What operators have set since.
+    /// The levels that operators have set since startup.
     set: BTreeMap<&'static str, LogLevel>,
     is_changed: bool,
 }
@@ -109,8 +109,8 @@ impl Loggers {
         LOGGERS.iter().map(|(name, parts)| (*name, self.level(name, parts)))
     }
 
-    /// The nearest of its own, that of a logger above it, and the root's; at each step what was set counts before what the
-    /// log was started with.
+    /// Returns the logger's own level, or else its nearest ancestor's, or else the root's. At each step, a level set at
+    /// run time overrides the startup level.
     fn level(&self, name: &str, parts: &[&str]) -> LogLevel {
         let started = |part: &str| {
             let above = self.start.iter().filter(|(other, _)| !other.is_empty() && part.starts_with(other.as_str()));
@@ -124,7 +124,7 @@ impl Loggers {
             .unwrap_or(LogLevel::Off)
     }
 
-    /// For the log's filter; of two lines for the same part the later one counts.
+    /// Returns the directives for the log filter. A later directive overrides an earlier one for the same prefix.
     fn parts(&self) -> Vec<PartLevel> {
         let root = (String::new(), self.level(ROOT, &[]));
         let of = |(name, parts): &(&str, &'static [&str])| {
@@ -166,7 +166,7 @@ impl Loggers {
         std::mem::take(&mut self.is_changed).then(|| self.parts())
     }
 
-    /// All changes of a resource, or none.
+    /// Applies all changes of a resource, or none if one is invalid.
     pub fn alter(
         &mut self,
         node_id: i32,
@@ -202,7 +202,7 @@ mod tests {
         Loggers { start, set: set.iter().copied().collect(), is_changed: false }
     }
 
-    /// As a filter reads them.
+    /// Returns a module's level as the log filter would resolve it.
     fn of_module(loggers: &Loggers, module: &str) -> LogLevel {
         let parts = loggers.parts();
         let fitting = parts.iter().enumerate().filter(|(_, (part, _))| module.starts_with(part.as_str()));

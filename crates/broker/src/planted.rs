@@ -16,6 +16,6 @@ pub struct PlantedFaults {
 /// Test-only: each breaks one rule on purpose, to prove that a checker notices. All off in any real node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedRuntimeFaults {
-    /// A shard serves when it has read what a new leader knows to be committed, and not all that may be.
+    /// A shard loads only up to the new leader's high watermark, and so misses records that may be committed.
     pub load_to_high_watermark: bool,
 }

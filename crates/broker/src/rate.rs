@@ -1,5 +1,5 @@
-//! Rates over sampled windows, as Kafka measures them (`Rate`, `SampledStat`): what counts against a quota, and how
-//! long to wait until it is kept again.
+//! Rates over sampled windows, as Kafka measures them (`Rate`, `SampledStat`), and the throttle times that follow from
+//! them.
 
 /// `quota.window.num` samples of `quota.window.size.seconds`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,7 +13,7 @@ impl Window {
         Self { samples: samples.max(1) as usize, size_ms: i64::from(seconds.max(1)) * 1000 }
     }
 
-    /// What a rate of 1 per second lets pass in all whole windows.
+    /// The length of all complete windows in seconds.
     pub fn whole_seconds(&self) -> f64 {
         (self.samples.saturating_sub(1) as i64 * self.size_ms) as f64 / 1000.0
     }
@@ -36,8 +36,8 @@ pub(crate) struct Rate {
     window: Window,
     samples: Vec<Sample>,
     current: usize,
-    /// Replication is measured over the time that has passed, clients over at least all whole windows: a burst after
-    /// silence is not yet a violation.
+    /// Replication is measured over the elapsed time. Clients are measured over at least all complete windows, so that
+    /// a burst after silence is not yet a violation.
     over_elapsed: bool,
 }
 
@@ -69,7 +69,7 @@ impl Rate {
         sample.last_ms = now_ms;
     }
 
-    /// What was counted within the window, and over how many milliseconds.
+    /// Returns the total within the window and the milliseconds that it covers.
     fn measure(&mut self, now_ms: i64) -> (f64, i64) {
         let age_max_ms = self.window.age_max_ms();
         for sample in &mut self.samples {
@@ -89,7 +89,7 @@ impl Rate {
         (total, elapsed_ms.max(1))
     }
 
-    /// How long nothing may come until the rate is within `limit` per second; 0 if it is.
+    /// Returns the pause that brings the rate down to `limit` per second, or 0 if it is within the limit.
     pub fn wait_ms(&mut self, limit: f64, now_ms: i64) -> i64 {
         let (total, window_ms) = self.measure(now_ms);
         let rate = total / (window_ms as f64 / 1000.0);
@@ -99,7 +99,7 @@ impl Rate {
         ((rate - limit) / limit * window_ms as f64).round() as i64
     }
 
-    /// Nothing was counted for so long that a new rate would be the same.
+    /// Whether all samples have expired, so that the rate equals a new one.
     pub fn is_quiet(&self, now_ms: i64) -> bool {
         self.samples.iter().all(|sample| now_ms - sample.last_ms >= self.window.age_max_ms())
     }

@@ -1,4 +1,4 @@
-//! Configuration as the layers below want it: a log's settings, a partition's rules, a producer's limits.
+//! Converts the configuration into the settings of the lower layers: logs, partitions and produce validation.
 
 use metadata::config::{CompressionType, DynamicConfigs, NodeConfig, TimestampType, TopicConfig};
 use metadata::{ConfigResource, MetadataImage};
@@ -6,12 +6,12 @@ use protocol::records::{Compression, Rules};
 use protocol::time::Now;
 use storage::LogConfig;
 
-/// What was set for this broker alone.
+/// The resource that holds this broker's own dynamic settings.
 pub(crate) fn own_resource(node: &NodeConfig) -> ConfigResource {
     ConfigResource { kind: ConfigResource::BROKER, name: node.node_id.to_string() }
 }
 
-/// What was set for this broker while it runs, and for all.
+/// This broker's dynamic settings and the cluster-wide defaults.
 pub(crate) fn dynamic_configs<'a>(image: &'a MetadataImage, node: &NodeConfig) -> DynamicConfigs<'a> {
     DynamicConfigs {
         broker: image.configs.get(&own_resource(node)),
@@ -19,7 +19,7 @@ pub(crate) fn dynamic_configs<'a>(image: &'a MetadataImage, node: &NodeConfig) -
     }
 }
 
-/// The settings of a topic in force now.
+/// The effective settings of a topic.
 pub(crate) fn topic_config(image: &MetadataImage, node: &NodeConfig, topic: &str) -> TopicConfig {
     TopicConfig::resolve(image.topic_configs(topic), dynamic_configs(image, node), node)
 }

@@ -1,4 +1,4 @@
-//! A picture of a node for those who watch it: health and readiness, metrics, the simulator's checkers.
+//! A snapshot of a node's state for health and readiness checks, metrics and the simulator's checkers.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ pub struct NodeStatus {
     /// `None` on a node that is only a controller.
     pub broker: Option<BrokerStatus>,
     pub quorum: QuorumStatus,
-    /// This node is the active controller (its leader's office has begun, not merely the vote).
+    /// Whether this node is the active controller. Winning the election is not enough: it must have activated.
     pub active_controller: bool,
     /// Last offset of the metadata log that this node has applied and published; −1 before the first.
     pub metadata_offset: i64,
@@ -28,17 +28,17 @@ pub struct BrokerStatus {
     pub cleaner: CleanerStatus,
     pub quarantine: Vec<QuarantineStatus>,
     pub isr_changes: IsrChanges,
-    /// Of `log.dirs`, that failed or could not be opened.
+    /// Directories of `log.dirs` that failed or could not be opened.
     pub offline_dirs: usize,
-    /// Replicas in such directories, or that could not be opened.
+    /// Replicas that are in offline directories or could not be opened.
     pub offline_replicas: usize,
     /// Replicas that wait for a repair or are being repaired.
     pub damaged_replicas: usize,
     /// Internal topics that cannot be created, with the reason: groups or transactions do not work without them.
     pub topics_waited_for: Vec<(String, String)>,
-    /// That take no new replicas.
+    /// Directories that take no new replicas.
     pub cordoned_dirs: usize,
-    /// Those that are in use.
+    /// The online directories.
     pub dirs: Vec<DirStatus>,
     pub waiting: Waiting,
     pub fetch_sessions: usize,
@@ -58,11 +58,11 @@ pub struct DirStatus {
     pub path: PathBuf,
     pub free_bytes: u64,
     pub total_bytes: u64,
-    /// Clients' records are refused.
+    /// Whether the broker rejects produced records for this directory.
     pub is_full: bool,
 }
 
-/// Of the partitions that were led here, since the start.
+/// ISR changes since startup in the partitions that this broker led.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IsrChanges {
     pub shrinks: u64,
@@ -70,7 +70,7 @@ pub struct IsrChanges {
 }
 
 impl IsrChanges {
-    /// By the sizes of an ISR.
+    /// Counts a change from the ISR's sizes before and after it.
     pub(crate) fn count(&mut self, before: usize, after: usize) {
         self.shrinks += u64::from(after < before);
         self.expands += u64::from(after > before);
@@ -87,14 +87,14 @@ pub struct QuarantineStatus {
     pub evictions: u64,
 }
 
-/// Of the log cleaner, since the start.
+/// The log cleaner's statistics since startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CleanerStatus {
     pub passes: u64,
     pub failures: u64,
     /// Logs that are left alone for a while, because their last pass failed.
     pub resting: usize,
-    /// Of the dirtiest log that waited when the cleaner last looked.
+    /// The dirty percentage of the dirtiest waiting log at the cleaner's last scan.
     pub dirty_percent_max: u32,
     pub bytes_read: u64,
     pub bytes_written: u64,
@@ -108,10 +108,10 @@ pub struct QuorumStatus {
     /// −1 while unknown.
     pub high_watermark: i64,
     pub log_end: i64,
-    /// Of the last record.
+    /// The epoch of the last record.
     pub log_end_epoch: i32,
     pub is_leader: bool,
-    /// `current-state` of Kafka's `raft-metrics`, with a capital.
+    /// `current-state` of Kafka's `raft-metrics`, capitalized.
     pub role: &'static str,
     pub vote: Option<i32>,
     pub voters: usize,
@@ -140,22 +140,22 @@ pub struct GroupStatus {
 #[derive(Clone, Debug)]
 pub struct TopicOffsets {
     pub topic: String,
-    /// Partition, what the group has committed, and where the partition ends as far as this broker has it.
+    /// The partition, the group's committed offset, and the partition's end offset if this broker knows it.
     pub partitions: Vec<(i32, i64, Option<i64>)>,
 }
 
-/// What the metadata say of the whole cluster (`KafkaController` among Kafka's metrics).
+/// Cluster-wide counts from the metadata (Kafka's `KafkaController` metrics).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterStatus {
     pub topics: usize,
     pub partitions: usize,
-    /// Without a leader.
+    /// Partitions without a leader.
     pub offline_partitions: usize,
-    /// Led by another replica than their first.
+    /// Partitions whose leader is not the preferred replica.
     pub imbalanced_partitions: usize,
     pub active_brokers: usize,
     pub fenced_brokers: usize,
-    /// As far back as the metadata log goes.
+    /// Unclean elections, as far back as the metadata log goes.
     pub unclean_elections: u64,
 }
 
@@ -167,10 +167,10 @@ pub struct PartitionStatus {
     pub leader: Option<i32>,
     pub leader_epoch: i32,
     pub is_leader: bool,
-    /// As committed by the controller, leader's view.
+    /// The ISR that the controller has committed, as the leader sees it.
     pub isr: Vec<i32>,
     pub replicas: usize,
-    /// Its first replica leads.
+    /// Whether the preferred replica is the leader.
     pub is_preferred: bool,
     pub under_min_isr: bool,
     pub at_min_isr: bool,
@@ -180,7 +180,7 @@ pub struct PartitionStatus {
     pub size_bytes: u64,
     pub segments: usize,
     pub last_stable_offset: i64,
-    /// Of a follower: records that its leader had and it had not, when the leader last answered.
+    /// A follower's lag in records at the leader's last fetch response.
     pub behind: Option<i64>,
 }
 
@@ -190,14 +190,14 @@ impl BrokerStatus {
         self.partitions.iter().filter(|partition| !partition.isr.contains(&node_id)).count()
     }
 
-    /// None of the directories takes clients' records.
+    /// Whether all directories reject produced records.
     pub fn is_full(&self) -> bool {
         !self.dirs.is_empty() && self.dirs.iter().all(|dir| dir.is_full)
     }
 }
 
 impl NodeStatus {
-    /// The node answers its clients in full: a broker is unfenced, a controller knows its quorum's leader.
+    /// Whether the node serves all requests: a broker is unfenced, and a controller knows the quorum leader.
     pub fn is_ready(&self) -> bool {
         match &self.broker {
             Some(broker) => broker.state == State::Running,

@@ -7,18 +7,18 @@ use protocol::time::Now;
 /// The stages of a broker's life cycle (KIP-631).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// No broker epoch yet.
+    /// The broker has no epoch yet.
     Registering,
-    /// Registered; the controller keeps us fenced until we have replayed our own registration.
+    /// The broker is registered. The controller keeps it fenced until it has replayed its own registration.
     Recovery,
     Running,
-    /// Leaderships move away; the controller says when we may go.
+    /// The controller is moving the broker's leaderships away.
     ShuttingDown,
-    /// The controller let us go.
+    /// The controller has approved the shutdown.
     Released,
 }
 
-/// This broker towards the controller.
+/// This broker's registration state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BrokerState {
     pub state: State,
@@ -32,7 +32,7 @@ pub(crate) struct BrokerState {
 #[derive(Clone, Copy)]
 pub(crate) struct World<'a> {
     pub image: &'a MetadataImage,
-    /// Of the last metadata record that is in the image; −1 before the first.
+    /// The offset of the last metadata record in the image; −1 before the first.
     pub offset: i64,
     pub config: &'a NodeConfig,
     /// `None` on a node that is only a controller.

@@ -1,4 +1,4 @@
-//! Who a client is, as brokers tell it to the controller.
+//! A client's identity, as a broker sends it to the controller.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use protocol::messages::{DefaultPrincipalData, EnvelopeRequest};
 use protocol::wire::{Reader, Writer};
 use security::Principal;
 
-/// Whose request a broker passes on to the controller (KIP-590).
+/// The client whose request a broker forwards to the controller (KIP-590).
 #[derive(Clone)]
 pub(crate) struct Client {
     pub peer: IpAddr,
@@ -16,7 +16,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// As `DefaultKafkaPrincipalBuilder` serializes a principal: the version, then the message.
+    /// Serializes the principal as `DefaultKafkaPrincipalBuilder` does: the version, then the message.
     pub fn serialized_principal(&self) -> Vec<u8> {
         let Principal { kind, name, by_token } = &*self.principal;
         let principal = DefaultPrincipalData {
@@ -38,7 +38,7 @@ impl Client {
         }
     }
 
-    /// `None` if the envelope does not say it.
+    /// Returns `None` if the envelope's principal or address is missing or malformed.
     pub fn read(envelope: &EnvelopeRequest<'_>) -> Option<Client> {
         let mut reader = Reader::new(envelope.request_principal.as_deref()?);
         let version = reader.i16().ok()?;

@@ -1,11 +1,10 @@
-//! Connections that others opened to us: who is on the other side, which request may be carried out next, and the order
-//! in which answers leave.
+//! Inbound connections: the peer's identity, request admission and response order.
 //!
-//! Kafka's clients send requests ahead of the answers and match answers by order. Apache Kafka does not read a
-//! connection's next request before the last one is answered, and clients count on it: one that commits an offset and then
-//! asks for it finds what was committed. So it is here, except for requests that may be pipelined
-//! ([`Connections::admits`]): a produce request that waits for its followers does not hold up the next one's append. Each
-//! request has a slot, and answers leave in the order of the slots.
+//! Kafka clients pipeline requests and match responses by order. Apache Kafka does not read a connection's next request
+//! before it has answered the previous one, and clients rely on that: a client that commits an offset and then fetches
+//! it sees its commit. Zwirn does the same, except for requests that may be pipelined ([`Connections::admits`]): a
+//! Produce request that waits for followers does not delay the next append. Each request has a slot, and responses are
+//! sent in slot order.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -20,27 +19,27 @@ use super::login::Session;
 use super::quotas::QuotaClient;
 use crate::effect::{ConnId, Effect, Frame, ListenerKind, Origin};
 
-/// Requests of one connection that may wait for their answers. Clients default to 5 (`max.in.flight.requests`),
-/// librdkafka to far more; beyond this the connection is not read until an answer leaves.
+/// The limit on a connection's in-flight requests. Java clients default to 5 (`max.in.flight.requests`), librdkafka to
+/// far more. At the limit, the connection is not read until a response is sent.
 pub const IN_FLIGHT_MAX: usize = 256;
 
-/// A request's place in the order of answers of its connection.
+/// A request's position in its connection's response order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slot(u64);
 
 enum Answer {
-    /// With the throttle time that the answer is to tell, and where in it that stands.
+    /// The response is pending. The option holds the offset of its throttle time field and the value to write.
     Waiting(Origin, Option<(usize, i32)>),
     Ready(Origin, Frame),
-    /// acks=0: the request has no answer.
+    /// The request has no response (acks=0).
     Nothing,
 }
 
-/// How a connection ends that was let in for too long.
+/// A close that takes effect when the connection's mute ends.
 pub(super) struct Farewell {
-    /// For the log.
+    /// The reason to log.
     pub reason: String,
-    /// To its last request, if there is something to say.
+    /// The response to the last request, if any. It is sent before the close.
     pub answer: Option<(Slot, Frame)>,
 }
 
@@ -50,36 +49,37 @@ pub(super) struct Connection {
     pub kind: ListenerKind,
     pub peer: IpAddr,
     pub principal: Arc<Principal>,
-    /// `None` where nobody has to log in.
+    /// `None` if the listener does not use SASL.
     pub session: Option<Box<Session>>,
-    /// The broker that registered or sent heartbeats here: its death is seen by the close of this connection.
+    /// The broker that registered or sent heartbeats on this connection. A close can signal its death.
     pub broker: Option<i32>,
-    /// Who sent its last request, while quotas ask for it.
+    /// The sender of the last request. It is set only while quotas exist.
     pub client: Option<Arc<QuotaClient>>,
-    /// Or a client that is built on it.
+    /// Whether the client is librdkafka or is built on it.
     pub is_librdkafka: bool,
-    /// Unless its transaction ends before: see `stuck_producers`.
+    /// When the producer counts as stuck unless its transaction ends first. See `stuck_producers`.
     pub is_stuck_at_ms: Option<i64>,
-    /// Name and version of its software, where clients' metrics are wanted.
+    /// The client's software name and version, if client telemetry is enabled.
     pub software: Option<(String, String)>,
-    /// A broker replicates over it: quotas are for clients.
+    /// Whether a follower replicates over this connection. Client quotas do not apply to followers.
     pub is_follower: bool,
-    /// Not read before this time, for its client is over a quota.
+    /// The connection is not read before this time, because it is throttled or about to be closed.
     muted_until_ms: i64,
-    /// It is closed when it would be read again.
+    /// If set, the connection is closed when the mute ends.
     closes_after_mute: Option<Farewell>,
-    /// The requests that wait for their answers may be pipelined, and so may another one.
+    /// Whether the in-flight requests allow another pipelined request.
     is_pipelined: bool,
-    /// A request has come and could not be carried out yet; whether it may be pipelined.
+    /// Set while the next request waits for admission. The value says whether it may be pipelined.
     held_back: Option<bool>,
     slot_first: u64,
     answers: VecDeque<Answer>,
 }
 
-/// Invariant: `muted` holds, with their times, exactly the connections that are not read for the sake of a quota.
+/// Invariant: `muted` holds exactly the muted connections, with the times at which they are unmuted.
 pub(super) struct Connections {
     open: FxHashMap<ConnId, Connection>,
-    /// Names of all listeners that took a connection: a listener may go while its requests are being answered.
+    /// The names of all listeners that ever accepted a connection. A listener can be removed while its requests are in
+    /// flight.
     listeners: Vec<String>,
     muted: BTreeSet<(i64, ConnId)>,
     anonymous: Arc<Principal>,
@@ -95,7 +95,7 @@ impl Default for Connections {
 }
 
 impl Connections {
-    /// `listener` is its name.
+    /// Registers a new connection. `listener` is the listener's name.
     pub fn opened(
         &mut self,
         conn: ConnId,
@@ -156,7 +156,7 @@ impl Connections {
         self.open.len()
     }
 
-    /// Whether some open connection is the one by which this broker speaks to us.
+    /// Whether an open connection is associated with this broker.
     pub fn speaks_for(&self, broker: i32) -> bool {
         self.open.values().any(|conn| conn.broker == Some(broker))
     }
@@ -170,8 +170,8 @@ impl Connections {
         })
     }
 
-    /// Whether the next request may be carried out now. If not, the connection is not read until that is so, and the
-    /// request comes again then.
+    /// Whether the next request may be handled now. If not, the driver stops reading the connection and submits the
+    /// request again later.
     pub fn admits(&mut self, id: ConnId, pipelined: bool) -> bool {
         let Some(conn) = self.open.get_mut(&id) else { return true };
         let is_admitted = conn.has_place(pipelined);
@@ -182,14 +182,14 @@ impl Connections {
         is_admitted
     }
 
-    /// Whether another request may be carried out while those of now wait for their answers.
+    /// Sets whether another request may be handled while the current ones are in flight.
     pub fn set_pipelined(&mut self, id: ConnId, is_pipelined: bool) {
         if let Some(conn) = self.open.get_mut(&id) {
             conn.is_pipelined = is_pipelined;
         }
     }
 
-    /// The connection is not read until then, or until later if that was said before.
+    /// Mutes the connection until `until_ms`. An existing longer mute stays in effect.
     pub fn mute(&mut self, id: ConnId, until_ms: i64) {
         let Some(conn) = self.open.get_mut(&id).filter(|conn| conn.muted_until_ms < until_ms) else { return };
         self.muted.remove(&(conn.muted_until_ms, id));
@@ -197,7 +197,7 @@ impl Connections {
         self.muted.insert((until_ms, id));
     }
 
-    /// The connection is not read until then, and closed then.
+    /// Mutes the connection until `at_ms` and then closes it.
     pub fn mute_and_close(&mut self, id: ConnId, farewell: Farewell, at_ms: i64) {
         self.mute(id, at_ms);
         if let Some(conn) = self.open.get_mut(&id) {
@@ -205,8 +205,8 @@ impl Connections {
         }
     }
 
-    /// Those that have been mute long enough are read again. Returns one that is to be closed instead; call it until there
-    /// is none.
+    /// Unmutes the connections whose time is up. Returns the next one that must be closed instead; call it until it
+    /// returns `None`.
     pub fn unmute(&mut self, now_ms: i64) -> Option<(ConnId, Farewell)> {
         while let Some((_, id)) = self.muted.first().copied().filter(|(until_ms, _)| *until_ms <= now_ms) {
             self.muted.pop_first();
@@ -223,8 +223,8 @@ impl Connections {
         self.muted.first().map_or(i64::MAX, |(until_ms, _)| *until_ms)
     }
 
-    /// Takes the next place in the order of answers; `None` if the connection is gone. The answer may have to tell a
-    /// throttle time: where in its frame, and how long.
+    /// Reserves the next response slot, or returns `None` if the connection is closed. `throttle` holds the offset of
+    /// the response's throttle time field and the value to write.
     pub fn take_slot(&mut self, conn: ConnId, key: ApiKey, throttle: Option<(usize, i32)>, now: Now) -> Option<Slot> {
         let conn = self.open.get_mut(&conn)?;
         let asked = Origin { key, by_follower: false, at_ms: now.mono_ms };
@@ -232,7 +232,7 @@ impl Connections {
         Some(Slot(conn.slot_first + conn.answers.len() as u64 - 1))
     }
 
-    /// Puts an answer (or, for acks=0, none) into its place and releases all that are now first in order.
+    /// Fills a slot with its response (none for acks=0) and sends all responses that are now at the head of the queue.
     pub fn answer(&mut self, id: ConnId, slot: Slot, frame: Option<Frame>, effects: &mut Vec<Effect>) {
         let Some(conn) = self.open.get_mut(&id) else { return };
         let place = (slot.0 - conn.slot_first) as usize;
@@ -267,7 +267,7 @@ impl Connections {
 }
 
 impl Connection {
-    /// For an answer.
+    /// Whether the client is waiting for a response.
     pub fn is_waiting(&self) -> bool {
         !self.answers.is_empty()
     }
@@ -277,7 +277,7 @@ impl Connection {
     }
 }
 
-/// The longer of two throttle times is told: the one that the answer has, and this.
+/// Raises the throttle time at offset `at` to at least `ms`.
 fn tell_throttle(bytes: &mut [u8], at: usize, ms: i32) {
     let Some(field) = bytes.get_mut(at..at + 4) else { return };
     let told = i32::from_be_bytes([field[0], field[1], field[2], field[3]]);

@@ -1,8 +1,8 @@
-//! Requests that come before this broker knows the cluster and is part of it.
+//! Holds requests that arrive before this broker has caught up with the metadata and joined the cluster.
 //!
-//! What a node that has just started replayed of the metadata log is of the past: its old leaders, its own ISR before it
-//! died. Apache Kafka does not listen for clients before it is unfenced; here only what concerns the cluster waits, since
-//! the node knows by itself which partitions it leads.
+//! The metadata that a node replays at startup is stale: it names old leaders and the ISRs from before the restart.
+//! Apache Kafka accepts no clients until it is unfenced. Zwirn holds only the requests that concern the cluster,
+//! because the node knows which partitions it leads.
 
 use metadata::MetadataImage;
 use protocol::api::ApiKey;
@@ -16,7 +16,7 @@ use crate::world::World;
 pub(super) struct EarlyRequests {
     /// This broker has been unfenced since it started.
     is_over: bool,
-    /// There is an authorizer, and what the node remembers of ACLs may have been taken back since.
+    /// Whether an authorizer is configured. The ACLs that the node has stored may have been revoked since.
     needs_acls: bool,
     held: PutAside<()>,
 }
@@ -35,15 +35,15 @@ impl EarlyRequests {
             return true;
         }
         if needs_metadata(cx.reply.key) {
-            // Clients can do nothing with a list without brokers, and a node that does not know of the topic of offsets
-            // yet would have it created.
+            // An empty broker list is useless to clients, and a node that does not know the offsets topic yet would try
+            // to create it.
             return image.is_none_or(|image| image.brokers.values().all(|broker| broker.fenced));
         }
-        // Users are known from the metadata, and who is refused does not come again.
+        // Credentials come from the metadata, and a client that fails to authenticate does not retry.
         if cx.reply.key == ApiKey::SaslHandshake {
             return image.is_none();
         }
-        // The controller would place nothing on a broker that is fenced.
+        // The controller would assign no replicas to a fenced broker.
         is_forwarded(cx.reply.key)
     }
 
@@ -53,7 +53,7 @@ impl EarlyRequests {
 }
 
 impl Gateway {
-    /// Holds a request back if it comes too early; whether it did. `image` is `None` before it has been published.
+    /// Holds the request if it is early, and returns whether it did. `image` is `None` before it has been published.
     pub fn hold_early(
         &mut self,
         cx: &Context,
@@ -70,7 +70,7 @@ impl Gateway {
         }
     }
 
-    /// The image has been published: those that it is not too early for any more.
+    /// Returns the held requests that can be handled now that an image has been published.
     pub fn take_early(&mut self, world: &World<'_>) -> Vec<HeldRequest> {
         let early = &mut self.early;
         let own = world.image.brokers.get(&world.config.node_id);

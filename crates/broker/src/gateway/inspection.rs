@@ -1,4 +1,4 @@
-//! What is found out about a request before the node has it, by a thread that leaves the node to others meanwhile.
+//! Validates the record batches of a Produce request outside the node lock, before the node handles the request.
 
 use protocol::api::ApiKey;
 use protocol::codec::Decode;
@@ -8,20 +8,21 @@ use protocol::wire::{DecodeError, Reader};
 
 use super::Head;
 
-/// What is known of the records in a frame.
+/// Summaries of the valid record batches in a frame.
 #[derive(Clone, Debug, Default)]
 pub struct Inspection(Vec<Found>);
 
 #[derive(Clone, Debug)]
 struct Found {
-    /// In the frame.
+    /// The batch's offset in the frame.
     start: usize,
     len: usize,
     inspected: BatchSummary,
 }
 
 impl Inspection {
-    /// `frame` as for [`crate::Node::frame`]. Of what is wrong in any way it knows nothing: the node looks at that itself.
+    /// `frame` is the same as for [`crate::Node::frame`]. Invalid batches get no summary, so the node validates them
+    /// itself.
     pub fn of(frame: &[u8], scratch: &mut Scratch) -> Inspection {
         Inspection(find(frame, scratch).unwrap_or_default())
     }
@@ -50,7 +51,7 @@ fn find(frame: &[u8], scratch: &mut Scratch) -> Result<Vec<Found>, DecodeError> 
     Ok(found)
 }
 
-/// Offset and length of `part` within `whole`, of which it is a slice; nothing else if it is not.
+/// Returns the offset and length of `part` within `whole`, or `(0, 0)` if it is not a slice of `whole`.
 pub(crate) fn place_in(whole: &[u8], part: &[u8]) -> (usize, usize) {
     let start = (part.as_ptr() as usize).wrapping_sub(whole.as_ptr() as usize);
     if !part.is_empty() && start.checked_add(part.len()).is_some_and(|end| end <= whole.len()) {

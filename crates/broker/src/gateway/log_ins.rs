@@ -1,4 +1,4 @@
-//! How many have logged in, and how many tried: by listener and mechanism, as Kafka's `socket-server-metrics` tell it.
+//! SASL authentication counters by listener and mechanism, as in Kafka's `socket-server-metrics`.
 
 use std::collections::BTreeMap;
 
@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 pub struct LogInCounts {
     pub successful: u64,
     pub failed: u64,
-    /// Of those who were in already, and had to say it again (KIP-368).
+    /// Successful re-authentications (KIP-368).
     pub renewed: u64,
     pub renewals_failed: u64,
-    /// Connections that were ended because they went on after their session.
+    /// Connections that were closed because they sent a request after their session had expired.
     pub expired: u64,
 }
 
-/// Both names are the node's own, so that what clients make up takes no memory.
+/// The keys are listener and mechanism names that the node defines, so clients cannot grow the map.
 #[derive(Clone, Debug, Default)]
 pub struct LogIns(BTreeMap<(String, &'static str), LogInCounts>);
 
@@ -22,7 +22,7 @@ impl LogIns {
         self.0.entry((listener.to_owned(), mechanism)).or_default()
     }
 
-    /// Listener, mechanism, counts.
+    /// Yields the listener, the mechanism and their counters.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &'static str, LogInCounts)> {
         self.0.iter().map(|((listener, mechanism), counts)| (listener.as_str(), *mechanism, *counts))
     }

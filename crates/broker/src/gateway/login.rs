@@ -1,8 +1,7 @@
-//! Clients that have to say who they are before they ask for anything (SASL): what they may send until then, for how long
-//! it holds (KIP-368), and what becomes of those who fail.
+//! SASL authentication of clients: the requests allowed before it completes, session lifetimes (KIP-368) and failures.
 //!
-//! A client names a mechanism by SaslHandshake. What the mechanism has to say follows in SaslAuthenticate requests, or,
-//! after version 0 of the handshake, in bare frames.
+//! A client selects a mechanism with SaslHandshake. The mechanism's messages follow in SaslAuthenticate requests or,
+//! after handshake version 0, in bare frames without a header.
 
 use std::sync::Arc;
 
@@ -22,43 +21,43 @@ use super::{Context, Destination, Gateway, Head, LogInCounts, ReplyTo};
 use crate::effect::{ConnId, Effect, Frame, Owner, Work};
 use crate::world::World;
 
-/// More of a name than this says nothing to who reads the log.
+/// Longer names are truncated in the log.
 const NAME_CHARS_MAX: usize = 100;
-/// What clients that named a mechanism which the listener does not have are counted under.
+/// The metric label for clients that asked for a mechanism that the listener does not offer.
 const UNKNOWN: &str = "unsupported";
 const OVER: &str = "SaslAuthenticate request received after successful authentication";
 
-/// Of a connection whose listener wants to know who is there.
+/// The authentication state of a connection on a SASL listener.
 #[derive(Default)]
 pub(super) struct Session {
     stage: Stage,
-    /// By what the client has logged in. It may do so again, and not by another.
+    /// The mechanism that the client authenticated with. Re-authentication must use the same one.
     known_by: Option<Mechanism>,
-    /// Until when that holds.
+    /// When the session expires.
     until_ms: Option<i64>,
-    /// And while there is this delegation token.
+    /// The delegation token that the client used. The session ends when the token does.
     token: Option<String>,
 }
 
 #[derive(Default)]
 enum Stage {
-    /// A mechanism is to be named.
+    /// The client has not selected a mechanism yet.
     #[default]
     New,
     Proving {
         mechanism: Mechanism,
         server: Server,
-        /// In frames without a header.
+        /// Whether the messages arrive in frames without a header.
         is_bare: bool,
     },
-    /// Others are asked about its last message.
+    /// An external provider is verifying the client's last message.
     Vouched {
         mechanism: Mechanism,
         /// `None` for a frame without a header.
         reply: Option<ReplyTo>,
     },
     LoggedIn,
-    /// Its last answer waits.
+    /// Authentication has failed. The error response and the close are delayed.
     Refused,
 }
 
@@ -67,15 +66,16 @@ impl Session {
         matches!(self.stage, Stage::LoggedIn)
     }
 
-    /// Frames are no requests now.
+    /// Whether incoming frames are bare SASL messages rather than requests.
     fn takes_bare(&self) -> bool {
         matches!(self.stage, Stage::Proving { is_bare: true, .. } | Stage::Vouched { reply: None, .. } | Stage::Refused)
     }
 
-    /// Why such a request is not taken.
+    /// Returns the reason why a request of this API is not allowed now, if any.
     fn objection(&self, key: ApiKey, world: &World<'_>) -> Option<&'static str> {
         let World { now, image, .. } = world;
-        // DIFFERS: Apache Kafka ends no connection of a token that is taken back.
+        // DIFFERS: Kafka keeps the connections of a revoked delegation token open. Zwirn closes each one at its next
+        // request.
         let is_void = |token: &String| image.token_owner(token, now.wall_ms).is_err();
         let is_over = self.until_ms.is_some_and(|until_ms| until_ms < now.mono_ms);
         match (&self.stage, key) {
@@ -89,7 +89,7 @@ impl Session {
     }
 }
 
-/// What the client hears when it has said the right thing.
+/// The response to a successful authentication step.
 struct Progress {
     answer: Vec<u8>,
     session_ms: i64,
@@ -103,12 +103,12 @@ impl From<Progress> for SaslAuthenticateResponse<'static> {
 }
 
 impl Gateway {
-    /// Whether requests of this connection are those of a client that is known, or need not be.
+    /// Whether the client has authenticated or does not need to.
     pub fn is_let_in(&self, conn: ConnId) -> bool {
         self.session(conn).is_none_or(Session::is_open)
     }
 
-    /// Whether the request came in the middle of a log-in, which is over with that. The client hears why.
+    /// Fails the authentication with ILLEGAL_SASL_STATE if this request interrupts it, and returns whether it did.
     pub fn ends_login(&mut self, conn: ConnId, head: &Head, body: &[u8], world: &World<'_>) -> bool {
         let is_proving = |session: &Session| matches!(session.stage, Stage::Proving { is_bare: false, .. });
         if head.key == ApiKey::SaslAuthenticate || !self.session(conn).is_some_and(is_proving) {
@@ -124,7 +124,7 @@ impl Gateway {
         true
     }
 
-    /// Why the connection ends instead of taking such a request.
+    /// Returns the reason to close the connection instead of handling a request of this API, if any.
     pub(super) fn objection(&mut self, conn: ConnId, key: ApiKey, world: &World<'_>) -> Option<&'static str> {
         let session = self.session(conn)?;
         let why = session.objection(key, world)?;
@@ -138,7 +138,7 @@ impl Gateway {
         self.connections.get(conn)?.session.as_deref()
     }
 
-    /// By what a client is about to begin its log-in, if by SCRAM.
+    /// Returns the SCRAM mechanism if the client's next message starts a SCRAM exchange.
     pub(super) fn begins_scram(&self, conn: ConnId) -> Option<scram::Mechanism> {
         match &self.session(conn)?.stage {
             Stage::Proving { server: Server::New(Mechanism::Scram(mechanism)), .. } => Some(*mechanism),
@@ -146,13 +146,13 @@ impl Gateway {
         }
     }
 
-    /// What holds now at the listener that the connection came by.
+    /// Returns the current SASL settings of the connection's listener.
     fn sasl_listener(&self, conn: ConnId, world: &World<'_>) -> Option<Arc<SaslListener>> {
         let listener = self.connections.listener(Some(self.connections.get(conn)?.listener))?;
         world.config.sasl.listeners.get(listener).cloned()
     }
 
-    /// Whether the frame was one of a log-in without headers.
+    /// Handles the frame if it is a bare SASL message, and returns whether it was one.
     pub fn take_bare_token(
         &mut self,
         conn: ConnId,
@@ -170,12 +170,12 @@ impl Gateway {
                 Err(refusal) => self.part_bare(conn, refusal.user.as_deref(), refusal.why, world),
             },
         }
-        // It may hold a password, and is no request to whoever looks at it after this.
+        // The frame may contain a password, and later readers must not parse it as a request.
         frame.fill(0xff);
         true
     }
 
-    /// `None` if the answer has to wait.
+    /// Returns `None` if the response is delayed.
     pub fn begin_login(
         &mut self,
         cx: &Context,
@@ -208,7 +208,7 @@ impl Gateway {
         Some(response)
     }
 
-    /// `None` if the answer has to wait.
+    /// Returns `None` if the response is delayed.
     pub fn go_on_with_login(
         &mut self,
         cx: &Context,
@@ -241,7 +241,7 @@ impl Gateway {
         world: &World<'_>,
     ) {
         let Some(mechanism) = reply.to.conn().and_then(|conn| self.mechanism(conn)) else { return };
-        // What is wrong with credentials is not for those who have none.
+        // An unauthenticated client must not learn what is wrong with its credentials.
         let generic = || {
             format!(
                 "Authentication failed during authentication due to invalid credentials with SASL mechanism {mechanism}"
@@ -255,7 +255,8 @@ impl Gateway {
         self.refuse(reply, &response, failure(mechanism, user, why), world);
     }
 
-    /// Where others have a say, they are asked, and [`Gateway::vouched`] goes on.
+    /// Returns the effect that asks an external provider, if the mechanism needs one. [`Gateway::vouched`] continues
+    /// with the result.
     fn ask_others(&mut self, conn: ConnId, message: &[u8], reply: Option<ReplyTo>) -> Option<Effect> {
         let connection = self.connections.get_mut(conn)?;
         let (listener, session) = (connection.listener, connection.session.as_mut()?);
@@ -268,7 +269,7 @@ impl Gateway {
         Some(Owner::Connection(conn).run(Work::VerifyLogin { conn, listener, mechanism, message: message.to_vec() }))
     }
 
-    /// What others say of a client's last message; returns an answer that is due.
+    /// Applies the external provider's verdict on the client's last message. Returns the response if it is due now.
     pub fn vouched(
         &mut self,
         conn: ConnId,
@@ -311,7 +312,7 @@ impl Gateway {
         }
     }
 
-    /// By which the client is logging in.
+    /// The mechanism of the authentication in progress.
     fn mechanism(&self, conn: ConnId) -> Option<&'static str> {
         match &self.session(conn)?.stage {
             Stage::Proving { mechanism, .. } | Stage::Vouched { mechanism, .. } => Some(mechanism.name()),
@@ -319,7 +320,7 @@ impl Gateway {
         }
     }
 
-    /// One message of a client that says who it is.
+    /// Processes one SASL message from the client.
     fn prove(&mut self, conn: ConnId, message: &[u8], world: &World<'_>) -> Result<Progress, Refusal> {
         let out_of_place = || Refusal { user: None, why: "it goes on after the end", told: None };
         let listener = self.sasl_listener(conn, world).ok_or_else(out_of_place)?;
@@ -351,8 +352,8 @@ impl Gateway {
         Ok(Progress { answer, session_ms })
     }
 
-    /// The client is who it says it is, or whom its delegation token speaks for, until `ends_ms` by the clock on the wall.
-    /// Returns how long that holds here, 0 for ever.
+    /// Completes the authentication as `user`, who is the token's owner for a delegation token. The credential expires
+    /// at the wall-clock time `ends_ms`. Returns the session lifetime, or 0 if it is unlimited.
     fn let_in(
         &mut self,
         conn: ConnId,
@@ -399,7 +400,7 @@ impl Gateway {
         self.part(conn, Farewell { reason, answer }, world);
     }
 
-    /// Guessing takes its time: the answer and the end of the connection wait.
+    /// Counts a failed authentication. The response and the close are delayed to slow down password guessing.
     fn part(&mut self, conn: ConnId, farewell: Farewell, world: &World<'_>) {
         let delay_ms = world.config.connection_failed_authentication_delay_ms;
         let is_renewal = self.session(conn).is_some_and(|session| session.known_by.is_some());
@@ -417,7 +418,7 @@ impl Gateway {
     }
 }
 
-/// A frame without a header.
+/// Sends a SASL message in a frame without a header.
 fn bare(conn: ConnId, answer: &[u8]) -> Effect {
     let bytes = [&(answer.len() as i32).to_be_bytes(), answer].concat();
     Effect::Respond { conn, frame: Frame { bytes, ..Frame::default() }, asked: None }

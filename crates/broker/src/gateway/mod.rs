@@ -1,8 +1,8 @@
-//! The connections that others open to this node, and all that belongs to them: what may be asked over them and when, the
-//! order in which answers leave, quotas, the metrics that clients push, and counts of what has gone through.
+//! Inbound connections and their state: request admission, response order, quotas, client telemetry and traffic
+//! counters.
 //!
-//! [`Gateway`] makes a [`Context`] of a frame, and brings the answer to where that says. What carries the request out in
-//! between is none of its business.
+//! [`Gateway`] turns a frame into a [`Context`] and sends the response to that context's destination. It knows nothing
+//! about the handlers.
 
 mod client;
 mod connections;
@@ -61,7 +61,7 @@ pub(crate) struct Gateway {
     nonces: Nonces,
     token_logins: TokenLogins,
     stuck: StuckProducers,
-    /// What this node answered itself, until it takes it.
+    /// Responses to this node's own requests, queued until the node collects them.
     local_answers: VecDeque<(LocalId, Vec<u8>)>,
 }
 
@@ -82,7 +82,7 @@ impl Gateway {
         }
     }
 
-    /// Clients that had to wait, for the recorder.
+    /// Takes the events about throttled clients, for the recorder.
     pub fn take_delays(&mut self) -> Vec<EventKind> {
         self.delays.take_news()
     }
@@ -91,15 +91,15 @@ impl Gateway {
         self.nonces = nonces;
     }
 
-    /// `listener` is its name.
+    /// Registers a new connection. `listener` is the listener's name.
     pub fn accepted(&mut self, conn: ConnId, (listener, kind): (&str, ListenerKind), peer: IpAddr, world: &World<'_>) {
         let session = world.config.sasl.listeners.contains_key(listener).then(Box::default);
         self.connections.opened(conn, listener, kind, peer, session);
         self.throttle_connection(conn, peer, world.now);
     }
 
-    /// By whose certificate a connection speaks; who logs in by SASL is whom he logs in as. An error is why nobody comes in
-    /// by this name.
+    /// Sets a connection's principal from its TLS certificate, unless the listener uses SASL. The error says why the
+    /// subject is rejected.
     pub fn identified(&mut self, conn: ConnId, subject: &str, config: &NodeConfig) -> Result<(), String> {
         let Some(connection) = self.connections.get(conn).filter(|connection| connection.session.is_none()) else {
             return Ok(());
@@ -116,12 +116,13 @@ impl Gateway {
         Ok(())
     }
 
-    /// The other side closed. `None` if this node had done so before; otherwise the broker that spoke here, if one did.
+    /// Handles a close by the peer. Returns `None` if this node had already closed the connection, and otherwise the
+    /// broker that used it, if any.
     pub fn closed(&mut self, conn: ConnId) -> Option<Option<i32>> {
         self.connections.closed(conn).map(|connection| connection.broker)
     }
 
-    /// Closes from our side: nothing that the connection still waits for will be answered.
+    /// Closes the connection. Its pending requests get no response.
     pub fn close(&mut self, conn: ConnId, reason: String, effects: &mut Vec<Effect>) {
         if self.connections.closed(conn).is_some() {
             effects.push(Effect::Close { conn, reason });
@@ -141,7 +142,7 @@ impl Gateway {
         self.connections.count()
     }
 
-    /// The name of a request's listener; `None` for requests that came by none.
+    /// The name of a request's listener, or `None` if the request did not arrive through one.
     pub fn listener(&self, listener: Option<usize>) -> Option<&str> {
         self.connections.listener(listener)
     }
@@ -151,7 +152,7 @@ impl Gateway {
         self.listener(listener).unwrap_or(&config.inter_broker_listener_name)
     }
 
-    /// The metadata have changed.
+    /// Applies a metadata change to quotas, telemetry subscriptions and traffic counters.
     pub fn apply_delta(&mut self, delta: &MetadataDelta, image: &MetadataImage) {
         if delta.concerns_quotas() {
             self.quotas.update(image);
@@ -164,21 +165,21 @@ impl Gateway {
         self.connections.next_deadline().min(self.stuck.next_deadline())
     }
 
-    // Brokers among the others.
+    // Connections from other brokers.
 
-    /// The connection speaks for a broker: its end is news of that broker.
+    /// Associates the connection with a broker, so that its close can signal the broker's death.
     pub fn note_broker(&mut self, to: Destination, broker: i32) {
         if let Some(connection) = to.conn().and_then(|conn| self.connections.get_mut(conn)) {
             connection.broker = Some(broker);
         }
     }
 
-    /// Whether some open connection is the one by which this broker speaks to us.
+    /// Whether an open connection is associated with this broker.
     pub fn speaks_for(&self, broker: i32) -> bool {
         self.connections.speaks_for(broker)
     }
 
-    /// A broker replicates over the connection.
+    /// Marks the connection as a follower's replication connection.
     pub fn note_follower(&mut self, to: Destination) {
         if let Some(connection) = to.conn().and_then(|conn| self.connections.get_mut(conn)) {
             connection.is_follower = true;

@@ -1,19 +1,18 @@
-//! The metrics that clients push, as OpenTelemetry's protocol writes them: just enough of its messages to know names,
-//! labels and numbers. The bytes are not trusted: what does not fit is an error, and nothing is allocated by their
-//! word.
+//! A minimal OTLP decoder for the metrics that clients push: names, labels and values. The input is untrusted:
+//! malformed data is an error, and no allocation is sized by a length field alone.
 
-/// One number of one metric.
+/// One data point of a metric.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Point {
     pub name: String,
     /// Sorted by key.
     pub labels: Vec<(String, String)>,
     pub value: f64,
-    /// What was added since the last push, not a total.
+    /// Whether the value is the increase since the last push rather than a total.
     pub is_delta: bool,
 }
 
-/// Points of one push; more are not read.
+/// The limit on data points per push. Further points are ignored.
 const POINTS_MAX: usize = 2_000;
 const LABELS_MAX: usize = 16;
 const DELTA: u64 = 1;
@@ -21,7 +20,7 @@ const DELTA: u64 = 1;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
-/// A field of a message: its number and what it holds.
+/// The value of a protobuf field, by wire type.
 enum Field<'a> {
     Number(u64),
     Fixed64(u64),
@@ -75,7 +74,7 @@ impl<'a> Message<'a> {
         Ok(Some((tag >> 3, field)))
     }
 
-    /// Calls for every nested message or text with this number.
+    /// Calls `take` for every nested message or string with this field number.
     fn each(
         bytes: &'a [u8],
         number: u64,
@@ -95,7 +94,7 @@ fn text(bytes: &[u8]) -> Result<String, Malformed> {
     std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| Malformed)
 }
 
-/// `MetricsData`: resources, their scopes, their metrics.
+/// Decodes `MetricsData`, which nests resources, scopes and metrics.
 pub(crate) fn points(bytes: &[u8]) -> Result<Vec<Point>, Malformed> {
     let mut points = Vec::new();
     Message::each(bytes, 1, |resource| {
@@ -104,7 +103,7 @@ pub(crate) fn points(bytes: &[u8]) -> Result<Vec<Point>, Malformed> {
     Ok(points)
 }
 
-/// Gauges and sums; the client sends nothing else.
+/// Decodes gauges and sums. Clients send no other metric types.
 fn metric_points(bytes: &[u8], points: &mut Vec<Point>) -> Result<(), Malformed> {
     let mut name = String::new();
     Message::each(bytes, 1, |bytes| text(bytes).map(|text| name = text))?;

@@ -1,8 +1,8 @@
-//! Requests that are put aside until something is there that they need. Whoever puts them there knows what that is.
+//! A bounded queue of requests that wait for a condition. The queue's owner defines the condition.
 
 use super::Context;
 
-/// Of one place, so that those who wait cannot take all memory.
+/// The size limit of one queue, so that held requests cannot exhaust memory.
 const BYTES_MAX: usize = 4 << 20;
 
 /// A whole frame with its header.
@@ -12,7 +12,7 @@ pub(crate) struct HeldRequest {
     pub body_at: usize,
 }
 
-/// `W` is what each waits for. Invariant: `bytes` is what the frames hold.
+/// `W` describes what a request waits for. Invariant: `bytes` is the total size of the frames.
 pub(crate) struct PutAside<W> {
     held: Vec<(HeldRequest, W)>,
     bytes: usize,
@@ -39,7 +39,7 @@ impl<W> PutAside<W> {
         self.bytes + frame.len() <= BYTES_MAX
     }
 
-    /// Whether there was room for it.
+    /// Holds the request, or returns `false` if the queue is full.
     pub fn put(&mut self, cx: &Context, (frame, body_at): (&[u8], usize), waits_for: W) -> bool {
         let has_room = self.has_room(frame);
         if has_room {
@@ -49,7 +49,7 @@ impl<W> PutAside<W> {
         has_room
     }
 
-    /// Those that do not wait any more.
+    /// Removes and returns the requests for which `waits` returns `false`.
     pub fn take(&mut self, mut waits: impl FnMut(&HeldRequest, &mut W) -> bool) -> Vec<HeldRequest> {
         let mut due = Vec::new();
         for (request, mut waits_for) in std::mem::take(&mut self.held) {
@@ -67,7 +67,7 @@ impl<W> PutAside<W> {
         self.held.is_empty()
     }
 
-    /// The first of the times that `due_ms` makes of what they wait for.
+    /// Returns the earliest deadline that `due_ms` gives for a held request.
     pub fn next_deadline(&self, due_ms: impl Fn(&W) -> i64) -> i64 {
         self.held.iter().map(|(_, waits_for)| due_ms(waits_for)).min().unwrap_or(i64::MAX)
     }

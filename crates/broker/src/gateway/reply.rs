@@ -34,7 +34,7 @@ impl Reply {
     }
 }
 
-/// The address of one answer. Copied into whatever must wait.
+/// The address of one response. A component that replies later keeps a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplyTo {
     pub to: Destination,
@@ -44,7 +44,7 @@ pub struct ReplyTo {
 }
 
 impl ReplyTo {
-    /// The frame of an answer that has no regions.
+    /// Encodes a response that has no file regions.
     pub fn encode(&self, message: &impl Message) -> Result<Vec<u8>, EncodeError> {
         encode_response(self.key, self.version, self.correlation_id, message).map(|(bytes, _)| bytes)
     }
@@ -94,13 +94,13 @@ pub enum Destination {
         conn: ConnId,
         slot: Slot,
     },
-    /// The request came inside an Envelope (KIP-590); so does its answer.
+    /// The request arrived in an Envelope (KIP-590), so the response goes into one too.
     Envelope {
         conn: ConnId,
         slot: Slot,
         correlation_id: i32,
     },
-    /// This node asked itself, because it is the active controller.
+    /// This node sent the request to itself, for example because it is the active controller.
     Local(LocalId),
 }
 
@@ -112,7 +112,7 @@ impl Destination {
         }
     }
 
-    /// Of a request that came inside an Envelope: where the Envelope itself is answered.
+    /// Returns the address of the enclosing Envelope's response, if the request arrived in one.
     pub fn envelope(&self) -> Option<ReplyTo> {
         let Destination::Envelope { conn, slot, correlation_id } = *self else { return None };
         Some(ReplyTo { to: Destination::Client { conn, slot }, key: ApiKey::Envelope, version: 0, correlation_id })

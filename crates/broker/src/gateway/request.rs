@@ -1,4 +1,4 @@
-//! From a frame to what a handler has to know of the request: header, listener, version, and the client's quotas.
+//! Builds a request's context from its frame: header, listener, version and quota state.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,34 +17,34 @@ use crate::apis::{self, is_forwarded};
 use crate::effect::{ConnId, ListenerKind};
 use crate::world::World;
 
-/// What a handler knows of a request beside its body.
+/// A request's context: everything that a handler needs besides the body.
 #[derive(Clone, Debug)]
 pub(crate) struct Context {
     pub reply: ReplyTo,
     pub kind: ListenerKind,
-    /// The listener that the client came by, see [`Gateway::listener`]; `None` for requests of this node and of envelopes.
+    /// The client's listener (see [`Gateway::listener`]), or `None` for local and forwarded requests.
     pub listener: Option<usize>,
-    /// The client's address, also if a broker passed the request on.
+    /// The original client's address, even if a broker forwarded the request.
     pub peer: IpAddr,
-    /// Whom the client speaks for; `None` is this node itself, which may do everything.
+    /// The client's principal. `None` stands for this node, which has every permission.
     pub principal: Option<Arc<Principal>>,
-    /// Whom it counts for, if there are quotas.
+    /// The client that the request is charged to, if quotas exist.
     pub client: Option<Arc<QuotaClient>>,
-    /// What the client has to wait for the time that its requests took.
+    /// The throttle time from the request quota.
     pub throttle_ms: i32,
-    /// It was put aside for a moment and is answered now, whatever is missing.
+    /// Whether the request was already held once. If so, it is answered now even if its condition is not met.
     pub has_waited: bool,
     pub inspection: Inspection,
 }
 
 impl Context {
-    /// Bytes behind the request are left alone, as Kafka leaves them.
+    /// Decodes the body. Trailing bytes are ignored, as in Kafka.
     pub fn decode<'a, M: Decode<'a>>(&self, body: &'a [u8]) -> Result<M, DecodeError> {
         M::decode(&mut Reader::new(body), self.reply.version)
     }
 }
 
-/// What stands before the body.
+/// The parsed request header.
 pub(crate) struct Head {
     pub key: ApiKey,
     pub version: i16,
@@ -53,7 +53,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// `frame` is without its length bytes.
+    /// `frame` excludes the length prefix.
     pub fn parse(frame: &[u8]) -> Result<Head, DecodeError> {
         let mut reader = Reader::new(frame);
         let header = decode_request_header(&mut reader)?;
@@ -72,52 +72,51 @@ impl Head {
     }
 }
 
-/// Whether a request is carried out while others like it still wait for their answers: batches are appended in the order
-/// in which they come, and a node's connection to another carries requests of several parts of it, each of which waits for
-/// its own answer.
+/// Whether a request may be handled while similar ones are in flight. Batches are appended in arrival order anyway, and
+/// a connection between nodes carries independent requests from several components.
 fn may_pipeline(head: &Head, connection: &Connection) -> bool {
     match head.key {
         ApiKey::Produce | ApiKey::WriteTxnMarkers => true,
-        // Older ones are clients'.
+        // Only clients send the older versions.
         ApiKey::AddPartitionsToTxn => head.version >= AddPartitionsToTxnRequest::TRANSACTIONS_SINCE,
-        // An administrator may speak with a controller directly (KIP-919).
+        // An admin client may connect to a controller directly (KIP-919).
         key => connection.kind == ListenerKind::Controller && (connection.broker.is_some() || !is_forwarded(key)),
     }
 }
 
-/// The client id of a request whose header can be read; empty without one.
+/// Returns the request's client id, or an empty string if it has none or the header is malformed.
 pub(super) fn client_id(frame: &[u8]) -> String {
     let header = decode_request_header(&mut Reader::new(frame)).ok();
     header.and_then(|header| header.client_id.map(|id| id.into_owned())).unwrap_or_default()
 }
 
 impl Gateway {
-    /// Whether the connection's next request may be carried out now. If not, the connection is not read until that is so,
-    /// and the request comes again then.
+    /// Whether the connection's next request may be handled now. If not, the driver stops reading the connection and
+    /// submits the request again later.
     pub fn admits(&mut self, conn: ConnId, head: &Result<Head, DecodeError>) -> bool {
         let Some(connection) = self.connections.get(conn) else { return true };
         let pipelined = head.as_ref().is_ok_and(|head| may_pipeline(head, connection));
         self.connections.admits(conn, pipelined)
     }
 
-    /// Whether a request that is not admitted calls for the answers of the fetches that wait on its connection.
+    /// Whether a request that waits for admission completes the delayed fetches on its connection.
     ///
-    /// For followers see Fetcher::call_for_answer. Two fetches of a client wait for each other: one that always has a
-    /// second one under way would be answered without a pause.
+    /// A follower sends a request for exactly this purpose. A consumer's fetch does not complete the previous one: a
+    /// consumer that always has two fetches in flight would otherwise poll in a busy loop.
     pub fn ends_fetches(&self, conn: ConnId, head: &Result<Head, DecodeError>) -> bool {
-        // DIFFERS: with Apache Kafka what a consumer asks behind its fetch waits for as long as the fetch does, which is
-        // 500 ms and more where there are no new records. librdkafka looks for a lost coordinator that way.
+        // DIFFERS: in Kafka, a request that a consumer sends after a Fetch on the same connection waits until the fetch
+        // completes, which takes 500 ms or more without new records. Zwirn completes the fetch at once. This speeds up
+        // librdkafka's search for a lost coordinator.
         let is_follower = self.connections.get(conn).is_some_and(|connection| connection.is_follower);
         is_follower || head.as_ref().is_ok_and(|head| head.key != ApiKey::Fetch)
     }
 
-    /// Whether the connection's next requests wait until the one that is under way is answered, though they might be
-    /// pipelined.
+    /// While `is_held`, the connection's next requests wait for the current one, even if they could be pipelined.
     pub fn hold_back(&mut self, conn: ConnId, is_held: bool) {
         self.connections.set_pipelined(conn, !is_held);
     }
 
-    /// Takes a request that is admitted; or says why its connection has to be closed.
+    /// Builds the context of an admitted request. The error is the reason to close the connection.
     pub fn take(&mut self, conn: ConnId, head: Head, frame: &[u8], world: &World<'_>) -> Result<Context, String> {
         if let Some(why) = self.objection(conn, head.key, world) {
             return Err(format!("{}: {why}", head.key.name()));
@@ -125,7 +124,7 @@ impl Gateway {
         let Some(connection) = self.connections.get(conn) else { return Err("it is closed".to_owned()) };
         let (kind, listener, peer) = (connection.kind, connection.listener, connection.peer);
         let principal = Some(connection.principal.clone());
-        // ApiVersions has an answer for versions that are not known.
+        // ApiVersions has a response for unsupported versions.
         if head.key != ApiKey::ApiVersions && !self.serves(&head, kind) {
             return Err(format!("{} version {} is not served on this listener", head.key.name(), head.version));
         }
@@ -151,8 +150,8 @@ impl Gateway {
         })
     }
 
-    /// A request for the controller that came by no connection of its own: in an envelope, from a client of this node, or
-    /// without a client from this node itself.
+    /// Builds the context of a controller request without a connection of its own: one from an envelope, from a client
+    /// of this node, or from this node itself (`client` is `None`).
     pub fn for_controller(&self, to: Destination, client: Option<&Client>, head: &Head, frame: &[u8]) -> Context {
         Context {
             reply: head.reply(to),

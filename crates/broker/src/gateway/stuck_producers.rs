@@ -1,9 +1,9 @@
-//! Transactional producers of librdkafka that wait for a broker that is gone.
+//! Unblocks transactional librdkafka producers that wait for a broker that has left the cluster.
 //!
-//! DIFFERS: librdkafka remembers a group's coordinator. If that broker has left the cluster meanwhile,
-//! `send_offsets_to_transaction` waits for its connection and never looks for the new coordinator, unless another
-//! connection ends (librdkafka issue 5511). So this node, which has added the group's offsets to the transaction and is not
-//! asked to end it, ends its own connection to that client. A client that merely takes its time connects again.
+//! DIFFERS: librdkafka caches a group's coordinator. If that broker has left the cluster, `send_offsets_to_transaction`
+//! waits for it and looks up the new coordinator only when another connection closes (librdkafka issue 5511). Kafka
+//! leaves such a producer waiting. After a broker has left, Zwirn closes a librdkafka client's connection if no EndTxn
+//! follows AddOffsetsToTxn within 500 ms. A client that is merely slow reconnects.
 
 use std::collections::VecDeque;
 
@@ -12,16 +12,16 @@ use protocol::time::Now;
 use super::{Context, Gateway};
 use crate::effect::{ConnId, Effect};
 
-/// Most clients send the offsets last, and then take milliseconds.
+/// Most clients send the offsets last and end the transaction within milliseconds.
 const PATIENCE_MS: i64 = 500;
-/// As long as librdkafka remembers a coordinator that it does not use (`metadata.max.age.ms`).
+/// How long librdkafka caches an unused coordinator (`metadata.max.age.ms`).
 const REMEMBERED_MS: i64 = 15 * 60_000;
 
 #[derive(Default)]
 pub(super) struct StuckProducers {
-    /// No broker has left since, as far as this node knows.
+    /// When a broker last left the cluster, as far as this node knows.
     whole_from_ms: Option<i64>,
-    /// When to look at each, in the order of these times.
+    /// The connections to check, ordered by deadline.
     asked: VecDeque<(i64, ConnId)>,
 }
 
@@ -32,7 +32,7 @@ impl StuckProducers {
 }
 
 impl Gateway {
-    /// A broker was fenced or removed, or this node has just started and does not know.
+    /// Notes that a broker was fenced or removed. A node that has just started assumes so too.
     pub fn broker_left(&mut self, now: Now) {
         self.stuck.whole_from_ms = Some(now.mono_ms);
     }
@@ -41,7 +41,8 @@ impl Gateway {
         self.connections.get(conn).is_some_and(|connection| connection.is_librdkafka)
     }
 
-    /// A client adds a group's offsets to its transaction, and will send them to the group's coordinator next.
+    /// Notes that a client has added a group's offsets to its transaction and will send them to the group coordinator
+    /// next.
     pub fn offsets_added(&mut self, cx: &Context, now: Now) {
         let is_over = self.stuck.whole_from_ms.is_none_or(|from_ms| from_ms + REMEMBERED_MS < now.mono_ms);
         let Some(conn) = cx.reply.to.conn().filter(|_| !is_over) else { return };
@@ -52,7 +53,7 @@ impl Gateway {
         }
     }
 
-    /// The producer's offsets are where they belong.
+    /// Cancels the check: a producer that ends its transaction is not stuck.
     pub fn transaction_ends(&mut self, cx: &Context) {
         if let Some(connection) = cx.reply.to.conn().and_then(|conn| self.connections.get_mut(conn)) {
             connection.is_stuck_at_ms = None;
@@ -65,7 +66,7 @@ impl Gateway {
                 continue;
             };
             if connection.is_waiting() {
-                // For this node, so far.
+                // The client is still waiting for a response from this node.
                 let at_ms = now.mono_ms + PATIENCE_MS;
                 connection.is_stuck_at_ms = Some(at_ms);
                 self.stuck.asked.push_back((at_ms, conn));

@@ -1,8 +1,8 @@
-//! Metrics of clients (KIP-714): which clients are to push what and how often, and the numbers that they push.
+//! Client telemetry (KIP-714): the subscriptions and the metrics that clients push.
 //!
-//! Off unless `zwirn.client.telemetry.enable` is set, as with Apache Kafka without a plugin. What is pushed is kept, the
-//! last value of each series, for the page that Prometheus reads. Nothing is kept of a client that has been silent for
-//! three of its intervals.
+//! Telemetry is off, as in Apache Kafka without a plugin, unless `zwirn.client.telemetry.enable` is set. The node keeps
+//! the last value of each series for the Prometheus endpoint. It drops a client that has been silent for three push
+//! intervals.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,16 +19,16 @@ use super::otlp::{self, Point};
 use super::request::client_id;
 use super::{Context, Gateway};
 
-/// Clients remembered; others are told to wait.
+/// The limit on tracked clients. Further clients get THROTTLING_QUOTA_EXCEEDED.
 const CLIENTS_MAX: usize = 10_000;
-/// Series of all clients together; new ones beyond it are not kept.
+/// The limit on series across all clients. Further series are dropped.
 const SERIES_MAX: usize = 20_000;
 const INTERVAL_DEFAULT_MS: i64 = 300_000;
-/// A client is not forgotten sooner, however often it is to push.
+/// The minimum time before a silent client is dropped, whatever its push interval.
 const FORGOTTEN_AFTER_MS: i64 = 60_000;
 const ALL: &str = "*";
 
-/// What is known of a client when it asks.
+/// The client attributes that subscriptions match on.
 #[derive(Clone, Debug, Default)]
 struct ClientInfo {
     pub instance: Uuid,
@@ -55,7 +55,7 @@ impl ClientInfo {
 struct Subscription {
     metrics: Vec<String>,
     interval_ms: i64,
-    /// All must match; `None` is a pattern that this node cannot read, and that no client matches.
+    /// A client must match all patterns. `None` is a pattern that failed to compile and matches no client.
     patterns: Vec<(String, Option<Regex>)>,
 }
 
@@ -87,7 +87,7 @@ impl Subscription {
     }
 }
 
-/// What a client is to push.
+/// The metrics and the push interval that are requested from one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub id: i32,
@@ -97,13 +97,13 @@ pub(crate) struct Wanted {
 
 struct Client {
     wanted: Wanted,
-    /// The state of the subscriptions that `wanted` follows from.
+    /// The version of the subscriptions that `wanted` was computed from.
     version: u64,
     asked_ms: Option<i64>,
     pushed_ms: Option<i64>,
     seen_ms: i64,
     is_terminating: bool,
-    /// Of its last push; some allow it to ask again at once.
+    /// The error of the last push. Some errors allow the client to request its subscription again at once.
     last_error: ErrorCode,
     client_id: String,
 }
@@ -133,7 +133,7 @@ impl Telemetry {
         }
     }
 
-    /// The subscriptions are others than before.
+    /// Reloads the subscriptions after a change.
     fn update(&mut self, image: &MetadataImage) {
         let of_clients = image.configs.iter().filter(|(resource, _)| resource.kind == ConfigResource::CLIENT_METRICS);
         self.subscriptions =
@@ -162,7 +162,7 @@ impl Telemetry {
         Wanted { id: id as i32, metrics, interval_ms }
     }
 
-    /// The client, made known if it is not, with what it is to push as of now.
+    /// Returns the client's state, after creating it or refreshing its subscription if needed.
     fn client(&mut self, info: &ClientInfo, now: Now) -> Result<&mut Client, ErrorCode> {
         self.forget_silent(now);
         let is_current = self.clients.get(&info.instance).is_some_and(|client| client.version == self.version);
@@ -196,7 +196,7 @@ impl Telemetry {
         }
     }
 
-    /// GetTelemetrySubscriptions.
+    /// Handles GetTelemetrySubscriptions.
     fn ask(&mut self, info: &ClientInfo, now: Now) -> Result<Wanted, ErrorCode> {
         let client = self.client(info, now)?;
         let may_ask =
@@ -209,7 +209,7 @@ impl Telemetry {
         Ok(client.wanted.clone())
     }
 
-    /// PushTelemetry, up to where its bytes are looked at. `len` is their number.
+    /// Validates a PushTelemetry request without decoding its payload of `len` bytes.
     fn check_push(
         &mut self,
         info: &ClientInfo,
@@ -224,7 +224,7 @@ impl Telemetry {
         let bytes_max = self.bytes_max;
         let client = self.client(info, now)?;
         let was_terminating = std::mem::replace(&mut client.is_terminating, is_terminating);
-        // Whoever has just asked may push what it was told at once.
+        // A client that has just received its subscription may push at once.
         let is_due = client.asked_ms > client.pushed_ms || is_due(client.pushed_ms, client.wanted.interval_ms, now);
         let error = if was_terminating {
             ErrorCode::InvalidRequest
@@ -246,7 +246,7 @@ impl Telemetry {
         if error == ErrorCode::None { Ok(()) } else { Err(error) }
     }
 
-    /// The bytes of a push that was found good; `None` if they could not be decompressed.
+    /// Stores the metrics of a validated push. `bytes` is `None` if decompression failed.
     fn take(&mut self, instance: Uuid, bytes: Option<&[u8]>) -> Result<(), ErrorCode> {
         let points = bytes.and_then(|bytes| otlp::points(bytes).ok());
         let Some(client) = self.clients.get_mut(&instance) else { return Ok(()) };
@@ -267,7 +267,7 @@ impl Telemetry {
         Ok(())
     }
 
-    /// Every series, with its client: for the page of metrics.
+    /// Yields every series with its client, for the metrics endpoint.
     fn series(&self) -> impl Iterator<Item = ClientSeries<'_>> {
         self.series.iter().map(|((instance, name, labels), value)| ClientSeries {
             instance: *instance,
@@ -288,13 +288,13 @@ impl Gateway {
         self.telemetry.is_on
     }
 
-    /// Subscriptions may ask for the client's software, and librdkafka is served in ways of its own.
+    /// Records the client's software. Subscriptions can match on it, and librdkafka needs some workarounds.
     pub fn note_software(&mut self, cx: &Context, request: &ApiVersionsRequest<'_>) {
         const CHARS_MAX: usize = 100;
         let short = |text: &str| text.chars().take(CHARS_MAX).collect::<String>();
         let Some(connection) = cx.reply.to.conn().and_then(|conn| self.connections.get_mut(conn)) else { return };
         let (name, version) = (&request.client_software_name, &request.client_software_version);
-        // Clients of other languages that are built on it say so in their version: `2.16.1-rdkafka-2.16.0`.
+        // Bindings for other languages name librdkafka in their version: `2.16.1-rdkafka-2.16.0`.
         connection.is_librdkafka = name.contains("rdkafka") || version.contains("rdkafka");
         if self.telemetry.is_on {
             connection.software = Some((short(name), short(version)));
@@ -313,7 +313,7 @@ impl Gateway {
         }
     }
 
-    /// GetTelemetrySubscriptions: what the client is to push.
+    /// Handles GetTelemetrySubscriptions.
     pub fn telemetry_wanted(
         &mut self,
         cx: &Context,
@@ -325,12 +325,12 @@ impl Gateway {
         self.telemetry.ask(&info, now)
     }
 
-    /// Of one push.
+    /// The size limit of one push.
     pub fn telemetry_bytes_max(&self) -> usize {
         self.telemetry.bytes_max
     }
 
-    /// PushTelemetry.
+    /// Handles PushTelemetry.
     pub fn take_telemetry(
         &mut self,
         cx: &Context,

@@ -1,5 +1,5 @@
-//! Log-ins by delegation token. What its holder's proof is compared with takes thousands of rounds to make: a worker does
-//! that once for each token and mechanism, and the log-in waits for it.
+//! Authentication with delegation tokens. Deriving a token's SCRAM credential takes thousands of hash iterations, so a
+//! worker does it once per token and mechanism while the login waits.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ impl TokenLogins {
 }
 
 impl Gateway {
-    /// Holds the first message of a log-in back if it speaks of a token that nobody has logged in with yet; whether it did.
+    /// Holds a login's first message if its token has no cached credential yet, and returns whether it did.
     pub fn hold_for_credential(
         &mut self,
         cx: &Context,
@@ -60,7 +60,7 @@ impl Gateway {
         true
     }
 
-    /// Returns the log-ins that have waited for it.
+    /// Caches a derived credential and returns the logins that waited for it.
     pub fn credential_made(
         &mut self,
         work: CredentialWork,
@@ -68,7 +68,7 @@ impl Gateway {
         world: &World<'_>,
     ) -> Vec<HeldRequest> {
         let TokenLogins { known, waiting } = &mut self.token_logins;
-        // Each token has one for each of two mechanisms: where there are more, tokens have gone.
+        // A token has at most two credentials, one per mechanism. Any excess belongs to removed tokens.
         if known.len() >= 2 * world.image.tokens.len() {
             known.retain(|(token, _), _| world.image.tokens.contains_key(token));
         }

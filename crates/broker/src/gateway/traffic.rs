@@ -1,4 +1,4 @@
-//! What has gone through this broker since it started, as metrics tell it (`BrokerTopicMetrics`).
+//! This broker's traffic counters since startup (`BrokerTopicMetrics`).
 
 use std::collections::BTreeMap;
 
@@ -8,17 +8,17 @@ use storage::AppendInfo;
 
 use super::Gateway;
 
-/// Of one topic.
+/// The traffic counters of one topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TopicTraffic {
     pub messages_in: u64,
     pub bytes_in: u64,
-    /// To consumers.
+    /// Bytes sent to consumers.
     pub bytes_out: u64,
-    /// From leaders, and to followers.
+    /// Bytes received from leaders. The next field counts the bytes sent to followers.
     pub replication_bytes_in: u64,
     pub replication_bytes_out: u64,
-    /// Partitions that clients wrote to or read from, once for each request.
+    /// This counter and the following ones count each partition once per request.
     pub produced: u64,
     pub produce_failures: u64,
     pub fetched: u64,
@@ -42,7 +42,7 @@ impl TopicTraffic {
 #[derive(Clone, Debug, Default)]
 pub struct Traffic {
     pub topics: BTreeMap<Uuid, TopicTraffic>,
-    /// Of topics that are deleted.
+    /// The sum of the counters of deleted topics.
     gone: TopicTraffic,
 }
 
@@ -53,7 +53,7 @@ impl Traffic {
         total
     }
 
-    /// What a deleted topic had counts on in the sum.
+    /// The counters of a deleted topic stay in the total.
     pub(super) fn apply_delta(&mut self, delta: &MetadataDelta) {
         for topic in delta.topics_deleted.keys() {
             if let Some(traffic) = self.topics.remove(topic) {
@@ -62,7 +62,7 @@ impl Traffic {
         }
     }
 
-    /// What does not exist is counted as one, so that ids which clients make up take no memory.
+    /// All unknown topics share one entry, so that clients cannot grow the map with invented ids.
     fn of(&mut self, topic: Uuid, image: &MetadataImage) -> &mut TopicTraffic {
         let known = if image.topics.contains_key(&topic) { topic } else { Uuid::ZERO };
         self.topics.entry(known).or_default()
@@ -74,7 +74,7 @@ impl Gateway {
         &self.traffic
     }
 
-    /// `None` for what was refused.
+    /// `appended` is `None` if the append failed.
     pub fn count_produced(&mut self, topic: Uuid, image: &MetadataImage, appended: Option<&AppendInfo>, bytes: usize) {
         let traffic = self.traffic.of(topic, image);
         traffic.produced += 1;
@@ -104,7 +104,7 @@ impl Gateway {
         traffic.fetch_failures += u64::from(has_failed);
     }
 
-    /// Bytes from a leader.
+    /// Counts bytes that were fetched from a leader.
     pub fn count_replicated(&mut self, topic: Uuid, image: &MetadataImage, bytes: usize) {
         self.traffic.of(topic, image).replication_bytes_in += bytes as u64;
     }

@@ -1,8 +1,8 @@
-//! The node: everything of a broker and controller above sockets, threads and clocks, as one state machine.
+//! The node: all broker and controller logic as one state machine, without sockets, threads or clocks.
 //!
-//! Its driver, the server or the simulator, reports what happened ([`Node::frame`], [`Node::closed`], [`Node::link_frame`], …),
-//! calls [`Node::turn`] once all events of a moment are in, and then carries out [`Node::take_effects`]. The node only connects its
-//! components: it gives each one a [`World`](crate::world::World) and passes their outcomes on.
+//! Its driver, the server or the simulator, reports events ([`Node::frame`], [`Node::closed`], [`Node::link_frame`],
+//! …), calls [`Node::turn`] after each batch of events, and then carries out [`Node::take_effects`]. The node only
+//! connects its components: it gives each one a [`World`](crate::world::World) and passes their outcomes on.
 
 /// Borrows the fields that a `World` needs, and leaves the components free to be borrowed mutably.
 macro_rules! world {
@@ -92,7 +92,7 @@ pub struct Node {
     rng: fastrand::Rng,
     /// The buffer that every decompression reuses.
     scratch: Scratch,
-    /// It belongs to the frame that is being handled.
+    /// The inspection of the frame that is being handled.
     inspection: Inspection,
     /// The number of leaders elected outside the ISR, as far back as the metadata log goes.
     unclean_elections: u64,
@@ -101,7 +101,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// `listener` is its place in [`Node::config`].
+    /// Registers a new connection. `listener` is an index into the listeners of [`Node::config`].
     pub fn accepted(&mut self, conn: ConnId, listener: usize, peer: IpAddr, now: Now) {
         let kind = self.listener_kind(listener);
         let name = self.config.listeners.get(listener).map_or("", |listener| &listener.name);
@@ -111,27 +111,27 @@ impl Node {
         self.gateway.accepted(conn, (name, kind), peer, &world!(self, now));
     }
 
-    /// The other side of a TLS connection has proved that a certificate is its own; `subject` is the name in it, written
-    /// as RFC 2253 has it. Comes before the first frame, if at all.
+    /// Reports the peer's verified TLS certificate. `subject` is its distinguished name in RFC 2253 format. The driver
+    /// calls this before the first frame, if at all.
     pub fn identified(&mut self, conn: ConnId, subject: &str) {
         if let Err(reason) = self.gateway.identified(conn, subject, &self.config) {
             self.gateway.close(conn, reason, &mut self.effects);
         }
     }
 
-    /// What cannot be foretold while others log in is made of this. Until it is called, it is made of the seed.
+    /// Sets the secret that SASL nonces derive from. Until this is called, they derive from the seed.
     pub fn set_secret(&mut self, secret: [u8; 32]) {
         let mut nonces = Nonces::new(secret);
         self.links.set_secret(nonces.split());
         self.gateway.set_nonces(nonces);
     }
 
-    /// Whether a client has logged in, or need not.
+    /// Whether the client has authenticated or does not need to.
     pub fn is_let_in(&self, conn: ConnId) -> bool {
         self.gateway.is_let_in(conn)
     }
 
-    /// The most that a client may send in one frame, and the key that says so.
+    /// Returns the connection's frame size limit and the configuration key that sets it.
     pub fn frame_bytes_max(&self, conn: ConnId) -> (i32, &'static str) {
         match self.is_let_in(conn) {
             true => (self.config.socket_request_max_bytes, "socket.request.max.bytes"),
@@ -144,17 +144,17 @@ impl Node {
         self.gateway.may_read(conn)
     }
 
-    /// Whether the driver is to measure how long requests take, and say so by [`Node::request_took`].
+    /// Whether the driver must measure request times and report them with [`Node::request_took`].
     pub fn wants_request_times(&self) -> bool {
         self.gateway.wants_request_times()
     }
 
-    /// The request that came last by this connection kept a thread busy for so long.
+    /// Reports the thread time of the connection's last request.
     pub fn request_took(&mut self, conn: ConnId, nanos: u64, now: Now) {
         self.gateway.request_took(conn, nanos, now);
     }
 
-    /// The other side closed, or the connection broke.
+    /// Reports that the peer closed the connection or that it broke.
     pub fn closed(&mut self, conn: ConnId, now: Now) {
         let Some(broker) = self.gateway.closed(conn) else { return };
         self.forget_waiting(conn);
@@ -163,7 +163,7 @@ impl Node {
         }
     }
 
-    /// Drops what the gone connection still waits for, where waiting costs something.
+    /// Drops the closed connection's delayed requests where they hold resources.
     fn forget_waiting(&mut self, conn: ConnId) {
         self.quorum.forget_connection(conn);
         self.replicas.forget_connection(conn);
@@ -181,18 +181,18 @@ impl Node {
 
     pub fn link_down(&mut self, link: LinkId, refused: bool, now: Now) {
         self.links.down(link, refused, now);
-        // Questions that come in the same moment are to find a broker in doubt.
+        // Requests in the same turn must already see the broker as suspect.
         self.drain_contacts(now);
     }
 
-    /// An answer to a request of ours; `frame` is without its length bytes.
+    /// Handles a response to one of this node's requests. `frame` excludes the length prefix.
     pub fn link_frame(&mut self, link: LinkId, frame: &mut [u8], now: Now) {
         let Some(answered) = self.links.frame(link, frame, now, &mut self.effects) else { return };
         let body = frame.get(answered.body_at..).unwrap_or_default();
         self.on_response(answered.pending, answered.version, body, now);
     }
 
-    /// The end of a moment: what is due is done, and everybody whose wait is over gets an answer.
+    /// Ends a batch of events: runs everything that is due and completes the delayed requests that are ready.
     pub fn turn(&mut self, now: Now) {
         if self.has_failed || self.has_stopped() {
             return;
@@ -232,7 +232,7 @@ impl Node {
         while let Some((peer, contact)) = self.links.next_contact() {
             match (contact, peer.purpose) {
                 (Contact::Lost, Purpose::Watch) => self.peers.on_watch_lost(&peer, now),
-                // The controller may take a broker that it cannot hear for one that is gone.
+                // The controller may consider a broker dead once it has lost its connection.
                 (Contact::Lost, Purpose::Control) => {
                     self.registration.broker_mut().into_iter().for_each(|broker| broker.on_lost(now));
                 }
@@ -252,7 +252,7 @@ impl Node {
         busy
     }
 
-    /// When [`Node::turn`] has something to do even if nothing happens.
+    /// The time at which [`Node::turn`] must run even if no event arrives.
     pub fn next_deadline(&self) -> i64 {
         if self.has_failed || self.has_stopped() {
             return i64::MAX;
@@ -275,7 +275,7 @@ impl Node {
         &self.image
     }
 
-    /// What holds now, with what operators have set over the file.
+    /// The effective configuration: the file with the dynamic settings applied.
     pub fn config(&self) -> &Arc<NodeConfig> {
         &self.config
     }
@@ -299,7 +299,7 @@ impl Node {
         self.controller.check(&self.quorum);
     }
 
-    /// An invariant or the disk has failed, so nothing that this node says from now on can be trusted.
+    /// Stops the node after an invariant or the disk has failed, because its state can no longer be trusted.
     fn fail(&mut self, message: String) {
         if !self.has_failed {
             tracing::error!(node = self.config.node_id, error = message, "the node stops");

@@ -49,12 +49,12 @@ impl Node {
         }
     }
 
-    /// Somebody looks at the metrics: to be told each time.
+    /// Keeps consumer lag tracking active. The driver calls this on every metrics scrape.
     pub fn watch_lag(&mut self, now: Now) {
         self.coordinators.watch_lag(now);
     }
 
-    /// The groups whose coordinator this broker is; those of partitions that are still being read are left out.
+    /// The groups that this broker coordinates, except those in partitions that are still loading.
     pub fn group_status(&self) -> Vec<GroupStatus> {
         let mut groups = Vec::new();
         for shard in self.coordinators.serving_groups() {
@@ -87,7 +87,7 @@ impl Node {
         self.gateway.traffic()
     }
 
-    /// By SASL.
+    /// The SASL authentication counters.
     pub fn log_ins(&self) -> &LogIns {
         self.gateway.log_ins()
     }
@@ -97,7 +97,7 @@ impl Node {
         self.gateway.client_series()
     }
 
-    /// Counted anew with each call.
+    /// Computes the counts from the image on each call.
     pub fn cluster_status(&self) -> ClusterStatus {
         let mut status = ClusterStatus {
             topics: self.image.topics.len(),

@@ -1,4 +1,4 @@
-//! Carries out the components' outcomes: replies, requests to other nodes, and news for other components.
+//! Carries out the components' outcomes: replies, requests to other nodes, and notifications for other components.
 
 use chronicle::EventKind;
 use protocol::messages::FetchResponse;
@@ -16,11 +16,11 @@ use crate::registration::lifecycle::Due;
 use crate::replicas::{self, Ask, Reader};
 use crate::{forwarding, peers, quorum, registration};
 
-/// For answers that say whether another node is there.
+/// The timeout of requests that check whether another node is alive.
 const PEER_TIMEOUT_MS: i64 = 5_000;
 
 impl Node {
-    /// Everything that this broker has due towards the cluster and its replicas; whether there was anything.
+    /// Runs the broker's due registration and replica work, and returns whether there was any.
     pub(super) fn drive_broker(&mut self, now: Now) -> bool {
         let mut busy = self.drive_registration(now);
         busy |= self.replicas.drive(&world!(self, now));
@@ -28,7 +28,7 @@ impl Node {
         self.settle_outcomes(now) | busy
     }
 
-    /// Whether there was anything.
+    /// Returns whether there was any work.
     pub(super) fn settle_outcomes(&mut self, now: Now) -> bool {
         let mut any = false;
         loop {
@@ -87,7 +87,7 @@ impl Node {
     }
 
     fn ask_for_replicas(&mut self, ask: Ask, now: Now) {
-        // Topic ids, and the broker epoch beside the replica id: what every broker with KRaft understands.
+        // Version 15 has topic ids and the replica's broker epoch. Every KRaft broker supports it.
         let versions = (15, self.image.metadata_version().replica_fetch().max(15));
         let timeout_ms = self.config.replica_socket_timeout_ms;
         let effects = &mut self.effects;
@@ -117,14 +117,14 @@ impl Node {
         }
     }
 
-    /// Whether there was anything.
+    /// Returns whether there was any work.
     pub(super) fn drive_coordinators(&mut self, now: Now) -> bool {
         let busy = self.coordinators.drive(&mut self.replicas, &world!(self, now));
         let timely = self.coordinators.take_ready_requests(&world!(self, now));
         self.handle_held(timely, now) | self.settle_coordinators(now) | busy
     }
 
-    /// Whether there was anything.
+    /// Returns whether there was any work.
     pub(super) fn settle_coordinators(&mut self, now: Now) -> bool {
         use coordinators::Outcome;
         let outcomes = self.coordinators.take_outcomes();
@@ -166,7 +166,7 @@ impl Node {
         busy
     }
 
-    /// A connection from or to the broker has ended.
+    /// Runs after a connection from or to the broker has closed.
     pub(super) fn fence_if_dead(&mut self, broker: i32, now: Now) {
         let (world, liveness) = (world!(self, now), Liveness { peers: &self.peers, gateway: &self.gateway });
         self.controller.fence_if_dead(broker, &mut self.quorum, liveness, &world);
@@ -234,7 +234,7 @@ impl Node {
         self.registration.hurry();
     }
 
-    /// Whether there was anything.
+    /// Returns whether there was any work.
     pub(super) fn drive_quorum(&mut self, now: Now) -> bool {
         let mut any = false;
         loop {
@@ -279,7 +279,7 @@ impl Node {
         }
     }
 
-    /// Whether there was anything.
+    /// Returns whether there was any work.
     pub(super) fn drive_peers(&mut self, now: Now) -> bool {
         self.peers.tick(now);
         let outcomes = self.peers.take_outcomes();
@@ -298,7 +298,7 @@ impl Node {
         self.handle_held(settled, now) | any
     }
 
-    /// Whether there was anything.
+    /// Returns whether there was any work.
     fn drive_registration(&mut self, now: Now) -> bool {
         self.registration.poll_controller(&world!(self, now));
         let due = self.registration.broker_mut().and_then(|broker| broker.poll(now));

@@ -1,5 +1,5 @@
-//! What a change of the image means for this broker, in one fixed order: deletions, then partitions, then
-//! configurations, then brokers (`BrokerMetadataPublisher`).
+//! Publishes metadata changes to this broker's components in a fixed order: deletions, partitions, configurations,
+//! brokers (`BrokerMetadataPublisher`).
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::registration::lifecycle::State;
 use crate::settings;
 
 impl Node {
-    /// The image has new records.
+    /// Runs after new records were applied to the image.
     pub(super) fn on_image_changed(&mut self, now: Now) {
         if self.has_failed {
             return;
@@ -28,15 +28,15 @@ impl Node {
         self.quorum.maybe_snapshot(&self.image, &self.config, now);
     }
 
-    /// Nothing is published before our own registration is in the image: what came before it speaks of an earlier
-    /// life, and acting on it could make this broker lead an epoch that has long ended.
+    /// Nothing is published before this broker's registration is in the image. Earlier records describe a previous
+    /// incarnation, and acting on them could make the broker lead in a stale epoch.
     fn publish(&mut self, now: Now) {
         self.unclean_elections += std::mem::take(&mut self.delta.unclean_elections);
         let Some(broker) = self.registration.broker_mut() else {
             self.gateway.apply_delta(&std::mem::take(&mut self.delta), &self.image);
             return;
         };
-        // One that is told to stop before it has an epoch registers no more.
+        // A broker that begins its shutdown before it has an epoch never registers.
         let is_registered = broker.state != State::Registering && broker.broker_epoch >= 0;
         if !is_registered || self.quorum.applied() < broker.broker_epoch {
             return;
@@ -90,7 +90,7 @@ impl Node {
         }
     }
 
-    /// A broker that shuts down may go when all others have said that they have seen this.
+    /// A broker in controlled shutdown may stop only after all other brokers have reported this change in a heartbeat.
     fn hurry_for_leaving(&mut self, delta: &MetadataDelta) {
         let is_leaving = |id: &i32| self.image.brokers.get(id).is_some_and(|b| b.in_controlled_shutdown && !b.fenced);
         let mut others = delta.brokers.iter().filter(|id| **id != self.config.node_id);
@@ -104,7 +104,7 @@ impl Node {
         delta.everything || of_brokers.iter().any(|resource| delta.configs.contains(resource))
     }
 
-    /// What operators have set for this node, as far as it has been replayed. New replicas already go by it.
+    /// Applies the dynamic settings that have been replayed so far, so that new replicas already use them.
     pub(super) fn follow_settings(&mut self) {
         let dynamic = settings::dynamic_configs(&self.image, &self.config);
         let config = Arc::new(self.file_config.with_dynamic(dynamic));

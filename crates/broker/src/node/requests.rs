@@ -1,4 +1,4 @@
-//! A request's way from its frame to its handler, and its reply's way back.
+//! Routes a request from its frame to its handler, and the reply back.
 
 use protocol::time::Now;
 
@@ -12,8 +12,8 @@ use crate::replicas::ReadyFetch;
 use crate::request_holds::producer_conn;
 
 impl Node {
-    /// One request of a client, another broker or a controller; `frame` is without its four length bytes. Whether it was
-    /// taken: if not, it is to come again, before any other, once [`Node::may_read`] says so.
+    /// Submits a request from a client, broker or controller. `frame` excludes the length prefix. If this returns
+    /// `false`, the driver must submit the same frame again, before any other, once [`Node::may_read`] allows it.
     #[must_use]
     pub fn frame(&mut self, conn: ConnId, frame: &mut [u8], now: Now) -> bool {
         if self.gateway.take_bare_token(conn, frame, &world!(self, now), &mut self.effects) {
@@ -36,7 +36,7 @@ impl Node {
         is_taken
     }
 
-    /// The same for a frame of which something is known already.
+    /// Like [`Node::frame`], for a frame whose record batches were already inspected.
     #[must_use]
     pub fn inspected_frame(&mut self, conn: ConnId, frame: &mut [u8], inspection: Inspection, now: Now) -> bool {
         self.inspection = inspection;
@@ -68,7 +68,7 @@ impl Node {
         }
     }
 
-    /// Hands the request to its handler. A request that cannot be read ends its connection.
+    /// Passes the request to its handler. A malformed request closes its connection.
     pub(super) fn handle(&mut self, cx: &Context, frame: &mut [u8], body_at: usize, now: Now) {
         let handled = self.dispatch(cx, frame, body_at, now);
         self.finish(cx.reply, handled);
@@ -89,13 +89,13 @@ impl Node {
         self.reply(to, reply);
     }
 
-    /// The image has been published: what came too early is carried out now.
+    /// Handles the early requests that waited for a published image.
     pub(super) fn answer_early(&mut self, now: Now) {
         let early = self.gateway.take_early(&world!(self, now));
         self.handle_held(early, now);
     }
 
-    /// Requests that were put aside, and wait no longer; whether there were any.
+    /// Handles held requests that are now ready, and returns whether there were any.
     pub(super) fn handle_held(&mut self, held: Vec<HeldRequest>, now: Now) -> bool {
         if held.is_empty() {
             return false;

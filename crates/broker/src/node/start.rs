@@ -1,4 +1,4 @@
-//! Starting a node: directories opened and checked, the quorum's log and the replicas' logs recovered.
+//! Node startup: opens and checks the directories, then recovers the metadata log and the replicas' logs.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ use crate::recorder::Recorder;
 use crate::registration::Registration;
 use crate::replicas::{Directories, Replicas};
 
-/// File with the records that a new cluster's first controller writes; at the root of the metadata directory.
+/// The file in the metadata directory that holds the initial records of a new cluster.
 const BOOTSTRAP_CHECKPOINT: &str = "bootstrap.checkpoint";
 
 /// Why a node cannot start, in words for the operator.
@@ -62,7 +62,7 @@ impl fmt::Display for StartError {
 impl std::error::Error for StartError {}
 
 impl Node {
-    /// Opens everything under `log.dirs`. Effects wait already when it returns.
+    /// Opens everything under `log.dirs`. The returned node already has pending effects.
     pub fn start(config: Arc<NodeConfig>, disk: DiskRef, seed: u64, now: Now) -> Result<Node, StartError> {
         Node::start_with(config, disk, seed, PlantedFaults::default(), now)
     }
@@ -128,7 +128,8 @@ impl Node {
         if node.config.roles.broker {
             node.replicas.load_all_logs(&world!(node, now)).map_err(StartError::Log)?;
         }
-        // Only now: had we died while we were still looking for damage, the next start would have to look again.
+        // The start is recorded only after recovery, so that a crash during the damage scan makes the next start scan
+        // again.
         node.replicas.note_start(incarnation);
         node.settle_outcomes(now);
         Ok(node)
@@ -148,11 +149,12 @@ struct Opened {
     cluster_id: String,
 }
 
-/// The metadata directory must be there. Another one that cannot be used is left out, as long as one is left; one that
-/// is there and empty, such as a new disk, is formatted.
+/// Opens the directories. The metadata directory is required. Any other unusable directory goes offline, as long as one
+/// remains. An existing empty directory, such as a new disk, is formatted.
 ///
-/// DIFFERS: Apache Kafka makes a directory that is not there, which is more often a disk that is not mounted. It refuses
-/// to start with an empty one; here that is formatted, and receives only replicas that another broker can restore.
+/// DIFFERS: Kafka creates a missing log directory and refuses to start with an empty one. Zwirn takes a missing
+/// directory offline, because it is usually an unmounted disk. It formats an empty one and places only those replicas
+/// there that another broker can restore.
 fn open_dirs(config: &NodeConfig, disk: &DiskRef, rng: &mut fastrand::Rng) -> Result<Opened, StartError> {
     let metadata = LogDir::open(disk.clone(), &config.metadata_log_dir).map_err(StartError::Dir)?;
     let cluster_id = check_identity(config, &metadata, None)?;
@@ -176,7 +178,7 @@ fn open_dirs(config: &NodeConfig, disk: &DiskRef, rng: &mut fastrand::Rng) -> Re
         }
         others.push(dir);
     }
-    // Every directory is known to be this node's: nothing was changed before.
+    // No directory is marked before all of them are known to belong to this node.
     metadata.mark_in_use().map_err(StartError::Dir)?;
     others.retain(|dir| match dir.mark_in_use() {
         Ok(()) => true,
@@ -191,7 +193,7 @@ fn open_dirs(config: &NodeConfig, disk: &DiskRef, rng: &mut fastrand::Rng) -> Re
         let error = std::io::Error::other("this directory cannot be used, and no other is left");
         return Err(StartError::Dir(DirError::Io(first.clone(), error)));
     }
-    // In the order of the configuration, the metadata's own behind them.
+    // The directories keep the order of `log.dirs`. A separate metadata directory comes last.
     let place = |dir: &LogDir| config.log_dirs.iter().position(|path| *path == dir.path).unwrap_or(usize::MAX);
     let mut log_dirs = others;
     log_dirs.push(metadata);
@@ -219,7 +221,7 @@ fn open_or_format(
     LogDir::open(disk.clone(), path)
 }
 
-/// The directory's cluster, if it is this node's and of that cluster.
+/// Checks that the directory belongs to this node and to `cluster`, and returns its cluster id.
 fn check_identity(config: &NodeConfig, dir: &LogDir, cluster: Option<&str>) -> Result<String, StartError> {
     let foreign = |what: String| StartError::Foreign { dir: dir.path.clone(), what };
     match dir.meta.node_id {
@@ -240,7 +242,7 @@ fn check_identity(config: &NodeConfig, dir: &LogDir, cluster: Option<&str>) -> R
     }
 }
 
-/// The metadata log, and what `storage format` left to be its first records.
+/// Opens the metadata log and reads the bootstrap records that `storage format` wrote.
 fn open_metadata(
     quorum: QuorumConfig,
     dir: &LogDir,

@@ -1,5 +1,6 @@
-//! A controlled stop: followers catch up, leaderships move away, workers close the logs, the quorum hands over, and the
-//! directories get the mark of a clean shutdown. The node answers throughout, but refuses clients once the logs are closing.
+//! Controlled shutdown: followers catch up, leaderships move away, workers close the logs, the quorum hands over, and
+//! the directories get their clean-shutdown markers. The node responds throughout, but rejects clients once the logs
+//! are closing.
 
 use chronicle::EventKind;
 use protocol::time::Now;
@@ -13,38 +14,37 @@ use crate::registration::lifecycle::State;
 
 /// A stopping leader waits at most this long for its followers to catch up.
 const DRAIN_MS: i64 = 1_000;
-/// Longest wait for the controller to let this broker go; then it goes anyway, and the controller sees it die.
+/// The longest wait for the controller to approve the shutdown. The broker then stops anyway, and the controller
+/// detects its death.
 const CONTROLLED_SHUTDOWN_MS: i64 = 30_000;
 /// Longest wait for another controller to take over.
 const QUORUM_SHUTDOWN_MS: i64 = 1_000;
-/// Without any answer of a controller for this long, and with nobody who could become one, a broker that wants to stop
-/// goes.
+/// A stopping broker gives up after this long without a controller response if no quorum can form.
 const FORSAKEN_MS: i64 = 1_000;
 
-/// How far a controlled stop has come.
+/// The stages of a controlled shutdown.
 pub(super) enum Shutdown {
     No,
     /// Appends are paused, and the followers fetch what they lack (rule 18).
     Drain {
         until_ms: i64,
     },
-    /// The controller moves our leaderships; give up waiting at this time.
+    /// The controller moves this broker's leaderships. The broker stops waiting at `until_ms`.
     Broker {
         until_ms: i64,
     },
-    /// Nothing is written to a replica any more. Flushes that had begun come to their end: one that fails must not be
-    /// taken for a clean stop.
+    /// Replicas take no more writes. Running flushes must finish, because the shutdown is not clean if one fails.
     Flushes,
-    /// Workers have the logs. What is to be said of them in each directory follows.
+    /// Workers are closing the logs. Each directory's checkpoints are written next.
     Logs {
         checkpoints: Vec<(usize, FlushWork)>,
     },
     Checkpoints,
     /// The quorum hands over.
     Quorum,
-    /// Nothing is written to the metadata log any more; all of it goes to the disk.
+    /// The metadata log takes no more writes and is flushed.
     Metadata,
-    /// Directories get the mark of a clean stop.
+    /// The directories get their clean-shutdown markers.
     Marks,
     Done,
 }
@@ -73,7 +73,7 @@ impl Node {
         matches!(self.shutdown, Shutdown::Done)
     }
 
-    /// The replicas are, or were, there for clients and other brokers.
+    /// Whether the shutdown, if any, has not yet taken the replicas out of service.
     pub(super) fn keeps_replicas(&self) -> bool {
         matches!(self.shutdown, Shutdown::No | Shutdown::Drain { .. } | Shutdown::Broker { .. })
     }
@@ -91,7 +91,7 @@ impl Node {
         }
     }
 
-    /// Takes the next step once nothing of the last one is under way.
+    /// Advances to the next stage once the current one has finished.
     pub(super) fn poll_shutdown(&mut self, now: Now) {
         while !self.has_failed {
             let is_over = match self.shutdown {
@@ -103,7 +103,7 @@ impl Node {
                         || now.mono_ms >= until_ms
                         || self.is_forsaken(now)
                 }
-                // The quorum goes on meanwhile.
+                // The quorum keeps running during these stages.
                 Shutdown::Flushes | Shutdown::Logs { .. } | Shutdown::Checkpoints => !self.tasks.is_flushing_replicas(),
                 Shutdown::Metadata | Shutdown::Marks => self.tasks.is_disk_idle(),
             };
@@ -143,7 +143,7 @@ impl Node {
                 tracing::info!("logs are closed");
                 self.shutdown = Shutdown::Quorum;
                 self.quorum.shutdown(QUORUM_SHUTDOWN_MS, now);
-                // It may be done already.
+                // The quorum may have finished its shutdown already.
                 self.drive_quorum(now);
                 return;
             }

@@ -1,4 +1,4 @@
-//! Which clients have to wait for a quota's sake, for the recorder: not each delay, but each client now and then.
+//! Reports throttled clients to the recorder, at most once a minute per client and quota.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,15 @@ use protocol::time::Now;
 
 use super::{Kind, QuotaClient};
 
-/// Between two words about the same client.
+/// The minimum interval between two events about the same client.
 const TELL_AGAIN_MS: i64 = 60_000;
-/// Of clients that are remembered; more of them are not told of meanwhile.
+/// The limit on tracked clients. Further clients are not reported until an entry expires.
 const CLIENTS_MAX: usize = 100;
 
 #[derive(Default)]
 struct Delay {
     told_ms: i64,
-    /// The longest since then.
+    /// The longest throttle time since the last event.
     ms_max: i64,
 }
 

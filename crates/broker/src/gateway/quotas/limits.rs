@@ -1,22 +1,22 @@
-//! Which quota holds for a client: of all that match its user and its client id the most specific one
-//! (KIP-55; `ClientQuotaManager.DefaultQuotaCallback`).
+//! Resolves a client's quota: the most specific one that matches its user and client id applies (KIP-55;
+//! `ClientQuotaManager.DefaultQuotaCallback`).
 
 use std::collections::BTreeMap;
 
 use metadata::image::QuotaEntity;
 use metadata::quotas::{CLIENT_ID, USER};
 
-/// Who shares what a quota allows; an empty part stands for everybody.
+/// The clients that share one quota. An empty field matches all clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Scope {
     user: String,
     client: String,
 }
 
-/// A part of an entity: not named, the default (`None`), or one name.
+/// One component of a quota entity: absent (`None`), the default (`Some(None)`) or a name.
 type Part = Option<Option<String>>;
 
-/// The values of one key.
+/// The configured values of one quota key.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Limits {
     by_entity: BTreeMap<(Part, Part), f64>,
@@ -66,7 +66,7 @@ impl Limits {
 mod tests {
     use super::*;
 
-    /// `u`, `c`: named; `U`, `C`: the default.
+    /// `u` and `c` stand for a named user and client, `U` and `C` for the defaults.
     fn limits(entities: &[(&str, f64)]) -> Limits {
         let part = |c: char| match c {
             'u' => (USER.to_owned(), Some("alice".to_owned())),

@@ -1,8 +1,7 @@
-//! Client quotas (KIP-13, KIP-55, KIP-124, KIP-219, KIP-599, KIP-612): what clients have used, what they may use, and
-//! how long the connection of one that used too much is not read.
+//! Client quotas (KIP-13, KIP-55, KIP-124, KIP-219, KIP-599, KIP-612): usage, limits and throttling.
 //!
-//! An answer never waits: it leaves with its throttle time, and the connection rests for that long. Without quotas in
-//! the metadata none of this costs more than a look at a flag.
+//! A response is never delayed. It carries the throttle time, and the connection is muted for that long. If the
+//! metadata has no quotas, the only cost is the check of a flag.
 
 mod delays;
 mod limits;
@@ -28,20 +27,20 @@ use limits::{Limits, Scope};
 
 pub(super) use delays::Delays;
 
-/// Whom a request counts for.
+/// The user and client id that a request is charged to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct QuotaClient {
     user: String,
-    /// As it calls itself.
+    /// The client id.
     id: String,
 }
 
-/// Rates of one kind that are remembered; idle ones make room first. Clients beyond it share one rate, so that inventing
-/// client ids buys nothing.
+/// The limit on tracked rates of one kind. Idle rates are evicted first. Clients beyond the limit share one rate, so
+/// inventing client ids gains nothing.
 const SENSORS_MAX: usize = 10_000;
 
-/// The longest that request time, or too many connections, make a client wait at once (`quota.window.size.seconds`
-/// bounds it as well).
+/// The longest throttle time for byte rates. `quota.window.size.seconds` bounds the throttle times for request time and
+/// connection rate.
 const WAIT_MAX_MS: i64 = i32::MAX as i64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +50,7 @@ pub(crate) enum Kind {
     Request,
 }
 
-/// What is limited by one key, and how much of it was used.
+/// The limits of one quota key and the measured rates.
 struct Meter<K> {
     limits: Limits,
     rates: BTreeMap<K, Rate>,
@@ -63,7 +62,7 @@ impl<K> Default for Meter<K> {
     }
 }
 
-/// The rate of `key`, made if there is none; `shared` if there are too many.
+/// Returns the rate of `key`, creating it if needed, or the rate of `shared` if the map is full.
 fn rate_of<K: Ord>(rates: &mut BTreeMap<K, Rate>, key: K, shared: K, window: Window, now_ms: i64) -> &mut Rate {
     if rates.len() >= SENSORS_MAX && !rates.contains_key(&key) {
         rates.retain(|_, rate| !rate.is_quiet(now_ms));
@@ -84,7 +83,7 @@ pub(crate) struct Quotas {
     mutations: BTreeMap<Scope, Bucket>,
     connection_limits: BTreeMap<Option<IpAddr>, f64>,
     connections: BTreeMap<IpAddr, Rate>,
-    /// Any quota of users and clients.
+    /// Whether any user or client quota exists.
     is_on: bool,
 }
 
@@ -107,7 +106,7 @@ impl Quotas {
         }
     }
 
-    /// The metadata has other quotas than before.
+    /// Reloads the limits after the quotas in the metadata have changed.
     pub fn update(&mut self, image: &MetadataImage) {
         self.produce.limits = Limits::of_key(&image.quotas, PRODUCER_BYTE_RATE);
         self.fetch.limits = Limits::of_key(&image.quotas, CONSUMER_BYTE_RATE);
@@ -118,7 +117,7 @@ impl Quotas {
                 meter.rates.clear();
             }
         }
-        // A bucket's size belongs to its rate.
+        // A bucket's size derives from its rate, so no bucket outlives the last limit.
         self.mutations.retain(|_, _| !self.mutation_limits.is_empty());
         let of_ip = |(kind, name): &(String, Option<String>)| {
             (kind == IP).then(|| name.as_deref().map(str::parse).transpose().ok()).flatten()
@@ -151,7 +150,7 @@ impl Quotas {
         }
     }
 
-    /// Counts `value` for the client and says how long it must wait for it.
+    /// Records `value` for the client and returns its throttle time.
     fn record(&mut self, kind: Kind, client: &QuotaClient, value: f64, now: Now) -> i64 {
         let window = self.window;
         let meter = self.meter(kind);
@@ -161,18 +160,18 @@ impl Quotas {
             rate.record(value, now.mono_ms);
         }
         let wait_ms = rate.wait_ms(limit, now.mono_ms);
-        // A client that used too much time may ask again soon; one that sent too many bytes waits for all of them.
+        // The request quota throttles for at most one window. A byte quota throttles for the whole excess.
         let wait_max_ms = if kind == Kind::Request { window.size_ms } else { WAIT_MAX_MS };
         wait_ms.min(wait_max_ms)
     }
 
-    /// What a consumer may get at once, so that it gets anything at all under its quota.
+    /// The largest fetch response that fits the consumer's quota. A larger one would always be throttled.
     pub fn fetch_bytes_max(&self, client: Option<&QuotaClient>) -> u64 {
         let limit = client.and_then(|client| self.fetch.limits.resolve(&client.user, &client.id));
         limit.map_or(u64::MAX, |(limit, _)| (limit * self.window.whole_seconds()) as u64)
     }
 
-    /// What the sender of a request may still change in the cluster; to be given back after the operation.
+    /// Returns the sender's remaining controller mutation quota. The caller gives it back after the operation.
     pub fn lend_mutations(&self, cx: &Context, now: Now) -> MutationQuota {
         let strict_from = match cx.reply.key {
             ApiKey::CreateTopics => 6,
@@ -203,7 +202,7 @@ impl Quotas {
         self.mutations.insert(key, bucket);
     }
 
-    /// Counts a new connection and says for how long it is one too many.
+    /// Records a new connection and returns its throttle time.
     fn connected(&mut self, peer: IpAddr, now: Now) -> i64 {
         let limits = &self.connection_limits;
         let Some(limit) = limits.get(&Some(peer)).or_else(|| limits.get(&None)).copied() else { return 0 };
@@ -212,7 +211,7 @@ impl Quotas {
         rate.record(1.0, now.mono_ms);
         let wait_ms = rate.wait_ms(limit, now.mono_ms).min(self.window.size_ms);
         if wait_ms > 0 {
-            // It does not come in, so it does not count.
+            // A rejected connection does not count against the quota.
             rate.record(-1.0, now.mono_ms);
         }
         wait_ms
@@ -224,25 +223,25 @@ impl Gateway {
         self.quotas.limits_requests()
     }
 
-    /// The request that came last by this connection kept a thread busy for so long.
+    /// Records the thread time of the connection's last request.
     ///
-    /// DIFFERS: Kafka measures a request before it answers it; here the time is known afterwards and counts for the
-    /// client's next request.
+    /// DIFFERS: for the `request_percentage` quota, Kafka measures a request before it responds. Zwirn knows the time
+    /// only afterwards and throttles the client's next request.
     pub fn request_took(&mut self, conn: ConnId, nanos: u64, now: Now) {
         let Some(connection) = self.connections.get(conn).filter(|c| !c.is_follower) else { return };
         let Some(client) = connection.client.clone() else { return };
-        // Percent of one thread's second.
+        // The unit is one percent of a thread's second.
         let share = nanos as f64 * 100.0 / 1e9;
         self.quotas.record(Kind::Request, &client, share, now);
     }
 
-    /// Who sends a request, if there are quotas. What this node asks itself counts as if nobody had logged in.
+    /// Identifies a request's sender if quotas exist. This node's own requests count as the anonymous user.
     pub(super) fn quota_client(&self, frame: &[u8], principal: Option<&Principal>) -> Option<Arc<QuotaClient>> {
         let user = || principal.map_or_else(|| Principal::anonymous().name, |principal| principal.name.clone());
         self.quotas.is_on().then(|| Arc::new(QuotaClient { user: user(), id: client_id(frame) }))
     }
 
-    /// For how long a client has to wait because of the time that its requests took; its connection is mute meanwhile.
+    /// Returns the throttle time from the request quota and mutes the connection for that long.
     pub(super) fn throttle_request(&mut self, conn: ConnId, client: &Arc<QuotaClient>, now: Now) -> i32 {
         let Some(connection) = self.connections.get_mut(conn) else { return 0 };
         connection.client = Some(client.clone());
@@ -254,19 +253,19 @@ impl Gateway {
         self.mute(conn, wait_ms, now)
     }
 
-    /// Counts what a client sent or gets; its connection is mute for a while if that was too much.
+    /// Records produced or fetched bytes, mutes the connection if they exceed the quota, and returns the throttle time.
     pub fn throttle_bytes(&mut self, kind: Kind, to: Destination, client: &QuotaClient, bytes: u64, now: Now) -> i32 {
         let wait_ms = self.quotas.record(kind, client, bytes as f64, now);
         self.delays.note(kind, client, wait_ms, now);
         to.conn().map_or(0, |conn| self.mute(conn, wait_ms, now))
     }
 
-    /// What a consumer may get at once, so that it gets anything at all under its quota.
+    /// The largest fetch response that fits the consumer's quota. A larger one would always be throttled.
     pub fn fetch_bytes_max(&self, client: Option<&QuotaClient>) -> u64 {
         self.quotas.fetch_bytes_max(client)
     }
 
-    /// What the sender of a request may still change in the cluster; to be given back after the operation.
+    /// Returns the sender's remaining controller mutation quota. The caller gives it back after the operation.
     pub fn lend_mutations(&self, cx: &Context, now: Now) -> MutationQuota {
         self.quotas.lend_mutations(cx, now)
     }
@@ -278,7 +277,7 @@ impl Gateway {
         }
     }
 
-    /// Nothing is read from the connection for so long. Returns the time as clients are told it.
+    /// Mutes the connection for `wait_ms` and returns the throttle time for the response.
     pub fn mute(&mut self, conn: ConnId, wait_ms: i64, now: Now) -> i32 {
         if wait_ms > 0 {
             self.connections.mute(conn, now.mono_ms.saturating_add(wait_ms));
@@ -286,8 +285,8 @@ impl Gateway {
         i32::try_from(wait_ms).unwrap_or(i32::MAX)
     }
 
-    /// A connection from an address that opens too many: it is never read, and closed after a while, so that the other
-    /// side does not try again at once.
+    /// Rejects a connection whose address exceeds `connection_creation_rate`. The connection is never read, and its
+    /// close is delayed so that the client does not retry at once.
     pub(super) fn throttle_connection(&mut self, conn: ConnId, peer: IpAddr, now: Now) {
         let wait_ms = self.quotas.connected(peer, now);
         if wait_ms > 0 {
@@ -297,7 +296,7 @@ impl Gateway {
         }
     }
 
-    /// Connections that have been mute long enough are read again; those that were to end then are closed.
+    /// Unmutes the connections whose time is up, and closes those with a pending close.
     pub fn end_throttles(&mut self, now: Now, effects: &mut Vec<Effect>) {
         while let Some((conn, Farewell { reason, answer })) = self.connections.unmute(now.mono_ms) {
             if let Some((slot, frame)) = answer {
