@@ -1,7 +1,8 @@
-//! This node's part in the metadata quorum: what the quorum asks of others and what others ask of it, the replay of what is
-//! committed, and snapshots.
+//! This node's role in the metadata quorum: outgoing and incoming Raft requests, the replay of committed records, and
+//! snapshots.
 //!
-//! [`MetadataQuorum`] says what it wants done ([`Outcome`]). What is committed goes into the image that the node gives it.
+//! [`MetadataQuorum`] returns actions for the node ([`Outcome`]). It applies committed records to the image that the
+//! node passes in.
 
 mod latency;
 mod notes;
@@ -28,10 +29,10 @@ use replay::Replay;
 pub(crate) use notes::Note;
 pub(crate) use outcome::Outcome;
 
-/// What a flush of the quorum was for.
+/// The subject of a flush.
 pub(crate) enum FlushOf {
     Log,
-    /// What must not be forgotten before an answer leaves.
+    /// The election state, which must be durable before a response is sent.
     Vote,
     Snapshot {
         id: OffsetAndEpoch,
@@ -39,20 +40,20 @@ pub(crate) enum FlushOf {
     },
 }
 
-/// Invariant: each token that the quorum has not done with is in one of the maps.
+/// Invariant: each outstanding token is in one of the maps.
 pub(crate) struct MetadataQuorum {
     raft: Quorum,
     replay: Replay,
-    /// What is wanted of the node, for [`MetadataQuorum::take_outcomes`].
+    /// The pending actions for [`MetadataQuorum::take_outcomes`].
     outcomes: Vec<Outcome>,
-    /// Where this node's requests went.
+    /// The destinations of the requests in flight.
     requests: BTreeMap<RequestToken, raft::Endpoint>,
     /// Fetches that wait for records.
     fetches: BTreeMap<FetchToken, ReplyTo>,
     /// Requests to change the voters.
     voter_changes: BTreeMap<VoterChangeToken, ReplyTo>,
     token_next: u64,
-    /// Wait for the vote that is being written.
+    /// Responses that wait until the vote is on disk.
     answers: Vec<(ReplyTo, Result<Vec<u8>, EncodeError>)>,
     latencies: Latencies,
 }
@@ -73,7 +74,7 @@ impl MetadataQuorum {
         }
     }
 
-    /// What the quorum knows: leader, voters, log.
+    /// Returns the Raft state: the leader, the voters and the log.
     pub fn raft(&self) -> &Quorum {
         &self.raft
     }
@@ -88,7 +89,7 @@ impl MetadataQuorum {
         self.replay.in_transaction()
     }
 
-    /// What the first controller of a new cluster writes; it is taken once.
+    /// Takes the records that the first controller of a new cluster writes. Later calls return none.
     pub fn take_bootstrap(&mut self) -> Vec<Vec<u8>> {
         std::mem::take(&mut self.replay.bootstrap)
     }
@@ -105,7 +106,7 @@ impl MetadataQuorum {
         }
     }
 
-    /// An fsync asked for by [`Outcome::Flush`] has ended.
+    /// Handles the completion of an [`Outcome::Flush`].
     pub fn flushed(&mut self, of: FlushOf, result: io::Result<()>, now: Now) {
         match of {
             FlushOf::Log => self.raft.on_flushed(result, now),
@@ -117,9 +118,9 @@ impl MetadataQuorum {
         }
     }
 
-    // As the leader.
+    // Leader operations.
 
-    /// Appends records of the active controller; the offset of the last one.
+    /// Appends the active controller's records, and returns the offset of the last one.
     pub fn append(&mut self, epoch: i32, records: &[Vec<u8>], now: Now) -> Result<i64, AppendError> {
         self.raft.append(epoch, records, now).inspect(|offset| self.latencies.on_append(*offset, now.mono_ms))
     }
@@ -138,19 +139,19 @@ impl MetadataQuorum {
         self.raft.raise_kraft_version(epoch, level, validate_only, now).map(drop)
     }
 
-    // The end.
+    // Shutdown.
 
-    /// Hands over, and says so by [`Outcome::ShutDown`].
+    /// Hands over the leadership. [`Outcome::ShutDown`] follows.
     pub fn shutdown(&mut self, timeout_ms: i64, now: Now) {
         self.raft.shutdown(timeout_ms, now);
     }
 
-    /// What of the log is not on disk yet.
+    /// Returns the work that flushes the rest of the log.
     pub fn flush_rest(&mut self) -> io::Result<Option<FlushWork>> {
         self.raft.flush_rest()
     }
 
-    /// Drops what the gone connection still waits for.
+    /// Drops the waiting fetches of a closed connection.
     pub fn forget_connection(&mut self, conn: ConnId) {
         let gone = self.fetches.extract_if(.., |_, reply| reply.to.conn() == Some(conn));
         for (token, _) in gone {
@@ -158,7 +159,7 @@ impl MetadataQuorum {
         }
     }
 
-    /// An answer, which may have to wait until the vote that it follows from is on disk.
+    /// Sends a response, or holds it until the vote that it depends on is on disk.
     fn respond(&mut self, reply: ReplyTo, message: &impl Message) {
         let answer = reply.encode(message);
         match self.raft.may_answer() {

@@ -1,4 +1,4 @@
-//! What a committed record changes, in the words of the recorder.
+//! Translates committed metadata records into events for the recorder.
 
 use chronicle::EventKind;
 use metadata::ConfigResource;
@@ -12,7 +12,7 @@ pub(crate) struct Note {
     pub at_ms: i64,
 }
 
-/// What has to be known of the image before a record is applied to it.
+/// Captures the state that [`after`] needs, before the record is applied to the image.
 pub(super) fn before(record: &MetadataRecord<'_>, image: &MetadataImage) -> Option<Partition> {
     match record {
         MetadataRecord::PartitionChange(r) => image.partition(r.topic_id, r.partition_id).cloned(),
@@ -20,8 +20,8 @@ pub(super) fn before(record: &MetadataRecord<'_>, image: &MetadataImage) -> Opti
     }
 }
 
-/// What is worth remembering once the record is applied; `before` is what it changed. A topic that goes is asked for by its
-/// name while it is still there.
+/// Returns the event for a record that has been applied; `before` is the previous state. Topic deletions use
+/// [`removed`], which runs while the image still has the topic's name.
 pub(super) fn after(
     record: &MetadataRecord<'_>,
     before: Option<Partition>,
@@ -53,7 +53,7 @@ pub(super) fn after(
                 ConfigResource::BROKER => (String::new(), name),
                 _ => return None,
             };
-            // Settings of brokers may be passwords; those of topics are none.
+            // Broker settings may be passwords, so only the values of topic settings are recorded.
             let value = r.value.as_deref().filter(|_| !topic.is_empty()).unwrap_or_default().to_owned();
             Some(EventKind::ConfigChanged {
                 topic,

@@ -1,4 +1,4 @@
-//! What the quorum wants done by the node.
+//! The actions and events that the quorum hands to the node.
 
 use protocol::wire::EncodeError;
 use raft::RequestToken;
@@ -9,7 +9,7 @@ use crate::gateway::ReplyTo;
 use crate::links::{Contact, Outgoing, Peer};
 
 pub(crate) enum Outcome {
-    /// An answer, header and body.
+    /// An encoded response with its header.
     Respond(ReplyTo, Result<Vec<u8>, EncodeError>),
     Ask {
         peer: Peer,
@@ -17,15 +17,15 @@ pub(crate) enum Outcome {
         token: RequestToken,
         timeout_ms: i64,
     },
-    /// The link to this peer hangs.
+    /// The connection to this peer is stalled.
     GiveUp(Peer),
-    /// What listens there answers, and nothing comes of it.
+    /// The peer responds, but belongs to another cluster or denies authorization.
     Useless(Peer, Contact),
-    /// Its end comes back to the quorum.
+    /// The node reports the result to `MetadataQuorum::flushed`.
     Flush(FlushOf, FlushWork),
-    /// There is something to be replayed.
+    /// Newly committed records are ready for replay.
     Committed,
-    /// The quorum has a leader, another one, or none.
+    /// The quorum has gained, changed or lost its leader.
     LeaderChanged {
         leader: Option<i32>,
         epoch: i32,
@@ -33,13 +33,13 @@ pub(crate) enum Outcome {
     },
     /// A committed record has changed the cluster.
     Noted(Note),
-    /// This voter wants another leader: the one of this epoch refuses connections, or was not heard of in time.
+    /// This voter wants a new leader, because the current one refuses connections or has timed out.
     LeaderLost {
         leader: i32,
         epoch: i32,
         is_refused: bool,
     },
     ShutDown,
-    /// The node cannot go on.
+    /// The node must stop.
     Fail(String),
 }

@@ -1,4 +1,4 @@
-//! What is committed goes into the image, and the image into snapshots, so that the log before them can go (KIP-630).
+//! Applies committed records to the image, and writes snapshots so that the log before them can be deleted (KIP-630).
 
 use metadata::config::NodeConfig;
 use metadata::{MetadataDelta, MetadataImage};
@@ -9,21 +9,21 @@ use raft::{CommittedRead, FrozenSnapshot, OffsetAndEpoch};
 use super::notes::{self, Note};
 use super::{FlushOf, MetadataQuorum, Outcome};
 
-/// Committed records taken per read; a node that starts reads many times.
+/// The most bytes of committed records in one read. A starting node reads many times.
 const REPLAY_BYTES_MAX: usize = 1 << 20;
 
 /// How far this node has replayed the metadata log.
 #[derive(Debug)]
 pub(super) struct Replay {
-    /// `None` before anything, also a snapshot, was read.
+    /// This is `None` until the first batch or snapshot has been read.
     position: Option<i64>,
-    /// Everything below is in the image.
+    /// All records below this offset are in the image.
     pub next: i64,
     epoch: i32,
     timestamp: i64,
-    /// Records of a metadata transaction (KIP-868) that has not ended; they do not show before.
+    /// The records of an open metadata transaction (KIP-868). They are applied when it ends.
     transaction: Option<Vec<(i64, Vec<u8>)>>,
-    /// From `bootstrap.checkpoint`: what the first controller of a new cluster writes.
+    /// The records of `bootstrap.checkpoint`, which the first controller of a new cluster writes.
     pub bootstrap: Vec<Vec<u8>>,
     bytes_since_snapshot: u64,
     snapshot_due_ms: i64,
@@ -52,16 +52,16 @@ impl Replay {
     }
 }
 
-/// Where committed records go.
+/// The destination of committed records.
 struct Target<'a> {
     image: &'a mut MetadataImage,
     delta: &'a mut MetadataDelta,
-    /// What the records have changed, for the recorder. A snapshot does not tell.
+    /// The events for the recorder. A snapshot produces none.
     notes: Vec<Note>,
 }
 
 impl MetadataQuorum {
-    /// Applies what is committed and not yet in the image. An error ends the node.
+    /// Applies the committed records that are not in the image yet. An error stops the node.
     pub fn replay(&mut self, image: &mut MetadataImage, delta: &mut MetadataDelta) -> Result<(), String> {
         let mut target = Target { image, delta, notes: Vec::new() };
         let replayed = self.replay_into(&mut target);
@@ -84,9 +84,9 @@ impl MetadataQuorum {
         }
     }
 
-    /// Writes a snapshot if enough has been replayed since the last, or if it is old.
+    /// Writes a snapshot if enough bytes have been replayed since the last one, or if that one is too old.
     pub fn maybe_snapshot(&mut self, image: &MetadataImage, config: &NodeConfig, now: Now) {
-        // 0 turns snapshots by age off.
+        // An interval of 0 disables time-based snapshots.
         let interval_ms = match config.metadata_log_max_snapshot_interval_ms {
             0 => i64::MAX,
             interval_ms => interval_ms,
@@ -157,7 +157,7 @@ impl Replay {
         Ok(())
     }
 
-    /// `place`: its offset, and when it was written, unless it is of a snapshot.
+    /// `place` is the record's offset and append time, or `None` for a snapshot record.
     fn record(&mut self, bytes: &[u8], place: Option<(i64, i64)>, target: &mut Target<'_>) -> Result<(), String> {
         let record = decode(bytes)?;
         match (&record, &mut self.transaction) {

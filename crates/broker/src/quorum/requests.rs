@@ -1,4 +1,4 @@
-//! What the quorum asks of other nodes, and what they ask of it.
+//! Outgoing and incoming requests of the metadata quorum.
 
 use protocol::api::ApiKey;
 use protocol::codec::Message;
@@ -13,7 +13,7 @@ use crate::gateway::ReplyTo;
 use crate::links::{Contact, Failure, Outgoing, Peer, Purpose};
 
 impl MetadataQuorum {
-    /// What is to be done now; more may come of doing it.
+    /// Takes the pending actions. Carrying them out may produce more.
     pub fn take_outcomes(&mut self, now: Now) -> Vec<Outcome> {
         for effect in self.raft.take_effects(now) {
             self.carry_out(effect, now);
@@ -64,7 +64,7 @@ impl MetadataQuorum {
         let peer = peer(self.raft.config(), &endpoint);
         self.requests.insert(token, endpoint);
         let request = match request {
-            // Voters before Apache Kafka 4.0 know no PreVote; the quorum is told, and goes on without.
+            // Voters before Apache Kafka 4.0 do not support PreVote. Raft gets that failure and continues without it.
             Request::Vote(m) if is_pre_vote(&m) => {
                 Outgoing::within((vote_request::PartitionData::PRE_VOTE_SINCE, i16::MAX), m)
             }
@@ -74,12 +74,13 @@ impl MetadataQuorum {
             Request::Fetch(m) => Outgoing::new(m),
             Request::FetchSnapshot(m) => Outgoing::new(m),
             Request::UpdateRaftVoter(m) => Outgoing::new(m),
-            // A new voter commits its own record: an answer that waits for that would hold up its fetches.
+            // A new voter helps to commit its own record, so a response that waited for the commit would block its
+            // fetches.
             Request::AddRaftVoter(m) => Outgoing::within((AddRaftVoterRequest::ACK_WHEN_COMMITTED_SINCE, i16::MAX), m),
             Request::RemoveRaftVoter(m) => Outgoing::new(m),
             Request::ApiVersions(m) => Outgoing::new(m),
         };
-        // The quorum itself gives up first, and says so.
+        // Raft's own timeout expires first and produces `GiveUp`.
         let timeout_ms = 2 * self.raft.config().request_timeout_ms + i64::from(self.raft.config().fetch_max_wait_ms);
         Outcome::Ask { peer, request, token, timeout_ms }
     }
@@ -119,7 +120,7 @@ impl MetadataQuorum {
         self.raft.on_response(token, Err(failure), now);
     }
 
-    // Requests of other replicas. `listener` is the name of the one that they came by.
+    // Requests from other replicas. `listener` names the listener that received the request.
 
     pub fn answer<A: Message>(
         &mut self,

@@ -1,8 +1,8 @@
-//! A ring of encoded events: the oldest make room for the newest.
+//! A ring buffer of encoded events. New events evict the oldest.
 
 use std::collections::VecDeque;
 
-/// Invariant: `bytes` is the sum of the lengths, and no more than the most.
+/// Invariant: `bytes` is the sum of the events' lengths and at most `bytes_max`.
 pub(super) struct Lane {
     events: VecDeque<Box<[u8]>>,
     bytes: usize,

@@ -1,13 +1,12 @@
-//! The flight recorder: what this node remembers of what happened to the cluster and to itself, for `zwirn why`.
+//! The flight recorder: this node's history of cluster and local events, for `zwirn why`.
 //!
-//! The rooms and the controller tell it, by their outcomes, of what is rare and explains something; no request and no
-//! record is told. It is bounded, and what happens to thousands of partitions at once does not drive out what happened to
-//! their brokers.
+//! The components and the controller report rare, significant events through their outcomes. Individual requests and
+//! records are never recorded. The history is bounded, and partition events have their own lane, so that thousands of
+//! them cannot evict the events of their brokers.
 //!
-//! It outlives the process in a file of its own, [`FILE`], beside `meta.properties` in the directory of the metadata log: the
-//! one directory that every node has and without which none starts. Apache Kafka looks for directories there and for files
-//! that it knows by name, and leaves it alone. A worker writes it, after something has happened; without it nothing is
-//! missing but the past.
+//! The history survives restarts in [`FILE`], next to `meta.properties` in the metadata log directory, which every node
+//! needs in order to start. Apache Kafka ignores the file, because it reads only subdirectories and known file names
+//! there. A worker writes the file after new events. Deleting it loses only the history.
 
 mod lane;
 
@@ -21,26 +20,26 @@ use storage::{Disk, DiskRef, FlushWork, OpenMode};
 use lane::Lane;
 
 pub(crate) const FILE: &str = "zwirn-events";
-/// Of each lane, encoded.
+/// The limit on each lane's encoded size.
 const LANE_BYTES_MAX: usize = 512 << 10;
-/// Whatever lies there under our name, so much of it is looked at.
+/// At most this much of the file is read, whatever it contains.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// Between two writes of the file.
+/// The minimum time between two writes of the file.
 const WRITE_MS: i64 = 1_000;
-/// The same while the disk refuses it.
+/// The retry interval after a failed write.
 const WRITE_AGAIN_MS: i64 = 30_000;
-/// A node that gets its turn so much later than it asked for has stood still.
+/// A turn that starts this much later than scheduled counts as a stall of the process.
 const LATE_MS: i64 = 1_000;
-/// Other flushes share the disk; what takes longer is worth a word.
+/// A flush that takes this long is recorded. The threshold allows for other flushes on the same disk.
 const SLOW_DISK_MS: i64 = 1_000;
-/// Between two words about it, unless it gets worse.
+/// The minimum time between two slow-disk events, unless the disk gets slower.
 const SLOW_AGAIN_MS: i64 = 30_000;
 
-/// A process that is started anew is refused until the session of its last one has ended (`broker.session.timeout.ms`). After so
-/// long it is another one.
+/// A restarted broker is refused until its previous session expires (`broker.session.timeout.ms`). A conflict that
+/// lasts this long must come from a second process.
 const RIVAL_MS: i64 = 12_000;
 
-/// Who wants to be a broker that there is.
+/// A process that tries to register with the id of a live broker.
 struct Rival {
     broker: i32,
     since_ms: i64,
@@ -48,25 +47,25 @@ struct Rival {
     is_told: bool,
 }
 
-/// Invariants: the numbers of events grow from lane to lane and from life to life; their own times do not go back; a
-/// committed change is here once, however often its record is replayed.
+/// Invariants: sequence numbers increase across lanes and restarts; the times of local events never decrease; a
+/// committed change is recorded once, however often its record is replayed.
 pub(crate) struct Recorder {
     disk: DiskRef,
     path: PathBuf,
-    /// What happened to partitions.
+    /// The events that concern partitions.
     partitions: Lane,
     others: Lane,
     seq_next: i64,
     at_ms: i64,
-    /// Committed changes up to here are known.
+    /// The offset of the last recorded committed change.
     committed: i64,
     is_dirty: bool,
     is_writing: bool,
     write_ms: i64,
     turned_ms: i64,
-    /// When a slow disk was last told of, and how slow it was.
+    /// The time and the duration of the last recorded slow flush.
     slow_disk: Option<(i64, i64)>,
-    /// Of the quorum, until there is a leader again.
+    /// The quorum leader that was lost, until there is a new one.
     lost_leader: Option<i32>,
     rival: Option<Rival>,
 }
@@ -94,7 +93,7 @@ impl Recorder {
             recorder.seq_next = recorder.seq_next.max(event.seq.saturating_add(1));
             match event.kind.is_committed() {
                 true => recorder.committed = recorder.committed.max(event.offset),
-                // A clock that was ahead, or a damaged file: the past is no reason to speak of the future.
+                // A fast clock or a damaged file must not move new events into the future.
                 false => recorder.at_ms = recorder.at_ms.max(event.at_ms.min(now.wall_ms)),
             }
             recorder.lane(&event.kind).push(event.to_bytes());
@@ -118,7 +117,7 @@ impl Recorder {
         self.lane(&event.kind).push(bytes);
     }
 
-    /// Something that this node has seen or done; `applied` is the last metadata record that it knew.
+    /// Records a local event. `applied` is the offset of the last applied metadata record.
     pub fn record(&mut self, what: EventKind, applied: i64, now: Now) {
         if self.is_repetition(&what, now) {
             return;
@@ -127,7 +126,7 @@ impl Recorder {
         self.push(self.at_ms, applied, what);
     }
 
-    /// What goes on and on is told once: a disk that is slow, a leader that stays away.
+    /// Suppresses repeats of an ongoing condition, such as a slow disk or a missing leader.
     fn is_repetition(&mut self, what: &EventKind, now: Now) -> bool {
         match what {
             EventKind::SlowDisk { ms, .. } => {
@@ -158,7 +157,7 @@ impl Recorder {
         }
     }
 
-    /// A record of the metadata log has changed the cluster, at the time of the controller that wrote it.
+    /// Records a committed metadata change, with the timestamp of the controller that wrote it.
     pub fn committed(&mut self, what: EventKind, offset: i64, at_ms: i64) {
         if offset > self.committed {
             self.committed = offset;
@@ -166,25 +165,25 @@ impl Recorder {
         }
     }
 
-    /// Whether the last turn is so long ago that this one may be late.
+    /// Returns whether enough time has passed since the last turn that this one may be late.
     pub fn is_late(&self, now: Now) -> bool {
         now.mono_ms - self.turned_ms >= LATE_MS
     }
 
-    /// A turn begins; one that is late was due at that time.
+    /// Starts a turn that was due at `due_ms`, and returns a stall event if it is late.
     pub fn on_turn(&mut self, due_ms: i64, now: Now) -> Option<EventKind> {
         let before_ms = std::mem::replace(&mut self.turned_ms, now.mono_ms);
         let ms = now.mono_ms - due_ms.max(before_ms);
         (ms >= LATE_MS).then_some(EventKind::StoodStill { ms })
     }
 
-    /// Whether a flush took long, if it did. While this process stands still the disk is innocent.
+    /// Returns the duration of a slow flush. Time during which this process was stalled is not blamed on the disk.
     pub fn slowness(&self, began_ms: i64, now: Now) -> Option<i64> {
         let ms = now.mono_ms - began_ms;
         (ms >= SLOW_DISK_MS && !self.is_late(now)).then_some(ms)
     }
 
-    /// Everything that is known, or what is not about other topics.
+    /// Encodes all events. With `topic`, it omits the partition events of other topics.
     pub fn events(&self, topic: Option<&str>) -> Vec<u8> {
         let is_wanted = |event: &&[u8]| match topic {
             None => true,
@@ -198,7 +197,7 @@ impl Recorder {
         chronicle::encode(self.others.iter().chain(self.partitions.iter().filter(is_wanted)))
     }
 
-    /// What a worker is to write, if something is new; [`Recorder::written`] follows.
+    /// Returns the write for a worker if there are new events. The caller reports its result to [`Recorder::written`].
     pub fn poll_write(&mut self, is_last: bool, now: Now) -> Option<FlushWork> {
         if !self.is_dirty || self.is_writing || (now.mono_ms < self.write_ms && !is_last) {
             return None;
@@ -226,7 +225,7 @@ impl Recorder {
     }
 }
 
-/// None where there is no file, or nothing that can be read.
+/// Returns no events if the file is missing or unreadable.
 fn read(disk: &dyn Disk, path: &Path) -> Vec<Event> {
     let bytes = || -> io::Result<Vec<u8>> {
         let file = disk.open(path, OpenMode::Read)?;

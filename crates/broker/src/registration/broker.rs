@@ -1,4 +1,4 @@
-//! This broker towards the controller: what [`super::lifecycle::Lifecycle`] decides is put into requests here, and their answers come back.
+//! Builds the broker requests that [`super::lifecycle::Lifecycle`] schedules, and handles the controller's responses.
 
 use metadata::controller::LogEndReport;
 use protocol::error::ErrorCode;
@@ -13,13 +13,13 @@ use crate::replicas::Replicas;
 use crate::world::World;
 
 impl Registration {
-    /// What [`super::lifecycle::Lifecycle::poll`] has said.
+    /// Sends the request that [`super::lifecycle::Lifecycle::poll`] has returned.
     pub fn ask_as_broker(&mut self, due: Due, replicas: &Replicas, world: &World<'_>) {
         let Some(lifecycle) = &self.broker else { return };
         let (op, request) = match due {
             Due::Register => (Request::RegisterBroker, Outgoing::new(self.registration_request(replicas, world))),
             Due::Heartbeat => {
-                // Before the first publication nothing is applied, however much is replayed.
+                // Before the first publication no offset counts as applied, however much has been replayed.
                 let applied = if replicas.is_published() { world.offset } else { -1 };
                 let mut request = lifecycle.heartbeat(applied, replicas.cordoned_dirs(world));
                 request.unknown_tags = LogEndReport::encode_all(replicas.leaderless_log_ends());
@@ -56,8 +56,8 @@ impl Registration {
         }
     }
 
-    /// A registration of before metadata.version 3.7-IV2 has no directories; this broker's is sent again with them. So is
-    /// one that was sent before this node knew of all listeners that it has.
+    /// Registers again if the registration lacks log directories, as it does below metadata.version 3.7-IV2, or if it
+    /// was sent before this node knew all its listeners.
     pub fn check_broker(&mut self, replicas: &Replicas, world: &World<'_>) {
         let Some(lifecycle) = &mut self.broker else { return };
         let own = world.image.brokers.get(&world.config.node_id);
@@ -82,7 +82,7 @@ impl Registration {
         }
         if let Some(lifecycle) = &mut self.broker {
             lifecycle.on_registered(response, world.now);
-            // A refusal gives no epoch, and takes none away.
+            // A rejection neither assigns nor revokes an epoch.
             if lifecycle.broker_epoch >= 0 {
                 replicas.note_registered(lifecycle.incarnation, lifecycle.broker_epoch);
             }
@@ -91,11 +91,12 @@ impl Registration {
         self.outcomes.push(Outcome::Registered);
     }
 
-    /// A broker with this node's id has an open session. It may be this one's predecessor, whose session a controller of
-    /// Apache Kafka keeps for `broker.session.timeout.ms`; after that there are two.
+    /// Handles an open session of another broker with this node's id. It may belong to the previous process, whose
+    /// session an Apache Kafka controller keeps for `broker.session.timeout.ms`. After that time, two brokers share the
+    /// id.
     ///
-    /// DIFFERS: Kafka's brokers also end after `initial.broker.registration.timeout.ms` if there is no controller; here
-    /// they wait for one.
+    /// DIFFERS: a Kafka broker exits after `initial.broker.registration.timeout.ms` if it cannot reach a controller.
+    /// Zwirn keeps waiting for one, and applies the timeout only if another broker has its `node.id`.
     fn look_at_rival(&mut self, world: &World<'_>) {
         let Some((for_ms, is_due)) = self.broker.as_mut().and_then(|lifecycle| lifecycle.kept_out(world.now)) else {
             return;
@@ -131,7 +132,7 @@ impl Registration {
         let before = lifecycle.state;
         lifecycle.on_heartbeat(response, now);
         if before != State::Running && lifecycle.state == State::Running {
-            // The words are those that scripts around Kafka wait for.
+            // Scripts written for Kafka wait for this exact text.
             tracing::info!(broker = lifecycle.node_id, "Transitioning from RECOVERY to RUNNING");
         }
     }

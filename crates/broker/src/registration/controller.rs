@@ -1,4 +1,4 @@
-//! A controller makes itself known to the active one (KIP-919), so that its features count and tools can find it.
+//! Registers this controller with the active one (KIP-919), so that its features count and tools can find it.
 
 use protocol::error::ErrorCode;
 use protocol::messages::{ControllerRegistrationRequest, ControllerRegistrationResponse};
@@ -28,7 +28,7 @@ impl ControllerRegistration {
 }
 
 impl Registration {
-    /// The image changed: are we in it as we are?
+    /// Schedules a registration if the image lacks this incarnation.
     pub fn check_controller(&mut self, world: &World<'_>) {
         let Some(registration) = &mut self.controller else { return };
         let known = world.image.controllers.get(&world.config.node_id);
@@ -72,7 +72,7 @@ impl Registration {
         self.on_controller_failure(world);
     }
 
-    /// The image says whether we are registered, not the answer; until it does, ask again.
+    /// Only the image confirms a registration, so the request is repeated until the image shows it.
     pub(super) fn on_controller_failure(&mut self, world: &World<'_>) {
         if let Some(registration) = &mut self.controller {
             registration.in_flight = false;

@@ -1,6 +1,6 @@
-//! This broker's standing with the active controller: registration, heartbeats, controlled shutdown (KIP-631).
+//! This broker's lifecycle: registration, heartbeats and controlled shutdown (KIP-631).
 //!
-//! Mirrors `BrokerLifecycleManager`. It decides what to ask and when; sending is the node's.
+//! This mirrors `BrokerLifecycleManager`. It decides which request is due, and the node sends it.
 
 use metadata::config::NodeConfig;
 use protocol::error::ErrorCode;
@@ -11,14 +11,14 @@ use protocol::wire::Uuid;
 use crate::links::Failure;
 pub use crate::world::State;
 
-/// After a failure, or while the controller has not caught up with our last news. Far below the heartbeat interval,
-/// so that a start, or a change of controllers, costs milliseconds.
+/// The retry delay after a failure, or while a state change is pending. It is far below the heartbeat interval, so that
+/// a start or a controller failover costs milliseconds.
 const RETRY_MS: i64 = 20;
-/// A registration refused because the session of a broker with our id is open is asked for again after this: soon for
-/// as long as it may be our predecessor's, then as often as Apache Kafka's brokers do.
+/// The retry delays after DUPLICATE_BROKER_REGISTRATION: short while the open session may be the previous process's,
+/// and then the same as in Apache Kafka.
 const DUPLICATE_RETRY_MS: i64 = 100;
 const RIVAL_RETRY_MS: i64 = 2_000;
-/// Between two reports of a broker with our id.
+/// The interval between two log lines about a duplicate broker id.
 const RIVAL_TELL_MS: i64 = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct Lifecycle {
     pub node_id: i32,
     pub incarnation: Uuid,
     pub state: State,
-    /// −1 until registered; the offset of our registration in the metadata log.
+    /// The offset of this broker's registration in the metadata log, or −1 until it is registered.
     pub broker_epoch: i64,
     /// When the controller last answered.
     pub heard_ms: i64,
@@ -40,12 +40,12 @@ pub struct Lifecycle {
     next_ms: i64,
     in_flight: bool,
     shutdown_wanted: bool,
-    /// What the cluster knows of this incarnation is no longer all there is to know.
+    /// The registration is out of date and must be sent again.
     refresh_wanted: bool,
     offline_dirs: Vec<Uuid>,
-    /// Others are to serve what is here.
+    /// This broker asks to be fenced, so that other brokers serve its partitions.
     wants_fence: bool,
-    /// Since when registrations have been refused because a broker with our id has an open session.
+    /// This is set while registrations are refused because a broker with the same id has an open session.
     rival: Option<Rival>,
 }
 
@@ -78,7 +78,7 @@ impl Lifecycle {
         if self.in_flight || self.state == State::Released { i64::MAX } else { self.next_ms }
     }
 
-    /// What is due now; the caller sends it and reports the end of it.
+    /// Returns the request that is due. The caller sends it and reports the result.
     pub fn poll(&mut self, now: Now) -> Option<Due> {
         if self.in_flight || now.mono_ms < self.next_ms || self.state == State::Released {
             return None;
@@ -86,7 +86,7 @@ impl Lifecycle {
         self.in_flight = true;
         match self.state {
             State::Registering if self.shutdown_wanted => {
-                // Never registered: nobody waits for us.
+                // The broker never registered, so it needs no controlled shutdown.
                 self.state = State::Released;
                 None
             }
@@ -96,31 +96,32 @@ impl Lifecycle {
         }
     }
 
-    /// News for the controller (metadata replayed up to our registration, a failed directory) or a new controller:
-    /// do not wait for the interval.
+    /// Sends the next request without waiting for the interval, for example after a directory failure or a controller
+    /// change.
     pub fn hurry(&mut self) {
         self.next_ms = i64::MIN;
     }
 
-    /// The connection to the controller closed between two requests: it must hear of us.
+    /// Schedules an early request after the idle connection to the controller has closed.
     pub fn on_lost(&mut self, now: Now) {
         self.next_ms = self.next_ms.min(now.mono_ms + RETRY_MS);
     }
 
-    /// Our own registration is in the image: the controller may let us in.
+    /// This broker's registration is in the image, so the controller can now unfence it.
     pub fn on_replayed(&mut self) {
         if self.state == State::Recovery {
             self.hurry();
         }
     }
 
-    /// The cluster's level came to where registrations say more: this one is sent again.
+    /// Registers again, for example because the new metadata.version has more fields in a registration.
     pub fn refresh(&mut self) {
         self.refresh_wanted = true;
         self.hurry();
     }
 
-    /// `cordoned` are the directories that take no new replicas, if that is known and can be told.
+    /// `cordoned` lists the directories that take no new replicas, if they are known and the metadata.version supports
+    /// them.
     pub fn heartbeat(&self, metadata_offset_applied: i64, cordoned: Option<Vec<Uuid>>) -> BrokerHeartbeatRequest {
         BrokerHeartbeatRequest {
             broker_id: self.node_id,
@@ -185,7 +186,7 @@ impl Lifecycle {
         }
     }
 
-    /// For how long a broker with our id has kept us out, and whether that is to be told now.
+    /// Returns how long a duplicate broker id has blocked the registration, and whether to log that now.
     pub fn kept_out(&mut self, now: Now) -> Option<(i64, bool)> {
         let rival = self.rival.as_mut()?;
         let is_due = now.mono_ms >= rival.tell_ms;
@@ -205,8 +206,8 @@ impl Lifecycle {
                 self.next_ms = now.mono_ms + RETRY_MS;
                 return;
             }
-            // DIFFERS: Kafka keeps sending heartbeats of an epoch that is gone until an operator restarts the broker;
-            // a new registration of the same incarnation is what that restart would do.
+            // DIFFERS: a Kafka broker whose registration is gone keeps sending heartbeats with the stale epoch until an
+            // operator restarts it. Zwirn registers again, which has the same effect as that restart.
             ErrorCode::StaleBrokerEpoch | ErrorCode::BrokerIdNotRegistered if !self.shutdown_wanted => {
                 tracing::warn!(
                     broker = self.node_id,

@@ -1,7 +1,8 @@
-//! How this node makes itself known to the active controller: as a broker, with heartbeats (`BrokerLifecycleManager`), and
-//! as a controller (`ControllerRegistrationManager`).
+//! Registers this node with the active controller: as a broker with heartbeats (`BrokerLifecycleManager`), and as a
+//! controller (`ControllerRegistrationManager`).
 //!
-//! [`Registration`] is given the cluster with each call ([`crate::world::World`]), and says what it wants done ([`Outcome`]).
+//! [`Registration`] receives the cluster state with each call ([`crate::world::World`]) and returns actions for the
+//! node ([`Outcome`]).
 
 mod broker;
 mod controller;
@@ -17,8 +18,8 @@ use crate::world::{BrokerState, State, World};
 use controller::ControllerRegistration;
 use lifecycle::Lifecycle;
 
-/// Builds the listeners and the supported features of a registration request. Brokers and controllers send the same fields in
-/// different message types.
+/// Builds the listeners and the supported features of a registration request. Brokers and controllers send the same
+/// fields in different message types.
 macro_rules! listeners_and_features {
     ($request:ident, $endpoints:expr) => {{
         use protocol::messages::$request::{Feature, Listener};
@@ -50,9 +51,9 @@ pub(crate) enum Request {
 
 pub(crate) enum Outcome {
     Send(Request, Outgoing),
-    /// This broker has its epoch; its registration may have been replayed before.
+    /// This broker has received its epoch. Its registration record may already have been replayed.
     Registered,
-    /// The node cannot go on.
+    /// The node must stop.
     Fail(String),
 }
 
@@ -60,7 +61,7 @@ pub(crate) struct Registration {
     cluster_id: String,
     broker: Option<Lifecycle>,
     controller: Option<ControllerRegistration>,
-    /// What is wanted of the node, for [`Registration::take_outcomes`].
+    /// The pending actions for [`Registration::take_outcomes`].
     outcomes: Vec<Outcome>,
 }
 
@@ -84,7 +85,7 @@ impl Registration {
         self.broker.as_mut()
     }
 
-    /// There is news for the controller, or a new controller.
+    /// Sends the next heartbeat at once, after a state change or a controller change.
     pub fn hurry(&mut self) {
         self.broker.iter_mut().for_each(Lifecycle::hurry);
     }

@@ -1,4 +1,4 @@
-//! Brings the replicas of this broker to what the image says.
+//! Applies the metadata image to this broker's replicas.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,7 +15,7 @@ use super::{Outcome, Replica, Replicas, Unclaimed, World, random_uuid};
 use crate::settings;
 
 impl Replicas {
-    /// Brings replicas to what the image says.
+    /// Creates, updates or removes the replicas of these partitions to match the image.
     pub(super) fn apply_partitions(&mut self, keys: impl IntoIterator<Item = PartitionKey>, world: &World<'_>) {
         for key in keys {
             let Some(topic) = world.image.topics.get(&key.0) else { continue };
@@ -25,7 +25,7 @@ impl Replicas {
             if !state.replicas.contains(&world.config.node_id) {
                 self.remove_replica(key, Deletion::Reassigned, world);
             } else if let Err(error) = self.apply_partition(key, &name, &state, world) {
-                // Without a log it cannot serve, whatever the reason; one that has its log goes with its directory.
+                // A replica without a log is offline, whatever the error. One with a log fails with its directory.
                 if !self.all.contains_key(&key) {
                     self.offline.replicas.insert(key);
                 }
@@ -34,7 +34,7 @@ impl Replicas {
         }
     }
 
-    /// Replicas that could not be opened for want of room may have it by now.
+    /// Retries the offline replicas. A log that could not be created on a full disk may fit now.
     pub(super) fn reopen_replicas(&mut self, world: &World<'_>) {
         if !self.offline.replicas.is_empty() {
             self.new.forget();
@@ -44,7 +44,7 @@ impl Replicas {
         }
     }
 
-    /// Deletions first, then what is there, as the image says it now.
+    /// Applies deletions first, and then the current state of each changed partition.
     pub fn apply_topics(&mut self, delta: &MetadataDelta, world: &World<'_>) {
         self.drop_quarantine_of_deleted_topics(delta, world);
         let deleted = delta.topics_deleted.iter().flat_map(|(id, topic)| topic.partitions.keys().map(|p| (*id, *p)));
@@ -55,7 +55,7 @@ impl Replicas {
         for key in gone {
             self.remove_replica(key, Deletion::TopicDeleted, world);
         }
-        // The first delta also has the deletions of long ago.
+        // The first delta also contains old deletions.
         let is_news = self.was_published;
         self.release_offline_logs(
             &|name| is_news && delta.topics_deleted.iter().any(|(_, topic)| topic.name == name),
@@ -97,7 +97,7 @@ impl Replicas {
             self.refill_if_replaced(key, state, world);
         }
         let local = world.config.node_id;
-        // With several directories the controller does not know which one was chosen.
+        // With several log directories, the controller does not know which one this broker chose.
         let dir = self.directory_to_tell(key).unwrap_or(Uuid::ZERO);
         if state.directory_of(local) != Some(dir) && world.image.metadata_version().has_directories() {
             self.assignments.want(key, dir);
@@ -141,7 +141,7 @@ impl Replicas {
         Ok(())
     }
 
-    /// Whether its log is there; if not, it is being made.
+    /// Returns whether the log is open. If it is not, a worker is creating it.
     fn open_replica(
         &mut self,
         key: PartitionKey,
@@ -172,7 +172,7 @@ impl Replicas {
         Ok(true)
     }
 
-    /// Mostly many partitions of a topic come one after the other.
+    /// Caches the last topic's configuration, because the partitions of a topic usually arrive together.
     fn config_of_new(&mut self, topic: &str, world: &World<'_>) -> TopicConfig {
         let last = &mut self.new.config;
         if last.as_ref().is_none_or(|(name, _)| name != topic) {
@@ -208,7 +208,7 @@ impl Replicas {
         self.delete_log(replica.partition.into_log(), reason, delay_ms, world);
     }
 
-    /// From here on nobody serves the replica; its log stays where it is.
+    /// Stops serving the replica and leaves its log on disk.
     pub(super) fn detach_replica(&mut self, key: PartitionKey) -> Option<Replica> {
         let replica = self.all.remove(&key)?;
         self.futures.forget(key);
@@ -226,7 +226,7 @@ impl Replicas {
         log.cancel_cleaning();
         self.forget_log(&log);
         self.on_quarantined(log.take_quarantined(), world);
-        // The next topic of this name must not inherit the log's lines in the checkpoints.
+        // A new topic with this name must not inherit the log's checkpoint entries.
         self.checkpoint.hurry(world.now);
         match disposal::delete_log(&*self.disk, log.dir(), reason, random_uuid(&mut self.rng)) {
             Ok(pending) => self.doomed.push((world.now.mono_ms + delay_ms, pending)),
@@ -248,7 +248,7 @@ impl Replicas {
         }
     }
 
-    /// `all`: this broker's own settings have changed, or everything may have.
+    /// `all` is set if this broker's own settings have changed, or if any setting may have.
     pub fn apply_configs(&mut self, delta: &MetadataDelta, all: bool, world: &World<'_>) {
         let named: BTreeSet<&str> = delta
             .configs
@@ -287,7 +287,7 @@ impl Replicas {
         }
     }
 
-    /// A broker came, went or moved: its partitions' leaders may change their ISR, and fetchers find it again.
+    /// Handles changed broker registrations: leaders re-evaluate the affected ISRs, and fetchers retry at once.
     pub fn apply_brokers(&mut self, delta: &MetadataDelta) {
         if delta.brokers.is_empty() && !delta.everything {
             return;
@@ -303,11 +303,11 @@ impl Replicas {
             .map(|(key, _)| *key)
             .collect();
         self.isr_candidates.extend(keys);
-        // A broker that no longer serves does not hold up the deletion of records.
+        // An inactive broker no longer delays DeleteRecords requests.
         self.touched.extend(self.deletes.keys());
     }
 
-    /// Replicas that the metadata do not know in the directory that they are in, once directories are spoken of at all.
+    /// Queues an assignment for each replica that the metadata places in the wrong log directory.
     pub fn find_unassigned(&mut self, world: &World<'_>) {
         if !world.image.metadata_version().has_directories() {
             return;

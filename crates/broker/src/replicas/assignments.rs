@@ -1,5 +1,5 @@
-//! KIP-858: the controller is told in which directory a replica is, where it does not know or knows it otherwise
-//! (`AssignmentsManager`). Asked again until it agrees.
+//! Reports each replica's log directory to the controller if the metadata names another one or none (KIP-858,
+//! `AssignmentsManager`). An assignment is retried until the controller accepts it.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ const UNTOLD_MS: i64 = 1_000;
 const BACKOFF_MIN_MS: i64 = 100;
 const BACKOFF_MAX_MS: i64 = 10_000;
 
-/// Invariant: at most one request is under way.
+/// Invariant: at most one request is in flight.
 #[derive(Default)]
 pub(crate) struct Assignments {
     wanted: BTreeMap<PartitionKey, Uuid>,
@@ -45,7 +45,7 @@ impl Assignments {
 }
 
 impl Replicas {
-    /// Whether there was something to ask.
+    /// Returns whether a request was sent.
     pub(super) fn poll_assignments(&mut self, world: &World<'_>) -> bool {
         if world.now.mono_ms < self.assignments.next_deadline() {
             return false;
@@ -60,7 +60,7 @@ impl Replicas {
         if asked.is_empty() {
             return false;
         }
-        // A controller that was told of no directories takes none.
+        // The controller rejects assignments from a broker that registered without directories.
         if image.brokers.get(&local).is_none_or(|own| own.log_dirs.is_empty()) {
             self.assignments.retry_ms = world.now.mono_ms + UNTOLD_MS;
             return false;
@@ -99,7 +99,7 @@ impl Replicas {
         let mut refused = 0;
         for (key, dir) in asked {
             match answers.get(&(*key, *dir)) {
-                // It may have to be somewhere else by now.
+                // The replica may have been assigned to another directory since the request was sent.
                 Some(0) if self.assignments.wanted.get(key) == Some(dir) => drop(self.assignments.wanted.remove(key)),
                 Some(0) => {}
                 Some(_) | None => refused += 1,

@@ -1,4 +1,4 @@
-//! What is noted of all logs of a directory, for the next start.
+//! Writes each log directory's offset checkpoint files, which the next start reads.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,8 +9,8 @@ use storage::{Checkpoints, FlushWork, Log};
 use super::{FlushOf, Replicas, World};
 
 impl Replicas {
-    /// All logs of a directory, with the names and high watermarks of their partitions. Before the metadata are replayed
-    /// nobody has claimed any.
+    /// Returns all logs of a directory with their partition names and high watermarks. This includes unclaimed logs,
+    /// because no log is claimed before the metadata is replayed.
     fn logs_in(&self, dir: usize) -> impl Iterator<Item = ((String, i32), &Log, i64)> {
         let claimed = self.all.iter().filter_map(move |(key, replica)| {
             let name = (replica.partition.topic.clone(), key.1);
@@ -28,7 +28,7 @@ impl Replicas {
             out.high_watermarks.insert(name.clone(), high_watermark.min(log.end_offset()));
             out.recovery_points.insert(name.clone(), log.recovery_point());
             out.cleaned.extend(log.cleaned_upto().map(|offset| (name.clone(), offset)));
-            // As Kafka: only where it is not what the first file's name says anyway.
+            // Like Kafka, this records the log start only if it is above the first segment's base offset.
             if log.log_start_offset() > log.first_segment_base() {
                 out.log_starts.insert(name, log.log_start_offset());
             }
@@ -40,7 +40,7 @@ impl Replicas {
         out
     }
 
-    /// Files of a directory that say something new.
+    /// Returns the directory's checkpoint files whose content has changed.
     fn changed_checkpoints(&mut self, index: usize, offsets: &Checkpoints) -> Vec<(PathBuf, Vec<u8>)> {
         let mut changed = Vec::new();
         for (path, content) in self.log_dirs[index].checkpoints(offsets) {
@@ -52,7 +52,7 @@ impl Replicas {
         changed
     }
 
-    /// Off this thread: an fsync of a small file takes as long as a thousand appends.
+    /// A worker writes the files, because an fsync of a small file takes as long as a thousand appends.
     pub(super) fn write_checkpoints(&mut self) {
         for index in 0..self.log_dirs.len() {
             if !self.is_online(index) || self.checkpointing.contains(&index) {
@@ -71,7 +71,7 @@ impl Replicas {
         self.checkpointing.remove(&index);
         let Err(error) = result else { return };
         let dir = self.log_dirs[index].path.clone();
-        // Not known to be there: the next round writes them again.
+        // The files may not be on disk, so the next round writes them again.
         self.written.retain(|path, _| path.parent() != Some(&dir));
         let why = format!("{}: checkpoints cannot be written: {error}", dir.display());
         match is_full(&error) {
@@ -81,7 +81,7 @@ impl Replicas {
         }
     }
 
-    /// What holds of a directory once its logs are closed.
+    /// Builds the checkpoints that are valid once the directory's logs are closed.
     pub(super) fn last_checkpoints(&mut self, index: usize) -> FlushWork {
         let mut offsets = self.checkpoints(index);
         offsets.recovery_points.extend(self.logs_in(index).map(|(name, log, _)| (name, log.end_offset())));

@@ -1,5 +1,5 @@
-//! Which log is compacted next, and what comes of it (`LogCleaner`, `LogCleanerManager`). The work itself is an effect;
-//! only new segments are put in their places here.
+//! Chooses the next log to compact and handles the result (`LogCleaner`, `LogCleanerManager`). A worker does the
+//! compaction; this module only swaps in the new segments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,8 +13,8 @@ use super::{Outcome, Replicas, Task, World};
 use crate::effect::Job;
 use crate::status::CleanerStatus;
 
-/// Longest rest of a log whose passes fail; the first lasts as long as the cleaner's own pauses, each next one twice
-/// as long.
+/// The longest backoff for a log whose compaction fails. It starts at the cleaner's own backoff and doubles with each
+/// failure.
 const REST_MS_MAX: i64 = 600_000;
 const REST_MS_MIN: i64 = 1_000;
 
@@ -32,7 +32,7 @@ struct Running {
     begun_ms: i64,
 }
 
-/// Invariant: a partition has at most one pass under way.
+/// Invariant: a partition has at most one pass in progress.
 pub(crate) struct Cleaner {
     running: BTreeMap<CleanId, Running>,
     resting: BTreeMap<PartitionKey, Resting>,
@@ -57,7 +57,7 @@ impl Cleaner {
         }
     }
 
-    /// Passes under way go on as they were begun.
+    /// Passes in progress keep their settings.
     pub fn on_config(&mut self, config: &NodeConfig) {
         if self.threads > 0 {
             self.threads = config.log_cleaner_threads.max(1) as usize;
@@ -71,8 +71,8 @@ impl Cleaner {
         if self.running.len() < self.threads { self.due_ms } else { i64::MAX }
     }
 
-    // DIFFERS: a partition on which Kafka's cleaner has failed is left alone until the broker starts again, and grows
-    // meanwhile (KAFKA-19895). Here it is tried again, less and less often.
+    // DIFFERS: after Kafka's log cleaner fails on a partition, it skips that partition until the broker restarts, and
+    // the log keeps growing (KAFKA-19895). Zwirn retries the compaction with exponential backoff.
     fn rest(&mut self, key: PartitionKey, now: Now) -> i64 {
         let failures = self.resting.get(&key).map_or(0, |resting| resting.failures) + 1;
         let rest_ms = self.backoff_ms.max(REST_MS_MIN).saturating_mul(1 << (failures - 1).min(16)).min(REST_MS_MAX);
@@ -88,7 +88,7 @@ impl Cleaner {
 }
 
 impl Replicas {
-    /// Begins passes while there are logs that need one and threads that are free.
+    /// Starts passes while a log needs one and a cleaner thread is free.
     pub(super) fn poll_cleaner(&mut self, world: &World<'_>) {
         if world.now.mono_ms < self.cleaner.next_deadline() {
             return;
@@ -181,14 +181,14 @@ impl Replicas {
                 if let Some(replica) = self.all.get_mut(&key) {
                     replica.partition.log_mut().cancel_cleaning();
                 }
-                // What the system says of the disk; damaged records and the like leave the directory as it is.
+                // Only operating system errors count as storage failures. Corrupt records leave the directory online.
                 if error.raw_os_error().is_some() || error.kind() == io::ErrorKind::NotFound {
                     self.storage_failed(StorageError { path: work.dir().to_owned(), error }, world);
                 }
             }
         }
         self.cleaner.running.remove(&id);
-        // There may be more to do at once.
+        // Another log may already need a pass.
         self.cleaner.due_ms = world.now.mono_ms;
     }
 

@@ -1,4 +1,4 @@
-//! The end: workers close the logs, and each directory gets the mark of a clean stop.
+//! Shutdown: workers close the logs, and each directory gets a clean shutdown marker.
 
 use std::io;
 
@@ -6,18 +6,18 @@ use storage::{FlushWork, Log};
 
 use super::{FlushOf, Replicas, World};
 
-/// Logs that one worker closes before another looks for work: few, as a log may have much to write.
+/// The number of logs in one job. It is small, because a log may have a lot to flush.
 const LOGS_PER_WORKER: usize = 8;
 
 impl Replicas {
-    /// From here on nobody is served, and nothing is written to a replica any more.
+    /// Stops serving requests and writing to replicas.
     pub fn end_service(&mut self) {
         self.fail_waits();
         self.fetchers.clear();
         self.is_published = false;
     }
 
-    /// Hands all logs to workers. Returns the checkpoints that hold once they are closed.
+    /// Hands all logs to workers. Returns the checkpoints to write once the logs are closed.
     pub fn close_logs(&mut self, world: &World<'_>) -> Vec<(usize, FlushWork)> {
         let dirs: Vec<usize> = self.online_dirs(world.config).collect();
         let checkpoints = dirs.iter().map(|dir| (*dir, self.last_checkpoints(*dir))).collect();

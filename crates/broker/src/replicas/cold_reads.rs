@@ -1,4 +1,5 @@
-//! Requests and upkeep that need what is not in memory: a worker reads it first, so that nothing else waits for the disk.
+//! Reads of data that is not in memory. A worker loads the data first, so that only the request or background task that
+//! needs it waits for the disk.
 
 use std::io;
 
@@ -13,18 +14,18 @@ use crate::gateway::{Context, ReplyTo};
 pub(crate) enum Continuation {
     /// With this id among the fetches that wait.
     Fetch(u64),
-    /// Of these logs.
+    /// Retention of these logs.
     Retention(Vec<PartitionKey>),
     /// A client waits for a page of a quarantine entry.
     Quarantine(ReplyTo),
     Other(Reader),
 }
 
-/// Who reads a log from outside of the replicas.
+/// A reader outside this component.
 pub(crate) enum Reader {
-    /// Times are looked up in two steps: first the time indexes, then what they point at.
+    /// A timestamp lookup takes two steps: it reads the time indexes, and then the batches that they point to.
     Offsets { cx: Context, body: Vec<u8>, step: u8 },
-    /// The coordinator of this partition of an internal topic loads.
+    /// A coordinator is loading this partition of an internal topic.
     Shard(PartitionKey),
 }
 
@@ -34,7 +35,7 @@ impl Replicas {
         self.read_first(reads, Continuation::Other(reader));
     }
 
-    /// Goes on with `then` when everything has been read.
+    /// Resumes `then` when all reads have completed.
     pub(super) fn read_first(&mut self, reads: Vec<ColdRead>, then: Continuation) {
         self.begin_read(ReadWork::Warm(reads), then);
     }

@@ -1,4 +1,4 @@
-//! What others are told of this broker's log directories: the controller, and who asks what lies where.
+//! Describes this broker's log directories for its registration, its heartbeats and DescribeLogDirs.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,23 +15,23 @@ use super::{Replicas, World};
 
 pub(crate) struct RegisteredDirs {
     pub ids: Vec<Uuid>,
-    /// −1 if something may have been lost since this broker was last registered.
+    /// The previous broker epoch, or −1 if data may have been lost since that registration.
     pub intact_broker_epoch: i64,
-    /// Of processes that have asked for an epoch, and perhaps never heard of it: nothing was lost since.
+    /// The incarnations that requested an epoch and may have missed the response. No data was lost since they ran.
     pub incarnations: Vec<u8>,
 }
 
 impl Replicas {
     pub fn registered_dirs(&self, world: &World<'_>) -> RegisteredDirs {
         let dirs = self.online_dirs(world.config).map(|index| &self.log_dirs[index]);
-        // KIP-966: the last epoch, the same in all directories, proves that nothing was lost.
-        // DIFFERS: Kafka knows it only after a clean stop. Here a process that was killed on a machine that stayed up
-        // has lost nothing either, and its replicas stay eligible; else a cluster whose brokers are all killed would
-        // have to choose its leaders blindly.
+        // KIP-966: if all directories record the same last epoch, no data was lost.
+        // DIFFERS: a Kafka broker reports its previous broker epoch only after a clean shutdown. Zwirn also reports it
+        // if the process was killed and the machine stayed up, because no data was lost, so its replicas stay eligible.
+        // Otherwise a cluster whose brokers were all killed could not know which replicas are safe to elect.
         let epochs = || dirs.clone().map(LogDir::intact_broker_epoch);
         let first = epochs().next().unwrap_or(-1);
-        // A registration whose answer never came leaves an epoch that nobody has noted: the controller may know one of
-        // the incarnations that have asked.
+        // If a registration response was lost, no directory records that epoch. The controller may still recognize the
+        // incarnation that sent the request.
         let mut incarnations = dirs.clone().next().map(|dir| dir.intact_incarnations().to_vec()).unwrap_or_default();
         incarnations.retain(|incarnation| dirs.clone().all(|dir| dir.intact_incarnations().contains(incarnation)));
         let mut ids: Vec<Uuid> = dirs.clone().map(|dir| dir.id).collect();
@@ -43,15 +43,15 @@ impl Replicas {
         }
     }
 
-    /// KIP-1066. Before the first publication nobody knows what was set, and before metadata.version 4.3-IV0 nobody
-    /// wants to hear of it.
+    /// Returns the cordoned directories (KIP-1066). The result is `None` before the first metadata publication, when
+    /// the setting is unknown, and below metadata.version 4.3-IV0.
     pub fn cordoned_dirs(&self, world: &World<'_>) -> Option<Vec<Uuid>> {
         let is_told = self.is_published && world.image.metadata_version().has_cordoned_directories();
         let dirs = self.online_dirs(world.config).map(|index| &self.log_dirs[index]);
         is_told.then(|| dirs.filter(|dir| world.config.is_cordoned(&dir.path)).map(|dir| dir.id).collect())
     }
 
-    /// Without the note a crash counts as one that may have lost something.
+    /// Records the broker epoch in each directory. If that fails, the next start treats a crash as possible data loss.
     pub fn note_registered(&mut self, incarnation: Uuid, broker_epoch: i64) {
         let failed = &self.offline.failed;
         let online = self.log_dirs.iter_mut().enumerate().filter(|(index, _)| !failed.contains(index));
@@ -62,7 +62,7 @@ impl Replicas {
         }
     }
 
-    /// What lies in each directory, of the partitions that are `wanted`, and how full it is.
+    /// Returns each directory's disk usage and its replicas of the `wanted` partitions.
     pub fn describe_dirs(
         &self,
         wanted: &dyn Fn(&str, i32) -> bool,
@@ -86,8 +86,8 @@ impl Replicas {
                 if !wanted(&partition.topic, key.1) {
                     continue;
                 }
-                // A replica's lag is how far its log is behind what it knows to be committed, a copy's how much of its
-                // original it lacks.
+                // A replica's lag is measured against its high watermark, and a future replica's against the current
+                // log's end.
                 let lag = match copy {
                     Some(copy) => partition.log().end_offset() - copy.end_offset(),
                     None => (partition.high_watermark() - log.end_offset()).max(0),

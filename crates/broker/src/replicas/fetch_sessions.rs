@@ -1,4 +1,4 @@
-//! Incremental fetch sessions (KIP-227): what a reader asks for, request by request.
+//! Incremental fetch sessions (KIP-227): applies each Fetch request to its session.
 
 use protocol::error::ErrorCode;
 use protocol::messages::FetchRequest;
@@ -9,7 +9,7 @@ use replication::{FetchSession, Isolation, PartitionKey, ReadRequest, Reader, Se
 use super::purgatory::FetchSource;
 use super::{Outcome, Replicas, World};
 
-/// A partition as a request names it; the name is given only where topics go by names.
+/// A partition in a request. `name` is set only in versions that identify topics by name.
 struct Named<'r> {
     id: Option<Uuid>,
     name: Option<&'r str>,
@@ -17,7 +17,7 @@ struct Named<'r> {
 }
 
 impl Replicas {
-    /// Rule 24: which session the request means, brought up to date with what it says.
+    /// Rule 24: finds or creates the request's session and applies the request to it.
     pub fn fetch_source(
         &mut self,
         request: &FetchRequest<'_>,
@@ -31,7 +31,7 @@ impl Replicas {
         if request.session_epoch > 0 {
             self.sessions.resume(id, request.session_epoch, by_id, world.now)?;
             if let Some(waiting) = self.fetches.of_session(id).and_then(|wait| self.fetches.remove(wait)) {
-                // It came by another connection, and its reader has gone on without it.
+                // The waiting fetch arrived on another connection, and its client has abandoned it.
                 self.outcomes.push(Outcome::FetchRefused(waiting, ErrorCode::InvalidFetchSessionEpoch));
             }
             for topic in &request.forgotten_topics_data {
@@ -44,7 +44,7 @@ impl Replicas {
                 self.put_in_session(id, asked, entry);
             }
             if self.sessions.get_mut(id).is_some_and(|session| session.is_empty()) {
-                // Kafka ends a session that has nothing left, and so does its reader.
+                // Kafka closes an empty session, and its clients expect that.
                 self.sessions.close(id);
                 return Ok((FetchSource::Own(Box::new(FetchSession::new(is_follower, by_id))), true));
             }
@@ -83,9 +83,10 @@ impl Replicas {
                 let entry = SessionEntry {
                     offset: p.fetch_offset,
                     log_start: p.log_start_offset,
-                    // DIFFERS: Kafka answers a negative size with UNKNOWN_SERVER_ERROR.
+                    // DIFFERS: Kafka answers a Fetch request with a negative `partition_max_bytes` with
+                    // UNKNOWN_SERVER_ERROR. Zwirn treats the value as 0.
                     bytes_max: p.partition_max_bytes.max(0).unsigned_abs(),
-                    // Any negative epoch is none.
+                    // Any negative epoch means that there is none.
                     leader_epoch: p.current_leader_epoch.max(-1),
                     last_fetched_epoch: p.last_fetched_epoch,
                     sent_high_watermark: -1,
@@ -124,7 +125,8 @@ impl Replicas {
         }
     }
 
-    /// A session by names follows them: topics go, come, and come again under another id.
+    /// Resolves a session's topic names again, because topics may have been deleted, created or recreated with a new
+    /// id.
     fn renew_names(&mut self, id: SessionId, world: &World<'_>) {
         let Some(session) = self.sessions.get_mut(id) else { return };
         let is_same = |(topic, name): &(Uuid, &str)| world.image.topic_ids.get(*name) == Some(topic);
@@ -145,7 +147,7 @@ impl Replicas {
         }
     }
 
-    /// Rule 3: the fetch says what the follower has.
+    /// Rule 3: a follower's fetch offset reports its log end.
     pub fn note_follower(&mut self, request: &FetchRequest<'_>, id: i32, broker_epoch: i64, world: &World<'_>) {
         for topic in &request.topics {
             for p in &topic.partitions {
@@ -182,7 +184,7 @@ impl Replicas {
     }
 }
 
-/// Into a session that is not open yet.
+/// Adds a partition to a session that is not in the cache yet.
 fn put(session: &mut FetchSession, asked: &Named<'_>, entry: SessionEntry) {
     match (asked.id, asked.name) {
         (None, Some(name)) => session.put_missing(name, asked.partition, entry),

@@ -1,4 +1,4 @@
-//! This broker as a follower: one fetch at a time from each leader it follows (rules 12 to 15).
+//! Follower replication: this broker has one fetch in flight to each leader that it follows (rules 12 to 15).
 
 use chronicle::EventKind;
 use protocol::codec::decode_all;
@@ -14,9 +14,9 @@ use super::throttles::LOOK_AGAIN_MS;
 use super::{Ask, Outcome, Replicas, World};
 use crate::links::{Failure, Peer, Purpose};
 
-/// Metadata reaches brokers at different times; whoever is ahead asks again soon.
+/// Metadata reaches brokers at different times, so a follower retries soon after a metadata mismatch.
 const METADATA_BACKOFF_MS: i64 = 20;
-/// A leader that refuses connections is gone or starting; metadata will say which.
+/// A leader that refuses connections is down or starting. A metadata update will show which.
 const REFUSED_BACKOFF_MS: i64 = 50;
 
 impl Replicas {
@@ -129,7 +129,7 @@ impl Replicas {
         let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
         let partition = &mut replica.partition;
         if asked.leader_epoch != partition.leader_epoch() || asked.offset != partition.log().end_offset() {
-            // The role changed while the answer was under way; what it says belongs to the past.
+            // The role changed while the request was in flight, so the response is stale.
             return FetcherOutcome::Moved;
         }
         match ErrorCode::from_i16(data.error_code) {
@@ -139,7 +139,7 @@ impl Replicas {
                 return later(world.config.request_timeout_ms);
             }
             error if is_of_metadata(error) => return later(METADATA_BACKOFF_MS),
-            // It says so of every partition, and the log once.
+            // The leader returns this for every partition. The caller reports it once.
             ErrorCode::TopicAuthorizationFailed => return later(backoff_ms),
             error => {
                 tracing::warn!(topic = %partition.topic, partition = key.1, error = error.name(), "the leader refuses our fetch");
@@ -176,7 +176,7 @@ impl Replicas {
                     return later(wait_ms);
                 }
                 if partition.log().needs_flush() {
-                    // What we ask for next says what we have. The flush lets us go on.
+                    // The next fetch offset acknowledges these records, so fetching resumes only after the flush.
                     return FetcherOutcome::Backoff { until_ms: i64::MAX };
                 }
                 if replica.behind == 0 {
@@ -204,7 +204,8 @@ impl Replicas {
         let partition = &mut replica.partition;
         tracing::info!(topic = %partition.topic, partition = key.1, our_end = asked.offset, epoch = ends.epoch, leaders_end = ends.end_offset, "history differs from the leader's");
         let to = partition.divergence_point(ends);
-        // Asking again at once would get the same answer if nothing was cut, or if the same records were cut before.
+        // An immediate retry would get the same response if nothing was truncated, or if the same records were
+        // truncated before.
         let is_repeated = replica.last_truncation == (asked.offset, to);
         let is_done = self.truncate_to_leader(key, to, world);
         let has_moved =
@@ -215,7 +216,7 @@ impl Replicas {
         }
     }
 
-    /// Gives up the records that the leader does not have, and returns whether that is done.
+    /// Truncates the records that the leader does not have, and returns whether that is done.
     fn truncate_to_leader(&mut self, key: PartitionKey, to: i64, world: &World<'_>) -> bool {
         let Some((from, reason)) = self.get(key).map(|p| (p.log().end_offset(), p.divergence_reason(to))) else {
             return false;
@@ -229,13 +230,13 @@ impl Replicas {
         is_done
     }
 
-    /// The failure is looked at once the fetcher is back in its place.
+    /// Defers the failure until the fetcher is back in its map.
     fn fail_fetch(&mut self, error: storage::StorageError, world: &World<'_>) -> FetcherOutcome {
         self.failures.push(error);
         FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
     }
 
-    // Rule 15: our end lies outside of the leader's log.
+    // Rule 15: the local log end is outside the leader's log.
 
     pub(super) fn ask_offset(&mut self, leader: i32, key: PartitionKey, asks_latest: bool, world: &World<'_>) {
         let Some(peer) = self.leader_peer(leader, world) else { return self.on_offsets_failure(key) };
@@ -274,7 +275,7 @@ impl Replicas {
         let done = if self.repairs.is_withdrawn(key) && !asks_latest {
             return self.cut_damage(key, part.offset, world);
         } else if asks_latest && part.offset < end {
-            // An unclean election chose a leader that has less than we have.
+            // An unclean election chose a leader with a shorter log.
             tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_end = part.offset, "the leader's log ends before ours: we cut ours back to it");
             if self.truncate_to_leader(key, part.offset, world) {
                 self.resume_fetching(leader, key);
@@ -308,7 +309,7 @@ impl Replicas {
         }
     }
 
-    /// The fetcher put the partition aside; it tries again by itself.
+    /// Resumes fetching a partition that was paused for the ListOffsets request.
     pub fn on_offsets_failure(&mut self, key: PartitionKey) {
         if let Some(leader) = self.get(key).and_then(|p| p.followed_leader()) {
             self.resume_fetching(leader, key);
@@ -316,7 +317,8 @@ impl Replicas {
     }
 }
 
-/// The leader's metadata is not ours: one of us will hear of it.
+/// Returns whether the error means that the leader and this broker have different metadata. The next update resolves
+/// that.
 fn is_of_metadata(error: ErrorCode) -> bool {
     matches!(
         error,

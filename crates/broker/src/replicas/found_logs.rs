@@ -1,5 +1,5 @@
-//! Logs that are found when a node starts, and whose they are once the image says so: a replica's log, the copy of one
-//! that was on its way to another directory, what is nobody's.
+//! Loads the logs on disk at startup and matches them to the metadata image. Each log turns out to be a replica, a
+//! future replica or a stray.
 
 use std::collections::BTreeMap;
 
@@ -17,8 +17,8 @@ use super::{Replicas, Unclaimed, World};
 use crate::settings;
 
 impl Replicas {
-    /// Loads the logs of a directory, and looks whether they reach as far as the last process in this boot of the machine
-    /// had written. If not, somebody has put back an older state, and what is in it is as doubtful as after a loss of power.
+    /// Loads a directory's logs and checks that they contain everything that the last process wrote since the machine
+    /// booted. If they do not, an older copy was restored, and the directory is recovered as after a power loss.
     fn load_checked(&mut self, index: usize, world: &World<'_>) -> Result<(), StorageError> {
         self.load_logs(index, world)?;
         let found = self.reached_in(index);
@@ -37,7 +37,8 @@ impl Replicas {
         self.load_logs(index, world)
     }
 
-    /// A directory whose logs cannot be opened is offline, as one that fails later; without any the node does not start.
+    /// A directory whose logs cannot be opened goes offline. The node fails to start if it is the last directory or
+    /// holds the metadata log.
     pub fn load_all_logs(&mut self, world: &World<'_>) -> Result<(), StorageError> {
         for index in 0..self.log_dirs.len() {
             let Err(error) = self.load_checked(index, world) else { continue };
@@ -56,7 +57,7 @@ impl Replicas {
         Ok(())
     }
 
-    /// Without the note a crash counts as one that may have lost something.
+    /// Records this start in each directory. If that fails, the next start treats a crash as possible data loss.
     pub fn note_start(&mut self, incarnation: Uuid) {
         for index in 0..self.log_dirs.len() {
             if !self.is_online(index) {
@@ -70,7 +71,7 @@ impl Replicas {
         }
     }
 
-    /// How far the replicas' logs have come that were found in a directory.
+    /// Returns the ends of the replica logs that were found in a directory.
     fn reached_in(&self, index: usize) -> BTreeMap<LogKey, LogEnd> {
         let found = self.unclaimed.iter().flat_map(|((_, partition), found)| {
             found.iter().filter(|found| found.dir == index && !found.is_future).map(|found| (*partition, &found.log))
@@ -78,7 +79,8 @@ impl Replicas {
         found.filter_map(|(partition, log)| Some(((log.topic_id()?, partition), LogEnd::of(log)))).collect()
     }
 
-    /// Before anybody hears that something was written: what is in memory when this process is killed, and where.
+    /// Records the log's end before any write is acknowledged, so that the next start knows what must have survived a
+    /// kill.
     pub(super) fn note_reached(&mut self, key: PartitionKey) {
         let replica = self.all.get(&key);
         for (index, dir) in self.log_dirs.iter_mut().enumerate() {
@@ -89,19 +91,19 @@ impl Replicas {
         }
     }
 
-    /// Of a log that was found, and is nobody's, no replica will say that it is gone.
+    /// Removes the log's recorded end. An unclaimed log has no replica that would do so.
     pub(super) fn forget_log(&mut self, log: &Log) {
         let name = log.dir().file_name().unwrap_or_default().to_string_lossy();
         let (Some(topic), Some((_, partition, _))) = (log.topic_id(), storage::parse_partition_dir(&name)) else {
             return;
         };
         if let Some(index) = self.directory_of_path(log.dir()) {
-            // If that fails all notes are gone.
+            // If this fails, all recorded log ends are discarded.
             let _ = self.log_dirs[index].note_log((topic, partition), None);
         }
     }
 
-    /// Recovers every log of a directory; the image will say whose they are.
+    /// Recovers every log of a directory. The logs stay unclaimed until the image is published.
     fn load_logs(&mut self, index: usize, world: &World<'_>) -> Result<(), StorageError> {
         let log_config = settings::log_config(&settings::topic_config(world.image, world.config, ""), world.config);
         let dir = &self.log_dirs[index];
@@ -152,14 +154,14 @@ impl Replicas {
         Ok(())
     }
 
-    /// A copy that was to take the place of a log elsewhere, and is all that is left of the two names: the process died
-    /// between the renames, or, with the controller's consent, Apache Kafka did so before it.
+    /// Returns whether a future log must become the replica when no current log exists. That happens if the process
+    /// died between the two renames, or if Apache Kafka died after the controller had accepted the move.
     fn is_abandoned(&self, found: &Unclaimed, state: &image::Partition, world: &World<'_>) -> bool {
         let is_assigned = state.directory_of(world.config.node_id) == Some(self.log_dirs[found.dir].id);
         found.is_future && (is_assigned || !world.image.metadata_version().has_directories())
     }
 
-    /// Whether a replica's log is among those that were found.
+    /// Returns whether the replica's log was found at startup.
     pub(super) fn has_found(
         &self,
         key: PartitionKey,
@@ -173,7 +175,7 @@ impl Replicas {
         found.into_iter().flatten().any(serves)
     }
 
-    /// A replica's log, and the copy that was being made of it.
+    /// Takes the replica's log and its future log from the unclaimed logs.
     pub(super) fn claim(
         &mut self,
         key: PartitionKey,
@@ -184,7 +186,7 @@ impl Replicas {
         let found = self.unclaimed.remove(&(topic.to_owned(), key.1)).unwrap_or_default();
         let (ours, others): (Vec<_>, Vec<_>) =
             found.into_iter().partition(|found| found.log.topic_id().is_none_or(|id| id == key.0));
-        // A log of another topic that had the same name is set aside, never taken over.
+        // A log of an earlier topic with the same name is set aside and never reused.
         for other in others {
             if other.log.size_bytes() > 0 && ours.is_empty() && !is_served_elsewhere(key, world) {
                 tracing::error!(
@@ -195,9 +197,9 @@ impl Replicas {
             self.set_log_aside(other.log, "its partition.metadata names another topic id");
         }
         let (mut copies, mut logs): (Vec<_>, Vec<_>) = ours.into_iter().partition(|found| found.is_future);
-        // DIFFERS: Apache Kafka does not start where a replica lies in two directories, as it may after a directory has
-        // failed while a replica was moved. Here the one that the controller knows counts unless it is empty, or else
-        // the longer one; the other is set aside and kept.
+        // DIFFERS: Kafka refuses to start if a replica exists in two log directories, which can happen when a directory
+        // fails during a move. Zwirn uses the log in the directory that the controller has assigned unless it is empty,
+        // and otherwise the longer one. It renames the other log to `-stray` and keeps it.
         let assigned = state.directory_of(world.config.node_id);
         logs.sort_by_key(|found| {
             (assigned == Some(self.log_dirs[found.dir].id) && found.log.end_offset() > 0, found.log.end_offset())
@@ -238,10 +240,11 @@ impl Replicas {
         Ok((log, copy))
     }
 
-    /// A move that the last stop has interrupted goes on.
+    /// Resumes a move that the last shutdown interrupted.
     ///
-    /// DIFFERS: where the controller has agreed already, Apache Kafka makes the copy the replica at once, and what the
-    /// original had more is gone.
+    /// DIFFERS: if a restart interrupts a move between log directories that the controller has already accepted, Kafka
+    /// promotes the future replica at once and loses the records that only the original had. Zwirn finishes copying
+    /// first.
     pub(super) fn resume_move(
         &mut self,
         key: PartitionKey,
@@ -260,8 +263,8 @@ impl Replicas {
         self.futures.due.insert(key, world.now.mono_ms);
     }
 
-    /// Logs that the caught-up image does not know. Kept on disk, out of the way, as Kafka does: the operator may know
-    /// better than the metadata. Logs with the name of an offline replica stay as they are.
+    /// Renames logs that the caught-up image does not assign to this broker. Like Kafka, it keeps them on disk, because
+    /// the metadata may be wrong. Logs with the name of an offline replica stay untouched.
     pub(super) fn set_strays_aside(&mut self, world: &World<'_>) {
         for ((topic, partition), found) in std::mem::take(&mut self.unclaimed) {
             for unclaimed in found {

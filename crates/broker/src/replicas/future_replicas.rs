@@ -1,9 +1,8 @@
-//! Replicas on their way from one log directory of this broker to another (KIP-113, KIP-858).
+//! Moves replicas between this broker's log directories (KIP-113, KIP-858).
 //!
-//! A copy named `-future` grows beside the replica and follows it as it is appended to, cut off and deleted from. Once
-//! it has everything it is put on disk, the controller is told of its directory, and when the image says that the
-//! controller agrees, it takes the replica's place at a moment at which it still has everything. Until then nothing has
-//! happened, and the move can be taken back.
+//! A `-future` copy follows the replica's appends, truncations and deletions. Once it has caught up, it is flushed and
+//! its directory is reported to the controller. When the image shows the new directory and the copy is still caught up,
+//! it replaces the replica. Until then the move can be cancelled.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -20,17 +19,17 @@ use storage::{AppendError, Log, ReadPlan, ReadWork, StorageError};
 use super::{FlushOf, Outcome, Replicas, Task, World, random_uuid};
 use crate::effect::Job;
 
-/// So much at the end of a log is copied on the node's own thread: it was just written, or is not worth the way.
+/// Reads up to this size run on the node's own thread: the data was just written, or is too small to be worth a worker.
 const SHORT_BYTES: u64 = 128 << 10;
-/// Short steps of one copy in one turn.
+/// The most inline reads for one copy in one turn.
 const SHORT_STEPS_MAX: usize = 4;
-/// Copies looked at in one turn.
+/// The most moves that one turn advances.
 const LOOKS_MAX: usize = 32;
-/// A copy that has everything is looked at again after this long, if nothing happens before.
+/// A copy that has caught up is checked again after this time, unless its replica changes earlier.
 const LOOK_AGAIN_MS: i64 = 20;
-/// After what may pass by itself: a full disk, a batch that cannot be read.
+/// The delay after an error that may be temporary, such as a full disk or an unreadable batch.
 const BACKOFF_MS: i64 = 1_000;
-/// Directories wished for replicas that are not here yet; who asks for more has to ask again.
+/// The most preferred directories kept for replicas that do not exist yet. Further preferences are dropped.
 const PREFERRED_MAX: usize = 10_000;
 const TOPIC_NAME_MAX: usize = 249;
 const DIR_NAME_MAX: usize = 255;
@@ -44,32 +43,33 @@ pub(crate) struct FutureReplica {
     pub log: Log,
     /// Index into the node's log directories.
     pub dir: usize,
-    /// The controller was told, or knows from before a restart, that the replica is here.
+    /// This directory has been reported to the controller, possibly before a restart.
     pub is_announced: bool,
     reading: Option<CopyId>,
     stage: Stage,
 }
 
-/// What has to be on disk before a copy may take its original's place.
+/// The progress of the flush that must complete before a copy replaces its original.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// Has never had everything.
+    /// The copy has not caught up yet.
     Copying,
     Flushing,
     Settled,
 }
 
-/// Invariants: `due` has exactly the replicas with a `FutureReplica`; one that waits to be read, or for the disk, is due never.
+/// Invariants: `due` contains exactly the replicas with a `FutureReplica`. A move that waits for a read or for the disk
+/// has no deadline.
 #[derive(Default)]
 pub(crate) struct FutureReplicas {
     pub due: BTreeMap<PartitionKey, i64>,
-    /// Those that wait until others have been read.
+    /// Moves that wait for a free read slot.
     queue: VecDeque<PartitionKey>,
     reading: BTreeMap<CopyId, PartitionKey>,
     next: u64,
     /// `num.replica.alter.log.dirs.threads`: reads at a time.
     reads_max: usize,
-    /// Directories for replicas that are not here yet.
+    /// The preferred directories of replicas that do not exist yet.
     preferred: BTreeMap<(String, i32), usize>,
 }
 
@@ -83,7 +83,7 @@ impl FutureReplicas {
         self.due.values().copied().min().unwrap_or(i64::MAX)
     }
 
-    /// Something happened to a replica that may be on its way.
+    /// Makes the replica's move due now, if it has one.
     pub fn hurry(&mut self, key: PartitionKey, now: Now) {
         if let Some(at) = self.due.get_mut(&key) {
             *at = (*at).min(now.mono_ms);
@@ -96,7 +96,7 @@ impl FutureReplicas {
         }
     }
 
-    /// Whoever has waited longest may be read, if there is a place.
+    /// Schedules the longest-waiting moves for the free read slots.
     fn call_next(&mut self, now: Now) {
         for _ in self.reading.len()..self.reads_max {
             let Some(key) = self.queue.pop_front() else { return };
@@ -108,7 +108,7 @@ impl FutureReplicas {
         self.due.remove(&key);
     }
 
-    /// The directory that was wished for a replica that is about to be made.
+    /// Takes the preferred directory of a replica that is about to be created.
     pub fn take_preferred(&mut self, topic: &str, partition: i32) -> Option<usize> {
         if self.preferred.is_empty() {
             return None;
@@ -125,14 +125,14 @@ impl FutureReplicas {
 }
 
 impl FutureReplica {
-    /// `is_announced`: the controller takes the replica for being here already.
+    /// `is_announced` is set if the controller has already assigned the replica to `dir`.
     pub fn new(log: Log, dir: usize, is_announced: bool) -> Self {
         Self { log, dir, is_announced, reading: None, stage: Stage::Copying }
     }
 }
 
 impl Replicas {
-    /// In the order of `ReplicaManager.alterReplicaLogDirs`.
+    /// The checks run in the same order as in `ReplicaManager.alterReplicaLogDirs`.
     pub fn alter_log_dir(&mut self, topic: &str, partition: i32, path: &str, world: &World<'_>) -> ErrorCode {
         if storage::future_dir(topic, partition, Uuid::ZERO).len() > DIR_NAME_MAX {
             return ErrorCode::InvalidTopicException;
@@ -141,8 +141,9 @@ impl Replicas {
             Ok(dir) => dir,
             Err(code) => return code,
         };
-        // DIFFERS: Kafka 4.3.1 forgets a `cordoned.log.dirs` of its file here, in DescribeLogDirs and where it chooses a
-        // directory, until one is set dynamically; only its controller hears of it.
+        // DIFFERS: Kafka 4.3.1 reports a `cordoned.log.dirs` from the configuration file to the controller, but ignores
+        // it in AlterReplicaLogDirs, in DescribeLogDirs and when it places a replica, until the key is set dynamically.
+        // Zwirn applies it in all of these.
         if world.config.is_cordoned(&self.log_dirs[dir].path) {
             return ErrorCode::InvalidReplicaAssignment;
         }
@@ -151,7 +152,7 @@ impl Replicas {
             return ErrorCode::KafkaStorageError;
         }
         let Some((key, replica)) = key.and_then(|key| Some((key, self.all.get(&key)?))) else {
-            // The replica may be about to come.
+            // The replica may be created soon.
             self.futures.prefer(topic, partition, dir);
             return match key.is_some_and(|key| world.image.partition(key.0, key.1).is_some()) {
                 true => ErrorCode::ReplicaNotAvailable,
@@ -168,7 +169,7 @@ impl Replicas {
         if current == dir {
             return ErrorCode::None;
         }
-        // A copy may have been begun in a directory that cannot be seen; there must not be two.
+        // An offline directory may already hold a copy, and there must not be two.
         if !self.offline.is_empty() || self.repairs.is_lost(key) {
             return ErrorCode::KafkaStorageError;
         }
@@ -183,7 +184,7 @@ impl Replicas {
         found.filter(|index| self.is_online(*index)).ok_or(ErrorCode::KafkaStorageError)
     }
 
-    /// A copy of a replica begins to grow in another directory.
+    /// Creates the future replica in `dir`.
     fn begin_move(&mut self, key: PartitionKey, dir: usize, world: &World<'_>) -> ErrorCode {
         let id = random_uuid(&mut self.rng);
         let Some(replica) = self.all.get_mut(&key) else { return ErrorCode::ReplicaNotAvailable };
@@ -199,14 +200,14 @@ impl Replicas {
             Ok(log) => {
                 let (from, to) = (self.log_dirs[replica.dir].path.display(), self.log_dirs[dir].path.display());
                 tracing::info!(%topic, partition = key.1, %from, %to, bytes = original.size_bytes(), "replica is on its way to another log directory");
-                // The copy would never find its end among segments that are being exchanged.
+                // The copy could not catch up while the cleaner is swapping segments.
                 replica.partition.log_mut().cancel_cleaning();
                 replica.future = Some(Box::new(FutureReplica::new(log, dir, false)));
                 self.futures.due.insert(key, world.now.mono_ms);
                 ErrorCode::None
             }
             Err(error) => {
-                // What there is of it would be found by the next start.
+                // The next start would otherwise find the partial copy.
                 let pending = disposal::delete_log(&*self.disk, &path, Deletion::Duplicate, id);
                 self.doomed.extend(pending.ok().map(|pending| (world.now.mono_ms, pending)));
                 self.storage_failed(error, world);
@@ -215,7 +216,7 @@ impl Replicas {
         }
     }
 
-    /// The replica stays where it is.
+    /// Deletes the future replica. The replica stays in its current directory.
     pub(super) fn cancel_move(&mut self, key: PartitionKey, world: &World<'_>) {
         let Some(replica) = self.all.get_mut(&key) else { return };
         let Some(future) = replica.future.take() else { return };
@@ -228,7 +229,7 @@ impl Replicas {
         self.delete_log(future.log, Deletion::Duplicate, delay_ms, world);
     }
 
-    /// Copies in a directory that failed are lost; their originals stay.
+    /// Drops the future replicas in a failed directory. Their originals are unaffected.
     pub(super) fn drop_moves_into(&mut self, dir: usize) {
         let mut announced = Vec::new();
         for (key, replica) in &mut self.all {
@@ -258,7 +259,7 @@ impl Replicas {
         self.futures.call_next(world.now);
     }
 
-    /// Brings a copy further, and says when to look at it again.
+    /// Advances a move, and returns when it is due again.
     fn look_at_move(&mut self, key: PartitionKey, world: &World<'_>) -> i64 {
         for _ in 0..SHORT_STEPS_MAX {
             let Some(replica) = self.all.get_mut(&key) else { return i64::MAX };
@@ -282,7 +283,7 @@ impl Replicas {
         world.now.mono_ms
     }
 
-    /// The next piece: at once if it is short, otherwise by a read that takes its time elsewhere.
+    /// Copies the next chunk: inline if it is small, and otherwise through a worker.
     fn copy_on(&mut self, key: PartitionKey, world: &World<'_>) -> Copied {
         let wait_ms = self.throttles.copy_wait_ms(world.now);
         if wait_ms > 0 {
@@ -345,18 +346,18 @@ impl Replicas {
     /// A piece of an original has been read, or why not.
     pub(super) fn on_copy_read(&mut self, id: CopyId, result: io::Result<Vec<u8>>, world: &World<'_>) {
         let Some(key) = self.futures.reading.remove(&id) else { return };
-        // Logs are closed, and what is written to them now would not be found.
+        // The logs are closed, so a write now would be lost.
         if !self.is_published {
             return;
         }
         let Some(replica) = self.all.get_mut(&key) else { return };
-        // It may have been taken back, and begun again.
+        // The move may have been cancelled and restarted.
         let Some(future) = replica.future.as_mut().filter(|future| future.reading == Some(id)) else { return };
         future.reading = None;
         let path = replica.partition.log().dir().to_owned();
         let next_ms = match result {
             Ok(bytes) if self.append_to_copy(key, &bytes, world) => {
-                // Others first.
+                // Other moves get their turn first.
                 self.futures.queue_up(key);
                 i64::MAX
             }
@@ -371,7 +372,7 @@ impl Replicas {
         }
     }
 
-    /// Whether that went well. What was cut off from the original meanwhile is found out with the next look.
+    /// Returns whether the copy has grown. The next step detects whether the original was truncated meanwhile.
     fn append_to_copy(&mut self, key: PartitionKey, bytes: &[u8], world: &World<'_>) -> bool {
         let Some(replica) = self.all.get_mut(&key) else { return false };
         let Some(future) = &mut replica.future else { return false };
@@ -393,7 +394,7 @@ impl Replicas {
         }
     }
 
-    /// The copy has everything: what is left to do before it takes the original's place.
+    /// Runs the remaining steps for a copy that has caught up: announce it, flush it and swap it in.
     fn settle_move(&mut self, key: PartitionKey, world: &World<'_>) -> i64 {
         let Some(replica) = self.all.get_mut(&key) else { return i64::MAX };
         let Some(future) = &mut replica.future else { return i64::MAX };
@@ -414,7 +415,7 @@ impl Replicas {
                 let local = world.config.node_id;
                 let assigned = world.image.partition(key.0, key.1).and_then(|p| p.directory_of(local));
                 let is_agreed = assigned == Some(self.log_dirs[future.dir].id);
-                // A flush of the original that ends later must not be taken for one of the copy.
+                // A flush of the original that completes after the swap must not count as a flush of the copy.
                 let may = is_agreed || !world.image.metadata_version().has_directories();
                 if may && !replica.is_flushing() {
                     self.finish_move(key, world);
@@ -426,7 +427,7 @@ impl Replicas {
 
     pub(super) fn on_copy_flushed(&mut self, key: PartitionKey, upto: i64, result: io::Result<()>, world: &World<'_>) {
         let Some(replica) = self.all.get_mut(&key) else { return };
-        // One that was taken back and begun again knows nothing of this flush.
+        // This flush does not apply to a move that was cancelled and restarted.
         let Some(future) = replica.future.as_mut().filter(|future| future.stage == Stage::Flushing) else { return };
         if let Err(error) = result {
             let (dir, log) = (future.dir, future.log.dir().display());
@@ -438,9 +439,9 @@ impl Replicas {
         self.futures.hurry(key, world.now);
     }
 
-    /// The copy becomes the replica. First the old directory gets another name, then the new one: whoever finds only
-    /// the copy, in the directory that the image names, knows that it is the replica (as Kafka does at its start, which
-    /// refuses to start where it finds two).
+    /// Replaces the replica with its copy. The old directory is renamed before the new one, because Kafka refuses to
+    /// start if it finds both. A start that finds only the copy, in the directory that the image names, promotes it, as
+    /// Kafka does.
     fn finish_move(&mut self, key: PartitionKey, world: &World<'_>) {
         let id = random_uuid(&mut self.rng);
         let Some(replica) = self.all.get_mut(&key) else { return };
@@ -452,7 +453,7 @@ impl Replicas {
         let old = match replica.partition.replace_log(log) {
             Ok(old) => old,
             Err(error) => {
-                // The copy is lost with its directory, and the replica is where it was.
+                // The copy is lost with its directory, and the replica stays where it was.
                 self.tell_directory(key);
                 return self.storage_failed(error, world);
             }
@@ -460,14 +461,14 @@ impl Replicas {
         let from = old.dir().to_owned();
         match disposal::delete_log(&*self.disk, &from, Deletion::Duplicate, id) {
             Ok(path) => self.doomed.push((world.now.mono_ms + replica.topic_config.file_delete_delay_ms, path)),
-            // The replica is safe where it is now.
+            // The replica is already safe in its new directory.
             Err(error) => failed.push(StorageError { path: from.clone(), error }),
         }
         failed.extend(replica.partition.log_mut().rename_to(&to).err());
         replica.dir = dir;
         let (topic, end) = (&replica.partition.topic, replica.partition.log().end_offset());
         tracing::info!(%topic, partition = key.1, from = %from.display(), to = %to.display(), end, "replica has moved to another log directory");
-        // What was copied since the flush.
+        // The records copied since the flush need another one.
         self.grown.insert(key);
         self.touched.insert(key);
         self.write_checkpoints();
@@ -482,7 +483,7 @@ impl Replicas {
         }
     }
 
-    /// Where the controller should know a replica to be.
+    /// Returns the directory to report to the controller for this replica.
     pub(super) fn directory_to_tell(&self, key: PartitionKey) -> Option<Uuid> {
         let replica = self.all.get(&key)?;
         match replica.future.as_ref().filter(|future| future.is_announced) {

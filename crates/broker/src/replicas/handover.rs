@@ -1,11 +1,13 @@
 //! Leader handover (rules 18 to 20): a producer gets no error for a batch that stays in the log.
 //!
-//! DIFFERS: a Kafka leader that is replaced answers every waiting produce request with NOT_LEADER_OR_FOLLOWER, although the
-//! successor usually has the batch. The retry stores it twice if the producer is not idempotent or bumps its epoch. Here a
-//! stopping leader drains its partitions first, and a replaced leader asks its successor which batches it has committed.
+//! DIFFERS: a Kafka leader that is replaced answers every waiting produce request with NOT_LEADER_OR_FOLLOWER, although
+//! the successor usually has the batch. The retry stores it twice if the producer is not idempotent or bumps its epoch.
+//! In Zwirn, a stopping leader drains its partitions first, and a replaced leader asks its successor which batches it
+//! has committed.
 //!
-//! The question is a probe: a Fetch request for an offset beyond every log. Zwirn and Apache Kafka both answer it with a
-//! diverging epoch (rule 12) and the high watermark. They send no records and do not count it as a follower's progress.
+//! The question is a probe: a Fetch request for an offset beyond every log. Zwirn and Apache Kafka both answer it with
+//! a diverging epoch (rule 12) and the high watermark. They send no records and do not count it as a follower's
+//! progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Changes of the ISR that partitions led here want, and what the controller says of them.
+//! Proposes ISR changes for the partitions that this broker leads, and applies the controller's responses.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ fn fell_behind(partition: &Partition, partition_epoch: i32, lagging: &LaggingFol
 }
 
 impl Replicas {
-    /// Rules 6 and 8: collects the changes of ISR that partitions want, and asks for them in one request.
+    /// Rules 6 and 8: collects the pending ISR changes and sends them in one AlterPartition request.
     pub(super) fn poll_isr_changes(&mut self, world: &World<'_>) -> bool {
         if self.isr_check.is_due(world.now) {
             let leaders = self.all.iter().filter(|(_, r)| r.partition.is_leader()).map(|(key, _)| *key);
@@ -38,7 +38,7 @@ impl Replicas {
         for key in std::mem::take(&mut self.isr_candidates) {
             let Some(replica) = self.all.get_mut(&key) else { continue };
             let state = image.partition(key.0, key.1);
-            // A replica whose directory is gone was in sync when it was last heard of, and is not heard of again.
+            // A replica in a failed directory looks in sync as of its last fetch, but it will not fetch again.
             let serves =
                 |b: &&BrokerRegistration| b.is_active() && b.has_online(state.and_then(|p| p.directory_of(b.id)));
             let broker_epoch = |id: i32| image.brokers.get(&id).filter(serves).map(|b| b.epoch);

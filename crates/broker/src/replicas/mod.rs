@@ -1,8 +1,8 @@
-//! The replicas of this broker, and all that belongs to them: their logs and directories, their future replicas, the
-//! cleaner, the fetchers of those that follow, and the purgatory of requests that wait for them.
+//! This broker's replicas: their logs and directories, future replicas, the log cleaner, the replica fetchers, and the
+//! purgatory of delayed requests.
 //!
-//! [`Replicas`] is given the cluster with each call ([`World`]), and says what it wants done ([`Outcome`]). It knows of
-//! no connection: what it answers is an answer's content.
+//! [`Replicas`] receives the cluster state with each call ([`World`]) and returns actions for the node ([`Outcome`]).
+//! It produces the content of responses and does not handle connections.
 
 mod apply;
 mod assignments;
@@ -80,24 +80,24 @@ pub(crate) enum Task {
     CreateLogs,
 }
 
-/// What a flush of the replicas was for.
+/// The subject of a flush.
 pub(crate) enum FlushOf {
     Partition {
         key: PartitionKey,
         upto: i64,
     },
-    /// Of a replica's copy in another directory.
+    /// A future replica's log.
     FutureReplica {
         key: PartitionKey,
         upto: i64,
     },
-    /// Of the bytes that a truncation is about to take out of a log.
+    /// The bytes that a truncation is about to remove from a log.
     Quarantine(PartitionKey),
-    /// Of the directory with this index.
+    /// The checkpoint files of the directory with this index.
     Checkpoints(usize),
-    /// Of logs that are being closed, and of what is to be said of them.
+    /// Logs that are being closed, or their final checkpoints.
     Closing(usize),
-    /// That a directory was closed in order.
+    /// A directory's clean shutdown marker.
     Mark(usize),
 }
 
@@ -106,7 +106,7 @@ struct Unclaimed {
     log: Log,
     dir: usize,
     high_watermark: i64,
-    /// A copy that was to take the place of a log in another directory.
+    /// The log belongs to a future replica.
     is_future: bool,
 }
 
@@ -117,16 +117,16 @@ struct Replica {
     dir: usize,
     topic_config: TopicConfig,
     throttled: Throttled,
-    /// Records that the leader had and this replica had not, when the leader last said so.
+    /// The lag in records as of the last fetch response.
     behind: i64,
-    /// On its way to another directory.
+    /// The copy in the target directory, while the replica is being moved.
     future: Option<Box<FutureReplica>>,
-    /// Segments already counted as to be flushed.
+    /// The segment count when the last flush began.
     flushed_segments: usize,
     is_flushing: bool,
-    /// Has an entry in `flushes`.
+    /// The replica has an entry in `flushes`.
     is_flush_due: bool,
-    /// Since when its unflushed tail is large enough to slow recovery down.
+    /// The time since which its unflushed tail has been large enough to slow down recovery.
     unflushed_since_ms: Option<i64>,
     /// A worker copies the end of its log to the quarantine.
     is_quarantining: bool,
@@ -157,12 +157,12 @@ impl Replica {
         }
     }
 
-    /// A flush of its log is under way.
+    /// Returns whether a flush of its log is in progress.
     pub fn is_flushing(&self) -> bool {
         self.is_flushing
     }
 
-    /// Its logs in a directory: itself, or its copy.
+    /// Returns its current or future log in a directory.
     fn log_in(&self, dir: usize) -> Option<&Log> {
         match &self.future {
             _ if self.dir == dir => Some(self.partition.log()),
@@ -172,14 +172,14 @@ impl Replica {
     }
 }
 
-/// Invariant: a partition that follows is in exactly one fetcher, that of its leader, unless its directory is left.
+/// Invariant: a follower is in exactly one fetcher, that of its leader, unless `may_fetch` excludes it.
 pub(crate) struct Replicas {
     disk: DiskRef,
     rng: fastrand::Rng,
     planted: PlantedFaults,
-    /// What is wanted of the node, for [`Replicas::take_outcomes`].
+    /// The pending actions for [`Replicas::take_outcomes`].
     outcomes: Vec<Outcome>,
-    /// The node stops with a failure.
+    /// The node is stopping because of a failure.
     has_failed: bool,
     log_dirs: Vec<LogDir>,
     offline: Offline,
@@ -190,62 +190,63 @@ pub(crate) struct Replicas {
     cleaner: Cleaner,
     throttles: Throttles,
     all: BTreeMap<PartitionKey, Replica>,
-    /// What reading and writing failed with, where nothing could be done about it at once.
+    /// I/O errors that could not be handled where they occurred.
     failures: Vec<StorageError>,
-    /// By topic and partition; mostly one, but a replica may have been on its way between two directories.
+    /// The logs by topic and partition. A replica usually has one, but an interrupted move leaves two.
     unclaimed: BTreeMap<(String, i32), Vec<Unclaimed>>,
     new: NewReplicas,
     fetchers: BTreeMap<i32, Fetcher>,
     sessions: FetchSessions,
     produces: Waits<ProduceWait>,
-    /// Producers with acks=1, where `flush.messages` makes them wait.
+    /// Produce requests with acks=1 that wait for a flush because of `flush.messages`.
     flushed_produces: Waits<ProduceWait>,
-    /// Ends of transactions that wait for their followers.
+    /// Transaction markers that wait for replication.
     markers: Waits<MarkerWait>,
     deletes: Waits<DeleteWait>,
     fetches: FetchWaits,
     handovers: Handovers,
     quarantine: quarantine::Ledger,
-    /// Partitions whose log, high watermark or role changed since the waiting requests were last looked at.
+    /// Partitions whose log, high watermark or role has changed since the waiting requests were last checked.
     touched: BTreeSet<PartitionKey>,
-    /// Leaders whose ISR may want to change.
+    /// Led partitions whose ISR may need to change.
     isr_candidates: BTreeSet<PartitionKey>,
     isr_changes: IsrChanges,
     /// Log directories of deleted partitions, and when to remove them.
     doomed: Vec<(i64, PendingDeletion)>,
-    /// Leaders and followers that got a new segment since the last flush.
+    /// Partitions to flush, for example because they have rolled a segment.
     grown: BTreeSet<PartitionKey>,
-    /// By `flush.ms`: when to flush what.
+    /// The flushes that `flush.ms` has scheduled, by due time.
     flushes: BTreeSet<(i64, PartitionKey)>,
     /// Checkpoint files as they were last written.
     written: BTreeMap<PathBuf, Vec<u8>>,
     /// Directories whose checkpoints are being written.
     checkpointing: BTreeSet<usize>,
-    /// The image has told of this broker's partitions, and they are served.
+    /// The metadata has been published, and this broker serves its partitions.
     is_published: bool,
-    /// It has told of them, whether or not they are still served.
+    /// The metadata has been published. Unlike `is_published`, this stays set during shutdown.
     was_published: bool,
     isr_check: Periodic,
     checkpoint: Periodic,
     retention: Periodic,
-    /// Of producers that are long gone.
+    /// Expires the state of idle producers.
     expiration: Periodic,
 }
 
-/// The log directories of a node, as it starts.
+/// A node's log directories at startup.
 pub(crate) struct Directories {
     pub disk: DiskRef,
     pub online: Vec<LogDir>,
-    /// Those of the configuration that could not be opened.
+    /// Configured directories that could not be opened.
     pub missing: Vec<PathBuf>,
 }
 
 impl Replicas {
     pub fn new(config: &NodeConfig, dirs: Directories, rng: fastrand::Rng, planted: PlantedFaults, now: Now) -> Self {
         let isr_check_ms = config.replica_lag_time_max_ms / 2;
-        // DIFFERS: Kafka writes recovery points and log starts every log.flush.offset.checkpoint.interval.ms and
-        // log.flush.start.offset.checkpoint.interval.ms, a minute apart. What has changed of them goes with the high
-        // watermarks here, or as often as the shortest of the three says: a crash leaves less to look at.
+        // DIFFERS: Kafka checkpoints recovery points and log start offsets every
+        // `log.flush.offset.checkpoint.interval.ms` and `log.flush.start.offset.checkpoint.interval.ms`, by default
+        // once a minute. Zwirn writes changed ones together with the high watermarks, at the shortest of the three
+        // intervals, so that a crash leaves less to recover.
         let checkpoint_ms = config
             .replica_high_watermark_checkpoint_interval_ms
             .min(config.log_flush_offset_checkpoint_interval_ms)
@@ -300,12 +301,12 @@ impl Replicas {
         self.all.get(&key).map(|r| &r.partition)
     }
 
-    /// For questions that may have to read. Who changes something says so with [`Replicas::touch`].
+    /// This serves queries that may read the log. A caller that changes the partition must call [`Replicas::touch`].
     pub fn get_mut(&mut self, key: PartitionKey) -> Option<&mut Partition> {
         self.all.get_mut(&key).map(|r| &mut r.partition)
     }
 
-    /// A partition that clients may write to here, and its topic's configuration.
+    /// Returns a partition that this broker leads and serves, and its topic's configuration.
     pub fn led(&mut self, key: PartitionKey) -> Option<(&mut Partition, &TopicConfig)> {
         let replica = self.all.get_mut(&key).filter(|r| self.is_published && r.partition.is_leader())?;
         Some((&mut replica.partition, &replica.topic_config))
@@ -316,17 +317,17 @@ impl Replicas {
         leaders.map(|(key, replica)| (*key, &replica.partition))
     }
 
-    /// Something was written: whoever waits for it is looked at.
+    /// Marks a partition as changed, so that its waiting requests are checked again.
     pub fn touch(&mut self, key: PartitionKey) {
         self.touched.insert(key);
     }
 
-    /// Readers are to be told of each partition whether they may still read it.
+    /// Marks all partitions as changed, so that waiting fetches are authorized again.
     pub fn touch_all(&mut self) {
         self.touched.extend(self.all.keys());
     }
 
-    /// A read or write of a log has failed; what follows from it comes with the next turn.
+    /// Queues a log's I/O error for the next turn.
     pub fn note_failure(&mut self, error: StorageError) {
         self.failures.push(error);
     }
@@ -335,12 +336,12 @@ impl Replicas {
         self.is_published
     }
 
-    /// A node that stops still knows the cluster.
+    /// This stays true during shutdown, when the node still has valid metadata.
     pub fn was_published(&self) -> bool {
         self.was_published
     }
 
-    /// The image has told of this broker's partitions: what is not among them is nobody's.
+    /// Starts serving after the first metadata publication. Logs that are still unclaimed are strays.
     pub fn on_published(&mut self, world: &World<'_>) {
         if !self.is_published {
             (self.is_published, self.was_published) = (true, true);
@@ -348,7 +349,7 @@ impl Replicas {
         }
     }
 
-    /// The node stops with a failure: what it has noted of its logs is worth nothing.
+    /// Discards the recorded log ends, which cannot be trusted after the node has failed.
     pub fn on_node_failed(&mut self) {
         self.has_failed = true;
         self.log_dirs.iter_mut().for_each(LogDir::forget_notes);
@@ -390,7 +391,7 @@ impl Replicas {
         }
     }
 
-    /// Everything that is due; whether there was anything.
+    /// Runs everything that is due, and returns whether there was any work.
     pub fn drive(&mut self, world: &World<'_>) -> bool {
         if !self.is_published {
             return false;
@@ -413,17 +414,18 @@ impl Replicas {
         busy | self.poll_assignments(world)
     }
 
-    /// Notes a partition whose log got a new segment, or records that are to be flushed, now or at some time.
+    /// Schedules a flush if the partition's log has rolled a segment or the flush settings require one.
     pub fn note_growth(&mut self, key: PartitionKey, now: Now) {
         let Some(replica) = self.all.get_mut(&key) else { return };
         let segments = replica.partition.log().segment_count();
-        // Retention makes it shrink; the next roll counts from there.
+        // Retention lowers the count, and the next roll is measured from there.
         replica.flushed_segments = replica.flushed_segments.min(segments);
         let log = replica.partition.log();
         if segments > replica.flushed_segments || log.needs_flush() {
             self.grown.insert(key);
         }
-        // DIFFERS: Kafka looks whether `flush.ms` is over only if log.flush.scheduler.interval.ms is set, too.
+        // DIFFERS: Kafka enforces a topic's `flush.ms` only if `log.flush.scheduler.interval.ms` is also set. Zwirn
+        // always enforces it.
         let flush_ms = replica.topic_config.flush_ms;
         if flush_ms < i64::MAX && !replica.is_flush_due && log.recovery_point() < log.end_offset() {
             replica.is_flush_due = true;
@@ -452,12 +454,12 @@ impl Replicas {
         at
     }
 
-    /// The high watermark of a replica that is here.
+    /// Returns the high watermark of a local replica.
     pub fn end_of(&self, key: PartitionKey) -> Option<i64> {
         self.all.get(&key).map(|replica| replica.partition.high_watermark())
     }
 
-    /// What is known here of this broker.
+    /// Returns this component's part of the broker's status.
     pub fn status(&self, broker: BrokerState, config: &NodeConfig) -> BrokerStatus {
         let dirs = self.online_dirs(config).map(|index| self.rooms.status(index, &self.log_dirs[index].path));
         BrokerStatus {
@@ -487,11 +489,11 @@ impl Replicas {
         self.throttles.look(now);
     }
 
-    /// Why a partition is not served here: it leads elsewhere, or it does not exist.
+    /// Returns the error for a partition that this broker does not serve.
     pub fn missing(&self, key: PartitionKey, by_id: bool, image: &MetadataImage) -> ErrorCode {
         match (image.partition(key.0, key.1).is_some(), by_id) {
             (true, _) => self.absence(key),
-            // Before the first publication nobody knows here what exists, and whoever asks had better ask elsewhere.
+            // Before the first publication this broker cannot know what exists, so the client should try another one.
             (false, _) if !self.is_published => ErrorCode::NotLeaderOrFollower,
             (false, true) if !image.topics.contains_key(&key.0) => ErrorCode::UnknownTopicId,
             (false, _) => ErrorCode::UnknownTopicOrPartition,

@@ -11,23 +11,23 @@ use storage::{Log, LogConfig, NewLog, NewLogs, StorageError};
 use super::{Outcome, Replica, Replicas, Task, Unclaimed, World};
 use crate::effect::Job;
 
-/// Logs that one worker makes before it hands them over: the first of thousands are to be of use soon.
+/// The number of logs in one job. It is small, so that the first of thousands of logs can be used soon.
 const LOGS_PER_WORKER: usize = 32;
 
 /// Invariant: every name in `being_made` has its log in `wanted` or with a worker.
 #[derive(Default)]
 pub(crate) struct NewReplicas {
     wanted: Vec<NewLog>,
-    /// By topic and partition: the directory that was chosen.
+    /// The chosen directory, by topic and partition.
     being_made: BTreeMap<(String, i32), usize>,
-    /// Replicas of each directory, counted when there was need to choose.
+    /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
-    /// Of the topic that the last one belongs to.
+    /// The cached configuration of the most recent new replica's topic.
     pub config: Option<(String, TopicConfig)>,
 }
 
 impl NewReplicas {
-    /// The metadata have changed.
+    /// Clears the caches after a metadata change.
     pub fn forget(&mut self) {
         self.counts.clear();
         self.config = None;
@@ -44,7 +44,8 @@ impl Replicas {
         self.new.being_made.keys().map(|(topic, partition)| (topic.as_str(), *partition))
     }
 
-    /// The partition is looked at again once the log is there. One of another topic of the same name comes first.
+    /// Queues the log's creation; the partition is applied again once the log exists. If a log for an earlier topic
+    /// with the same name is being created, that one finishes first.
     pub(super) fn make_log(
         &mut self,
         key: PartitionKey,
@@ -64,7 +65,8 @@ impl Replicas {
         self.new.wanted.push(new);
     }
 
-    /// The directory that was wished for, or that the controller assigned, or else the one with the fewest replicas.
+    /// Chooses the preferred directory, else the one that the controller assigned, else the one with the fewest
+    /// replicas.
     fn choose_dir(&mut self, topic: &str, partition: i32, state: &image::Partition, world: &World<'_>) -> usize {
         let preferred = self.futures.take_preferred(topic, partition).filter(|index| self.is_online(*index));
         let assigned = state.directory_of(world.config.node_id);
@@ -72,7 +74,7 @@ impl Replicas {
         if let Some(index) = preferred.or(known) {
             return index;
         }
-        // All of them may have been cordoned since the controller placed the replica here.
+        // All directories may have been cordoned since the controller placed the replica here.
         let is_open = |index: &usize| !world.config.is_cordoned(&self.log_dirs[*index].path);
         let mut open: Vec<usize> = self.online_dirs(world.config).filter(is_open).collect();
         if open.is_empty() {
@@ -99,7 +101,7 @@ impl Replicas {
         counts
     }
 
-    /// Hands what is wanted to workers.
+    /// Hands the queued logs to workers.
     pub(super) fn make_logs(&mut self, world: &World<'_>) {
         let mut wanted = std::mem::take(&mut self.new.wanted).into_iter().peekable();
         while wanted.peek().is_some() {
@@ -141,7 +143,7 @@ impl Replicas {
                 return self.storage_failed(error, world);
             }
         }
-        // Meanwhile another topic may have got the name.
+        // The name may belong to a new topic by now.
         if let Some(key) = world.image.partition_key(&name.0, name.1) {
             self.apply_partitions([key], world);
         }

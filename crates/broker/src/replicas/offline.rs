@@ -1,9 +1,10 @@
-//! Log directories that fail (KIP-112, KIP-858). A failed one takes only itself offline: its replicas answer
-//! KAFKA_STORAGE_ERROR, the controller hears of it with the next heartbeat and moves leaderships and ISRs, and the
-//! other directories serve on. Without the metadata log, or without any directory left, the node stops.
+//! Log directory failures (KIP-112, KIP-858). The replicas of a failed directory answer KAFKA_STORAGE_ERROR, and the
+//! other directories keep serving. The next heartbeat reports the failure, and the controller updates leaders and ISRs.
+//! The node stops if it loses the metadata log or its last directory.
 //!
-//! DIFFERS: Kafka's broker also stops if no controller has heard of the failure after `log.dir.failure.timeout.ms`. Who
-//! cannot reach a controller for so long is fenced, and what has failed is led by others; what has not serves on here.
+//! DIFFERS: a Kafka broker stops if it cannot report a failed log directory to the controller within
+//! `log.dir.failure.timeout.ms`. Zwirn keeps serving from its other directories. A broker that cannot reach the
+//! controller for that long is fenced anyway, so other brokers lead the failed partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,12 +21,12 @@ use storage::checkpoint::{has_too_many_files, is_full};
 use super::offline_logs::{OfflineLog, can_start_empty};
 use super::{Outcome, Replicas, World};
 
-/// Invariants: no replica of `Replicas::all` lies in a directory of `failed`, and none is in `replicas`.
+/// Invariants: no replica of `Replicas::all` is in a `failed` directory or in `replicas`.
 #[derive(Default)]
 pub(super) struct Offline {
-    /// Of the node's directories, by index: failed since it started, or while their logs were loaded.
+    /// The indexes of the directories that have failed at run time or while their logs were loaded.
     pub failed: BTreeSet<usize>,
-    /// Directories of the configuration that could not be opened at the start.
+    /// Configured directories that could not be opened at startup.
     pub missing: Vec<PathBuf>,
     /// Logs that are offline in a working directory, by topic and partition.
     pub logs: BTreeMap<(String, i32), OfflineLog>,
@@ -65,7 +66,7 @@ impl Replicas {
         !self.offline.failed.contains(&index)
     }
 
-    /// Directories that take replicas and work.
+    /// Returns the working directories that can hold replicas.
     pub(super) fn online_dirs(&self, config: &NodeConfig) -> impl Iterator<Item = usize> + Clone {
         let serves = |index: &usize| self.is_online(*index) && config.log_dirs.contains(&self.log_dirs[*index].path);
         (0..self.log_dirs.len()).filter(serves)
@@ -78,7 +79,7 @@ impl Replicas {
         self.log_dirs[index].forget_notes();
         let (path, id) = (self.log_dirs[index].path.clone(), self.log_dirs[index].id);
         let is_last = self.online_dirs(world.config).all(|other| other == index);
-        // Before 3.7 the controller cannot be told which of a broker's replicas are gone.
+        // Before metadata.version 3.7 a broker cannot report which of its replicas are offline.
         let can_tell = !self.is_published || world.image.metadata_version().has_directories();
         if path == world.config.metadata_log_dir || is_last || !can_tell || self.has_failed {
             return self.fail(format!("log.dirs: {}: {why}", path.display()));
@@ -102,7 +103,7 @@ impl Replicas {
         });
         self.doomed.retain(|(_, doomed)| !doomed.path().starts_with(&path));
         self.outcomes.push(Outcome::DirectoryFailed(id));
-        // The controller moves what it knows to be in this directory; of the rest it hears here.
+        // The controller handles the replicas that it has assigned to this directory. The others are reported here.
         let local = world.config.node_id;
         for key in lost {
             let known = world.image.partition(key.0, key.1).and_then(|p| p.directory_of(local));
@@ -112,8 +113,8 @@ impl Replicas {
         }
     }
 
-    /// Whether a replica without a log may have one where it cannot be seen. It must not be begun anew elsewhere: it
-    /// could be elected for what the lost log held.
+    /// Returns whether a replica's log may be in an offline directory. Such a replica must not start empty in another
+    /// directory, because it could be elected on the strength of the lost log.
     pub(super) fn may_be_offline(
         &self,
         key: PartitionKey,
@@ -135,7 +136,7 @@ impl Replicas {
         }
     }
 
-    /// What a client hears of a partition that the cluster has and this broker does not serve.
+    /// Returns the error for a partition that exists but that this broker does not serve.
     pub(super) fn absence(&self, key: PartitionKey) -> ErrorCode {
         match self.offline.replicas.contains(&key) {
             true => ErrorCode::KafkaStorageError,

@@ -1,7 +1,7 @@
 //! Single replicas that are offline while their log directory works. Their files stay untouched.
 //!
-//! DIFFERS: Kafka takes the whole log directory offline for a missing or unreadable file, and stops if it is the only one.
-//! Here only that replica goes offline, and the controller is told that it is lost.
+//! DIFFERS: Kafka takes the whole log directory offline for a missing or unreadable file, and stops if it is the only
+//! one. Zwirn takes only the affected replica offline and reports it to the controller as lost.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -50,7 +50,7 @@ impl Replicas {
                 } else if can_report_lost(world) || !is_served_elsewhere(key, world) {
                     self.take_offline(key, error, world);
                 } else {
-                    // Only the end of this broker makes the controller elect another replica.
+                    // The controller elects another replica only if this broker stops.
                     return false;
                 }
             }
@@ -116,7 +116,7 @@ impl Replicas {
         true
     }
 
-    /// Why the log of a replica that was not found at the start may exist after all.
+    /// Returns a reason why a log that was not found at startup may still exist.
     fn doubt_about_absence(
         &self,
         key: PartitionKey,

@@ -1,4 +1,4 @@
-//! What the replicas want done by the node.
+//! The actions and events that the replicas hand to the node.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ pub(crate) enum Ask {
         peer: Peer,
         request: FetchRequest<'static>,
     },
-    /// Its answer says nothing: another one is called for by it.
+    /// A request that makes the leader answer the pending fetch. Its own response is ignored.
     CallsForAnswer {
         peer: Peer,
         request: FetchRequest<'static>,
@@ -52,23 +52,23 @@ pub(crate) enum Outcome {
     /// The node cannot go on.
     Fail(String),
 
-    // Answers to requests that have waited.
+    // Responses to delayed requests.
     Produced(ProduceWait),
     Marked(MarkerWait),
     Deleted(DeleteWait),
     Fetch(ReadyFetch),
     /// A fetch that ended without being looked at.
     FetchRefused(FetchWait, ErrorCode),
-    /// What somebody outside of the replicas waited for is in memory.
+    /// The data that another component waited for is in memory.
     Read(Reader),
     /// A worker has read a page of a quarantine entry.
     QuarantineRead(ReplyTo, std::io::Result<Vec<u8>>),
     Ask(Ask),
 
-    // News.
-    /// This leader does not let this broker follow.
+    // Events.
+    /// This leader has denied this broker's fetch for lack of authorization.
     Denied(Peer),
-    /// A partition may be led here now, or no more.
+    /// This broker may have gained or lost the partition's leadership.
     RoleChanged {
         topic: String,
         partition: i32,
@@ -77,14 +77,14 @@ pub(crate) enum Outcome {
     UnreadyLeaders(BTreeSet<i32>),
     /// A log or a high watermark has moved.
     Moved(PartitionKey),
-    /// Bytes from a leader.
+    /// A follower has received bytes from its leader.
     Received {
         topic: Uuid,
         bytes: usize,
     },
     DirectoryFailed(Uuid),
-    /// For the recorder.
+    /// An event for the recorder.
     Noted(EventKind),
-    /// Whether others are to have all of this broker's partitions.
+    /// Whether this broker asks to be fenced, so that other brokers take over all its partitions.
     WantsFence(bool),
 }

@@ -159,7 +159,8 @@ impl Replicas {
         self.get(key).map(|partition| partition.log()).filter(|log| log.damage().is_none())
     }
 
-    /// Has a worker read one page of an entry that [`Replicas::quarantined`] lists. [`Outcome::QuarantineRead`] follows.
+    /// Has a worker read one page of an entry that [`Replicas::quarantined`] lists. [`Outcome::QuarantineRead`]
+    /// follows.
     pub fn read_quarantined(&mut self, id: i64, position: u64, len: u32, reply: ReplyTo) {
         let (_, entry) = &self.quarantine.entries[&id];
         let at = position.min(entry.bytes);
@@ -204,8 +205,8 @@ impl Replicas {
         }
     }
 
-    /// The first offset of each partition's non-routine entries that have not expired. Time retention stops there, as it would
-    /// if the records were still in the log; otherwise the log start would pass them and delete their entry.
+    /// The first offset of each partition's non-routine entries that have not expired. Time retention stops there, as
+    /// it would if the records were still in the log; otherwise the log start would pass them and delete their entry.
     pub(super) fn first_unexpired_in_quarantine(&self, world: &World<'_>) -> BTreeMap<PartitionKey, i64> {
         let (mut retentions, mut offsets) = (BTreeMap::new(), BTreeMap::new());
         for (_, entry) in self.ledger(0).filter(|(_, entry)| !entry.reason.is_routine()) {

@@ -1,7 +1,8 @@
 //! Replicas whose logs are damaged or incomplete (rule 22), and truncations that wait for the quarantine.
 //!
-//! DIFFERS: Kafka keeps a damaged replica in the ISR and lets it lead. Here it withdraws if another replica is in sync, moves
-//! its log to the quarantine from the damaged segment on, and copies those records again. Otherwise it serves what it has.
+//! DIFFERS: Kafka keeps a damaged replica in the ISR and lets it lead. In Zwirn it withdraws if another replica is in
+//! sync, moves its log to the quarantine from the damaged segment on, and copies those records again. Otherwise it
+//! serves what it has.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,12 +24,13 @@ enum Stage {
     Serving,
     /// The replica neither serves nor fetches, and is reported to the controller as lost.
     Withdrawn,
-    /// The log was cut and the replica fetches. A controller of Apache Kafka may have left it in the ELR; it then stays lost
-    /// until it has caught up, so that it cannot be elected with a short log.
+    /// The log was cut and the replica fetches. A controller of Apache Kafka may have left it in the ELR; it then stays
+    /// lost until it has caught up, so that it cannot be elected with a short log.
     Refilling { is_lost: bool },
 }
 
-/// Invariant: a log is cut for a repair only while the committed metadata rules out its election and a leader has answered.
+/// Invariant: a log is cut for a repair only while the committed metadata rules out its election and a leader has
+/// answered.
 #[derive(Default)]
 pub(super) struct Repairs {
     stages: BTreeMap<PartitionKey, Stage>,
@@ -166,7 +168,7 @@ impl Replicas {
         }
     }
 
-    /// The leader of a withdrawn replica has said where its log starts.
+    /// Truncates a withdrawn replica at the damage, once its leader has reported its log start offset.
     pub(super) fn cut_damage(&mut self, key: PartitionKey, leader_start: i64, world: &World<'_>) {
         let Some(log) = self.get(key).map(|partition| partition.log()) else { return };
         let Some(damage) = log.damage().filter(|_| is_out_of_elections(key, world)) else { return };

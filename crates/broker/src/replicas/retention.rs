@@ -8,7 +8,7 @@ use super::cold_reads::Continuation;
 use super::{Replicas, World};
 
 impl Replicas {
-    /// Kafka looks at the retention of compacted logs whenever its cleaner pauses.
+    /// Kafka applies retention to compacted logs whenever its cleaner is idle.
     pub(super) fn apply_retention_to_compacted(&mut self, world: &World<'_>) {
         self.apply_retention(|topic| topic.cleanup_policy.compact && topic.cleanup_policy.delete, world);
     }
@@ -51,7 +51,7 @@ impl Replicas {
         }
         self.touched.extend(&changed);
         self.all_failed(failed, world);
-        // The next segment may be as old.
+        // The next segment may have expired too.
         self.retain_later(&changed, world);
     }
 }

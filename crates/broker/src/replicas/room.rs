@@ -1,5 +1,5 @@
-//! Full disks. Clients' records stop before a disk is full, and a broker whose directory has no room leaves to others what
-//! they have as well. What nobody else has is served on, as far as that can be done without writing.
+//! Free disk space. The broker refuses client records before a disk is completely full. It hands the partitions of a
+//! full directory to other in-sync replicas, and keeps serving reads for partitions that have none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,26 +15,26 @@ use storage::Disk;
 use super::{Outcome, Replica, Replicas, World};
 use crate::status::DirStatus;
 
-/// A full disk is said once in so long; appends to it fail thousands of times meanwhile.
+/// A full disk is logged at most once in this interval, although thousands of appends may fail.
 const FULL_NOTICE_MS: i64 = 10_000;
-/// Clients' records leave so much free, or a hundredth of a small disk: for the metadata log, for committed offsets, and
-/// for a start, without which nothing could be deleted.
+/// Client records leave this much free, or 1 % of a small disk. The reserve is for the metadata log, committed offsets
+/// and a restart, without which nothing could be deleted.
 const SPARED_BYTES: u64 = 64 << 20;
-/// Free space is looked at again after so much at most, or so long.
+/// Free space is measured again after this many bytes or this much time, whichever comes first.
 const LOOK_BYTES: u64 = 1 << 20;
 const LOOK_MS: i64 = 1_000;
 /// The quarantine leaves this much free, or 4 % of a small disk, so that it yields before producers are refused.
 const QUARANTINE_HEADROOM_BYTES: u64 = 512 << 20;
 
-/// What was last seen of a directory's free space.
+/// The last measurement of a directory's free space.
 #[derive(Clone, Copy, Default)]
 struct Room {
-    /// May be appended before the disk is asked again.
+    /// The bytes that may be appended before the next measurement.
     left: u64,
     due_ms: i64,
     free: u64,
     total: u64,
-    /// What found no room; 0 if there was room for everything.
+    /// The size of the largest refused write, or 0 if the directory is not full.
     refused: u64,
 }
 
@@ -49,7 +49,7 @@ impl Room {
     }
 
     fn look(&mut self, disk: &dyn Disk, path: &Path) {
-        // A disk that does not tell is tried.
+        // If the free space is unknown, writes are attempted.
         (self.free, self.total) = disk.space(path).unwrap_or((u64::MAX, u64::MAX));
         let spared = spared(self.total);
         if self.free <= spared {
@@ -62,18 +62,18 @@ impl Room {
 
 #[derive(Default)]
 pub(crate) struct Rooms {
-    /// By the directory's index.
+    /// The measurements by directory index.
     dirs: BTreeMap<usize, Room>,
     noticed_ms: Option<i64>,
     look_ms: i64,
-    /// Replicas in full directories that others lead meanwhile. The controller takes them for lost.
+    /// Replicas in full directories that other brokers lead for now. They are reported to the controller as lost.
     left: BTreeSet<PartitionKey>,
-    /// Directories that the recorder has been told of.
+    /// The full directories that have been reported to the recorder.
     told: BTreeSet<usize>,
 }
 
 impl Rooms {
-    /// Whether a directory may take so many more bytes of clients.
+    /// Returns whether a directory can take `len` more bytes of client records.
     pub fn has_room(&mut self, disk: &dyn Disk, index: usize, path: &Path, len: usize, now: Now) -> bool {
         let (room, len) = (self.dirs.entry(index).or_default(), len as u64);
         if len > room.left || now.mono_ms >= room.due_ms {
@@ -89,7 +89,7 @@ impl Rooms {
         fits
     }
 
-    /// Whether the log should have it once more.
+    /// Returns whether the error should be logged again.
     fn is_news(&mut self, now: Now) -> bool {
         let is_news = self.noticed_ms.is_none_or(|at| now.mono_ms - at >= FULL_NOTICE_MS);
         if is_news {
@@ -110,7 +110,7 @@ impl Rooms {
         self.dirs.get(&index).is_some_and(|room| room.refused > 0)
     }
 
-    /// What is appended there would not last: followers do not fetch for it.
+    /// Returns whether the replica is suspended because its directory is full. A suspended replica does not fetch.
     pub fn is_left(&self, key: PartitionKey) -> bool {
         self.left.contains(&key)
     }
@@ -127,7 +127,7 @@ impl Rooms {
 }
 
 impl Replicas {
-    /// A partition to which clients may write so many bytes here, and its topic's configuration.
+    /// Returns the partition and its topic's configuration if clients may append `len` bytes to it on this broker.
     pub fn writable(
         &mut self,
         key: PartitionKey,
@@ -151,25 +151,25 @@ impl Replicas {
         self.led(key).ok_or(ErrorCode::NotLeaderOrFollower)
     }
 
-    /// DIFFERS: Apache Kafka takes a full directory offline, or stops if it is the only one, and is full again when it
-    /// starts. Here clients' appends are refused while some room is left, others lead meanwhile where there are others,
-    /// everything else goes on, and what deleting topics or retention gives back is used at once.
+    /// DIFFERS: Kafka takes a full log directory offline, or stops if it is the only one, and the disk is still full
+    /// after a restart. Zwirn refuses client appends while some free space remains, moves leaderships to other in-sync
+    /// replicas and keeps everything else running. It uses space that retention or topic deletion frees at once.
     pub(super) fn notice_full(&mut self, error: &dyn fmt::Display, world: &World<'_>) {
         if self.rooms.is_news(world.now) {
             tracing::error!(%error, "the disk is full: nothing is appended until topics are deleted or retention has run");
         }
     }
 
-    /// DIFFERS: Apache Kafka takes the directory offline, and stops if it is the only one. Here what needs one more file
-    /// fails, and may work a moment later.
+    /// DIFFERS: when it runs out of file descriptors, Kafka takes the log directory offline, and stops if it is the
+    /// only one. Zwirn fails only the operation that needed another file, and a retry may succeed.
     pub(super) fn notice_too_many_files(&mut self, error: &dyn fmt::Display, world: &World<'_>) {
         if self.rooms.is_news(world.now) {
             tracing::error!(%error, "too many files are open: raise the limit (ulimit -n, LimitNOFILE of a service) and restart this node");
         }
     }
 
-    /// A write found the disk full, whatever it had said before. How much there was no room for is not known, but that it
-    /// was no more than may be written between two looks.
+    /// Marks a directory as full after a write has failed despite the last measurement. The size of that write is
+    /// unknown, so the most that may be written between two measurements is assumed.
     pub(super) fn found_full(&mut self, path: &Path) {
         if let Some(index) = self.directory_of_path(path) {
             self.rooms.refused(index, LOOK_BYTES);
@@ -208,8 +208,8 @@ impl Replicas {
             _ => {}
         }
         let can_tell = world.image.metadata_version().has_directories();
-        // Leaders of Apache Kafka go on waiting for a replica that was in sync a moment ago, unless its broker is fenced. And
-        // before 3.7 the controller cannot be told of single partitions.
+        // Apache Kafka leaders keep waiting for a recently in-sync replica unless its broker is fenced. Also, before
+        // metadata.version 3.7 a broker cannot report single partitions.
         let is_needed = can_tell && left.len() < self.all.len();
         self.outcomes.push(Outcome::WantsFence(!left.is_empty() && !is_needed));
         for key in before.symmetric_difference(left).copied().collect::<Vec<_>>() {
@@ -238,7 +238,7 @@ impl Replicas {
     }
 }
 
-/// Somebody else can lead the partition.
+/// Returns whether another in-sync replica can lead the partition.
 pub(super) fn is_served_elsewhere(key: PartitionKey, world: &World<'_>) -> bool {
     let Some(partition) = world.image.partition(key.0, key.1) else { return false };
     let serves = |id: &i32| {

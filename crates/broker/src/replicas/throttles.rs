@@ -1,5 +1,5 @@
-//! Replication throttles (KIP-73): how fast followers may catch up, on the leader's side and on their own. Replicas in
-//! sync are never held back, so that a throttle cannot shrink an ISR.
+//! Replication throttles (KIP-73) limit how fast followers catch up, on both the leader and the follower. In-sync
+//! replicas are never throttled, so that a throttle cannot shrink an ISR.
 
 use std::collections::BTreeMap;
 
@@ -16,20 +16,20 @@ const DIR_RATE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
 const LEADER_REPLICAS: &str = "leader.replication.throttled.replicas";
 const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.replicas";
 
-/// The longest that a follower leaves a throttled partition aside before it looks at the rate again.
+/// The longest time that a follower pauses a throttled partition before it checks the rate again.
 pub(crate) const LOOK_AGAIN_MS: i64 = 100;
 
-/// Whether a replica's partition is throttled where this broker leads it, and where it follows.
+/// Whether a replica is throttled as a leader and as a follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Throttled {
     pub leading: bool,
     pub following: bool,
-    /// It is behind, and asks its leader for no more until the rate allows it. A new configuration ends that.
+    /// The follower is behind and has paused fetching until the rate allows more. A configuration change resets this.
     pub waits: bool,
 }
 
 impl Throttled {
-    /// By the topic's own configuration: `*`, or a list of partition:broker.
+    /// Reads the topic's own configuration, which is `*` or a list of `partition:broker` pairs.
     pub fn of(image: &MetadataImage, node: &NodeConfig, topic: &str, partition: i32) -> Self {
         let Some(configs) = image.topic_configs(topic) else { return Self::default() };
         let names = |key: &str| configs.get(key).is_some_and(|list| names_replica(list, partition, node.node_id));
@@ -46,7 +46,7 @@ fn names_replica(list: &str, partition: i32, broker: i32) -> bool {
     list == "*" || list.split(',').any(is_ours)
 }
 
-/// One side's limit and what went through.
+/// The limit and the measured rate of one throttle.
 struct Side {
     /// `None` without a limit.
     limit: Option<f64>,
@@ -68,9 +68,9 @@ impl Side {
 pub(crate) struct Throttles {
     leader: Side,
     follower: Side,
-    /// Between the directories of this broker (KIP-113).
+    /// The throttle for moves between this broker's log directories (KIP-113).
     dirs: Side,
-    /// As of the last event: the leader's side is asked where no clock is at hand.
+    /// This is cached as of the last event, because some of its readers have no clock.
     leader_is_exceeded: bool,
 }
 
@@ -85,7 +85,7 @@ impl Throttles {
         Self { leader: side(window), follower: side(window), dirs: side(of_dirs), leader_is_exceeded: false }
     }
 
-    /// Dynamic values only: of this broker, or else of all.
+    /// Reads the rates from the dynamic configuration only. This broker's value overrides the cluster default.
     pub fn update(&mut self, image: &MetadataImage, node: &NodeConfig) {
         let layers = [own_resource(node), ConfigResource::all_brokers()];
         let read = |key: &str| {
@@ -120,23 +120,23 @@ impl Throttles {
         self.look(now);
     }
 
-    /// Counts what a follower got, and says for how long it should not ask for more.
+    /// Records the bytes that a follower received, and returns how long it should pause.
     pub fn received(&mut self, bytes: usize, now: Now) -> i64 {
         self.follower.record(bytes as u64, now);
         self.follower.wait_ms(now).min(LOOK_AGAIN_MS)
     }
 
-    /// Whether followers that wait have to go on waiting.
+    /// Returns whether paused followers must keep waiting.
     pub fn follower_is_exceeded(&mut self, now: Now) -> bool {
         self.follower.wait_ms(now) > 0
     }
 
-    /// Counts what went from one directory to another.
+    /// Records bytes copied between log directories.
     pub fn copied(&mut self, bytes: usize, now: Now) {
         self.dirs.record(bytes as u64, now);
     }
 
-    /// For how long nothing should go from one directory to another before the rate is looked at again.
+    /// Returns how long copying between log directories should pause before the rate is checked again.
     pub fn copy_wait_ms(&mut self, now: Now) -> i64 {
         self.dirs.wait_ms(now).min(LOOK_AGAIN_MS)
     }

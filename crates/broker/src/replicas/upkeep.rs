@@ -1,4 +1,4 @@
-//! What is due without anybody asking: flushes in the background, checkpoints, retention, files whose time has come.
+//! Periodic tasks: background flushes, checkpoints, retention and delayed file deletion.
 
 use std::io;
 
@@ -8,14 +8,15 @@ use storage::StorageError;
 
 use super::{FlushOf, Replicas, World};
 
-/// Recovery verifies what was not flushed. At each checkpoint the log with the most such bytes is flushed, if it has this many.
+/// Recovery verifies what was not flushed. At each checkpoint the log with the most such bytes is flushed, if it has
+/// this many.
 const UNFLUSHED_BYTES_MIN: u64 = 16 << 20;
 /// It waits this long first, so that the kernel has written most of them back by itself.
 const UNFLUSHED_MS_MIN: i64 = 60_000;
 /// The checkpoints follow a deletion or truncation after this long, so that one write covers many.
 const HURRY_MS: i64 = 50;
 
-/// Something that is done again and again.
+/// The schedule of a periodic task.
 pub(super) struct Periodic {
     due_ms: i64,
     period_ms: i64,
@@ -34,7 +35,7 @@ impl Periodic {
         self.due_ms = self.due_ms.min(now.mono_ms + HURRY_MS);
     }
 
-    /// Whether it is time; the next time is a period from now.
+    /// Returns whether the task is due, and if so schedules the next run one period from now.
     pub fn is_due(&mut self, now: Now) -> bool {
         let is_due = now.mono_ms >= self.due_ms;
         if is_due {
@@ -45,8 +46,8 @@ impl Periodic {
 }
 
 impl Replicas {
-    /// A sealed segment is flushed once, in the background, so that a crash leaves little to look at; others when
-    /// `flush.ms` says so.
+    /// Flushes each sealed segment once in the background, so that a crash leaves little to recover. Active segments
+    /// are flushed according to `flush.ms`.
     pub(super) fn flush_in_background(&mut self, world: &World<'_>) {
         while let Some((_, key)) = self.flushes.first().copied().filter(|(at_ms, _)| *at_ms <= world.now.mono_ms) {
             self.flushes.pop_first();
@@ -72,8 +73,8 @@ impl Replicas {
         }
     }
 
-    // DIFFERS: Kafka flushes a log only when it rolls, so a crash leaves up to a segment of each partition to verify. Here
-    // each log directory also flushes one large tail per checkpoint that has been unflushed for a minute.
+    // DIFFERS: Kafka flushes a log only when it rolls, so a crash leaves up to a segment of each partition to verify.
+    // At each checkpoint, Zwirn also flushes one large log tail per log directory that has been unflushed for a minute.
     fn flush_largest_tails(&mut self, now: Now) {
         let mut largest = vec![None; self.log_dirs.len()];
         for (key, replica) in &mut self.all {
@@ -100,11 +101,11 @@ impl Replicas {
         result: io::Result<()>,
         world: &World<'_>,
     ) {
-        // Nobody relies any more on what is deleted or offline.
+        // The result is irrelevant for a replica that is deleted or offline.
         let Some(replica) = self.all.get_mut(&key) else { return };
         if let Err(error) = result {
             let (dir, error) = (replica.dir, StorageError { path: replica.partition.log().dir().to_owned(), error });
-            // What the kernel could not write may be lost, and a second fsync would not say so.
+            // Data that the kernel failed to write may be lost, and a second fsync would not report that.
             if !self.confine_failure(dir, &error, world) || self.all.contains_key(&key) {
                 self.directory_failed(
                     dir,
@@ -126,7 +127,7 @@ impl Replicas {
         }
     }
 
-    /// Checkpoints, retention, and files whose time has come.
+    /// Runs the periodic tasks that are due.
     pub(super) fn poll_upkeep(&mut self, world: &World<'_>) {
         if self.checkpoint.is_due(world.now) {
             self.write_checkpoints();

@@ -9,17 +9,17 @@ use crate::gateway::ReplyTo;
 use crate::replicas::{Outcome, Replicas};
 use crate::world::World;
 
-/// What a partition of the answer says when nothing is known of the low watermark.
+/// The low watermark in a response if it is unknown.
 pub(crate) const NO_LOW_WATERMARK: i64 = -1;
 
 pub(crate) struct DeleteWait {
     pub reply: ReplyTo,
-    /// Complete; parts that still wait are marked as timed out, with the low watermark as it was at first.
+    /// The complete response. Partitions that still wait have a timeout error and their initial low watermark.
     pub response: DeleteRecordsResponse<'static>,
 }
 
 impl Delayed for DeleteWait {
-    /// The low watermark, or why the partition has none here any more.
+    /// The low watermark, or the error if this broker no longer leads the partition.
     type End = Result<i64, ErrorCode>;
 
     fn end(&mut self, at: (usize, usize), low_watermark: Self::End) {
@@ -44,7 +44,7 @@ impl Replicas {
         self.deletes.add(wait, waiting, deadline_ms);
     }
 
-    /// The smallest log start among the partition's replicas on brokers that serve.
+    /// Returns the smallest log start offset among the partition's replicas on active brokers.
     pub fn low_watermark(&self, key: PartitionKey, world: &World<'_>) -> Result<i64, ErrorCode> {
         let partition = self.get(key).filter(|_| self.is_published);
         let low = partition.and_then(|p| p.low_watermark(|id| world.image.is_active_broker(id)));

@@ -1,4 +1,4 @@
-//! Fetches that wait for data: what they ask, and which change of which partition may satisfy them.
+//! Delayed fetches, indexed by the sessions and partitions whose changes may complete them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use crate::world::World;
 
 pub(crate) enum FetchSource {
     Session(SessionId),
-    /// A request that stands alone.
+    /// A request without a session.
     Own(Box<FetchSession>),
 }
 
 impl FetchSource {
-    /// `None` if it had to make room for another.
+    /// Returns `None` if the session was evicted.
     pub fn session<'a>(&'a self, sessions: &'a mut FetchSessions) -> Option<&'a FetchSession> {
         match self {
             FetchSource::Session(id) => sessions.get_mut(*id).map(|session| &*session),
@@ -31,19 +31,20 @@ impl FetchSource {
 pub(crate) struct FetchWait {
     pub reply: ReplyTo,
     pub source: FetchSource,
-    /// Every partition is answered, not only those with news: the first answer of a session, and any without one.
+    /// The response includes unchanged partitions. This holds for a session's first response and for sessionless
+    /// fetches.
     pub is_full: bool,
     pub reader: Reader,
     pub isolation: Isolation,
-    /// Where a consumer is, if it may be sent to a replica there.
+    /// The consumer's rack, if it may be redirected to a replica in that rack.
     pub rack: Option<String>,
     pub min_bytes: u64,
     pub max_bytes: u32,
     pub listener: Option<usize>,
     pub deadline_ms: i64,
-    /// Whose rights count, each time that something is read; `None` for brokers, which may read everything.
+    /// The client to authorize on every read. It is `None` for brokers, which may read everything.
     pub asker: Option<Asker>,
-    /// Whom it counts for, if there are quotas.
+    /// The client whose quota is charged, if quotas are set.
     pub client: Option<Arc<QuotaClient>>,
 }
 
@@ -52,7 +53,7 @@ impl FetchWait {
         Rights::of(world.image, world.config, self.asker.clone())
     }
 
-    /// 0 for a request that stands alone.
+    /// Returns 0 for a request without a session.
     pub fn session_id(&self) -> i32 {
         match self.source {
             FetchSource::Session(id) => id.0,
@@ -61,7 +62,7 @@ impl FetchWait {
     }
 }
 
-/// Invariants: `by_session` and `by_partition` name waits that exist.
+/// Invariant: `by_session` and `by_partition` refer only to existing waits.
 #[derive(Default)]
 pub(crate) struct FetchWaits {
     next: u64,
@@ -69,7 +70,7 @@ pub(crate) struct FetchWaits {
     by_session: BTreeMap<SessionId, u64>,
     by_partition: BTreeMap<PartitionKey, Vec<u64>>,
     deadlines: BTreeSet<(i64, u64)>,
-    /// Those that wait for the disk, each with its own deadline.
+    /// The fetches that wait for a disk read, with their original deadlines.
     cold: BTreeMap<u64, i64>,
 }
 
@@ -100,7 +101,7 @@ impl FetchWaits {
         id
     }
 
-    /// For one that cannot even be looked at before something has been read.
+    /// Adds a fetch that cannot be evaluated until a disk read completes.
     pub fn add_cold(&mut self, wait: FetchWait) -> u64 {
         let deadline_ms = wait.deadline_ms;
         let id = self.add(FetchWait { deadline_ms: i64::MAX, ..wait });
@@ -112,7 +113,7 @@ impl FetchWaits {
         self.cold.contains_key(&id)
     }
 
-    /// The read has ended; `None` if nobody waits for it any more.
+    /// Removes a fetch whose disk read has completed. Returns `None` if it was dropped meanwhile.
     pub fn warmed(&mut self, id: u64) -> Option<FetchWait> {
         let deadline_ms = self.cold.get(&id).copied()?;
         self.remove(id).map(|wait| FetchWait { deadline_ms, ..wait })
@@ -124,7 +125,7 @@ impl FetchWaits {
         Some(wait)
     }
 
-    /// Takes a wait out to look at it; [`FetchWaits::put_back`] or [`FetchWaits::untrack`] follows at once.
+    /// Takes a wait out for evaluation. The caller must then call [`FetchWaits::put_back`] or [`FetchWaits::untrack`].
     pub fn take(&mut self, id: u64) -> Option<FetchWait> {
         self.waits.remove(&id)
     }
@@ -163,7 +164,7 @@ impl FetchWaits {
         self.by_partition.get(&key).map_or(&[], Vec::as_slice)
     }
 
-    /// A partition of a request that stands alone changed.
+    /// Marks a partition of a sessionless fetch as changed.
     pub fn touch(&mut self, id: u64, key: PartitionKey) {
         if let Some(FetchWait { source: FetchSource::Own(session), .. }) = self.waits.get_mut(&id) {
             session.touch(key);
@@ -196,7 +197,7 @@ impl FetchWaits {
 }
 
 impl Replicas {
-    /// Wakes whoever waits for a partition that changed in this turn, each once.
+    /// Checks the requests that wait for the partitions that changed in this turn. Each fetch is checked once.
     pub(in crate::replicas) fn settle_touched(&mut self, world: &World<'_>) -> bool {
         if self.touched.is_empty() {
             return false;
@@ -239,18 +240,18 @@ impl Replicas {
         }
     }
 
-    /// Who waits on this connection gets what there is.
+    /// Takes the connection's waiting fetches, to be answered with the data available now.
     pub fn take_fetches_of(&mut self, conn: ConnId) -> Vec<FetchWait> {
         let waiting = self.fetches.of_connection(conn);
         waiting.into_iter().filter_map(|id| self.take_fetch(id)).collect()
     }
 
-    /// Whatever there is by now is to be sent; a read that it waits for ends soon by itself.
+    /// Takes a fetch to answer it now. A fetch that waits for a disk read stays, because the read completes soon.
     fn take_fetch(&mut self, id: u64) -> Option<FetchWait> {
         if self.fetches.is_cold(id) { None } else { self.fetches.remove(id) }
     }
 
-    /// The one that waits in a session which its reader ends, on another connection.
+    /// Takes the waiting fetch of a session that its client is closing from another connection.
     pub fn take_fetch_in(&mut self, session: SessionId) -> Option<FetchWait> {
         self.fetches.of_session(session).and_then(|id| self.take_fetch(id))
     }

@@ -1,5 +1,5 @@
-//! Requests that wait (`DelayedOperationPurgatory`): here those that wait for an offset in each of several partitions, until
-//! all are there or their time is over.
+//! Delayed requests (`DelayedOperationPurgatory`). The requests in this file wait until each of their partitions
+//! reaches an offset, or until they time out.
 
 mod delete_records;
 mod fetch;
@@ -14,11 +14,11 @@ pub(crate) use delete_records::{DeleteWait, NO_LOW_WATERMARK};
 pub(crate) use fetch::{FetchSource, FetchWait, FetchWaits};
 pub(crate) use produce::{MarkerWait, ProduceWait};
 
-/// An answer that is complete but for what its parts' waiting ends with.
+/// A response that is complete except for the results of its waiting parts.
 pub(crate) trait Delayed {
-    /// How the wait for one part ends in time.
+    /// The result of a part that completes before the timeout.
     type End: Copy;
-    /// `at` is whatever names a part.
+    /// `at` is the part's position in the response.
     fn end(&mut self, at: (usize, usize), end: Self::End);
     fn time_out(&mut self, at: (usize, usize));
 }
@@ -33,13 +33,13 @@ struct Wait<A> {
 #[derive(Clone, Copy, Debug)]
 struct Part {
     wait: u64,
-    /// Where its answer is; of a produce request, index of the topic and of the partition in it.
+    /// The part's position in the response. For a produce request, these are the topic and partition indexes.
     at: (usize, usize),
     /// The offset that releases it.
     offset: i64,
 }
 
-/// Invariants: each part names a wait; a wait has as many parts as `parts_left` says.
+/// Invariants: each part refers to an existing wait, and each wait has `parts_left` parts.
 pub(crate) struct Waits<A> {
     next: u64,
     waits: BTreeMap<u64, Wait<A>>,
@@ -62,7 +62,7 @@ impl<A: Delayed> Waits<A> {
         self.waits.len()
     }
 
-    /// A follower's fetch may move what is waited for: whether anybody cares.
+    /// Returns whether any request waits for this partition.
     pub fn is_awaited(&self, key: PartitionKey) -> bool {
         self.by_partition.contains_key(&key)
     }
@@ -81,7 +81,7 @@ impl<A: Delayed> Waits<A> {
         self.waits.insert(id, Wait { answer, parts_left: parts.len(), deadline_ms });
     }
 
-    /// Ends one part; gives the request back if it was the last.
+    /// Completes one part, and returns the response if that was its last part.
     fn finish(&mut self, part: Part, end: A::End) -> Option<A> {
         let wait = self.waits.get_mut(&part.wait).expect("parts name waits");
         wait.answer.end(part.at, end);
@@ -94,7 +94,8 @@ impl<A: Delayed> Waits<A> {
         Some(wait.answer)
     }
 
-    /// Looks at what waits for one partition; `outcome` says how a wait for an offset ends, if it does.
+    /// Checks the parts that wait for a partition. `outcome` returns the result for an offset, or `None` to keep
+    /// waiting.
     pub fn settle(&mut self, key: PartitionKey, mut outcome: impl FnMut(i64) -> Option<A::End>) -> Vec<A> {
         let Some(parts) = self.by_partition.remove(&key) else { return Vec::new() };
         let mut done = Vec::new();
@@ -111,7 +112,7 @@ impl<A: Delayed> Waits<A> {
         done
     }
 
-    /// Requests whose time is over, their unfinished parts marked so.
+    /// Returns the expired requests, with their unfinished parts marked as timed out.
     pub fn expire(&mut self, now: Now) -> Vec<A> {
         let mut late = BTreeSet::new();
         while let Some((at, id)) = self.deadlines.first().copied() {

@@ -1,5 +1,5 @@
-//! Requests that wait for the high watermark of what they have written: produce requests with acks=all, and the ends
-//! of transactions; and produce requests with acks=1 that wait for the leader's disk.
+//! Delayed writes. Produce requests with acks=all and transaction markers wait for the high watermark. Produce requests
+//! with acks=1 may wait for the leader's flush.
 
 use protocol::error::ErrorCode;
 use protocol::messages::{ProduceResponse, WriteTxnMarkersResponse};
@@ -36,7 +36,7 @@ impl Delayed for ProduceWait {
     }
 }
 
-/// A request whose markers are written and wait for their followers.
+/// A WriteTxnMarkers request whose markers are appended and wait for replication.
 pub(crate) struct MarkerWait {
     pub reply: ReplyTo,
     pub response: WriteTxnMarkersResponse<'static>,
@@ -45,7 +45,7 @@ pub(crate) struct MarkerWait {
 impl Delayed for MarkerWait {
     type End = ErrorCode;
 
-    /// By marker, and by partition counted over all of the marker's topics.
+    /// The position is the marker's index and the partition's index across all of that marker's topics.
     fn end(&mut self, (marker, place): (usize, usize), code: ErrorCode) {
         if code == ErrorCode::None {
             return;
@@ -60,12 +60,12 @@ impl Delayed for MarkerWait {
     }
 }
 
-/// What each partition of a request waits for: where its answer is, and the offset that releases it.
+/// The waiting partitions of a request, each with its position in the response and the offset that completes it.
 type Waiting = Vec<(PartitionKey, (usize, usize), i64)>;
 
 impl Replicas {
-    /// Has a produce request wait for its followers, or for the leader's disk; gives it back if all is there, as it mostly
-    /// is with acks=1, one replica, or a duplicate.
+    /// Delays a produce request until it is replicated or flushed. Returns the request if it is already complete, which
+    /// is usual with acks=1, a single replica or a duplicate batch.
     pub fn wait_for_produced(
         &mut self,
         wait: ProduceWait,
@@ -88,7 +88,7 @@ impl Replicas {
         None
     }
 
-    /// The same for the ends of transactions.
+    /// Delays transaction markers in the same way.
     pub fn wait_for_marked(&mut self, wait: MarkerWait, mut waiting: Waiting, deadline_ms: i64) -> Option<MarkerWait> {
         waiting.retain(|(key, _, end)| self.get(*key).is_none_or(|p| p.is_replicated(*end) != Some(ErrorCode::None)));
         if waiting.is_empty() {
@@ -146,7 +146,7 @@ impl Replicas {
         }
     }
 
-    /// The broker stops leading everything: nobody can promise anything any more.
+    /// Ends all waiting requests, because this broker no longer leads any partition.
     pub(in crate::replicas) fn fail_waits(&mut self) {
         self.end_leader_checks();
         let keys: Vec<PartitionKey> = self.all.keys().copied().collect();
