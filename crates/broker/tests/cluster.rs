@@ -1,4 +1,4 @@
-//! Whole clusters of nodes in one process, over a network without delay: the paths that every client takes.
+//! Tests of the common client paths against whole clusters in one process, over a network without latency.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Deref, DerefMut};
@@ -60,11 +60,11 @@ mod settings;
 #[path = "cluster/transactions.rs"]
 mod transactions;
 
-/// Type of a resource.
+/// The configuration resource type of a broker.
 const BROKER: i8 = 4;
 const CLUSTER: &str = "wR7lI2ZkRAChZZZZZZZZZQ";
 
-/// What a client does with the nodes of [`testing::Cluster`].
+/// Client operations on a [`testing::Cluster`].
 struct Cluster {
     nodes: testing::Cluster,
     clients: BTreeMap<i32, ConnId>,
@@ -97,7 +97,7 @@ fn properties(id: i32, size: i32, dirs: &[&str]) -> String {
     )
 }
 
-/// For the first partition of a topic, without a session.
+/// Builds a sessionless fetch for partition 0 of a topic.
 fn fetch_request(topic_id: Uuid, fetch_offset: i64) -> FetchRequest<'static> {
     let partition = FetchPartition { fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() };
     FetchRequest {
@@ -119,12 +119,12 @@ impl Cluster {
         Self::formatted(size, dirs, &|_| {})
     }
 
-    /// `format` adds to what is in the first directory of each node before it starts.
+    /// `format` adds files to each node's first directory before the node starts.
     fn formatted(size: i32, dirs: &[&str], format: &dyn Fn(&MemDisk)) -> Self {
         Self::configured(size, dirs, format, "")
     }
 
-    /// `more` are lines for the file of each node.
+    /// `more` holds additional lines for each node's configuration file.
     fn configured(size: i32, dirs: &[&str], format: &dyn Fn(&MemDisk), more: &str) -> Self {
         let mut cluster = Cluster { nodes: testing::Cluster::new(1_700_000_000_000), clients: BTreeMap::new() };
         for id in 1..=size {
@@ -139,13 +139,13 @@ impl Cluster {
         cluster
     }
 
-    /// As SIGKILL.
+    /// Kills the node, like SIGKILL.
     fn kill(&mut self, id: i32) {
         self.nodes.kill(id);
         self.clients.remove(&id);
     }
 
-    /// A node that does not run loses what it knew of the cluster.
+    /// Erases the cluster state on a stopped node's disk.
     fn disk_forgets(&mut self, id: i32) {
         let dir = Path::new("/data/__cluster_metadata-0");
         self.members[&id].disk.remove_dir_all(dir).expect("a memory disk forgets");
@@ -166,7 +166,7 @@ impl Cluster {
         conn
     }
 
-    /// Sends a request and runs until its answer is there.
+    /// Sends a request and runs the cluster until the response arrives.
     fn ask<R: Request>(&mut self, id: i32, key: ApiKey, version: i16, message: &R) -> Vec<u8> {
         let conn = self.send(id, key, version, message);
         for _ in 0..400 {
@@ -255,7 +255,8 @@ impl Cluster {
         (ErrorCode::from_i16(part.error_code), values)
     }
 
-    /// Asks one broker to set or, without a value, to delete a key of another, or of all if `of` is empty.
+    /// Asks broker `id` to set a key, or to delete it if there is no value, for broker `of`. An empty `of` means all
+    /// brokers.
     fn alter_broker(&mut self, id: i32, of: &str, key: &'static str, value: Option<&str>) -> (ErrorCode, String) {
         let config = AlterableConfig {
             name: key.into(),
@@ -277,7 +278,7 @@ impl Cluster {
         (ErrorCode::from_i16(answer.error_code), answer.error_message.as_deref().unwrap_or_default().to_owned())
     }
 
-    /// Sets quotas of a user, a client id or both; nothing of it must be refused.
+    /// Sets quotas for a user, a client id or both, and asserts success.
     fn alter_quotas(
         &mut self,
         id: i32,
@@ -303,7 +304,7 @@ impl Cluster {
         self.members[&id].node.as_ref().expect("alive").may_read(self.clients[&id])
     }
 
-    /// Low watermark and error of partition 0.
+    /// Returns the low watermark and error of partition 0.
     fn delete_records(&mut self, id: i32, topic: &str, offset: i64) -> (ErrorCode, i64) {
         let partition = DeleteRecordsPartition { partition_index: 0, offset, ..Default::default() };
         let topic = DeleteRecordsTopic { name: topic.into(), partitions: vec![partition], ..Default::default() };
@@ -344,7 +345,7 @@ fn a_producer_over_its_quota_is_answered_and_then_rests() {
     assert!(cluster.may_read(1), "no quota, no rest");
     cluster.alter_quotas(1, &[("client-id", None)], "producer_byte_rate", 100.0);
     cluster.run(100);
-    // Some 2,000 bytes at once, of 1,000 that ten windows allow.
+    // The producer sends about 2,000 bytes at once, and ten windows allow 1,000.
     let before = cluster.now.mono_ms;
     assert_eq!(cluster.produce(1, topic, &"x".repeat(2_000)).0, ErrorCode::None);
     assert!(cluster.now.mono_ms - before < 1_000, "the answer does not wait");
@@ -353,7 +354,7 @@ fn a_producer_over_its_quota_is_answered_and_then_rests() {
     assert!(!cluster.may_read(1));
     cluster.run(4_000);
     assert!(cluster.may_read(1));
-    // A quota of this very client is more specific, and without one nobody rests.
+    // A quota for this client id is more specific. Without any quota, no client is throttled.
     cluster.alter_quotas(1, &[("user", Some("ANONYMOUS")), ("client-id", Some("test"))], "producer_byte_rate", 1e9);
     assert_eq!(cluster.produce(1, topic, &"x".repeat(5_000)).0, ErrorCode::None);
     assert!(cluster.may_read(1));
@@ -382,7 +383,7 @@ fn a_consumer_over_its_quota_gets_its_records_and_then_rests() {
 fn who_creates_too_many_partitions_is_refused_strictly_or_told_to_wait() {
     let mut cluster = Cluster::new(1);
     cluster.run(3_000);
-    // 11 in a burst, one more per second.
+    // The quota allows a burst of 11, then one per second.
     cluster.alter_quotas(1, &[("user", None)], "controller_mutation_rate", 1.0);
     cluster.run(100);
     let mut create = |name: &'static str, version: i16| {
@@ -460,7 +461,7 @@ fn a_broker_that_has_just_started_knows_who_coordinates() {
         let (_, response) = decode_response::<FindCoordinatorRequest<'_>>(&bytes, 6).expect("decodes");
         (ErrorCode::from_i16(response.coordinators[0].error_code), response.coordinators[0].node_id)
     };
-    // The first to ask has the topic created, and waits for it.
+    // The first request creates the topic and waits for it.
     let (code, coordinator) = found(&mut cluster, 1);
     assert_eq!(code, ErrorCode::None);
     let other = coordinator % 3 + 1;
@@ -469,8 +470,8 @@ fn a_broker_that_has_just_started_knows_who_coordinates() {
     assert_eq!(found(&mut cluster, other), (ErrorCode::None, coordinator));
 }
 
-/// A replica of Apache Kafka that still fetched from it was told UNKNOWN_TOPIC_ID, and a member of a group, which knew it
-/// as its coordinator, UNSUPPORTED_VERSION: that is the end of a consumer.
+/// UNKNOWN_TOPIC_ID would mislead a Kafka follower that still fetches from the broker, and UNSUPPORTED_VERSION is fatal
+/// to a consumer that still uses it as its coordinator.
 #[test]
 fn a_producer_that_comes_before_its_broker_is_ready_is_not_forgotten() {
     let mut cluster = Cluster::new(1);
@@ -529,14 +530,14 @@ fn deleted_records_are_gone_on_every_replica_when_the_answer_comes() {
     assert_eq!((1..=3).map(|id| cluster.log_start(id)).collect::<Vec<_>>(), [3, 3, 3]);
     assert_eq!(cluster.fetch(leader, topic, 2).0, ErrorCode::OffsetOutOfRange);
     assert_eq!(cluster.fetch(leader, topic, 3), (ErrorCode::None, vec!["3".to_owned(), "4".to_owned()]));
-    // What was deleted stays so, without anything else having happened.
+    // The deletion persists without any further activity.
     cluster.run(6_000);
     cluster.kill(leader);
     cluster.start(leader);
     cluster.run_until_ready();
     assert_eq!(cluster.log_start(leader), 3);
     let leader = cluster.leader(topic);
-    // A follower that is gone does not hold the request up once it is fenced.
+    // A dead follower stops delaying the request once it is fenced.
     let follower = leader % 3 + 1;
     cluster.run(1_000);
     cluster.kill(follower);
@@ -554,7 +555,7 @@ fn the_controller_shapes_a_topic_that_a_broker_without_defaults_creates_by_itsel
         cluster.start(id);
     }
     cluster.run_until_ready();
-    // If the first is the controller, it is another's turn now.
+    // If node 1 is the controller, another node takes over.
     cluster.kill(1);
     cluster.run(3_000);
     cluster.start(1);
@@ -581,7 +582,7 @@ fn the_first_metadata_version_lists_only_replicas_that_are_there() {
     });
 }
 
-/// Partitions and replicas of a topic that metadata are asked for.
+/// Requests a topic's metadata and returns its numbers of partitions and replicas.
 fn auto_created(cluster: &mut Cluster, name: &'static str) -> Option<(usize, usize)> {
     let topic = metadata_request::MetadataRequestTopic { name: Some(name.into()), ..Default::default() };
     let request = MetadataRequest { topics: Some(vec![topic]), allow_auto_topic_creation: true, ..Default::default() };
@@ -615,7 +616,7 @@ fn a_throttled_follower_stays_behind_until_the_throttle_goes() {
     cluster.run_until("the ISR shrinks", |cluster| !is_in_sync(cluster));
     let rate = "follower.replication.throttled.rate";
     assert_eq!(cluster.alter_broker(leader, "", rate, Some("1")).0, ErrorCode::None);
-    // More than one fetch brings.
+    // The data exceeds one fetch.
     for _ in 0..4 {
         assert_eq!(cluster.produce(leader, topic, &"x".repeat(900_000)).0, ErrorCode::None);
     }
@@ -679,7 +680,7 @@ fn a_compacted_topic_keeps_the_latest_value_of_each_key_on_every_replica() {
         assert_eq!(cluster.produce_with(leader, topic, Some(&key), &n.to_string()), (ErrorCode::None, n));
         cluster.run(50);
     }
-    // Longer than log.cleaner.backoff.ms, and the delay until followers know the high watermark.
+    // The wait exceeds log.cleaner.backoff.ms plus the time until followers learn the high watermark.
     cluster.run(2_000);
     let passes = |cluster: &Cluster, id: i32| {
         let status = cluster.members[&id].node.as_ref().expect("alive").status();
@@ -695,7 +696,7 @@ fn a_compacted_topic_keeps_the_latest_value_of_each_key_on_every_replica() {
     }
     assert_eq!(fetched, kept);
     assert!((1..=3).all(|id| passes(&cluster, id) >= 1));
-    // A broker that comes back goes on where it was: nothing is dirty.
+    // A restarted broker resumes from its cleaner checkpoint, so nothing is dirty.
     cluster.kill(leader);
     cluster.start(leader);
     cluster.run_until_ready();
@@ -723,7 +724,7 @@ impl Cluster {
         response.results.iter().map(of_dir).collect()
     }
 
-    /// Produces wherever the leader is by now.
+    /// Produces to the current leader.
     fn produce_somewhere(&mut self, key: (Uuid, i32), value: &str) -> i64 {
         for _ in 0..100 {
             let leader = self.partition(key.0, key.1).leader;
@@ -763,7 +764,7 @@ fn a_failed_directory_takes_only_itself_offline() {
         bytes[0] = 2;
         Uuid::from_random(bytes)
     };
-    // A broker that leads partitions in either directory.
+    // The test needs a broker that leads partitions in both directories.
     let led = |c: &Cluster, id: i32, in_more: bool| {
         (0..6).find(|index| {
             let p = c.partition(topic, *index);
@@ -776,7 +777,7 @@ fn a_failed_directory_takes_only_itself_offline() {
         cluster.members[&id].disk.plant("/more", op, std::io::ErrorKind::Other);
     }
     assert_eq!(cluster.produce_to(id, (topic, lost), "lost").0, ErrorCode::KafkaStorageError);
-    // The others go on at once, and the controller moves what was led from there.
+    // The other partitions keep working, and the controller moves the failed directory's leaderships.
     cluster.run_until("the leadership moves", |c| {
         let p = c.partition(topic, lost);
         p.leader != id && p.leader >= 0 && !p.isr.contains(&id)
@@ -784,7 +785,7 @@ fn a_failed_directory_takes_only_itself_offline() {
     assert_eq!(cluster.produce_somewhere((topic, lost), "after"), 1);
     assert_eq!(cluster.produce_to(id, (topic, kept), "after"), (ErrorCode::None, 1));
     assert_eq!(cluster.produce_to(id, (topic, lost), "no").0, ErrorCode::KafkaStorageError);
-    // Nobody waits for what it has followed there, new records or not.
+    // No leader waits for the failed directory's followers, with or without new records.
     cluster.run(1_000);
     for partition in (0..6).map(|index| cluster.partition(topic, index)) {
         assert_eq!(partition.isr.contains(&id), partition.directory_of(id) != Some(more(id)), "{partition:?}");
@@ -794,7 +795,7 @@ fn a_failed_directory_takes_only_itself_offline() {
     assert_eq!(dirs["/data"].0, ErrorCode::None);
     let in_data = dirs["/data"].1;
 
-    // Restarted without it: nothing of what was lost is begun anew elsewhere.
+    // After a restart without the directory, the lost replicas are not recreated elsewhere.
     cluster.kill(id);
     cluster.start(id);
     cluster.run_until_ready();
@@ -802,11 +803,11 @@ fn a_failed_directory_takes_only_itself_offline() {
     let dirs = cluster.log_dirs(id);
     assert_eq!((dirs["/more"], dirs["/data"]), ((ErrorCode::KafkaStorageError, 0), (ErrorCode::None, in_data)));
     assert_eq!(cluster.produce_to(id, (topic, lost), "no").0, ErrorCode::KafkaStorageError);
-    // New partitions find their place in what is left.
+    // New partitions go to the remaining directory.
     let new = cluster.create_topic(1, "new", 2, 3);
     cluster.produce_somewhere((new, 1), "new");
 
-    // Mended, it catches up and counts again.
+    // After the repair, the replicas catch up and rejoin the ISR.
     cluster.members[&id].disk.heal();
     cluster.kill(id);
     cluster.start(id);
@@ -872,7 +873,7 @@ fn a_full_directory_refuses_appends_until_there_is_room() {
     assert_eq!(cluster.produce_to(1, (topic, part), &value).0, ErrorCode::KafkaStorageError);
     assert_eq!(cluster.produce_to(1, (topic, 1 - part), &value), (ErrorCode::None, 0));
     assert_eq!(cluster.produce_to(1, (topic, part), "short"), (ErrorCode::None, 0));
-    // It starts as it is, and what is deleted makes room.
+    // The node starts on the full disk, and a deletion frees space.
     cluster.kill(1);
     cluster.start(1);
     cluster.run_until_ready();
@@ -885,8 +886,8 @@ fn a_full_directory_refuses_appends_until_there_is_room() {
     assert_eq!(cluster.produce_to(1, (topic, part), &value), (ErrorCode::None, 1));
 }
 
-/// One disk for everything: clients' records stop before it is full, so that the node lives, starts again, and can be
-/// told what to delete.
+/// With a single disk, the node rejects produced records before the disk is full. It can then keep running, restart and
+/// accept deletions.
 #[test]
 fn a_node_on_a_disk_that_fills_up_can_be_helped() {
     let mut cluster = Cluster::new(1);

@@ -7,10 +7,10 @@ use protocol::time::Now;
 use crate::gateway::ReplyTo;
 use crate::quorum::MetadataQuorum;
 
-/// A broker that hangs holds an answer up for no longer, and after that none until it fetches again.
+/// The longest that a hung broker delays a response. It then delays no other until it fetches again.
 const WAIT_MS: i64 = 1_000;
 
-/// An answer whose records are committed, and not yet known to be replayed everywhere.
+/// A response whose records are committed, but may not be replayed on all brokers yet.
 struct PendingResponse {
     offset: i64,
     until_ms: i64,
@@ -18,7 +18,7 @@ struct PendingResponse {
     answer: Vec<u8>,
 }
 
-/// Answers of the active controller that wait for the brokers, in log order.
+/// The active controller's responses that wait for the brokers, in log order.
 #[derive(Default)]
 pub(super) struct Propagation(Vec<PendingResponse>);
 
@@ -31,7 +31,7 @@ impl Propagation {
         self.0.first().map_or(i64::MAX, |first| first.until_ms)
     }
 
-    /// What may leave now.
+    /// Removes and returns the responses that can be sent now.
     pub fn take_due(&mut self, quorum: &MetadataQuorum, image: &MetadataImage, now: Now) -> Vec<(ReplyTo, Vec<u8>)> {
         if self.0.is_empty() {
             return Vec::new();
@@ -41,14 +41,15 @@ impl Propagation {
         due.map(|waiting| (waiting.reply, waiting.answer)).collect()
     }
 
-    /// This is the controller no more, and cannot know who hears of what: the next one is asked, and waits for all brokers.
+    /// Drops all responses, because a former controller cannot track the brokers. The requests are retried on the next
+    /// controller, which waits for all brokers.
     pub fn take_all(&mut self) -> impl Iterator<Item = ReplyTo> {
         std::mem::take(&mut self.0).into_iter().map(|waiting| waiting.reply)
     }
 }
 
-/// All brokers that are alive know that everything below this offset is committed. One of ours asks for more when it has
-/// replayed that; one of Apache Kafka is then about to.
+/// Returns the offset below which all live brokers know every record to be committed. A Zwirn broker fetches again only
+/// after it has replayed them; a Kafka broker is about to replay them then.
 fn known_to_all(quorum: &MetadataQuorum, image: &MetadataImage, now: Now) -> i64 {
     let raft = quorum.raft();
     let others = image.brokers.values().filter(|broker| !broker.fenced && broker.id != raft.config().node_id);

@@ -34,13 +34,13 @@ pub(super) struct Term {
     pub causes: Vec<EventKind>,
 }
 
-/// One broker that dies may change tens of thousands of partitions: more than one batch holds. What makes the changes
-/// take effect (the fencing, the registration) is the last record, so that a failover in between repeats them.
+/// One broker's death can change tens of thousands of partitions, more than fit into one batch. The record that makes
+/// the changes take effect (the fencing or the registration) comes last, so that a failover in between repeats them.
 const BATCH_RECORDS_MAX: usize = 10_000;
-/// Half of what the quorum takes as one batch.
+/// Half of the quorum's batch size limit.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
-/// Runs of records that each fit into a batch.
+/// Splits the records into runs that each fit into a batch.
 fn batches(records: &[Vec<u8>]) -> Vec<&[Vec<u8>]> {
     let mut runs = Vec::new();
     let (mut from, mut bytes) = (0, 0);

@@ -1,4 +1,5 @@
-//! What a [`Node`](crate::Node) asks its driver to do. The server does it with sockets and threads, the simulator with seeded delays.
+//! The effects that a [`Node`](crate::Node) asks its driver to carry out. The server uses sockets and threads, the
+//! simulator seeded delays.
 
 mod work;
 
@@ -40,22 +41,22 @@ pub struct Frame {
     pub regions: Vec<Region>,
 }
 
-/// The request that an answer belongs to, for those who measure.
+/// The request that a response belongs to, for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
     pub key: ApiKey,
-    /// By a broker that replicates.
+    /// Whether a follower sent the request.
     pub by_follower: bool,
-    /// When it was taken, as [`protocol::time::Now::mono_ms`].
+    /// When the node admitted the request, as [`protocol::time::Now::mono_ms`].
     pub at_ms: i64,
 }
 
 pub enum Effect {
-    /// Answers go out in the order in which they are given; the node keeps each connection's request order.
+    /// The driver sends responses in the order of these effects. The node keeps each connection's request order.
     Respond {
         conn: ConnId,
         frame: Frame,
-        /// `None` for what is no request of Kafka's protocol.
+        /// `None` for a bare SASL message, which is not a Kafka request.
         asked: Option<Origin>,
     },
     /// The peer broke the protocol, or asked for a close; `reason` goes to the log.
@@ -63,8 +64,7 @@ pub enum Effect {
         conn: ConnId,
         reason: String,
     },
-    /// Open a connection to a listener of this name, which says how it is to be encrypted; `link_up` or `link_down`
-    /// follows.
+    /// The driver connects with the encryption settings of the named listener, then calls `link_up` or `link_down`.
     Connect {
         link: LinkId,
         listener: String,

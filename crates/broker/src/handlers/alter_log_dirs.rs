@@ -1,4 +1,4 @@
-//! AlterReplicaLogDirs (KIP-113): replicas of this broker go to other directories of it.
+//! AlterReplicaLogDirs (KIP-113): moves replicas between this broker's log directories.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::request_holds::{PartitionRef, RequestHolds};
 
 pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas, holds: &mut RequestHolds) -> Handled {
     let request: AlterReplicaLogDirsRequest<'_> = call.decode(body)?;
-    // Of a replica that is named twice the last directory counts.
+    // If a replica is named twice, the last directory wins.
     let mut wanted: BTreeMap<(&str, i32), &str> = BTreeMap::new();
     for dir in &request.dirs {
         for topic in &dir.topics {

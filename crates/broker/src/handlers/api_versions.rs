@@ -1,4 +1,4 @@
-//! ApiVersions: what this listener serves, and the cluster's features (KIP-511, KIP-584).
+//! ApiVersions: the APIs that this listener serves, and the cluster's features (KIP-511, KIP-584).
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,8 @@ pub(crate) fn handle(
 ) -> Handled {
     let versions = ApiKey::ApiVersions.versions();
     if !versions.contains(&call.version()) {
-        // KIP-511: a client newer than we are is told in version 0, which it can read, what we know of this API.
+        // KIP-511: a newer client gets a version 0 response, which it can read, with the supported versions of this
+        // API.
         let known = ApiVersion {
             api_key: ApiKey::ApiVersions as i16,
             min_version: *versions.start(),
@@ -64,7 +65,7 @@ fn api_versions(
         .collect();
     let supported_features = metadata::features::SUPPORTED
         .iter()
-        // KAFKA-17011: clients before version 4 of this response do not take a minimum of 0.
+        // KAFKA-17011: clients reject a minimum of 0 before version 4 of this response.
         .filter(|feature| call.version() >= ApiVersionsRequest::FEATURE_MIN_ZERO_SINCE || feature.min > 0)
         .map(|feature| SupportedFeatureKey {
             name: feature.name.into(),
@@ -90,7 +91,7 @@ fn api_versions(
     }
 }
 
-/// Those of the image and the quorum's own.
+/// Returns the finalized features of the image and of the quorum.
 fn finalized_features(call: &Call<'_>, quorum: &MetadataQuorum) -> impl Iterator<Item = (String, i16)> {
     let mut levels: BTreeMap<String, i16> = call.world.image.features.clone();
     let kraft_version = quorum.raft().kraft_version();
@@ -100,7 +101,7 @@ fn finalized_features(call: &Call<'_>, quorum: &MetadataQuorum) -> impl Iterator
     levels.into_iter()
 }
 
-/// KIP-511: letters, digits, and between them `-` and `.`.
+/// KIP-511 allows letters and digits, with `-` and `.` between them.
 fn software_is_valid(text: &str) -> bool {
     let alnum = |c: Option<u8>| c.is_some_and(|c| c.is_ascii_alphanumeric());
     let bytes = text.as_bytes();

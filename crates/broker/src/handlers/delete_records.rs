@@ -1,4 +1,4 @@
-//! DeleteRecords (KIP-107): the leader moves its log's start, its followers follow.
+//! DeleteRecords (KIP-107): the leader advances its log start offset, and the followers adopt it.
 
 use protocol::error::ErrorCode;
 use protocol::messages::delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};
@@ -12,7 +12,7 @@ use crate::replicas::{DeleteWait, NO_LOW_WATERMARK, Replicas};
 use crate::request_holds::RequestHolds;
 use crate::topics::INTERNAL_TOPICS;
 
-/// Asks for everything below the high watermark to go.
+/// The offset that requests deletion up to the high watermark.
 const TO_HIGH_WATERMARK: i64 = -1;
 
 pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas, holds: &mut RequestHolds) -> Handled {
@@ -62,7 +62,7 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas, hold
     Ok(Reply::Later)
 }
 
-/// The partition, its new log start, and the low watermark right after (`Partition.deleteRecordsOnLeader`).
+/// Returns the partition, its new log start offset and its current low watermark (`Partition.deleteRecordsOnLeader`).
 fn delete_records(
     call: &Call<'_>,
     topic: &str,

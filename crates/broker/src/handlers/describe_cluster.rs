@@ -1,4 +1,4 @@
-//! DescribeCluster (KIP-700, KIP-919): brokers to those who ask a broker, controllers to those who ask a controller.
+//! DescribeCluster (KIP-700, KIP-919): a broker lists the brokers, and a controller lists the controllers.
 
 use protocol::enums::endpoint_type;
 use protocol::error::ErrorCode;
@@ -24,7 +24,7 @@ pub(crate) fn handle(
     let here = if call.cx.kind == ListenerKind::Broker { endpoint_type::BROKER } else { endpoint_type::CONTROLLER };
     if request.endpoint_type != here {
         let (code, message) = match request.endpoint_type {
-            // Version 0 did not know of types.
+            // Version 0 has no endpoint type.
             _ if call.version() < DescribeClusterRequest::ENDPOINT_TYPE_SINCE => {
                 (ErrorCode::InvalidRequest, "a controller is asked for controllers, in version 1 or newer")
             }

@@ -1,5 +1,4 @@
-//! DescribeConfigs: what holds for a topic or a broker, and where it comes from; ListConfigResources (KIP-1000,
-//! KIP-1142).
+//! DescribeConfigs, which returns effective settings and their sources, and ListConfigResources (KIP-1000, KIP-1142).
 
 use std::collections::BTreeMap;
 
@@ -65,14 +64,14 @@ pub(crate) fn describe_configs(call: &Call<'_>, body: &[u8], loggers: &Loggers, 
     if holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
         return Ok(Reply::Later);
     }
-    // What is refused to the client comes last.
+    // Unauthorized resources come last.
     results.sort_by_key(|result| is_denial(result.error_code));
     Ok(call.respond(&DescribeConfigsResponse { results, ..Default::default() }))
 }
 
 pub(crate) fn list_config_resources(call: &Call<'_>, body: &[u8]) -> Handled {
     let request: ListConfigResourcesRequest = call.decode(body)?;
-    // The first version knew of client metrics only, and asked for them without saying so.
+    // Version 0 has no resource types and always lists client metrics.
     let wanted: &[i8] = match (call.version(), request.resource_types.as_slice()) {
         (..ListConfigResourcesRequest::RESOURCE_TYPES_SINCE, _) => &[CLIENT_METRICS],
         (_, []) => &[TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP],
@@ -152,7 +151,7 @@ fn logger((name, level): (&str, LogLevel)) -> ConfigEntry {
 }
 
 fn config_result(entry: ConfigEntry, request: &DescribeConfigsRequest<'_>) -> DescribeConfigsResourceResult<'static> {
-    // Clients take it for granted that there is a text if they asked for it.
+    // Clients that ask for documentation expect it to be non-null.
     let documentation = request.include_documentation.then(|| entry.key.map(ConfigKey::meaning).unwrap_or_default());
     let synonyms = entry.synonyms.into_iter().filter(|_| request.include_synonyms).map(|s| DescribeConfigsSynonym {
         name: s.name.into(),

@@ -1,4 +1,4 @@
-//! DescribeLogDirs (KIP-113, KIP-827): what lies in which directory of this broker, and how full it is.
+//! DescribeLogDirs (KIP-113, KIP-827): the replicas and the disk usage of each of this broker's log directories.
 
 use protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 

@@ -44,7 +44,7 @@ pub(crate) fn handle(
     if request.session_epoch <= 0
         && let Some(waiting) = replicas.take_fetch_in(SessionId(request.session_id))
     {
-        // Its reader ends the session on another connection; what waits in it has done nothing wrong.
+        // The client closes the session from another connection. The session's delayed fetch gets a normal response.
         let to = waiting.reply;
         let reply = respond(waiting.into(), &call.world, replicas, gateway);
         gateway.send(to, reply, call.world.offset, effects);
@@ -121,7 +121,7 @@ fn hold(
     holds.hold_for_logs((call.cx, body), partitions, replicas, &call.world)
 }
 
-/// Who is no broker gets nothing of what only brokers may ask for.
+/// Rejects a follower fetch from a client that is not authorized as a broker.
 fn refuse_follower(call: &Call<'_>, request: &FetchRequest<'_>) -> Handled {
     let responses = request.topics.iter().map(|topic| FetchableTopicResponse {
         topic: topic.topic.clone().into_owned().into(),

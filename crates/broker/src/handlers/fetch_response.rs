@@ -13,7 +13,7 @@ use crate::replicas::{FetchWait, PartitionRead, ReadyFetch, Replicas};
 use crate::topics::leader_hint;
 use crate::world::World;
 
-/// Reads what a fetch can get now and builds its response.
+/// Reads the available records and builds the fetch's response.
 ///
 /// DIFFERS: Kafka withholds a fetch response that would exceed the quota and reads it again when the client returns. Zwirn sends it
 /// and mutes the connection until the client is within its quota.

@@ -1,4 +1,5 @@
-//! Groups of the classic protocol and their offsets: each request finds its shard, or learns where to look.
+//! The group and offset APIs. Each request goes to its group's shard, or gets an error that makes the client look up
+//! the coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -338,7 +339,7 @@ pub(crate) fn consumer_group_heartbeat(
     let world = call.world;
     match coordinators.group_call(&request.group_id, call.cx.reply, body, &world) {
         Ok((shard, token)) => {
-            // A regular expression finds what the client may describe.
+            // A regular expression matches only the topics that the client may describe.
             let facts = ClientClusterView::new(world, call.cx.asker());
             shard.consumer_heartbeat(&request, call.version(), client, &facts, token, call.world.now);
         }
@@ -347,8 +348,8 @@ pub(crate) fn consumer_group_heartbeat(
     Ok(Reply::Later)
 }
 
-/// A member gives up for good at UNSUPPORTED_VERSION: it must not hear that from a node which has just started and
-/// does not know the cluster's levels yet.
+/// UNSUPPORTED_VERSION is fatal to a consumer, so a node that has just started must not return it before it knows the
+/// cluster's feature levels.
 fn has_consumer_groups(call: &Call<'_>, replicas: &Replicas) -> Result<(), ErrorCode> {
     if !replicas.is_published() {
         return Err(ErrorCode::NotCoordinator);
@@ -454,7 +455,7 @@ pub(crate) fn describe_groups(call: &Call<'_>, body: &[u8], coordinators: &mut C
     Ok(call.respond(&DescribeGroupsResponse { groups, ..Default::default() }))
 }
 
-/// Each name once, in the order of the request.
+/// Removes duplicate names and keeps the request's order.
 fn distinct(names: &[protocol::wire::Str<'_>]) -> Vec<String> {
     let mut out: Vec<String> = Vec::new();
     for name in names {
@@ -465,7 +466,7 @@ fn distinct(names: &[protocol::wire::Str<'_>]) -> Vec<String> {
     out
 }
 
-/// Who sent a request.
+/// Identifies the sender of a request.
 fn client_info(cx: &Context, frame: &[u8]) -> Result<ClientInfo, DecodeError> {
     let client_id = decode_request_header(&mut Reader::new(frame))?.client_id;
     Ok(ClientInfo {

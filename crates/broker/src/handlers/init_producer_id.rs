@@ -1,5 +1,5 @@
-//! InitProducerId for idempotent producers (KIP-98): an id from this broker's block, epoch 0. With a transactional id
-//! it is the transaction coordinator's.
+//! InitProducerId for idempotent producers (KIP-98) returns an id from this broker's block, with epoch 0. The
+//! transaction coordinator handles requests with a transactional id.
 
 use coordinator::Producer;
 use protocol::error::ErrorCode;

@@ -1,4 +1,4 @@
-//! ListOffsets: offsets by time, and the ends of a log.
+//! ListOffsets: offsets by timestamp, and the start and end of a log.
 
 use protocol::enums::{isolation_level, list_offsets_timestamp, replica_id};
 use protocol::error::ErrorCode;
@@ -13,10 +13,10 @@ use crate::gateway::Reply;
 use crate::replicas::{Reader, Replicas};
 use crate::request_holds::RequestHolds;
 
-/// After so many steps a request is answered, whatever has left memory again meanwhile.
+/// After this many disk waits the request is answered, even if its data has left the page cache again.
 const STEPS_MAX: u8 = 2;
 
-/// `step` counts how often it has waited for the disk.
+/// `step` counts how often the request has waited for the disk.
 pub(crate) fn handle(
     call: &Call<'_>,
     body: &[u8],
@@ -77,7 +77,7 @@ pub(crate) fn handle(
     Ok(call.respond(&ListOffsetsResponse { topics, ..Default::default() }))
 }
 
-/// Whether a look-up by time has to wait for the disk; it comes again by itself.
+/// Whether a lookup by timestamp must wait for the disk. If so, the request is handled again after the read.
 fn reads_times_first(
     call: &Call<'_>,
     body: &[u8],
@@ -118,7 +118,7 @@ fn offset_for(
         -2 => TimestampQuery::Earliest,
         list_offsets_timestamp::MAX_TIMESTAMP => TimestampQuery::MaxTimestamp,
         -4 => TimestampQuery::EarliestLocal,
-        // KIP-1005 and KIP-1023: no tiered storage, so that nothing is there.
+        // KIP-1005 and KIP-1023: these offsets do not exist without tiered storage.
         -5 | -6 => return Ok(None),
         ..0 => return Err(ErrorCode::UnsupportedVersion),
         at => TimestampQuery::At(at),
@@ -135,7 +135,7 @@ fn offset_for(
     })
 }
 
-/// The version that brought a negative timestamp's meaning.
+/// Returns the first version that defines this negative timestamp.
 fn knows_timestamp_from(timestamp: i64) -> i16 {
     match timestamp {
         list_offsets_timestamp::MAX_TIMESTAMP => ListOffsetsRequest::MAX_TIMESTAMP_SINCE,
@@ -146,7 +146,7 @@ fn knows_timestamp_from(timestamp: i64) -> i16 {
     }
 }
 
-/// Partitions that are named twice, each once.
+/// Returns each partition that is named more than once.
 fn repeated(mut partitions: Vec<i32>) -> Vec<i32> {
     partitions.sort_unstable();
     let mut repeated: Vec<i32> = partitions

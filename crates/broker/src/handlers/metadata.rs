@@ -1,5 +1,4 @@
-//! Metadata: brokers, topics, leaders; and the creation of topics that clients ask about
-//! (`auto.create.topics.enable`).
+//! Metadata: brokers, topics and leaders. The request can also create missing topics (`auto.create.topics.enable`).
 
 use std::collections::BTreeSet;
 
@@ -40,7 +39,7 @@ pub(crate) fn handle(
     let mut missing = Vec::new();
     let rights = call.rights();
     let mut topics = match &request.topics {
-        // Version 0 has no null; there an empty list asks for all.
+        // Version 0 has no null, so an empty list asks for all topics.
         None => all_topics(call, &listener, &rights),
         Some(names) if names.is_empty() && version < MetadataRequest::TOPICS_NULLABLE_SINCE => {
             all_topics(call, &listener, &rights)
@@ -88,7 +87,7 @@ pub(crate) fn handle(
     Ok(call.respond(&response))
 }
 
-/// What clients of the first versions are told otherwise.
+/// Adapts the response to the early versions of the API.
 fn adapt_to_old_clients(call: &Call<'_>, topics: &mut [MetadataResponseTopic<'_>], version: i16, listener: &str) {
     if version >= MetadataRequest::LISTENER_NOT_FOUND_SINCE {
         return;
@@ -100,7 +99,7 @@ fn adapt_to_old_clients(call: &Call<'_>, topics: &mut [MetadataResponseTopic<'_>
         if partition.error_code == ErrorCode::ListenerNotFound as i16 {
             partition.error_code = ErrorCode::LeaderNotAvailable.into();
         }
-        // They look up each replica among the brokers, and do not expect to find none.
+        // These clients look up each replica in the broker list and expect to find it.
         if version < MetadataRequest::UNAVAILABLE_REPLICAS_SINCE {
             let listed = partition.replica_nodes.len() + partition.isr_nodes.len();
             partition.replica_nodes.retain(is_reachable);
@@ -113,9 +112,10 @@ fn adapt_to_old_clients(call: &Call<'_>, topics: &mut [MetadataResponseTopic<'_>
     }
 }
 
-/// DIFFERS: a broker that was found dead is in the first answer that librdkafka gets of its topics afterwards. Told of the
-/// broker's end and of its partition's new leader at once it takes apart what it kept for the old one first, which needs
-/// a second. Others try any broker of the list.
+/// DIFFERS: Kafka omits a fenced broker from Metadata responses at once. Zwirn lists a broker that it found dead once
+/// more to each librdkafka client. If librdkafka learns of the broker's removal and of the new leader together, it
+/// first tears down its state for the old broker, which takes a second. Other clients may connect to any listed broker,
+/// so they do not get the entry.
 fn metadata_brokers(
     call: &Call<'_>,
     listener: &str,
@@ -141,8 +141,8 @@ fn metadata_brokers(
         .collect()
 }
 
-/// With KRaft clients cannot reach the controller; any broker forwards to it, and a random one is named to spread
-/// the load.
+/// With KRaft, clients cannot reach the controller, but every broker forwards to it. The response names a random broker
+/// to spread the load.
 pub(super) fn random_broker(call: &Call<'_>, rng: &mut fastrand::Rng) -> i32 {
     let alive: Vec<i32> = call.world.image.brokers.values().filter(|b| !b.fenced).map(|b| b.id).collect();
     if alive.is_empty() {
@@ -159,7 +159,7 @@ fn all_topics(call: &Call<'_>, listener: &str, rights: &Rights<'_>) -> Vec<Metad
     names.map(|topic| describe_topic(call, topic, listener)).collect()
 }
 
-/// Each topic once. An id anywhere means that names do not count.
+/// Returns the requested topics without duplicates. If any topic is given by id, all names are ignored.
 fn topics_asked_for(
     call: &Call<'_>,
     asked: &[MetadataRequestTopic<'_>],
@@ -245,7 +245,7 @@ fn describe_topic(call: &Call<'_>, topic: &Topic, listener: &str) -> MetadataRes
     }
 }
 
-/// The leader as clients of a listener can reach it.
+/// Returns the partition's leader as the clients of this listener see it.
 pub(super) fn leader_on(call: &Call<'_>, partition: &Partition, listener: &str) -> (ErrorCode, i32) {
     match call.world.image.brokers.get(&partition.leader).filter(|b| !b.fenced) {
         None => (ErrorCode::LeaderNotAvailable, -1),
@@ -262,14 +262,14 @@ pub(super) fn offline_replicas(call: &Call<'_>, partition: &Partition, listener:
     partition.replicas.iter().copied().filter(|id| !is_online(id)).collect()
 }
 
-/// A topic that the client may not describe, whether it exists or not.
+/// The entry for a topic that the client may not describe. It does not reveal whether the topic exists.
 fn hidden(name: Option<&str>, topic_id: Uuid) -> MetadataResponseTopic<'static> {
     let name = name.map(|name| name.to_owned().into());
     let error_code = ErrorCode::TopicAuthorizationFailed.into();
     MetadataResponseTopic { error_code, name, topic_id, ..Default::default() }
 }
 
-/// Leaves of the `missing` topics those that the client may create.
+/// Keeps in `missing` only the topics that the client may create, and sets an error for the others.
 fn refuse_to_create(topics: &mut [MetadataResponseTopic<'_>], missing: &mut Vec<String>, rights: &Rights<'_>) {
     if rights.may_quietly(Operation::Create, ResourceType::Cluster, CLUSTER_NAME) {
         return;

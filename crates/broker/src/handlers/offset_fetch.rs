@@ -1,4 +1,4 @@
-//! OffsetFetch: one group and its topics, later many groups, later topics by id.
+//! OffsetFetch: early versions ask for one group, later ones for several, and the newest identify topics by id.
 
 use coordinator::CommittedOffset;
 use protocol::error::ErrorCode;
@@ -73,7 +73,7 @@ pub(crate) fn handle(
     Ok(call.respond(&response))
 }
 
-/// `require_stable`: an offset that the end of a transaction may still change is an error (KIP-447).
+/// With `require_stable`, an offset with a pending transactional commit is an error (KIP-447).
 fn fetch_group(
     call: &Call<'_>,
     asked: &OffsetFetchRequestGroup<'_>,
@@ -107,7 +107,7 @@ fn fetch_group(
     OffsetFetchResponseGroup { group_id: group.into(), topics, error_code: error.into(), ..Default::default() }
 }
 
-/// Whether the topic is known, which come first in the answer, and what was committed there.
+/// Returns whether the topic is known, and its committed offsets. Known topics come first in the response.
 fn fetch_topic(
     call: &Call<'_>,
     group: &str,
@@ -145,7 +145,7 @@ fn fetch_topic(
     (true, topic)
 }
 
-/// Everything that the group has committed; with ids, as far as the topics still exist.
+/// Returns all committed offsets of the group. Versions with topic ids omit deleted topics.
 fn fetch_all(
     call: &Call<'_>,
     group: &str,

@@ -1,4 +1,4 @@
-//! OffsetForLeaderEpoch (KIP-101, KIP-320): where an epoch ends, for consumers and tools.
+//! OffsetForLeaderEpoch (KIP-101, KIP-320): the end offset of a leader epoch, for consumers and tools.
 
 use protocol::error::ErrorCode;
 use protocol::messages::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};

@@ -1,4 +1,4 @@
-//! Produce: records go from the frame they came in straight to the log.
+//! Produce: appends records to the log directly from the request's frame.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ use crate::settings;
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name, leader_hint};
 use crate::world::World;
 
-/// One partition's records: where they are in the frame.
+/// The position of one partition's records in the frame.
 struct Piece {
     topic: usize,
     partition: i32,
@@ -39,7 +39,7 @@ struct Piece {
     inspected: Option<BatchSummary>,
 }
 
-/// What has to be asked before a transactional request is carried out.
+/// The verification that a transactional request needs before it is appended.
 struct Unverified {
     conn: ConnId,
     question: VerificationRequest,
@@ -74,8 +74,8 @@ struct Refused {
 }
 
 impl Refused {
-    /// Kafka tells where the log begins if the log, and not something before it, refused the batch; but not with these
-    /// errors (`ReplicaManager.appendToLocalLog`).
+    /// Kafka returns the log start offset if the log itself rejected the batch, except with these errors
+    /// (`ReplicaManager.appendToLocalLog`).
     fn reached_log(&self) -> bool {
         let is_told = !matches!(
             self.code,
@@ -102,7 +102,8 @@ impl Refused {
     }
 }
 
-/// What no partition can be written for. Kafka counts a transaction without a name as one that nobody may write.
+/// Returns the error that fails all partitions, if any. As in Kafka, transactional batches without a transactional id
+/// are unauthorized.
 fn refuse_all(request: &ProduceRequest<'_>, pieces: &[Piece], frame: &[u8], rights: &Rights<'_>) -> Option<ErrorCode> {
     let is_transactional = |piece: &Piece| {
         let bytes = frame.get(piece.start..piece.start + piece.len).unwrap_or_default();
@@ -130,7 +131,7 @@ pub(crate) struct Components<'a> {
     pub scratch: &'a mut Scratch,
 }
 
-/// `verified` is what the transaction's coordinator said, if it has been asked.
+/// `verified` is the transaction coordinator's response, if the request has waited for one.
 pub(crate) fn handle(
     call: &Call<'_>,
     frame: &mut [u8],
@@ -218,14 +219,14 @@ fn accepts_all(targets: &[Target], pieces: &[Piece], replicas: &Replicas) -> boo
     pieces.iter().all(|p| targets.get(p.topic).is_some_and(|t| replicas.accepts_appends((t.id, p.partition))))
 }
 
-/// What the producer has to wait, because of its bytes or of the time that its requests took.
+/// Returns the producer's throttle time from the byte and request quotas.
 fn throttle_produce(call: &Call<'_>, frame_bytes: usize, gateway: &mut Gateway) -> i32 {
     let Some(client) = &call.cx.client else { return 0 };
     let for_bytes = gateway.throttle_bytes(Kind::Produce, call.cx.reply.to, client, frame_bytes as u64, call.world.now);
     for_bytes.max(call.cx.throttle_ms)
 }
 
-/// Which of a transactional request's partitions are open to its producer; or the question to ask first.
+/// Returns which partitions the producer's transaction may write to, or the verification that must come first.
 fn begin_verifications(
     call: &Call<'_>,
     transactional_id: &str,
@@ -248,7 +249,7 @@ fn begin_verifications(
         let Some(target) = targets.get(piece.topic).filter(|target| target.error.is_none()) else { continue };
         let key = (target.id, piece.partition);
         let bytes = frame.get(piece.start..piece.start + piece.len).unwrap_or_default();
-        // What is no batch is refused later.
+        // A malformed batch is rejected later.
         let Ok(header) = BatchHeader::parse(bytes) else { continue };
         if !header.has_producer_id() || !header.is_transactional() {
             continue;
@@ -296,7 +297,7 @@ fn hold_produce(
     coordinators.verify_produce(held, question, &call.world);
 }
 
-/// Where each partition's records are, and which topics they are for.
+/// Locates each partition's records in the frame and resolves the topics.
 fn split(
     call: &Call<'_>,
     request: &ProduceRequest<'_>,
@@ -307,10 +308,10 @@ fn split(
     let rights = call.rights();
     let mut targets: Vec<Target> = Vec::with_capacity(request.topic_data.len());
     let mut pieces: Vec<Piece> = Vec::new();
-    // A topic that is named twice is one; of a partition that is named twice, the last batch counts.
+    // Repeated topics are merged. If a partition is named twice, the last batch wins.
     let mut topics_at: BTreeMap<(&str, Uuid), usize> = BTreeMap::new();
     let mut pieces_at: BTreeMap<(usize, i32), usize> = BTreeMap::new();
-    // A topic without partitions has no place in the answer.
+    // The response omits a topic without partitions.
     for data in request.topic_data.iter().filter(|data| !data.partition_data.is_empty()) {
         let topic = *topics_at.entry((data.name.as_ref(), data.topic_id)).or_insert_with(|| {
             targets.push(target(call, data, by_id, &rights, replicas));

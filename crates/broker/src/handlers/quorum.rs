@@ -1,4 +1,4 @@
-//! What other replicas of the metadata log ask of this one, and what operators ask of its leader.
+//! The KRaft APIs: requests from other replicas of the metadata log, and admin requests to its leader.
 
 use protocol::codec::{Decode, Message};
 use protocol::messages::{

@@ -1,4 +1,4 @@
-//! Clients say who they are. What that takes is the gateway's business, which also holds back the answers to those who fail.
+//! SaslHandshake and SaslAuthenticate. The gateway runs the exchange and delays the responses to failed attempts.
 
 use protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 
@@ -26,7 +26,7 @@ pub(crate) fn authenticate(
         return Ok(Reply::Later);
     }
     let response = gateway.go_on_with_login(call.cx, message, world, effects);
-    // It may hold a password.
+    // The body may contain a password.
     frame.get_mut(body_at..).unwrap_or_default().fill(0);
     Ok(response.map_or(Reply::Later, |response| call.respond(&response)))
 }

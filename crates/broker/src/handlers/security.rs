@@ -1,4 +1,4 @@
-//! ACLs, as far as there is an authorizer, and who can log in by SCRAM.
+//! Requests about ACLs, which need an authorizer, and about SCRAM credentials.
 
 use protocol::error::ErrorCode;
 use protocol::messages::*;

@@ -1,4 +1,4 @@
-//! GetTelemetrySubscriptions and PushTelemetry (KIP-714), where they are offered.
+//! GetTelemetrySubscriptions and PushTelemetry (KIP-714), if client telemetry is enabled.
 
 use protocol::error::ErrorCode;
 use protocol::messages::{
@@ -10,7 +10,7 @@ use crate::gateway::Gateway;
 use crate::random::random_uuid;
 use protocol::records::Scratch;
 
-/// In the order in which clients are to prefer them: zstd, lz4, gzip, snappy.
+/// The accepted codecs in order of preference: zstd, lz4, gzip, snappy.
 const COMPRESSION_TYPES: [i8; 4] = [4, 3, 1, 2];
 
 pub(crate) fn get_telemetry_subscriptions(

@@ -1,5 +1,5 @@
-//! Delegation tokens (KIP-48). The controller makes, renews and ends them; the broker that was asked first looks at the
-//! connection, which only it knows.
+//! Delegation tokens (KIP-48). The controller creates, renews and expires them. The forwarding broker checks the
+//! client's connection first, because the controller cannot see it.
 
 use ::metadata::config::SecurityProtocol;
 use protocol::api::ApiKey;
@@ -15,10 +15,10 @@ use crate::forwarding::Forwarder;
 use crate::gateway::{Context, Gateway, Reply};
 
 const NOT_ALLOWED: ErrorCode = ErrorCode::DelegationTokenRequestNotAllowed;
-/// In the place of a time, where there is none.
+/// The value of an absent timestamp.
 const NEVER: i64 = -1;
 
-/// Who asks, and for whom the token is to speak.
+/// Returns the token's requester and owner.
 fn people(cx: &Context, request: &CreateDelegationTokenRequest<'_>) -> (Principal, Principal) {
     let asker = cx.principal.as_deref().cloned().unwrap_or_else(Principal::anonymous);
     let named = request.owner_principal_name.as_deref().filter(|name| !name.is_empty());
@@ -30,10 +30,10 @@ fn people(cx: &Context, request: &CreateDelegationTokenRequest<'_>) -> (Principa
     (asker, owner)
 }
 
-/// A token is a password: it is for those who have shown who they are, and not by another token.
+/// A token works like a password, so only clients that authenticated without a token may use the token APIs.
 fn may_have_tokens(call: &Call<'_>, gateway: &Gateway) -> bool {
     let Some(principal) = &call.cx.principal else { return true };
-    // A broker that passes a request on has looked at the connection.
+    // The forwarding broker has already checked the connection.
     let Some(listener) = gateway.listener(call.cx.listener) else { return !principal.by_token };
     let is_known = match call.world.config.protocols.get(listener) {
         Some(SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl) => true,
@@ -43,7 +43,7 @@ fn may_have_tokens(call: &Call<'_>, gateway: &Gateway) -> bool {
     is_known && !principal.by_token
 }
 
-/// Why nobody gets such a token over this connection.
+/// Returns the reason to reject this token request on this connection, if any.
 fn objection_to_token(
     call: &Call<'_>,
     request: &CreateDelegationTokenRequest<'_>,
@@ -82,7 +82,7 @@ fn refuse_token(call: &Call<'_>, request: &CreateDelegationTokenRequest<'_>, err
     call.respond(&response)
 }
 
-/// What of a request for a token, or for a change of one, the controller does not hear.
+/// Rejects a token request that fails the broker's checks, and forwards any other to the controller.
 pub(crate) fn check_and_forward(
     call: &Call<'_>,
     frame: &[u8],
@@ -132,7 +132,7 @@ pub(crate) fn expire(call: &Call<'_>, body: &[u8], controller: &mut ControllerAc
     })
 }
 
-/// DIFFERS: controllers of Apache Kafka offer DescribeDelegationToken, and fail.
+/// DIFFERS: Kafka's controllers advertise DescribeDelegationToken but fail to handle it. Zwirn's controllers answer it.
 pub(crate) fn describe(call: &Call<'_>, body: &[u8], gateway: &Gateway) -> Handled {
     if !may_have_tokens(call, gateway) {
         return call.refuse_raw(body, NOT_ALLOWED, None);

@@ -1,5 +1,5 @@
-//! Changes of topics and configurations at the controller: what the client may not do is taken out of the request, and
-//! answered beside the rest.
+//! Topic and configuration changes on the controller. Unauthorized entries are removed from the request, and their
+//! errors are added to the response.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use super::{Call, Handled};
 use crate::authorization::{NOT_AUTHORIZED, Rights, config_resource, denial};
 
 const DENIED: ErrorCode = ErrorCode::TopicAuthorizationFailed;
-/// Nobody may create it, and everybody is told so.
+/// No client may create this topic, whatever its permissions.
 const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
 
 pub(crate) fn create_topics(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {
@@ -135,7 +135,7 @@ pub(crate) fn incremental_alter_configs(
     )
 }
 
-/// What is named once: of what is named twice the controller says so, to anybody.
+/// Returns the names that occur once. The controller rejects duplicates regardless of permissions.
 fn once<T: Ord + Clone>(names: impl Iterator<Item = T>) -> BTreeSet<T> {
     let (mut once, mut twice) = (BTreeSet::new(), BTreeSet::new());
     for name in names {
@@ -147,7 +147,7 @@ fn once<T: Ord + Clone>(names: impl Iterator<Item = T>) -> BTreeSet<T> {
     once
 }
 
-/// Takes out the resources whose configuration the caller may not alter: type, name and what it is told.
+/// Removes the resources whose configuration the caller may not alter, and returns the type, name and error of each.
 fn take_unalterable<T>(
     rights: &Rights<'_>,
     resources: &mut Vec<T>,
@@ -169,7 +169,7 @@ fn take_unalterable<T>(
     denied
 }
 
-/// Whoever may not describe a topic does not learn whether it exists, nor what an id is the name of.
+/// A caller that may not describe a topic learns neither whether it exists nor the name behind its id.
 fn take_undeletable(
     controller: &Controller,
     rights: &Rights<'_>,

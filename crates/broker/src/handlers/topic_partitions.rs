@@ -28,7 +28,7 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], gateway: &Gateway, holds: &mu
         request.cursor.as_ref().map_or(("", 0), |c| (c.topic_name.as_ref(), c.partition_index));
     let is_foreign = request.cursor.is_some() && !request.topics.is_empty() && !names.iter().any(|n| n == first_topic);
     if is_foreign || first_partition < 0 {
-        // The cursor is none that this list of topics could have led to.
+        // The cursor does not belong to this list of topics.
         return Ok(call.refuse(&request, ErrorCode::InvalidRequest));
     }
     names.retain(|name| name.as_str() >= first_topic);
@@ -77,7 +77,7 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], gateway: &Gateway, holds: &mu
     Ok(call.respond(&response))
 }
 
-/// Up to `room` partitions from `first` on, and the partition that comes next if they were not all.
+/// Describes up to `remaining` partitions, starting at `first`. Also returns the next partition if more follow.
 fn describe_page(
     call: &Call<'_>,
     topic: &Topic,

@@ -1,5 +1,5 @@
-//! Transactions as clients and operators ask for them: InitProducerId with a transactional id, partitions and offsets,
-//! ends, descriptions.
+//! The transaction APIs: InitProducerId with a transactional id, adding partitions and offsets, EndTxn, and the admin
+//! requests.
 
 use coordinator::transactions::{ListFilter, TopicPartition, TransactionState};
 use coordinator::{OFFSETS_TOPIC, Pattern, Producer};
@@ -23,7 +23,7 @@ use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::INTERNAL_TOPICS;
 
-/// Tools show it.
+/// Tools print this message.
 const NO_SUCH_TOPIC: &str = "This server does not host this topic-partition.";
 
 pub(crate) fn add_partitions(
@@ -69,7 +69,7 @@ pub(crate) fn add_partitions(
         }
         results.push(result);
     }
-    // The call answers at the end of the turn, never at once: the request is there by then.
+    // A call completes at the end of the turn at the earliest, so the request is registered by then.
     let left = calls.len();
     coordinators.begin_adding(id, call.cx.reply, results, left);
     let version = if call.version() < AddPartitionsToTxnRequest::TRANSACTIONS_SINCE {
@@ -114,7 +114,7 @@ fn unknown_partitions(
     unknown
 }
 
-/// What a client may not write, and internal topics, which only brokers write. One such partition fails all.
+/// Rejects unauthorized topics, and internal topics, which only brokers write. One such partition fails all of them.
 fn refuse_denied_partitions(call: &Call<'_>, result: &mut AddPartitionsToTxnResult<'_>) -> bool {
     let rights = call.rights();
     let may_write = rights.may(Operation::Write, ResourceType::TransactionalId, &result.transactional_id);
@@ -141,8 +141,8 @@ fn refuse_denied_partitions(call: &Call<'_>, result: &mut AddPartitionsToTxnResu
     is_refused
 }
 
-/// One partition that does not exist fails all of its transaction; whether there was one. A node that has just started
-/// does not know what exists, and is no coordinator yet.
+/// Fails all partitions of the transaction if one does not exist, and returns whether it did. A node that has just
+/// started does not know which partitions exist, and is not a coordinator yet.
 fn refuse_unknown_partitions(call: &Call<'_>, result: &mut AddPartitionsToTxnResult<'_>, replicas: &Replicas) -> bool {
     let exists = |topic: &str, partition: i32| {
         let topic = call.world.image.topic(topic);
@@ -203,7 +203,7 @@ pub(crate) fn add_offsets(
     match coordinators.transaction_call(id, Waiting::AddOffsets(call.cx.reply), &call.world) {
         Ok((shard, token)) => {
             let partitions = vec![(OFFSETS_TOPIC.to_owned(), partition)];
-            // Clients of version 2 leave this to the group's coordinator.
+            // With transaction version 2, the group coordinator adds this partition instead.
             shard.add_partitions(id, producer, partitions, 0, token, call.world.now);
         }
         Err(code) => coordinators.refuse_transaction_request(Waiting::AddOffsets(call.cx.reply), code),
@@ -343,10 +343,10 @@ pub(crate) fn describe_producers(
     Ok(call.respond(&response))
 }
 
-/// Those whose whole transactional ids match, with RE2/J's meaning of the pattern. `None` if it is none, or if comparing
+/// Returns the transactions whose whole id matches the RE2/J pattern, or `None` if the pattern is invalid or matching
 /// takes too long.
-// DIFFERS: ids of more than 255 bytes or with other than printable ASCII characters are compared without RE2/J's special
-// classes and escapes, such as \pL.
+// DIFFERS: Kafka matches the ListTransactions pattern with RE2/J. Zwirn does not support RE2/J's special classes and
+// escapes, such as \pL, for transactional ids that exceed 255 bytes or contain anything but printable ASCII.
 fn matching(pattern: &str, listed: Vec<Listed<'static>>) -> Option<Vec<Listed<'static>>> {
     let of_others = regex_lite::Regex::new(&format!("^(?:{pattern})$")).ok();
     let pattern = Pattern::compile(pattern).ok()?;
@@ -367,7 +367,7 @@ fn partitions_of(topics: &[AddPartitionsToTxnTopic<'_>]) -> Vec<TopicPartition> 
     topics.iter().flat_map(of_topic).collect()
 }
 
-/// An answer with a place for each of the transaction's partitions.
+/// Builds a result with an entry for each of the transaction's partitions.
 fn result_of(transaction: &AddPartitionsToTxnTransaction<'_>) -> AddPartitionsToTxnResult<'static> {
     let topics = transaction.topics.iter().map(|topic| AddPartitionsToTxnTopicResult {
         name: topic.name.clone().into_owned().into(),

@@ -1,4 +1,5 @@
-//! WriteTxnMarkers: a transaction's coordinator has its end written into the partitions that this broker leads.
+//! WriteTxnMarkers: the transaction coordinator writes commit or abort markers to the partitions that this broker
+//! leads.
 
 use coordinator::Producer;
 use protocol::error::ErrorCode;

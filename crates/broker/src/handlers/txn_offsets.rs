@@ -1,4 +1,4 @@
-//! TxnOffsetCommit: offsets that count once their transaction commits.
+//! TxnOffsetCommit: offsets that take effect when their transaction commits.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::request_holds::{PartitionRef, RequestHolds};
 
 const NO_SEQUENCE: i32 = -1;
 
-/// The id of each partition's topic, or why nothing is committed there.
+/// Each partition's topic id, or the error that prevents its commit.
 type Places = BTreeMap<(String, i32), Result<Uuid, ErrorCode>>;
 
 pub(crate) fn handle(
@@ -73,7 +73,7 @@ pub(crate) fn handle(
                 support,
                 partitions: vec![(OFFSETS_TOPIC.to_owned(), partition)],
                 blocked: BlockedRequest::Offsets { cx: Box::new(call.cx.clone()), body: body.to_vec(), guard },
-                // A client that is told of it comes again by itself.
+                // The client retries a retriable error itself, so the broker does not.
                 give_up_ms: i64::MIN,
             };
             coordinators.verify(question, &call.world);
@@ -82,7 +82,7 @@ pub(crate) fn handle(
     }
 }
 
-/// The partition and guard to ask the transaction's coordinator about, if it must be asked.
+/// Returns the partition and guard to verify with the transaction coordinator, if verification is needed.
 fn begin_txn_offsets(
     call: &Call<'_>,
     request: &TxnOffsetCommitRequest<'_>,
@@ -111,7 +111,7 @@ fn begin_txn_offsets(
     }
 }
 
-/// The transaction's coordinator has answered.
+/// Continues the commit after the transaction coordinator has responded.
 pub(crate) fn resume(
     call: &Call<'_>,
     body: &[u8],

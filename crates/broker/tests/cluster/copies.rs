@@ -1,9 +1,9 @@
-//! Directories that are put back from an older copy, on a machine that stayed up.
+//! Directories that are restored from an older copy without a reboot.
 
 use super::*;
 
 impl Cluster {
-    /// Puts a partition of a node that does not run back to what `copy` has of it.
+    /// Restores a stopped node's partition from `copy`.
     fn put_back(&self, id: i32, partition: &Path, copy: &MemDisk) {
         let disk = &self.members[&id].disk;
         disk.remove_dir_all(partition).expect("memory");
@@ -36,8 +36,8 @@ fn an_older_copy_of_a_partition_does_not_lead() {
         [second, third].iter().for_each(|id| cluster.start(*id));
         cluster.run(15_000);
         let partition = cluster.partition(topic, 0);
-        // Where the whole one comes back first it has left the ISR for a moment in which the others, for all that the
-        // controller knows, may have gone on without it: then only the first can lead.
+        // If the intact replica returns first, it has briefly left the ISR, and the controller must assume that the
+        // others went on without it. Then only the first replica can lead.
         let may_lead = if is_put_back { [third, -1] } else { [third, second] };
         let is_whole = may_lead.contains(&partition.leader);
         assert!(is_whole, "of {replicas:?} {first} is down, {second} put back: {is_put_back}, {partition:?}");

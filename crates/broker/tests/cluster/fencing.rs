@@ -1,4 +1,4 @@
-//! Which brokers are fenced, and by what; and what clients are told meanwhile.
+//! When brokers are fenced, and what clients see meanwhile.
 
 use storage::MetaProperties;
 
@@ -15,7 +15,7 @@ impl Cluster {
         self.ids().into_iter().find(is_active).expect("there is a controller")
     }
 
-    /// A node that is only a broker, on a host of its own.
+    /// Adds a broker-only node on its own host.
     pub(super) fn add_broker(&mut self, host: i32, node_id: i32) {
         let disk = MemDisk::default();
         let dir = Path::new("/data");
@@ -35,7 +35,7 @@ impl Cluster {
     }
 }
 
-/// A port forwarding that ends, and the controller's end a moment later, look like the death of every broker.
+/// If a port forwarding ends just before the controller dies, every broker looks dead.
 #[test]
 fn who_speaks_to_the_next_controller_is_alive() {
     let mut cluster = Cluster::new(3);
@@ -66,12 +66,12 @@ fn a_broker_that_stops_waits_for_the_next_controller() {
     let image = cluster.node(left).expect("it runs").image();
     let leaders: Vec<i32> = image.topics[&topic].partitions.values().map(|p| p.leader).collect();
     assert!(leaders.iter().all(|leader| *leader == left || *leader == frozen), "{leaders:?}");
-    // The frozen broker has not seen that, and serves for all that anybody knows.
+    // The frozen broker has not seen the change, so the cluster must assume that it still serves.
     cluster.run(10_000);
     assert!(cluster.node(stopping).is_none(), "it has stopped");
 }
 
-/// Somebody copied a server.properties.
+/// This happens when an operator copies a server.properties.
 #[test]
 fn a_second_broker_with_the_same_id_ends_and_leaves_the_first_alone() {
     let mut cluster = Cluster::new(1);
@@ -88,7 +88,7 @@ fn a_second_broker_with_the_same_id_ends_and_leaves_the_first_alone() {
     assert!(cluster.fenced().is_empty());
 }
 
-/// A new controller took every broker that it could not reach for a dead one.
+/// A new controller must not treat every unreachable broker as dead.
 #[test]
 fn a_refused_connection_proves_nothing_where_none_was_ever_made() {
     let mut cluster = Cluster::new(3);
@@ -118,7 +118,7 @@ fn a_broker_that_dies_with_the_controller_is_noticed_by_the_next() {
     assert_eq!(cluster.fenced(), dead);
 }
 
-/// A client that is told the dead leader once more waits for a second before it asks again.
+/// A client that gets the dead leader again waits for a second before it retries.
 #[test]
 fn nobody_is_told_a_leader_that_has_just_died() {
     let mut cluster = Cluster::new(3);
@@ -128,7 +128,7 @@ fn nobody_is_told_a_leader_that_has_just_died() {
     let controller = cluster.active_controller();
     let leader = cluster.leader(topic);
     cluster.kill(leader);
-    // Before any of the others has done anything about it.
+    // The request arrives before any other node has reacted.
     let asked = cluster.ids().into_iter().find(|id| *id != controller).expect("two are left");
     let topics = Some(vec![metadata_request::MetadataRequestTopic { name: Some("t".into()), ..Default::default() }]);
     let request = MetadataRequest { topics, ..Default::default() };

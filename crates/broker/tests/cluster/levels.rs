@@ -18,7 +18,7 @@ pub fn level_record(level: i16) -> Vec<u8> {
     MetadataRecord::FeatureLevel(record).encode(0).expect("fits")
 }
 
-/// As `storage format --release-version` leaves it.
+/// Writes the bootstrap file as `storage format --release-version` does.
 fn bootstrap(level: i16) -> impl Fn(&MemDisk) {
     move |disk| {
         let mut batch = BatchBuilder::new(BatchSpec::default());
@@ -47,7 +47,7 @@ impl Cluster {
         self.node(1).expect("alive").image().metadata_version().0
     }
 
-    /// Whether the cluster knows in which directories every broker has its replicas.
+    /// Whether the metadata has the directory of every replica.
     fn directories_are_known(&mut self, topic: Uuid, partitions: i32) -> bool {
         let image = self.node(1).expect("alive").image();
         let is_known = |partition: i32| {
@@ -80,7 +80,7 @@ fn a_cluster_from_before_directories_learns_of_them() {
     cluster.run_until("directories are known", |c| c.directories_are_known(topic, 4));
     cluster.raise_to(30);
     assert_eq!(cluster.level(), 30);
-    // Nobody was fenced for it, and everybody comes back.
+    // The upgrade fenced no broker, and all of them can restart.
     for id in 1..=3 {
         cluster.kill(id);
         cluster.start(id);

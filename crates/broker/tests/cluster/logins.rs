@@ -1,4 +1,4 @@
-//! Listeners where everybody has to log in, nodes too.
+//! Listeners on which clients and nodes must authenticate.
 
 use broker::LogInCounts;
 use protocol::error::ErrorCode::{SaslAuthenticationFailed, UnsupportedSaslMechanism};
@@ -12,8 +12,8 @@ use super::*;
 const SALT: &[u8] = b"sixteen or so of";
 const SHA512: scram::Mechanism = scram::Mechanism::Sha512;
 
-/// Controllers know each other by PLAIN. Brokers and clients are users of the metadata from its first record on, and may
-/// use PLAIN as well.
+/// Controllers authenticate to each other with PLAIN. Brokers and clients have credentials in the bootstrap metadata,
+/// and may also use PLAIN.
 fn secured(size: i32) -> Cluster {
     secured_and(size, "")
 }
@@ -55,7 +55,7 @@ pub(super) fn secured_and(size: i32, others: &str) -> Cluster {
 }
 
 impl Cluster {
-    /// Error and message of the last answer that a client gets which logs in.
+    /// Authenticates and returns the error and message of the last response.
     pub(super) fn log_in(&mut self, id: i32, mechanism: &str, user: &str, password: &str) -> (ErrorCode, String) {
         self.log_in_by(id, mechanism, user, password, false)
     }
@@ -99,7 +99,7 @@ impl Cluster {
         }
     }
 
-    /// Why the node closed clients' connections since it was last asked.
+    /// Returns the reasons of the connection closes since the last call.
     fn close_reasons(&mut self) -> Vec<String> {
         self.clients.clear();
         std::mem::take(self.close_reasons.as_mut().expect("they are noted"))
@@ -129,13 +129,13 @@ fn a_user_may_log_in_everywhere_once_the_answer_is_there() {
     let controller = controller.expect("there is one");
     let (asked, slow) = (controller % 3 + 1, (controller + 1) % 3 + 1);
     assert_eq!(cluster.log_in(asked, "PLAIN", "bob", "b-secret").0, ErrorCode::None);
-    // It has fetched what there is, and asks for more.
+    // The broker has caught up and has sent its next fetch.
     cluster.run(10);
     cluster.paused.insert(slow);
     let conn = cluster.send(asked, KEY, 0, &users(&["eve"]));
     cluster.run(300);
     assert!(cluster.answers[&conn].is_empty(), "one broker has not heard of it");
-    // Others have nothing to wait for.
+    // Other requests do not wait.
     cluster.clients.remove(&asked);
     assert_eq!(cluster.log_in(asked, "PLAIN", "bob", "b-secret").0, ErrorCode::None);
     cluster.create_topic(asked, "t", 1, 1);
@@ -144,7 +144,7 @@ fn a_user_may_log_in_everywhere_once_the_answer_is_there() {
     cluster.run(0);
     assert_eq!(cluster.answers[&conn].len(), 1);
     assert_eq!(cluster.log_in(slow, "SCRAM-SHA-512", "eve", "new-secret").0, ErrorCode::None);
-    // Who hangs for longer is waited for once, and not for long.
+    // A broker that hangs for longer delays only one response, and only briefly.
     cluster.paused.insert(slow);
     let began_ms = cluster.now.mono_ms;
     cluster.ask(asked, KEY, 0, &users(&["mallory"]));
@@ -166,7 +166,7 @@ fn nodes_that_log_in_replicate_and_survive_their_leader() {
         assert_eq!(cluster.log_in(leader, "PLAIN", "bob", "b-secret"), ready);
     }
     assert_eq!(cluster.produce(leader, topic, "a"), (ErrorCode::None, 0));
-    // The nodes have to log in again every three seconds; nobody falls out.
+    // The nodes re-authenticate every three seconds, and none drops out.
     cluster.run(10_000);
     assert_eq!(cluster.node(leader).expect("alive").image().partition(topic, 0).expect("there").isr.len(), 3);
     assert_eq!(cluster.close_reasons(), Vec::<String>::new());
@@ -204,7 +204,7 @@ fn who_has_not_logged_in_gets_nothing() {
     cluster.send(1, ApiKey::Metadata, 9, &MetadataRequest::default());
     cluster.run(10);
     assert!(cluster.close_reasons()[0].contains("it has not logged in"));
-    // Whoever has begun hears that it is to go on.
+    // A client that interrupts its authentication gets an error response.
     cluster.ask(1, ApiKey::SaslHandshake, 1, &SaslHandshakeRequest { mechanism: "PLAIN".into() });
     let bytes = cluster.ask(1, ApiKey::ApiVersions, 0, &ApiVersionsRequest::default());
     let (_, response) = decode_response::<ApiVersionsRequest<'_>>(&bytes, 0).expect("decodes");
@@ -226,7 +226,7 @@ fn a_session_ends_unless_it_is_renewed_by_the_same_user() {
     cluster.send(1, ApiKey::Metadata, 9, &MetadataRequest::default());
     cluster.run(10);
     assert!(cluster.close_reasons()[0].contains("its session has ended"));
-    // Another user, though a right one.
+    // The client re-authenticates as a different, valid user.
     let request = users(&["eve", "node"]);
     assert_eq!(cluster.log_in(1, "SCRAM-SHA-512", "node", "node-secret").0, ErrorCode::None);
     cluster.ask(1, ApiKey::AlterUserScramCredentials, 0, &request);
@@ -266,7 +266,7 @@ fn whom_others_vouch_for_is_in_until_then() {
         cluster.ask(1, ApiKey::SaslHandshake, 1, &SaslHandshakeRequest { mechanism: "OAUTHBEARER".into() });
     };
     begin(&mut cluster);
-    // Shorter than connections.max.reauth.ms.
+    // The credential expires before connections.max.reauth.ms.
     assert_eq!(say(&mut cluster, "alice 1500"), (ErrorCode::None, 1500, Vec::new()));
     let topic = cluster.create_topic(1, "t", 1, 3);
     cluster.run(2_000);
@@ -277,7 +277,7 @@ fn whom_others_vouch_for_is_in_until_then() {
     assert_eq!(say(&mut cluster, "nobody"), (ErrorCode::None, 0, b"no".to_vec()));
     assert_eq!(say(&mut cluster, "why").0, SaslAuthenticationFailed);
     assert!(cluster.close_reasons()[0].ends_with("log-in by OAUTHBEARER failed: nobody knows it"));
-    // Who comes too early has failed at nothing: it is told so by a connection that closes.
+    // An attempt before the provider is ready is not a failure. The connection just closes.
     let failures = |cluster: &mut Cluster| {
         let log_ins = cluster.node(1).expect("alive").log_ins();
         log_ins.iter().map(|(_, _, counts)| counts.failed).sum::<u64>()
@@ -289,13 +289,13 @@ fn whom_others_vouch_for_is_in_until_then() {
     cluster.run(10);
     assert!(cluster.close_reasons()[0].ends_with("it is not valid yet; it may try again"));
     assert!(cluster.answers[&conn].is_empty() && failures(&mut cluster) == failed);
-    // Nodes log in to each other again and again.
+    // The nodes re-authenticate to each other repeatedly.
     cluster.run(10_000);
     assert_eq!(cluster.node(1).expect("alive").image().partition(topic, 0).expect("there").isr.len(), 3);
     assert_eq!(cluster.close_reasons(), Vec::<String>::new());
 }
 
-/// Clients before Kafka 1.0 name a mechanism by version 0 and then speak without headers.
+/// Clients before Kafka 1.0 send handshake version 0 and then SASL messages without headers.
 #[test]
 fn an_old_client_logs_in_without_headers() {
     let mut cluster = secured(1);
@@ -359,7 +359,7 @@ fn a_connection_by_token_ends_with_the_token() {
     assert!(cluster.close_reasons()[0].contains("its session has ended"));
     assert_eq!(cluster.log_in_by(2, "SCRAM-SHA-512", &short, &password, true).0, SaslAuthenticationFailed);
     assert!(cluster.close_reasons()[0].contains("the delegation token has expired"));
-    // One that is taken back.
+    // A revoked token ends its connection too.
     assert_eq!(cluster.log_in(1, "PLAIN", "bob", "b-secret").0, ErrorCode::None);
     let (leaked, key) = token(&mut cluster);
     cluster.run(100);

@@ -4,7 +4,7 @@ use protocol::messages::alter_replica_log_dirs_request::{AlterReplicaLogDir, Alt
 
 use super::*;
 
-/// Of one replica in one directory: whether it is a copy on its way, its size and its lag.
+/// A replica in one directory: the path, whether it is a future replica, its size and its lag.
 type Found = (String, bool, i64, i64);
 
 impl Cluster {
@@ -36,7 +36,7 @@ impl Cluster {
         found
     }
 
-    /// The only place of a replica, once nothing is on its way.
+    /// Returns the replica's only directory after all moves have finished.
     fn place(&mut self, id: i32, topic: &str, partition: i32) -> Option<String> {
         match &self.places(id, topic, partition)[..] {
             [(dir, false, ..)] => Some(dir.clone()),
@@ -108,7 +108,7 @@ fn a_replica_moves_while_it_is_written_to() {
     for value in &expected[55..] {
         assert_eq!(cluster.produce(leader, topic, value).0, ErrorCode::None);
     }
-    // The old directories go after file.delete.delay.ms, and what is left starts again.
+    // The old directories are deleted after file.delete.delay.ms, and the node restarts with the remaining ones.
     cluster.run(70_000);
     for id in 1..=3 {
         let paths = cluster.members[&id].disk.paths();
@@ -135,7 +135,7 @@ fn what_is_asked_of_a_broker_is_refused_as_kafka_refuses_it() {
     let dir = cluster.place(holder, "t", 0).expect("it rests");
     assert_eq!(cluster.alter_dir(holder, "t", 0, &dir), ErrorCode::None);
     assert_eq!(cluster.places(holder, "t", 0).len(), 1);
-    // A directory may be wished for before the replica is there.
+    // A directory can be requested before the replica exists.
     for id in 1..=2 {
         for partition in 0..8 {
             assert_eq!(cluster.alter_dir(id, "new", partition, "/more"), ErrorCode::UnknownTopicOrPartition);
@@ -145,7 +145,7 @@ fn what_is_asked_of_a_broker_is_refused_as_kafka_refuses_it() {
     cluster.run(500);
     assert!((1..=2).all(|id| (0..8).all(|p| cluster.place(id, "new", p).as_deref() == Some("/more"))));
     assert!((1..=2).all(|id| (0..8).all(|p| cluster.partition(new, p).directory_of(id).expect("one").0[0] == 2)));
-    // With a directory offline nothing begins to move.
+    // No move starts while a directory is offline.
     for op in [Op::Read, Op::Write, Op::Sync] {
         cluster.members[&holder].disk.plant("/more", op, std::io::ErrorKind::Other);
     }
@@ -173,10 +173,10 @@ fn a_move_can_be_slow_taken_back_and_interrupted() {
     let found = cluster.places(1, "t", 0);
     let copy = found.iter().find(|(_, is_future, ..)| *is_future).expect("it is on its way");
     assert!(copy.0 == to && copy.2 > 0 && copy.2 < 2_000_000 && copy.3 > 0, "{found:?}");
-    // Taken back.
+    // The move is cancelled.
     assert_eq!(cluster.alter_dir(1, "t", 0, &from), ErrorCode::None);
     assert_eq!(cluster.place(1, "t", 0).as_deref(), Some(from.as_str()));
-    // Begun again, interrupted, and gone on with.
+    // The move is restarted, interrupted and resumed.
     assert_eq!(cluster.alter_dir(1, "t", 0, to), ErrorCode::None);
     cluster.run(2_000);
     cluster.restart(1);
@@ -186,7 +186,7 @@ fn a_move_can_be_slow_taken_back_and_interrupted() {
     assert_eq!(cluster.values(1, topic).len(), 60);
 }
 
-/// What a start finds after a crash in the middle of the renames, and what Apache Kafka leaves in the same place.
+/// The test covers the states after a crash between the renames, and those that Apache Kafka leaves at the same point.
 #[test]
 fn a_start_finds_out_which_of_two_directories_is_the_replica() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
@@ -207,7 +207,7 @@ fn a_start_finds_out_which_of_two_directories_is_the_replica() {
     cluster.run(500);
     assert_eq!(cluster.place(1, "t", 0).as_deref(), Some(to));
     assert_eq!(cluster.values(1, topic), ["a"]);
-    // Both names are there: an older log with more in it, which is not the one that the controller knows.
+    // Both names exist. The older log is longer, but it is not the one that the controller knows.
     let paths = cluster.members[&1].disk.paths();
     let dirs = paths.iter().filter_map(|path| path.parent()?.to_str());
     let old = dirs.into_iter().find(|dir| dir.starts_with(&from) && dir.ends_with("-delete"));

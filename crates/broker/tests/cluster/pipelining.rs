@@ -1,4 +1,4 @@
-//! Requests that a client sends before it has the answers to those in front of them.
+//! Requests that a client sends before it has the responses to earlier ones.
 
 use protocol::messages::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -11,13 +11,13 @@ use super::*;
 const TOPIC: i8 = 2;
 
 impl Cluster {
-    /// What has come for a client's connection after a while.
+    /// Runs the cluster for `ms` and returns the connection's responses.
     fn answers_within(&mut self, ms: i64, conn: ConnId) -> Vec<Vec<u8>> {
         self.run(ms);
         self.answers.remove(&conn).unwrap_or_default().into()
     }
 
-    /// Lets go of the client's connection to a node; the next request opens another.
+    /// Abandons the client's connection to a node. The next request opens a new one.
     fn change_connection(&mut self, id: i32) {
         self.clients.remove(&id);
     }
@@ -28,7 +28,7 @@ fn create(name: &'static str) -> CreateTopicsRequest<'static> {
     CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, ..Default::default() }
 }
 
-/// Whichever broker it speaks with, and though only the controller can carry out what it asks for first.
+/// This holds on every broker, even though the first request is forwarded to the controller.
 #[test]
 fn a_client_finds_what_it_has_just_changed() {
     let mut cluster = Cluster::new(3);
@@ -64,7 +64,7 @@ fn a_client_finds_what_it_has_just_changed() {
     }
 }
 
-/// Of the group `g` and the only partition of `t`.
+/// Builds a commit for the group `g` and the only partition of `t`.
 fn commit(committed_offset: i64) -> OffsetCommitRequest<'static> {
     let partition = OffsetCommitRequestPartition { committed_offset, ..Default::default() };
     let topic = OffsetCommitRequestTopic { name: "t".into(), partitions: vec![partition], ..Default::default() };
@@ -87,7 +87,7 @@ impl Cluster {
     }
 }
 
-/// The commit that is under way when the coordinator moves is answered like those that come too late.
+/// A commit that is in flight when the coordinator moves gets the same response as a later one.
 #[test]
 fn no_commit_stays_without_an_answer_when_the_coordinator_moves() {
     let mut cluster = Cluster::new(3);
@@ -149,7 +149,7 @@ fn a_group_that_asks_behind_its_commit_is_told_the_new_offset() {
     }
 }
 
-/// A session's next fetch, and the one that ends the session, are carried out when the one that waits is over.
+/// A session's next fetch, or the one that closes it, is handled after the delayed fetch completes.
 #[test]
 fn fetches_of_one_session_wait_for_each_other() {
     let mut cluster = Cluster::new(1);
@@ -171,7 +171,7 @@ fn fetches_of_one_session_wait_for_each_other() {
     let code = |bytes| decode_response::<FetchRequest<'_>>(bytes, 17).expect("decodes").1.error_code;
     assert_eq!((code(&answers[0]), code(&answers[1])), (0, 0));
 
-    // From another connection the session goes on, and whoever waits is told so.
+    // The session continues on another connection, and the delayed fetch gets a response.
     let opened = cluster.ask(1, ApiKey::Fetch, 17, &in_session(0, 0));
     let id = decode_response::<FetchRequest<'_>>(&opened, 17).expect("decodes").1.session_id;
     let first = cluster.send(1, ApiKey::Fetch, 17, &in_session(id, 1));
@@ -195,7 +195,7 @@ fn a_question_behind_a_fetch_does_not_wait_for_records() {
     assert_eq!(cluster.answers_within(50, conn).len(), 2);
 }
 
-/// Followers wait half a second for a leader without news; a new partition is among what they ask for next.
+/// An idle leader delays a follower's fetch for half a second. A new partition must not wait for that.
 #[test]
 fn a_new_partition_does_not_wait_for_the_quiet_ones() {
     let mut cluster = Cluster::new(3);
@@ -209,7 +209,7 @@ fn a_new_partition_does_not_wait_for_the_quiet_ones() {
     }
 }
 
-/// What was refused before the controller was asked stands in the same answer.
+/// The same response includes the errors that the broker found before forwarding.
 #[test]
 fn whoever_waits_for_a_controller_is_told_that_there_is_none() {
     let mut cluster = Cluster::new(3);

@@ -3,7 +3,7 @@
 use super::*;
 
 impl Cluster {
-    /// As a consumer in a rack: where it should read instead, and how many bytes it got.
+    /// Fetches as a consumer in a rack, and returns the preferred read replica and the bytes received.
     fn fetch_from(&mut self, id: i32, topic: Uuid, rack: &'static str, offset: i64) -> (i32, usize) {
         let request = FetchRequest { rack_id: rack.into(), ..fetch_request(topic, offset) };
         let bytes = self.ask(id, ApiKey::Fetch, 17, &request);
@@ -31,7 +31,7 @@ fn a_consumer_reads_from_the_replica_in_its_rack() {
         let (preferred, bytes) = cluster.fetch_from(id, topic, rack, 0);
         assert!(preferred == -1 && bytes > 0, "{id} {rack:?}: {preferred}, {bytes} bytes");
     }
-    // Whoever is dead serves nobody.
+    // A dead replica is never the preferred read replica.
     cluster.kill(near);
     cluster.run(2_000);
     let (preferred, bytes) = cluster.fetch_from(cluster.leader(topic), topic, rack(near), 0);

@@ -1,4 +1,4 @@
-//! What nodes remember, and what is made of it: `zwirn why` without the tool.
+//! The events that nodes record and their explanations: `zwirn why` without the tool.
 
 use broker::Node;
 use chronicle::{Subject, explain, merge};
@@ -8,7 +8,7 @@ use protocol::messages::elect_leaders_request::TopicPartitions;
 use super::*;
 
 impl Cluster {
-    /// By those who run.
+    /// Explains the subject from the recordings of the running nodes.
     fn told(&self, about: &Subject) -> Vec<String> {
         let recordings = self.members.values().filter_map(|member| member.node.as_ref()).map(Node::recording);
         explain(&merge(recordings.collect()), about).into_iter().map(|sentence| sentence.text).collect()
@@ -31,7 +31,7 @@ fn who_asked_for_a_change_is_told() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     let id = cluster.create_topic(1, "t", 1, 3);
-    // Until what is remembered is on the disk.
+    // The recorder needs this long to write its events to disk.
     cluster.run(2_500);
     let leader = cluster.leader(id);
     let replicas = cluster.partition(id, 0).replicas;
@@ -95,7 +95,7 @@ fn a_second_broker_with_the_same_id_is_named() {
     );
 }
 
-/// A partition with its replica on node 1 in the second directory.
+/// Returns a partition whose replica on node 1 is in the second directory.
 fn in_more(cluster: &Cluster, topic: Uuid) -> i32 {
     let is_there = |n: &i32| cluster.partition(topic, *n).directory_of(1).is_some_and(|dir| dir.0[0] == 2);
     (0..4).find(is_there).expect("one of four")

@@ -1,10 +1,10 @@
-//! Who may do what, as clients of several nodes see it.
+//! Authorization as the clients of a multi-node cluster see it.
 
 use security::acl::{EVERYBODY, Operation, Permission, ResourceType, WILDCARD};
 
 use super::*;
 
-/// Nobody has said who may do what, so that everybody may do everything, once he has logged in.
+/// Returns a cluster without ACLs, in which every authenticated user may do everything.
 fn unlocked(size: i32) -> Cluster {
     let rights = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
                   super.users=User:node;User:c\nallow.everyone.if.no.acl.found=true\ncontrolled.shutdown.enable=false\n";
@@ -18,7 +18,7 @@ fn unlocked(size: i32) -> Cluster {
     cluster
 }
 
-/// Nobody may see this topic any more.
+/// Builds an ACL that hides this topic from all users.
 fn closing(name: &'static str) -> CreateAclsRequest<'static> {
     let creation = create_acls_request::AclCreation {
         resource_type: ResourceType::Topic as i8,
@@ -33,7 +33,7 @@ fn closing(name: &'static str) -> CreateAclsRequest<'static> {
 }
 
 impl Cluster {
-    /// What a client is told of a topic.
+    /// Returns the result of a client's request to describe the topic.
     fn describe(&mut self, id: i32, name: &'static str) -> ErrorCode {
         let topic = metadata_request::MetadataRequestTopic { name: Some(name.into()), ..Default::default() };
         let request = MetadataRequest { topics: Some(vec![topic]), ..Default::default() };
@@ -48,7 +48,7 @@ fn a_node_that_stops_refuses_nobody_what_he_may_do() {
     let mut cluster = unlocked(3);
     let stopping = cluster.active_controller();
     assert_eq!(cluster.describe(stopping, "t"), ErrorCode::None);
-    // It waits for them to take over the quorum.
+    // The stopping node waits for the others to take over the quorum.
     let others: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != stopping).collect();
     cluster.paused.extend(others);
     let now = cluster.now;
@@ -67,7 +67,7 @@ fn a_change_holds_everywhere_once_it_is_answered_though_its_controller_went() {
     cluster.run(100);
     let now = cluster.now;
     cluster.node(controller).expect("it runs").shutdown(now);
-    // The others agree on another one.
+    // The other nodes elect a new controller.
     let leads = |cluster: &Cluster, id: &i32| cluster.members[id].node.as_ref().unwrap().status().active_controller;
     for _ in 0..200 {
         cluster.run(20);

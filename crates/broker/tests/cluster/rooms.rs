@@ -14,8 +14,8 @@ fn short_and_long(short: i32, long: i32, topic_id: Uuid) -> ProduceRequest<'stat
     ProduceRequest { acks: 1, timeout_ms: 5_000, topic_data, ..Default::default() }
 }
 
-/// A flush that had begun before a follower gave up its full directory must not make it fetch again. The controller, which
-/// would tell the others of it, is not to be heard.
+/// A flush that began before a follower gave up its full directory must not make it fetch again. The controller, which
+/// would notify the other brokers, is unreachable.
 #[test]
 fn a_follower_without_room_does_not_go_on_after_a_flush() {
     let mut cluster = Cluster::new(3);
@@ -33,7 +33,7 @@ fn a_follower_without_room_does_not_go_on_after_a_flush() {
     cluster.members[&follower].disk.limit_free_space("/", 50_000);
     cluster.members.get_mut(&controller).expect("a member").node = None;
     cluster.frozen.insert(controller);
-    // In one answer: the first finds room and is flushed, the other finds none.
+    // Both batches arrive in one fetch response. The first fits and is flushed, and the second does not fit.
     cluster.ask(leader, ApiKey::Produce, 13, &short_and_long(led[0], led[1], topic));
     assert_eq!(end(&cluster), 1);
     cluster.ask(leader, ApiKey::Produce, 13, &short_and_long(led[0], led[1], topic));
@@ -52,8 +52,8 @@ fn a_follower_without_room_names_the_leader() {
     assert_eq!(cluster.produce(follower, topic, &"x".repeat(10_000)).0, ErrorCode::NotLeaderOrFollower);
 }
 
-/// What others have as well they lead meanwhile; what nobody else has can still be read here. The same if the full
-/// directory is one of two.
+/// Other brokers take over the replicated partitions, and the unreplicated ones stay readable here. The same holds if
+/// the full directory is one of two.
 #[test]
 fn a_full_broker_goes_on_with_what_nobody_else_has() {
     for dirs in [&["/data"][..], &["/data", "/more"]] {
@@ -92,7 +92,7 @@ fn a_full_broker_goes_on_with_what_nobody_else_has() {
     }
 }
 
-/// One after the other leaves it to the rest, until there is none.
+/// Each full broker hands over the leadership until no other is left.
 #[test]
 fn a_partition_whose_brokers_are_all_full_keeps_a_leader() {
     let mut cluster = Cluster::new(3);

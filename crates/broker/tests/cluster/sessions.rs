@@ -1,9 +1,9 @@
-//! Fetch sessions: what a reader asked for once is not forgotten.
+//! Fetch sessions keep the partitions that a client has added.
 
 use super::*;
 
 impl Cluster {
-    /// One fetch of a session: its id, and for how many bytes each partition was good.
+    /// Sends one fetch in a session, and returns the session id and each partition's bytes.
     fn fetch_in(&mut self, session: (i32, i32), asked: &[(Uuid, i32, i64)], bytes: i32) -> (i32, Vec<(i32, usize)>) {
         let topic = |(topic_id, partition, fetch_offset): &(Uuid, i32, i64)| FetchTopic {
             topic_id: *topic_id,
@@ -33,7 +33,7 @@ impl Cluster {
     }
 }
 
-/// A consumer asks for a partition once and then waits: what did not fit into the first answer has to come by itself.
+/// A consumer names a partition only once, so records that did not fit into the first response must arrive in the next.
 #[test]
 fn a_partition_that_found_no_room_in_an_answer_is_in_the_next() {
     let mut cluster = Cluster::new(1);

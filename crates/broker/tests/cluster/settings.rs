@@ -1,4 +1,4 @@
-//! Settings that a broker checks itself before the controller hears of them: its listeners and its directories.
+//! Settings that a broker validates before it forwards them to the controller: its listeners and its directories.
 
 use protocol::messages::create_topics_request::CreatableTopic;
 
@@ -7,7 +7,7 @@ use super::*;
 const MAP: &str = "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,NEW:PLAINTEXT,OLD:SSL";
 
 impl Cluster {
-    /// The brokers that somebody hears of who came by the listener with this place.
+    /// Returns the brokers that are advertised to a client of the listener with this index.
     fn brokers_told(&mut self, id: i32, listener: usize) -> Vec<(i32, i32)> {
         let conn = self.connect(id, listener);
         let before = self.clients.insert(id, conn);
@@ -18,7 +18,7 @@ impl Cluster {
         response.brokers.iter().map(|broker| (broker.node_id, broker.port)).collect()
     }
 
-    /// The directories of a broker's replicas, and those that DescribeLogDirs calls cordoned.
+    /// Returns the directories of a broker's replicas, and those that DescribeLogDirs reports as cordoned.
     fn dirs_used(&mut self, id: i32) -> (Vec<String>, Vec<String>) {
         let request = DescribeLogDirsRequest { topics: None, ..Default::default() };
         let bytes = self.ask(id, ApiKey::DescribeLogDirs, 5, &request);
@@ -65,7 +65,7 @@ fn a_listener_comes_while_the_broker_runs_and_is_told_from_its_next_start_on() {
     cluster.start(2);
     cluster.run_until_ready();
     cluster.run_until("the listener is told", |c| c.brokers_told(2, 2) == [(2, 9094)]);
-    // Where advertised.listeners is not set every listener is advertised, and stays.
+    // Without advertised.listeners, every listener is advertised and so cannot be removed.
     assert_eq!(set(&mut cluster, own).0, ErrorCode::InvalidRequest);
 }
 
@@ -80,7 +80,7 @@ fn only_a_broker_itself_is_asked_for_its_settings() {
         configs: vec![AlterableConfig { name: key.into(), value: Some("2".into()), ..Default::default() }],
         ..Default::default()
     };
-    // The others go to the controller, and each answer has its place.
+    // The other resources go to the controller, and each result keeps its position.
     let resources = vec![
         resource(BROKER, "3", "log.cleaner.threads"),
         resource(BROKER, "", "log.cleaner.threads"),
@@ -117,7 +117,7 @@ fn cordoned_directories_take_no_new_replicas() {
     }
     assert_eq!(cluster.alter_dir(1, "t", 0, "/data"), ErrorCode::InvalidReplicaAssignment);
 
-    // A broker without any other directory gets nothing, also when the controller or it itself is new.
+    // A broker with only cordoned directories gets no replicas, even after it or the controller has restarted.
     for id in [1, 2] {
         assert_eq!(cluster.alter_broker(id, &id.to_string(), key, Some("*")).0, ErrorCode::None);
     }
@@ -154,7 +154,8 @@ fn records_are_flushed_when_their_topic_says_so() {
     assert_eq!([flushed("all"), flushed("soon"), flushed("later")].map(Option::unwrap), ["1", "1", "0"]);
 }
 
-/// What the kernel could not write may be lost, and a second fsync would not say so: a full disk is a failed one then.
+/// Data that the kernel failed to write may be lost, and a second fsync would not report it. A full disk therefore
+/// counts as failed here.
 #[test]
 fn records_whose_flush_fails_are_not_acknowledged() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
@@ -169,7 +170,7 @@ fn records_whose_flush_fails_are_not_acknowledged() {
     assert_eq!(cluster.produce_to(1, (topic, 1 - part), "c"), (ErrorCode::None, 0));
 }
 
-/// Alone, a node waits for a controller that lets it go; told not to, it goes at once.
+/// A lone node waits for a controller to approve its shutdown. With controlled shutdown disabled, it stops at once.
 #[test]
 fn a_stop_is_controlled_unless_the_settings_say_no() {
     for is_controlled in [true, false] {

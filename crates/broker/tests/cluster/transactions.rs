@@ -1,4 +1,4 @@
-//! A transactional producer against whole clusters whose brokers die under it.
+//! A transactional producer against clusters whose brokers die.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,7 +30,7 @@ struct Producer {
     sequence: i32,
 }
 
-/// librdkafka waits for a group's coordinator that has left until one of its connections ends.
+/// librdkafka waits for a departed group coordinator until one of its connections closes.
 #[test]
 fn a_producer_that_waits_for_a_broker_that_has_left_is_woken() {
     let mut cluster = Cluster::new(3);
@@ -70,7 +70,7 @@ fn a_producer_that_waits_for_a_broker_that_has_left_is_woken() {
         let close_reasons = std::mem::take(cluster.close_reasons.as_mut().expect("they are noted"));
         assert_eq!(close_reasons.len(), parted, "{software}: {close_reasons:?}");
     }
-    // Nobody is left to replicate to: it waits for this node, not for one that has left.
+    // No follower is left, so the producer waits for this node and not for a departed one.
     cluster.clients.remove(&coordinator);
     cluster.ask(coordinator, ApiKey::ApiVersions, 3, &hello("librdkafka"));
     for other in cluster.ids().into_iter().filter(|id| *id != coordinator) {
@@ -83,7 +83,7 @@ fn a_producer_that_waits_for_a_broker_that_has_left_is_woken() {
     assert_eq!(cluster.close_reasons, Some(Vec::new()));
 }
 
-/// Clients that are told to come back take their time.
+/// Clients back off for a long time after a retriable error.
 #[test]
 fn a_coordinator_that_is_almost_ready_refuses_nobody() {
     let mut cluster = Cluster::new(3);
@@ -127,7 +127,7 @@ impl Cluster {
         panic!("no coordinator of {key}");
     }
 
-    /// Asks the coordinator until it has an answer that is not a passing one.
+    /// Repeats the request until the coordinator's response is not a retriable error.
     fn settle_with<T>(
         &mut self,
         key_type: i8,
@@ -238,7 +238,7 @@ impl Cluster {
         assert_eq!(outcome, Ok(()));
     }
 
-    /// The offset that the group goes on from; an error while it is not settled.
+    /// Returns the group's stable offset, or an error while a commit is pending.
     fn stable_offset(&mut self) -> Result<i64, ErrorCode> {
         let topic = OffsetFetchRequestTopics { name: "t".into(), partition_indexes: vec![0], ..Default::default() };
         let group = OffsetFetchRequestGroup {
@@ -284,7 +284,7 @@ impl Cluster {
         }
     }
 
-    /// What a consumer of committed records sees, as clients put it together from the aborted transactions.
+    /// Returns what a read_committed consumer sees after it has filtered out the aborted transactions.
     fn committed(&mut self, topic: Uuid) -> Vec<String> {
         let leader = self.leader(topic);
         let partition = FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() };
@@ -330,7 +330,7 @@ impl Cluster {
         values
     }
 
-    /// Runs until a consumer of committed records sees just this.
+    /// Runs until a read_committed consumer sees exactly these values.
     fn run_until_committed(&mut self, topic: Uuid, expected: &[&str]) {
         let mut seen = Vec::new();
         for _ in 0..200 {
@@ -361,7 +361,7 @@ fn committed_offsets_are_compressed_as_configured() {
     assert_eq!(batch.header.compression().expect("a codec"), Compression::Gzip);
 }
 
-/// Clients of transaction version 1 name the group before they look for its coordinator, which is when its topic is made.
+/// With transaction version 1, clients add the group before FindCoordinator has created the offsets topic.
 #[test]
 fn a_transaction_may_name_the_first_group_of_a_cluster() {
     let mut cluster = Cluster::new(3);
@@ -412,8 +412,8 @@ fn transactions_are_all_or_nothing_whichever_broker_dies() {
     }
     assert_eq!(cluster.stable_offset(), Ok(1), "the abort took the offset back");
 
-    // The coordinator dies when it has decided, perhaps before anybody has heard of it; then the partition's leader dies
-    // with an open transaction; the dead come back.
+    // The coordinator dies after its decision, possibly before it has sent any marker. Then the partition's leader dies
+    // with an open transaction. Both restart.
     assert_eq!(cluster.write("x", &mut p, topic, "c"), ErrorCode::None);
     cluster.commit_offset("x", &p, 3);
     assert_eq!(cluster.end("x", &mut p, true), ErrorCode::None);
@@ -445,7 +445,7 @@ fn a_fenced_producer_and_a_late_one_leave_nothing_behind() {
     assert_eq!(cluster.write("x", &mut old, topic, "b"), ErrorCode::InvalidProducerEpoch);
     assert_eq!(cluster.end("x", &mut old, true), ErrorCode::ProducerFenced);
     assert_eq!(cluster.write("x", &mut new, topic, "c"), ErrorCode::None);
-    // Nobody ends it: it is aborted when its time is over.
+    // The producer never ends the transaction, so it is aborted at its timeout.
     cluster.run(20_000);
     assert_eq!(cluster.write("x", &mut new, topic, "d"), ErrorCode::InvalidProducerEpoch);
     let mut next = cluster.init("x", 5_000);
@@ -457,7 +457,7 @@ fn a_fenced_producer_and_a_late_one_leave_nothing_behind() {
 const SHORT: &str = "transaction.max.timeout.ms=5000\n";
 
 impl Cluster {
-    /// All nodes stop, and start again with further settings; `meanwhile` sees each one's disk.
+    /// Restarts all nodes with additional settings. `meanwhile` runs on each stopped node's disk.
     pub(super) fn restart_with(&mut self, settings: &str, meanwhile: impl Fn(&MemDisk)) {
         let ids = self.ids();
         ids.iter().for_each(|id| self.kill(*id));
@@ -488,7 +488,7 @@ fn a_transaction_that_no_coordinator_knows_is_aborted_and_one_that_is_known_is_n
     cluster.run(100);
     let mut p = cluster.init("x", 600_000);
     assert_eq!(cluster.write("x", &mut p, topic, "a"), ErrorCode::None);
-    // By what is allowed from now on it is far too old; but its coordinator knows it.
+    // The transaction far exceeds the new maximum timeout, but its coordinator knows it.
     cluster.restart_with(SHORT, |_| {});
     cluster.run(60_000);
     assert_eq!(cluster.write("x", &mut p, topic, "b"), ErrorCode::None);
@@ -507,7 +507,7 @@ fn a_transaction_that_no_coordinator_knows_is_aborted_and_one_that_is_known_is_n
     cluster.run_until_committed(topic, &["a", "b"]);
     cluster.run(60_000);
     cluster.run_until_committed(topic, &["a", "b", "d"]);
-    // The producer did not hear of it; it cannot go on where it was.
+    // The producer does not know of the abort and cannot continue the transaction.
     assert_ne!(cluster.end("x", &mut p, true), ErrorCode::None);
     let mut next = cluster.init("x", 5_000);
     assert_eq!(cluster.write("x", &mut next, topic, "e"), ErrorCode::None);
