@@ -115,14 +115,14 @@ impl Registration {
             tracing::warn!(
                 broker = id,
                 address,
-                "node.id is already registered, and that broker's session is open: waiting for its end"
+                "node.id is already registered; waiting for that broker's session to expire"
             );
         } else if is_due {
             tracing::error!(
                 broker = id,
                 address,
                 for_ms,
-                "another broker with this node.id is alive: one of them must go"
+                "another broker with this node.id is alive; stop one of the two"
             );
         }
     }

@@ -180,7 +180,11 @@ impl Lifecycle {
             }
             ErrorCode::NotController => self.next_ms = now.mono_ms + RETRY_MS,
             error => {
-                tracing::error!(broker = self.node_id, error = error.name(), "the controller refuses our registration");
+                tracing::error!(
+                    broker = self.node_id,
+                    error = error.name(),
+                    "the controller rejected this broker's registration"
+                );
                 self.next_ms = now.mono_ms + self.heartbeat_interval_ms;
             }
         }
@@ -226,7 +230,11 @@ impl Lifecycle {
         match self.state {
             State::Recovery if !response.is_fenced => {
                 self.state = State::Running;
-                tracing::info!(broker = self.node_id, epoch = self.broker_epoch, "unfenced: this broker serves");
+                tracing::info!(
+                    broker = self.node_id,
+                    epoch = self.broker_epoch,
+                    "this broker is unfenced and serves requests"
+                );
             }
             State::Recovery => self.next_ms = now.mono_ms + RETRY_MS,
             State::ShuttingDown if response.should_shut_down => {

@@ -84,7 +84,11 @@ impl Replicas {
     ) {
         let top = ErrorCode::from_i16(response.error_code);
         if top != ErrorCode::None {
-            tracing::warn!(error = top.name(), replicas = asked.len(), "the controller assigns no directories");
+            tracing::warn!(
+                error = top.name(),
+                replicas = asked.len(),
+                "the controller rejected the AssignReplicasToDirs request"
+            );
             return self.assignments.ended(true, world.now);
         }
         let mut answers: BTreeMap<(PartitionKey, Uuid), i16> = BTreeMap::new();
@@ -106,7 +110,7 @@ impl Replicas {
             }
         }
         if refused > 0 {
-            tracing::debug!(refused, "the controller refuses directories of replicas");
+            tracing::debug!(refused, "the controller rejected some directory assignments");
         }
         self.assignments.ended(refused > 0, world.now);
     }

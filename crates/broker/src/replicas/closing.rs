@@ -68,7 +68,7 @@ impl Replicas {
             Ok(()) => self.log_dirs[dir].forget_notes(),
             Err(error) => {
                 let dir = self.log_dirs[dir].path.display();
-                tracing::error!(%dir, %error, "the mark of a clean stop cannot be written");
+                tracing::error!(%dir, %error, "the clean shutdown marker cannot be written");
             }
         }
     }

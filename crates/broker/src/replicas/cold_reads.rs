@@ -10,9 +10,9 @@ use super::{Outcome, Replicas, Task, World};
 use crate::effect::Job;
 use crate::gateway::{Context, ReplyTo};
 
-/// What goes on when a read has ended.
+/// The operation that resumes when a read completes.
 pub(crate) enum Continuation {
-    /// With this id among the fetches that wait.
+    /// The waiting fetch with this id.
     Fetch(u64),
     /// Retention of these logs.
     Retention(Vec<PartitionKey>),
@@ -47,7 +47,7 @@ impl Replicas {
     pub(super) fn on_read(&mut self, then: Continuation, result: io::Result<Vec<u8>>, world: &World<'_>) {
         match then {
             Continuation::Fetch(id) => self.on_fetch_warm(id, world),
-            // Logs are closed.
+            // The logs are already closed.
             Continuation::Retention(_) if !self.is_published => {}
             Continuation::Retention(keys) => self.retain(&keys, world),
             Continuation::Quarantine(reply) => self.outcomes.push(Outcome::QuarantineRead(reply, result)),
@@ -55,7 +55,8 @@ impl Replicas {
         }
     }
 
-    /// What a look-up by time would have to wait for, in two steps; `None` asks for the latest record.
+    /// Returns the disk read that this step of a timestamp lookup needs. A `timestamp` of `None` selects the latest
+    /// record.
     pub fn cold_times(&mut self, key: PartitionKey, timestamp: Option<i64>, step: u8) -> Option<ColdRead> {
         let log = self.all.get_mut(&key)?.partition.log_mut();
         if step == 0 { log.cold_times(timestamp) } else { log.cold_at_timestamp(timestamp) }

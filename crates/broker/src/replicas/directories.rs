@@ -57,7 +57,7 @@ impl Replicas {
         let online = self.log_dirs.iter_mut().enumerate().filter(|(index, _)| !failed.contains(index));
         for (_, dir) in online {
             if let Err(error) = dir.note_registered(incarnation, broker_epoch) {
-                tracing::warn!(dir = %dir.path.display(), %error, "the broker epoch cannot be noted");
+                tracing::warn!(dir = %dir.path.display(), %error, "the broker epoch cannot be recorded");
             }
         }
     }

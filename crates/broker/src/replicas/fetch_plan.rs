@@ -1,5 +1,5 @@
-//! Plans a fetch: one walk over its session decides what happens to each partition. The plan then answers whether a worker must
-//! read first, whether the fetch waits, and what [`Replicas::read`] reads.
+//! Plans a fetch: one walk over its session decides what happens to each partition. The plan then answers whether a
+//! worker must read first, whether the fetch waits, and what [`Replicas::read`] reads.
 
 use metadata::image::Topic;
 use replication::{Isolation, Partition, PartitionKey, ReadRequest, Reader, SessionEntry};
@@ -30,16 +30,16 @@ pub(super) struct PlannedPartition {
 }
 
 pub(super) struct FetchPlan {
-    /// The partitions that may have news, in the order of the response.
+    /// The partitions that may have changed, in the order of the response.
     pub partitions: Vec<PlannedPartition>,
-    /// The reader has to hear of an error, a redirect or the end of its session, whether or not there are records.
+    /// The response must report an error, a redirect or the end of the session, whether or not there are records.
     is_urgent: bool,
 }
 
 /// A fetch that is to be answered now.
 pub(crate) struct ReadyFetch {
     pub wait: FetchWait,
-    /// It is `None` if the wait ended without a look at the partitions, as at a timeout.
+    /// This is `None` if the wait ended without checking the partitions, for example at a timeout.
     pub(super) plan: Option<FetchPlan>,
 }
 
@@ -50,7 +50,8 @@ impl From<FetchWait> for ReadyFetch {
 }
 
 impl Replicas {
-    /// Returns the fetch if it can be answered at once. Otherwise it waits for records, or for a worker to read them into memory.
+    /// Returns the fetch if it can be answered at once. Otherwise it waits for records, or for a worker to read them
+    /// into memory.
     pub fn begin_fetch(&mut self, wait: FetchWait, world: &World<'_>) -> Option<ReadyFetch> {
         let plan = self.plan_fetch(&wait, world);
         let reads = self.cold_parts(&wait, &plan);

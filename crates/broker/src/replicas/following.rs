@@ -100,7 +100,7 @@ impl Replicas {
             self.on_fetched(part, &mut lost, world)
         });
         if let Err(code) = outcome {
-            tracing::debug!(leader, error = code.name(), "fetch session is begun anew");
+            tracing::debug!(leader, error = code.name(), "the fetch session is reset");
             let is_session = matches!(
                 code,
                 ErrorCode::FetchSessionIdNotFound
@@ -142,7 +142,7 @@ impl Replicas {
             // The leader returns this for every partition. The caller reports it once.
             ErrorCode::TopicAuthorizationFailed => return later(backoff_ms),
             error => {
-                tracing::warn!(topic = %partition.topic, partition = key.1, error = error.name(), "the leader refuses our fetch");
+                tracing::warn!(topic = %partition.topic, partition = key.1, error = error.name(), "the leader rejected the fetch");
                 return later(backoff_ms);
             }
         }
@@ -152,7 +152,7 @@ impl Replicas {
         }
         let records = data.records.as_ref().map_or(&[][..], |r| r.bytes());
         if !self.rooms.has_room(&*self.disk, replica.dir, &self.log_dirs[replica.dir].path, records.len(), world.now) {
-            self.notice_full(&"a leader's records have no room", world);
+            self.notice_full(&"there is no free space for the leader's records", world);
             return later(backoff_ms);
         }
         let fed = partition.append_as_follower(
@@ -202,7 +202,7 @@ impl Replicas {
     ) -> FetcherOutcome {
         let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
         let partition = &mut replica.partition;
-        tracing::info!(topic = %partition.topic, partition = key.1, our_end = asked.offset, epoch = ends.epoch, leaders_end = ends.end_offset, "history differs from the leader's");
+        tracing::info!(topic = %partition.topic, partition = key.1, our_end = asked.offset, epoch = ends.epoch, leaders_end = ends.end_offset, "the log diverges from the leader's");
         let to = partition.divergence_point(ends);
         // An immediate retry would get the same response if nothing was truncated, or if the same records were
         // truncated before.
@@ -276,7 +276,7 @@ impl Replicas {
             return self.cut_damage(key, part.offset, world);
         } else if asks_latest && part.offset < end {
             // An unclean election chose a leader with a shorter log.
-            tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_end = part.offset, "the leader's log ends before ours: we cut ours back to it");
+            tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_end = part.offset, "the leader's log is shorter; truncating to its end offset");
             if self.truncate_to_leader(key, part.offset, world) {
                 self.resume_fetching(leader, key);
             }
@@ -284,7 +284,7 @@ impl Replicas {
         } else if asks_latest {
             return self.ask_offset(leader, key, false, world);
         } else if part.offset > end {
-            tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_start = part.offset, "the leader's log begins behind ours: ours starts over there");
+            tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_start = part.offset, "the leader's log starts after the local log end; restarting the log at that offset");
             replica.partition.start_over_at(part.offset, world.now)
         } else {
             Ok(())

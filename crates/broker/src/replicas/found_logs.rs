@@ -26,7 +26,7 @@ impl Replicas {
         let Some((topic, partition)) = dir.same_boot.as_ref().and_then(|note| note.missing(&found)) else {
             return Ok(());
         };
-        tracing::warn!(dir = %dir.path.display(), %topic, partition, "records that were written are not here, as in a directory that was put back from a copy");
+        tracing::warn!(dir = %dir.path.display(), %topic, partition, "written records are missing; the directory may have been restored from an older copy");
         dir.on_records_lost();
         if dir.was_clean {
             return Ok(());
@@ -66,7 +66,7 @@ impl Replicas {
             let logs = self.reached_in(index);
             let dir = &mut self.log_dirs[index];
             if let Err(error) = dir.note_start(incarnation, logs) {
-                tracing::warn!(dir = %dir.path.display(), %error, "the start cannot be noted");
+                tracing::warn!(dir = %dir.path.display(), %error, "the start cannot be recorded in the log directory");
             }
         }
     }
@@ -86,7 +86,7 @@ impl Replicas {
         for (index, dir) in self.log_dirs.iter_mut().enumerate() {
             let reached = replica.filter(|replica| replica.dir == index).map(|r| LogEnd::of(r.partition.log()));
             if let Err(error) = dir.note_log(key, reached) {
-                tracing::warn!(dir = %dir.path.display(), %error, "writes cannot be noted; a crash counts as a loss of power");
+                tracing::warn!(dir = %dir.path.display(), %error, "log ends cannot be recorded; a crash will be treated as a power loss");
             }
         }
     }
@@ -206,12 +206,12 @@ impl Replicas {
         });
         let mut log = logs.pop();
         for other in logs {
-            self.set_log_aside(other.log, "the replica lies in two log directories");
+            self.set_log_aside(other.log, "the replica exists in two log directories");
         }
         if log.is_none() {
             let abandoned = copies.iter().position(|found| self.is_abandoned(found, state, world));
             if let Some(mut found) = abandoned.map(|at| copies.remove(at)) {
-                tracing::info!(topic, partition = key.1, dir = %found.log.dir().display(), "the copy was to be the replica, and is");
+                tracing::info!(topic, partition = key.1, dir = %found.log.dir().display(), "the future replica of an interrupted move is promoted");
                 let to = self.log_dirs[found.dir].path.join(storage::partition_dir(topic, key.1));
                 found.log.rename_to(&to)?;
                 log = Some(found);
@@ -258,7 +258,7 @@ impl Replicas {
         log.update_config(replica.partition.log().config().clone());
         log.set_cleaned_upto(replica.partition.log().cleaned_upto());
         let is_announced = assigned == Some(self.log_dirs[copy.dir].id);
-        tracing::info!(topic = %replica.partition.topic, partition = key.1, copy = %log.dir().display(), "the move to another log directory goes on");
+        tracing::info!(topic = %replica.partition.topic, partition = key.1, copy = %log.dir().display(), "the move to another log directory has resumed");
         replica.future = Some(Box::new(FutureReplica::new(log, copy.dir, is_announced)));
         self.futures.due.insert(key, world.now.mono_ms);
     }

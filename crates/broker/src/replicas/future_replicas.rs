@@ -67,7 +67,7 @@ pub(crate) struct FutureReplicas {
     queue: VecDeque<PartitionKey>,
     reading: BTreeMap<CopyId, PartitionKey>,
     next: u64,
-    /// `num.replica.alter.log.dirs.threads`: reads at a time.
+    /// The limit on concurrent reads (`num.replica.alter.log.dirs.threads`).
     reads_max: usize,
     /// The preferred directories of replicas that do not exist yet.
     preferred: BTreeMap<(String, i32), usize>,
@@ -199,7 +199,7 @@ impl Replicas {
         match begun {
             Ok(log) => {
                 let (from, to) = (self.log_dirs[replica.dir].path.display(), self.log_dirs[dir].path.display());
-                tracing::info!(%topic, partition = key.1, %from, %to, bytes = original.size_bytes(), "replica is on its way to another log directory");
+                tracing::info!(%topic, partition = key.1, %from, %to, bytes = original.size_bytes(), "replica is moving to another log directory");
                 // The copy could not catch up while the cleaner is swapping segments.
                 replica.partition.log_mut().cancel_cleaning();
                 replica.future = Some(Box::new(FutureReplica::new(log, dir, false)));
@@ -222,7 +222,7 @@ impl Replicas {
         let Some(future) = replica.future.take() else { return };
         self.futures.forget(key);
         let delay_ms = replica.topic_config.file_delete_delay_ms;
-        tracing::info!(topic = %replica.partition.topic, partition = key.1, copy = %future.log.dir().display(), "the move to another log directory is taken back");
+        tracing::info!(topic = %replica.partition.topic, partition = key.1, copy = %future.log.dir().display(), "the move to another log directory is cancelled");
         if future.is_announced {
             self.tell_directory(key);
         }
@@ -236,7 +236,7 @@ impl Replicas {
             let Some(future) = replica.future.take_if(|future| future.dir == dir) else { continue };
             self.futures.forget(*key);
             announced.extend(future.is_announced.then_some(*key));
-            tracing::warn!(topic = %replica.partition.topic, partition = key.1, "the replica's move ended with the log directory that it was to go to");
+            tracing::warn!(topic = %replica.partition.topic, partition = key.1, "the replica's move is cancelled because the target log directory failed");
         }
         for key in announced {
             self.tell_directory(key);
@@ -300,7 +300,7 @@ impl Replicas {
             }
             Err(storage::OutOfRange::Damaged) => {
                 let topic = &replica.partition.topic;
-                tracing::error!(%topic, partition = key.1, offset = from, "damaged batch: the replica cannot move on");
+                tracing::error!(%topic, partition = key.1, offset = from, "a damaged batch blocks the move to another log directory");
                 return Copied::LookAt(world.now.mono_ms + BACKOFF_MS);
             }
             Err(storage::OutOfRange::Storage(error)) => {
@@ -310,7 +310,7 @@ impl Replicas {
         };
         let (dir, len) = (future.dir, plan.len as usize);
         if !self.rooms.has_room(&*self.disk, dir, &self.log_dirs[dir].path, len, world.now) {
-            self.notice_full(&"a replica that is to move there has no room", world);
+            self.notice_full(&"the target directory of a replica move has no free space", world);
             return Copied::LookAt(world.now.mono_ms + BACKOFF_MS);
         }
         if u64::from(plan.len) > SHORT_BYTES {
@@ -343,7 +343,7 @@ impl Replicas {
         self.outcomes.push(Outcome::Run(Task::Copy(id), Job::Read(ReadWork::Bytes(plan))));
     }
 
-    /// A piece of an original has been read, or why not.
+    /// Handles the result of a worker's read from the original log.
     pub(super) fn on_copy_read(&mut self, id: CopyId, result: io::Result<Vec<u8>>, world: &World<'_>) {
         let Some(key) = self.futures.reading.remove(&id) else { return };
         // The logs are closed, so a write now would be lost.

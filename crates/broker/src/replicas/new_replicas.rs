@@ -112,7 +112,7 @@ impl Replicas {
     }
 
     pub(super) fn logs_made(&mut self, made: Vec<(NewLog, Result<Log, StorageError>)>, world: &World<'_>) {
-        // The node stops: the next start finds empty logs.
+        // The node is stopping. The next start finds the empty logs.
         if !self.is_published {
             return;
         }

@@ -87,7 +87,7 @@ impl Replicas {
         let lost: Vec<PartitionKey> = self.all.iter().filter(|(_, r)| r.dir == index).map(|(key, _)| *key).collect();
         tracing::error!(
             dir = %path.display(), %why, replicas = lost.len(),
-            "log directory failed and is offline; other directories serve on. Mend or replace it, then restart this node"
+            "log directory failed and is offline; the others keep serving. Repair or replace it, then restart this node"
         );
         let dir = path.display().to_string();
         self.outcomes.push(Outcome::Noted(EventKind::DirectoryFailed { dir, error: why.to_string() }));

@@ -49,7 +49,7 @@ pub(crate) enum Ask {
 pub(crate) enum Outcome {
     /// The output comes back to [`Replicas::done`](super::Replicas::done).
     Run(Task, Job),
-    /// The node cannot go on.
+    /// The node must stop.
     Fail(String),
 
     // Responses to delayed requests.
@@ -57,7 +57,7 @@ pub(crate) enum Outcome {
     Marked(MarkerWait),
     Deleted(DeleteWait),
     Fetch(ReadyFetch),
-    /// A fetch that ended without being looked at.
+    /// A waiting fetch ends with a top-level error.
     FetchRefused(FetchWait, ErrorCode),
     /// The data that another component waited for is in memory.
     Read(Reader),

@@ -1,4 +1,4 @@
-//! Reads what a fetch's plan names, and notes in its session what the reader is told.
+//! Reads the partitions in a fetch's plan, and records in the session what was sent.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub(crate) struct PartitionRead {
     pub state: ReadResult,
     pub records: Records<'static>,
     pub preferred_replica: Option<i32>,
-    /// Records remain that the throttle or the response's size has kept out.
+    /// The throttle or the response size limit has held back some records.
     has_more: bool,
 }
 
@@ -135,8 +135,8 @@ impl Replicas {
         }
     }
 
-    /// `read` is `None` after an error. A partition with records or an error stays ready until its reader moves on, so that a
-    /// repeated fetch gets them again.
+    /// `read` is `None` after an error. A partition with records or an error stays ready until its reader moves on, so
+    /// that a repeated fetch gets them again.
     fn note_sent(&mut self, key: PartitionKey, read: Option<&PartitionRead>, wait: &FetchWait) {
         let FetchSource::Session(id) = wait.source else { return };
         let Some(session) = self.sessions.get_mut(id) else { return };

@@ -144,7 +144,7 @@ impl Replicas {
         }
         let path = &self.log_dirs[replica.dir].path;
         if !self.rooms.has_room(&*self.disk, replica.dir, path, len, world.now) {
-            let error = format!("{} has no room", path.display());
+            let error = format!("{} has no free space", path.display());
             self.notice_full(&error, world);
             return Err(ErrorCode::KafkaStorageError);
         }
@@ -202,9 +202,9 @@ impl Replicas {
         }
         match (before.is_empty(), left.is_empty()) {
             (true, _) => {
-                tracing::warn!(partitions = left.len(), "no room: these are left to other brokers until there is")
+                tracing::warn!(partitions = left.len(), "no free space; other brokers serve these partitions for now")
             }
-            (_, true) => tracing::info!(partitions = before.len(), "there is room, and these are followed again"),
+            (_, true) => tracing::info!(partitions = before.len(), "free space is available; replication resumes"),
             _ => {}
         }
         let can_tell = world.image.metadata_version().has_directories();
