@@ -207,7 +207,7 @@ impl Coordinators {
         let mut make = |_epoch: i32| GroupShard::new(config, rng.u64(..), world.now);
         let busy = self.groups.runtime.drive(topic, replicas, &mut make, world, world.now);
         let events = self.groups.runtime.take_events().into_iter();
-        self.outcomes.extend(events.map(|event| Outcome::Noted(to_event(event))));
+        self.outcomes.extend(events.map(|event| Outcome::Event(to_event(event))));
         self.answer_groups();
         busy
     }

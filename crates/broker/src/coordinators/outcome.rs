@@ -24,7 +24,7 @@ pub(crate) enum Outcome {
     },
     AllocateProducerIds(AllocateProducerIdsRequest),
     /// Records an event for `zwirn why`.
-    Noted(EventKind),
+    Event(EventKind),
 
     // These resume requests that waited for verification by the transaction coordinator.
     Produce(HeldProduce),

@@ -203,7 +203,7 @@ impl Node {
         self.links.tick(now, &mut self.effects);
         self.gateway.end_throttles(now, &mut self.effects);
         self.gateway.free_stuck_producers(now, &mut self.effects);
-        self.replicas.look_at_throttles(now);
+        self.replicas.refresh_throttles(now);
         self.quorum.tick(now);
         // Each step may give the others work: a commit publishes a partition, which asks for an ISR change, which this
         // node as controller appends.

@@ -13,7 +13,7 @@ use crate::effect::Work;
 use crate::handlers::{produce, quarantine};
 use crate::links::{Contact, Outgoing, Purpose};
 use crate::registration::lifecycle::Due;
-use crate::replicas::{self, Ask, Reader};
+use crate::replicas::{self, PeerRequest, Reader};
 use crate::{forwarding, peers, quorum, registration};
 
 /// The timeout of requests that check whether another node is alive.
@@ -47,12 +47,12 @@ impl Node {
         match outcome {
             replicas::Outcome::Run(task, job) => self.run(Task::Replicas(task), Work::Job(job), now),
             replicas::Outcome::Fail(message) => self.fail(message),
-            replicas::Outcome::Produced(wait) => {
+            replicas::Outcome::ProduceDone(wait) => {
                 let to = wait.reply;
                 self.reply(to, produce::respond(wait, &world!(self, now), &self.gateway));
             }
-            replicas::Outcome::Marked(wait) => self.reply(wait.reply, wait.reply.respond(&wait.response)),
-            replicas::Outcome::Deleted(wait) => self.reply(wait.reply, wait.reply.respond(&wait.response)),
+            replicas::Outcome::MarkersDone(wait) => self.reply(wait.reply, wait.reply.respond(&wait.response)),
+            replicas::Outcome::DeleteRecordsDone(wait) => self.reply(wait.reply, wait.reply.respond(&wait.response)),
             replicas::Outcome::Fetch(fetch) => self.answer_fetch(fetch, now),
             replicas::Outcome::FetchRefused(wait, code) => {
                 let (error_code, session_id) = (code.into(), wait.session_id());
@@ -66,52 +66,54 @@ impl Node {
             }
             replicas::Outcome::Read(Reader::Shard(key)) => self.coordinators.on_warm(key),
             replicas::Outcome::QuarantineRead(to, result) => self.reply(to, quarantine::on_read(to, result)),
-            replicas::Outcome::Denied(peer) => {
+            replicas::Outcome::FetchDenied(peer) => {
                 self.peers.on_contact(&peer, Contact::Unauthorized, self.quorum.raft(), &world!(self, now));
             }
             replicas::Outcome::RoleChanged { topic, partition } => {
                 self.coordinators.on_role_changed(&topic, partition);
             }
             replicas::Outcome::UnreadyLeaders(brokers) => self.peers.set_unready_leaders(brokers),
-            replicas::Outcome::Moved(key) => self.coordinators.on_moved(key),
-            replicas::Outcome::Received { topic, bytes } => self.gateway.count_replicated(topic, &self.image, bytes),
+            replicas::Outcome::PartitionAdvanced(key) => self.coordinators.on_moved(key),
+            replicas::Outcome::BytesReplicated { topic, bytes } => {
+                self.gateway.count_replicated(topic, &self.image, bytes)
+            }
             replicas::Outcome::DirectoryFailed(id) => {
                 self.registration.broker_mut().into_iter().for_each(|broker| broker.directory_failed(id));
             }
             replicas::Outcome::WantsFence(is_wanted) => {
                 self.registration.broker_mut().into_iter().for_each(|broker| broker.want_fence(is_wanted));
             }
-            replicas::Outcome::Ask(ask) => self.ask_for_replicas(ask, now),
-            replicas::Outcome::Noted(what) => self.record(what, now),
+            replicas::Outcome::Send(ask) => self.ask_for_replicas(ask, now),
+            replicas::Outcome::Event(what) => self.record(what, now),
         }
     }
 
-    fn ask_for_replicas(&mut self, ask: Ask, now: Now) {
+    fn ask_for_replicas(&mut self, ask: PeerRequest, now: Now) {
         // Version 15 has topic ids and the replica's broker epoch. Every KRaft broker supports it.
         let versions = (15, self.image.metadata_version().replica_fetch().max(15));
         let timeout_ms = self.config.replica_socket_timeout_ms;
         let effects = &mut self.effects;
         match ask {
-            Ask::Fetches { leader, peer, request } => {
+            PeerRequest::Fetch { leader, peer, request } => {
                 let pending = (Pending::Fetch { leader }, timeout_ms);
                 self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
             }
-            Ask::CallsForAnswer { peer, request } => {
+            PeerRequest::WakeUpFetch { peer, request } => {
                 let pending = (Pending::Ignored, timeout_ms);
                 self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
             }
-            Ask::Probes { probe, peer, request } => {
+            PeerRequest::Probe { probe, peer, request } => {
                 let pending = (Pending::Probe(probe), replicas::LEADER_CHECK_MS);
                 self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
             }
-            Ask::AsksOffset { leader, key, asks_latest, peer, request } => {
+            PeerRequest::ListOffsets { leader, key, asks_latest, peer, request } => {
                 let pending = (Pending::Offsets { leader, key, asks_latest }, timeout_ms);
                 self.links.request(&peer, Outgoing::within((4, 7), request), pending, now, effects);
             }
-            Ask::AltersPartitions(asked, request) => {
+            PeerRequest::AlterPartition(asked, request) => {
                 self.send_to_controller(ControllerRequest::AlterPartition(asked), Outgoing::new(request), now);
             }
-            Ask::AssignsDirectories(asked, request) => {
+            PeerRequest::AssignReplicasToDirs(asked, request) => {
                 self.send_to_controller(ControllerRequest::AssignDirectories(asked), Outgoing::new(request), now);
             }
         }
@@ -139,7 +141,7 @@ impl Node {
                 Outcome::AllocateProducerIds(request) => {
                     self.send_to_controller(ControllerRequest::AllocateProducerIds, Outgoing::new(request), now);
                 }
-                Outcome::Noted(what) => self.record(what, now),
+                Outcome::Event(what) => self.record(what, now),
                 Outcome::Produce(held) => {
                     self.gateway.hold_back(held.conn, false);
                     let mut request = held.request;
@@ -253,12 +255,12 @@ impl Node {
         use quorum::Outcome;
         match outcome {
             Outcome::Respond(to, frame) => self.reply(to, to.encoded(frame)),
-            Outcome::Ask { peer, request, token, timeout_ms } => {
+            Outcome::Send { peer, request, token, timeout_ms } => {
                 let pending = Pending::Quorum { token, key: request.key };
                 self.links.request(&peer, request, (pending, timeout_ms), now, &mut self.effects);
             }
             Outcome::GiveUp(peer) => self.links.give_up(&peer, &mut self.effects),
-            Outcome::Useless(peer, contact) => {
+            Outcome::PeerRejected(peer, contact) => {
                 self.peers.on_contact(&peer, contact, self.quorum.raft(), &world!(self, now));
             }
             Outcome::Flush(of, work) => self.flush(Task::Quorum(of), work, now),
@@ -273,7 +275,7 @@ impl Node {
             Outcome::LeaderLost { leader, epoch, is_refused } => {
                 self.record(EventKind::QuorumLeaderLost { leader, epoch, is_refused }, now);
             }
-            Outcome::Noted(quorum::Note { what, offset, at_ms }) => self.recorder.committed(what, offset, at_ms),
+            Outcome::Event(quorum::Note { what, offset, at_ms }) => self.recorder.committed(what, offset, at_ms),
             Outcome::ShutDown => self.on_quorum_shut_down(),
             Outcome::Fail(message) => self.fail(message),
         }
@@ -291,7 +293,7 @@ impl Node {
                     self.links.request(&peer, request, pending, now, &mut self.effects);
                 }
                 peers::Outcome::Refused(node) => self.fence_if_dead(node, now),
-                peers::Outcome::Noted(what) => self.record(what, now),
+                peers::Outcome::Event(what) => self.record(what, now),
             }
         }
         let settled = self.peers.settle_doubts(&world!(self, now));

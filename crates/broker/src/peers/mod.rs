@@ -30,7 +30,7 @@ pub(crate) enum Outcome {
     /// The address of this node refuses connections.
     Refused(i32),
     /// An event for the recorder.
-    Noted(EventKind),
+    Event(EventKind),
 }
 
 pub(crate) struct Peers {

@@ -86,7 +86,7 @@ impl Peers {
             (Some(_), Contact::Foreign) => self.ask_stranger(peer),
             (Some(for_ms), _) => {
                 let noted = report_failure(peer, contact, voter, for_ms, world);
-                self.outcomes.extend(noted.map(Outcome::Noted));
+                self.outcomes.extend(noted.map(Outcome::Event));
             }
         }
         if let (Some(voter), Contact::Refused) = (voter, contact) {

@@ -11,7 +11,7 @@ use crate::links::{Contact, Outgoing, Peer};
 pub(crate) enum Outcome {
     /// An encoded response with its header.
     Respond(ReplyTo, Result<Vec<u8>, EncodeError>),
-    Ask {
+    Send {
         peer: Peer,
         request: Outgoing,
         token: RequestToken,
@@ -20,7 +20,7 @@ pub(crate) enum Outcome {
     /// The connection to this peer is stalled.
     GiveUp(Peer),
     /// The peer responds, but belongs to another cluster or denies authorization.
-    Useless(Peer, Contact),
+    PeerRejected(Peer, Contact),
     /// The node reports the result to `MetadataQuorum::flushed`.
     Flush(FlushOf, FlushWork),
     /// Newly committed records are ready for replay.
@@ -32,7 +32,7 @@ pub(crate) enum Outcome {
         is_me: bool,
     },
     /// A committed record has changed the cluster.
-    Noted(Note),
+    Event(Note),
     /// This voter wants a new leader, because the current one refuses connections or has timed out.
     LeaderLost {
         leader: i32,

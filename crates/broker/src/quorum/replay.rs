@@ -65,7 +65,7 @@ impl MetadataQuorum {
     pub fn replay(&mut self, image: &mut MetadataImage, delta: &mut MetadataDelta) -> Result<(), String> {
         let mut target = Target { image, delta, notes: Vec::new() };
         let replayed = self.replay_into(&mut target);
-        self.outcomes.extend(std::mem::take(&mut target.notes).into_iter().map(Outcome::Noted));
+        self.outcomes.extend(std::mem::take(&mut target.notes).into_iter().map(Outcome::Event));
         replayed
     }
 

@@ -82,7 +82,7 @@ impl MetadataQuorum {
         };
         // Raft's own timeout expires first and produces `GiveUp`.
         let timeout_ms = 2 * self.raft.config().request_timeout_ms + i64::from(self.raft.config().fetch_max_wait_ms);
-        Outcome::Ask { peer, request, token, timeout_ms }
+        Outcome::Send { peer, request, token, timeout_ms }
     }
 
     pub fn on_answer(&mut self, token: RequestToken, key: ApiKey, version: i16, body: &[u8], now: Now) {
@@ -94,7 +94,7 @@ impl MetadataQuorum {
             _ => None,
         };
         if let Some((endpoint, contact)) = endpoint.zip(contact) {
-            self.outcomes.push(Outcome::Useless(peer(self.raft.config(), &endpoint), contact));
+            self.outcomes.push(Outcome::PeerRejected(peer(self.raft.config(), &endpoint), contact));
         }
         let response = response.map_err(|error| {
             tracing::warn!(api = key.name(), %error, "a quorum response cannot be read");

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_go() {
+    fn a_full_lane_evicts_its_oldest_events() {
         let mut lane = Lane::new(10);
         (0..5u8).for_each(|n| lane.push(vec![n; 3]));
         assert_eq!(lane.iter().map(|event| event[0]).collect::<Vec<_>>(), [2, 3, 4]);

@@ -37,14 +37,14 @@ const SLOW_AGAIN_MS: i64 = 30_000;
 
 /// A restarted broker is refused until its previous session expires (`broker.session.timeout.ms`). A conflict that
 /// lasts this long must come from a second process.
-const RIVAL_MS: i64 = 12_000;
+const ID_CONFLICT_MS: i64 = 12_000;
 
 /// A process that tries to register with the id of a live broker.
-struct Rival {
+struct IdConflict {
     broker: i32,
     since_ms: i64,
     last_ms: i64,
-    is_told: bool,
+    is_recorded: bool,
 }
 
 /// Invariants: sequence numbers increase across lanes and restarts; the times of local events never decrease; a
@@ -67,7 +67,7 @@ pub(crate) struct Recorder {
     slow_disk: Option<(i64, i64)>,
     /// The quorum leader that was lost, until there is a new one.
     lost_leader: Option<i32>,
-    rival: Option<Rival>,
+    conflict: Option<IdConflict>,
 }
 
 impl Recorder {
@@ -86,7 +86,7 @@ impl Recorder {
             turned_ms: now.mono_ms,
             slow_disk: None,
             lost_leader: None,
-            rival: None,
+            conflict: None,
             disk,
         };
         for event in read(&*recorder.disk, &recorder.path) {
@@ -139,13 +139,14 @@ impl Recorder {
             }
             EventKind::IdTaken { broker, .. } => {
                 let now_ms = now.mono_ms;
-                let goes_on = |rival: &Rival| rival.broker == *broker && now_ms - rival.last_ms < RIVAL_MS;
-                let new = Rival { broker: *broker, since_ms: now_ms, last_ms: now_ms, is_told: false };
-                let mut rival = self.rival.take().filter(goes_on).unwrap_or(new);
-                rival.last_ms = now_ms;
-                let is_news = !rival.is_told && now_ms - rival.since_ms >= RIVAL_MS;
-                rival.is_told |= is_news;
-                self.rival = Some(rival);
+                let goes_on =
+                    |conflict: &IdConflict| conflict.broker == *broker && now_ms - conflict.last_ms < ID_CONFLICT_MS;
+                let new = IdConflict { broker: *broker, since_ms: now_ms, last_ms: now_ms, is_recorded: false };
+                let mut conflict = self.conflict.take().filter(goes_on).unwrap_or(new);
+                conflict.last_ms = now_ms;
+                let is_news = !conflict.is_recorded && now_ms - conflict.since_ms >= ID_CONFLICT_MS;
+                conflict.is_recorded |= is_news;
+                self.conflict = Some(conflict);
                 !is_news
             }
             EventKind::QuorumLeaderLost { leader, .. } => self.lost_leader.replace(*leader) == Some(*leader),

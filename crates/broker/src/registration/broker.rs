@@ -87,7 +87,7 @@ impl Registration {
                 replicas.note_registered(lifecycle.incarnation, lifecycle.broker_epoch);
             }
         }
-        self.look_at_rival(world);
+        self.check_id_conflict(world);
         self.outcomes.push(Outcome::Registered);
     }
 
@@ -97,8 +97,9 @@ impl Registration {
     ///
     /// DIFFERS: a Kafka broker exits after `initial.broker.registration.timeout.ms` if it cannot reach a controller.
     /// Zwirn keeps waiting for one, and applies the timeout only if another broker has its `node.id`.
-    fn look_at_rival(&mut self, world: &World<'_>) {
-        let Some((for_ms, is_due)) = self.broker.as_mut().and_then(|lifecycle| lifecycle.kept_out(world.now)) else {
+    fn check_id_conflict(&mut self, world: &World<'_>) {
+        let Some((for_ms, is_due)) = self.broker.as_mut().and_then(|lifecycle| lifecycle.id_conflict_status(world.now))
+        else {
             return;
         };
         let id = world.config.node_id;

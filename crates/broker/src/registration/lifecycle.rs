@@ -17,9 +17,9 @@ const RETRY_MS: i64 = 20;
 /// The retry delays after DUPLICATE_BROKER_REGISTRATION: short while the open session may be the previous process's,
 /// and then the same as in Apache Kafka.
 const DUPLICATE_RETRY_MS: i64 = 100;
-const RIVAL_RETRY_MS: i64 = 2_000;
+const ID_CONFLICT_RETRY_MS: i64 = 2_000;
 /// The interval between two log lines about a duplicate broker id.
-const RIVAL_TELL_MS: i64 = 10_000;
+const ID_CONFLICT_LOG_MS: i64 = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
@@ -46,13 +46,13 @@ pub struct Lifecycle {
     /// This broker asks to be fenced, so that other brokers serve its partitions.
     wants_fence: bool,
     /// This is set while registrations are refused because a broker with the same id has an open session.
-    rival: Option<Rival>,
+    conflict: Option<IdConflict>,
 }
 
 #[derive(Debug)]
-struct Rival {
+struct IdConflict {
     since_ms: i64,
-    tell_ms: i64,
+    log_ms: i64,
 }
 
 impl Lifecycle {
@@ -70,7 +70,7 @@ impl Lifecycle {
             refresh_wanted: false,
             offline_dirs: Vec::new(),
             wants_fence: false,
-            rival: None,
+            conflict: None,
         }
     }
 
@@ -169,14 +169,14 @@ impl Lifecycle {
                 if self.state == State::Registering {
                     self.state = State::Recovery;
                 }
-                self.rival = None;
+                self.conflict = None;
                 self.next_ms = now.mono_ms;
                 tracing::info!(broker = self.node_id, epoch = self.broker_epoch, "registered with the controller");
             }
             ErrorCode::DuplicateBrokerRegistration => {
-                let rival = self.rival.get_or_insert(Rival { since_ms: now.mono_ms, tell_ms: now.mono_ms });
-                let is_old = now.mono_ms - rival.since_ms >= RIVAL_TELL_MS;
-                self.next_ms = now.mono_ms + if is_old { RIVAL_RETRY_MS } else { DUPLICATE_RETRY_MS };
+                let conflict = self.conflict.get_or_insert(IdConflict { since_ms: now.mono_ms, log_ms: now.mono_ms });
+                let is_old = now.mono_ms - conflict.since_ms >= ID_CONFLICT_LOG_MS;
+                self.next_ms = now.mono_ms + if is_old { ID_CONFLICT_RETRY_MS } else { DUPLICATE_RETRY_MS };
             }
             ErrorCode::NotController => self.next_ms = now.mono_ms + RETRY_MS,
             error => {
@@ -191,13 +191,13 @@ impl Lifecycle {
     }
 
     /// Returns how long a duplicate broker id has blocked the registration, and whether to log that now.
-    pub fn kept_out(&mut self, now: Now) -> Option<(i64, bool)> {
-        let rival = self.rival.as_mut()?;
-        let is_due = now.mono_ms >= rival.tell_ms;
+    pub fn id_conflict_status(&mut self, now: Now) -> Option<(i64, bool)> {
+        let conflict = self.conflict.as_mut()?;
+        let is_due = now.mono_ms >= conflict.log_ms;
         if is_due {
-            rival.tell_ms = now.mono_ms + RIVAL_TELL_MS;
+            conflict.log_ms = now.mono_ms + ID_CONFLICT_LOG_MS;
         }
-        Some((now.mono_ms - rival.since_ms, is_due))
+        Some((now.mono_ms - conflict.since_ms, is_due))
     }
 
     pub fn on_heartbeat(&mut self, response: &BrokerHeartbeatResponse, now: Now) {

@@ -10,8 +10,8 @@ use replication::{Fetcher, Partition, PartitionKey, PartitionState, Settings};
 use storage::disposal::{self, Deletion};
 use storage::{Log, LogConfig, StorageError};
 
-use super::throttles::Throttled;
-use super::{Outcome, Replica, Replicas, Unclaimed, World, random_uuid};
+use super::throttles::ThrottleState;
+use super::{Outcome, Replica, Replicas, UnclaimedLog, World, random_uuid};
 use crate::settings;
 
 impl Replicas {
@@ -98,7 +98,7 @@ impl Replicas {
         }
         let local = world.config.node_id;
         // With several log directories, the controller does not know which one this broker chose.
-        let dir = self.directory_to_tell(key).unwrap_or(Uuid::ZERO);
+        let dir = self.directory_to_report(key).unwrap_or(Uuid::ZERO);
         if state.directory_of(local) != Some(dir) && world.image.metadata_version().has_directories() {
             self.assignments.want(key, dir);
         }
@@ -152,7 +152,7 @@ impl Replicas {
         let topic_config = self.config_of_new(topic, world);
         let log_config = self.log_config(&topic_config, world);
         let (claimed, copy) = self.claim(key, topic, state, world)?;
-        let Some(Unclaimed { mut log, dir, high_watermark, .. }) = claimed else {
+        let Some(UnclaimedLog { mut log, dir, high_watermark, .. }) = claimed else {
             self.make_log(key, topic, state, log_config, world);
             return Ok(false);
         };
@@ -164,7 +164,7 @@ impl Replicas {
         let settings = self.partition_settings(&topic_config, world);
         let partition = Partition::new(key, topic.to_owned(), world.config.node_id, log, high_watermark, settings);
         let mut replica = Replica::new(partition, dir, topic_config);
-        replica.throttled = Throttled::of(world.image, world.config, topic, key.1);
+        replica.throttled = ThrottleState::of(world.image, world.config, topic, key.1);
         self.all.insert(key, replica);
         if let Some(copy) = copy {
             self.resume_move(key, copy, state, world);
@@ -229,7 +229,7 @@ impl Replicas {
         // A new topic with this name must not inherit the log's checkpoint entries.
         self.checkpoint.hurry(world.now);
         match disposal::delete_log(&*self.disk, log.dir(), reason, random_uuid(&mut self.rng)) {
-            Ok(pending) => self.doomed.push((world.now.mono_ms + delay_ms, pending)),
+            Ok(pending) => self.pending_deletions.push((world.now.mono_ms + delay_ms, pending)),
             Err(error) => self.failures.push(StorageError { path: log.dir().to_owned(), error }),
         }
     }
@@ -274,7 +274,7 @@ impl Replicas {
             let config = settings::topic_config(world.image, world.config, &topic);
             let log_config = self.log_config(&config, world);
             let partition_settings = self.partition_settings(&config, world);
-            let throttled = Throttled::of(world.image, world.config, &topic, key.1);
+            let throttled = ThrottleState::of(world.image, world.config, &topic, key.1);
             let Some(replica) = self.all.get_mut(&key) else { continue };
             replica.partition.set_settings(partition_settings);
             if let Some(future) = &mut replica.future {
@@ -314,7 +314,7 @@ impl Replicas {
         }
         let local = world.config.node_id;
         for key in self.all.keys() {
-            let Some(dir) = self.directory_to_tell(*key) else { continue };
+            let Some(dir) = self.directory_to_report(*key) else { continue };
             let known = world.image.partition(key.0, key.1).and_then(|partition| partition.directory_of(local));
             if known.is_some_and(|known| known != dir) {
                 self.assignments.want(*key, dir);

@@ -10,11 +10,11 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::PartitionKey;
 
-use super::{Ask, Outcome, Replicas, World};
+use super::{Outcome, PeerRequest, Replicas, World};
 
 /// `AssignReplicasToDirsRequest.MAX_ASSIGNMENTS_PER_REQUEST`
 const PER_REQUEST_MAX: usize = 2_250;
-const UNTOLD_MS: i64 = 1_000;
+const NO_DIRS_RETRY_MS: i64 = 1_000;
 const BACKOFF_MIN_MS: i64 = 100;
 const BACKOFF_MAX_MS: i64 = 10_000;
 
@@ -62,7 +62,7 @@ impl Replicas {
         }
         // The controller rejects assignments from a broker that registered without directories.
         if image.brokers.get(&local).is_none_or(|own| own.log_dirs.is_empty()) {
-            self.assignments.retry_ms = world.now.mono_ms + UNTOLD_MS;
+            self.assignments.retry_ms = world.now.mono_ms + NO_DIRS_RETRY_MS;
             return false;
         }
         let request = AssignReplicasToDirsRequest {
@@ -72,7 +72,7 @@ impl Replicas {
             ..Default::default()
         };
         self.assignments.in_flight = true;
-        self.outcomes.push(Outcome::Ask(Ask::AssignsDirectories(asked, request)));
+        self.outcomes.push(Outcome::Send(PeerRequest::AssignReplicasToDirs(asked, request)));
         true
     }
 

@@ -15,27 +15,27 @@ use crate::status::CleanerStatus;
 
 /// The longest backoff for a log whose compaction fails. It starts at the cleaner's own backoff and doubles with each
 /// failure.
-const REST_MS_MAX: i64 = 600_000;
-const REST_MS_MIN: i64 = 1_000;
+const BACKOFF_MAX_MS: i64 = 600_000;
+const BACKOFF_MIN_MS: i64 = 1_000;
 
 /// Identifies one pass of the cleaner over a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CleanId(u64);
 
-struct Resting {
+struct Backoff {
     failures: u32,
     until_ms: i64,
 }
 
-struct Running {
+struct ActivePass {
     key: PartitionKey,
     begun_ms: i64,
 }
 
 /// Invariant: a partition has at most one pass in progress.
 pub(crate) struct Cleaner {
-    running: BTreeMap<CleanId, Running>,
-    resting: BTreeMap<PartitionKey, Resting>,
+    running: BTreeMap<CleanId, ActivePass>,
+    resting: BTreeMap<PartitionKey, Backoff>,
     next: u64,
     threads: usize,
     backoff_ms: i64,
@@ -75,8 +75,9 @@ impl Cleaner {
     // the log keeps growing (KAFKA-19895). Zwirn retries the compaction with exponential backoff.
     fn rest(&mut self, key: PartitionKey, now: Now) -> i64 {
         let failures = self.resting.get(&key).map_or(0, |resting| resting.failures) + 1;
-        let rest_ms = self.backoff_ms.max(REST_MS_MIN).saturating_mul(1 << (failures - 1).min(16)).min(REST_MS_MAX);
-        self.resting.insert(key, Resting { failures, until_ms: now.mono_ms + rest_ms });
+        let rest_ms =
+            self.backoff_ms.max(BACKOFF_MIN_MS).saturating_mul(1 << (failures - 1).min(16)).min(BACKOFF_MAX_MS);
+        self.resting.insert(key, Backoff { failures, until_ms: now.mono_ms + rest_ms });
         self.status.failures += 1;
         rest_ms
     }
@@ -147,7 +148,7 @@ impl Replicas {
         let work = replica.partition.log_mut().begin_cleaning(what, limits, world.now);
         let id = CleanId(self.cleaner.next);
         self.cleaner.next += 1;
-        self.cleaner.running.insert(id, Running { key, begun_ms: world.now.mono_ms });
+        self.cleaner.running.insert(id, ActivePass { key, begun_ms: world.now.mono_ms });
         self.clean(id, Box::new(work));
     }
 

@@ -10,7 +10,7 @@ use super::purgatory::FetchSource;
 use super::{Outcome, Replicas, World};
 
 /// A partition in a request. `name` is set only in versions that identify topics by name.
-struct Named<'r> {
+struct RequestedPartition<'r> {
     id: Option<Uuid>,
     name: Option<&'r str>,
     partition: i32,
@@ -72,7 +72,7 @@ impl Replicas {
         request: &'r FetchRequest<'_>,
         by_id: bool,
         world: &World<'_>,
-    ) -> Vec<(Named<'r>, SessionEntry)> {
+    ) -> Vec<(RequestedPartition<'r>, SessionEntry)> {
         let mut out = Vec::new();
         for topic in &request.topics {
             let (id, name) = match by_id {
@@ -92,13 +92,13 @@ impl Replicas {
                     sent_high_watermark: -1,
                     sent_log_start: -1,
                 };
-                out.push((Named { id, name, partition: p.partition }, entry));
+                out.push((RequestedPartition { id, name, partition: p.partition }, entry));
             }
         }
         out
     }
 
-    fn put_in_session(&mut self, id: SessionId, asked: Named<'_>, entry: SessionEntry) {
+    fn put_in_session(&mut self, id: SessionId, asked: RequestedPartition<'_>, entry: SessionEntry) {
         if let Some(topic) = asked.id {
             self.sessions.put(id, (topic, asked.partition), entry);
         }
@@ -142,7 +142,7 @@ impl Replicas {
         for (name, partition, topic) in come {
             let Some(session) = self.sessions.get_mut(id) else { return };
             if let Some(entry) = session.forget_missing(&name, partition) {
-                self.put_in_session(id, Named { id: Some(topic), name: Some(&name), partition }, entry);
+                self.put_in_session(id, RequestedPartition { id: Some(topic), name: Some(&name), partition }, entry);
             }
         }
     }
@@ -185,7 +185,7 @@ impl Replicas {
 }
 
 /// Adds a partition to a session that is not in the cache yet.
-fn put(session: &mut FetchSession, asked: &Named<'_>, entry: SessionEntry) {
+fn put(session: &mut FetchSession, asked: &RequestedPartition<'_>, entry: SessionEntry) {
     match (asked.id, asked.name) {
         (None, Some(name)) => session.put_missing(name, asked.partition, entry),
         (None, None) => {}

@@ -10,8 +10,8 @@ use protocol::wire::Records;
 use replication::{FetchPosition, FetchResult, FetcherOutcome, Limits, PartitionKey};
 use storage::{AppendError, EpochEnd};
 
-use super::throttles::LOOK_AGAIN_MS;
-use super::{Ask, Outcome, Replicas, World};
+use super::throttles::RECHECK_MS;
+use super::{Outcome, PeerRequest, Replicas, World};
 use crate::links::{Failure, Peer, Purpose};
 
 /// Metadata reaches brokers at different times, so a follower retries soon after a metadata mismatch.
@@ -54,7 +54,7 @@ impl Replicas {
         let replicas = &self.all;
         if self.throttles.follower_is_exceeded(world.now) {
             let waits = |key: PartitionKey| replicas.get(&key).is_some_and(|replica| replica.throttled.waits);
-            fetcher.extend_backoff(&waits, world.now, world.now.mono_ms + LOOK_AGAIN_MS);
+            fetcher.extend_backoff(&waits, world.now, world.now.mono_ms + RECHECK_MS);
         }
         let mut position = |key: PartitionKey| {
             let partition = &replicas.get(&key)?.partition;
@@ -65,9 +65,9 @@ impl Replicas {
             Some(FetchPosition { offset, log_start, last_epoch, leader_epoch: partition.leader_epoch() })
         };
         if let Some(request) = fetcher.wake_up_request(broker_epoch) {
-            self.outcomes.push(Outcome::Ask(Ask::CallsForAnswer { peer, request }));
+            self.outcomes.push(Outcome::Send(PeerRequest::WakeUpFetch { peer, request }));
         } else if let Some(request) = fetcher.next_request(&limits, broker_epoch, &mut position, world.now) {
-            self.outcomes.push(Outcome::Ask(Ask::Fetches { leader, peer, request }));
+            self.outcomes.push(Outcome::Send(PeerRequest::Fetch { leader, peer, request }));
         }
     }
 
@@ -96,7 +96,7 @@ impl Replicas {
         let outcome = fetcher.on_response(&response, &mut |part| {
             is_denied |= part.data.error_code == ErrorCode::TopicAuthorizationFailed as i16;
             let bytes = part.data.records.as_ref().map_or(0, Records::len);
-            self.outcomes.push(Outcome::Received { topic: part.key.0, bytes });
+            self.outcomes.push(Outcome::BytesReplicated { topic: part.key.0, bytes });
             self.on_fetched(part, &mut lost, world)
         });
         if let Err(code) = outcome {
@@ -114,7 +114,7 @@ impl Replicas {
         self.fetchers.insert(leader, fetcher);
         if is_denied {
             let peer = self.leader_peer(leader, world);
-            self.outcomes.extend(peer.map(Outcome::Denied));
+            self.outcomes.extend(peer.map(Outcome::FetchDenied));
         }
         for key in lost {
             self.ask_offset(leader, key, true, world);
@@ -138,7 +138,7 @@ impl Replicas {
                 lost.push(key);
                 return later(world.config.request_timeout_ms);
             }
-            error if is_of_metadata(error) => return later(METADATA_BACKOFF_MS),
+            error if is_metadata_mismatch(error) => return later(METADATA_BACKOFF_MS),
             // The leader returns this for every partition. The caller reports it once.
             ErrorCode::TopicAuthorizationFailed => return later(backoff_ms),
             error => {
@@ -151,7 +151,13 @@ impl Replicas {
             return self.on_divergence(key, asked, ends, world);
         }
         let records = data.records.as_ref().map_or(&[][..], |r| r.bytes());
-        if !self.rooms.has_room(&*self.disk, replica.dir, &self.log_dirs[replica.dir].path, records.len(), world.now) {
+        if !self.disk_space.has_space(
+            &*self.disk,
+            replica.dir,
+            &self.log_dirs[replica.dir].path,
+            records.len(),
+            world.now,
+        ) {
             self.notice_full(&"there is no free space for the leader's records", world);
             return later(backoff_ms);
         }
@@ -225,7 +231,7 @@ impl Replicas {
         if let Some(replica) = self.all.get_mut(&key).filter(|_| is_done && to < from) {
             replica.last_truncation = (from, to);
             let (topic, leader) = (replica.partition.topic.clone(), replica.partition.leader().unwrap_or(-1));
-            self.outcomes.push(Outcome::Noted(EventKind::Truncated { topic, partition: key.1, from, to, leader }));
+            self.outcomes.push(Outcome::Event(EventKind::Truncated { topic, partition: key.1, from, to, leader }));
         }
         is_done
     }
@@ -251,7 +257,7 @@ impl Replicas {
             ListOffsetsTopic { name: partition.topic.clone().into(), partitions: vec![asked], ..Default::default() };
         let request =
             ListOffsetsRequest { replica_id: world.config.node_id, topics: vec![topic], ..Default::default() };
-        self.outcomes.push(Outcome::Ask(Ask::AsksOffset { leader, key, asks_latest, peer, request }));
+        self.outcomes.push(Outcome::Send(PeerRequest::ListOffsets { leader, key, asks_latest, peer, request }));
     }
 
     pub fn on_offsets_answer(
@@ -293,7 +299,7 @@ impl Replicas {
         if done.is_ok() && cut_to != end {
             let topic = replica.partition.topic.clone();
             let what = EventKind::Truncated { topic, partition: key.1, from: end, to: cut_to, leader };
-            self.outcomes.push(Outcome::Noted(what));
+            self.outcomes.push(Outcome::Event(what));
         }
         match done {
             Ok(()) => self.resume_fetching(leader, key),
@@ -319,7 +325,7 @@ impl Replicas {
 
 /// Returns whether the error means that the leader and this broker have different metadata. The next update resolves
 /// that.
-fn is_of_metadata(error: ErrorCode) -> bool {
+fn is_metadata_mismatch(error: ErrorCode) -> bool {
     matches!(
         error,
         ErrorCode::NotLeaderOrFollower

@@ -10,10 +10,10 @@ use storage::checkpoint::has_too_many_files;
 use storage::disposal::{Deletion, PendingDeletion};
 use storage::{DirKind, Log, LogDir, LogEnd, LogKey, OpenOptions, StorageError};
 
+use super::disk_space::is_served_elsewhere;
 use super::future_replicas::FutureReplica;
 use super::offline_logs::OfflineLog;
-use super::room::is_served_elsewhere;
-use super::{Replicas, Unclaimed, World};
+use super::{Replicas, UnclaimedLog, World};
 use crate::settings;
 
 impl Replicas {
@@ -21,7 +21,7 @@ impl Replicas {
     /// booted. If they do not, an older copy was restored, and the directory is recovered as after a power loss.
     fn load_checked(&mut self, index: usize, world: &World<'_>) -> Result<(), StorageError> {
         self.load_logs(index, world)?;
-        let found = self.reached_in(index);
+        let found = self.log_ends_in(index);
         let Some(dir) = self.log_dirs.get_mut(index) else { return Ok(()) };
         let Some((topic, partition)) = dir.same_boot.as_ref().and_then(|note| note.missing(&found)) else {
             return Ok(());
@@ -63,7 +63,7 @@ impl Replicas {
             if !self.is_online(index) {
                 continue;
             }
-            let logs = self.reached_in(index);
+            let logs = self.log_ends_in(index);
             let dir = &mut self.log_dirs[index];
             if let Err(error) = dir.note_start(incarnation, logs) {
                 tracing::warn!(dir = %dir.path.display(), %error, "the start cannot be recorded in the log directory");
@@ -72,7 +72,7 @@ impl Replicas {
     }
 
     /// Returns the ends of the replica logs that were found in a directory.
-    fn reached_in(&self, index: usize) -> BTreeMap<LogKey, LogEnd> {
+    fn log_ends_in(&self, index: usize) -> BTreeMap<LogKey, LogEnd> {
         let found = self.unclaimed.iter().flat_map(|((_, partition), found)| {
             found.iter().filter(|found| found.dir == index && !found.is_future).map(|found| (*partition, &found.log))
         });
@@ -81,7 +81,7 @@ impl Replicas {
 
     /// Records the log's end before any write is acknowledged, so that the next start knows what must have survived a
     /// kill.
-    pub(super) fn note_reached(&mut self, key: PartitionKey) {
+    pub(super) fn record_log_end(&mut self, key: PartitionKey) {
         let replica = self.all.get(&key);
         for (index, dir) in self.log_dirs.iter_mut().enumerate() {
             let reached = replica.filter(|replica| replica.dir == index).map(|r| LogEnd::of(r.partition.log()));
@@ -113,7 +113,7 @@ impl Replicas {
         let listed = dir.partitions().map_err(|error| StorageError { path: root.clone(), error })?;
         for (name, (topic, partition, kind)) in listed {
             let path = root.join(&name);
-            self.doomed.extend(PendingDeletion::resume(&path).map(|pending| (world.now.mono_ms, pending)));
+            self.pending_deletions.extend(PendingDeletion::resume(&path).map(|pending| (world.now.mono_ms, pending)));
             if !matches!(kind, DirKind::Replica | DirKind::Future) || topic == "__cluster_metadata" {
                 continue;
             }
@@ -131,7 +131,7 @@ impl Replicas {
                     log.take_quarantined();
                     log.set_cleaned_upto(checkpoints.cleaned.get(&id).copied());
                     let high_watermark = checkpoints.high_watermarks.get(&id).copied().unwrap_or(0);
-                    self.unclaimed.entry(id).or_default().push(Unclaimed {
+                    self.unclaimed.entry(id).or_default().push(UnclaimedLog {
                         log,
                         dir: index,
                         high_watermark,
@@ -156,7 +156,7 @@ impl Replicas {
 
     /// Returns whether a future log must become the replica when no current log exists. That happens if the process
     /// died between the two renames, or if Apache Kafka died after the controller had accepted the move.
-    fn is_abandoned(&self, found: &Unclaimed, state: &image::Partition, world: &World<'_>) -> bool {
+    fn is_abandoned(&self, found: &UnclaimedLog, state: &image::Partition, world: &World<'_>) -> bool {
         let is_assigned = state.directory_of(world.config.node_id) == Some(self.log_dirs[found.dir].id);
         found.is_future && (is_assigned || !world.image.metadata_version().has_directories())
     }
@@ -170,8 +170,9 @@ impl Replicas {
         world: &World<'_>,
     ) -> bool {
         let found = self.unclaimed.get(&(topic.to_owned(), key.1));
-        let is_ours = |found: &Unclaimed| found.log.topic_id().is_none_or(|id| id == key.0);
-        let serves = |found: &Unclaimed| is_ours(found) && (!found.is_future || self.is_abandoned(found, state, world));
+        let is_ours = |found: &UnclaimedLog| found.log.topic_id().is_none_or(|id| id == key.0);
+        let serves =
+            |found: &UnclaimedLog| is_ours(found) && (!found.is_future || self.is_abandoned(found, state, world));
         found.into_iter().flatten().any(serves)
     }
 
@@ -182,7 +183,7 @@ impl Replicas {
         topic: &str,
         state: &image::Partition,
         world: &World<'_>,
-    ) -> Result<(Option<Unclaimed>, Option<Unclaimed>), StorageError> {
+    ) -> Result<(Option<UnclaimedLog>, Option<UnclaimedLog>), StorageError> {
         let found = self.unclaimed.remove(&(topic.to_owned(), key.1)).unwrap_or_default();
         let (ours, others): (Vec<_>, Vec<_>) =
             found.into_iter().partition(|found| found.log.topic_id().is_none_or(|id| id == key.0));
@@ -231,7 +232,7 @@ impl Replicas {
         let copy = at.map(|at| copies.swap_remove(at));
         for other in copies {
             let is_complete =
-                |log: &Unclaimed| log.log.damage().is_none() && log.log.end_offset() >= other.log.end_offset();
+                |log: &UnclaimedLog| log.log.damage().is_none() && log.log.end_offset() >= other.log.end_offset();
             match log.as_ref().is_some_and(is_complete) {
                 true => self.delete_log(other.log, Deletion::Duplicate, 0, world),
                 false => self.set_log_aside(other.log, "this copy may have records that the replica lacks"),
@@ -248,7 +249,7 @@ impl Replicas {
     pub(super) fn resume_move(
         &mut self,
         key: PartitionKey,
-        copy: Unclaimed,
+        copy: UnclaimedLog,
         state: &image::Partition,
         world: &World<'_>,
     ) {

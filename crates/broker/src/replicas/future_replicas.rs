@@ -24,9 +24,9 @@ const SHORT_BYTES: u64 = 128 << 10;
 /// The most inline reads for one copy in one turn.
 const SHORT_STEPS_MAX: usize = 4;
 /// The most moves that one turn advances.
-const LOOKS_MAX: usize = 32;
+const MOVES_PER_TURN_MAX: usize = 32;
 /// A copy that has caught up is checked again after this time, unless its replica changes earlier.
-const LOOK_AGAIN_MS: i64 = 20;
+const RECHECK_MS: i64 = 20;
 /// The delay after an error that may be temporary, such as a full disk or an unreadable batch.
 const BACKOFF_MS: i64 = 1_000;
 /// The most preferred directories kept for replicas that do not exist yet. Further preferences are dropped.
@@ -97,7 +97,7 @@ impl FutureReplicas {
     }
 
     /// Schedules the longest-waiting moves for the free read slots.
-    fn call_next(&mut self, now: Now) {
+    fn schedule_queued(&mut self, now: Now) {
         for _ in self.reading.len()..self.reads_max {
             let Some(key) = self.queue.pop_front() else { return };
             self.hurry(key, now);
@@ -209,7 +209,7 @@ impl Replicas {
             Err(error) => {
                 // The next start would otherwise find the partial copy.
                 let pending = disposal::delete_log(&*self.disk, &path, Deletion::Duplicate, id);
-                self.doomed.extend(pending.ok().map(|pending| (world.now.mono_ms, pending)));
+                self.pending_deletions.extend(pending.ok().map(|pending| (world.now.mono_ms, pending)));
                 self.storage_failed(error, world);
                 ErrorCode::KafkaStorageError
             }
@@ -224,7 +224,7 @@ impl Replicas {
         let delay_ms = replica.topic_config.file_delete_delay_ms;
         tracing::info!(topic = %replica.partition.topic, partition = key.1, copy = %future.log.dir().display(), "the move to another log directory is cancelled");
         if future.is_announced {
-            self.tell_directory(key);
+            self.report_directory(key);
         }
         self.delete_log(future.log, Deletion::Duplicate, delay_ms, world);
     }
@@ -239,7 +239,7 @@ impl Replicas {
             tracing::warn!(topic = %replica.partition.topic, partition = key.1, "the replica's move is cancelled because the target log directory failed");
         }
         for key in announced {
-            self.tell_directory(key);
+            self.report_directory(key);
         }
     }
 
@@ -247,20 +247,20 @@ impl Replicas {
         if self.futures.due.is_empty() {
             return;
         }
-        self.futures.call_next(world.now);
+        self.futures.schedule_queued(world.now);
         let due = self.futures.due.iter().filter(|(_, at)| **at <= world.now.mono_ms).map(|(key, _)| *key);
-        let due: Vec<PartitionKey> = due.take(LOOKS_MAX).collect();
+        let due: Vec<PartitionKey> = due.take(MOVES_PER_TURN_MAX).collect();
         for key in due {
-            let next_ms = self.look_at_move(key, world);
+            let next_ms = self.advance_move(key, world);
             if let Some(at) = self.futures.due.get_mut(&key) {
                 *at = next_ms;
             }
         }
-        self.futures.call_next(world.now);
+        self.futures.schedule_queued(world.now);
     }
 
     /// Advances a move, and returns when it is due again.
-    fn look_at_move(&mut self, key: PartitionKey, world: &World<'_>) -> i64 {
+    fn advance_move(&mut self, key: PartitionKey, world: &World<'_>) -> i64 {
         for _ in 0..SHORT_STEPS_MAX {
             let Some(replica) = self.all.get_mut(&key) else { return i64::MAX };
             let Some(future) = &mut replica.future else { return i64::MAX };
@@ -275,57 +275,57 @@ impl Replicas {
                     return world.now.mono_ms + BACKOFF_MS;
                 }
             }
-            match self.copy_on(key, world) {
-                Copied::Short => {}
-                Copied::LookAt(at_ms) => return at_ms,
+            match self.copy_chunk(key, world) {
+                CopyStep::Appended => {}
+                CopyStep::RetryAt(at_ms) => return at_ms,
             }
         }
         world.now.mono_ms
     }
 
     /// Copies the next chunk: inline if it is small, and otherwise through a worker.
-    fn copy_on(&mut self, key: PartitionKey, world: &World<'_>) -> Copied {
+    fn copy_chunk(&mut self, key: PartitionKey, world: &World<'_>) -> CopyStep {
         let wait_ms = self.throttles.copy_wait_ms(world.now);
         if wait_ms > 0 {
-            return Copied::LookAt(world.now.mono_ms + wait_ms);
+            return CopyStep::RetryAt(world.now.mono_ms + wait_ms);
         }
         let piece_bytes = u32::try_from(world.config.replica_fetch_max_bytes).unwrap_or(1).max(1);
-        let Some(replica) = self.all.get_mut(&key) else { return Copied::LookAt(i64::MAX) };
-        let Some(future) = &mut replica.future else { return Copied::LookAt(i64::MAX) };
+        let Some(replica) = self.all.get_mut(&key) else { return CopyStep::RetryAt(i64::MAX) };
+        let Some(future) = &mut replica.future else { return CopyStep::RetryAt(i64::MAX) };
         let (from, log) = (future.log.end_offset(), replica.partition.log_mut());
         let plan = match log.read(from, piece_bytes, true, None) {
             Ok(plan) if plan.len > 0 => plan,
             Ok(_) | Err(storage::OutOfRange::OffsetOutOfRange) => {
-                return Copied::LookAt(world.now.mono_ms + BACKOFF_MS);
+                return CopyStep::RetryAt(world.now.mono_ms + BACKOFF_MS);
             }
             Err(storage::OutOfRange::Damaged) => {
                 let topic = &replica.partition.topic;
                 tracing::error!(%topic, partition = key.1, offset = from, "a damaged batch blocks the move to another log directory");
-                return Copied::LookAt(world.now.mono_ms + BACKOFF_MS);
+                return CopyStep::RetryAt(world.now.mono_ms + BACKOFF_MS);
             }
             Err(storage::OutOfRange::Storage(error)) => {
                 self.storage_failed(error, world);
-                return Copied::LookAt(world.now.mono_ms + BACKOFF_MS);
+                return CopyStep::RetryAt(world.now.mono_ms + BACKOFF_MS);
             }
         };
         let (dir, len) = (future.dir, plan.len as usize);
-        if !self.rooms.has_room(&*self.disk, dir, &self.log_dirs[dir].path, len, world.now) {
+        if !self.disk_space.has_space(&*self.disk, dir, &self.log_dirs[dir].path, len, world.now) {
             self.notice_full(&"the target directory of a replica move has no free space", world);
-            return Copied::LookAt(world.now.mono_ms + BACKOFF_MS);
+            return CopyStep::RetryAt(world.now.mono_ms + BACKOFF_MS);
         }
         if u64::from(plan.len) > SHORT_BYTES {
             self.read_for_move(key, plan);
-            return Copied::LookAt(i64::MAX);
+            return CopyStep::RetryAt(i64::MAX);
         }
         let path = log.dir().to_owned();
         match plan.bytes() {
             Ok(bytes) => match self.append_to_copy(key, &bytes, world) {
-                true => Copied::Short,
-                false => Copied::LookAt(world.now.mono_ms + BACKOFF_MS),
+                true => CopyStep::Appended,
+                false => CopyStep::RetryAt(world.now.mono_ms + BACKOFF_MS),
             },
             Err(error) => {
                 self.storage_failed(StorageError { path, error }, world);
-                Copied::LookAt(world.now.mono_ms + BACKOFF_MS)
+                CopyStep::RetryAt(world.now.mono_ms + BACKOFF_MS)
             }
         }
     }
@@ -422,7 +422,7 @@ impl Replicas {
                 }
             }
         }
-        world.now.mono_ms + LOOK_AGAIN_MS
+        world.now.mono_ms + RECHECK_MS
     }
 
     pub(super) fn on_copy_flushed(&mut self, key: PartitionKey, upto: i64, result: io::Result<()>, world: &World<'_>) {
@@ -454,13 +454,15 @@ impl Replicas {
             Ok(old) => old,
             Err(error) => {
                 // The copy is lost with its directory, and the replica stays where it was.
-                self.tell_directory(key);
+                self.report_directory(key);
                 return self.storage_failed(error, world);
             }
         };
         let from = old.dir().to_owned();
         match disposal::delete_log(&*self.disk, &from, Deletion::Duplicate, id) {
-            Ok(path) => self.doomed.push((world.now.mono_ms + replica.topic_config.file_delete_delay_ms, path)),
+            Ok(path) => {
+                self.pending_deletions.push((world.now.mono_ms + replica.topic_config.file_delete_delay_ms, path))
+            }
             // The replica is already safe in its new directory.
             Err(error) => failed.push(StorageError { path: from.clone(), error }),
         }
@@ -469,7 +471,7 @@ impl Replicas {
         let (topic, end) = (&replica.partition.topic, replica.partition.log().end_offset());
         tracing::info!(%topic, partition = key.1, from = %from.display(), to = %to.display(), end, "replica has moved to another log directory");
         // The records copied since the flush need another one.
-        self.grown.insert(key);
+        self.to_flush.insert(key);
         self.touched.insert(key);
         self.write_checkpoints();
         for error in failed {
@@ -477,24 +479,24 @@ impl Replicas {
         }
     }
 
-    pub(super) fn tell_directory(&mut self, key: PartitionKey) {
-        if let Some(dir) = self.directory_to_tell(key) {
+    pub(super) fn report_directory(&mut self, key: PartitionKey) {
+        if let Some(dir) = self.directory_to_report(key) {
             self.assignments.want(key, dir);
         }
     }
 
     /// Returns the directory to report to the controller for this replica.
-    pub(super) fn directory_to_tell(&self, key: PartitionKey) -> Option<Uuid> {
+    pub(super) fn directory_to_report(&self, key: PartitionKey) -> Option<Uuid> {
         let replica = self.all.get(&key)?;
         match replica.future.as_ref().filter(|future| future.is_announced) {
             Some(future) => Some(self.log_dirs[future.dir].id),
-            None if self.rooms.is_left(key) || self.repairs.is_lost(key) => Some(DIRECTORY_LOST),
+            None if self.disk_space.is_suspended(key) || self.repairs.is_lost(key) => Some(DIRECTORY_LOST),
             None => Some(self.log_dirs[replica.dir].id),
         }
     }
 }
 
-enum Copied {
-    Short,
-    LookAt(i64),
+enum CopyStep {
+    Appended,
+    RetryAt(i64),
 }

@@ -21,7 +21,7 @@ use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::time::Now;
 use replication::{Partition, PartitionKey};
 
-use super::{Ask, Outcome, Replicas, World};
+use super::{Outcome, PeerRequest, Replicas, World};
 use crate::links::{Peer, Purpose};
 
 /// A leader check ends after this time. It covers a JVM follower that backs off for a second before it fetches again.
@@ -264,7 +264,7 @@ impl Replicas {
         }
         self.handovers.in_flight.insert(probe.target);
         let peer = Peer { purpose: Purpose::Handover, ..peer };
-        self.outcomes.push(Outcome::Ask(Ask::Probes { probe: Box::new(probe), peer, request }));
+        self.outcomes.push(Outcome::Send(PeerRequest::Probe { probe: Box::new(probe), peer, request }));
     }
 
     /// `answer` is the version and body of the response, or `None` if the request failed.

@@ -8,7 +8,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AlterPartitionResponse, alter_partition_request};
 use replication::{AlterOutcome, LaggingFollower, Partition, PartitionKey};
 
-use super::{Ask, Outcome, Replicas, World};
+use super::{Outcome, PeerRequest, Replicas, World};
 
 fn fell_behind(partition: &Partition, partition_epoch: i32, lagging: &LaggingFollower) -> EventKind {
     EventKind::FellBehind {
@@ -57,7 +57,7 @@ impl Replicas {
             asked.push((key, change.partition_epoch));
             for lagging in &change.lagging {
                 let what = fell_behind(&replica.partition, change.partition_epoch, lagging);
-                self.outcomes.push(Outcome::Noted(what));
+                self.outcomes.push(Outcome::Event(what));
             }
             let isr = change.isr.iter().map(|(broker_id, broker_epoch)| alter_partition_request::BrokerState {
                 broker_id: *broker_id,
@@ -89,7 +89,7 @@ impl Replicas {
             topics,
             ..Default::default()
         };
-        self.outcomes.push(Outcome::Ask(Ask::AltersPartitions(asked, request)));
+        self.outcomes.push(Outcome::Send(PeerRequest::AlterPartition(asked, request)));
         true
     }
 

@@ -11,6 +11,7 @@ mod cleaner;
 mod closing;
 mod cold_reads;
 mod directories;
+mod disk_space;
 mod fetch_plan;
 mod fetch_sessions;
 mod following;
@@ -28,7 +29,6 @@ mod quarantine;
 mod reading;
 mod repair;
 mod retention;
-mod room;
 mod throttles;
 mod upkeep;
 
@@ -53,20 +53,20 @@ use crate::world::World;
 use assignments::Assignments;
 use cleaner::{CleanId, Cleaner};
 use cold_reads::Continuation;
+use disk_space::DiskSpace;
 use future_replicas::{CopyId, FutureReplica, FutureReplicas};
 use handover::Handovers;
 use new_replicas::NewReplicas;
 use offline::Offline;
 use purgatory::{FetchWaits, Waits};
 use repair::Repairs;
-use room::Rooms;
-use throttles::{Throttled, Throttles};
+use throttles::{ThrottleState, Throttles};
 use upkeep::Periodic;
 
 pub(crate) use cold_reads::Reader;
 pub(crate) use fetch_plan::ReadyFetch;
 pub(crate) use handover::{HoldReason, LEADER_CHECK_MS, Probe};
-pub(crate) use outcome::{Ask, Outcome};
+pub(crate) use outcome::{Outcome, PeerRequest};
 pub(crate) use purgatory::{DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait};
 pub(crate) use reading::PartitionRead;
 
@@ -102,7 +102,7 @@ pub(crate) enum FlushOf {
 }
 
 /// A log found on disk at start that the image has not (yet) claimed.
-struct Unclaimed {
+struct UnclaimedLog {
     log: Log,
     dir: usize,
     high_watermark: i64,
@@ -116,7 +116,7 @@ struct Replica {
     /// Index into the node's log directories.
     dir: usize,
     topic_config: TopicConfig,
-    throttled: Throttled,
+    throttled: ThrottleState,
     /// The lag in records as of the last fetch response.
     behind: i64,
     /// The copy in the target directory, while the replica is being moved.
@@ -139,7 +139,7 @@ struct Replica {
 impl Replica {
     pub fn new(partition: Partition, dir: usize, topic_config: TopicConfig) -> Self {
         let flushed_segments = partition.log().segment_count();
-        let throttled = Throttled::default();
+        let throttled = ThrottleState::default();
         Self {
             partition,
             dir,
@@ -184,7 +184,7 @@ pub(crate) struct Replicas {
     log_dirs: Vec<LogDir>,
     offline: Offline,
     repairs: Repairs,
-    rooms: Rooms,
+    disk_space: DiskSpace,
     futures: FutureReplicas,
     assignments: Assignments,
     cleaner: Cleaner,
@@ -193,7 +193,7 @@ pub(crate) struct Replicas {
     /// I/O errors that could not be handled where they occurred.
     failures: Vec<StorageError>,
     /// The logs by topic and partition. A replica usually has one, but an interrupted move leaves two.
-    unclaimed: BTreeMap<(String, i32), Vec<Unclaimed>>,
+    unclaimed: BTreeMap<(String, i32), Vec<UnclaimedLog>>,
     new: NewReplicas,
     fetchers: BTreeMap<i32, Fetcher>,
     sessions: FetchSessions,
@@ -212,9 +212,9 @@ pub(crate) struct Replicas {
     isr_candidates: BTreeSet<PartitionKey>,
     isr_changes: IsrChanges,
     /// Log directories of deleted partitions, and when to remove them.
-    doomed: Vec<(i64, PendingDeletion)>,
+    pending_deletions: Vec<(i64, PendingDeletion)>,
     /// Partitions to flush, for example because they have rolled a segment.
-    grown: BTreeSet<PartitionKey>,
+    to_flush: BTreeSet<PartitionKey>,
     /// The flushes that `flush.ms` has scheduled, by due time.
     flushes: BTreeSet<(i64, PartitionKey)>,
     /// Checkpoint files as they were last written.
@@ -262,7 +262,7 @@ impl Replicas {
             log_dirs: dirs.online,
             offline: Offline { missing: dirs.missing, ..Offline::default() },
             repairs: Repairs::default(),
-            rooms: Rooms::default(),
+            disk_space: DiskSpace::default(),
             futures: FutureReplicas::new(config),
             assignments: Assignments::default(),
             cleaner: Cleaner::new(config, now),
@@ -283,8 +283,8 @@ impl Replicas {
             touched: BTreeSet::new(),
             isr_candidates: BTreeSet::new(),
             isr_changes: IsrChanges::default(),
-            doomed: Vec::new(),
-            grown: BTreeSet::new(),
+            pending_deletions: Vec::new(),
+            to_flush: BTreeSet::new(),
             flushes: BTreeSet::new(),
             written: BTreeMap::new(),
             checkpointing: BTreeSet::new(),
@@ -396,10 +396,10 @@ impl Replicas {
         if !self.is_published {
             return false;
         }
-        self.poll_rooms(world);
+        self.poll_disk_space(world);
         if !self.failures.is_empty() {
             let failures = std::mem::take(&mut self.failures);
-            self.all_failed(failures, world);
+            self.handle_failures(failures, world);
         }
         self.poll_repairs(world);
         let mut busy = self.settle_touched(world);
@@ -422,7 +422,7 @@ impl Replicas {
         replica.flushed_segments = replica.flushed_segments.min(segments);
         let log = replica.partition.log();
         if segments > replica.flushed_segments || log.needs_flush() {
-            self.grown.insert(key);
+            self.to_flush.insert(key);
         }
         // DIFFERS: Kafka enforces a topic's `flush.ms` only if `log.flush.scheduler.interval.ms` is also set. Zwirn
         // always enforces it.
@@ -443,7 +443,10 @@ impl Replicas {
         if self.is_published {
             let periodic = [&self.isr_check, &self.checkpoint, &self.retention, &self.expiration];
             at = periodic.into_iter().map(Periodic::due_ms).fold(at, i64::min);
-            at = at.min(self.cleaner.next_deadline()).min(self.rooms.next_deadline()).min(self.repairs.next_deadline());
+            at = at
+                .min(self.cleaner.next_deadline())
+                .min(self.disk_space.next_deadline())
+                .min(self.repairs.next_deadline());
             at = at.min(self.futures.next_deadline()).min(self.assignments.next_deadline());
             at = at.min(self.handovers.next_deadline());
             at = at.min(self.fetchers.values().map(Fetcher::next_deadline).min().unwrap_or(i64::MAX));
@@ -461,7 +464,7 @@ impl Replicas {
 
     /// Returns this component's part of the broker's status.
     pub fn status(&self, broker: BrokerState, config: &NodeConfig) -> BrokerStatus {
-        let dirs = self.online_dirs(config).map(|index| self.rooms.status(index, &self.log_dirs[index].path));
+        let dirs = self.online_dirs(config).map(|index| self.disk_space.status(index, &self.log_dirs[index].path));
         BrokerStatus {
             state: broker.state,
             epoch: broker.epoch,
@@ -485,8 +488,8 @@ impl Replicas {
         }
     }
 
-    pub fn look_at_throttles(&mut self, now: Now) {
-        self.throttles.look(now);
+    pub fn refresh_throttles(&mut self, now: Now) {
+        self.throttles.refresh(now);
     }
 
     /// Returns the error for a partition that this broker does not serve.

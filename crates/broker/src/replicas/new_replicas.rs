@@ -8,18 +8,18 @@ use replication::PartitionKey;
 use storage::disposal::Deletion;
 use storage::{Log, LogConfig, NewLog, NewLogs, StorageError};
 
-use super::{Outcome, Replica, Replicas, Task, Unclaimed, World};
+use super::{Outcome, Replica, Replicas, Task, UnclaimedLog, World};
 use crate::effect::Job;
 
 /// The number of logs in one job. It is small, so that the first of thousands of logs can be used soon.
 const LOGS_PER_WORKER: usize = 32;
 
-/// Invariant: every name in `being_made` has its log in `wanted` or with a worker.
+/// Invariant: every name in `being_created` has its log in `wanted` or with a worker.
 #[derive(Default)]
 pub(crate) struct NewReplicas {
     wanted: Vec<NewLog>,
     /// The chosen directory, by topic and partition.
-    being_made: BTreeMap<(String, i32), usize>,
+    being_created: BTreeMap<(String, i32), usize>,
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
     /// The cached configuration of the most recent new replica's topic.
@@ -36,12 +36,12 @@ impl NewReplicas {
 
 impl Replicas {
     pub fn is_creating_log(&self, key: PartitionKey, image: &MetadataImage) -> bool {
-        image.topics.get(&key.0).is_some_and(|topic| self.new.being_made.contains_key(&(topic.name.clone(), key.1)))
+        image.topics.get(&key.0).is_some_and(|topic| self.new.being_created.contains_key(&(topic.name.clone(), key.1)))
     }
 
     /// Returns the topic and partition of each log that a worker is creating.
     pub fn logs_being_created(&self) -> impl Iterator<Item = (&str, i32)> {
-        self.new.being_made.keys().map(|(topic, partition)| (topic.as_str(), *partition))
+        self.new.being_created.keys().map(|(topic, partition)| (topic.as_str(), *partition))
     }
 
     /// Queues the log's creation; the partition is applied again once the log exists. If a log for an earlier topic
@@ -55,11 +55,11 @@ impl Replicas {
         world: &World<'_>,
     ) {
         let name = (topic.to_owned(), key.1);
-        if self.new.being_made.contains_key(&name) {
+        if self.new.being_created.contains_key(&name) {
             return;
         }
         let dir = self.choose_dir(topic, key.1, state, world);
-        self.new.being_made.insert(name, dir);
+        self.new.being_created.insert(name, dir);
         let parent = self.log_dirs[dir].path.clone();
         let new = NewLog { parent, topic: topic.to_owned(), partition: key.1, topic_id: key.0, config };
         self.new.wanted.push(new);
@@ -95,7 +95,7 @@ impl Replicas {
         let mut counts = vec![0; self.log_dirs.len()];
         let of_replica = |replica: &Replica| [Some(replica.dir), replica.future.as_ref().map(|future| future.dir)];
         let there = self.all.values().flat_map(of_replica).flatten();
-        for dir in there.chain(self.new.being_made.values().copied()) {
+        for dir in there.chain(self.new.being_created.values().copied()) {
             counts[dir] += 1;
         }
         counts
@@ -124,14 +124,14 @@ impl Replicas {
 
     fn log_made(&mut self, new: NewLog, log: Result<Log, StorageError>, world: &World<'_>) {
         let name = (new.topic, new.partition);
-        let Some(dir) = self.new.being_made.remove(&name) else { return };
+        let Some(dir) = self.new.being_created.remove(&name) else { return };
         let key = (new.topic_id, new.partition);
         let local = world.config.node_id;
         let is_wanted = world.image.partition(key.0, key.1).is_some_and(|p| p.replicas.contains(&local));
         match log {
             _ if !self.is_online(dir) => {}
             Ok(log) if is_wanted => {
-                let found = Unclaimed { log, dir, high_watermark: 0, is_future: false };
+                let found = UnclaimedLog { log, dir, high_watermark: 0, is_future: false };
                 self.unclaimed.entry(name.clone()).or_default().push(found);
             }
             Ok(log) if world.image.topics.contains_key(&key.0) => self.delete_log(log, Deletion::Reassigned, 0, world),

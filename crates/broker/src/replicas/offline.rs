@@ -90,7 +90,7 @@ impl Replicas {
             "log directory failed and is offline; the others keep serving. Repair or replace it, then restart this node"
         );
         let dir = path.display().to_string();
-        self.outcomes.push(Outcome::Noted(EventKind::DirectoryFailed { dir, error: why.to_string() }));
+        self.outcomes.push(Outcome::Event(EventKind::DirectoryFailed { dir, error: why.to_string() }));
         self.offline.failed.insert(index);
         for key in &lost {
             self.detach_replica(*key);
@@ -101,7 +101,7 @@ impl Replicas {
             found.retain(|unclaimed| unclaimed.dir != index);
             !found.is_empty()
         });
-        self.doomed.retain(|(_, doomed)| !doomed.path().starts_with(&path));
+        self.pending_deletions.retain(|(_, pending)| !pending.path().starts_with(&path));
         self.outcomes.push(Outcome::DirectoryFailed(id));
         // The controller handles the replicas that it has assigned to this directory. The others are reported here.
         let local = world.config.node_id;

@@ -13,8 +13,8 @@ use replication::PartitionKey;
 use storage::disposal::{self, Deletion};
 use storage::{DirKind, StorageError};
 
+use super::disk_space::is_served_elsewhere;
 use super::repair::can_report_lost;
-use super::room::is_served_elsewhere;
 use super::{Outcome, Replicas, World, random_uuid};
 
 const REMEDY: &str = "Fix the file and restart this node. If another replica is in sync, you can move the partition's directory away instead";
@@ -88,7 +88,7 @@ impl Replicas {
     fn report_offline(&mut self, topic: &str, partition: i32, error: &dyn fmt::Display) {
         tracing::error!(topic, partition, %error, "the replica is offline, and its files are untouched");
         let (topic, error) = (topic.to_owned(), error.to_string());
-        self.outcomes.push(Outcome::Noted(EventKind::ReplicaOffline { topic, partition, error }));
+        self.outcomes.push(Outcome::Event(EventKind::ReplicaOffline { topic, partition, error }));
     }
 
     /// Whether a replica without an open log must stay offline instead of starting with an empty one.
@@ -160,7 +160,7 @@ impl Replicas {
             if log.topic_id.is_some_and(|id| !world.image.topics.contains_key(&id)) {
                 let pending =
                     disposal::delete_log(&*self.disk, &log.path, Deletion::TopicDeleted, random_uuid(&mut self.rng));
-                self.doomed.extend(pending.ok().map(|pending| (world.now.mono_ms, pending)));
+                self.pending_deletions.extend(pending.ok().map(|pending| (world.now.mono_ms, pending)));
             } else {
                 self.set_dir_aside(&log.path, "the log was offline and is no longer assigned to this broker");
             }

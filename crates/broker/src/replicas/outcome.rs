@@ -18,23 +18,23 @@ use crate::gateway::ReplyTo;
 use crate::links::Peer;
 
 /// A request to another node.
-pub(crate) enum Ask {
-    Fetches {
+pub(crate) enum PeerRequest {
+    Fetch {
         leader: i32,
         peer: Peer,
         request: FetchRequest<'static>,
     },
     /// A request that makes the leader answer the pending fetch. Its own response is ignored.
-    CallsForAnswer {
+    WakeUpFetch {
         peer: Peer,
         request: FetchRequest<'static>,
     },
-    Probes {
+    Probe {
         probe: Box<Probe>,
         peer: Peer,
         request: FetchRequest<'static>,
     },
-    AsksOffset {
+    ListOffsets {
         leader: i32,
         key: PartitionKey,
         asks_latest: bool,
@@ -42,8 +42,8 @@ pub(crate) enum Ask {
         request: ListOffsetsRequest<'static>,
     },
     /// The partitions whose ISR the request changes, each with its partition epoch.
-    AltersPartitions(Vec<(PartitionKey, i32)>, AlterPartitionRequest),
-    AssignsDirectories(Vec<(PartitionKey, Uuid)>, AssignReplicasToDirsRequest),
+    AlterPartition(Vec<(PartitionKey, i32)>, AlterPartitionRequest),
+    AssignReplicasToDirs(Vec<(PartitionKey, Uuid)>, AssignReplicasToDirsRequest),
 }
 
 pub(crate) enum Outcome {
@@ -53,9 +53,9 @@ pub(crate) enum Outcome {
     Fail(String),
 
     // Responses to delayed requests.
-    Produced(ProduceWait),
-    Marked(MarkerWait),
-    Deleted(DeleteWait),
+    ProduceDone(ProduceWait),
+    MarkersDone(MarkerWait),
+    DeleteRecordsDone(DeleteWait),
     Fetch(ReadyFetch),
     /// A waiting fetch ends with a top-level error.
     FetchRefused(FetchWait, ErrorCode),
@@ -63,11 +63,11 @@ pub(crate) enum Outcome {
     Read(Reader),
     /// A worker has read a page of a quarantine entry.
     QuarantineRead(ReplyTo, std::io::Result<Vec<u8>>),
-    Ask(Ask),
+    Send(PeerRequest),
 
     // Events.
     /// This leader has denied this broker's fetch for lack of authorization.
-    Denied(Peer),
+    FetchDenied(Peer),
     /// This broker may have gained or lost the partition's leadership.
     RoleChanged {
         topic: String,
@@ -76,15 +76,15 @@ pub(crate) enum Outcome {
     /// These successors of this broker have not confirmed yet that they lead.
     UnreadyLeaders(BTreeSet<i32>),
     /// A log or a high watermark has moved.
-    Moved(PartitionKey),
+    PartitionAdvanced(PartitionKey),
     /// A follower has received bytes from its leader.
-    Received {
+    BytesReplicated {
         topic: Uuid,
         bytes: usize,
     },
     DirectoryFailed(Uuid),
     /// An event for the recorder.
-    Noted(EventKind),
+    Event(EventKind),
     /// Whether this broker asks to be fenced, so that other brokers take over all its partitions.
     WantsFence(bool),
 }

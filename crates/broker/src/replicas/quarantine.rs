@@ -111,7 +111,7 @@ impl Replicas {
         };
         let id = entry_id(world.config.node_id, &entry);
         if is_new && !self.quarantine.entries.contains_key(&id) {
-            self.outcomes.push(Outcome::Noted(EventKind::Quarantined {
+            self.outcomes.push(Outcome::Event(EventKind::Quarantined {
                 topic: topic_name(&entry, world).to_owned(),
                 partition: entry.partition,
                 reason: entry.reason.name().to_owned(),
@@ -313,7 +313,7 @@ impl Replicas {
             "quarantined records are evicted"
         );
         let what = EventKind::QuarantineEvicted { topic, partition, first_offset, last_offset, bytes, cause };
-        self.outcomes.push(Outcome::Noted(what));
+        self.outcomes.push(Outcome::Event(what));
     }
 
     pub(super) fn quarantine_status(&self) -> Vec<QuarantineStatus> {

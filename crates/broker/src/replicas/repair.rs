@@ -13,7 +13,7 @@ use replication::PartitionKey;
 use storage::StorageError;
 use storage::quarantine::Reason;
 
-use super::room::is_served_elsewhere;
+use super::disk_space::is_served_elsewhere;
 use super::{FlushOf, Outcome, Replicas, World};
 
 const POLL_MS: i64 = 1_000;
@@ -72,7 +72,7 @@ impl Replicas {
                 problem,
                 "the replica is damaged; it copies the records again if another replica is in sync, and otherwise serves what it has"
             );
-            self.outcomes.push(Outcome::Noted(EventKind::ReplicaDamaged { topic, partition, problem }));
+            self.outcomes.push(Outcome::Event(EventKind::ReplicaDamaged { topic, partition, problem }));
         }
         if self.repairs.stages.is_empty() {
             self.repairs.due_ms = world.now.mono_ms + POLL_MS;
@@ -85,7 +85,7 @@ impl Replicas {
     pub(super) fn report_found(&mut self, key: PartitionKey) {
         if let Some(Stage::Refilling { is_lost: is_lost @ true }) = self.repairs.stages.get_mut(&key) {
             *is_lost = false;
-            self.tell_directory(key);
+            self.report_directory(key);
         }
     }
 
@@ -161,10 +161,10 @@ impl Replicas {
     fn set_stage(&mut self, key: PartitionKey, stage: Option<Stage>, world: &World<'_>) {
         self.repairs.forget(key);
         self.repairs.stages.extend(stage.map(|stage| (key, stage)));
-        self.leave_or_return(key, world);
+        self.sync_fetcher(key, world);
         self.touched.insert(key);
         if can_report_lost(world) {
-            self.tell_directory(key);
+            self.report_directory(key);
         }
     }
 
@@ -211,7 +211,7 @@ impl Replicas {
         replica.is_quarantining = false;
         let log = replica.partition.log_mut();
         match result {
-            Ok(()) => self.leave_or_return(key, world),
+            Ok(()) => self.sync_fetcher(key, world),
             // Retention or compaction may have removed a segment meanwhile. The follower tries again after its backoff.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if !log.forget_missing_segments() {

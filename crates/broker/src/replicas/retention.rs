@@ -50,7 +50,7 @@ impl Replicas {
             }
         }
         self.touched.extend(&changed);
-        self.all_failed(failed, world);
+        self.handle_failures(failed, world);
         // The next segment may have expired too.
         self.retain_later(&changed, world);
     }

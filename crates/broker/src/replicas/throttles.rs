@@ -17,18 +17,18 @@ const LEADER_REPLICAS: &str = "leader.replication.throttled.replicas";
 const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.replicas";
 
 /// The longest time that a follower pauses a throttled partition before it checks the rate again.
-pub(crate) const LOOK_AGAIN_MS: i64 = 100;
+pub(crate) const RECHECK_MS: i64 = 100;
 
 /// Whether a replica is throttled as a leader and as a follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Throttled {
+pub(crate) struct ThrottleState {
     pub leading: bool,
     pub following: bool,
     /// The follower is behind and has paused fetching until the rate allows more. A configuration change resets this.
     pub waits: bool,
 }
 
-impl Throttled {
+impl ThrottleState {
     /// Reads the topic's own configuration, which is `*` or a list of `partition:broker` pairs.
     pub fn of(image: &MetadataImage, node: &NodeConfig, topic: &str, partition: i32) -> Self {
         let Some(configs) = image.topic_configs(topic) else { return Self::default() };
@@ -105,7 +105,7 @@ impl Throttles {
     }
 
     /// Brings `leader_is_exceeded` up to date.
-    pub fn look(&mut self, now: Now) {
+    pub fn refresh(&mut self, now: Now) {
         if self.leader.limit.is_some() {
             self.leader_is_exceeded = self.leader.wait_ms(now) > 0;
         }
@@ -117,13 +117,13 @@ impl Throttles {
 
     pub fn sent(&mut self, bytes: u64, now: Now) {
         self.leader.record(bytes, now);
-        self.look(now);
+        self.refresh(now);
     }
 
     /// Records the bytes that a follower received, and returns how long it should pause.
     pub fn received(&mut self, bytes: usize, now: Now) -> i64 {
         self.follower.record(bytes as u64, now);
-        self.follower.wait_ms(now).min(LOOK_AGAIN_MS)
+        self.follower.wait_ms(now).min(RECHECK_MS)
     }
 
     /// Returns whether paused followers must keep waiting.
@@ -138,7 +138,7 @@ impl Throttles {
 
     /// Returns how long copying between log directories should pause before the rate is checked again.
     pub fn copy_wait_ms(&mut self, now: Now) -> i64 {
-        self.dirs.wait_ms(now).min(LOOK_AGAIN_MS)
+        self.dirs.wait_ms(now).min(RECHECK_MS)
     }
 }
 

@@ -53,16 +53,16 @@ impl Replicas {
             self.flushes.pop_first();
             if let Some(replica) = self.all.get_mut(&key) {
                 replica.is_flush_due = false;
-                self.grown.insert(key);
+                self.to_flush.insert(key);
             }
         }
-        if self.grown.is_empty() {
+        if self.to_flush.is_empty() {
             return;
         }
-        for key in std::mem::take(&mut self.grown) {
+        for key in std::mem::take(&mut self.to_flush) {
             let Some(replica) = self.all.get_mut(&key) else { continue };
             if replica.is_flushing {
-                self.grown.insert(key);
+                self.to_flush.insert(key);
                 continue;
             }
             replica.flushed_segments = replica.partition.log().segment_count();
@@ -85,10 +85,10 @@ impl Replicas {
                 largest[replica.dir] = largest[replica.dir].max(Some((bytes, *key)));
             }
         }
-        self.grown.extend(largest.into_iter().flatten().map(|(_, key)| key));
+        self.to_flush.extend(largest.into_iter().flatten().map(|(_, key)| key));
     }
 
-    pub(super) fn all_failed(&mut self, errors: Vec<StorageError>, world: &World<'_>) {
+    pub(super) fn handle_failures(&mut self, errors: Vec<StorageError>, world: &World<'_>) {
         for error in errors {
             self.storage_failed(error, world);
         }
@@ -133,7 +133,7 @@ impl Replicas {
             self.write_checkpoints();
             self.maintain_quarantine(world);
             self.flush_largest_tails(world.now);
-            self.remove_doomed(world);
+            self.finish_deletions(world);
             self.reopen_replicas(world);
         }
         if self.retention.is_due(world.now) {
@@ -146,8 +146,8 @@ impl Replicas {
         }
     }
 
-    fn remove_doomed(&mut self, world: &World<'_>) {
-        for (_, pending) in self.doomed.extract_if(.., |(due_ms, _)| *due_ms <= world.now.mono_ms) {
+    fn finish_deletions(&mut self, world: &World<'_>) {
+        for (_, pending) in self.pending_deletions.extract_if(.., |(due_ms, _)| *due_ms <= world.now.mono_ms) {
             if let Err(error) = pending.finish(&*self.disk) {
                 tracing::warn!(path = %pending.path().display(), %error, "a deleted partition's directory cannot be removed");
             }
@@ -160,6 +160,6 @@ impl Replicas {
             failed.extend(replica.future.as_mut().and_then(|future| future.log.poll(world.now).err()));
         }
         self.on_quarantined(entries, world);
-        self.all_failed(failed, world);
+        self.handle_failures(failed, world);
     }
 }

@@ -59,20 +59,20 @@ impl Replicas {
         let outcome =
             |offset| low_watermark.map_or_else(|code| Some(Err(code)), |low| (low >= offset).then_some(Ok(low)));
         for wait in self.deletes.settle(key, outcome) {
-            self.outcomes.push(Outcome::Deleted(wait));
+            self.outcomes.push(Outcome::DeleteRecordsDone(wait));
         }
     }
 
     pub(in crate::replicas) fn expire_deletes(&mut self, world: &World<'_>) {
         for wait in self.deletes.expire(world.now) {
-            self.outcomes.push(Outcome::Deleted(wait));
+            self.outcomes.push(Outcome::DeleteRecordsDone(wait));
         }
     }
 
     pub(in crate::replicas) fn fail_deletes(&mut self) {
         for key in self.deletes.keys() {
             for wait in self.deletes.settle(key, |_| Some(Err(ErrorCode::NotLeaderOrFollower))) {
-                self.outcomes.push(Outcome::Deleted(wait));
+                self.outcomes.push(Outcome::DeleteRecordsDone(wait));
             }
         }
     }

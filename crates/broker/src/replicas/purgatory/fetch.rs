@@ -205,8 +205,8 @@ impl Replicas {
         let mut fetches = BTreeSet::new();
         for key in std::mem::take(&mut self.touched) {
             self.note_growth(key, world.now);
-            self.note_reached(key);
-            self.outcomes.push(Outcome::Moved(key));
+            self.record_log_end(key);
+            self.outcomes.push(Outcome::PartitionAdvanced(key));
             self.settle_produces(key);
             self.settle_deletes(key, world);
             for session in self.sessions.touch(key) {

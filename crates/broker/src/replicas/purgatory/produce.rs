@@ -101,10 +101,10 @@ impl Replicas {
     pub(in crate::replicas) fn expire_produces(&mut self, world: &World<'_>) {
         let unflushed = self.flushed_produces.expire(world.now);
         for wait in self.produces.expire(world.now).into_iter().chain(unflushed) {
-            self.outcomes.push(Outcome::Produced(wait));
+            self.outcomes.push(Outcome::ProduceDone(wait));
         }
         for wait in self.markers.expire(world.now) {
-            self.outcomes.push(Outcome::Marked(wait));
+            self.outcomes.push(Outcome::MarkersDone(wait));
         }
     }
 
@@ -116,7 +116,7 @@ impl Replicas {
             None => Some(absence),
         };
         for wait in self.markers.settle(key, outcome) {
-            self.outcomes.push(Outcome::Marked(wait));
+            self.outcomes.push(Outcome::MarkersDone(wait));
         }
         if self.handovers.is_checking(key) {
             return;
@@ -127,7 +127,7 @@ impl Replicas {
             None => Some(absence),
         });
         for wait in produces.into_iter().chain(flushed) {
-            self.outcomes.push(Outcome::Produced(wait));
+            self.outcomes.push(Outcome::ProduceDone(wait));
         }
     }
 
@@ -142,7 +142,7 @@ impl Replicas {
         result: impl Fn(i64) -> Option<ErrorCode>,
     ) {
         for waits in [&mut self.flushed_produces, &mut self.produces] {
-            self.outcomes.extend(waits.settle(key, &result).into_iter().map(Outcome::Produced));
+            self.outcomes.extend(waits.settle(key, &result).into_iter().map(Outcome::ProduceDone));
         }
     }
 
@@ -153,7 +153,7 @@ impl Replicas {
         for key in keys {
             self.resolve_produces(key, |_| Some(ErrorCode::NotLeaderOrFollower));
             for wait in self.markers.settle(key, |_| Some(ErrorCode::NotLeaderOrFollower)) {
-                self.outcomes.push(Outcome::Marked(wait));
+                self.outcomes.push(Outcome::MarkersDone(wait));
             }
         }
         self.fail_deletes();

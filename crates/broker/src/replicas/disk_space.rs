@@ -19,18 +19,18 @@ use crate::status::DirStatus;
 const FULL_NOTICE_MS: i64 = 10_000;
 /// Client records leave this much free, or 1 % of a small disk. The reserve is for the metadata log, committed offsets
 /// and a restart, without which nothing could be deleted.
-const SPARED_BYTES: u64 = 64 << 20;
+const RESERVE_BYTES: u64 = 64 << 20;
 /// Free space is measured again after this many bytes or this much time, whichever comes first.
-const LOOK_BYTES: u64 = 1 << 20;
-const LOOK_MS: i64 = 1_000;
+const MEASURE_BYTES: u64 = 1 << 20;
+const MEASURE_MS: i64 = 1_000;
 /// The quarantine leaves this much free, or 4 % of a small disk, so that it yields before producers are refused.
 const QUARANTINE_HEADROOM_BYTES: u64 = 512 << 20;
 
 /// The last measurement of a directory's free space.
 #[derive(Clone, Copy, Default)]
-struct Room {
+struct DirSpace {
     /// The bytes that may be appended before the next measurement.
-    left: u64,
+    budget: u64,
     due_ms: i64,
     free: u64,
     total: u64,
@@ -38,51 +38,51 @@ struct Room {
     refused: u64,
 }
 
-fn spared(total: u64) -> u64 {
-    SPARED_BYTES.min(total / 100)
+fn reserve(total: u64) -> u64 {
+    RESERVE_BYTES.min(total / 100)
 }
 
-impl Room {
+impl DirSpace {
     /// The bytes that the quarantine should give up.
     fn shortfall(&self) -> u64 {
         (QUARANTINE_HEADROOM_BYTES.min(self.total / 25) + self.refused).saturating_sub(self.free)
     }
 
-    fn look(&mut self, disk: &dyn Disk, path: &Path) {
+    fn measure(&mut self, disk: &dyn Disk, path: &Path) {
         // If the free space is unknown, writes are attempted.
         (self.free, self.total) = disk.space(path).unwrap_or((u64::MAX, u64::MAX));
-        let spared = spared(self.total);
-        if self.free <= spared {
+        let reserve = reserve(self.total);
+        if self.free <= reserve {
             self.refused = self.refused.max(1);
-        } else if self.free - spared > spared + self.refused {
+        } else if self.free - reserve > reserve + self.refused {
             self.refused = 0;
         }
     }
 }
 
 #[derive(Default)]
-pub(crate) struct Rooms {
+pub(crate) struct DiskSpace {
     /// The measurements by directory index.
-    dirs: BTreeMap<usize, Room>,
+    dirs: BTreeMap<usize, DirSpace>,
     noticed_ms: Option<i64>,
-    look_ms: i64,
+    measure_ms: i64,
     /// Replicas in full directories that other brokers lead for now. They are reported to the controller as lost.
-    left: BTreeSet<PartitionKey>,
+    suspended: BTreeSet<PartitionKey>,
     /// The full directories that have been reported to the recorder.
-    told: BTreeSet<usize>,
+    reported: BTreeSet<usize>,
 }
 
-impl Rooms {
+impl DiskSpace {
     /// Returns whether a directory can take `len` more bytes of client records.
-    pub fn has_room(&mut self, disk: &dyn Disk, index: usize, path: &Path, len: usize, now: Now) -> bool {
-        let (room, len) = (self.dirs.entry(index).or_default(), len as u64);
-        if len > room.left || now.mono_ms >= room.due_ms {
-            room.due_ms = now.mono_ms + LOOK_MS;
-            room.look(disk, path);
-            room.left = room.free.saturating_sub(spared(room.total)).min(LOOK_BYTES.max(len));
+    pub fn has_space(&mut self, disk: &dyn Disk, index: usize, path: &Path, len: usize, now: Now) -> bool {
+        let (space, len) = (self.dirs.entry(index).or_default(), len as u64);
+        if len > space.budget || now.mono_ms >= space.due_ms {
+            space.due_ms = now.mono_ms + MEASURE_MS;
+            space.measure(disk, path);
+            space.budget = space.free.saturating_sub(reserve(space.total)).min(MEASURE_BYTES.max(len));
         }
-        let fits = len <= room.left;
-        room.left -= if fits { len } else { 0 };
+        let fits = len <= space.budget;
+        space.budget -= if fits { len } else { 0 };
         if !fits {
             self.refused(index, len);
         }
@@ -90,39 +90,39 @@ impl Rooms {
     }
 
     /// Returns whether the error should be logged again.
-    fn is_news(&mut self, now: Now) -> bool {
-        let is_news = self.noticed_ms.is_none_or(|at| now.mono_ms - at >= FULL_NOTICE_MS);
-        if is_news {
+    fn should_log(&mut self, now: Now) -> bool {
+        let should_log = self.noticed_ms.is_none_or(|at| now.mono_ms - at >= FULL_NOTICE_MS);
+        if should_log {
             self.noticed_ms = Some(now.mono_ms);
         }
-        is_news
+        should_log
     }
 
     fn refused(&mut self, index: usize, len: u64) {
-        let room = self.dirs.entry(index).or_default();
-        if room.refused == 0 {
-            self.look_ms = i64::MIN;
+        let space = self.dirs.entry(index).or_default();
+        if space.refused == 0 {
+            self.measure_ms = i64::MIN;
         }
-        room.refused = room.refused.max(len).max(1);
+        space.refused = space.refused.max(len).max(1);
     }
 
     fn is_full(&self, index: usize) -> bool {
-        self.dirs.get(&index).is_some_and(|room| room.refused > 0)
+        self.dirs.get(&index).is_some_and(|space| space.refused > 0)
     }
 
     /// Returns whether the replica is suspended because its directory is full. A suspended replica does not fetch.
-    pub fn is_left(&self, key: PartitionKey) -> bool {
-        self.left.contains(&key)
+    pub fn is_suspended(&self, key: PartitionKey) -> bool {
+        self.suspended.contains(&key)
     }
 
     pub fn next_deadline(&self) -> i64 {
-        if self.dirs.values().any(|room| room.refused > 0) { self.look_ms } else { i64::MAX }
+        if self.dirs.values().any(|space| space.refused > 0) { self.measure_ms } else { i64::MAX }
     }
 
     pub fn status(&self, index: usize, path: &Path) -> DirStatus {
-        let room = self.dirs.get(&index).copied().unwrap_or_default();
-        let (free_bytes, total_bytes) = (room.free, room.total);
-        DirStatus { path: path.to_owned(), free_bytes, total_bytes, is_full: room.refused > 0 }
+        let space = self.dirs.get(&index).copied().unwrap_or_default();
+        let (free_bytes, total_bytes) = (space.free, space.total);
+        DirStatus { path: path.to_owned(), free_bytes, total_bytes, is_full: space.refused > 0 }
     }
 }
 
@@ -143,7 +143,7 @@ impl Replicas {
             return Err(ErrorCode::KafkaStorageError);
         }
         let path = &self.log_dirs[replica.dir].path;
-        if !self.rooms.has_room(&*self.disk, replica.dir, path, len, world.now) {
+        if !self.disk_space.has_space(&*self.disk, replica.dir, path, len, world.now) {
             let error = format!("{} has no free space", path.display());
             self.notice_full(&error, world);
             return Err(ErrorCode::KafkaStorageError);
@@ -155,7 +155,7 @@ impl Replicas {
     /// after a restart. Zwirn refuses client appends while some free space remains, moves leaderships to other in-sync
     /// replicas and keeps everything else running. It uses space that retention or topic deletion frees at once.
     pub(super) fn notice_full(&mut self, error: &dyn fmt::Display, world: &World<'_>) {
-        if self.rooms.is_news(world.now) {
+        if self.disk_space.should_log(world.now) {
             tracing::error!(%error, "the disk is full: nothing is appended until topics are deleted or retention has run");
         }
     }
@@ -163,7 +163,7 @@ impl Replicas {
     /// DIFFERS: when it runs out of file descriptors, Kafka takes the log directory offline, and stops if it is the
     /// only one. Zwirn fails only the operation that needed another file, and a retry may succeed.
     pub(super) fn notice_too_many_files(&mut self, error: &dyn fmt::Display, world: &World<'_>) {
-        if self.rooms.is_news(world.now) {
+        if self.disk_space.should_log(world.now) {
             tracing::error!(%error, "too many files are open: raise the limit (ulimit -n, LimitNOFILE of a service) and restart this node");
         }
     }
@@ -172,37 +172,40 @@ impl Replicas {
     /// unknown, so the most that may be written between two measurements is assumed.
     pub(super) fn found_full(&mut self, path: &Path) {
         if let Some(index) = self.directory_of_path(path) {
-            self.rooms.refused(index, LOOK_BYTES);
+            self.disk_space.refused(index, MEASURE_BYTES);
         }
     }
 
-    pub(super) fn poll_rooms(&mut self, world: &World<'_>) {
-        if world.now.mono_ms < self.rooms.look_ms {
+    pub(super) fn poll_disk_space(&mut self, world: &World<'_>) {
+        if world.now.mono_ms < self.disk_space.measure_ms {
             return;
         }
-        self.rooms.look_ms = world.now.mono_ms + LOOK_MS;
+        self.disk_space.measure_ms = world.now.mono_ms + MEASURE_MS;
         let online: BTreeSet<usize> = self.online_dirs(world.config).collect();
         for index in &online {
-            self.rooms.dirs.entry(*index).or_default().look(&*self.disk, &self.log_dirs[*index].path);
-            self.reclaim_quarantine_space(*index, self.rooms.dirs[index].shortfall(), world);
+            self.disk_space.dirs.entry(*index).or_default().measure(&*self.disk, &self.log_dirs[*index].path);
+            self.reclaim_quarantine_space(*index, self.disk_space.dirs[index].shortfall(), world);
         }
-        let full: BTreeSet<usize> = online.iter().copied().filter(|index| self.rooms.is_full(*index)).collect();
-        for index in full.difference(&self.rooms.told) {
+        let full: BTreeSet<usize> = online.iter().copied().filter(|index| self.disk_space.is_full(*index)).collect();
+        for index in full.difference(&self.disk_space.reported) {
             let dir = self.log_dirs[*index].path.display().to_string();
-            self.outcomes.push(Outcome::Noted(EventKind::DirectoryFull { dir }));
+            self.outcomes.push(Outcome::Event(EventKind::DirectoryFull { dir }));
         }
-        self.rooms.told = full;
-        let is_full = |replica: &Replica| online.contains(&replica.dir) && self.rooms.is_full(replica.dir);
+        self.disk_space.reported = full;
+        let is_full = |replica: &Replica| online.contains(&replica.dir) && self.disk_space.is_full(replica.dir);
         let in_full = self.all.iter().filter(|(_, replica)| is_full(replica)).map(|(key, _)| *key);
-        let left: BTreeSet<PartitionKey> = in_full.filter(|key| is_served_elsewhere(*key, world)).collect();
-        let before = std::mem::replace(&mut self.rooms.left, left);
-        let left = &self.rooms.left;
-        if before == *left {
+        let suspended: BTreeSet<PartitionKey> = in_full.filter(|key| is_served_elsewhere(*key, world)).collect();
+        let before = std::mem::replace(&mut self.disk_space.suspended, suspended);
+        let suspended = &self.disk_space.suspended;
+        if before == *suspended {
             return;
         }
-        match (before.is_empty(), left.is_empty()) {
+        match (before.is_empty(), suspended.is_empty()) {
             (true, _) => {
-                tracing::warn!(partitions = left.len(), "no free space; other brokers serve these partitions for now")
+                tracing::warn!(
+                    partitions = suspended.len(),
+                    "no free space; other brokers serve these partitions for now"
+                )
             }
             (_, true) => tracing::info!(partitions = before.len(), "free space is available; replication resumes"),
             _ => {}
@@ -210,26 +213,26 @@ impl Replicas {
         let can_tell = world.image.metadata_version().has_directories();
         // Apache Kafka leaders keep waiting for a recently in-sync replica unless its broker is fenced. Also, before
         // metadata.version 3.7 a broker cannot report single partitions.
-        let is_needed = can_tell && left.len() < self.all.len();
-        self.outcomes.push(Outcome::WantsFence(!left.is_empty() && !is_needed));
-        for key in before.symmetric_difference(left).copied().collect::<Vec<_>>() {
-            self.leave_or_return(key, world);
+        let is_needed = can_tell && suspended.len() < self.all.len();
+        self.outcomes.push(Outcome::WantsFence(!suspended.is_empty() && !is_needed));
+        for key in before.symmetric_difference(suspended).copied().collect::<Vec<_>>() {
+            self.sync_fetcher(key, world);
             if can_tell {
-                self.tell_directory(key);
+                self.report_directory(key);
             }
         }
     }
 
     pub(super) fn may_fetch(&self, key: PartitionKey) -> bool {
-        !self.rooms.is_left(key) && !self.repairs.is_withdrawn(key)
+        !self.disk_space.is_suspended(key) && !self.repairs.is_withdrawn(key)
     }
 
-    pub(super) fn leave_or_return(&mut self, key: PartitionKey, world: &World<'_>) {
-        let is_left = !self.may_fetch(key);
+    pub(super) fn sync_fetcher(&mut self, key: PartitionKey, world: &World<'_>) {
+        let is_suspended = !self.may_fetch(key);
         let Some(leader) = self.get(key).and_then(Partition::followed_leader) else { return };
         match self.fetchers.get_mut(&leader) {
-            Some(fetcher) if is_left => fetcher.remove(key),
-            None if is_left => {}
+            Some(fetcher) if is_suspended => fetcher.remove(key),
+            None if is_suspended => {}
             _ => {
                 let new = || Fetcher::new(world.config.node_id);
                 self.fetchers.entry(leader).or_insert_with(new).add(key);
