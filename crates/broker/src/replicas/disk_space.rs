@@ -143,7 +143,7 @@ impl Replicas {
             return Err(ErrorCode::KafkaStorageError);
         }
         let path = &self.log_dirs[replica.dir].path;
-        if !self.disk_space.has_space(&*self.disk, replica.dir, path, len, world.now) {
+        if !self.space.has_space(&*self.disk, replica.dir, path, len, world.now) {
             let error = format!("{} has no free space", path.display());
             self.notice_full(&error, world);
             return Err(ErrorCode::KafkaStorageError);
@@ -155,7 +155,7 @@ impl Replicas {
     /// after a restart. Zwirn refuses client appends while some free space remains, moves leaderships to other in-sync
     /// replicas and keeps everything else running. It uses space that retention or topic deletion frees at once.
     pub(super) fn notice_full(&mut self, error: &dyn fmt::Display, world: &World<'_>) {
-        if self.disk_space.should_log(world.now) {
+        if self.space.should_log(world.now) {
             tracing::error!(%error, "the disk is full: nothing is appended until topics are deleted or retention has run");
         }
     }
@@ -163,7 +163,7 @@ impl Replicas {
     /// DIFFERS: when it runs out of file descriptors, Kafka takes the log directory offline, and stops if it is the
     /// only one. Zwirn fails only the operation that needed another file, and a retry may succeed.
     pub(super) fn notice_too_many_files(&mut self, error: &dyn fmt::Display, world: &World<'_>) {
-        if self.disk_space.should_log(world.now) {
+        if self.space.should_log(world.now) {
             tracing::error!(%error, "too many files are open: raise the limit (ulimit -n, LimitNOFILE of a service) and restart this node");
         }
     }
@@ -172,31 +172,31 @@ impl Replicas {
     /// unknown, so the most that may be written between two measurements is assumed.
     pub(super) fn found_full(&mut self, path: &Path) {
         if let Some(index) = self.directory_of_path(path) {
-            self.disk_space.refused(index, MEASURE_BYTES);
+            self.space.refused(index, MEASURE_BYTES);
         }
     }
 
     pub(super) fn poll_disk_space(&mut self, world: &World<'_>) {
-        if world.now.mono_ms < self.disk_space.measure_ms {
+        if world.now.mono_ms < self.space.measure_ms {
             return;
         }
-        self.disk_space.measure_ms = world.now.mono_ms + MEASURE_MS;
+        self.space.measure_ms = world.now.mono_ms + MEASURE_MS;
         let online: BTreeSet<usize> = self.online_dirs(world.config).collect();
         for index in &online {
-            self.disk_space.dirs.entry(*index).or_default().measure(&*self.disk, &self.log_dirs[*index].path);
-            self.reclaim_quarantine_space(*index, self.disk_space.dirs[index].shortfall(), world);
+            self.space.dirs.entry(*index).or_default().measure(&*self.disk, &self.log_dirs[*index].path);
+            self.reclaim_quarantine_space(*index, self.space.dirs[index].shortfall(), world);
         }
-        let full: BTreeSet<usize> = online.iter().copied().filter(|index| self.disk_space.is_full(*index)).collect();
-        for index in full.difference(&self.disk_space.reported) {
+        let full: BTreeSet<usize> = online.iter().copied().filter(|index| self.space.is_full(*index)).collect();
+        for index in full.difference(&self.space.reported) {
             let dir = self.log_dirs[*index].path.display().to_string();
             self.outcomes.push(Outcome::Event(EventKind::DirectoryFull { dir }));
         }
-        self.disk_space.reported = full;
-        let is_full = |replica: &Replica| online.contains(&replica.dir) && self.disk_space.is_full(replica.dir);
+        self.space.reported = full;
+        let is_full = |replica: &Replica| online.contains(&replica.dir) && self.space.is_full(replica.dir);
         let in_full = self.all.iter().filter(|(_, replica)| is_full(replica)).map(|(key, _)| *key);
         let suspended: BTreeSet<PartitionKey> = in_full.filter(|key| is_served_elsewhere(*key, world)).collect();
-        let before = std::mem::replace(&mut self.disk_space.suspended, suspended);
-        let suspended = &self.disk_space.suspended;
+        let before = std::mem::replace(&mut self.space.suspended, suspended);
+        let suspended = &self.space.suspended;
         if before == *suspended {
             return;
         }
@@ -224,7 +224,7 @@ impl Replicas {
     }
 
     pub(super) fn may_fetch(&self, key: PartitionKey) -> bool {
-        !self.disk_space.is_suspended(key) && !self.repairs.is_withdrawn(key)
+        !self.space.is_suspended(key) && !self.repairs.is_withdrawn(key)
     }
 
     pub(super) fn sync_fetcher(&mut self, key: PartitionKey, world: &World<'_>) {

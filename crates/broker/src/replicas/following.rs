@@ -151,13 +151,7 @@ impl Replicas {
             return self.on_divergence(key, asked, ends, world);
         }
         let records = data.records.as_ref().map_or(&[][..], |r| r.bytes());
-        if !self.disk_space.has_space(
-            &*self.disk,
-            replica.dir,
-            &self.log_dirs[replica.dir].path,
-            records.len(),
-            world.now,
-        ) {
+        if !self.space.has_space(&*self.disk, replica.dir, &self.log_dirs[replica.dir].path, records.len(), world.now) {
             self.notice_full(&"there is no free space for the leader's records", world);
             return later(backoff_ms);
         }

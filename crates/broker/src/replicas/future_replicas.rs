@@ -309,7 +309,7 @@ impl Replicas {
             }
         };
         let (dir, len) = (future.dir, plan.len as usize);
-        if !self.disk_space.has_space(&*self.disk, dir, &self.log_dirs[dir].path, len, world.now) {
+        if !self.space.has_space(&*self.disk, dir, &self.log_dirs[dir].path, len, world.now) {
             self.notice_full(&"the target directory of a replica move has no free space", world);
             return CopyStep::RetryAt(world.now.mono_ms + BACKOFF_MS);
         }
@@ -490,7 +490,7 @@ impl Replicas {
         let replica = self.all.get(&key)?;
         match replica.future.as_ref().filter(|future| future.is_announced) {
             Some(future) => Some(self.log_dirs[future.dir].id),
-            None if self.disk_space.is_suspended(key) || self.repairs.is_lost(key) => Some(DIRECTORY_LOST),
+            None if self.space.is_suspended(key) || self.repairs.is_lost(key) => Some(DIRECTORY_LOST),
             None => Some(self.log_dirs[replica.dir].id),
         }
     }

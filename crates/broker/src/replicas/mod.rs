@@ -184,7 +184,7 @@ pub(crate) struct Replicas {
     log_dirs: Vec<LogDir>,
     offline: Offline,
     repairs: Repairs,
-    disk_space: DiskSpace,
+    space: DiskSpace,
     futures: FutureReplicas,
     assignments: Assignments,
     cleaner: Cleaner,
@@ -262,7 +262,7 @@ impl Replicas {
             log_dirs: dirs.online,
             offline: Offline { missing: dirs.missing, ..Offline::default() },
             repairs: Repairs::default(),
-            disk_space: DiskSpace::default(),
+            space: DiskSpace::default(),
             futures: FutureReplicas::new(config),
             assignments: Assignments::default(),
             cleaner: Cleaner::new(config, now),
@@ -443,10 +443,7 @@ impl Replicas {
         if self.is_published {
             let periodic = [&self.isr_check, &self.checkpoint, &self.retention, &self.expiration];
             at = periodic.into_iter().map(Periodic::due_ms).fold(at, i64::min);
-            at = at
-                .min(self.cleaner.next_deadline())
-                .min(self.disk_space.next_deadline())
-                .min(self.repairs.next_deadline());
+            at = at.min(self.cleaner.next_deadline()).min(self.space.next_deadline()).min(self.repairs.next_deadline());
             at = at.min(self.futures.next_deadline()).min(self.assignments.next_deadline());
             at = at.min(self.handovers.next_deadline());
             at = at.min(self.fetchers.values().map(Fetcher::next_deadline).min().unwrap_or(i64::MAX));
@@ -464,7 +461,7 @@ impl Replicas {
 
     /// Returns this component's part of the broker's status.
     pub fn status(&self, broker: BrokerState, config: &NodeConfig) -> BrokerStatus {
-        let dirs = self.online_dirs(config).map(|index| self.disk_space.status(index, &self.log_dirs[index].path));
+        let dirs = self.online_dirs(config).map(|index| self.space.status(index, &self.log_dirs[index].path));
         BrokerStatus {
             state: broker.state,
             epoch: broker.epoch,
