@@ -121,7 +121,9 @@ pub(crate) fn find_coordinator(
         let found = found.remove(0);
         let response = FindCoordinatorResponse {
             error_code: found.error_code,
-            error_message: found.error_message.filter(|_| call.version() >= 1),
+            error_message: found
+                .error_message
+                .filter(|_| call.version() >= FindCoordinatorResponse::ERROR_MESSAGE_SINCE),
             node_id: found.node_id,
             host: found.host,
             port: found.port,

@@ -220,9 +220,9 @@ fn settings(facts: &Facts, report: &mut Report) {
 }
 
 fn dormant_logins(configs: &[ConfigDescription]) -> Option<Finding> {
-    /// The sources that DescribeConfigs reports: one broker's dynamic keys, all brokers' dynamic keys, and the file.
-    const DYNAMIC: [i8; 2] = [2, 3];
-    const FILE: i8 = 4;
+    use protocol::enums::config_source;
+    const DYNAMIC: [i8; 2] = [config_source::DYNAMIC_BROKER, config_source::DYNAMIC_DEFAULT_BROKER];
+    const FILE: i8 = config_source::STATIC_BROKER;
     let in_file = |config: &ConfigDescription| {
         let synonym = config.synonyms.iter().find(|(source, name, _)| *source == FILE && *name == config.name);
         synonym.and_then(|(.., value)| value.clone())
