@@ -22,36 +22,36 @@ const AFTER_LOGGED: u32 = DENIALS_LOGGED_MAX + 1;
 
 /// The caller and the API of a request. A component that responds later keeps a copy.
 #[derive(Clone, Debug)]
-pub(crate) struct Asker {
+pub(crate) struct Requester {
     caller: Caller,
     request: ApiKey,
 }
 
 impl Context {
     /// `None` for this node itself.
-    pub fn asker(&self) -> Option<Asker> {
+    pub fn requester(&self) -> Option<Requester> {
         let principal = self.principal.clone()?;
-        Some(Asker { caller: Caller { principal, address: self.peer }, request: self.reply.key })
+        Some(Requester { caller: Caller { principal, address: self.peer }, request: self.reply.key })
     }
 }
 
 /// The caller's permissions. Everything is allowed without an authorizer, and for this node itself.
 pub(crate) struct Rights<'a> {
-    judged: Option<(Judge<'a>, Asker)>,
+    judged: Option<(Judge<'a>, Requester)>,
     denials: Cell<u32>,
 }
 
 impl<'a> Rights<'a> {
-    pub fn of(image: &'a MetadataImage, config: &NodeConfig, asker: Option<Asker>) -> Rights<'a> {
-        Rights::new(Some(image), config, asker)
+    pub fn of(image: &'a MetadataImage, config: &NodeConfig, requester: Option<Requester>) -> Rights<'a> {
+        Rights::new(Some(image), config, requester)
     }
 
-    pub fn new(image: Option<&'a MetadataImage>, config: &NodeConfig, asker: Option<Asker>) -> Rights<'a> {
-        let judge_of = |asker: Asker| {
+    pub fn new(image: Option<&'a MetadataImage>, config: &NodeConfig, requester: Option<Requester>) -> Rights<'a> {
+        let judge_of = |requester: Requester| {
             let authorizer = config.authorizer.as_ref()?;
-            Some((authorizer.judge(image.map(|image| image.acls.index()), &asker.caller), asker))
+            Some((authorizer.judge(image.map(|image| image.acls.index()), &requester.caller), requester))
         };
-        Rights { judged: asker.and_then(judge_of), denials: Cell::new(0) }
+        Rights { judged: requester.and_then(judge_of), denials: Cell::new(0) }
     }
 
     /// Whether everything is allowed, so that no resource needs a check.
@@ -103,20 +103,20 @@ impl<'a> Rights<'a> {
     }
 
     fn decide(&self, operation: Operation, kind: ResourceType, name: &str, is_told: bool) -> bool {
-        let Some((judge, asker)) = &self.judged else { return true };
+        let Some((judge, requester)) = &self.judged else { return true };
         let verdict = judge.decide(operation, kind, name);
         if verdict.is_allowed {
             if tracing::enabled!(target: AUTHORIZER_LOGGER, tracing::Level::DEBUG) {
-                asker.log(&verdict, operation, (kind, name));
+                requester.log(&verdict, operation, (kind, name));
             }
         } else if is_told {
             self.denials.set(self.denials.get() + 1);
             match self.denials.get() {
-                ..=DENIALS_LOGGED_MAX => asker.log(&verdict, operation, (kind, name)),
+                ..=DENIALS_LOGGED_MAX => requester.log(&verdict, operation, (kind, name)),
                 AFTER_LOGGED => tracing::info!(
                     target: AUTHORIZER_LOGGER,
-                    principal = %asker.caller.principal,
-                    request = asker.request.name(),
+                    principal = %requester.caller.principal,
+                    request = requester.request.name(),
                     "further denials of this request are not logged"
                 ),
                 _ => {}
@@ -126,7 +126,7 @@ impl<'a> Rights<'a> {
     }
 }
 
-impl Asker {
+impl Requester {
     /// Writes the audit line. Its logger and message are Apache Kafka's, because SIEM rules parse them.
     fn log(&self, verdict: &Verdict, operation: Operation, (kind, name): (ResourceType, &str)) {
         let (principal, host, request) = (&self.caller.principal, self.caller.address, self.request.name());

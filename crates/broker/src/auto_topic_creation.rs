@@ -41,8 +41,8 @@ impl AutoTopicCreation {
     pub fn request(&mut self, names: Vec<String>, config: &NodeConfig) {
         let mut topics = Vec::new();
         for name in names {
-            let has_room = is_internal(&name) || self.under_way.len() < UNDER_WAY_MAX;
-            if has_room && self.under_way.insert(name.clone()) {
+            let has_capacity = is_internal(&name) || self.under_way.len() < UNDER_WAY_MAX;
+            if has_capacity && self.under_way.insert(name.clone()) {
                 topics.push(creatable(name, config));
             }
         }
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_is_not_said_with_each_attempt() {
+    fn a_reason_is_not_logged_on_every_attempt() {
         let mut creation = AutoTopicCreation::default();
         let at = |ms| Now { mono_ms: ms, wall_ms: 0 };
         let factor = ErrorCode::InvalidReplicationFactor;

@@ -11,15 +11,15 @@ use crate::world::World;
 /// How long a response from the quorum leader stays valid.
 const FRESH_MS: i64 = 1_000;
 /// After this long without a response, the check reports that no controller is available.
-const PATIENCE_MS: i64 = 4_000;
+const RESPONSE_TIMEOUT_MS: i64 = 4_000;
 /// A voter counts as caught up only if it has fetched within this time. Voters fetch twice a second.
-const IN_TOUCH_MS: i64 = 5_000;
+const FETCH_AGE_MAX_MS: i64 = 5_000;
 
 /// The voters, the ones that have caught up, and the time of that information.
 #[derive(Debug, Default)]
 pub(crate) struct StopCheck {
     voters: Vec<i32>,
-    in_touch: Vec<i32>,
+    caught_up: Vec<i32>,
     at_ms: Option<i64>,
     /// When the pending request was sent.
     asked_ms: Option<i64>,
@@ -39,7 +39,7 @@ impl StopCheck {
             return Progress::Done(judge(&self.facts(world)));
         }
         match self.asked_ms {
-            Some(asked_ms) if now_ms - asked_ms >= PATIENCE_MS => {
+            Some(asked_ms) if now_ms - asked_ms >= RESPONSE_TIMEOUT_MS => {
                 self.asked_ms = None;
                 let line = "no: no controller answers, so it is unknown whether this node is needed".to_owned();
                 Progress::Done(Verdict { node: world.config.node_id, lines: vec![line], ..Verdict::default() })
@@ -60,13 +60,13 @@ impl StopCheck {
         let Some(partition) = partition.filter(|partition| partition.error_code == 0) else { return };
         let voters = &partition.current_voters;
         let latest_ms = voters.iter().map(|voter| voter.last_fetch_timestamp).max().unwrap_or(0);
-        let in_touch = voters.iter().filter(|voter| {
+        let caught_up = voters.iter().filter(|voter| {
             let follows = voter.log_end_offset >= partition.high_watermark;
             voter.replica_id == partition.leader_id
-                || (follows && latest_ms - voter.last_fetch_timestamp <= IN_TOUCH_MS)
+                || (follows && latest_ms - voter.last_fetch_timestamp <= FETCH_AGE_MAX_MS)
         });
         *self = StopCheck {
-            in_touch: in_touch.map(|voter| voter.replica_id).collect(),
+            caught_up: caught_up.map(|voter| voter.replica_id).collect(),
             voters: voters.iter().map(|voter| voter.replica_id).collect(),
             at_ms: Some(now.mono_ms),
             asked_ms: None,
@@ -96,7 +96,7 @@ impl StopCheck {
             is_known: true,
             partitions,
             voters: self.voters.clone(),
-            voters_caught_up: self.in_touch.clone(),
+            voters_caught_up: self.caught_up.clone(),
         }
     }
 }

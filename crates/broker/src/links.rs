@@ -301,7 +301,7 @@ impl<P> Links<P> {
     }
 
     /// Resets the backoffs, because an incoming connection may come from a peer that has just restarted.
-    pub fn somebody_came(&mut self) {
+    pub fn on_peer_connected(&mut self) {
         for backoff in self.backoff.values_mut() {
             backoff.in_a_row = 1;
         }
@@ -570,7 +570,7 @@ mod tests {
         let tried = attempts(&mut links, Purpose::Quorum, (0, 10_000));
         assert_eq!(tried[..7], [0, 20, 60, 140, 300, 620, 1_120]);
         assert_eq!(tried.len(), 24, "twice a second in the end");
-        links.somebody_came();
+        links.on_peer_connected();
         assert_eq!(attempts(&mut links, Purpose::Quorum, (10_000, 10_050)), [10_000, 10_040]);
         let watched = attempts(&mut Links::new(&config), Purpose::Watch, (0, 50));
         assert_eq!(watched.len(), 50, "whoever watches decides when to ask");

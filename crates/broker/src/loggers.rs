@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parts_are_there() {
+    fn the_listed_modules_exist() {
         let crates = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         for part in LOGGERS.iter().flat_map(|(_, parts)| *parts).filter(|part| !part.contains('.')) {
             let (name, module) = part.split_once("::").unwrap_or((part, "lib"));

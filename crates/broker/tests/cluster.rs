@@ -31,6 +31,8 @@ mod copies;
 mod damage;
 #[path = "cluster/fencing.rs"]
 mod fencing;
+#[path = "cluster/full_disks.rs"]
+mod full_disks;
 #[path = "cluster/handover.rs"]
 mod handover;
 #[path = "cluster/levels.rs"]
@@ -51,8 +53,6 @@ mod racks;
 mod recorder;
 #[path = "cluster/rights.rs"]
 mod rights;
-#[path = "cluster/rooms.rs"]
-mod rooms;
 #[path = "cluster/sessions.rs"]
 mod sessions;
 #[path = "cluster/settings.rs"]
@@ -337,7 +337,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_producer_over_its_quota_is_answered_and_then_rests() {
+fn a_producer_over_its_quota_is_answered_and_then_muted() {
     let mut cluster = Cluster::new(1);
     cluster.run(3_000);
     let topic = cluster.create_topic(1, "limited", 1, 1);
@@ -361,7 +361,7 @@ fn a_producer_over_its_quota_is_answered_and_then_rests() {
 }
 
 #[test]
-fn a_consumer_over_its_quota_gets_its_records_and_then_rests() {
+fn a_consumer_over_its_quota_gets_its_records_and_is_then_muted() {
     let mut cluster = Cluster::new(1);
     cluster.run(3_000);
     let topic = cluster.create_topic(1, "limited", 1, 1);
@@ -380,7 +380,7 @@ fn a_consumer_over_its_quota_gets_its_records_and_then_rests() {
 }
 
 #[test]
-fn who_creates_too_many_partitions_is_refused_strictly_or_told_to_wait() {
+fn a_client_over_its_mutation_quota_is_rejected_or_throttled() {
     let mut cluster = Cluster::new(1);
     cluster.run(3_000);
     // The quota allows a burst of 11, then one per second.
@@ -470,8 +470,6 @@ fn a_broker_that_has_just_started_knows_who_coordinates() {
     assert_eq!(found(&mut cluster, other), (ErrorCode::None, coordinator));
 }
 
-/// UNKNOWN_TOPIC_ID would mislead a Kafka follower that still fetches from the broker, and UNSUPPORTED_VERSION is fatal
-/// to a consumer that still uses it as its coordinator.
 #[test]
 fn a_producer_that_comes_before_its_broker_is_ready_is_not_forgotten() {
     let mut cluster = Cluster::new(1);
@@ -482,6 +480,8 @@ fn a_producer_that_comes_before_its_broker_is_ready_is_not_forgotten() {
     assert_eq!(response.error_code, ErrorCode::CoordinatorLoadInProgress as i16);
 }
 
+/// UNKNOWN_TOPIC_ID would mislead a Kafka follower that still fetches from the broker, and UNSUPPORTED_VERSION is fatal
+/// to a consumer that still uses it as its coordinator.
 #[test]
 fn a_broker_that_does_not_know_its_cluster_yet_denies_no_topic() {
     let mut cluster = Cluster::new(3);
@@ -648,7 +648,7 @@ fn a_broker_default_of_a_topic_key_takes_effect_at_once_and_for_that_broker_alon
 }
 
 #[test]
-fn configurations_are_explained_to_who_asks() {
+fn configurations_are_documented_on_request() {
     let mut cluster = Cluster::new(1);
     cluster.run_until_ready();
     for include_documentation in [true, false] {
@@ -855,7 +855,7 @@ fn without_its_last_directory_a_node_stops() {
 }
 
 #[test]
-fn a_full_directory_refuses_appends_until_there_is_room() {
+fn a_full_directory_refuses_appends_until_space_is_freed() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
     cluster.run_until_ready();
     let large = cluster.create_topic(1, "large", 2, 1);
@@ -889,7 +889,7 @@ fn a_full_directory_refuses_appends_until_there_is_room() {
 /// With a single disk, the node rejects produced records before the disk is full. It can then keep running, restart and
 /// accept deletions.
 #[test]
-fn a_node_on_a_disk_that_fills_up_can_be_helped() {
+fn a_node_with_a_full_disk_can_be_recovered() {
     let mut cluster = Cluster::new(1);
     cluster.run_until_ready();
     let topic = cluster.create_topic(1, "t", 1, 1);

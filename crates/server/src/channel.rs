@@ -84,7 +84,7 @@ pub struct Channel {
     /// Last time its unfinished frame grew.
     pub last_read_ms: i64,
     /// A client that is let in: only for such a one records are looked at, which may mean to decompress them.
-    pub is_let_in: bool,
+    pub is_authenticated: bool,
     /// What it made its thread do since the threads last looked, in bytes.
     pub work: u64,
 }
@@ -103,7 +103,7 @@ impl Channel {
             write_blocked: false,
             last_active_ms: now_ms,
             last_read_ms: now_ms,
-            is_let_in: false,
+            is_authenticated: false,
             work: 0,
         }
     }
@@ -159,7 +159,7 @@ impl Channel {
                 _ => len < wanted,
             };
             let bytes = if is_shared { &at.scratch[..len] } else { self.reader.own() };
-            let inspections = match at.records.as_deref_mut().filter(|_| self.is_let_in) {
+            let inspections = match at.records.as_deref_mut().filter(|_| self.is_authenticated) {
                 Some(records) => frames(bytes).map(|frame| Inspection::of(frame, records)).collect(),
                 None => Vec::new(),
             };
@@ -173,7 +173,7 @@ impl Channel {
         if let Purpose::Conn { id, .. } = purpose {
             let (most, key) = at.node.frame_bytes_max(id);
             self.reader.set_limit(Limit(most.max(0) as usize, key));
-            self.is_let_in = at.node.is_let_in(id);
+            self.is_authenticated = at.node.is_authenticated(id);
         }
         let is_held_back = self.is_held_back(at.node);
         let mut inspections = received.inspections.into_iter();

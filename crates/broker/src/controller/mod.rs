@@ -186,7 +186,7 @@ impl ActiveController {
         let Some(epoch) = term.image().brokers.get(&broker).filter(|b| !b.fenced).map(|b| b.epoch) else { return };
         // The previous controller has seen any older evidence, and did not fence the broker.
         let is_gone = liveness.peers.is_gone(broker, epoch, world.config.broker_session_timeout_ms, world.now);
-        if !is_gone || liveness.gateway.speaks_for(broker) {
+        if !is_gone || liveness.gateway.has_broker_connection(broker) {
             return;
         }
         // A broker that has not found this controller yet may be alive, unless the voter in its process refuses connections too.

@@ -9,7 +9,7 @@ use protocol::enums::config_resource_type;
 use protocol::wire::Uuid;
 use security::acl::{Operation, ResourceType};
 
-use crate::authorization::{Asker, Rights};
+use crate::authorization::{Requester, Rights};
 use crate::settings::own_resource;
 use crate::world::World;
 
@@ -79,8 +79,8 @@ pub(crate) struct ClientClusterView<'a> {
 }
 
 impl<'a> ClientClusterView<'a> {
-    pub fn new(world: World<'a>, asker: Option<Asker>) -> ClientClusterView<'a> {
-        ClientClusterView { world, rights: Rights::of(world.image, world.config, asker) }
+    pub fn new(world: World<'a>, requester: Option<Requester>) -> ClientClusterView<'a> {
+        ClientClusterView { world, rights: Rights::of(world.image, world.config, requester) }
     }
 }
 

@@ -16,14 +16,14 @@ use protocol::messages::{
 use protocol::wire::Str;
 
 use super::Coordinators;
-use crate::gateway::{Context, HeldRequest, PutAside};
+use crate::gateway::{Context, HeldRequest, HeldRequests};
 use crate::world::World;
 
 /// After this time, a request is handled even if the coordinator is not ready.
 const WAIT_MS: i64 = 500;
 
 #[derive(Default)]
-pub(super) struct TooEarly(PutAside<Wait>);
+pub(super) struct TooEarly(HeldRequests<Wait>);
 
 struct Wait {
     missing: Prerequisite,

@@ -36,7 +36,7 @@ enum Answer {
 }
 
 /// A close that takes effect when the connection's mute ends.
-pub(super) struct Farewell {
+pub(super) struct DelayedClose {
     /// The reason to log.
     pub reason: String,
     /// The response to the last request, if any. It is sent before the close.
@@ -66,7 +66,7 @@ pub(super) struct Connection {
     /// The connection is not read before this time, because it is throttled or about to be closed.
     muted_until_ms: i64,
     /// If set, the connection is closed when the mute ends.
-    closes_after_mute: Option<Farewell>,
+    closes_after_mute: Option<DelayedClose>,
     /// Whether the in-flight requests allow another pipelined request.
     is_pipelined: bool,
     /// Set while the next request waits for admission. The value says whether it may be pipelined.
@@ -157,7 +157,7 @@ impl Connections {
     }
 
     /// Whether an open connection is associated with this broker.
-    pub fn speaks_for(&self, broker: i32) -> bool {
+    pub fn has_broker_connection(&self, broker: i32) -> bool {
         self.open.values().any(|conn| conn.broker == Some(broker))
     }
 
@@ -166,7 +166,7 @@ impl Connections {
         open.is_some_and(|conn| {
             conn.answers.len() < IN_FLIGHT_MAX
                 && conn.muted_until_ms == NOT_MUTED
-                && conn.held_back.is_none_or(|pipelined| conn.has_place(pipelined))
+                && conn.held_back.is_none_or(|pipelined| conn.can_admit(pipelined))
         })
     }
 
@@ -174,7 +174,7 @@ impl Connections {
     /// request again later.
     pub fn admits(&mut self, id: ConnId, pipelined: bool) -> bool {
         let Some(conn) = self.open.get_mut(&id) else { return true };
-        let is_admitted = conn.has_place(pipelined);
+        let is_admitted = conn.can_admit(pipelined);
         conn.held_back = (!is_admitted).then_some(pipelined);
         if is_admitted {
             conn.is_pipelined = pipelined;
@@ -198,22 +198,22 @@ impl Connections {
     }
 
     /// Mutes the connection until `at_ms` and then closes it.
-    pub fn mute_and_close(&mut self, id: ConnId, farewell: Farewell, at_ms: i64) {
+    pub fn mute_and_close(&mut self, id: ConnId, delayed_close: DelayedClose, at_ms: i64) {
         self.mute(id, at_ms);
         if let Some(conn) = self.open.get_mut(&id) {
-            conn.closes_after_mute = Some(farewell);
+            conn.closes_after_mute = Some(delayed_close);
         }
     }
 
     /// Unmutes the connections whose time is up. Returns the next one that must be closed instead; call it until it
     /// returns `None`.
-    pub fn unmute(&mut self, now_ms: i64) -> Option<(ConnId, Farewell)> {
+    pub fn unmute(&mut self, now_ms: i64) -> Option<(ConnId, DelayedClose)> {
         while let Some((_, id)) = self.muted.first().copied().filter(|(until_ms, _)| *until_ms <= now_ms) {
             self.muted.pop_first();
             let conn = self.open.get_mut(&id).expect("a mute connection is open");
             conn.muted_until_ms = NOT_MUTED;
-            if let Some(farewell) = conn.closes_after_mute.take() {
-                return Some((id, farewell));
+            if let Some(delayed_close) = conn.closes_after_mute.take() {
+                return Some((id, delayed_close));
             }
         }
         None
@@ -241,7 +241,7 @@ impl Connections {
         let (asked, throttle) = (Origin { by_follower: conn.is_follower, ..*asked }, *throttle);
         *answer = frame.map_or(Answer::Nothing, |mut frame| {
             if let Some((at, ms)) = throttle {
-                tell_throttle(&mut frame.bytes, at, ms);
+                raise_throttle_time(&mut frame.bytes, at, ms);
             }
             Answer::Ready(asked, frame)
         });
@@ -272,13 +272,13 @@ impl Connection {
         !self.answers.is_empty()
     }
 
-    fn has_place(&self, pipelined: bool) -> bool {
+    fn can_admit(&self, pipelined: bool) -> bool {
         self.answers.is_empty() || (pipelined && self.is_pipelined)
     }
 }
 
 /// Raises the throttle time at offset `at` to at least `ms`.
-fn tell_throttle(bytes: &mut [u8], at: usize, ms: i32) {
+fn raise_throttle_time(bytes: &mut [u8], at: usize, ms: i32) {
     let Some(field) = bytes.get_mut(at..at + 4) else { return };
     let told = i32::from_be_bytes([field[0], field[1], field[2], field[3]]);
     field.copy_from_slice(&ms.max(told).to_be_bytes());
@@ -289,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_rest_and_are_read_again() {
+    fn muted_connections_are_read_again() {
         let mut connections = Connections::default();
         let (a, b, c) = (ConnId(1), ConnId(2), ConnId(3));
         for conn in [a, b, c] {
@@ -297,7 +297,7 @@ mod tests {
         }
         connections.mute(a, 200);
         connections.mute(a, 100);
-        connections.mute_and_close(b, Farewell { reason: "too many".to_owned(), answer: None }, 150);
+        connections.mute_and_close(b, DelayedClose { reason: "too many".to_owned(), answer: None }, 150);
         connections.mute(c, 50);
         connections.closed(c);
         assert!(!connections.may_read(a) && !connections.may_read(b));
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_tell_the_longer_throttle() {
+    fn responses_carry_the_longer_throttle_time() {
         let mut connections = Connections::default();
         connections.opened(ConnId(1), "PLAINTEXT", ListenerKind::Broker, IpAddr::from([127, 0, 0, 1]), None);
         let mut told = |own: i32, of_quota: i32| {

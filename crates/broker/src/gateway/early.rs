@@ -7,7 +7,7 @@
 use metadata::MetadataImage;
 use protocol::api::ApiKey;
 
-use super::{Context, Gateway, HeldRequest, PutAside};
+use super::{Context, Gateway, HeldRequest, HeldRequests};
 use crate::apis::{is_forwarded, needs_metadata};
 use crate::effect::ListenerKind;
 use crate::world::World;
@@ -18,7 +18,7 @@ pub(super) struct EarlyRequests {
     is_over: bool,
     /// Whether an authorizer is configured. The ACLs that the node has stored may have been revoked since.
     needs_acls: bool,
-    held: PutAside<()>,
+    held: HeldRequests<()>,
 }
 
 impl EarlyRequests {
@@ -66,7 +66,7 @@ impl Gateway {
         match self.early.held.put(cx, (frame, body_at), ()) {
             true => Ok(true),
             // Clients that get no answer ask another broker.
-            false => Err("this node has not caught up with the cluster, and too many wait for it".to_owned()),
+            false => Err("this node is still catching up, and too many requests are waiting".to_owned()),
         }
     }
 

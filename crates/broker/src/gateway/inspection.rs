@@ -10,10 +10,10 @@ use super::Head;
 
 /// Summaries of the valid record batches in a frame.
 #[derive(Clone, Debug, Default)]
-pub struct Inspection(Vec<Found>);
+pub struct Inspection(Vec<InspectedBatch>);
 
 #[derive(Clone, Debug)]
-struct Found {
+struct InspectedBatch {
     /// The batch's offset in the frame.
     start: usize,
     len: usize,
@@ -33,7 +33,7 @@ impl Inspection {
     }
 }
 
-fn find(frame: &[u8], scratch: &mut Scratch) -> Result<Vec<Found>, DecodeError> {
+fn find(frame: &[u8], scratch: &mut Scratch) -> Result<Vec<InspectedBatch>, DecodeError> {
     let head = Head::parse(frame)?;
     if head.key != ApiKey::Produce || !head.key.versions().contains(&head.version) {
         return Ok(Vec::new());
@@ -45,7 +45,7 @@ fn find(frame: &[u8], scratch: &mut Scratch) -> Result<Vec<Found>, DecodeError> 
         let bytes = part.records.as_ref().map_or(&[][..], |records| records.bytes());
         if let Some(inspected) = inspect(bytes, scratch) {
             let (start, len) = place_in(frame, bytes);
-            found.push(Found { start, len, inspected });
+            found.push(InspectedBatch { start, len, inspected });
         }
     }
     Ok(found)

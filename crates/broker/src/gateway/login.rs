@@ -16,7 +16,7 @@ use security::sasl::{Mechanism, Refusal, Server, Step, Users};
 use security::scram;
 use security::vouched::Verdict;
 
-use super::connections::Farewell;
+use super::connections::DelayedClose;
 use super::{Context, Destination, Gateway, Head, LogInCounts, ReplyTo};
 use crate::effect::{ConnId, Effect, Frame, Owner, Work};
 use crate::world::World;
@@ -25,14 +25,14 @@ use crate::world::World;
 const NAME_CHARS_MAX: usize = 100;
 /// The metric label for clients that asked for a mechanism that the listener does not offer.
 const UNKNOWN: &str = "unsupported";
-const OVER: &str = "SaslAuthenticate request received after successful authentication";
+const ALREADY_AUTHENTICATED: &str = "SaslAuthenticate request received after successful authentication";
 
 /// The authentication state of a connection on a SASL listener.
 #[derive(Default)]
 pub(super) struct Session {
     stage: Stage,
     /// The mechanism that the client authenticated with. Re-authentication must use the same one.
-    known_by: Option<Mechanism>,
+    login_mechanism: Option<Mechanism>,
     /// When the session expires.
     until_ms: Option<i64>,
     /// The delegation token that the client used. The session ends when the token does.
@@ -44,7 +44,7 @@ enum Stage {
     /// The client has not selected a mechanism yet.
     #[default]
     New,
-    Proving {
+    Authenticating {
         mechanism: Mechanism,
         server: Server,
         /// Whether the messages arrive in frames without a header.
@@ -58,7 +58,7 @@ enum Stage {
     },
     LoggedIn,
     /// Authentication has failed. The error response and the close are delayed.
-    Refused,
+    Failed,
 }
 
 impl Session {
@@ -68,11 +68,14 @@ impl Session {
 
     /// Whether incoming frames are bare SASL messages rather than requests.
     fn takes_bare(&self) -> bool {
-        matches!(self.stage, Stage::Proving { is_bare: true, .. } | Stage::Vouched { reply: None, .. } | Stage::Refused)
+        matches!(
+            self.stage,
+            Stage::Authenticating { is_bare: true, .. } | Stage::Vouched { reply: None, .. } | Stage::Failed
+        )
     }
 
     /// Returns the reason why a request of this API is not allowed now, if any.
-    fn objection(&self, key: ApiKey, world: &World<'_>) -> Option<&'static str> {
+    fn rejection_reason(&self, key: ApiKey, world: &World<'_>) -> Option<&'static str> {
         let World { now, image, .. } = world;
         // DIFFERS: Kafka keeps the connections of a revoked delegation token open. Zwirn closes each one at its next
         // request.
@@ -80,7 +83,7 @@ impl Session {
         let is_over = self.until_ms.is_some_and(|until_ms| until_ms < now.mono_ms);
         match (&self.stage, key) {
             (Stage::New, ApiKey::ApiVersions | ApiKey::SaslHandshake) => None,
-            (Stage::Proving { .. }, ApiKey::SaslAuthenticate) => None,
+            (Stage::Authenticating { .. }, ApiKey::SaslAuthenticate) => None,
             (Stage::LoggedIn, ApiKey::SaslHandshake) => None,
             (Stage::LoggedIn, _) if !is_over && !self.token.as_ref().is_some_and(is_void) => None,
             (Stage::LoggedIn, _) => Some("its session has ended, and it has not logged in again"),
@@ -104,13 +107,13 @@ impl From<Progress> for SaslAuthenticateResponse<'static> {
 
 impl Gateway {
     /// Whether the client has authenticated or does not need to.
-    pub fn is_let_in(&self, conn: ConnId) -> bool {
+    pub fn is_authenticated(&self, conn: ConnId) -> bool {
         self.session(conn).is_none_or(Session::is_open)
     }
 
     /// Fails the authentication with ILLEGAL_SASL_STATE if this request interrupts it, and returns whether it did.
     pub fn ends_login(&mut self, conn: ConnId, head: &Head, body: &[u8], world: &World<'_>) -> bool {
-        let is_proving = |session: &Session| matches!(session.stage, Stage::Proving { is_bare: false, .. });
+        let is_proving = |session: &Session| matches!(session.stage, Stage::Authenticating { is_bare: false, .. });
         if head.key == ApiKey::SaslAuthenticate || !self.session(conn).is_some_and(is_proving) {
             return false;
         }
@@ -120,15 +123,15 @@ impl Gateway {
         let Some(slot) = self.connections.take_slot(conn, key, None, world.now) else { return false };
         let answer = Some((slot, Frame { bytes, ..Frame::default() }));
         let reason = format!("{} came before the log-in had ended", key.name());
-        self.part(conn, Farewell { reason, answer }, world);
+        self.fail_login(conn, DelayedClose { reason, answer }, world);
         true
     }
 
     /// Returns the reason to close the connection instead of handling a request of this API, if any.
-    pub(super) fn objection(&mut self, conn: ConnId, key: ApiKey, world: &World<'_>) -> Option<&'static str> {
+    pub(super) fn rejection_reason(&mut self, conn: ConnId, key: ApiKey, world: &World<'_>) -> Option<&'static str> {
         let session = self.session(conn)?;
-        let why = session.objection(key, world)?;
-        if let Some(mechanism) = session.known_by.filter(|_| session.is_open()) {
+        let why = session.rejection_reason(key, world)?;
+        if let Some(mechanism) = session.login_mechanism.filter(|_| session.is_open()) {
             self.counts_of(conn, mechanism.name()).expired += 1;
         }
         Some(why)
@@ -141,7 +144,7 @@ impl Gateway {
     /// Returns the SCRAM mechanism if the client's next message starts a SCRAM exchange.
     pub(super) fn begins_scram(&self, conn: ConnId) -> Option<scram::Mechanism> {
         match &self.session(conn)?.stage {
-            Stage::Proving { server: Server::New(Mechanism::Scram(mechanism)), .. } => Some(*mechanism),
+            Stage::Authenticating { server: Server::New(Mechanism::Scram(mechanism)), .. } => Some(*mechanism),
             _ => None,
         }
     }
@@ -163,11 +166,11 @@ impl Gateway {
         if !self.session(conn).is_some_and(Session::takes_bare) {
             return false;
         }
-        match self.ask_others(conn, frame, None) {
+        match self.ask_provider(conn, frame, None) {
             Some(effect) => effects.push(effect),
             None => match self.prove(conn, frame, world) {
                 Ok(Progress { answer, .. }) => effects.push(bare(conn, &answer)),
-                Err(refusal) => self.part_bare(conn, refusal.user.as_deref(), refusal.why, world),
+                Err(refusal) => self.fail_bare_login(conn, refusal.user.as_deref(), refusal.why, world),
             },
         }
         // The frame may contain a password, and later readers must not parse it as a request.
@@ -187,11 +190,11 @@ impl Gateway {
             let error_code = ErrorCode::IllegalSaslState.into();
             return Some(SaslHandshakeResponse { error_code, ..Default::default() });
         };
-        let known_by = session.known_by;
+        let login_mechanism = session.login_mechanism;
         let listener = self.sasl_listener(conn, world);
         let enabled = listener.as_ref().map(|listener| listener.mechanisms.as_slice()).unwrap_or_default();
         let offered = enabled.iter().map(|(mechanism, _)| *mechanism);
-        let offered: Vec<Mechanism> = offered.filter(|m| known_by.is_none_or(|known| known == *m)).collect();
+        let offered: Vec<Mechanism> = offered.filter(|m| login_mechanism.is_none_or(|known| known == *m)).collect();
         let mut response = SaslHandshakeResponse {
             mechanisms: offered.iter().map(|mechanism| mechanism.name().into()).collect(),
             ..Default::default()
@@ -204,12 +207,12 @@ impl Gateway {
         };
         let session = self.connections.get_mut(conn)?.session.as_mut()?;
         let is_bare = cx.reply.version < SaslHandshakeRequest::SASL_AUTHENTICATE_SINCE;
-        session.stage = Stage::Proving { mechanism, server: Server::New(mechanism), is_bare };
+        session.stage = Stage::Authenticating { mechanism, server: Server::New(mechanism), is_bare };
         Some(response)
     }
 
     /// Returns `None` if the response is delayed.
-    pub fn go_on_with_login(
+    pub fn continue_login(
         &mut self,
         cx: &Context,
         message: &[u8],
@@ -217,10 +220,10 @@ impl Gateway {
         effects: &mut Vec<Effect>,
     ) -> Option<SaslAuthenticateResponse<'static>> {
         let Some(conn) = cx.reply.to.conn().filter(|conn| self.session(*conn).is_some()) else {
-            let (error_code, error_message) = (ErrorCode::IllegalSaslState.into(), Some(OVER.into()));
+            let (error_code, error_message) = (ErrorCode::IllegalSaslState.into(), Some(ALREADY_AUTHENTICATED.into()));
             return Some(SaslAuthenticateResponse { error_code, error_message, ..Default::default() });
         };
-        if let Some(effect) = self.ask_others(conn, message, Some(cx.reply)) {
+        if let Some(effect) = self.ask_provider(conn, message, Some(cx.reply)) {
             effects.push(effect);
             return None;
         }
@@ -257,10 +260,10 @@ impl Gateway {
 
     /// Returns the effect that asks an external provider, if the mechanism needs one. [`Gateway::vouched`] continues
     /// with the result.
-    fn ask_others(&mut self, conn: ConnId, message: &[u8], reply: Option<ReplyTo>) -> Option<Effect> {
+    fn ask_provider(&mut self, conn: ConnId, message: &[u8], reply: Option<ReplyTo>) -> Option<Effect> {
         let connection = self.connections.get_mut(conn)?;
         let (listener, session) = (connection.listener, connection.session.as_mut()?);
-        let Stage::Proving { mechanism, .. } = session.stage else { return None };
+        let Stage::Authenticating { mechanism, .. } = session.stage else { return None };
         if !mechanism.is_vouched() {
             return None;
         }
@@ -279,11 +282,11 @@ impl Gateway {
     ) -> Option<(ReplyTo, SaslAuthenticateResponse<'static>)> {
         let session = self.connections.get_mut(conn)?.session.as_mut()?;
         let Stage::Vouched { mechanism, reply } = session.stage else { return None };
-        session.stage = Stage::Proving { mechanism, server: Server::New(mechanism), is_bare: reply.is_none() };
+        session.stage = Stage::Authenticating { mechanism, server: Server::New(mechanism), is_bare: reply.is_none() };
         let progress = match verdict {
             Verdict::Ask(answer) => Ok(Progress { answer, session_ms: 0 }),
             Verdict::Welcome { user, answer, ends_ms } => {
-                match self.let_in(conn, mechanism, (user, None), ends_ms, world) {
+                match self.complete_login(conn, mechanism, (user, None), ends_ms, world) {
                     Ok(session_ms) => Ok(Progress { answer, session_ms }),
                     Err(Refusal { user, why, told }) => Err((user, why.to_owned(), told.map(str::to_owned))),
                 }
@@ -291,7 +294,7 @@ impl Gateway {
             Verdict::Refused { user, why, told } => Err((user, why, told)),
             Verdict::Later { why } => {
                 let reason = format!("{}; it may try again", failure(mechanism.name(), None, &why));
-                self.leave(conn, Farewell { reason, answer: None }, world.now.mono_ms);
+                self.close_at(conn, DelayedClose { reason, answer: None }, world.now.mono_ms);
                 return None;
             }
         };
@@ -301,32 +304,32 @@ impl Gateway {
             (Err((user, why, told)), Some(reply)) => {
                 self.refuse_login(reply, user.as_deref(), (&why, told.as_deref()), world);
             }
-            (Err((user, why, _)), None) => self.part_bare(conn, user.as_deref(), &why, world),
+            (Err((user, why, _)), None) => self.fail_bare_login(conn, user.as_deref(), &why, world),
         }
         None
     }
 
-    fn part_bare(&mut self, conn: ConnId, user: Option<&str>, why: &str, world: &World<'_>) {
+    fn fail_bare_login(&mut self, conn: ConnId, user: Option<&str>, why: &str, world: &World<'_>) {
         if let Some(mechanism) = self.mechanism(conn) {
-            self.part(conn, Farewell { reason: failure(mechanism, user, why), answer: None }, world);
+            self.fail_login(conn, DelayedClose { reason: failure(mechanism, user, why), answer: None }, world);
         }
     }
 
     /// The mechanism of the authentication in progress.
     fn mechanism(&self, conn: ConnId) -> Option<&'static str> {
         match &self.session(conn)?.stage {
-            Stage::Proving { mechanism, .. } | Stage::Vouched { mechanism, .. } => Some(mechanism.name()),
+            Stage::Authenticating { mechanism, .. } | Stage::Vouched { mechanism, .. } => Some(mechanism.name()),
             _ => None,
         }
     }
 
     /// Processes one SASL message from the client.
     fn prove(&mut self, conn: ConnId, message: &[u8], world: &World<'_>) -> Result<Progress, Refusal> {
-        let out_of_place = || Refusal { user: None, why: "it goes on after the end", told: None };
-        let listener = self.sasl_listener(conn, world).ok_or_else(out_of_place)?;
-        let connection = self.connections.get_mut(conn).ok_or_else(out_of_place)?;
-        let session = connection.session.as_mut().ok_or_else(out_of_place)?;
-        let Stage::Proving { mechanism, server, .. } = &mut session.stage else { return Err(out_of_place()) };
+        let no_exchange = || Refusal { user: None, why: "no SASL exchange is in progress", told: None };
+        let listener = self.sasl_listener(conn, world).ok_or_else(no_exchange)?;
+        let connection = self.connections.get_mut(conn).ok_or_else(no_exchange)?;
+        let session = connection.session.as_mut().ok_or_else(no_exchange)?;
+        let Stage::Authenticating { mechanism, server, .. } = &mut session.stage else { return Err(no_exchange()) };
         let mechanism = *mechanism;
         let scram = |mechanism, user: &str| {
             let why = || match world.image.token_owner(user, world.now.wall_ms) {
@@ -348,13 +351,13 @@ impl Gateway {
             },
             None => None,
         };
-        let session_ms = self.let_in(conn, mechanism, (user, token), ends_ms, world)?;
+        let session_ms = self.complete_login(conn, mechanism, (user, token), ends_ms, world)?;
         Ok(Progress { answer, session_ms })
     }
 
     /// Completes the authentication as `user`, who is the token's owner for a delegation token. The credential expires
     /// at the wall-clock time `ends_ms`. Returns the session lifetime, or 0 if it is unlimited.
-    fn let_in(
+    fn complete_login(
         &mut self,
         conn: ConnId,
         mechanism: Mechanism,
@@ -362,12 +365,12 @@ impl Gateway {
         ends_ms: Option<i64>,
         world: &World<'_>,
     ) -> Result<i64, Refusal> {
-        let out_of_place = || Refusal { user: None, why: "it goes on after the end", told: None };
-        let listener = self.sasl_listener(conn, world).ok_or_else(out_of_place)?;
-        let connection = self.connections.get_mut(conn).ok_or_else(out_of_place)?;
-        let session = connection.session.as_mut().ok_or_else(out_of_place)?;
+        let no_exchange = || Refusal { user: None, why: "no SASL exchange is in progress", told: None };
+        let listener = self.sasl_listener(conn, world).ok_or_else(no_exchange)?;
+        let connection = self.connections.get_mut(conn).ok_or_else(no_exchange)?;
+        let session = connection.session.as_mut().ok_or_else(no_exchange)?;
         let principal = Principal { by_token: token.is_some(), ..Principal::user(&user) };
-        let is_renewal = session.known_by.is_some();
+        let is_renewal = session.login_mechanism.is_some();
         if is_renewal && connection.principal.name != principal.name {
             let told = Some("Cannot change principals during re-authentication");
             return Err(Refusal { user: Some(user), why: "it was another user before", told });
@@ -380,7 +383,7 @@ impl Gateway {
             None => session_ms,
         };
         session.token = token;
-        session.known_by = Some(mechanism);
+        session.login_mechanism = Some(mechanism);
         session.until_ms = (session_ms > 0).then(|| world.now.mono_ms.saturating_add(session_ms));
         session.stage = Stage::LoggedIn;
         connection.principal = Arc::new(principal);
@@ -397,24 +400,24 @@ impl Gateway {
     fn refuse(&mut self, reply: ReplyTo, response: &impl Message, reason: String, world: &World<'_>) {
         let Destination::Client { conn, slot } = reply.to else { return };
         let answer = reply.encode(response).ok().map(|bytes| (slot, Frame { bytes, ..Frame::default() }));
-        self.part(conn, Farewell { reason, answer }, world);
+        self.fail_login(conn, DelayedClose { reason, answer }, world);
     }
 
     /// Counts a failed authentication. The response and the close are delayed to slow down password guessing.
-    fn part(&mut self, conn: ConnId, farewell: Farewell, world: &World<'_>) {
+    fn fail_login(&mut self, conn: ConnId, delayed_close: DelayedClose, world: &World<'_>) {
         let delay_ms = world.config.connection_failed_authentication_delay_ms;
-        let is_renewal = self.session(conn).is_some_and(|session| session.known_by.is_some());
+        let is_renewal = self.session(conn).is_some_and(|session| session.login_mechanism.is_some());
         let counts = self.counts_of(conn, self.mechanism(conn).unwrap_or(UNKNOWN));
         *if is_renewal { &mut counts.renewals_failed } else { &mut counts.failed } += 1;
-        self.leave(conn, farewell, world.now.mono_ms.saturating_add(delay_ms));
+        self.close_at(conn, delayed_close, world.now.mono_ms.saturating_add(delay_ms));
     }
 
-    fn leave(&mut self, conn: ConnId, farewell: Farewell, at_ms: i64) {
+    fn close_at(&mut self, conn: ConnId, delayed_close: DelayedClose, at_ms: i64) {
         let Some(connection) = self.connections.get_mut(conn) else { return };
         if let Some(session) = &mut connection.session {
-            session.stage = Stage::Refused;
+            session.stage = Stage::Failed;
         }
-        self.connections.mute_and_close(conn, farewell, at_ms);
+        self.connections.mute_and_close(conn, delayed_close, at_ms);
     }
 }
 

@@ -7,11 +7,11 @@
 mod client;
 mod connections;
 mod early;
+mod held_requests;
 mod inspection;
 mod log_ins;
 mod login;
 mod otlp;
-mod put_aside;
 mod quotas;
 mod reply;
 mod request;
@@ -40,10 +40,10 @@ use token_logins::TokenLogins;
 
 pub(crate) use client::Client;
 pub use connections::IN_FLIGHT_MAX;
+pub(crate) use held_requests::{HeldRequest, HeldRequests};
 pub use inspection::Inspection;
 pub(crate) use inspection::place_in;
 pub use log_ins::{LogInCounts, LogIns};
-pub(crate) use put_aside::{HeldRequest, PutAside};
 pub(crate) use quotas::{Kind, QuotaClient};
 pub(crate) use reply::{Destination, LocalId, Reply, ReplyTo, applied_offset_of};
 pub(crate) use request::{Context, Head};
@@ -84,7 +84,7 @@ impl Gateway {
 
     /// Takes the events about throttled clients, for the recorder.
     pub fn take_delays(&mut self) -> Vec<EventKind> {
-        self.delays.take_news()
+        self.delays.take_events()
     }
 
     pub fn set_nonces(&mut self, nonces: Nonces) {
@@ -106,10 +106,9 @@ impl Gateway {
         };
         let listener = self.connections.listener(Some(connection.listener)).unwrap_or_default();
         let Some(tls) = config.tls.get(listener) else { return Ok(()) };
-        let name = tls
-            .principals
-            .apply(subject)
-            .ok_or_else(|| format!("ssl.principal.mapping.rules have none for {subject}; DEFAULT takes every name"))?;
+        let name = tls.principals.apply(subject).ok_or_else(|| {
+            format!("no rule in ssl.principal.mapping.rules matches {subject}; DEFAULT matches every name")
+        })?;
         if let Some(connection) = self.connections.get_mut(conn) {
             connection.principal = Arc::new(Principal::user(&name));
         }
@@ -175,8 +174,8 @@ impl Gateway {
     }
 
     /// Whether an open connection is associated with this broker.
-    pub fn speaks_for(&self, broker: i32) -> bool {
-        self.connections.speaks_for(broker)
+    pub fn has_broker_connection(&self, broker: i32) -> bool {
+        self.connections.has_broker_connection(broker)
     }
 
     /// Marks the connection as a follower's replication connection.

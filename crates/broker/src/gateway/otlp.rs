@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_cut_off_or_bent_does_not_stop_the_node() {
+    fn truncated_or_corrupt_input_does_not_panic() {
         let good = sample();
         for end in 0..good.len() {
             let _ = points(&good[..end]);

@@ -118,7 +118,7 @@ impl Gateway {
 
     /// Builds the context of an admitted request. The error is the reason to close the connection.
     pub fn take(&mut self, conn: ConnId, head: Head, frame: &[u8], world: &World<'_>) -> Result<Context, String> {
-        if let Some(why) = self.objection(conn, head.key, world) {
+        if let Some(why) = self.rejection_reason(conn, head.key, world) {
             return Err(format!("{}: {why}", head.key.name()));
         }
         let Some(connection) = self.connections.get(conn) else { return Err("it is closed".to_owned()) };

@@ -13,28 +13,28 @@ use super::{Context, Gateway};
 use crate::effect::{ConnId, Effect};
 
 /// Most clients send the offsets last and end the transaction within milliseconds.
-const PATIENCE_MS: i64 = 500;
+const STUCK_AFTER_MS: i64 = 500;
 /// How long librdkafka caches an unused coordinator (`metadata.max.age.ms`).
-const REMEMBERED_MS: i64 = 15 * 60_000;
+const COORDINATOR_CACHE_MS: i64 = 15 * 60_000;
 
 #[derive(Default)]
 pub(super) struct StuckProducers {
     /// When a broker last left the cluster, as far as this node knows.
-    whole_from_ms: Option<i64>,
+    broker_left_ms: Option<i64>,
     /// The connections to check, ordered by deadline.
-    asked: VecDeque<(i64, ConnId)>,
+    checks: VecDeque<(i64, ConnId)>,
 }
 
 impl StuckProducers {
     pub fn next_deadline(&self) -> i64 {
-        self.asked.front().map_or(i64::MAX, |(at_ms, _)| *at_ms)
+        self.checks.front().map_or(i64::MAX, |(at_ms, _)| *at_ms)
     }
 }
 
 impl Gateway {
     /// Notes that a broker was fenced or removed. A node that has just started assumes so too.
     pub fn broker_left(&mut self, now: Now) {
-        self.stuck.whole_from_ms = Some(now.mono_ms);
+        self.stuck.broker_left_ms = Some(now.mono_ms);
     }
 
     pub fn is_librdkafka(&self, conn: ConnId) -> bool {
@@ -44,12 +44,12 @@ impl Gateway {
     /// Notes that a client has added a group's offsets to its transaction and will send them to the group coordinator
     /// next.
     pub fn offsets_added(&mut self, cx: &Context, now: Now) {
-        let is_over = self.stuck.whole_from_ms.is_none_or(|from_ms| from_ms + REMEMBERED_MS < now.mono_ms);
+        let is_over = self.stuck.broker_left_ms.is_none_or(|from_ms| from_ms + COORDINATOR_CACHE_MS < now.mono_ms);
         let Some(conn) = cx.reply.to.conn().filter(|_| !is_over) else { return };
         if let Some(connection) = self.connections.get_mut(conn).filter(|connection| connection.is_librdkafka) {
-            let at_ms = now.mono_ms + PATIENCE_MS;
+            let at_ms = now.mono_ms + STUCK_AFTER_MS;
             connection.is_stuck_at_ms = Some(at_ms);
-            self.stuck.asked.push_back((at_ms, conn));
+            self.stuck.checks.push_back((at_ms, conn));
         }
     }
 
@@ -61,17 +61,17 @@ impl Gateway {
     }
 
     pub fn free_stuck_producers(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        while let Some((at_ms, conn)) = self.stuck.asked.pop_front_if(|(at_ms, _)| *at_ms <= now.mono_ms) {
+        while let Some((at_ms, conn)) = self.stuck.checks.pop_front_if(|(at_ms, _)| *at_ms <= now.mono_ms) {
             let Some(connection) = self.connections.get_mut(conn).filter(|c| c.is_stuck_at_ms == Some(at_ms)) else {
                 continue;
             };
             if connection.is_waiting() {
                 // The client is still waiting for a response from this node.
-                let at_ms = now.mono_ms + PATIENCE_MS;
+                let at_ms = now.mono_ms + STUCK_AFTER_MS;
                 connection.is_stuck_at_ms = Some(at_ms);
-                self.stuck.asked.push_back((at_ms, conn));
+                self.stuck.checks.push_back((at_ms, conn));
             } else {
-                let reason = "its producer may wait for a broker that has left, until a connection ends".to_owned();
+                let reason = "the close unblocks a producer that may be waiting for a departed broker".to_owned();
                 self.close(conn, reason, effects);
             }
         }

@@ -25,7 +25,7 @@ const CLIENTS_MAX: usize = 10_000;
 const SERIES_MAX: usize = 20_000;
 const INTERVAL_DEFAULT_MS: i64 = 300_000;
 /// The minimum time before a silent client is dropped, whatever its push interval.
-const FORGOTTEN_AFTER_MS: i64 = 60_000;
+const EXPIRY_MIN_MS: i64 = 60_000;
 const ALL: &str = "*";
 
 /// The client attributes that subscriptions match on.
@@ -89,14 +89,14 @@ impl Subscription {
 
 /// The metrics and the push interval that are requested from one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct ClientSubscription {
     pub id: i32,
     pub metrics: Vec<String>,
     pub interval_ms: i64,
 }
 
 struct Client {
-    wanted: Wanted,
+    wanted: ClientSubscription,
     /// The version of the subscriptions that `wanted` was computed from.
     version: u64,
     asked_ms: Option<i64>,
@@ -141,7 +141,7 @@ impl Telemetry {
         self.version += 1;
     }
 
-    fn wanted_of(&self, info: &ClientInfo) -> Wanted {
+    fn wanted_of(&self, info: &ClientInfo) -> ClientSubscription {
         let mut metrics: Vec<String> = Vec::new();
         let mut interval_ms = INTERVAL_DEFAULT_MS;
         for subscription in self.subscriptions.values().filter(|s| s.matches(info)) {
@@ -159,7 +159,7 @@ impl Telemetry {
             all ^ word
         });
         let id = protocol::records::crc32c(text.as_bytes()) ^ of_client;
-        Wanted { id: id as i32, metrics, interval_ms }
+        ClientSubscription { id: id as i32, metrics, interval_ms }
     }
 
     /// Returns the client's state, after creating it or refreshing its subscription if needed.
@@ -188,7 +188,7 @@ impl Telemetry {
     }
 
     fn forget_silent(&mut self, now: Now) {
-        let is_silent = |c: &Client| now.mono_ms - c.seen_ms > (c.wanted.interval_ms * 3).max(FORGOTTEN_AFTER_MS);
+        let is_silent = |c: &Client| now.mono_ms - c.seen_ms > (c.wanted.interval_ms * 3).max(EXPIRY_MIN_MS);
         let silent: Vec<Uuid> = self.clients.iter().filter(|(_, c)| is_silent(c)).map(|(id, _)| *id).collect();
         for id in silent {
             self.clients.remove(&id);
@@ -197,7 +197,7 @@ impl Telemetry {
     }
 
     /// Handles GetTelemetrySubscriptions.
-    fn ask(&mut self, info: &ClientInfo, now: Now) -> Result<Wanted, ErrorCode> {
+    fn ask(&mut self, info: &ClientInfo, now: Now) -> Result<ClientSubscription, ErrorCode> {
         let client = self.client(info, now)?;
         let may_ask =
             matches!(client.last_error, ErrorCode::UnknownSubscriptionId | ErrorCode::UnsupportedCompressionType);
@@ -314,13 +314,13 @@ impl Gateway {
     }
 
     /// Handles GetTelemetrySubscriptions.
-    pub fn telemetry_wanted(
+    pub fn telemetry_subscription(
         &mut self,
         cx: &Context,
         frame: &[u8],
         instance: Uuid,
         now: Now,
-    ) -> Result<Wanted, ErrorCode> {
+    ) -> Result<ClientSubscription, ErrorCode> {
         let info = self.client_info(cx, frame, instance);
         self.telemetry.ask(&info, now)
     }
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn what_matches_is_wanted_at_the_shortest_interval() {
+    fn matching_subscriptions_merge_at_the_shortest_interval() {
         let mut telemetry = telemetry(&[
             ("a", &[("metrics", "org.a."), ("interval.ms", "10000"), ("match", "client_id=app-.*")]),
             ("b", &[("metrics", "org.b.,org.a."), ("interval.ms", "20000")]),

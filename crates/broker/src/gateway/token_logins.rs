@@ -22,11 +22,11 @@ pub(super) struct TokenLogins {
 impl TokenLogins {
     pub fn user(&self, mechanism: Mechanism, token: &str, world: &World<'_>) -> Result<TokenUser, &'static str> {
         if world.config.token_secret.is_none() {
-            return Err("it wants to log in with a delegation token, and delegation.token.secret.key is not set here");
+            return Err("the client uses a delegation token, but delegation.token.secret.key is not set");
         }
         let (owner, _) = world.image.token_owner(token, world.now.wall_ms)?;
         let credential = self.known.get(&(token.to_owned(), mechanism)).cloned();
-        let credential = credential.ok_or("clients of this age cannot log in with a delegation token")?;
+        let credential = credential.ok_or("delegation tokens need a client that sends SaslAuthenticate")?;
         Ok(TokenUser { owner: owner.to_owned(), credential })
     }
 }

@@ -36,7 +36,7 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas, hold
     let mut results: Vec<AlterReplicaLogDirTopicResult> = Vec::new();
     for (topic, partition, path, code) in outcomes {
         if code != ErrorCode::None {
-            tracing::info!(topic, partition, path, error = code.name(), "the replica does not move");
+            tracing::info!(topic, partition, path, error = code.name(), "the replica cannot be moved");
         }
         let result = AlterReplicaLogDirPartitionResult {
             partition_index: partition,

@@ -26,16 +26,14 @@ pub(crate) fn handle(
         let (code, message) = match request.endpoint_type {
             // Version 0 has no endpoint type.
             _ if call.version() < DescribeClusterRequest::ENDPOINT_TYPE_SINCE => {
-                (ErrorCode::InvalidRequest, "a controller is asked for controllers, in version 1 or newer")
+                (ErrorCode::InvalidRequest, "a controller needs version 1 or newer and endpoint type CONTROLLER")
             }
-            endpoint_type::BROKER => (
-                ErrorCode::MismatchedEndpointType,
-                "endpoints of type BROKER are asked for, and this one is of type CONTROLLER",
-            ),
-            endpoint_type::CONTROLLER => (
-                ErrorCode::MismatchedEndpointType,
-                "endpoints of type CONTROLLER are asked for, and this one is of type BROKER",
-            ),
+            endpoint_type::BROKER => {
+                (ErrorCode::MismatchedEndpointType, "the request is for endpoint type BROKER, but this is a CONTROLLER")
+            }
+            endpoint_type::CONTROLLER => {
+                (ErrorCode::MismatchedEndpointType, "the request is for endpoint type CONTROLLER, but this is a BROKER")
+            }
             _ => (ErrorCode::UnsupportedEndpointType, "endpoint types are 1 (brokers) and 2 (controllers)"),
         };
         let response = DescribeClusterResponse {

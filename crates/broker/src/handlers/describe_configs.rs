@@ -112,7 +112,7 @@ fn configs_of(
     let dynamic = DynamicConfigs { broker: own(BROKER, &own_id), cluster };
     match resource.resource_type {
         TOPIC if !is_valid_topic_name(name) => {
-            Err((ErrorCode::InvalidTopicException, format!("{name:?} is no legal topic name")))
+            Err((ErrorCode::InvalidTopicException, format!("{name:?} is not a legal topic name")))
         }
         TOPIC if call.world.image.topic(name).is_none() => Err((ErrorCode::UnknownTopicOrPartition, String::new())),
         TOPIC => Ok(describe_topic_configs(call.world.image.topic_configs(name), dynamic, call.world.config)),
@@ -129,7 +129,7 @@ fn configs_of(
             Err((ErrorCode::InvalidRequest, why))
         }
         CLIENT_METRICS | GROUP if name.is_empty() => {
-            Err((ErrorCode::InvalidRequest, "groups and subscriptions to metrics have names".to_owned()))
+            Err((ErrorCode::InvalidRequest, "a group or client metrics resource needs a name".to_owned()))
         }
         CLIENT_METRICS => Ok(describe_client_metrics_configs(own(CLIENT_METRICS, name))),
         GROUP => Ok(describe_group_configs(own(GROUP, name), dynamic, call.world.config)),

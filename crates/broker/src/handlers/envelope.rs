@@ -12,7 +12,7 @@ use crate::gateway::{Client, Context, Destination, Gateway, Head, HeldRequest, R
 /// Returns the request inside the envelope, or the envelope's refusal.
 pub(crate) fn open(call: &Call<'_>, body: &[u8], gateway: &Gateway) -> Result<Result<HeldRequest, Reply>, DecodeError> {
     let Destination::Client { conn, slot } = call.cx.reply.to else {
-        return Err(DecodeError::Invalid("an envelope inside an envelope"));
+        return Err(DecodeError::Invalid("an envelope contains another envelope"));
     };
     let envelope: EnvelopeRequest<'_> = call.decode(body)?;
     let Some(client) = Client::read(&envelope) else {

@@ -75,7 +75,7 @@ pub(crate) fn handle(
         max_bytes: max_bytes.unsigned_abs(),
         listener: call.cx.listener,
         deadline_ms: call.world.now.mono_ms + i64::from(request.max_wait_ms.max(0)),
-        asker: call.cx.asker().filter(|_| !is_follower),
+        requester: call.cx.requester().filter(|_| !is_follower),
         client: call.cx.client.clone(),
     };
     let ready = replicas.begin_fetch(wait, &call.world);

@@ -342,7 +342,7 @@ pub(crate) fn consumer_group_heartbeat(
     match coordinators.group_call(&request.group_id, call.cx.reply, body, &world) {
         Ok((shard, token)) => {
             // A regular expression matches only the topics that the client may describe.
-            let facts = ClientClusterView::new(world, call.cx.asker());
+            let facts = ClientClusterView::new(world, call.cx.requester());
             shard.consumer_heartbeat(&request, call.version(), client, &facts, token, call.world.now);
         }
         Err(code) => return Ok(call.refuse(&request, code)),

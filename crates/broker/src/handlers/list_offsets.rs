@@ -46,7 +46,7 @@ pub(crate) fn handle(
         for p in topic.partitions.iter().filter(|p| repeated.binary_search(&p.partition_index).is_err()) {
             let (id, epoch) = (p.partition_index, p.current_leader_epoch);
             let outcome = match call.version() {
-                version if version < knows_timestamp_from(p.timestamp) => Err(ErrorCode::UnsupportedVersion),
+                version if version < first_version_of_timestamp(p.timestamp) => Err(ErrorCode::UnsupportedVersion),
                 _ => offset_for(
                     call,
                     &topic.name,
@@ -136,7 +136,7 @@ fn offset_for(
 }
 
 /// Returns the first version that defines this negative timestamp.
-fn knows_timestamp_from(timestamp: i64) -> i16 {
+fn first_version_of_timestamp(timestamp: i64) -> i16 {
     match timestamp {
         list_offsets_timestamp::MAX_TIMESTAMP => ListOffsetsRequest::MAX_TIMESTAMP_SINCE,
         list_offsets_timestamp::EARLIEST_LOCAL => ListOffsetsRequest::EARLIEST_LOCAL_SINCE,

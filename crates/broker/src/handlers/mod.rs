@@ -83,7 +83,7 @@ impl<'a> Call<'a> {
     }
 
     fn rights(&self) -> Rights<'a> {
-        Rights::new(self.acls, self.world.config, self.cx.asker())
+        Rights::new(self.acls, self.world.config, self.cx.requester())
     }
 
     fn authorize(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {

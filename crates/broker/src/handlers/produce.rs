@@ -31,7 +31,7 @@ use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name, leader_hint};
 use crate::world::World;
 
 /// The position of one partition's records in the frame.
-struct Piece {
+struct PartitionRecords {
     topic: usize,
     partition: i32,
     start: usize,
@@ -40,7 +40,7 @@ struct Piece {
 }
 
 /// The verification that a transactional request needs before it is appended.
-struct Unverified {
+struct PendingVerification {
     conn: ConnId,
     question: VerificationRequest,
     verified: VerificationResults,
@@ -54,7 +54,7 @@ struct Target {
     error: Option<ErrorCode>,
 }
 
-impl Piece {
+impl PartitionRecords {
     /// Returns `None` if neither newer metadata nor another leader would change the answer.
     fn partition_ref(&self, targets: &[Target]) -> Option<PartitionRef> {
         let target = targets.get(self.topic)?;
@@ -68,12 +68,12 @@ impl Piece {
     }
 }
 
-struct Refused {
+struct AppendRejection {
     code: ErrorCode,
     error: Option<ValidationError>,
 }
 
-impl Refused {
+impl AppendRejection {
     /// Kafka returns the log start offset if the log itself rejected the batch, except with these errors
     /// (`ReplicaManager.appendToLocalLog`).
     fn reached_log(&self) -> bool {
@@ -95,17 +95,22 @@ impl Refused {
     }
 }
 
-impl Refused {
+impl AppendRejection {
     fn before_log(code: ErrorCode) -> Self {
         let error = ValidationError { code, message: None, faults: Vec::new(), is_request_level: true };
-        Refused { code, error: Some(error) }
+        AppendRejection { code, error: Some(error) }
     }
 }
 
 /// Returns the error that fails all partitions, if any. As in Kafka, transactional batches without a transactional id
 /// are unauthorized.
-fn refuse_all(request: &ProduceRequest<'_>, pieces: &[Piece], frame: &[u8], rights: &Rights<'_>) -> Option<ErrorCode> {
-    let is_transactional = |piece: &Piece| {
+fn refuse_all(
+    request: &ProduceRequest<'_>,
+    pieces: &[PartitionRecords],
+    frame: &[u8],
+    rights: &Rights<'_>,
+) -> Option<ErrorCode> {
+    let is_transactional = |piece: &PartitionRecords| {
         let bytes = frame.get(piece.start..piece.start + piece.len).unwrap_or_default();
         BatchHeader::parse(bytes).is_ok_and(|header| header.has_producer_id() && header.is_transactional())
     };
@@ -116,9 +121,9 @@ fn refuse_all(request: &ProduceRequest<'_>, pieces: &[Piece], frame: &[u8], righ
     (!matches!(request.acks, -1..=1)).then_some(ErrorCode::InvalidRequiredAcks)
 }
 
-impl From<ErrorCode> for Refused {
+impl From<ErrorCode> for AppendRejection {
     fn from(code: ErrorCode) -> Self {
-        Refused { code, error: None }
+        AppendRejection { code, error: None }
     }
 }
 
@@ -197,7 +202,7 @@ pub(crate) fn handle(
 
 fn partition_response(
     key: PartitionKey,
-    result: Result<(AppendInfo, i64), Refused>,
+    result: Result<(AppendInfo, i64), AppendRejection>,
     replicas: &Replicas,
 ) -> PartitionProduceResponse<'static> {
     match result {
@@ -215,7 +220,7 @@ fn partition_response(
     }
 }
 
-fn accepts_all(targets: &[Target], pieces: &[Piece], replicas: &Replicas) -> bool {
+fn accepts_all(targets: &[Target], pieces: &[PartitionRecords], replicas: &Replicas) -> bool {
     pieces.iter().all(|p| targets.get(p.topic).is_some_and(|t| replicas.accepts_appends((t.id, p.partition))))
 }
 
@@ -231,10 +236,10 @@ fn begin_verifications(
     call: &Call<'_>,
     transactional_id: &str,
     targets: &[Target],
-    pieces: &[Piece],
+    pieces: &[PartitionRecords],
     frame: &[u8],
     replicas: &mut Replicas,
-) -> Result<VerificationResults, Box<Unverified>> {
+) -> Result<VerificationResults, Box<PendingVerification>> {
     let version = call.version();
     let support = TransactionSupport {
         adds: version >= ProduceRequest::TRANSACTION_V2_SINCE,
@@ -281,17 +286,17 @@ fn begin_verifications(
         blocked: BlockedRequest::Produce(conn),
         give_up_ms: call.world.now.mono_ms + call.world.config.add_partitions_to_txn_retry_backoff_max_ms,
     };
-    Err(Box::new(Unverified { conn, question, verified, keys }))
+    Err(Box::new(PendingVerification { conn, question, verified, keys }))
 }
 
 fn hold_produce(
     call: &Call<'_>,
     request: HeldFrame,
-    asked: Unverified,
+    asked: PendingVerification,
     coordinators: &mut Coordinators,
     gateway: &mut Gateway,
 ) {
-    let Unverified { conn, question, verified, keys } = asked;
+    let PendingVerification { conn, question, verified, keys } = asked;
     gateway.hold_back(conn, true);
     let held = HeldProduce { conn, request, verified, keys };
     coordinators.verify_produce(held, question, &call.world);
@@ -303,11 +308,11 @@ fn split(
     request: &ProduceRequest<'_>,
     frame: &[u8],
     replicas: &Replicas,
-) -> (Vec<Target>, Vec<Piece>) {
+) -> (Vec<Target>, Vec<PartitionRecords>) {
     let by_id = call.version() >= TopicProduceData::TOPIC_ID_SINCE;
     let rights = call.rights();
     let mut targets: Vec<Target> = Vec::with_capacity(request.topic_data.len());
-    let mut pieces: Vec<Piece> = Vec::new();
+    let mut pieces: Vec<PartitionRecords> = Vec::new();
     // Repeated topics are merged. If a partition is named twice, the last batch wins.
     let mut topics_at: BTreeMap<(&str, Uuid), usize> = BTreeMap::new();
     let mut pieces_at: BTreeMap<(usize, i32), usize> = BTreeMap::new();
@@ -321,7 +326,7 @@ fn split(
             let bytes = part.records.as_ref().map_or(&[][..], |r| r.bytes());
             let (start, len) = place_in(frame, bytes);
             let inspected = call.cx.inspection.at(start, len);
-            let piece = Piece { topic, partition: part.index, start, len, inspected };
+            let piece = PartitionRecords { topic, partition: part.index, start, len, inspected };
             let at = *pieces_at.entry((topic, part.index)).or_insert(pieces.len());
             match pieces.get_mut(at) {
                 Some(same) => *same = piece,
@@ -364,15 +369,15 @@ fn append_produced(
     verified: &VerificationResults,
     replicas: &mut Replicas,
     scratch: &mut Scratch,
-) -> Result<(AppendInfo, i64), Refused> {
+) -> Result<(AppendInfo, i64), AppendRejection> {
     if let Some(Err(code)) = verified.partitions.get(&key) {
-        return Err(Refused::before_log(*code));
+        return Err(AppendRejection::before_log(*code));
     }
     let version = call.version();
     let by_id = version >= TopicProduceData::TOPIC_ID_SINCE;
     let (partition, config) = replicas.writable(key, by_id, bytes.len(), &call.world)?;
     let rules = settings::produce_rules(config, version, call.world.now);
-    let refused = |error: ValidationError| Refused { code: error.code, error: Some(error) };
+    let refused = |error: ValidationError| AppendRejection { code: error.code, error: Some(error) };
     let validated = validate(bytes, &rules, inspected, scratch).map_err(refused)?;
     if let Some(max_timestamp) = validated.max_timestamp {
         set_create_time(bytes, max_timestamp);
@@ -448,7 +453,7 @@ fn empty_response(targets: &[Target]) -> ProduceResponse<'static> {
     ProduceResponse { responses: targets.iter().map(topic).collect(), ..Default::default() }
 }
 
-fn refused_part(index: i32, refused: Refused, log_start_offset: i64) -> PartitionProduceResponse<'static> {
+fn refused_part(index: i32, refused: AppendRejection, log_start_offset: i64) -> PartitionProduceResponse<'static> {
     let mut part = PartitionProduceResponse {
         index,
         error_code: refused.code.into(),

@@ -25,7 +25,7 @@ pub(crate) fn authenticate(
     if gateway.hold_for_credential(call.cx, (frame, body_at, message), world, effects) {
         return Ok(Reply::Later);
     }
-    let response = gateway.go_on_with_login(call.cx, message, world, effects);
+    let response = gateway.continue_login(call.cx, message, world, effects);
     // The body may contain a password.
     frame.get_mut(body_at..).unwrap_or_default().fill(0);
     Ok(response.map_or(Reply::Later, |response| call.respond(&response)))

@@ -25,7 +25,7 @@ pub(crate) fn get_telemetry_subscriptions(
         id if id.is_zero() => random_uuid(rng),
         id => id,
     };
-    let response = match gateway.telemetry_wanted(call.cx, frame, instance, call.world.now) {
+    let response = match gateway.telemetry_subscription(call.cx, frame, instance, call.world.now) {
         Ok(wanted) => GetTelemetrySubscriptionsResponse {
             client_instance_id: instance,
             subscription_id: wanted.id,

@@ -19,15 +19,15 @@ const NOT_ALLOWED: ErrorCode = ErrorCode::DelegationTokenRequestNotAllowed;
 const NEVER: i64 = -1;
 
 /// Returns the token's requester and owner.
-fn people(cx: &Context, request: &CreateDelegationTokenRequest<'_>) -> (Principal, Principal) {
-    let asker = cx.principal.as_deref().cloned().unwrap_or_else(Principal::anonymous);
+fn requester_and_owner(cx: &Context, request: &CreateDelegationTokenRequest<'_>) -> (Principal, Principal) {
+    let requester = cx.principal.as_deref().cloned().unwrap_or_else(Principal::anonymous);
     let named = request.owner_principal_name.as_deref().filter(|name| !name.is_empty());
     let owner = named.map(|name| Principal {
         kind: request.owner_principal_type.as_deref().unwrap_or("User").to_owned(),
         ..Principal::user(name)
     });
-    let owner = owner.unwrap_or_else(|| asker.clone());
-    (asker, owner)
+    let owner = owner.unwrap_or_else(|| requester.clone());
+    (requester, owner)
 }
 
 /// A token works like a password, so only clients that authenticated without a token may use the token APIs.
@@ -44,17 +44,17 @@ fn may_have_tokens(call: &Call<'_>, gateway: &Gateway) -> bool {
 }
 
 /// Returns the reason to reject this token request on this connection, if any.
-fn objection_to_token(
+fn token_rejection(
     call: &Call<'_>,
     request: &CreateDelegationTokenRequest<'_>,
     gateway: &Gateway,
 ) -> Option<ErrorCode> {
-    let (asker, owner) = people(call.cx, request);
+    let (requester, owner) = requester_and_owner(call.cx, request);
     let owner = owner.to_string();
     if !may_have_tokens(call, gateway) {
         return Some(NOT_ALLOWED);
     }
-    if owner != asker.to_string() && !call.authorize(Operation::CreateTokens, ResourceType::User, &owner) {
+    if owner != requester.to_string() && !call.authorize(Operation::CreateTokens, ResourceType::User, &owner) {
         return Some(ErrorCode::DelegationTokenAuthorizationFailed);
     }
     let is_no_user = request.renewers.iter().any(|renewer| renewer.principal_type != "User");
@@ -62,9 +62,9 @@ fn objection_to_token(
 }
 
 fn refuse_token(call: &Call<'_>, request: &CreateDelegationTokenRequest<'_>, error: ErrorCode) -> Reply {
-    let (asker, owner) = people(call.cx, request);
-    let asker = if call.version() >= CreateDelegationTokenResponse::TOKEN_REQUESTER_PRINCIPAL_TYPE_SINCE {
-        (asker.kind, asker.name)
+    let (requester, owner) = requester_and_owner(call.cx, request);
+    let requester = if call.version() >= CreateDelegationTokenResponse::TOKEN_REQUESTER_PRINCIPAL_TYPE_SINCE {
+        (requester.kind, requester.name)
     } else {
         Default::default()
     };
@@ -72,8 +72,8 @@ fn refuse_token(call: &Call<'_>, request: &CreateDelegationTokenRequest<'_>, err
         error_code: error.into(),
         principal_type: owner.kind.into(),
         principal_name: owner.name.into(),
-        token_requester_principal_type: asker.0.into(),
-        token_requester_principal_name: asker.1.into(),
+        token_requester_principal_type: requester.0.into(),
+        token_requester_principal_name: requester.1.into(),
         issue_timestamp_ms: NEVER,
         expiry_timestamp_ms: NEVER,
         max_timestamp_ms: NEVER,
@@ -93,7 +93,7 @@ pub(crate) fn check_and_forward(
     let body = frame.get(body_at..).unwrap_or_default();
     if call.cx.reply.key == ApiKey::CreateDelegationToken {
         let request: CreateDelegationTokenRequest<'_> = call.decode(body)?;
-        if let Some(error) = objection_to_token(call, &request, gateway) {
+        if let Some(error) = token_rejection(call, &request, gateway) {
             return Ok(refuse_token(call, &request, error));
         }
     } else if !may_have_tokens(call, gateway) {
@@ -105,30 +105,30 @@ pub(crate) fn check_and_forward(
 
 pub(crate) fn create(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {
     let request: CreateDelegationTokenRequest<'_> = call.decode(body)?;
-    if let Some(error) = objection_to_token(call, &request, controller.gateway) {
+    if let Some(error) = token_rejection(call, &request, controller.gateway) {
         return Ok(refuse_token(call, &request, error));
     }
-    let (asker, owner) = people(call.cx, &request);
+    let (requester, owner) = requester_and_owner(call.cx, &request);
     controller.decide(call, body, |controller, request, _| {
-        controller.create_token(&request, (&asker, &owner), call.version(), call.world.now)
+        controller.create_token(&request, (&requester, &owner), call.version(), call.world.now)
     })
 }
 
 pub(crate) fn renew(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {
-    let Some(asker) = call.cx.principal.clone().filter(|_| may_have_tokens(call, controller.gateway)) else {
+    let Some(requester) = call.cx.principal.clone().filter(|_| may_have_tokens(call, controller.gateway)) else {
         return call.refuse_raw(body, NOT_ALLOWED, None);
     };
     controller.decide(call, body, |controller, request: RenewDelegationTokenRequest<'_>, _| {
-        controller.renew_token(&request, &asker, call.world.now)
+        controller.renew_token(&request, &requester, call.world.now)
     })
 }
 
 pub(crate) fn expire(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {
-    let Some(asker) = call.cx.principal.clone().filter(|_| may_have_tokens(call, controller.gateway)) else {
+    let Some(requester) = call.cx.principal.clone().filter(|_| may_have_tokens(call, controller.gateway)) else {
         return call.refuse_raw(body, NOT_ALLOWED, None);
     };
     controller.decide(call, body, |controller, request: ExpireDelegationTokenRequest<'_>, _| {
-        controller.expire_token(&request, &asker, call.world.now)
+        controller.expire_token(&request, &requester, call.world.now)
     })
 }
 

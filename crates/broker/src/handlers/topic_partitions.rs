@@ -44,10 +44,10 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], gateway: &Gateway, holds: &mu
         first_partition = 0;
     }
     let limit_max = call.world.config.max_request_partition_size_limit.max(1);
-    let mut room = request.response_partition_limit.clamp(1, limit_max) as usize;
+    let mut remaining = request.response_partition_limit.clamp(1, limit_max) as usize;
     let mut response = DescribeTopicPartitionsResponse::default();
     for name in names {
-        if room == 0 {
+        if remaining == 0 {
             response.next_cursor = Some(Cursor { topic_name: name.into(), partition_index: 0, ..Default::default() });
             break;
         }
@@ -56,8 +56,8 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], gateway: &Gateway, holds: &mu
             continue;
         };
         let (described, next) =
-            describe_page(call, topic, &listener, std::mem::take(&mut first_partition), room, &rights);
-        room -= described.partitions.len();
+            describe_page(call, topic, &listener, std::mem::take(&mut first_partition), remaining, &rights);
+        remaining -= described.partitions.len();
         response.topics.push(described);
         if let Some(partition_index) = next {
             response.next_cursor = Some(Cursor { topic_name: name.into(), partition_index, ..Default::default() });
@@ -83,11 +83,11 @@ fn describe_page(
     topic: &Topic,
     listener: &str,
     first: i32,
-    room: usize,
+    remaining: usize,
     rights: &Rights<'_>,
 ) -> (DescribeTopicPartitionsResponseTopic<'static>, Option<i32>) {
     let mut rest = topic.partitions.range(first..);
-    let page = rest.by_ref().take(room).map(|(number, p)| {
+    let page = rest.by_ref().take(remaining).map(|(number, p)| {
         let (error, leader_id) = leader_on(call, p, listener);
         DescribeTopicPartitionsResponsePartition {
             error_code: error.into(),

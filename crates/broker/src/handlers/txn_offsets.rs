@@ -21,7 +21,7 @@ use crate::request_holds::{PartitionRef, RequestHolds};
 const NO_SEQUENCE: i32 = -1;
 
 /// Each partition's topic id, or the error that prevents its commit.
-type Places = BTreeMap<(String, i32), Result<Uuid, ErrorCode>>;
+type TopicIds = BTreeMap<(String, i32), Result<Uuid, ErrorCode>>;
 
 pub(crate) fn handle(
     call: &Call<'_>,
@@ -133,7 +133,7 @@ pub(crate) fn resume(
 fn commit_txn_offsets(
     call: &Call<'_>,
     body: &[u8],
-    (request, places): (&TxnOffsetCommitRequest<'_>, &Places),
+    (request, places): (&TxnOffsetCommitRequest<'_>, &TopicIds),
     proof: VerificationGuard,
     coordinators: &mut Coordinators,
 ) -> Reply {
@@ -146,7 +146,7 @@ fn commit_txn_offsets(
     Reply::Later
 }
 
-fn txn_offset_places(call: &Call<'_>, request: &TxnOffsetCommitRequest<'_>) -> Places {
+fn txn_offset_places(call: &Call<'_>, request: &TxnOffsetCommitRequest<'_>) -> TopicIds {
     let rights = call.rights();
     let mut places = BTreeMap::new();
     for topic in &request.topics {

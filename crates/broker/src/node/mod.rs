@@ -106,7 +106,7 @@ impl Node {
         let kind = self.listener_kind(listener);
         let name = self.config.listeners.get(listener).map_or("", |listener| &listener.name);
         if kind == ListenerKind::Controller || name == self.config.inter_broker_listener_name {
-            self.links.somebody_came();
+            self.links.on_peer_connected();
         }
         self.gateway.accepted(conn, (name, kind), peer, &world!(self, now));
     }
@@ -127,13 +127,13 @@ impl Node {
     }
 
     /// Whether the client has authenticated or does not need to.
-    pub fn is_let_in(&self, conn: ConnId) -> bool {
-        self.gateway.is_let_in(conn)
+    pub fn is_authenticated(&self, conn: ConnId) -> bool {
+        self.gateway.is_authenticated(conn)
     }
 
     /// Returns the connection's frame size limit and the configuration key that sets it.
     pub fn frame_bytes_max(&self, conn: ConnId) -> (i32, &'static str) {
-        match self.is_let_in(conn) {
+        match self.is_authenticated(conn) {
             true => (self.config.socket_request_max_bytes, "socket.request.max.bytes"),
             false => (self.config.sasl_server_max_receive_size, "sasl.server.max.receive.size"),
         }

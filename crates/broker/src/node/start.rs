@@ -77,7 +77,7 @@ impl Node {
         let mut rng = fastrand::Rng::with_seed(seed);
         let backlog = Backlog::new(disk);
         let disk: DiskRef = backlog.clone();
-        let Opened { log_dirs, missing, cluster_id } = open_dirs(&config, &disk, &mut rng)?;
+        let OpenDirectories { log_dirs, missing, cluster_id } = open_dirs(&config, &disk, &mut rng)?;
         let is_metadata = |dir: &&LogDir| dir.path == config.metadata_log_dir;
         let metadata_dir = log_dirs.iter().find(is_metadata).expect("open_dirs opens the metadata directory");
         let quorum = quorum_config(&config, metadata_dir, &cluster_id, planted.raft);
@@ -143,7 +143,7 @@ impl Node {
     }
 }
 
-struct Opened {
+struct OpenDirectories {
     log_dirs: Vec<LogDir>,
     missing: Vec<PathBuf>,
     cluster_id: String,
@@ -155,7 +155,7 @@ struct Opened {
 /// DIFFERS: Kafka creates a missing log directory and refuses to start with an empty one. Zwirn takes a missing
 /// directory offline, because it is usually an unmounted disk. It formats an empty one and places only those replicas
 /// there that another broker can restore.
-fn open_dirs(config: &NodeConfig, disk: &DiskRef, rng: &mut fastrand::Rng) -> Result<Opened, StartError> {
+fn open_dirs(config: &NodeConfig, disk: &DiskRef, rng: &mut fastrand::Rng) -> Result<OpenDirectories, StartError> {
     let metadata = LogDir::open(disk.clone(), &config.metadata_log_dir).map_err(StartError::Dir)?;
     let cluster_id = check_identity(config, &metadata, None)?;
     let mut others: Vec<LogDir> = Vec::new();
@@ -166,7 +166,11 @@ fn open_dirs(config: &NodeConfig, disk: &DiskRef, rng: &mut fastrand::Rng) -> Re
             Ok(dir) => dir,
             Err(locked @ DirError::Locked(_)) => return Err(StartError::Dir(locked)),
             Err(error) => {
-                tracing::error!(dir = %path.display(), %error, "log directory is offline; mend or replace it, then restart");
+                tracing::error!(
+                    dir = %path.display(),
+                    %error,
+                    "log directory is offline; repair or replace it, then restart"
+                );
                 missing.push(path.clone());
                 continue;
             }
@@ -183,7 +187,11 @@ fn open_dirs(config: &NodeConfig, disk: &DiskRef, rng: &mut fastrand::Rng) -> Re
     others.retain(|dir| match dir.mark_in_use() {
         Ok(()) => true,
         Err(error) => {
-            tracing::error!(dir = %dir.path.display(), %error, "log directory is offline; mend or replace it, then restart");
+            tracing::error!(
+                dir = %dir.path.display(),
+                %error,
+                "log directory is offline; repair or replace it, then restart"
+            );
             missing.push(dir.path.clone());
             false
         }
@@ -198,7 +206,7 @@ fn open_dirs(config: &NodeConfig, disk: &DiskRef, rng: &mut fastrand::Rng) -> Re
     let mut log_dirs = others;
     log_dirs.push(metadata);
     log_dirs.sort_by_key(place);
-    Ok(Opened { log_dirs, missing, cluster_id })
+    Ok(OpenDirectories { log_dirs, missing, cluster_id })
 }
 
 fn open_or_format(
@@ -209,7 +217,11 @@ fn open_or_format(
     rng: &mut fastrand::Rng,
 ) -> Result<LogDir, DirError> {
     if disk.exists(path) && !disk.exists(&path.join(META_PROPERTIES)) {
-        tracing::warn!(dir = %path.display(), "the log directory is not formatted and is taken for a new disk; replicas that no other broker can restore stay offline");
+        tracing::warn!(
+            dir = %path.display(),
+            "the log directory is not formatted and is treated as a new disk; \
+             replicas that no other broker can restore stay offline"
+        );
         let meta = MetaProperties {
             version: 1,
             cluster_id: Some(cluster_id.to_owned()),
@@ -235,7 +247,7 @@ fn check_identity(config: &NodeConfig, dir: &LogDir, cluster: Option<&str>) -> R
         }
     }
     let id = dir.meta.cluster_id.clone();
-    let id = id.ok_or_else(|| foreign("meta.properties has no cluster.id; format the directory anew".to_owned()))?;
+    let id = id.ok_or_else(|| foreign("meta.properties has no cluster.id; format the directory again".to_owned()))?;
     match cluster.filter(|known| *known != id) {
         Some(known) => Err(foreign(format!("belongs to cluster {id}, the other directories to {known}"))),
         None => Ok(id),

@@ -20,7 +20,7 @@ const CONTROLLED_SHUTDOWN_MS: i64 = 30_000;
 /// Longest wait for another controller to take over.
 const QUORUM_SHUTDOWN_MS: i64 = 1_000;
 /// A stopping broker gives up after this long without a controller response if no quorum can form.
-const FORSAKEN_MS: i64 = 1_000;
+const NO_QUORUM_WAIT_MS: i64 = 1_000;
 
 /// The stages of a controlled shutdown.
 pub(super) enum Shutdown {
@@ -86,7 +86,7 @@ impl Node {
         };
         let heard_ms = self.registration.broker().map_or(i64::MIN, |broker| broker.heard_ms);
         match self.peers.is_quorum_out_of_reach(self.quorum.raft()) {
-            true => until_ms.min(heard_ms.max(until_ms - CONTROLLED_SHUTDOWN_MS) + FORSAKEN_MS + 1),
+            true => until_ms.min(heard_ms.max(until_ms - CONTROLLED_SHUTDOWN_MS) + NO_QUORUM_WAIT_MS + 1),
             false => until_ms,
         }
     }
@@ -101,7 +101,7 @@ impl Node {
                     let released = self.registration.broker().is_none_or(|broker| broker.state == State::Released);
                     (released && !self.replicas.has_unresolved_batches())
                         || now.mono_ms >= until_ms
-                        || self.is_forsaken(now)
+                        || self.has_lost_quorum(now)
                 }
                 // The quorum keeps running during these stages.
                 Shutdown::Flushes | Shutdown::Logs { .. } | Shutdown::Checkpoints => !self.tasks.is_flushing_replicas(),
@@ -169,11 +169,12 @@ impl Node {
     }
 
     /// When all nodes of a cluster stop, the last ones have no quorum left that could release them.
-    fn is_forsaken(&self, now: Now) -> bool {
+    fn has_lost_quorum(&self, now: Now) -> bool {
         let Shutdown::Broker { until_ms } = self.shutdown else { return false };
         let asked_ms = until_ms - CONTROLLED_SHUTDOWN_MS;
         let heard_ms = self.registration.broker().map_or(i64::MIN, |broker| broker.heard_ms);
-        now.mono_ms - heard_ms.max(asked_ms) > FORSAKEN_MS && self.peers.is_quorum_out_of_reach(self.quorum.raft())
+        now.mono_ms - heard_ms.max(asked_ms) > NO_QUORUM_WAIT_MS
+            && self.peers.is_quorum_out_of_reach(self.quorum.raft())
     }
 
     pub(super) fn on_quorum_shut_down(&mut self) {

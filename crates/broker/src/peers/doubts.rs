@@ -17,7 +17,7 @@ use protocol::enums::coordinator_type;
 use protocol::messages::{DescribeTopicPartitionsRequest, FindCoordinatorRequest, MetadataRequest};
 
 use super::Peers;
-use crate::gateway::{Context, HeldRequest, PutAside};
+use crate::gateway::{Context, HeldRequest, HeldRequests};
 use crate::world::World;
 
 /// The longest time that a request is held. It covers two elections: of a controller that died with the leader, and of
@@ -28,7 +28,7 @@ const SIGN_OF_LIFE_MS: i64 = 10;
 
 #[derive(Default)]
 pub(super) struct Doubts {
-    held: PutAside<Question>,
+    held: HeldRequests<Question>,
     /// The metadata offset and the count of watch changes when the held requests were last checked.
     seen: (i64, u64),
     /// These brokers have taken over partitions from this one and have not confirmed yet that they lead (rule 20).
@@ -58,7 +58,7 @@ impl Peers {
     /// the response briefly until a new leader exists.
     pub fn hold_in_doubt(&mut self, cx: &Context, (frame, body_at): (&[u8], usize), world: &World<'_>) -> bool {
         if !matches!(cx.reply.key, ApiKey::Metadata | ApiKey::FindCoordinator | ApiKey::DescribeTopicPartitions)
-            || !self.doubts.held.has_room(frame)
+            || !self.doubts.held.has_capacity(frame)
         {
             return false;
         }

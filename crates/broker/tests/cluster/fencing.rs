@@ -37,7 +37,7 @@ impl Cluster {
 
 /// If a port forwarding ends just before the controller dies, every broker looks dead.
 #[test]
-fn who_speaks_to_the_next_controller_is_alive() {
+fn a_broker_that_reaches_the_next_controller_is_not_fenced() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     cluster.run(500);
@@ -120,7 +120,7 @@ fn a_broker_that_dies_with_the_controller_is_noticed_by_the_next() {
 
 /// A client that gets the dead leader again waits for a second before it retries.
 #[test]
-fn nobody_is_told_a_leader_that_has_just_died() {
+fn metadata_does_not_name_a_leader_that_has_just_died() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     let topic = cluster.create_topic(2, "t", 1, 3);

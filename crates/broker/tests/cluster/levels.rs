@@ -91,7 +91,7 @@ fn a_cluster_from_before_directories_learns_of_them() {
 }
 
 #[test]
-fn levels_that_are_not_ours_are_refused() {
+fn unsupported_levels_are_refused() {
     for (level, reason) in [(31, "30 is the highest supported level"), (6, "3.3-IV3 is the lowest supported level")] {
         let mut cluster = Cluster::formatted(1, &["/data"], &bootstrap(level));
         cluster.fatal = Some(Vec::new());

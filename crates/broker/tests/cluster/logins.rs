@@ -179,7 +179,7 @@ fn nodes_that_log_in_replicate_and_survive_their_leader() {
 }
 
 #[test]
-fn who_has_not_logged_in_gets_nothing() {
+fn an_unauthenticated_client_is_not_served() {
     let mut cluster = secured(1);
     cluster.run_until_ready();
     let refused = |cluster: &mut Cluster, mechanism: &str, user: &str, password: &str| {
@@ -247,7 +247,7 @@ fn a_session_ends_unless_it_is_renewed_by_the_same_user() {
 }
 
 #[test]
-fn whom_others_vouch_for_is_in_until_then() {
+fn an_externally_verified_session_ends_with_its_credential() {
     let module = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule";
     let others = format!(
         "sasl.enabled.mechanisms=OAUTHBEARER\nsasl.mechanism.inter.broker.protocol=OAUTHBEARER\n\
@@ -300,13 +300,13 @@ fn whom_others_vouch_for_is_in_until_then() {
 fn an_old_client_logs_in_without_headers() {
     let mut cluster = secured(1);
     cluster.run_until_ready();
-    for (password, is_let_in) in [("b-secret", true), ("a-secret", false)] {
+    for (password, is_authenticated) in [("b-secret", true), ("a-secret", false)] {
         cluster.ask(1, ApiKey::SaslHandshake, 0, &SaslHandshakeRequest { mechanism: "PLAIN".into() });
         let conn = cluster.clients[&1];
         cluster.send_frame(1, conn, format!("\0bob\0{password}").into_bytes());
         cluster.run(200);
-        assert_eq!(cluster.answers.get_mut(&conn).and_then(VecDeque::pop_front).is_some(), is_let_in);
-        if is_let_in {
+        assert_eq!(cluster.answers.get_mut(&conn).and_then(VecDeque::pop_front).is_some(), is_authenticated);
+        if is_authenticated {
             cluster.create_topic(1, "t", 1, 1);
             cluster.hang_up(1);
         }

@@ -5,7 +5,7 @@ use protocol::messages::alter_replica_log_dirs_request::{AlterReplicaLogDir, Alt
 use super::*;
 
 /// A replica in one directory: the path, whether it is a future replica, its size and its lag.
-type Found = (String, bool, i64, i64);
+type ReplicaInDir = (String, bool, i64, i64);
 
 impl Cluster {
     pub(super) fn alter_dir(&mut self, id: i32, topic: &str, partition: i32, path: &str) -> ErrorCode {
@@ -21,7 +21,7 @@ impl Cluster {
         ErrorCode::from_i16(response.results[0].partitions[0].error_code)
     }
 
-    fn places(&mut self, id: i32, topic: &str, partition: i32) -> Vec<Found> {
+    fn places(&mut self, id: i32, topic: &str, partition: i32) -> Vec<ReplicaInDir> {
         let request = DescribeLogDirsRequest { topics: None, ..Default::default() };
         let bytes = self.ask(id, ApiKey::DescribeLogDirs, 4, &request);
         let (_, response) = decode_response::<DescribeLogDirsRequest<'_>>(&bytes, 4).expect("decodes");
@@ -121,7 +121,7 @@ fn a_replica_moves_while_it_is_written_to() {
 }
 
 #[test]
-fn what_is_asked_of_a_broker_is_refused_as_kafka_refuses_it() {
+fn invalid_moves_get_the_same_errors_as_in_kafka() {
     let mut cluster = Cluster::with_dirs(2, &["/data", "/more"]);
     cluster.run_until_ready();
     let topic = cluster.create_topic(1, "t", 4, 1);
@@ -157,7 +157,7 @@ fn what_is_asked_of_a_broker_is_refused_as_kafka_refuses_it() {
 }
 
 #[test]
-fn a_move_can_be_slow_taken_back_and_interrupted() {
+fn a_move_can_be_throttled_cancelled_and_interrupted() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
     cluster.run_until_ready();
     let topic = cluster.create_topic(1, "t", 1, 1);
@@ -224,7 +224,7 @@ fn a_start_finds_out_which_of_two_directories_is_the_replica() {
 }
 
 #[test]
-fn a_move_ends_with_the_directory_that_it_was_to_go_to() {
+fn a_move_ends_when_its_target_directory_fails() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
     cluster.run_until_ready();
     let topic = cluster.create_topic(1, "t", 2, 1);

@@ -127,7 +127,7 @@ fn no_commit_stays_without_an_answer_when_the_coordinator_moves() {
 }
 
 #[test]
-fn a_group_that_asks_behind_its_commit_is_told_the_new_offset() {
+fn an_offset_fetch_behind_a_commit_sees_the_new_offset() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     cluster.create_topic(1, "t", 1, 3);
@@ -185,7 +185,7 @@ fn fetches_of_one_session_wait_for_each_other() {
 
 /// A consumer that has lost its coordinator asks a broker from which it also fetches.
 #[test]
-fn a_question_behind_a_fetch_does_not_wait_for_records() {
+fn a_request_behind_a_fetch_does_not_wait_for_records() {
     let mut cluster = Cluster::new(1);
     let topic = cluster.create_topic(1, "t", 1, 1);
     let fetch = FetchRequest { max_wait_ms: 10_000, min_bytes: 1, ..fetch_request(topic, 0) };
@@ -211,7 +211,7 @@ fn a_new_partition_does_not_wait_for_the_quiet_ones() {
 
 /// The same response includes the errors that the broker found before forwarding.
 #[test]
-fn whoever_waits_for_a_controller_is_told_that_there_is_none() {
+fn a_forwarded_request_fails_when_there_is_no_controller() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     cluster.kill(2);

@@ -27,7 +27,7 @@ fn topic(name: &str) -> Subject {
 }
 
 #[test]
-fn who_asked_for_a_change_is_told() {
+fn the_requester_of_a_change_is_named() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     let id = cluster.create_topic(1, "t", 1, 3);
@@ -132,7 +132,7 @@ fn a_failed_directory_is_named_and_why_others_lead() {
 }
 
 #[test]
-fn an_election_that_loses_records_is_called_so() {
+fn an_election_that_loses_records_is_reported_as_such() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     let id = cluster.create_topic(1, "t", 1, 2);
@@ -161,7 +161,7 @@ fn an_election_that_loses_records_is_called_so() {
 }
 
 #[test]
-fn what_is_remembered_outlives_the_process_and_is_there_once() {
+fn recorded_events_survive_a_restart_without_duplicates() {
     let mut cluster = Cluster::new(1);
     cluster.run_until_ready();
     cluster.create_topic(1, "t", 1, 1);

@@ -44,7 +44,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_node_that_stops_refuses_nobody_what_he_may_do() {
+fn a_stopping_node_denies_no_authorized_request() {
     let mut cluster = unlocked(3);
     let stopping = cluster.active_controller();
     assert_eq!(cluster.describe(stopping, "t"), ErrorCode::None);
@@ -58,7 +58,7 @@ fn a_node_that_stops_refuses_nobody_what_he_may_do() {
 }
 
 #[test]
-fn a_change_holds_everywhere_once_it_is_answered_though_its_controller_went() {
+fn an_acknowledged_change_holds_everywhere_despite_a_controller_failover() {
     let mut cluster = unlocked(5);
     let controller = cluster.active_controller();
     let (asked, slow) = (controller % 5 + 1, (controller + 1) % 5 + 1);

@@ -35,7 +35,7 @@ impl Cluster {
 
 /// A consumer names a partition only once, so records that did not fit into the first response must arrive in the next.
 #[test]
-fn a_partition_that_found_no_room_in_an_answer_is_in_the_next() {
+fn a_partition_that_did_not_fit_into_a_response_is_in_the_next() {
     let mut cluster = Cluster::new(1);
     let topic = cluster.create_topic(1, "t", 2, 1);
     for partition in 0..2 {

@@ -45,7 +45,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_listener_comes_while_the_broker_runs_and_is_told_from_its_next_start_on() {
+fn a_listener_added_at_run_time_is_advertised_after_a_restart() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     let own = "PLAINTEXT://host2:9092,CONTROLLER://host2:9093";

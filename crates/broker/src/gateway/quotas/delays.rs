@@ -8,13 +8,13 @@ use protocol::time::Now;
 use super::{Kind, QuotaClient};
 
 /// The minimum interval between two events about the same client.
-const TELL_AGAIN_MS: i64 = 60_000;
+const REPORT_INTERVAL_MS: i64 = 60_000;
 /// The limit on tracked clients. Further clients are not reported until an entry expires.
 const CLIENTS_MAX: usize = 100;
 
 #[derive(Default)]
 struct Delay {
-    told_ms: i64,
+    reported_ms: i64,
     /// The longest throttle time since the last event.
     ms_max: i64,
 }
@@ -22,7 +22,7 @@ struct Delay {
 #[derive(Default)]
 pub(in crate::gateway) struct Delays {
     clients: BTreeMap<(String, String, &'static str), Delay>,
-    news: Vec<EventKind>,
+    events: Vec<EventKind>,
 }
 
 impl Delays {
@@ -37,22 +37,22 @@ impl Delays {
         };
         let key = (client.user.clone(), client.id.clone(), quota);
         if !self.clients.contains_key(&key) && self.clients.len() >= CLIENTS_MAX {
-            self.clients.retain(|_, delay| now.mono_ms - delay.told_ms < TELL_AGAIN_MS);
+            self.clients.retain(|_, delay| now.mono_ms - delay.reported_ms < REPORT_INTERVAL_MS);
             if self.clients.len() >= CLIENTS_MAX {
                 return;
             }
         }
         let (user, client, _) = key.clone();
-        let never = Delay { told_ms: now.mono_ms - TELL_AGAIN_MS, ms_max: 0 };
+        let never = Delay { reported_ms: now.mono_ms - REPORT_INTERVAL_MS, ms_max: 0 };
         let delay = self.clients.entry(key).or_insert(never);
         delay.ms_max = delay.ms_max.max(wait_ms);
-        if now.mono_ms - delay.told_ms >= TELL_AGAIN_MS {
-            let ms_max = std::mem::replace(delay, Delay { told_ms: now.mono_ms, ms_max: 0 }).ms_max;
-            self.news.push(EventKind::Throttled { user, client, quota: quota.to_owned(), ms_max });
+        if now.mono_ms - delay.reported_ms >= REPORT_INTERVAL_MS {
+            let ms_max = std::mem::replace(delay, Delay { reported_ms: now.mono_ms, ms_max: 0 }).ms_max;
+            self.events.push(EventKind::Throttled { user, client, quota: quota.to_owned(), ms_max });
         }
     }
 
-    pub fn take_news(&mut self) -> Vec<EventKind> {
-        std::mem::take(&mut self.news)
+    pub fn take_events(&mut self) -> Vec<EventKind> {
+        std::mem::take(&mut self.events)
     }
 }

@@ -18,7 +18,7 @@ use protocol::api::ApiKey;
 use protocol::time::Now;
 use security::Principal;
 
-use super::connections::Farewell;
+use super::connections::DelayedClose;
 use super::request::client_id;
 use super::{Context, Destination, Gateway};
 use crate::effect::{ConnId, Effect};
@@ -291,14 +291,15 @@ impl Gateway {
         let wait_ms = self.quotas.connected(peer, now);
         if wait_ms > 0 {
             tracing::debug!(%peer, wait_ms, "too many new connections from this address");
-            let farewell = Farewell { reason: "connection_creation_rate is exceeded".to_owned(), answer: None };
-            self.connections.mute_and_close(conn, farewell, now.mono_ms + wait_ms);
+            let delayed_close =
+                DelayedClose { reason: "connection_creation_rate is exceeded".to_owned(), answer: None };
+            self.connections.mute_and_close(conn, delayed_close, now.mono_ms + wait_ms);
         }
     }
 
     /// Unmutes the connections whose time is up, and closes those with a pending close.
     pub fn end_throttles(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        while let Some((conn, Farewell { reason, answer })) = self.connections.unmute(now.mono_ms) {
+        while let Some((conn, DelayedClose { reason, answer })) = self.connections.unmute(now.mono_ms) {
             if let Some((slot, frame)) = answer {
                 self.connections.answer(conn, slot, Some(frame), effects);
             }

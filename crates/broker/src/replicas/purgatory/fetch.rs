@@ -6,7 +6,7 @@ use std::sync::Arc;
 use protocol::time::Now;
 use replication::{FetchSession, FetchSessions, Isolation, PartitionKey, Reader, SessionId};
 
-use crate::authorization::{Asker, Rights};
+use crate::authorization::{Requester, Rights};
 use crate::effect::ConnId;
 use crate::gateway::{QuotaClient, ReplyTo};
 use crate::replicas::{Outcome, Replicas};
@@ -43,14 +43,14 @@ pub(crate) struct FetchWait {
     pub listener: Option<usize>,
     pub deadline_ms: i64,
     /// The client to authorize on every read. It is `None` for brokers, which may read everything.
-    pub asker: Option<Asker>,
+    pub requester: Option<Requester>,
     /// The client whose quota is charged, if quotas are set.
     pub client: Option<Arc<QuotaClient>>,
 }
 
 impl FetchWait {
     pub fn rights<'a>(&self, world: &World<'a>) -> Rights<'a> {
-        Rights::of(world.image, world.config, self.asker.clone())
+        Rights::of(world.image, world.config, self.requester.clone())
     }
 
     /// Returns 0 for a request without a session.

@@ -17,7 +17,7 @@ fn short_and_long(short: i32, long: i32, topic_id: Uuid) -> ProduceRequest<'stat
 /// A flush that began before a follower gave up its full directory must not make it fetch again. The controller, which
 /// would notify the other brokers, is unreachable.
 #[test]
-fn a_follower_without_room_does_not_go_on_after_a_flush() {
+fn a_follower_with_a_full_disk_does_not_resume_after_a_flush() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     let topic = cluster.create_topic_with(1, "t", 6, 3, &[("flush.messages", "1")]);
@@ -41,7 +41,7 @@ fn a_follower_without_room_does_not_go_on_after_a_flush() {
 }
 
 #[test]
-fn a_follower_without_room_names_the_leader() {
+fn a_follower_with_a_full_disk_names_the_leader() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     let topic = cluster.create_topic(1, "t", 1, 3);
@@ -55,7 +55,7 @@ fn a_follower_without_room_names_the_leader() {
 /// Other brokers take over the replicated partitions, and the unreplicated ones stay readable here. The same holds if
 /// the full directory is one of two.
 #[test]
-fn a_full_broker_goes_on_with_what_nobody_else_has() {
+fn a_full_broker_keeps_serving_its_unreplicated_partitions() {
     for dirs in [&["/data"][..], &["/data", "/more"]] {
         let mut cluster = Cluster::with_dirs(3, dirs);
         cluster.run_until_ready();

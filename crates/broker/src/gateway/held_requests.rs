@@ -13,7 +13,7 @@ pub(crate) struct HeldRequest {
 }
 
 /// `W` describes what a request waits for. Invariant: `bytes` is the total size of the frames.
-pub(crate) struct PutAside<W> {
+pub(crate) struct HeldRequests<W> {
     held: Vec<(HeldRequest, W)>,
     bytes: usize,
 }
@@ -28,25 +28,25 @@ impl HeldRequest {
     }
 }
 
-impl<W> Default for PutAside<W> {
+impl<W> Default for HeldRequests<W> {
     fn default() -> Self {
-        PutAside { held: Vec::new(), bytes: 0 }
+        HeldRequests { held: Vec::new(), bytes: 0 }
     }
 }
 
-impl<W> PutAside<W> {
-    pub fn has_room(&self, frame: &[u8]) -> bool {
+impl<W> HeldRequests<W> {
+    pub fn has_capacity(&self, frame: &[u8]) -> bool {
         self.bytes + frame.len() <= BYTES_MAX
     }
 
     /// Holds the request, or returns `false` if the queue is full.
     pub fn put(&mut self, cx: &Context, (frame, body_at): (&[u8], usize), waits_for: W) -> bool {
-        let has_room = self.has_room(frame);
-        if has_room {
+        let has_capacity = self.has_capacity(frame);
+        if has_capacity {
             self.bytes += frame.len();
             self.held.push((HeldRequest::new(cx, (frame, body_at)), waits_for));
         }
-        has_room
+        has_capacity
     }
 
     /// Removes and returns the requests for which `waits` returns `false`.
