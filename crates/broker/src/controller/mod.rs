@@ -44,7 +44,8 @@ pub(crate) struct Liveness<'a> {
     pub gateway: &'a Gateway,
 }
 
-/// Invariant: a term exists only while the quorum has this node as its leader in the term's epoch.
+/// Invariant: a term exists only while the quorum has this node as its leader in the term's epoch. The quorum
+/// reports a new epoch only after it is on disk, and refuses the old term's appends until then.
 #[derive(Default)]
 pub(crate) struct ActiveController {
     term: Option<Box<Term>>,
@@ -209,10 +210,8 @@ impl ActiveController {
     pub fn check(&self, quorum: &MetadataQuorum) {
         let Some(term) = &self.term else { return };
         let raft = quorum.raft();
-        assert!(
-            raft.is_leader() && raft.leader_and_epoch().epoch == term.epoch,
-            "the active controller leads the quorum"
-        );
+        let is_leader = raft.is_leader() && raft.leader_and_epoch().epoch == term.epoch;
+        assert!(is_leader || !raft.may_answer(), "the active controller leads the quorum");
         term.check();
     }
 }
