@@ -1,4 +1,4 @@
-//! ACLs, as the admin client asks for them.
+//! The admin client's ACL calls.
 
 use protocol::error::ErrorCode;
 use protocol::messages::create_acls_request::AclCreation;

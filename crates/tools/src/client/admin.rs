@@ -26,7 +26,7 @@ pub(super) const REQUEST_TIMEOUT_MS: i32 = 30_000;
 #[derive(Clone, Debug, Default)]
 pub struct NewTopic {
     pub name: String,
-    /// −1: as the broker's defaults say.
+    /// −1 selects the broker's default.
     pub partitions: i32,
     pub replication_factor: i16,
     pub assignment: Vec<Vec<i32>>,
@@ -41,7 +41,7 @@ pub struct PartitionDescription {
     pub leader_epoch: i32,
     pub replicas: Vec<i32>,
     pub isr: Vec<i32>,
-    /// `None` where the broker does not tell (before DescribeTopicPartitions).
+    /// `None` if the broker predates DescribeTopicPartitions.
     pub elr: Option<Vec<i32>>,
     pub last_known_elr: Option<Vec<i32>>,
 }
@@ -125,7 +125,7 @@ impl Client {
             }
         };
         let answer = self.call("deleteTopics", Target::Any, build, |response| {
-            // A topic that is missing stays missing, whatever Kafka says of the error in general.
+            // A missing topic is not retried, although Kafka classifies the error as retriable.
             response.responses.first().map_or(ErrorCode::None, |r| not_unknown(r.error_code))
         })?;
         let response = answer.get()?;
@@ -162,7 +162,7 @@ impl Client {
         outcome(result.error_code, result.error_message.as_deref())
     }
 
-    /// Every topic's name, and whether it is one of Kafka's own.
+    /// Returns every topic's name and whether the topic is internal.
     pub fn topic_names(&mut self) -> Result<BTreeMap<String, bool>, ClientError> {
         self.refresh("listTopics", Topics::All, false)?;
         Ok(self.metadata.topics.iter().map(|(name, topic)| (name.clone(), topic.internal)).collect())
@@ -182,7 +182,7 @@ impl Client {
         }
     }
 
-    /// The broker answers with as many partitions as it likes and says where to go on.
+    /// The broker chooses the page size and returns a cursor for the next page.
     fn describe_in_pages(&mut self, names: &[String], limit: i32) -> Result<Vec<TopicDescription>, ClientError> {
         let mut out: Vec<TopicDescription> = Vec::new();
         let mut sorted: Vec<&String> = names.iter().collect();
@@ -239,7 +239,7 @@ impl Client {
         Ok(out)
     }
 
-    /// What Metadata tells: no eligible leader replicas.
+    /// Describes topics with a Metadata request, which does not report eligible leader replicas.
     pub fn describe_by_metadata(&mut self, names: &[String]) -> Result<Vec<TopicDescription>, ClientError> {
         let borrowed: Vec<&str> = names.iter().map(String::as_str).collect();
         self.refresh("describeTopics", Topics::Named(&borrowed), false)?;
@@ -294,7 +294,7 @@ impl Client {
         Ok(out)
     }
 
-    /// Partitions on the move. Brokers without the API move none.
+    /// Lists the ongoing reassignments. The list is empty if the brokers lack the API.
     pub fn reassignments(&mut self) -> Result<BTreeMap<TopicPartition, Moves>, ClientError> {
         if !self.supports(ApiKey::ListPartitionReassignments)? {
             return Ok(BTreeMap::new());
@@ -352,7 +352,7 @@ impl Client {
         cluster(&answer)
     }
 
-    /// The same with a single attempt.
+    /// Like `describe_cluster`, without retries.
     pub(super) fn describe_cluster_once(&mut self) -> Result<Cluster, ClientError> {
         let answer = self.once(Target::Any, describe_cluster_request(self.settings.controllers, false))?;
         cluster(&answer)
@@ -366,7 +366,7 @@ impl Client {
         outcome(response.error_code, response.error_message.as_deref())
     }
 
-    /// What the quorum's leader says of it.
+    /// Returns the metadata quorum as its leader describes it.
     pub fn describe_quorum(&mut self) -> Result<Quorum, ClientError> {
         let build = |_: i16| describe_quorum_request();
         let answer = self.call("describeMetadataQuorum", Target::Any, build, |response| {

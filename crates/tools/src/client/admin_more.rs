@@ -16,7 +16,7 @@ use super::consumer::TopicPartition;
 use super::metadata::Broker;
 use super::{Address, Client, ClientError, ClusterNode, Target};
 
-/// A configurable thing; kinds are numbered as in the protocol.
+/// A configuration resource. `kind` is the protocol's resource type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resource {
     pub kind: i8,
@@ -67,7 +67,7 @@ pub struct FeatureUpdate {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeatureLevels {
-    /// By name: lowest and highest level.
+    /// The lowest and highest supported level of each feature.
     pub supported: BTreeMap<String, (i16, i16)>,
     pub finalized: BTreeMap<String, i16>,
     pub epoch: Option<i64>,
@@ -77,12 +77,12 @@ pub struct FeatureLevels {
 pub struct LogDir {
     pub path: String,
     pub error: Option<ErrorCode>,
-    /// Topic, partition, size, lag, and whether it is a replica that is to replace another.
+    /// Topic, partition, size, lag, and whether it is a future replica.
     pub replicas: Vec<(String, i32, i64, i64, bool)>,
 }
 
 impl Client {
-    /// Learns the nodes' addresses, be they brokers or controllers, and returns their ids.
+    /// Discovers the addresses of the brokers or controllers and returns their ids.
     pub fn learn_nodes(&mut self) -> Result<Vec<i32>, ClientError> {
         let nodes = self.describe_cluster(false)?.nodes;
         Ok(self.learn(&nodes))
@@ -99,7 +99,7 @@ impl Client {
         ids
     }
 
-    /// Whom to speak with about a resource: a broker about its own configuration, anyone about the rest.
+    /// Requests about a broker's configuration or loggers go to that broker. Any node serves the other resources.
     fn owner_of(&mut self, resource: &Resource) -> Result<Target, ClientError> {
         let is_own = [Resource::BROKER, Resource::BROKER_LOGGER].contains(&resource.kind);
         match resource.name.parse() {
@@ -165,13 +165,13 @@ impl Client {
             }],
             ..Default::default()
         };
-        // Apache Kafka's brokers refuse what concerns another one. For one that is away anybody may say so.
+        // Kafka's brokers reject changes meant for another broker. If that broker is offline, any node is asked.
         let target = match self.owner_of(resource)? {
             Target::Broker(id) if !self.metadata.brokers.contains_key(&id) => Target::Any,
             target => target,
         };
         let answer = self.call("incrementalAlterConfigs", target, build, |response| {
-            // A topic that is missing stays missing.
+            // A missing topic is not retried.
             match response.responses.first().map_or(ErrorCode::None, |r| ErrorCode::from_i16(r.error_code)) {
                 ErrorCode::UnknownTopicOrPartition => ErrorCode::None,
                 code => code,
@@ -193,7 +193,7 @@ impl Client {
         Ok(of_kind.map(|r| r.resource_name.to_string()).collect())
     }
 
-    /// Every group of every broker, if they know the API.
+    /// Lists the groups of all brokers. The list is empty if they lack ListGroups.
     pub fn group_ids(&mut self) -> Result<Vec<String>, ClientError> {
         if !self.supports(ApiKey::ListGroups)? {
             return Ok(vec![]);
@@ -215,7 +215,7 @@ impl Client {
         Ok(out)
     }
 
-    /// What a node, or any, says of features.
+    /// Returns the feature levels that `node` reports, or any node if it is `None`.
     pub fn describe_features(&mut self, node: Option<i32>) -> Result<FeatureLevels, ClientError> {
         let target = match node {
             Some(id) => {
@@ -242,7 +242,7 @@ impl Client {
         })
     }
 
-    /// All or none: one error stands for every update.
+    /// The updates are atomic, so one error applies to all of them.
     pub fn update_features(&mut self, updates: &[FeatureUpdate], dry_run: bool) -> Result<(), ClientError> {
         let build = |version: i16| FeatureUpdates { updates, dry_run, version }.request();
         let answer =
@@ -314,7 +314,7 @@ impl Client {
         Ok(dirs.collect())
     }
 
-    /// The low watermark, from the partition's leader; `offset` −1 stands for the high watermark.
+    /// Deletes records on the leader and returns the new low watermark. `offset` −1 means the high watermark.
     pub fn delete_records(&mut self, topic: &str, partition: i32, offset: i64) -> Result<i64, ClientError> {
         let leader = self.metadata.leader(topic, partition);
         let leader = leader.ok_or_else(|| {
@@ -351,7 +351,7 @@ impl<'a> FeatureUpdates<'a> {
         let update = |update: &'a FeatureUpdate| FeatureUpdateKey {
             feature: update.name.as_str().into(),
             max_version_level: update.level,
-            // The first version knew only of downgrades that are allowed.
+            // Version 0 has only the `allow_downgrade` flag.
             allow_downgrade: self.version < FeatureUpdateKey::UPGRADE_TYPE_SINCE && update.upgrade != Upgrade::Upgrade,
             upgrade_type: update.upgrade as i8,
             ..Default::default()

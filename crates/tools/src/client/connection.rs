@@ -1,4 +1,4 @@
-//! One connection: negotiated versions, requests out, answers in, in order.
+//! A broker connection. It negotiates API versions, sends requests and reads the responses in order.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, ErrorKind, Read};
@@ -19,7 +19,7 @@ use super::stream::{self, Reader, Writer};
 use super::{ClientError, not_enabled};
 use crate::random::nonce;
 
-/// The longest answer that is taken: a fetch of 50 MiB and one batch more, with room.
+/// The largest accepted response. It leaves ample margin above a 50 MiB fetch plus one batch.
 pub const ANSWER_BYTES_MAX: u32 = 256 << 20;
 
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,7 +53,7 @@ impl std::fmt::Display for Address {
     }
 }
 
-/// An answer, kept as bytes so that what is read from it can borrow.
+/// A response, kept as bytes so that the decoded message can borrow from them.
 pub struct Answer<R> {
     frame: Vec<u8>,
     version: i16,
@@ -75,7 +75,7 @@ impl<R: Request> Answer<R> {
     }
 }
 
-/// What the broker said it can do.
+/// The API versions that the broker supports.
 #[derive(Clone, Debug, Default)]
 pub struct Versions(BTreeMap<i16, (i16, i16)>);
 
@@ -89,7 +89,7 @@ impl Versions {
         let newest = match key {
             // From version 10 on these two name topics by id only; the tools know them by name.
             ApiKey::OffsetCommit | ApiKey::OffsetFetch => 9,
-            // Beyond are the versions between brokers, and those of KIP-890, whose producers do not ask.
+            // Later versions are inter-broker or belong to KIP-890, which this producer does not use.
             ApiKey::AddPartitionsToTxn => 3,
             ApiKey::EndTxn => 4,
             _ => *ours.end(),
@@ -118,13 +118,13 @@ pub struct Connection {
     client_id: String,
     correlation_id: i32,
     pub versions: Versions,
-    /// Whoever closes the connection before it has answered may want something else of its clients.
+    /// A broker that closes the connection before its first response may expect another security protocol.
     pub has_answered: bool,
-    /// When the broker will want another log-in (KIP-368), with room for what is on its way.
+    /// When to replace the connection: shortly before its SASL session expires (KIP-368).
     ends: Option<Instant>,
 }
 
-/// Of a session's time, after this much a new connection takes over.
+/// A new connection takes over after this fraction of the session lifetime.
 const SESSION_USED: f64 = 0.85;
 
 impl Connection {
@@ -139,7 +139,7 @@ impl Connection {
         Connection::greet(dial(address, deadline)?, address, client_id, deadline, security)
     }
 
-    /// The same on a socket that is connected.
+    /// Like `open`, on a socket that is already connected.
     pub fn greet(
         socket: TcpStream,
         address: &Address,
@@ -164,12 +164,12 @@ impl Connection {
         if let Some(login) = &security.login {
             connection.log_in(login.clone(), (security.vouched.as_ref(), &address.host), deadline)?;
         }
-        // Everybody is told what a broker can do, whether they have logged in or not.
+        // Brokers answer ApiVersions before authentication, so only a completed login counts.
         connection.has_answered = security.login.is_some();
         Ok(connection)
     }
 
-    /// `vouched` for what others have a say in; `host` as it was dialled.
+    /// `vouched` provides the credentials of external mechanisms. `host` is the name that was dialled.
     fn log_in(
         &mut self,
         mut login: Login,
@@ -228,12 +228,12 @@ impl Connection {
         self.ends
     }
 
-    /// Its log-in is about to end, and with it the connection.
+    /// Returns whether the SASL session is about to expire, which closes the connection.
     pub fn is_over(&self) -> bool {
         self.ends.is_some_and(|ends| Instant::now() >= ends)
     }
 
-    /// KIP-511: a broker that does not know our version says so in a version 0 answer that lists its own.
+    /// KIP-511: a broker that lacks our ApiVersions version sends a version 0 response that lists its own.
     fn negotiate(&mut self, deadline: Instant) -> Result<(), ClientError> {
         let request = |version: i16| ApiVersionsRequest {
             client_software_name: if version >= ApiVersionsRequest::CLIENT_SOFTWARE_NAME_SINCE {
@@ -276,7 +276,7 @@ impl Connection {
         Ok(self.correlation_id)
     }
 
-    /// The next frame without its length. Bytes are taken as they come, however long the frame says it is.
+    /// Returns the next frame without its length prefix. The buffer grows as bytes arrive, not by the claimed length.
     pub fn receive(&mut self, deadline: Instant) -> Result<Vec<u8>, ClientError> {
         self.set_read_timeout(left(deadline))?;
         let frame = read_frame(&mut self.reader).map_err(|error| match error.kind() {
@@ -296,7 +296,7 @@ impl Connection {
         self.reader.get_ref().socket().set_read_timeout(Some(timeout)).map_err(|error| failed(&error))
     }
 
-    /// Whether an answer has begun to arrive; waits for it no longer than `wait`.
+    /// Waits up to `wait` and returns whether a response has begun to arrive.
     pub fn readable(&mut self, wait: Duration) -> Result<bool, ClientError> {
         self.set_read_timeout(wait.max(Duration::from_millis(1)))?;
         match self.reader.fill_buf() {
@@ -315,7 +315,7 @@ impl Connection {
         Answer::new(frame, version)
     }
 
-    /// Its halves, for those who read in a thread of their own.
+    /// Splits the connection for callers that read in a separate thread.
     pub fn into_halves(self) -> (Reader, Writer, Versions) {
         (self.reader, self.writer, self.versions)
     }
@@ -347,7 +347,7 @@ fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1))
 }
 
-/// What TLS finds wrong stays wrong, whatever the network does.
+/// TLS errors are permanent, whereas network errors are retriable.
 fn failed(error: &std::io::Error) -> ClientError {
     match error.kind() {
         ErrorKind::InvalidData => ClientError::Tls(error.to_string()),
@@ -355,7 +355,7 @@ fn failed(error: &std::io::Error) -> ClientError {
     }
 }
 
-/// How an alert of TLS begins.
+/// The first bytes of a TLS alert record.
 const ALERT: [u8; 2] = [0x15, 3];
 
 pub fn read_frame(stream: &mut impl Read) -> std::io::Result<Vec<u8>> {

@@ -1,5 +1,4 @@
-//! Reads partitions directly from their leaders, without a group: offsets are asked for, records fetched, nothing is
-//! committed.
+//! A consumer without a group. It looks up offsets and fetches from the partition leaders, and it never commits.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
@@ -21,7 +20,7 @@ pub const EARLIEST: i64 = list_offsets_timestamp::EARLIEST;
 
 pub type TopicPartition = (String, i32);
 
-/// Where to go on when an offset does not exist, or is not given.
+/// Where to start when the offset is missing or out of range (`auto.offset.reset`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reset {
     Earliest,
@@ -65,9 +64,9 @@ pub struct Message<'a> {
 pub struct Consumer {
     pub client: Client,
     config: FetchConfig,
-    /// The next offset of each partition; `None` until it is asked for.
+    /// The next offset of each partition, or `None` until it has been looked up.
     positions: BTreeMap<TopicPartition, Option<i64>>,
-    /// Read in turns: the partition that comes first changes, so that a busy one cannot starve the others.
+    /// Rotates the partition that comes first in a fetch, so that a busy one cannot starve the others.
     turn: usize,
 }
 
@@ -76,7 +75,7 @@ impl Consumer {
         Consumer { client, config, positions: BTreeMap::new(), turn: 0 }
     }
 
-    /// Reads a partition from an offset, or from where `reset` says.
+    /// Assigns a partition. Without an offset, the reset policy chooses the position.
     pub fn assign(&mut self, topic: &str, partition: i32, offset: Option<i64>) {
         self.positions.insert((topic.to_owned(), partition), offset);
     }
@@ -96,7 +95,7 @@ impl Consumer {
         self.positions.iter().filter_map(|(key, offset)| Some((key.clone(), (*offset)?))).collect()
     }
 
-    /// Every partition that is read, whether it has an offset yet or not.
+    /// Returns all assigned partitions, including those without a position yet.
     pub fn assigned(&self) -> Vec<TopicPartition> {
         self.positions.keys().cloned().collect()
     }
@@ -289,7 +288,7 @@ impl Consumer {
         read
     }
 
-    /// Asks for the offsets of partitions that have none.
+    /// Looks up the offsets of partitions that have no position.
     fn find_positions(&mut self) -> Result<(), ClientError> {
         let missing: Vec<TopicPartition> =
             self.positions.iter().filter(|(_, offset)| offset.is_none()).map(|(key, _)| key.clone()).collect();
@@ -311,7 +310,7 @@ impl Consumer {
     }
 }
 
-/// Hands out the records of one partition's answer; `next` follows what was handed out or skipped.
+/// Passes one partition's records to `take` and advances `next` past those that were delivered or skipped.
 fn read_partition(
     topic: &str,
     data: &PartitionData<'_>,

@@ -1,4 +1,4 @@
-//! What can go wrong between a tool and a cluster.
+//! The client's errors.
 
 use std::fmt;
 
@@ -6,19 +6,19 @@ use protocol::error::ErrorCode;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientError {
-    /// The list of addresses, or one of them, cannot be used.
+    /// The bootstrap addresses or other client settings are invalid.
     Bootstrap(String),
-    /// No connection, or one that broke; a later attempt may succeed.
+    /// The connection could not be opened or was lost. A retry may succeed.
     Network(String),
-    /// One side does not trust the other, or they do not speak the same.
+    /// TLS failed: a certificate is not trusted, or the two sides have no protocol in common.
     Tls(String),
-    /// No answer in time; names the call.
+    /// The named call timed out.
     Timeout(String),
     /// The broker has no version in common with this client.
     Unsupported(String),
-    /// An answer that does not decode.
+    /// The response could not be decoded.
     Malformed(String),
-    /// The broker's own error.
+    /// The broker returned an error code.
     Server { code: ErrorCode, message: String },
     /// The request cannot be written in the version that the broker speaks.
     Encode(String),
@@ -83,13 +83,13 @@ impl fmt::Display for ClientError {
 
 impl std::error::Error for ClientError {}
 
-/// What only brokers do was asked of controllers.
+/// The error for a broker-only API that was called on controllers.
 pub fn not_of_controllers() -> ClientError {
     let why = "This Admin API is not yet supported when communicating directly with the controller quorum.";
     ClientError::server(ErrorCode::UnsupportedEndpointType, Some(why))
 }
 
-/// The broker has other ways to log in.
+/// The error for a SASL mechanism that the broker has not enabled.
 pub fn not_enabled<'a>(mechanism: &str, enabled: &[protocol::wire::Str<'a>]) -> ClientError {
     let enabled: Vec<&str> = enabled.iter().map(|name| &**name).collect();
     let why = format!(
@@ -107,7 +107,7 @@ pub fn exception_class(code: ErrorCode) -> String {
     }
 }
 
-/// Words for an error that came without any.
+/// The message for an error code that arrived without one.
 fn default_message(code: ErrorCode) -> String {
     match code {
         // Recorded from Kafka, as a user sees it when a topic is missing.

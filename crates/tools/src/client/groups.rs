@@ -1,4 +1,4 @@
-//! What the tools ask a group's coordinator (Kafka's `KafkaAdminClient`, the parts about consumer groups).
+//! The admin calls that go to a group coordinator (the consumer group parts of Kafka's `KafkaAdminClient`).
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -44,7 +44,7 @@ pub struct GroupMember {
     pub epoch: Option<i32>,
     pub assignment: Vec<TopicPartition>,
     pub target: Vec<TopicPartition>,
-    /// Whether it speaks the new protocol, in a group that members of both may join.
+    /// Whether the member uses the consumer protocol, in a group that may also have classic members.
     pub upgraded: Option<bool>,
 }
 
@@ -54,7 +54,7 @@ pub struct Committed {
     pub leader_epoch: i32,
 }
 
-/// Who commits; the default is nobody, for a group without members.
+/// The identity in an offset commit. The default is anonymous, for a group without members.
 #[derive(Clone, Debug)]
 pub struct Committer<'a> {
     pub generation: i32,
@@ -68,7 +68,7 @@ impl Default for Committer<'_> {
     }
 }
 
-/// Whose coordinator is looked for.
+/// The key type of FindCoordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i8)]
 pub enum CoordinatorKind {
@@ -89,7 +89,7 @@ fn outcome(code: i16, message: Option<&str>) -> Result<(), ClientError> {
     }
 }
 
-/// Words for errors that these APIs send without any, as scripts know them.
+/// The messages that scripts expect for error codes that these APIs send without text.
 fn words(code: ErrorCode) -> Option<&'static str> {
     Some(match code {
         ErrorCode::GroupIdNotFound => "The group id does not exist.",
@@ -100,7 +100,7 @@ fn words(code: ErrorCode) -> Option<&'static str> {
 }
 
 impl Client {
-    /// The coordinator of a group or of a transactional id; its address joins the known brokers. One attempt.
+    /// Finds the coordinator of a group or transactional id, without retries, and records its address.
     pub fn find_coordinator(&mut self, kind: CoordinatorKind, key: &str) -> Result<i32, ClientError> {
         let answer = self.once(Target::Any, |version| FindCoordinatorRequest {
             key: if version < FindCoordinatorRequest::COORDINATOR_KEYS_SINCE { key.into() } else { "".into() },
@@ -137,7 +137,7 @@ impl Client {
         self.coordinator_call(name, CoordinatorKind::Group, group, build, verdict)
     }
 
-    /// Asks the coordinator, wherever it moves meanwhile.
+    /// Sends a request to the coordinator and finds the coordinator again if it has moved.
     pub fn coordinator_call<R: Request>(
         &mut self,
         name: &str,
@@ -177,7 +177,7 @@ impl Client {
         }
     }
 
-    /// Groups of all brokers. Filters that a broker does not know are applied here.
+    /// Lists the groups of all brokers. The client applies the filters that a broker does not support.
     pub fn list_groups(&mut self, states: &[String], types: &[String]) -> Result<Vec<GroupListing>, ClientError> {
         self.refresh("listGroups", Topics::None, false)?;
         let nodes: Vec<i32> = self.metadata.brokers.keys().copied().collect();
@@ -214,7 +214,7 @@ impl Client {
         Ok(out)
     }
 
-    /// Groups of the new protocol answer to ConsumerGroupDescribe, all others to DescribeGroups (KIP-848).
+    /// Uses ConsumerGroupDescribe for consumer-protocol groups (KIP-848) and DescribeGroups for all others.
     pub fn describe_group(&mut self, group: &str) -> Result<GroupDescription, ClientError> {
         if self.supports(ApiKey::ConsumerGroupDescribe)? {
             match self.describe_consumer_group(group) {
@@ -294,7 +294,7 @@ impl Client {
         })
     }
 
-    /// Committed offsets: of all partitions, or of those named.
+    /// Returns the committed offsets of the partitions in `only`, or of all partitions.
     pub fn committed(
         &mut self,
         group: &str,
@@ -333,7 +333,7 @@ impl Client {
         committed_of(&answer.get()?)
     }
 
-    /// Commits, on behalf of a member or of nobody.
+    /// Commits offsets as a member or anonymously.
     pub fn commit(
         &mut self,
         group: &str,
@@ -388,7 +388,7 @@ impl Client {
         Ok(out)
     }
 
-    /// Forgets offsets. The outer error concerns the group.
+    /// Deletes committed offsets. The outer error applies to the whole group.
     pub fn delete_offsets(&mut self, group: &str, partitions: &[TopicPartition]) -> Result<PerPartition, ClientError> {
         let topics = by_topic(partitions.iter().map(|key| (key, key.1)));
         let build = |_: i16| OffsetDeleteRequest {
@@ -473,8 +473,8 @@ fn committed_of(response: &OffsetFetchResponse<'_>) -> Result<BTreeMap<TopicPart
     Ok(out)
 }
 
-/// What the leader assigned to a member: two bytes of version, then the message. What does not decode is nothing; it is
-/// the group's own business.
+/// Decodes a member's assignment: a two-byte version, then the message. Undecodable bytes yield no partitions, since a
+/// group may use any format.
 pub fn decode_assignment(bytes: &[u8]) -> Vec<TopicPartition> {
     let Some((version, body)) = versioned(bytes) else { return vec![] };
     let newest = *<ConsumerProtocolAssignment<'_> as protocol::codec::Message>::VERSIONS.end();

@@ -20,9 +20,9 @@ use super::{Answer, ClientError, Connection};
 
 const PROTOCOL_TYPE: &str = "consumer";
 const ASSIGNOR: &str = "range";
-/// How long one turn waits for an answer to JoinGroup or SyncGroup, which may take as long as other members need.
+/// How long one turn waits for a JoinGroup or SyncGroup response, which the slowest member can delay.
 const WAIT: Duration = Duration::from_millis(100);
-/// How long the coordinator may take for what it answers at once.
+/// The timeout for requests that the coordinator answers immediately.
 const ANSWER: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
@@ -36,14 +36,14 @@ pub struct MemberConfig {
     pub auto_commit: Option<Duration>,
     /// `group.protocol=consumer` (KIP-848): see [`super::new_member`].
     pub new_protocol: bool,
-    /// Who assigns on the coordinator, in the new protocol; its choice if left out.
+    /// The server-side assignor of the consumer protocol. The coordinator chooses one if this is `None`.
     pub remote_assignor: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Unjoined,
-    /// JoinGroup in this version is on its way.
+    /// A JoinGroup request of this version is in flight.
     Joining(i16),
     Syncing(i16),
     Stable,
@@ -51,13 +51,13 @@ enum State {
 
 pub struct ClassicMember {
     config: MemberConfig,
-    /// To the coordinator, apart from the one that fetches: a JoinGroup holds up whatever is behind it.
+    /// A separate connection to the coordinator, because a pending JoinGroup would block fetches behind it.
     connection: Option<Connection>,
     member_id: String,
     generation: i32,
     state: State,
     topics: BTreeSet<String>,
-    /// The topics that this member looks after as the leader of the group, with their partitions when it assigned them.
+    /// If this member is the group leader: the assigned topics, with their partition counts at assignment time.
     led: Option<BTreeMap<String, usize>>,
     next_attempt: Instant,
     next_heartbeat: Instant,
@@ -86,7 +86,7 @@ impl ClassicMember {
         }
     }
 
-    /// The topics to read. Others than before mean another rebalance.
+    /// Sets the subscription. A change triggers a rebalance.
     pub fn subscribe(&mut self, topics: BTreeSet<String>, consumer: &mut Consumer) {
         if topics != self.topics {
             self.topics = topics;
@@ -96,12 +96,12 @@ impl ClassicMember {
         }
     }
 
-    /// Names of all topics whose partitions the leader has to know, beyond its own.
+    /// Returns the topics whose metadata this member must track as the group leader.
     pub fn watched(&self) -> impl Iterator<Item = &str> {
         self.led.iter().flat_map(|led| led.keys().map(String::as_str))
     }
 
-    /// As leader: assigns anew when a topic has got other partitions.
+    /// The group leader triggers a rebalance when a topic's partition count has changed.
     pub fn check_partitions(&mut self, consumer: &mut Consumer) {
         let Some(led) = &self.led else { return };
         let changed = led.iter().any(|(topic, count)| partition_count(consumer, topic) != *count);
@@ -110,7 +110,7 @@ impl ClassicMember {
         }
     }
 
-    /// Does what is due; true if the partitions are there to be read.
+    /// Advances the membership and returns whether the assigned partitions may be fetched.
     pub fn turn(&mut self, consumer: &mut Consumer) -> Result<bool, ClientError> {
         if Instant::now() < self.next_attempt {
             std::thread::sleep(WAIT.min(self.next_attempt - Instant::now()));
@@ -140,7 +140,7 @@ impl ClassicMember {
         self.next_attempt = Instant::now() + WAIT;
     }
 
-    /// What the coordinator's errors ask for; those that no repetition helps against are handed back.
+    /// Recovers from a retriable coordinator error and returns any other.
     fn on_error(&mut self, error: ClientError, consumer: &mut Consumer) -> Result<(), ClientError> {
         match error.code() {
             Some(ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable) => {
@@ -158,7 +158,7 @@ impl ClassicMember {
             }
             Some(ErrorCode::RebalanceInProgress) => self.rejoin(consumer),
             Some(ErrorCode::UnknownMemberId | ErrorCode::IllegalGeneration) => {
-                // The partitions may be with others by now: nothing that this member knows of them counts.
+                // The partitions may already belong to other members, so their positions are discarded.
                 if error.code() == Some(ErrorCode::UnknownMemberId) {
                     self.member_id.clear();
                 }
@@ -171,7 +171,7 @@ impl ClassicMember {
         Ok(())
     }
 
-    /// Eager: what is read is committed and given up before the group comes together.
+    /// An eager rebalance commits the positions and revokes all partitions before it rejoins.
     fn rejoin(&mut self, consumer: &mut Consumer) {
         self.auto_commit(consumer);
         consumer.unassign_all();
@@ -203,7 +203,7 @@ impl ClassicMember {
         Ok(version)
     }
 
-    /// An answer if it has come.
+    /// Returns the response if it has arrived.
     fn received<R: Request>(&mut self, version: i16) -> Result<Option<Answer<R>>, ClientError> {
         let lost = || ClientError::Network("the connection to the coordinator is gone".to_owned());
         let connection = self.connection.as_mut().ok_or_else(lost)?;
@@ -248,7 +248,7 @@ impl ClassicMember {
         let response = answer.get()?;
         match ErrorCode::from_i16(response.error_code) {
             ErrorCode::None => {}
-            // KIP-394: the first answer names the member, who then joins under that name.
+            // KIP-394: the first response carries the member id, with which the member joins again.
             ErrorCode::MemberIdRequired => {
                 self.member_id = response.member_id.to_string();
                 self.state = State::Unjoined;
@@ -288,7 +288,7 @@ impl ClassicMember {
         Ok(())
     }
 
-    /// The leader's part: who reads what.
+    /// Computes the group's assignment on the leader.
     fn assignments(
         &mut self,
         response: &JoinGroupResponse<'_>,
@@ -387,13 +387,13 @@ impl ClassicMember {
         }
     }
 
-    /// Commits and says good-bye, so that the others need not wait for the session to time out. A static member stays.
+    /// Commits and leaves the group, so that the others need not wait for the session timeout. A static member stays.
     pub fn leave(&mut self, consumer: &mut Consumer) {
         consumer.client.settings.api_timeout = consumer.client.settings.api_timeout.min(ANSWER);
         if self.state == State::Stable {
             self.auto_commit(consumer);
         } else {
-            // An answer to JoinGroup or SyncGroup may be outstanding; a fresh connection has none in front.
+            // A JoinGroup or SyncGroup may be pending and would block this connection.
             self.connection = None;
         }
         if self.member_id.is_empty() || self.config.instance_id.is_some() {
@@ -416,7 +416,7 @@ impl ClassicMember {
                 ..Default::default()
             }
         });
-        // Whatever the answer: there is nothing left to do about it.
+        // The response is ignored, since the member is closing anyway.
         if sent.is_ok()
             && let Ok(connection) = self.connection(consumer)
         {
@@ -427,7 +427,7 @@ impl ClassicMember {
     }
 }
 
-/// Takes partitions over where the group has left off.
+/// Assigns the partitions at the group's committed offsets.
 pub fn take_over(group: &str, assigned: &[TopicPartition], consumer: &mut Consumer) -> Result<(), ClientError> {
     if assigned.is_empty() {
         return Ok(());
@@ -447,8 +447,8 @@ pub fn take_over(group: &str, assigned: &[TopicPartition], consumer: &mut Consum
     Ok(())
 }
 
-/// Commits what was read so far. An error costs no more than reading again after a crash, and the next commit tries
-/// again, so it only is a warning, as in Kafka.
+/// Commits the current positions. A failure is only a warning, as in Kafka: the next commit retries, and at worst
+/// records are read again after a crash.
 pub fn commit_read(group: &str, by: &Committer<'_>, consumer: &mut Consumer) {
     let offsets = consumer.positions();
     if offsets.is_empty() {

@@ -1,4 +1,4 @@
-//! A member of a consumer group, of whichever protocol the configuration says.
+//! A consumer group member that uses the protocol selected by `group.protocol`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ impl Member {
         }
     }
 
-    /// The topics to read.
+    /// Sets the subscription.
     pub fn subscribe(&mut self, topics: BTreeSet<String>, consumer: &mut Consumer) {
         match self {
             Member::Classic(member) => member.subscribe(topics, consumer),
@@ -29,7 +29,7 @@ impl Member {
         }
     }
 
-    /// Names of topics whose partitions this member has to know for others: as the leader of a classic group.
+    /// Returns the topics whose metadata this member must track as the leader of a classic group.
     pub fn watched(&self) -> Vec<&str> {
         match self {
             Member::Classic(member) => member.watched().collect(),
@@ -37,14 +37,14 @@ impl Member {
         }
     }
 
-    /// Called when metadata is fresh.
+    /// Called after a metadata refresh.
     pub fn check_partitions(&mut self, consumer: &mut Consumer) {
         if let Member::Classic(member) = self {
             member.check_partitions(consumer);
         }
     }
 
-    /// Does what is due; true if there may be something to read.
+    /// Advances the membership and returns whether there may be partitions to fetch.
     pub fn turn(&mut self, consumer: &mut Consumer) -> Result<bool, ClientError> {
         match self {
             Member::Classic(member) => member.turn(consumer),
@@ -59,7 +59,7 @@ impl Member {
         }
     }
 
-    /// Commits these offsets, as this member. The first partition's error counts.
+    /// Commits these offsets as this member and returns the first partition error.
     pub fn commit(
         &self,
         group: &str,
@@ -69,7 +69,7 @@ impl Member {
         consumer.client.commit(group, &self.committer(), offsets)?.into_values().collect()
     }
 
-    /// Says good-bye, so that the others need not wait.
+    /// Leaves the group, so that the other members need not wait for the session timeout.
     pub fn leave(&mut self, consumer: &mut Consumer) {
         match self {
             Member::Classic(member) => member.leave(consumer),

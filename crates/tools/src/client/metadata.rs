@@ -1,4 +1,4 @@
-//! The cluster as Metadata shows it, and the calls that ask for it.
+//! The client's metadata cache and the Metadata calls that fill it.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ pub struct Topic {
     pub partitions: BTreeMap<i32, Partition>,
 }
 
-/// What is known of the cluster. Topics are kept until another answer names them.
+/// The cached cluster metadata. A topic's entry is kept until a later response replaces it.
 #[derive(Clone, Debug, Default)]
 pub struct Metadata {
     pub cluster_id: Option<String>,
@@ -43,8 +43,7 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// Takes over an answer. A leader epoch lower than the one known is news of yesterday, from a broker that is
-    /// behind, and is not taken (KIP-320).
+    /// Applies a response. A leader epoch below the cached one comes from a lagging broker and is ignored (KIP-320).
     fn update(&mut self, response: &MetadataResponse<'_>) {
         self.cluster_id = response.cluster_id.as_deref().map(str::to_owned);
         self.controller = response.controller_id;
@@ -104,7 +103,7 @@ impl Metadata {
         self.brokers.contains_key(&leader).then_some(leader)
     }
 
-    /// KIP-951: an answer that refuses may name the new leader.
+    /// Applies the new leader that an error response may name (KIP-951).
     pub fn hint(&mut self, topic: &str, partition: i32, leader: i32, epoch: i32) -> bool {
         let Some(known) = self.topics.get_mut(topic).and_then(|topic| topic.partitions.get_mut(&partition)) else {
             return false;
@@ -153,21 +152,21 @@ fn request(topics: Topics<'_>, create: bool, version: i16) -> MetadataRequest<'_
 }
 
 impl Client {
-    /// Asks, with repetition, and takes the answer over. Errors of single topics are in the topics.
+    /// Fetches metadata, with retries, and updates the cache. Topic errors are stored with their topics.
     pub fn refresh(&mut self, name: &str, topics: Topics<'_>, create: bool) -> Result<(), ClientError> {
         let answer = self.call(name, Target::Any, |version| request(topics, create, version), |_| ErrorCode::None)?;
         self.metadata.update(&answer.get()?);
         Ok(())
     }
 
-    /// The same with a single attempt.
+    /// Like `refresh`, without retries.
     pub fn refresh_once(&mut self, topics: Topics<'_>, create: bool) -> Result<(), ClientError> {
         let answer = self.once(Target::Any, |version| request(topics, create, version))?;
         self.metadata.update(&answer.get()?);
         Ok(())
     }
 
-    /// Removes a broker's connection so that the next question goes to another node.
+    /// Drops a broker's connection so that the next request goes to another node.
     pub fn distrust(&mut self, id: i32) {
         self.drop_connection(id);
     }

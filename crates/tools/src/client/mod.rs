@@ -1,8 +1,7 @@
 //! A small blocking Kafka client over `std::net`, shared by all tools, the demo and `dev`.
 //!
-//! [`Client`] keeps one connection per broker, knows the cluster as its last Metadata answer showed it, and repeats a
-//! call over other brokers until its time is up, as Kafka's admin client does. [`producer`] and [`consumer`] are built
-//! on it.
+//! [`Client`] keeps one connection per broker, caches the last Metadata response, and retries a call on other brokers
+//! until it times out, as Kafka's admin client does. [`producer`] and [`consumer`] are built on it.
 
 pub mod acls;
 mod admin;
@@ -56,7 +55,7 @@ use crate::props::Props;
 use crate::terminal::timestamp;
 
 const NETWORK_CLIENT: &str = "org.apache.kafka.clients.NetworkClient";
-/// Waits between attempts to connect: twice as long each time.
+/// The reconnect backoff doubles after each attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const WARN_AGAIN: Duration = Duration::from_secs(30);
@@ -67,7 +66,7 @@ pub struct Settings {
     /// The addresses are those of controllers (`--bootstrap-controller`).
     pub controllers: bool,
     pub client_id: String,
-    /// How Kafka's log lines call the client, for warnings on stderr; `None` to be silent.
+    /// The client's name in warnings on stderr, in Kafka's log format. `None` suppresses the warnings.
     pub warn_as: Option<String>,
     pub connect_timeout: Duration,
     pub request_timeout: Duration,
@@ -92,7 +91,7 @@ impl Settings {
         })
     }
 
-    /// An admin client of a tool, with what its `--command-config` says.
+    /// The settings of a tool's admin client, with its `--command-config` applied.
     pub fn admin(bootstrap: &str, props: &Props) -> Result<Settings, ClientError> {
         let client_id = props.get("client.id").unwrap_or("adminclient-1");
         let mut settings = Settings::new(bootstrap, client_id)?;
@@ -139,10 +138,10 @@ pub fn parse_bootstrap(text: &str) -> Result<Vec<Address>, ClientError> {
     Ok(out)
 }
 
-/// Whom a call is for.
+/// The node that a call goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// Whoever answers; a broker forwards what the controller must do. Among controllers it is the active one.
+    /// Any broker, since brokers forward controller requests. With `--bootstrap-controller`, the active controller.
     Any,
     Broker(i32),
 }
@@ -150,13 +149,13 @@ pub enum Target {
 pub struct Client {
     pub settings: Settings,
     pub metadata: Metadata,
-    /// By node id; bootstrap addresses have −1, −2, … until Metadata gives them their names, as in Kafka.
+    /// Connections by node id. As in Kafka, bootstrap addresses use the ids −1, −2 and so on.
     connections: BTreeMap<i32, Connection>,
     /// Which of the bootstrap addresses to try next.
     next: usize,
     /// The active controller, if the addresses are those of controllers.
     active: Option<i32>,
-    /// What it has warned of lately: who tries again for a minute does not say it sixty times.
+    /// When each warning was last printed, so that retries do not repeat it every second.
     warned: Mutex<BTreeMap<String, Instant>>,
 }
 
@@ -170,8 +169,8 @@ impl Client {
         Ok(Client::new(Settings::new(bootstrap, "zwirn")?))
     }
 
-    /// Repeats the call until an answer comes that `verdict` does not find transient, or the time is up.
-    /// `name` is what Kafka's admin client calls it in messages.
+    /// Retries the call until `verdict` returns a code that is not retriable or the API timeout expires. `name` is the
+    /// call's name in the messages of Kafka's admin client.
     pub fn call<R: Request>(
         &mut self,
         name: &str,
@@ -192,7 +191,7 @@ impl Client {
                     if !again {
                         return Ok(answer);
                     }
-                    // Another node may know better, for example the new controller.
+                    // Another node may have newer state, for example the new controller.
                     self.rotate();
                     std::thread::sleep(self.settings.retry_backoff);
                 }
@@ -226,7 +225,7 @@ impl Client {
     ) -> Result<Answer<R>, ClientError> {
         let timeout = self.settings.request_timeout.min(deadline.saturating_duration_since(Instant::now()));
         let id = match target {
-            // Each of them knows the cluster.
+            // Any controller can serve DescribeCluster.
             Target::Any if self.settings.controllers && R::KEY != ApiKey::DescribeCluster => {
                 self.active_controller()?
             }
@@ -253,13 +252,13 @@ impl Client {
         result
     }
 
-    /// One attempt, no second.
+    /// Sends a request without retries.
     pub fn once<R: Request>(&mut self, target: Target, build: impl Fn(i16) -> R) -> Result<Answer<R>, ClientError> {
         self.attempt(target, &build, Instant::now() + self.settings.request_timeout)
     }
 
-    /// Controllers answer only for what every one of them knows, and do not forward the rest. While they have no leader any
-    /// of them may say so.
+    /// Finds the active controller, because controllers do not forward requests. If there is no leader, it returns any
+    /// controller, which then reports that.
     fn active_controller(&mut self) -> Result<i32, ClientError> {
         if let Some(id) = self.active.filter(|id| self.connections.contains_key(id)) {
             return Ok(id);
@@ -275,12 +274,12 @@ impl Client {
         Ok(id)
     }
 
-    /// Connects to one of the addresses, which is where a wrong password shows.
+    /// Connects to one node, so that a wrong password fails early.
     pub fn log_in(&mut self) -> Result<(), ClientError> {
         self.any().map(drop)
     }
 
-    /// A node with a connection, made if there is none yet.
+    /// Returns a connected node, and opens a connection if there is none.
     fn any(&mut self) -> Result<i32, ClientError> {
         if let Some(id) = self.connections.keys().next() {
             return Ok(*id);
@@ -302,7 +301,7 @@ impl Client {
         Err(last)
     }
 
-    /// Lets the next call for anyone go elsewhere.
+    /// Makes the next `Target::Any` call go to another node.
     fn rotate(&mut self) {
         self.connections.clear();
         self.active = None;
@@ -350,12 +349,12 @@ impl Client {
         self.connections.remove(&id);
     }
 
-    /// The versions of a node, for those who ask what it can do.
+    /// Returns the API versions that a node supports.
     pub fn versions(&mut self, id: i32) -> Result<Versions, ClientError> {
         Ok(self.connection(id)?.versions.clone())
     }
 
-    /// Whether the cluster's brokers know an API; asks one of them.
+    /// Asks one broker whether it supports an API.
     pub fn supports(&mut self, key: ApiKey) -> Result<bool, ClientError> {
         let id = self.any()?;
         Ok(self.connection(id)?.versions.common(key).is_ok())
@@ -370,11 +369,11 @@ impl Client {
         }
     }
 
-    /// A line as Kafka's clients log it, unless this one is silent.
+    /// Prints a line in the log format of Kafka's clients, unless `warn_as` is `None`.
     pub fn log(&self, level: &str, message: &str, class: &str) {
         if let Some(name) = &self.settings.warn_as {
             let date = timestamp(crate::terminal::wall_ms());
-            // Nobody needs to read it.
+            // A failed write to stderr is ignored.
             let _ = writeln!(std::io::stderr(), "[{date}] {level} [{name}] {message} ({class})");
         }
     }

@@ -1,5 +1,6 @@
-//! A member of a consumer group of the new protocol (KIP-848): the coordinator assigns, each member goes from what it has
-//! to what it shall have in its own time, and heartbeats carry both. As in [`super::member`], a turn never waits long.
+//! A member of a consumer-protocol group (KIP-848). The coordinator computes the assignment, each member reconciles at
+//! its own pace, and heartbeats carry the target and the owned partitions. As in [`super::member`], a turn never waits
+//! long.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ use super::metadata::Topics;
 use super::{Answer, ClientError, Target};
 use crate::random::random_uuid;
 
-/// Epochs with a meaning of their own.
+/// The member epoch of a joining member.
 const JOINING: i32 = 0;
 const BACKOFF: Duration = Duration::from_millis(100);
 
@@ -28,13 +29,13 @@ pub struct NewMember {
     epoch: i32,
     coordinator: Option<i32>,
     topics: BTreeSet<String>,
-    /// What the coordinator knows already is left out of heartbeats.
+    /// Heartbeats omit the subscription once the coordinator has it.
     subscription_told: bool,
-    /// What is read now.
+    /// The partitions that this member currently owns.
     owned: BTreeSet<TopicPartition>,
-    /// What shall be read, by topic id: a topic's name may not be known yet.
+    /// The target assignment. It uses topic ids because a topic's name may not be known yet.
     target: Option<Vec<(Uuid, Vec<i32>)>>,
-    /// The coordinator waits to hear that the target is reached.
+    /// The next heartbeat must acknowledge the target by reporting the owned partitions.
     owes_owned: bool,
     next_heartbeat: Instant,
     next_commit: Instant,
@@ -68,7 +69,7 @@ impl NewMember {
         }
     }
 
-    /// Does what is due; true if there are partitions to be read.
+    /// Advances the membership and returns whether there are partitions to fetch.
     pub fn turn(&mut self, consumer: &mut Consumer) -> Result<bool, ClientError> {
         let now = Instant::now();
         if self.config.auto_commit.is_some() && self.epoch > 0 && now >= self.next_commit {
@@ -98,7 +99,7 @@ impl NewMember {
         match error.code() {
             Some(ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable) => self.coordinator = None,
             Some(ErrorCode::CoordinatorLoadInProgress) => {}
-            // The group has gone on without this member, whose partitions may be with others.
+            // The member was removed from the group, and its partitions may have new owners.
             Some(ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch) => {
                 consumer.unassign_all();
                 self.owned.clear();
@@ -179,7 +180,7 @@ impl NewMember {
         Ok(())
     }
 
-    /// Gives up what is no longer this member's, takes over what is new, and tells the coordinator.
+    /// Revokes the partitions outside the target, assigns the new ones, and reports the result to the coordinator.
     fn reconcile(&mut self, consumer: &mut Consumer) -> Result<(), ClientError> {
         let Some(target) = &self.target else { return Ok(()) };
         let names: BTreeMap<Uuid, String> =
@@ -226,7 +227,7 @@ impl NewMember {
         super::member::commit_read(&self.config.group, &self.committer(), consumer);
     }
 
-    /// Commits and says good-bye. A static member only goes for a while.
+    /// Commits and leaves the group. A static member leaves only temporarily.
     pub fn leave(&mut self, consumer: &mut Consumer) {
         if self.epoch <= JOINING {
             return;
@@ -235,7 +236,7 @@ impl NewMember {
         let epoch = if self.config.instance_id.is_some() { member_epoch::LEAVE_STATIC } else { member_epoch::LEAVE };
         self.owes_owned = false;
         self.subscription_told = true;
-        // Whatever the answer: there is nothing left to do about it.
+        // The response is ignored, since the member is closing anyway.
         let _ = self.send(epoch, consumer);
         self.epoch = member_epoch::LEAVE;
     }

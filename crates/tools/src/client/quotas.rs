@@ -1,4 +1,4 @@
-//! Client quotas, as the admin client asks for them.
+//! The admin client's quota calls.
 
 use protocol::enums::quota_match_type;
 use protocol::error::ErrorCode;
@@ -9,7 +9,7 @@ use protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
 use super::admin::{incomplete, outcome};
 use super::{Client, ClientError, Target};
 
-/// Type and name; no name is the default of the type.
+/// The entity type and name. `None` is the default entity of the type.
 pub type Entity = (String, Option<String>);
 
 #[derive(Clone, Debug, PartialEq)]
@@ -33,7 +33,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// One entity, or the default one.
+    /// Matches the named entity, or the default entity if `name` is `None`.
     pub fn one(kind: &str, name: Option<String>) -> Filter {
         let match_type = if name.is_some() { quota_match_type::EXACT } else { quota_match_type::DEFAULT };
         Filter { kind: kind.to_owned(), match_type, name }
@@ -45,7 +45,7 @@ impl Filter {
 }
 
 impl Client {
-    /// Entities that have exactly the parts of the filter.
+    /// Returns the entities whose components match the filter strictly.
     pub fn describe_quotas(&mut self, filter: &[Filter]) -> Result<Vec<QuotaEntry>, ClientError> {
         let build = |_: i16| DescribeClientQuotasRequest {
             components: filter

@@ -1,5 +1,5 @@
-//! Kafka's `RangeAssignor`: of each topic every member gets a run of neighbouring partitions, the first ones one more
-//! if it does not come out even.
+//! Kafka's `RangeAssignor`. Each member gets a contiguous range of each topic's partitions, and the first members get
+//! one more if the division leaves a remainder.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ fn order(a: &Subscriber, b: &Subscriber) -> std::cmp::Ordering {
     }
 }
 
-/// `partitions` says how many each topic has; topics it does not know are left out.
+/// `partitions` holds each topic's partition count. Topics that are missing from it are skipped.
 pub fn assign(
     mut members: Vec<Subscriber>,
     partitions: &BTreeMap<String, usize>,

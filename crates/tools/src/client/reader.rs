@@ -1,5 +1,5 @@
-//! Reads topics as a member of a group: subscription, membership and fetching in one. For tools that want records and
-//! to know when partitions come and go.
+//! A group consumer that combines subscription, membership and fetching, for tools that need records and assignment
+//! changes.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -13,9 +13,9 @@ use super::membership::Member;
 use super::metadata::Topics;
 use super::{Client, ClientError, Settings};
 
-/// How often to look whether the cluster has more topics or partitions.
+/// The interval of the metadata refresh that discovers new topics and partitions.
 const REFRESH: Duration = Duration::from_secs(30);
-/// The same while a topic is not there yet.
+/// The refresh interval while a topic does not exist yet.
 const REFRESH_UNKNOWN: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -39,8 +39,8 @@ impl GroupReader {
         GroupReader { consumer, member: Member::new(member), group, subscribed, refresh_at: Instant::now() }
     }
 
-    /// Takes part in the group, and fetches once if there is something to read. Records that come go to `take` until
-    /// it returns false.
+    /// Advances the membership and fetches once if partitions are assigned. Records go to `take` until it returns
+    /// false.
     pub fn poll(&mut self, wait: Duration, take: impl FnMut(&Message<'_>) -> bool) -> Result<(), ClientError> {
         self.maybe_refresh()?;
         if self.member.turn(&mut self.consumer)? {
@@ -99,7 +99,7 @@ impl GroupReader {
             }
             topics.insert(name.clone());
         }
-        // A topic that is yet to come is subscribed to as well.
+        // The subscription includes a topic that does not exist yet.
         if let Subscribed::Topic(topic) = &self.subscribed {
             topics.insert(topic.clone());
         }

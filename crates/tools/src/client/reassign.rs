@@ -14,7 +14,7 @@ use super::{Client, ClientError, Target};
 pub type PartitionResult = (TopicPartition, Result<(), ClientError>);
 
 impl Client {
-    /// `None` takes back the move that is under way.
+    /// A value of `None` cancels the partition's ongoing reassignment.
     pub fn alter_reassignments(
         &mut self,
         wanted: &BTreeMap<TopicPartition, Option<Vec<i32>>>,
@@ -57,7 +57,7 @@ impl Client {
         Ok(out)
     }
 
-    /// Moves replicas of one broker into other directories of it.
+    /// Moves replicas between the log directories of one broker.
     pub fn alter_replica_log_dirs(
         &mut self,
         broker: i32,

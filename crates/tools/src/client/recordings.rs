@@ -1,4 +1,4 @@
-//! What the nodes of a cluster remember, and what is known of one that is to be restarted.
+//! Fetches the nodes' event recordings and the cluster state that decides whether a node can be stopped.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,22 +13,22 @@ use protocol::wire::UnknownTags;
 use super::admin::{describe_cluster_request, describe_quorum_request};
 use super::{Client, ClientError, Resource, Settings, Target};
 
-/// Nodes that are asked at the same time.
+/// The number of nodes that are queried concurrently.
 const AT_ONCE: usize = 16;
-/// A node that stands still takes connections and does not answer. The others have something to tell meanwhile.
+/// A hung node accepts connections but does not respond. A short timeout keeps it from delaying the others.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Voters fetch twice a second.
+/// A voter that fetched within this time counts as reachable. Voters fetch twice a second.
 const IN_TOUCH_MS: i64 = 5_000;
 const MIN_ISR: &str = "min.insync.replicas";
-/// Topics in one request for their configurations.
+/// The number of topics per DescribeConfigs request.
 const TOPICS_AT_ONCE: usize = 1_000;
 
 /// Why a node's recording is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Silence {
-    /// It does not answer.
+    /// The node does not respond.
     Away,
-    /// It is none of ours, or older.
+    /// The node is not Zwirn, or is a release without recordings.
     Stranger,
     /// The user may not describe the cluster.
     Denied,
@@ -47,7 +47,7 @@ fn read(tags: &UnknownTags) -> Result<Recording, Silence> {
 }
 
 impl Client {
-    /// Of every node; of what happened to partitions only that of one topic, if one is named.
+    /// Fetches every node's recording. If `topic` is given, partition events are limited to that topic.
     pub fn recordings(&mut self, topic: Option<&str>) -> Result<Recordings, ClientError> {
         let nodes = self.describe_cluster(true)?.nodes;
         let ids = self.learn(&nodes);
@@ -72,7 +72,7 @@ impl Client {
                 }
             }
         }
-        // Controllers may listen where no client comes. The active one is asked through the brokers.
+        // Clients may be unable to reach the controllers, so the active one is queried through a broker.
         let build = |_: i16| DescribeQuorumRequest { unknown_tags: tags(), ..describe_quorum_request() };
         if let Ok(answer) = self.impatient().once(Target::Any, build)
             && let Ok(recording) = read(&answer.get()?.unknown_tags)
@@ -84,7 +84,7 @@ impl Client {
         Ok(out)
     }
 
-    /// For nodes that may not answer.
+    /// Returns a silent client with short timeouts, for nodes that may not respond.
     pub(crate) fn impatient(&self) -> Client {
         let settings = Settings {
             connect_timeout: PATIENCE.min(self.settings.connect_timeout),
@@ -97,7 +97,7 @@ impl Client {
         client
     }
 
-    /// What has to be known before a node is stopped; every Kafka tells it.
+    /// Collects the state that decides whether `node` can be stopped. It uses only standard Kafka APIs.
     pub fn facts_of(&mut self, node: i32) -> Result<ClusterState, ClientError> {
         let is_broker = self.describe_cluster(true)?.nodes.iter().any(|other| other.id == node);
         let quorum = self.describe_quorum()?;

@@ -1,4 +1,4 @@
-//! SCRAM credentials of users (KIP-554), as the admin client asks for them. A password does not leave the client.
+//! The admin client's SCRAM credential calls (KIP-554). Passwords never leave the client.
 
 use protocol::error::ErrorCode;
 use protocol::messages::alter_user_scram_credentials_request::{ScramCredentialDeletion, ScramCredentialUpsertion};
@@ -18,11 +18,11 @@ pub struct Credential {
     pub password: String,
 }
 
-/// Mechanisms by their number, with iterations.
+/// Pairs of mechanism number and iteration count.
 pub type Credentials = Vec<(i8, i32)>;
 
 impl Client {
-    /// Of these users, or of all; users that have none are left out.
+    /// Describes these users, or all users if the list is empty. Users without credentials are omitted.
     pub fn describe_scram(
         &mut self,
         users: &[String],

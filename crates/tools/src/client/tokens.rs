@@ -1,4 +1,4 @@
-//! Delegation tokens (KIP-48), as the admin client asks for them.
+//! The admin client's delegation token calls (KIP-48).
 
 use protocol::error::ErrorCode;
 use protocol::messages::create_delegation_token_request::CreatableRenewers;
@@ -15,7 +15,7 @@ use super::{Client, ClientError, Target};
 #[derive(Clone, Debug)]
 pub struct DelegationToken {
     pub id: String,
-    /// Whoever has it logs in with it.
+    /// The token's password. Anyone who has it can log in with the token.
     pub hmac: Secret<Vec<u8>>,
     pub owner: String,
     pub requester: String,
@@ -26,7 +26,7 @@ pub struct DelegationToken {
 }
 
 impl Client {
-    /// For `owner`, or for whoever asks.
+    /// Creates a token for `owner`, or for the caller.
     pub fn create_token(
         &mut self,
         owner: Option<&Principal>,
@@ -34,7 +34,7 @@ impl Client {
         lifetime_ms: i64,
     ) -> Result<DelegationToken, ClientError> {
         let build = |version: i16| {
-            // Older versions know no owner; then the default is the only value that can be written.
+            // Older versions have no owner field, so only its default value can be encoded.
             let has_owner = version >= CreateDelegationTokenRequest::OWNER_PRINCIPAL_TYPE_SINCE;
             let named = |text: fn(&Principal) -> &str| match (owner, has_owner) {
                 (Some(owner), _) => Some(text(owner).into()),
@@ -75,7 +75,7 @@ impl Client {
         })
     }
 
-    /// Returns when the token then expires.
+    /// Returns the new expiry time.
     pub fn renew_token(&mut self, hmac: &[u8], period_ms: i64) -> Result<i64, ClientError> {
         let build = |_: i16| RenewDelegationTokenRequest {
             hmac: hmac.into(),
@@ -88,7 +88,7 @@ impl Client {
         outcome(response.error_code, None).map(|()| response.expiry_timestamp_ms)
     }
 
-    /// Returns when the token then expires; at once with a negative period.
+    /// Returns the new expiry time. A negative period expires the token immediately.
     pub fn expire_token(&mut self, hmac: &[u8], period_ms: i64) -> Result<i64, ClientError> {
         let build = |_: i16| ExpireDelegationTokenRequest {
             hmac: hmac.into(),
@@ -101,9 +101,10 @@ impl Client {
         outcome(response.error_code, None).map(|()| response.expiry_timestamp_ms)
     }
 
-    /// Of these owners, or all that this client may see.
+    /// Describes the tokens of these owners, or all that this client may see if the list is empty.
     ///
-    /// DIFFERS: without an owner Kafka's tool asks for the tokens of nobody, and never shows one.
+    /// DIFFERS: without an owner, `kafka-delegation-tokens --describe` in Kafka sends an empty owner list and shows no
+    /// tokens. Zwirn's tool shows all tokens that the caller may see.
     pub fn describe_tokens(&mut self, owners: &[Principal]) -> Result<Vec<DelegationToken>, ClientError> {
         let owner = |owner: &Principal| DescribeDelegationTokenOwner {
             principal_type: owner.kind.clone().into(),

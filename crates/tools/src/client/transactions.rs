@@ -1,4 +1,4 @@
-//! What the tools ask of transactions: coordinators about transactional ids, leaders about producers.
+//! The admin calls for transactions. Coordinators describe transactional ids, and leaders describe producers.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use super::groups::CoordinatorKind;
 use super::metadata::Topics;
 use super::{Client, ClientError, Target};
 
-/// With what a producer is fenced that shall end: Kafka's admin client takes its own timeout for it.
+/// The transaction timeout sent when fencing a producer. Kafka's admin client sends its own timeout here.
 const FENCING_TIMEOUT_MS: i32 = 60_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,8 +156,8 @@ impl Client {
         })
     }
 
-    /// Producers as a partition's leader knows them, or as one replica does. Unknown partitions and moved leaders are
-    /// looked for again until the time for a call is up, as Kafka's client does.
+    /// Describes the producers on each partition's leader, or on the replica `broker`. Unknown partitions and leader
+    /// changes are retried until the API timeout, as in Kafka's client.
     pub fn describe_producers(
         &mut self,
         partitions: &[TopicPartition],
@@ -254,7 +254,7 @@ impl Client {
         Ok(out)
     }
 
-    /// Writes the marker that aborts, on one partition, on behalf of the coordinator.
+    /// Writes an abort marker to one partition on behalf of the coordinator.
     pub fn abort_transaction(&mut self, spec: &AbortSpec) -> Result<(), ClientError> {
         let (topic, partition) = (&spec.partition.0, spec.partition.1);
         let deadline = Instant::now() + self.settings.api_timeout;
@@ -322,7 +322,7 @@ impl Client {
     }
 }
 
-/// One replica that is asked for itself has to be there; the leader may have moved.
+/// NotLeaderOrFollower is retried when the request targets the leader, but not when it targets a given broker.
 fn retried(code: ErrorCode, broker: Option<i32>) -> bool {
     code == ErrorCode::UnknownTopicOrPartition || (code == ErrorCode::NotLeaderOrFollower && broker.is_none())
 }

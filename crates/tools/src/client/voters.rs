@@ -1,4 +1,4 @@
-//! Changes of the quorum's voters.
+//! The admin calls that add and remove quorum voters.
 
 use protocol::error::ErrorCode;
 use protocol::messages::{AddRaftVoterRequest, RemoveRaftVoterRequest, add_raft_voter_request};

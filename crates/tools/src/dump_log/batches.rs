@@ -1,4 +1,4 @@
-//! The batches of a file, one in memory at a time, and the way past damage.
+//! Reads a file's batches one at a time and skips damaged ranges.
 
 use std::fs::File;
 use std::io::{BufReader, Read, Seek, SeekFrom};
@@ -8,7 +8,7 @@ use protocol::records::{Batch, BatchHeader, HEADER_LEN, LOG_OVERHEAD, MESSAGE_LE
 
 use super::Fatal;
 
-/// How much is searched at a time for where a batch may begin.
+/// The number of bytes scanned at a time in search of the next batch.
 const WINDOW: usize = 1 << 20;
 
 pub struct FileBatches {
@@ -32,12 +32,12 @@ impl FileBatches {
         self.position
     }
 
-    /// Bytes that no batch has taken.
+    /// Returns the number of bytes not yet consumed.
     pub fn left(&self) -> u64 {
         self.end - self.position
     }
 
-    /// `None` where the file ends or what comes next has no length that could be a batch's; the position stays there.
+    /// Returns `None`, and keeps the position, at the end of the file or at an implausible batch length.
     pub fn next(&mut self) -> Option<&[u8]> {
         let mut overhead = [0; LOG_OVERHEAD];
         if self.left() < LOG_OVERHEAD as u64 || self.reader.read_exact(&mut overhead).is_err() {
@@ -59,8 +59,8 @@ impl FileBatches {
         Some(&self.buffer)
     }
 
-    /// From bytes that are no batch to the next place where one begins that is whole by its checksum. `None` if there
-    /// is none; everything from `damage` on is left then.
+    /// Skips from `damage` to the next batch with a valid checksum. If there is none, it returns `None` and the
+    /// position stays at `damage`.
     pub fn skip_damage(&mut self, damage: u64) -> Option<u64> {
         self.position = damage;
         let mut at = damage + 1;
@@ -112,7 +112,7 @@ impl FileBatches {
     }
 }
 
-/// A known magic, a length and an offset that are not negative, and not all zeros, of which damage often consists.
+/// A plausible header has a known magic, a non-negative offset and a positive length. Damage is often all zeros.
 fn is_likely(bytes: &[u8]) -> bool {
     bytes[16] <= 2 && bytes[0] < 0x80 && bytes[8] < 0x80 && bytes[8..12] != [0; 4]
 }

@@ -1,4 +1,4 @@
-//! Control records as text: transaction markers, and what the quorum writes about itself, as JSON with Kafka's names.
+//! Formats control records: transaction markers as text, and KRaft records as JSON with Kafka's field names.
 
 use protocol::codec::Decode;
 use protocol::messages::EndTxnMarker;
@@ -31,7 +31,7 @@ fn marker(name: &str, value: &[u8]) -> Option<String> {
     Some(format!(" endTxnMarker: {name} coordinatorEpoch: {}", marker.coordinator_epoch))
 }
 
-/// These messages begin with their own version; one newer than we know is read as the newest that we do.
+/// These messages begin with their version. An unknown newer version is read as the newest known one.
 fn message(title: &str, name: &str, value: &[u8]) -> Option<String> {
     let layout = layout::find(name)?;
     let version = Reader::new(value).i16().ok()?.clamp(layout.versions.0, layout.versions.1);

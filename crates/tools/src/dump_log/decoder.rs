@@ -1,4 +1,4 @@
-//! What `--print-data-log` makes of keys and values: text, numbers, or the records of Kafka's own topics.
+//! Decodes keys and values for `--print-data-log`: as text, as numbers, or as records of the internal topics.
 
 use protocol::records::Record;
 
@@ -26,7 +26,7 @@ impl Default for Decoder {
     }
 }
 
-/// The options that choose a decoder, the first of them that is given wins; each includes `--print-data-log`.
+/// The options that select a decoder, in order of precedence. Each implies `--print-data-log`.
 pub const OPTIONS: &[(&str, Decoder)] = &[
     ("offsets-decoder", Decoder::Coordinator(Coordinator::Group)),
     ("transaction-log-decoder", Decoder::Coordinator(Coordinator::Transaction)),
@@ -46,7 +46,7 @@ impl Decoder {
         })
     }
 
-    /// The key and the payload, each if there is something to say of it.
+    /// Returns the key and the payload as text. Each is `None` if there is nothing to print.
     pub fn show(self, record: &Record<'_>) -> Result<(Option<String>, Option<String>), String> {
         match self {
             Decoder::Plain { key, value } => Ok((
@@ -72,7 +72,7 @@ fn coordinator_record(
     record: &Record<'_>,
 ) -> Result<(Option<String>, Option<String>), String> {
     let offset = record.offset;
-    // DIFFERS: a record without a key ends Kafka's tool; it is a sign of damage, and the rest may be worth seeing.
+    // DIFFERS: on a keyless coordinator record, `kafka-dump-log` exits in Kafka. Zwirn reports it and continues.
     let Some(key) = record.key else {
         return Ok((Some(format!("Error at offset {offset}, skipping. The record has no key.")), None));
     };
@@ -99,7 +99,7 @@ impl Class {
     fn of(parsed: &Parsed, option: &str) -> Result<Class, Stop> {
         let class = parsed.get(option)?.unwrap_or("StringDecoder");
         match class.rsplit('.').next().unwrap_or(class) {
-            // DIFFERS: Kafka's DefaultDecoder shows where Java keeps the bytes in memory, which helps nobody.
+            // DIFFERS: `kafka-dump-log` with DefaultDecoder prints an object address in Kafka. Zwirn prints the text.
             "StringDecoder" | "DefaultDecoder" => Ok(Class::Text),
             "IntegerDecoder" => Ok(Class::Integer),
             "LongDecoder" => Ok(Class::Long),

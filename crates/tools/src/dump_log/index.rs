@@ -25,7 +25,7 @@ fn log_of(path: &Path) -> PathBuf {
     path.with_extension("log")
 }
 
-/// Where each batch lies, and the largest timestamp of its records.
+/// Returns each batch's position and the largest timestamp of its records.
 fn log_batches(path: &Path) -> Result<Vec<LogBatch>, Fatal> {
     let mut file = FileBatches::open(path, None)?;
     let mut out = Vec::new();
@@ -42,7 +42,7 @@ fn log_batches(path: &Path) -> Result<Vec<LogBatch>, Fatal> {
     Ok(out)
 }
 
-/// Entries up to the first that is all zeros: an open segment's index is allocated ahead.
+/// Returns the entries before the first all-zero one, because an active segment's index is preallocated.
 fn offset_entries(bytes: &[u8], base: i64) -> Vec<(i64, i32)> {
     let (entries, _) = bytes.as_chunks::<OFFSET_ENTRY>();
     let decoded = entries.iter().map(|entry| {

@@ -1,4 +1,4 @@
-//! `kafka-dump-log`: shows what the files of a partition's directory hold. Reads files only, no broker.
+//! `kafka-dump-log`: prints the files of a partition directory. It needs no broker.
 
 mod batches;
 mod control;
@@ -46,7 +46,7 @@ const USAGE: Usage = Usage {
     ],
 };
 
-/// Set to `2.7`, the records look as books of that time show them.
+/// The value `2.7` selects the record format of Kafka 2.7's tool, which older books show.
 const FORM_VARIABLE: &str = "ZWIRN_COMPAT_OUTPUT";
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,11 +58,11 @@ pub struct Options {
     pub verify_only: bool,
     pub bytes_max: Option<u64>,
     pub decoder: Decoder,
-    /// As Kafka 2.7 wrote it.
+    /// Prints in the format of Kafka 2.7.
     pub old_form: bool,
 }
 
-/// What was found wrong, by file; told at the end, on stderr.
+/// The problems found, by file. They are printed to stderr at the end.
 #[derive(Debug, Default)]
 pub struct Findings {
     /// Index offset and the offset in the log.
@@ -71,11 +71,11 @@ pub struct Findings {
     out_of_order: BTreeMap<String, Vec<(i64, i64)>>,
     not_found: BTreeMap<String, Vec<(i64, i64)>>,
     gaps: BTreeMap<String, Vec<(i64, i64)>>,
-    /// Files that are not whole: where, and what is wrong there.
+    /// The position and description of each damaged range, by file.
     damages: BTreeMap<String, Vec<(u64, String)>>,
 }
 
-/// A file that ends the tool: what the exception says.
+/// An error that ends the tool, worded as Kafka's exception.
 pub struct Fatal(String);
 
 impl Fatal {
@@ -97,7 +97,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     dump(&files, options, terminal)
 }
 
-/// As Java writes a path: no doubled slashes, none at the end.
+/// Normalizes a path as Java does: it removes doubled and trailing slashes.
 fn java_path(path: &str) -> String {
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     format!("{}{}", if path.starts_with('/') { "/" } else { "" }, parts.join("/"))
@@ -192,8 +192,8 @@ impl Findings {
         section(&self.gaps, "Non-consecutive offsets in ", terminal, |(before, after)| {
             format!("  {before} is followed by {after}")
         });
-        // DIFFERS: Kafka's tool ends where damage begins, with a stack trace; this one says where that is, goes on
-        // behind it, and still exits with 1.
+        // DIFFERS: at a damaged batch, Kafka's `kafka-dump-log` stops with a stack trace. Zwirn's reports the position
+        // and continues with the next valid batch. It still exits with 1.
         for (file, damages) in &self.damages {
             terminal.error(format_args!("Damage in {file}"));
             for (position, what) in damages {

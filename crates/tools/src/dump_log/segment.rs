@@ -23,7 +23,7 @@ pub fn dump(path: &Path, options: Options, findings: &mut Findings, terminal: &m
                     || "no batch".to_owned(),
                     |parsed| parsed.err().map_or(String::new(), |e| e.to_string()),
                 );
-                // What lies behind damage is worth seeing.
+                // The batches after the damage are still printed.
                 let Some(next) = batches.skip_damage(position) else { break };
                 findings.damaged(path, position, format!("{why}; the next whole batch is at position {next}"));
                 continue;

@@ -10,7 +10,7 @@ use protocol::wire::Reader;
 use super::Fatal;
 use crate::terminal::Terminal;
 
-/// The version, two bytes, stands in front of both messages.
+/// Both messages are preceded by a two-byte version.
 const VERSION_LEN: usize = 2;
 const SNAPSHOT_CRC_LEN: usize = 4;
 const ABORTED_LEN: usize = 34;
@@ -38,7 +38,7 @@ pub fn dump_producers(path: &Path, terminal: &mut Terminal<'_>) -> Result<(), Fa
             "producerId: {} producerEpoch: {} coordinatorEpoch: {} currentTxnFirstOffset: {first} lastTimestamp: {}",
             entry.producer_id, entry.epoch, entry.coordinator_epoch, entry.timestamp
         );
-        // Without a batch of its own, after an end marker, there is nothing to say about its last one.
+        // After an end marker a producer may have no last batch to describe.
         if entry.last_offset >= 0 {
             line.push_str(&format!(
                 " firstSequence: {} lastSequence: {} lastOffset: {} offsetDelta: {} timestamp: {}",
@@ -54,7 +54,7 @@ pub fn dump_producers(path: &Path, terminal: &mut Terminal<'_>) -> Result<(), Fa
     Ok(())
 }
 
-/// Sequence numbers go round at the end of i32.
+/// Sequence numbers wrap around at `i32::MAX`.
 fn first_sequence(last: i32, delta: i32) -> i32 {
     (i64::from(last) - i64::from(delta)).rem_euclid(i64::from(i32::MAX) + 1) as i32
 }

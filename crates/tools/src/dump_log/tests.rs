@@ -1,4 +1,4 @@
-//! The recorded directories of Apache Kafka, dumped and compared with what its own tool said of them.
+//! Dumps directories recorded from Apache Kafka and compares the output with that of Kafka's own tool.
 
 use std::path::{Path, PathBuf};
 
@@ -49,7 +49,7 @@ fn recordings(dir: &Path, out: &mut Vec<PathBuf>) {
     }
 }
 
-/// Runs the recorded command with its files taken from `dir`; paths in the output are made as they were.
+/// Runs the recorded command on the files in `dir` and restores the recorded paths in the output.
 fn replay(dir: &Path, recorded: &Recording) -> (Vec<u8>, String) {
     let mut args = recorded.args.clone();
     let files = args.last_mut().unwrap();
@@ -61,7 +61,7 @@ fn replay(dir: &Path, recorded: &Recording) -> (Vec<u8>, String) {
     (text, String::from_utf8(err).unwrap())
 }
 
-/// The lines without the directory, sorted: whose turn comes first hangs on where the files lie.
+/// Returns the lines sorted and without the directory, because their order depends on the files' paths.
 fn findings(err: &str) -> Vec<String> {
     let mut out: Vec<String> = err
         .lines()
@@ -92,7 +92,7 @@ fn every_recorded_directory() {
     }
 }
 
-/// What `main` says of a file of these bytes.
+/// Dumps a file with these bytes and returns the exit code, stdout and stderr.
 fn dumped(name: &str, bytes: &[u8], options: Options) -> (u8, String, String) {
     let dir = std::env::temp_dir().join(format!("zwirn-dump-log-{}-{name}", std::process::id()));
     std::fs::create_dir_all(&dir).unwrap();
@@ -116,7 +116,7 @@ fn damage_is_named_and_passed() {
     let third = second + sizes[1];
     let lines = |text: &str| text.lines().filter(|line| line.starts_with("baseOffset")).count();
 
-    // The length of the second batch is gone: it alone is not shown.
+    // With its length zeroed, only the second batch is missing from the output.
     let mut damaged = whole.clone();
     damaged[second + 8..second + 12].fill(0);
     let (code, out, err) = dumped("length", &damaged, options);
@@ -126,7 +126,7 @@ fn damage_is_named_and_passed() {
         "{err}"
     );
 
-    // Its records are not: its line is there, as invalid, and all others.
+    // With a damaged record, the batch is printed as invalid, and so are the other lines as usual.
     let mut damaged = whole.clone();
     damaged[second + HEADER_LEN] = 0xff;
     let (code, out, err) = dumped("record", &damaged, options);
@@ -136,7 +136,7 @@ fn damage_is_named_and_passed() {
         "{err}"
     );
 
-    // A torn end is none of Kafka's errors.
+    // Kafka does not treat a torn tail as an error.
     let (code, out, err) = dumped("torn", &whole[..whole.len() - 1], options);
     assert_eq!((code, lines(&out)), (0, lines(&all) - 1));
     let left = sizes[sizes.len() - 1] - 1;

@@ -1,5 +1,5 @@
-//! `storage certificates`: an authority of one's own, and a certificate for each node. Apache Kafka has no such command; its
-//! users are sent to `openssl` and `keytool`.
+//! `storage certificates`: creates a private CA and a certificate for each node. Apache Kafka has no such command and
+//! refers its users to `openssl` and `keytool`.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -13,7 +13,7 @@ use crate::terminal::{Terminal, wall_ms};
 
 pub const AUTHORITY: &str = "authority.pem";
 const AUTHORITY_KEY: &str = "authority-key.pem";
-/// What somebody else has to replace should last.
+/// The CA certificate is long-lived because every client has to replace it.
 const AUTHORITY_DAYS: u32 = 3650;
 const DAYS: u32 = 365;
 const DAYS_MAX: u32 = 36_500;

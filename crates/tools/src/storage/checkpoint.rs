@@ -14,7 +14,7 @@ pub const BOOTSTRAP_CHECKPOINT: &str = "bootstrap.checkpoint";
 pub const FIRST_SNAPSHOT: &str = "00000000000000000000-0000000000.checkpoint";
 pub const METADATA_DIR: &str = "__cluster_metadata-0";
 
-/// A member of the first quorum.
+/// A voter of the initial quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Voter {
     pub id: i32,
@@ -44,7 +44,7 @@ impl Voter {
     }
 }
 
-/// Batches one behind the other, with the offsets that follow.
+/// Appends batches with consecutive offsets.
 struct SnapshotWriter {
     bytes: Vec<u8>,
     next: i64,
@@ -72,8 +72,8 @@ fn footer() -> (Option<[u8; 4]>, Vec<u8>) {
     (Some(control_key(ControlRecordType::SnapshotFooter)), encode_all(&record, 0).expect("a few fixed fields"))
 }
 
-/// `bootstrap.checkpoint`: a header, the first records of the log (levels of features and SCRAM credentials), a footer,
-/// each in a batch of its own. The moments are those of the three batches.
+/// Encodes `bootstrap.checkpoint` as three batches: a header, the log's first records (feature levels and SCRAM
+/// credentials) and a footer. `at_ms` holds the batches' timestamps.
 pub fn bootstrap(features: &[(String, i16)], scram: &[UserScramCredentialRecord<'static>], at_ms: [i64; 3]) -> Vec<u8> {
     let mut writer = SnapshotWriter { bytes: Vec::new(), next: 0 };
     writer.batch(at_ms[0], true, &[header(0)]);
@@ -93,8 +93,8 @@ pub fn bootstrap(features: &[(String, i16)], scram: &[UserScramCredentialRecord<
     writer.bytes
 }
 
-/// Snapshot 0-0: header, kraft.version and voters in one batch, then the footer. The moments are the header's, and
-/// those of the two batches.
+/// Encodes snapshot 0-0: one batch with the header, kraft.version and the voters, then the footer. `at_ms` holds the
+/// timestamps of the header record and of the two batches.
 pub fn first_voters(voters: &[Voter], listener: &str, kraft_version: i16, at_ms: [i64; 3]) -> Vec<u8> {
     let version = KRaftVersionRecord { version: 0, kraft_version, ..Default::default() };
     let mut sorted: Vec<&Voter> = voters.iter().collect();

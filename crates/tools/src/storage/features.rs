@@ -1,10 +1,10 @@
-//! Features and releases: which levels a release starts with, and what a level needs.
+//! The default feature levels of each release, and the dependencies between features.
 
 use metadata::features::{ELR_VERSION, KRAFT_VERSION, METADATA_VERSION, METADATA_VERSIONS, MetadataVersion, SUPPORTED};
 
 use crate::terminal::Terminal;
 
-/// From which level of metadata.version on a release formats a feature with that level.
+/// Each row holds a feature, a level, and the metadata.version from which that level is the default.
 const DEFAULTS: &[(&str, i16, i16)] = &[
     ("transaction.version", 2, 24),
     ("group.version", 1, 22),
@@ -48,7 +48,7 @@ pub fn parse_feature(text: &str) -> Result<(String, i16), String> {
     Ok((name.trim().to_owned(), level))
 }
 
-/// Whether a level exists and what it needs is there.
+/// Checks that the level exists and that its dependencies are met.
 pub fn check_level(name: &str, level: i16, release: MetadataVersion) -> Result<(), String> {
     let Some(feature) = SUPPORTED.iter().find(|feature| feature.name == name) else {
         let mut names: Vec<&str> = SUPPORTED.iter().map(|f| f.name).filter(|name| *name != METADATA_VERSION).collect();

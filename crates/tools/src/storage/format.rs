@@ -27,10 +27,10 @@ pub struct Formatting {
     pub metadata_directory: PathBuf,
     pub ignore_formatted: bool,
     pub release: MetadataVersion,
-    /// As they go into the log: metadata.version first, the others by name, none of level 0.
+    /// The features in log order: metadata.version first, then the others by name. Level 0 is omitted.
     pub features: Vec<(String, i16)>,
     pub kraft_version: i16,
-    /// The first quorum, if it is dynamic and this command decides it.
+    /// The initial voters, if this command sets up a dynamic quorum.
     pub voters: Option<Vec<Voter>>,
     pub controller_listener: String,
     pub scram: Vec<UserScramCredentialRecord<'static>>,
@@ -46,7 +46,7 @@ pub fn directories(config: &NodeConfig) -> Vec<PathBuf> {
 }
 
 impl Formatting {
-    /// What a node of a cluster with static voters gets without further wishes.
+    /// Returns the defaults for a node in a cluster with static voters.
     pub fn new(config: &NodeConfig, cluster_id: &str) -> Formatting {
         Formatting {
             cluster_id: cluster_id.to_owned(),
@@ -152,14 +152,14 @@ impl Formatting {
         }
     }
 
-    /// A voter's metadata directory has the id that the first quorum gives it.
+    /// A voter's metadata directory gets the id from the initial voter list. Other directories get a random id.
     fn directory_id(&self, dir: &Path) -> Uuid {
         let voters = self.voters.iter().flatten();
         let own = voters.filter(|_| dir == self.metadata_directory).find(|voter| voter.id == self.node_id);
         own.map_or_else(random_uuid, |voter| voter.directory_id)
     }
 
-    /// As Java prints what will be the first records.
+    /// Returns the bootstrap records as Kafka's tool prints them.
     fn bootstrap_text(&self) -> String {
         let features = self.features.iter().map(|(name, level)| {
             format!("ApiMessageAndVersion(FeatureLevelRecord(name='{name}', featureLevel={level}) at version 0)")
@@ -182,7 +182,7 @@ fn only_voter(config: &NodeConfig) -> Result<Voter, String> {
     Ok(Voter { id: config.node_id, host, port: listener.port, directory_id: random_uuid() })
 }
 
-/// Formats what is not formatted yet, after checking that what is belongs to the same node and cluster.
+/// Checks that the formatted directories belong to this node and cluster, then formats the others.
 pub fn format(formatting: &Formatting, terminal: &mut Terminal<'_>) -> Result<(), String> {
     if !formatting.scram.is_empty() && !formatting.release.has_scram() {
         return Err("SCRAM is only supported in metadata.version 3.5-IV2 or later.".to_owned());
@@ -198,7 +198,7 @@ pub fn format(formatting: &Formatting, terminal: &mut Terminal<'_>) -> Result<()
                 check_owner(formatting, dir, &meta)?;
                 formatted.get_or_insert(dir);
             }
-            // DIFFERS: Apache Kafka formats over data whose meta.properties is lost, as a node of whatever cluster is named.
+            // DIFFERS: Kafka formats a directory with logs but no meta.properties, for any cluster id. Zwirn refuses.
             None => match logs_in(&RealDisk, dir).map_err(|error| format!("{}: {error}", dir.display()))? {
                 logs if logs.is_empty() => empty.push(dir.display().to_string()),
                 logs => return Err(DirError::MissingMetaProperties(dir.clone(), logs).to_string()),
@@ -241,7 +241,7 @@ fn check_owner(formatting: &Formatting, dir: &Path, meta: &MetaProperties) -> Re
     Ok(())
 }
 
-/// meta.properties last: a directory that has it has the rest.
+/// Writes meta.properties last, so that its presence implies a completely formatted directory.
 fn write(formatting: &Formatting, dir: &Path) -> std::io::Result<()> {
     let disk = RealDisk;
     disk.create_dir_all(dir)?;

@@ -1,4 +1,4 @@
-//! `storage info`: what the directories hold, and what is wrong with them.
+//! `storage info`: reports the state of the log directories and any problems.
 
 use metadata::config::NodeConfig;
 use storage::real::RealDisk;

@@ -1,4 +1,4 @@
-//! `kafka-storage`: formats the directories of a node before its first start, and says what is in them.
+//! `kafka-storage`: formats a node's directories before its first start and reports their contents.
 
 pub mod certificates;
 pub(crate) mod check;
@@ -107,7 +107,7 @@ const PROGRAM: Program = Program {
 };
 
 pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
-    // Directories stand by themselves; everything else is a matter of options.
+    // `check` accepts directories as positional arguments. Everything else takes options.
     let is_check = args.first().is_some_and(|command| command == "check");
     if is_check && args.len() > 1 && args.iter().all(|arg| !arg.starts_with('-')) {
         let dirs: Vec<PathBuf> = args.iter().skip(1).map(PathBuf::from).collect();
@@ -155,8 +155,8 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
 }
 
-/// Formats what is not formatted yet of a node whose configuration is at hand, and says nothing about it. `users` log in by
-/// SCRAM-SHA-512 from the start.
+/// Silently formats the unformatted directories of the node that `properties` configures. `users` get SCRAM-SHA-512
+/// credentials in the bootstrap metadata.
 pub fn format_new(properties: &str, origin: &str, cluster_id: &str, users: &[(&str, &str)]) -> Result<(), String> {
     let mut formatting = Formatting::new(&parse(properties, origin)?, cluster_id);
     let user = |(name, password): &(&str, &str)| scram::user("SCRAM-SHA-512", name, password);
@@ -165,8 +165,9 @@ pub fn format_new(properties: &str, origin: &str, cluster_id: &str, users: &[(&s
     format(&formatting, &mut Terminal { out: &mut Vec::new(), err: &mut Vec::new() })
 }
 
-/// Formats what is not formatted yet, with further options of `format`, and `users` of SCRAM by their mechanisms. Without
-/// options that decide it, a controller that finds itself alone among the bootstrap servers is all of a dynamic quorum.
+/// Formats the unformatted directories with extra `format` options and SCRAM `users`, keyed by mechanism. Unless an
+/// option defines the quorum, a controller that is the only bootstrap server becomes the sole voter of a dynamic
+/// quorum.
 pub(crate) fn format_first(
     config: &NodeConfig,
     cluster_id: &str,
@@ -208,7 +209,7 @@ fn load(path: &str) -> Result<NodeConfig, String> {
     parse(&text, path)
 }
 
-/// With the variables and files that the text refers to.
+/// Parses a node's configuration and resolves its references to environment variables and files.
 pub(crate) fn read(text: &str, origin: &str) -> Result<(NodeConfig, Vec<Warning>), Vec<ConfigError>> {
     let outside = Outside { env: &|name| std::env::var(name).ok(), file: &|path| crate::files::read_text(path) };
     NodeConfig::from_text_and(text, origin, &[], Some(&outside))

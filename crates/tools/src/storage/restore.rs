@@ -1,5 +1,5 @@
-//! `storage restore`: writes `meta.properties` anew where it is lost and the data are not, or where it has no directory id, as
-//! one that was written by hand or by an old release. Nothing else is touched.
+//! `storage restore`: rewrites `meta.properties` if it is lost while the data remains, or if it lacks a directory id
+//! because it was written by hand or by an old release. No other file is changed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -79,9 +79,10 @@ pub fn run(config: &NodeConfig, cluster_id: Option<&str>, terminal: &mut Termina
     Ok(())
 }
 
-/// The directory with the metadata knows whose the others are, and the cluster goes on only with the ids that it knows.
+/// Restores the other directories' ids from the metadata directory. The cluster accepts only the ids that it knows.
 ///
-/// DIFFERS: Apache Kafka gives such a directory a new id, and the replicas in it stay offline until they are assigned anew.
+/// DIFFERS: when a log directory has lost its meta.properties, Kafka gives it a new id, and its replicas stay offline
+/// until they are reassigned. Zwirn restores the old id from the metadata log at startup.
 pub fn at_start(config: &NodeConfig) -> Option<String> {
     let has_name = |dir: &Path| dir.join(META_PROPERTIES).exists();
     let is_lost = |dir: &Path| !has_name(dir) && logs_in(&RealDisk, dir).is_ok_and(|logs| !logs.is_empty());
@@ -89,12 +90,12 @@ pub fn at_start(config: &NodeConfig) -> Option<String> {
         return None;
     }
     let mut out = Vec::new();
-    // A directory that cannot be written to is the node's own matter.
+    // The node itself reports a directory that is not writable.
     run(config, None, &mut Terminal { out: &mut out, err: &mut Vec::new() }).ok()?;
     Some(format!("meta.properties was lost. {}", String::from_utf8_lossy(&out).trim_end().replace('\n', " ")))
 }
 
-/// Under which id the cluster knows a directory with these logs, `lost` of which are without one.
+/// Finds the id that the cluster has for the directory with these logs. `lost` counts the directories without an id.
 fn directory_id(cluster: &Cluster, node: i32, logs: &[String], taken: &[Uuid], lost: usize) -> Option<Uuid> {
     let of_node = &cluster.image.brokers.get(&node)?.log_dirs;
     let free: Vec<Uuid> = of_node.iter().copied().filter(|id| !taken.contains(id)).collect();

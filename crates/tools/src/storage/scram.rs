@@ -1,4 +1,4 @@
-//! `storage format --add-scram`: credentials that a cluster has from its first moment.
+//! `storage format --add-scram`: SCRAM credentials in the bootstrap metadata.
 
 use std::collections::BTreeMap;
 
@@ -80,8 +80,9 @@ fn record(mechanism: &str, mut parts: BTreeMap<&str, &str>) -> Result<UserScramC
     })
 }
 
-/// As Java prints the record.
-// DIFFERS: Kafka also prints what passwords can be guessed by, into the logs of whatever formats its nodes.
+/// Returns the record as Kafka's tool prints it.
+// DIFFERS: `kafka-storage format --add-scram` prints the SCRAM salt and keys in Kafka, so anyone who reads its output
+// can guess passwords offline. Zwirn redacts them.
 pub fn java_text(record: &UserScramCredentialRecord<'_>) -> String {
     format!(
         "ApiMessageAndVersion(UserScramCredentialRecord(name='{}', mechanism={}, salt=(redacted), \
@@ -90,7 +91,7 @@ pub fn java_text(record: &UserScramCredentialRecord<'_>) -> String {
     )
 }
 
-/// With padding or without.
+/// Decodes base64 with or without padding.
 fn base64(text: &str) -> Option<Vec<u8>> {
     const LENIENT: GeneralPurpose = GeneralPurpose::new(
         &alphabet::STANDARD,

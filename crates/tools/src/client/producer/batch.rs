@@ -1,4 +1,4 @@
-//! A batch on its way: open for records, closed, sent, or waiting to be sent again.
+//! A producer batch, which is open, closed, in flight or waiting for a retry.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use protocol::records::{BatchBuilder, BatchSpec, CRC_AT, Compression, crc32c};
 
 use super::Record;
 
-/// Where the fields that make a batch idempotent lie in it.
+/// The positions of the idempotence fields in the batch header.
 const PRODUCER_ID_AT: usize = 43;
 const PRODUCER_EPOCH_AT: usize = 51;
 const BASE_SEQUENCE_AT: usize = 53;
@@ -19,7 +19,7 @@ pub enum State {
     Open,
     Closed,
     Sent,
-    /// Failed for now; sent again, alone and in order, from that moment on.
+    /// The batch failed with a retriable error. From this time on it is resent, alone and in order.
     Retry(Instant),
 }
 
@@ -35,11 +35,11 @@ pub struct Batch {
     pub id: u64,
     pub state: State,
     pub tags: Vec<Tag>,
-    /// As counted when its records were taken over.
+    /// The size as estimated when the records were appended.
     pub size: usize,
     pub created: Instant,
     pub attempts: u32,
-    /// Set when it is first sent, kept through all repetitions.
+    /// The base sequence. It is set on the first send and kept across retries.
     pub sequence: Option<i32>,
     builder: Option<BatchBuilder>,
     bytes: Vec<u8>,
@@ -77,7 +77,7 @@ impl Batch {
         });
     }
 
-    /// No more records.
+    /// Closes the batch to further records.
     pub fn close(&mut self) {
         if let Some(builder) = self.builder.take() {
             self.bytes = builder.build();
@@ -93,7 +93,7 @@ impl Batch {
         &self.bytes
     }
 
-    /// When it may leave.
+    /// Returns the earliest time at which the batch may be sent.
     pub fn due(&self, linger: Duration) -> Instant {
         match self.state {
             State::Open => self.created + linger,
@@ -102,7 +102,7 @@ impl Batch {
         }
     }
 
-    /// Gives the batch its place in the producer's sequence, before it is first sent.
+    /// Writes the producer id, epoch and base sequence before the first send.
     pub fn set_identity(&mut self, (id, epoch): (i64, i16), sequence: i32) {
         self.sequence = Some(sequence);
         self.bytes[PRODUCER_ID_AT..PRODUCER_EPOCH_AT].copy_from_slice(&id.to_be_bytes());

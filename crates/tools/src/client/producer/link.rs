@@ -1,4 +1,4 @@
-//! A connection that is written here and read by a thread of its own.
+//! A producer connection. The producer's thread writes to it, and a dedicated thread reads the responses.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::Sender;
@@ -11,13 +11,13 @@ use protocol::messages::ProduceRequest;
 use crate::client::stream::Writer;
 use crate::client::{Address, ClientError, Connection, Settings, Versions, read_frame};
 
-/// What the reading threads report.
+/// An event from a reader thread.
 pub enum Event {
     Frame { node: i32, serial: u64, frame: Vec<u8> },
     Closed { node: i32, serial: u64, reason: String },
 }
 
-/// A request without its answer yet.
+/// A request that awaits its response.
 pub struct InFlight {
     pub version: i16,
     pub sent_at: Instant,
@@ -25,14 +25,14 @@ pub struct InFlight {
 }
 
 pub struct Link {
-    /// Tells events of this connection from those of an earlier one to the same broker.
+    /// Distinguishes this connection's events from those of an earlier connection to the same broker.
     pub serial: u64,
     pub versions: Versions,
     pub in_flight: VecDeque<InFlight>,
     writer: Writer,
     correlation_id: i32,
     client_id: String,
-    /// When the broker will want another log-in.
+    /// When the SASL session is about to expire.
     ends: Option<Instant>,
 }
 
@@ -72,12 +72,12 @@ impl Link {
         self.writer.write_all(&frame).map_err(|error| ClientError::Network(error.to_string()))
     }
 
-    /// Its log-in is about to end; what is on its way is still answered.
+    /// Returns whether the SASL session is about to expire. Requests in flight are still answered.
     pub fn is_over(&self, now: Instant) -> bool {
         self.ends.is_some_and(|ends| now >= ends)
     }
 
-    /// Requests are answered in order, so the oldest is the first to be late.
+    /// Responses arrive in order, so the oldest request times out first.
     pub fn is_late(&self, timeout: Duration, now: Instant) -> bool {
         self.in_flight.front().is_some_and(|oldest| oldest.sent_at + timeout <= now)
     }

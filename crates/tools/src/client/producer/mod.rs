@@ -1,9 +1,9 @@
-//! A producer in one thread: records are gathered into batches per partition, batches travel with up to
-//! `in_flight_max` requests per broker, and are repeated in order until they are acknowledged or given up.
+//! A single-threaded producer. It batches records per partition, keeps up to `in_flight_max` requests in flight per
+//! broker, and retries batches in order until they are acknowledged or fail.
 //!
-//! With idempotence (the default with acks=all) each batch keeps its sequence number for good. When one of several
-//! batches in flight fails, those behind it are refused as out of order; all of them wait until nothing of their
-//! partition is in flight and are then sent again one by one, oldest first, so that order and uniqueness hold
+//! With idempotence (the default with acks=all), a batch keeps its sequence number across retries. When one of several
+//! batches in flight fails, the broker rejects the later ones as out of order. The producer waits until the partition
+//! has nothing in flight and then resends them one by one, oldest first, which preserves order and avoids duplicates
 //! (KIP-98, KIP-185).
 //!
 //! Each connection has a thread that reads answers; everything else happens in [`Producer::poll`].
@@ -81,7 +81,7 @@ pub struct Record<'a> {
     pub value: Option<&'a [u8]>,
     pub headers: &'a [(&'a [u8], Option<&'a [u8]>)],
     pub timestamp_ms: i64,
-    /// Comes back with the outcome.
+    /// A value of the caller's choice that is returned in the [`Outcome`].
     pub tag: u64,
 }
 
@@ -90,7 +90,7 @@ pub struct Delivered {
     pub offset: i64,
 }
 
-/// What became of a record.
+/// The result of sending a record.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     pub tag: u64,
@@ -114,7 +114,7 @@ pub struct Producer {
     event_sender: Sender<Event>,
     link_serial: u64,
     batch_serial: u64,
-    /// Producer id and epoch, once there are records to send with them.
+    /// The producer id and epoch. They are requested when the first records are ready.
     identity: Option<(i64, i16)>,
     sequences: BTreeMap<(String, i32), i32>,
     transaction: Transaction,
@@ -148,7 +148,7 @@ impl Producer {
         }
     }
 
-    /// Takes a record over. Waits while the topic is unknown or the buffer full, `block_max` at most.
+    /// Buffers a record. Blocks for at most `block_max` while the topic is unknown or the buffer is full.
     pub fn send(&mut self, record: &Record<'_>) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.config.block_max;
         self.wait_for_topic(record.topic, deadline)?;
@@ -203,7 +203,7 @@ impl Producer {
         self.buffered_bytes += size;
     }
 
-    /// Until the topic's partitions are known; creates it if the brokers do that.
+    /// Waits for the topic's metadata. The request creates the topic if the brokers allow auto-creation.
     fn wait_for_topic(&mut self, topic: &str, deadline: Instant) -> Result<(), ClientError> {
         let mut warned = false;
         let mut backoff = BACKOFF_MIN;
@@ -244,7 +244,7 @@ impl Producer {
         }
     }
 
-    /// Sends what is due and takes answers in, for at most `wait`.
+    /// Sends the ready batches and processes responses for at most `wait`.
     pub fn poll(&mut self, wait: Duration) {
         let now = Instant::now();
         self.maybe_refresh(now);
@@ -260,7 +260,7 @@ impl Producer {
         }
     }
 
-    /// Until something is due: a batch's linger, a repetition, a refresh, a request's timeout.
+    /// Returns the time until the next linger expiry, retry, metadata refresh or request timeout.
     fn until_due(&self, now: Instant) -> Duration {
         let mut until = Duration::from_secs(1);
         let mut sooner = |at: Instant| until = until.min(at.saturating_duration_since(now));
@@ -288,7 +288,7 @@ impl Producer {
         std::mem::take(&mut self.outcomes)
     }
 
-    /// Records taken over and not yet answered.
+    /// Returns whether every buffered record has its outcome.
     pub fn is_idle(&self) -> bool {
         self.queues.values().all(VecDeque::is_empty)
     }
@@ -312,7 +312,7 @@ impl Producer {
     }
 }
 
-/// What Kafka's client says of a topic that is not as it should be.
+/// The warning of Kafka's client for a retriable topic error in a Metadata response.
 fn recoverable(topic: &str, code: ErrorCode) -> String {
     format!(
         "The metadata response from the cluster reported a recoverable issue with correlation id 1 : {{{topic}={}}}",
@@ -320,7 +320,7 @@ fn recoverable(topic: &str, code: ErrorCode) -> String {
     )
 }
 
-/// An upper bound of what a record takes in a batch.
+/// An upper bound on a record's size in a batch.
 fn record_size(record: &Record<'_>) -> usize {
     let headers: usize = record.headers.iter().map(|(k, v)| k.len() + v.map_or(0, <[u8]>::len) + 10).sum();
     record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len) + headers + 21

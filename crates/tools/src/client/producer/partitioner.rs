@@ -1,4 +1,4 @@
-//! Which partition a record goes to: by its key, or, without one, to one partition for a while and then another.
+//! Chooses a record's partition: by the hash of its key, or with the sticky partitioner if it has no key.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ impl Partitioner {
     }
 }
 
-/// MurmurHash2 with Kafka's seed: all Kafka clients must agree where a key lives.
+/// MurmurHash2 with Kafka's seed, so that a key maps to the same partition as in other clients.
 pub fn murmur2(data: &[u8]) -> i32 {
     const M: u32 = 0x5bd1_e995;
     let mut h = 0x9747_b28c ^ data.len() as u32;

@@ -1,4 +1,4 @@
-//! Batches out, answers in, and what follows from each.
+//! Sends Produce requests and handles their responses, retries and timeouts.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ use crate::client::{Address, Broker, ClientError, Target};
 type Key = (String, i32);
 
 impl Producer {
-    /// Sends every batch that may leave, one of each partition per request, while brokers take requests.
+    /// Sends the ready batches, one per partition and request, until the brokers' in-flight limits are reached.
     pub(super) fn send_ready(&mut self, now: Instant) {
         loop {
             let mut by_leader: BTreeMap<i32, Vec<Key>> = BTreeMap::new();
@@ -48,7 +48,7 @@ impl Producer {
         }
     }
 
-    /// Whether the partition's next batch may leave now. Behind a batch that failed nothing leaves until it is through.
+    /// Returns whether the partition's next batch may be sent. A failed batch blocks later ones until it completes.
     fn sendable(&self, queue: &std::collections::VecDeque<Batch>, now: Instant) -> bool {
         let failed = queue.iter().any(|batch| matches!(batch.state, State::Retry(_)));
         let in_flight = queue.iter().any(|batch| batch.state == State::Sent);
@@ -64,7 +64,7 @@ impl Producer {
         }
     }
 
-    /// A producer id, asked for when first needed (KIP-98).
+    /// Requests a producer id when one is first needed (KIP-98).
     fn identify(&mut self) -> Result<(), ()> {
         if !self.config.idempotence || self.config.acks != -1 || self.identity.is_some() {
             return Ok(());
@@ -102,7 +102,7 @@ impl Producer {
         }
     }
 
-    /// Whether the broker is connected and takes another request.
+    /// Returns whether the broker is connected and below its in-flight limit.
     fn linked(&mut self, node: i32, now: Instant) -> bool {
         if let Some(link) = self.links.get(&node) {
             match (link.is_over(now), link.in_flight.is_empty()) {
@@ -140,7 +140,7 @@ impl Producer {
     fn send_to(&mut self, node: i32, keys: &[Key], now: Instant) -> bool {
         let Some(link) = self.links.get(&node) else { return false };
         let version = match link.versions.common(protocol::api::ApiKey::Produce) {
-            // From version 12 on a broker takes it for granted that it may add partitions to the transaction (KIP-890).
+            // From version 12 on, the broker adds partitions to the transaction implicitly (KIP-890).
             Ok(version) if self.config.transactional_id.is_some() => {
                 version.min(ProduceRequest::TRANSACTION_V2_SINCE - 1)
             }
@@ -284,7 +284,7 @@ impl Producer {
         let code = ErrorCode::from_i16(response.error_code);
         match code {
             ErrorCode::None => self.finish(key, id, Ok(response.base_offset)),
-            // Written by an earlier attempt whose answer was lost; the broker no longer knows where.
+            // An earlier attempt succeeded but its response was lost. The broker no longer knows the offset.
             ErrorCode::DuplicateSequenceNumber => self.finish(key, id, Ok(-1)),
             _ => {
                 let current = &response.current_leader;
@@ -313,7 +313,7 @@ impl Producer {
         }
     }
 
-    /// KIP-467: the broker may name the records for which it refused the batch; each gets its own words.
+    /// KIP-467: the broker may name the records that made it reject the batch. Each gets its own error message.
     fn refused(
         &mut self,
         key: &Key,
@@ -350,7 +350,7 @@ impl Producer {
         }
     }
 
-    /// A connection broke: everything in flight on it is sent again.
+    /// Handles a lost connection by retrying everything that was in flight on it.
     fn lost(&mut self, node: i32, reason: &str) {
         let Some(mut link) = self.links.remove(&node) else { return };
         self.client.distrust(node);
@@ -364,7 +364,7 @@ impl Producer {
         }
     }
 
-    /// Requests without an answer, batches that are too old.
+    /// Expires the requests and batches that have timed out.
     pub(super) fn expire(&mut self, now: Instant) {
         let late: Vec<i32> = self
             .links
@@ -398,8 +398,8 @@ impl Producer {
         }
     }
 
-    /// The batch's records get their outcome. A batch given up leaves a gap in the sequence that no broker would
-    /// accept: the producer then takes a new id and counts from zero.
+    /// Completes the batch's records. A failed batch leaves a sequence gap that no broker would accept, so the producer
+    /// then requests a new id and restarts its sequences at zero.
     fn finish(&mut self, key: &Key, id: u64, result: Result<i64, &ClientError>) {
         let Some(queue) = self.queues.get_mut(key) else { return };
         let Some(at) = queue.iter().position(|batch| batch.id == id) else { return };
@@ -424,7 +424,7 @@ impl Producer {
             });
         }
         if let (Err(error), Some(_)) = (result, &self.config.transactional_id) {
-            // The transaction can only be aborted; the identity is the transactional id's and stays.
+            // The transaction must now be aborted. The producer id belongs to the transactional id and is kept.
             self.transaction.error.get_or_insert_with(|| error.clone());
         } else if result.is_err() && batch.sequence.is_some() {
             self.identity = None;

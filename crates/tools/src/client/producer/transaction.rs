@@ -1,8 +1,8 @@
-//! Transactions of the producer (KIP-98): what is sent between `begin_transaction` and `commit_transaction` is read by
-//! all or by none of those who read committed records only.
+//! Producer transactions (KIP-98). `read_committed` consumers see all or none of the records sent between
+//! `begin_transaction` and `commit_transaction`.
 //!
-//! The partitions of a transaction are announced before the first record goes to them, as all brokers understand it;
-//! the shorter way of KIP-890 is for those who write a lot.
+//! The producer sends AddPartitionsToTxn before a partition's first record, which all brokers support. The implicit add
+//! of KIP-890 matters only at high throughput.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use super::Producer;
 use crate::client::ClientError;
 use crate::client::groups::CoordinatorKind;
 
-/// What the producer knows of its transaction.
+/// The producer's transaction state.
 #[derive(Debug, Default)]
 pub struct Transaction {
-    /// Between begin and end.
+    /// Whether a transaction has begun and not yet ended.
     pub open: bool,
-    /// The partitions that the coordinator knows of.
+    /// The partitions that have been added to the transaction.
     pub partitions: Vec<(String, i32)>,
-    /// Why it can only be aborted.
+    /// The error that forces an abort.
     pub error: Option<ClientError>,
 }
 
@@ -31,7 +31,7 @@ fn transactional_id(producer: &Producer) -> Result<String, ClientError> {
 }
 
 impl Producer {
-    /// Takes the transactional id over: an earlier producer of that name is fenced, and its transaction aborted.
+    /// Initializes the transactional id, which fences its previous producer and aborts that producer's transaction.
     pub fn init_transactions(&mut self) -> Result<(), ClientError> {
         let id = transactional_id(self)?;
         let timeout_ms = i32::try_from(self.config.transaction_timeout.as_millis()).unwrap_or(i32::MAX);
@@ -76,7 +76,7 @@ impl Producer {
 
     fn end_transaction(&mut self, committed: bool) -> Result<(), ClientError> {
         let transaction = std::mem::take(&mut self.transaction);
-        // A transaction without records is none.
+        // The coordinator never learned of an empty transaction.
         if transaction.partitions.is_empty() {
             return Ok(());
         }
@@ -99,7 +99,7 @@ impl Producer {
         }
     }
 
-    /// Tells the coordinator of a partition before the transaction's first record goes there.
+    /// Adds a partition to the transaction before the first record is sent to it.
     pub(super) fn announce(&mut self, topic: &str, partition: i32) -> Result<(), ClientError> {
         if self.config.transactional_id.is_none() {
             return Ok(());
@@ -147,7 +147,7 @@ impl Producer {
         Ok(())
     }
 
-    /// Lets the transaction go on for so long, taking answers in meanwhile.
+    /// Polls for `time` while the transaction stays open.
     pub fn poll_for(&mut self, time: Duration) {
         let end = std::time::Instant::now() + time;
         while let Some(left) = end.checked_duration_since(std::time::Instant::now()).filter(|left| !left.is_zero()) {
