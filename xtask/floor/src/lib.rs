@@ -1,23 +1,23 @@
-//! What the floor's nodes and their clients say to each other. A request is its length, a kind, a number, and what there is to
-//! append; an answer is its length and what was asked for. Lengths and numbers have four bytes, the highest first.
+//! The wire protocol of the floor. A request consists of a length, a kind, a number and the data to append. A response
+//! consists of a length and the requested data. Lengths and numbers are four bytes, big-endian.
 
 use std::io::{Error, ErrorKind, Read};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Append to the partition of that number, and answer when all nodes have it.
+/// Appends to the partition with that number and responds once all nodes have the data.
 pub const APPEND: u8 = 0;
-/// Append, and answer at once; no other node gets it.
+/// Appends without replication and responds immediately.
 pub const APPEND_ALONE: u8 = 1;
-/// Give to the node of that number what it has not got yet. It has the last answer on its disk.
+/// Fetches new data for the follower with that number, and acknowledges that it has written the last response.
 pub const FOLLOW: u8 = 2;
-/// Give what is new since the last answer.
+/// Fetches the data appended since the last response.
 pub const READ: u8 = 3;
-/// Kind and number.
+/// The size of the kind and the number.
 pub const HEAD: usize = 5;
 
 const ROOM: usize = 256 * 1024;
-/// Nothing that is sent here is longer.
+/// The maximum frame size.
 const FRAME_MAX: usize = 64 << 20;
 
 pub fn request(kind: u8, number: u32, body: &[u8]) -> Vec<u8> {
@@ -35,7 +35,7 @@ pub fn raise_file_limit() -> Result<(), Error> {
     Ok(setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?)
 }
 
-/// What has come from a connection: frames that begin with their length, the last of them perhaps cut off.
+/// A connection's receive buffer of length-prefixed frames. The last frame may be incomplete.
 #[derive(Default)]
 pub struct Inbox {
     bytes: Vec<u8>,

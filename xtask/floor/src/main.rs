@@ -1,9 +1,9 @@
-//! The least program that does the work of a replicated log: it receives batches, looks at their checksums, appends them to
-//! files, gives them to the other nodes, which do the same, and answers. `cargo xtask bench` puts it beside real brokers: no
-//! broker on the same machine can need much less.
+//! The floor is a minimal replicated log. It receives batches, verifies their checksums, appends them to files,
+//! replicates them to the other nodes and responds. `cargo xtask bench` runs it next to real brokers as a lower bound
+//! on the resources that a broker needs on the same machine.
 //!
-//! `floor NUMBER DIR ADDRESS,...`: the addresses of all nodes, in the order of their numbers. The one that receives a batch
-//! leads its partition. Nothing is remembered from one start to the next.
+//! `floor NUMBER DIR ADDRESS,...` takes the addresses of all nodes in the order of their numbers. The node that
+//! receives a batch leads its partition. No state survives a restart.
 
 mod node;
 mod readers;

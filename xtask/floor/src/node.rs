@@ -1,4 +1,4 @@
-//! One thread: all that has come is taken in, then everybody gets what there is for them.
+//! A single-threaded floor node. Each turn reads all available input and then writes all pending output.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -16,10 +16,10 @@ use crate::readers::{Part, Reader};
 
 const LISTENER: Token = Token(usize::MAX);
 const PARTITIONS_MAX: u32 = 100_000;
-/// Shorter pieces of files are cheaper to copy than to send from the file.
+/// File ranges below this size are cheaper to copy than to send with sendfile.
 const COPIED_MAX: u64 = 32 * 1024;
 const START_MAX: Duration = Duration::from_secs(10);
-/// Where a batch has the length of what follows it, its checksum, and what that is made of.
+/// The positions of a batch's length, its CRC, and the first byte that the CRC covers.
 const LENGTH_AT: usize = 8;
 const CRC_AT: usize = 17;
 const CHECKED_AT: usize = 21;
@@ -27,9 +27,9 @@ const CHECKED_AT: usize = 21;
 struct Partition {
     file: File,
     end: u64,
-    /// How far each other node has it, by their numbers.
+    /// The replicated length on each other node, by node number.
     copied: Vec<u64>,
-    /// Who is answered once all nodes have so much.
+    /// The connections to acknowledge, each with the length that all nodes must reach first.
     waiting: VecDeque<(u64, usize)>,
 }
 
@@ -42,9 +42,9 @@ struct Conn {
     stream: TcpStream,
     inbox: Inbox,
     out: VecDeque<Piece>,
-    /// Of the first piece.
+    /// The bytes of the first piece that have been written.
     written: usize,
-    /// The node that this connection reads from.
+    /// The leader that this connection fetches from.
     leader: Option<usize>,
 }
 
@@ -56,10 +56,10 @@ pub struct Node {
     listener: TcpListener,
     conns: Vec<Option<Conn>>,
     partitions: Vec<Option<Partition>>,
-    /// What other nodes lead, with its length.
+    /// The file and length of each partition that another node leads.
     copies: BTreeMap<(usize, u32), (File, u64)>,
     readers: Vec<Reader>,
-    /// Connections that have something to send since the turn began.
+    /// The connections that received output during this turn.
     talking: Vec<usize>,
 }
 
@@ -157,7 +157,7 @@ impl Node {
                 Ok(has_more) => has_more,
                 Err(error) if error.kind() == ErrorKind::InvalidData => return Err(error.to_string()),
                 Err(_) => {
-                    // Whoever it was has what they wanted.
+                    // The peer has closed the connection.
                     self.conns[at] = None;
                     self.readers.retain(|reader| reader.conn != at);
                     return Ok(());
@@ -179,7 +179,7 @@ impl Node {
         Ok(())
     }
 
-    /// A request.
+    /// Handles a request.
     fn take(&mut self, conn: usize, frame: &[u8]) -> Result<(), String> {
         let (Some(kind), Some(number)) = (frame.first(), u32_at(frame, 1)) else { return Err("a short frame".into()) };
         match *kind {
@@ -233,7 +233,7 @@ impl Node {
         Ok(())
     }
 
-    /// Another node has a partition so far.
+    /// Records a follower's progress and acknowledges the appends that are now fully replicated.
     fn copied(&mut self, follower: usize, number: u32, end: u64) {
         let Some(Some(partition)) = self.partitions.get_mut(number as usize) else { return };
         partition.copied[follower] = end;
@@ -244,7 +244,7 @@ impl Node {
         ready.into_iter().for_each(|conn| self.say(conn, answer(number)));
     }
 
-    /// An answer of another node: parts, each with its partition and its length.
+    /// Appends a leader's response, in which each part is prefixed with its partition and length.
     fn copy(&mut self, conn: usize, leader: usize, mut parts: &[u8]) -> Result<(), String> {
         while let (Some(number), Some(length)) = (u32_at(parts, 0), u32_at(parts, 4)) {
             let (batches, rest) = parts[8..].split_at_checked(length as usize).ok_or("a part is cut off")?;
@@ -268,7 +268,7 @@ impl Node {
         file.map_err(|e| format!("{}: {e}", path.display()))
     }
 
-    /// Gives readers what is new.
+    /// Sends new data to the waiting readers.
     fn serve(&mut self) -> Result<(), String> {
         for at in 0..self.readers.len() {
             let partitions = &self.partitions;
@@ -303,7 +303,7 @@ impl Node {
         Ok(())
     }
 
-    /// Sends what the socket takes.
+    /// Writes until the socket would block.
     fn write(&mut self, at: usize) {
         let Some(Some(conn)) = self.conns.get_mut(at) else { return };
         while let Some(piece) = conn.out.front_mut() {
@@ -319,7 +319,7 @@ impl Node {
             };
             match sent {
                 Ok(n) => conn.written += n,
-                // Its end is seen when it is read.
+                // The next read detects a closed connection.
                 Err(_) => return,
             }
             if conn.written == length {
@@ -334,7 +334,7 @@ fn answer(number: u32) -> Vec<u8> {
     [4u32.to_be_bytes(), number.to_be_bytes()].concat()
 }
 
-/// Every batch has the checksum that it says.
+/// Verifies the checksum of every batch.
 fn check(mut batches: &[u8]) -> Result<(), String> {
     while let Some(length) = u32_at(batches, LENGTH_AT) {
         let end = LENGTH_AT + 4 + length as usize;
@@ -347,7 +347,7 @@ fn check(mut batches: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// The others may not listen yet.
+/// Retries, because the other node may not be listening yet.
 fn dial(address: &str) -> Result<TcpStream, String> {
     let start = Instant::now();
     loop {

@@ -1,27 +1,27 @@
-//! Who reads a node's partitions, and how far each has come.
+//! The readers of a node's partitions and their positions.
 
 use floor::FOLLOW;
 
-/// An answer that is longer gets no further partition.
+/// No further partition is added to a response of this size.
 const ANSWER_MAX: u64 = 8 << 20;
 
-/// A connection that reads: another node's, or a client's.
+/// A fetching connection of a follower or a client.
 pub struct Reader {
     pub conn: usize,
-    /// The node that appends what it is given.
+    /// The follower's node number, or `None` for a client.
     pub follower: Option<usize>,
-    /// Its request waits for something new.
+    /// Whether a request is waiting for new data.
     has_asked: bool,
-    /// By partition.
+    /// The bytes sent so far, by partition.
     sent: Vec<u64>,
     is_fresh: Vec<bool>,
-    /// Partitions with something new, each once.
+    /// The partitions with unsent data, without duplicates.
     fresh: Vec<u32>,
-    /// Ends of the last answer's parts.
+    /// The end position of each part in the last response.
     under_way: Vec<(u32, u64)>,
 }
 
-/// A piece of a partition's file.
+/// A range of a partition's file.
 pub struct Part {
     pub partition: u32,
     pub from: u64,
@@ -29,7 +29,7 @@ pub struct Part {
 }
 
 impl Reader {
-    /// A client begins at the `ends` of the partitions, a node at the beginning.
+    /// A client starts at the partitions' `ends`, and a follower at position 0.
     pub fn new(conn: usize, kind: u8, number: u32, ends: Vec<u64>) -> Reader {
         let follower = (kind == FOLLOW).then_some(number as usize);
         let sent = if follower.is_some() { Vec::new() } else { ends };
@@ -37,7 +37,7 @@ impl Reader {
         Reader { conn, follower, has_asked: false, sent, is_fresh, fresh, under_way }
     }
 
-    /// Returns what it has got by now.
+    /// Registers a request and returns the end positions that it acknowledges.
     pub fn ask(&mut self) -> Vec<(u32, u64)> {
         self.has_asked = true;
         std::mem::take(&mut self.under_way)
@@ -53,7 +53,7 @@ impl Reader {
         }
     }
 
-    /// The partition has grown by what only its own node is to have. Whoever is behind gets that as well.
+    /// Skips data that is not to be replicated. A reader that is behind still receives it.
     pub fn skip(&mut self, partition: u32, from: u64, to: u64) {
         let at = partition as usize;
         if self.sent.len() <= at {
@@ -64,7 +64,7 @@ impl Reader {
         }
     }
 
-    /// The next answer, if it has asked and there is something new; `end` says how long a partition is.
+    /// Returns the next response if a request is waiting and there is new data. `end` returns a partition's length.
     pub fn next(&mut self, end: impl Fn(u32) -> u64) -> Vec<Part> {
         let (mut parts, mut bytes) = (Vec::new(), 0);
         while self.has_asked && bytes < ANSWER_MAX && parts.len() < self.fresh.len() {

@@ -1,5 +1,5 @@
-//! What ACLs cost: how long somebody waits who may see a few of very many topics, and who writes to one, beside a super user, of
-//! whom no ACL speaks.
+//! Measures the cost of ACLs: the Metadata and Produce latency of a user who may access a few of very many topics,
+//! compared with that of a super user, who bypasses the ACLs.
 
 use std::time::{Duration, Instant};
 
@@ -23,13 +23,13 @@ const TOPICS: usize = 5_000;
 const ACLS: usize = 100_000;
 const USERS: usize = 1_000;
 const TEAMS: usize = 700;
-/// Of what is created in one request: Apache Kafka's controller takes no more than 10,000 records.
+/// The number of topics or ACLs per request. Apache Kafka's controller accepts at most 10,000 records at once.
 const AT_ONCE: usize = 1_000;
-/// Apache Kafka's brokers hear of a topic when they have made the logs of those before.
+/// Apache Kafka's brokers expose a topic only after they have created the logs of all earlier topics.
 const SEEN_MAX: Duration = Duration::from_secs(600);
 const LOOKS: usize = 100;
 const WRITES: usize = 3_000;
-/// What a client calls the first address that it is given.
+/// The node id that the client gives its first bootstrap address.
 const BOOTSTRAP: i32 = -1;
 const TOPIC: i8 = 2;
 const LITERAL: i8 = 3;
@@ -86,7 +86,7 @@ fn create_topics(admin: &mut Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// No two are the same: each user has ninety topics, and ten teams by the beginning of their topics' names.
+/// Returns a unique ACL. Each user gets ninety literal topic names and ten team prefixes.
 fn acl(i: usize) -> AclCreation<'static> {
     let (user, nth) = (i % USERS, i / USERS);
     let (pattern_type, name) = match nth.is_multiple_of(10) {
@@ -134,7 +134,7 @@ fn all_well(codes: impl Iterator<Item = i16>) -> Result<(), Failure> {
     }
 }
 
-/// Asks for all topics. The first half is for a JVM to get warm; and brokers may hear of the last ones later.
+/// Times Metadata requests for all topics. The first half warms up the JVM, and new topics may appear late.
 fn look(nodes: &Nodes, client: &mut Client, (who, seen): (&str, usize)) -> Result<(), Failure> {
     let begun = Instant::now();
     let mut look = || {
@@ -161,7 +161,7 @@ fn look(nodes: &Nodes, client: &mut Client, (who, seen): (&str, usize)) -> Resul
     Ok(())
 }
 
-/// One record after the other to a topic that both may write to.
+/// Times sequential single-record writes to a topic that both users may write to.
 fn write(client: &mut Client, who: &str) -> Result<(), Failure> {
     let mut batch = BatchBuilder::new(BatchSpec::default());
     batch.append(0, None, Some(b"one"), &[]);

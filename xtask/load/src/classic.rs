@@ -32,8 +32,8 @@ impl Member {
         Member { group: group.to_owned(), id: String::new(), generation: -1, session_timeout_ms, since: Instant::now() }
     }
 
-    /// Joins and synchronizes until that succeeds; how many partitions of the topic the member has then. Its leader deals
-    /// them out in turn.
+    /// Repeats JoinGroup and SyncGroup until they succeed and returns the number of assigned partitions. The group
+    /// leader assigns round-robin.
     pub fn join(&mut self, connection: &mut Connection, topic: &str, partitions: i32) -> Result<usize, Failure> {
         self.since = Instant::now();
         loop {
@@ -49,7 +49,7 @@ impl Member {
         topic: &str,
         partitions: i32,
     ) -> Result<Option<usize>, Failure> {
-        // The answer is of the request's type, which borrows its names.
+        // The response type is tied to the request, which borrows these strings.
         let (group, id) = (self.group.clone(), self.id.clone());
         let metadata = subscription(topic);
         let request = JoinGroupRequest {
@@ -95,7 +95,7 @@ impl Member {
         Ok(Some(assigned(&synced.assignment)))
     }
 
-    /// False if the group has to be joined again.
+    /// Returns false if the member must rejoin.
     pub fn heartbeat(&mut self, connection: &mut Connection) -> Result<bool, Failure> {
         let (group, id) = (self.group.clone(), self.id.clone());
         let request = HeartbeatRequest {

@@ -1,4 +1,4 @@
-//! A connection that produces.
+//! A producer connection.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Write};
@@ -15,23 +15,23 @@ use crate::Failure;
 use crate::figures::Latencies;
 use crate::target::PRODUCE;
 
-/// Requests under way on a connection, as many as Kafka's producers have.
+/// The in-flight limit per connection, which is the default of Kafka's producer.
 pub const IN_FLIGHT: usize = 5;
 
 pub struct Connection {
     stream: TcpStream,
-    /// One for each partition that its node leads; sent in turn.
+    /// One request for each partition that the node leads. They are sent round-robin.
     frames: Arc<Vec<Vec<u8>>>,
     next: usize,
-    /// Of the frame under way.
+    /// The bytes of the current frame that have been written.
     written: usize,
-    /// When requests were due that have not been sent.
+    /// The due times of the requests that have not been sent yet.
     pub wanted: VecDeque<Instant>,
-    /// When those were due that are not answered.
+    /// The due times of the requests in flight.
     pub sent: VecDeque<Instant>,
     inbox: Inbox,
     pub is_writable: bool,
-    /// Since somebody has looked: the leader was not ready.
+    /// Set when a leader was not ready. The caller resets it.
     pub is_early: bool,
     is_floor: bool,
 }
@@ -53,12 +53,12 @@ impl Connection {
         }
     }
 
-    /// Requests wait that were due.
+    /// Returns whether due requests are waiting to be sent.
     pub fn is_late(&self) -> bool {
         !self.wanted.is_empty()
     }
 
-    /// Sends what is wanted, as far as the socket takes it and not too much is under way.
+    /// Sends due requests until the socket would block or the in-flight limit is reached.
     pub fn write(&mut self) -> Result<(), Failure> {
         while self.is_writable && (self.written > 0 || !self.wanted.is_empty() && self.sent.len() < IN_FLIGHT) {
             let frame = &self.frames[self.next % self.frames.len()];
@@ -80,7 +80,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns how many requests have been answered. Before it `is_measured` a leader need not be ready.
+    /// Returns the number of responses. Unless `is_measured`, errors from a leader that is not ready are tolerated.
     pub fn read(&mut self, latencies: &mut Latencies, is_measured: bool) -> Result<u64, Failure> {
         let mut count = 0;
         loop {
@@ -105,7 +105,7 @@ fn is_taken(frame: &[u8], is_measured: bool) -> Result<bool, Failure> {
     let code = response.responses.iter().flat_map(|t| &t.partition_responses).map(|p| p.error_code).max();
     match ErrorCode::from_i16(code.unwrap_or(0)) {
         ErrorCode::None => Ok(true),
-        // Leaders have only just heard of the topic, followers have yet to come.
+        // The topic is new: leaders may not know it yet, and followers may not have joined the ISR.
         ErrorCode::NotLeaderOrFollower | ErrorCode::UnknownTopicOrPartition | ErrorCode::NotEnoughReplicas
             if !is_measured =>
         {

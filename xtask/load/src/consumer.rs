@@ -19,7 +19,7 @@ pub struct Member {
     pub id: String,
     pub epoch: i32,
     owned: Vec<TopicPartitions>,
-    /// The coordinator has not heard yet what is owned.
+    /// The owned partitions have not been reported to the coordinator yet.
     is_changed: bool,
 }
 
@@ -32,7 +32,7 @@ impl Member {
         self.owned.iter().map(|topic| topic.partitions.len()).sum()
     }
 
-    /// Heartbeats until the coordinator has heard what the member owns.
+    /// Sends heartbeats until the owned partitions have been reported to the coordinator.
     pub fn heartbeat(&mut self, connection: &mut Connection, topic: &str) -> Result<(), Failure> {
         let since = Instant::now();
         loop {

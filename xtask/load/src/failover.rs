@@ -1,5 +1,5 @@
-//! A broker that coordinates a third of the groups is killed: how long until a commit and a heartbeat succeed with the
-//! coordinators that take over. What they have to load is in it.
+//! Kills a broker that coordinates a third of the groups, and measures the time until a commit and a heartbeat succeed
+//! on the new coordinators. This includes the time to load the groups.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::figures::{less, ms};
 use crate::idle::{GROUP_KEY, Group, Share, TOPIC};
 use crate::nodes::{Nodes, PATIENCE, find_coordinators};
 
-/// Enough that most partitions of the dead coordinator have one.
+/// This many groups cover most of the killed coordinator's partitions.
 const PROBES: usize = 60;
 const PAUSE: Duration = Duration::from_millis(2);
 

@@ -1,4 +1,4 @@
-//! What was measured, one line each.
+//! Prints measurements, one per line.
 
 use std::time::Duration;
 

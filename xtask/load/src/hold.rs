@@ -1,5 +1,5 @@
-//! Many clients that want nothing: connections that stay open, and groups that nobody is in, each with a committed offset.
-//! They are held until the process is ended; a node that comes back gets its connections back.
+//! Simulates many idle clients: open connections, and empty groups with one committed offset each. The connections are
+//! held until the process ends, and are reopened when a node restarts.
 
 use std::io::ErrorKind;
 use std::net::TcpStream;
@@ -14,7 +14,7 @@ use crate::figures::less;
 use crate::idle::{GROUP_KEY, Group};
 use crate::nodes::{CLIENT_ID, Node, Nodes, PATIENCE, is_early};
 
-/// Closed connections are looked for this often.
+/// The interval of the check for closed connections.
 const TICK: Duration = Duration::from_millis(200);
 
 pub fn run(nodes: &Nodes, topic: &str, connections: usize, groups: usize) -> Result<(), Failure> {
@@ -43,7 +43,7 @@ pub fn run(nodes: &Nodes, topic: &str, connections: usize, groups: usize) -> Res
     }
 }
 
-/// As a client that has learnt what the broker can do, and then has nothing to say.
+/// Opens a connection that exchanges ApiVersions and then stays idle.
 fn open(node: &Node) -> Result<TcpStream, Failure> {
     let address = (node.address.host.as_str(), node.address.port);
     let stream = TcpStream::connect(address).map_err(|e| format!("{}: {e}", node.address))?;

@@ -1,5 +1,5 @@
-//! Many groups of one member each, half of them of either protocol: what they cost when they are founded, when they are
-//! silent, when they send their heartbeats, and when they commit offsets.
+//! Measures many single-member groups, half of them on each protocol: the cost of creating them, of keeping them idle,
+//! of their heartbeats and of their offset commits.
 
 use std::time::{Duration, Instant};
 
@@ -15,12 +15,12 @@ use crate::{classic, consumer};
 
 pub const TOPIC: &str = "bench-idle";
 pub const GROUP_KEY: i8 = 0;
-/// Silence must not end a group while it is measured.
+/// The session must outlast the idle measurement.
 const SESSION_MS: i32 = 300_000;
-/// Connections to each broker, a thread each.
+/// The number of connections to each broker. Each has its own thread.
 const CONNECTIONS: usize = 4;
 const WARM_UP: Duration = Duration::from_secs(3);
-/// As Kafka's consumers do it.
+/// The default heartbeat intervals of Kafka's consumers.
 const CLASSIC_INTERVAL_S: f64 = 3.0;
 const CONSUMER_INTERVAL_S: f64 = 5.0;
 const COMMIT: i16 = 9;
@@ -83,7 +83,7 @@ pub struct Share {
     pub groups: Vec<Group>,
 }
 
-/// Hands the groups back, for the fail-over.
+/// Returns the groups for the failover measurement.
 pub fn run(nodes: &Nodes, count: usize, time: Duration) -> Result<Vec<Share>, Failure> {
     let mut admin = nodes.admin()?;
     let topic = NewTopic { name: TOPIC.to_owned(), partitions: 1, replication_factor: 3, ..Default::default() };
@@ -152,7 +152,7 @@ fn at_rest(nodes: &Nodes, time: Duration) -> Result<f64, Failure> {
     Ok((nodes.cpu()? - before).as_secs_f64() / start.elapsed().as_secs_f64() * 100.0)
 }
 
-/// Each group's in its interval, spread evenly.
+/// Sends each group's heartbeats at its interval, spread evenly over time.
 fn heartbeats(nodes: &Nodes, shares: &mut [Share], count: usize, time: Duration) -> Result<(), Failure> {
     let (start, cpu) = (Instant::now(), nodes.cpu()?);
     let all = each(shares, |share, connection| {
@@ -185,7 +185,7 @@ fn heartbeats(nodes: &Nodes, shares: &mut [Share], count: usize, time: Duration)
     Ok(())
 }
 
-/// As fast as they go, one partition each, from group to group.
+/// Commits one partition per request at full speed, cycling through the groups.
 fn commits(nodes: &Nodes, shares: &mut [Share], time: Duration) -> Result<(), Failure> {
     let start = Instant::now();
     let measured = start + WARM_UP;

@@ -1,10 +1,10 @@
-//! Load for a cluster that somebody else has started, as `cargo xtask bench` does, by clients that speak the raw protocol, so
-//! that the brokers are the limit: members of groups, transactional producers, producers with readers beside them, and many
-//! that only hold their connections.
+//! Generates load for a running cluster, such as one started by `cargo xtask bench`. The clients speak the raw protocol
+//! so that the brokers are the bottleneck. They act as group members, transactional producers, producers with
+//! concurrent readers, or idle connections.
 //!
-//! `load groups|transactions|produce|hold|acls --nodes ID=HOST:PORT=PID,... [--seconds N] [--groups N]`. Every figure is a line of
-//! standard output: name, unit, `less` or `more` for what is better, value, with tabs between. `groups` and `transactions` kill
-//! one node at the end.
+//! `load groups|transactions|produce|hold|acls --nodes ID=HOST:PORT=PID,... [--seconds N] [--groups N]` prints each
+//! figure as a tab-separated line: name, unit, `less` or `more` for the better direction, and value. `groups` and
+//! `transactions` kill one node at the end.
 
 mod acls;
 mod classic;
@@ -29,16 +29,16 @@ use protocol::records::Compression;
 
 const WHAT: &str = "groups, transactions, produce, hold or acls?";
 
-/// Why the run cannot go on; a person reads it.
+/// The message of an error that ends the run.
 type Failure = String;
 
 struct Options {
     nodes: Nodes,
-    /// Of each timed part.
+    /// The duration of each timed phase.
     time: Duration,
     groups: usize,
     load: produce::Load,
-    /// Properties of clients, for a cluster that wants a log-in.
+    /// Client properties for a cluster that requires authentication.
     configs: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The nodes under load: how they are reached, what they use of the machine, and how they die.
+//! Connects to the nodes under load, measures their CPU and memory, and kills them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,11 +13,11 @@ use tools::client::{Address, Answer, Client, Connection, Security, Topics};
 use crate::Failure;
 
 pub const CLIENT_ID: &str = "load";
-/// Longer than anything here may take; whoever waits longer is stuck.
+/// An operation that takes longer than this is considered stuck.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// Of `/proc/<pid>/stat`; the same on every Linux that this runs on.
+/// The unit of the CPU times in `/proc/<pid>/stat`. It is the same on all supported Linux systems.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// Keys of one FindCoordinator.
+/// The maximum number of keys per FindCoordinator request.
 const KEYS_MAX: usize = 500;
 const FIND_COORDINATOR: i16 = 4;
 
@@ -59,7 +59,7 @@ impl Nodes {
         Client::connect(&addresses.join(",")).map_err(|e| e.to_string())
     }
 
-    /// Until the cluster knows all of them.
+    /// Waits until the metadata lists all nodes.
     pub fn wait_ready(&self) -> Result<(), Failure> {
         let start = Instant::now();
         loop {
@@ -73,7 +73,7 @@ impl Nodes {
         }
     }
 
-    /// User and system time of all of them so far.
+    /// Returns the total user and system time of all nodes.
     pub fn cpu(&self) -> Result<Duration, Failure> {
         let mut total = 0;
         for node in &self.all {
@@ -98,7 +98,7 @@ impl Nodes {
         self.all.iter().map(threads).collect()
     }
 
-    /// What the busiest thread of the worst node has used since, in percent of all that its node has used.
+    /// Returns the busiest thread's share of its node's CPU time since `before`, in percent, for the worst node.
     pub fn busiest_share(&self, before: &[BTreeMap<u32, u64>]) -> Result<f64, Failure> {
         let mut worst: f64 = 0.0;
         for (now, before) in self.busiest_threads()?.iter().zip(before) {
@@ -109,13 +109,13 @@ impl Nodes {
         Ok(worst)
     }
 
-    /// Of the largest of them.
+    /// Returns the resident memory of the largest node.
     pub fn rss_mb(&self) -> Result<f64, Failure> {
         let all = self.all.iter().map(Node::rss_kib).collect::<Result<Vec<_>, _>>()?;
         Ok(all.into_iter().max().unwrap_or(0) as f64 * 1024.0 / 1e6)
     }
 
-    /// Of all together.
+    /// Returns the total resident memory of all nodes.
     pub fn rss_sum_kb(&self) -> Result<f64, Failure> {
         let all = self.all.iter().map(Node::rss_kib).collect::<Result<Vec<_>, _>>()?;
         Ok(all.into_iter().sum::<u64>() as f64 * 1.024)
@@ -172,12 +172,12 @@ pub fn own_cpu() -> Result<Duration, Failure> {
 
 /// User and system time of a `stat` file.
 fn ticks(stat: &str) -> u64 {
-    // Counted from behind the name, which may hold anything: the 12th and 13th are utime and stime.
+    // The command name may contain spaces. After it, the 12th and 13th fields are utime and stime.
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
     fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum()
 }
 
-/// In the order of the keys; `None` where there is none yet, or the answer leaves one out.
+/// Returns the coordinators in key order, with `None` where none is available or the response omits the key.
 pub fn find_coordinators(connection: &mut Connection, kind: i8, keys: &[String]) -> Result<Vec<Option<i32>>, Failure> {
     let request = FindCoordinatorRequest {
         key_type: kind,
@@ -190,7 +190,7 @@ pub fn find_coordinators(connection: &mut Connection, kind: i8, keys: &[String])
         let found = response.coordinators.iter().find(|c| c.key == key.as_str())?;
         (ErrorCode::from_i16(found.error_code) == ErrorCode::None).then_some(found.node_id)
     };
-    // They come in the order of the question, which saves the search; but nobody promises it.
+    // Results usually come in request order, which saves a search, but the protocol does not guarantee it.
     let in_order = |(i, key): (usize, &String)| match response.coordinators.get(i).filter(|c| c.key == key.as_str()) {
         Some(c) => (ErrorCode::from_i16(c.error_code) == ErrorCode::None).then_some(c.node_id),
         None => found(key),
@@ -198,7 +198,7 @@ pub fn find_coordinators(connection: &mut Connection, kind: i8, keys: &[String])
     Ok(keys.iter().enumerate().map(in_order).collect())
 }
 
-/// Whether to ask again, after a pause: the coordinator has to come to its office first.
+/// If the coordinator is not ready yet, pauses and returns true so that the caller retries.
 pub fn is_early(code: ErrorCode, since: Instant) -> bool {
     let passing = [ErrorCode::NotCoordinator, ErrorCode::CoordinatorLoadInProgress, ErrorCode::CoordinatorNotAvailable];
     let again = passing.contains(&code) && since.elapsed() < PATIENCE;

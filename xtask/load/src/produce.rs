@@ -1,5 +1,5 @@
-//! Produce requests as fast as they are answered, or at a fixed rate, over many connections from one thread, and readers
-//! beside them. Each request is encoded once and sent again and again, so that the brokers are what is measured.
+//! Sends Produce requests at full speed or at a fixed rate, over many connections from one thread, with optional
+//! readers. Each request is encoded once and reused, so that the brokers are the bottleneck.
 
 use std::time::{Duration, Instant};
 
@@ -12,35 +12,35 @@ use crate::nodes::{Nodes, PATIENCE, own_cpu};
 use crate::reader::{Begin, Reader};
 use crate::target::Target;
 
-/// What has piled up while brokers were busy with a new topic is sent before anything is measured, if that takes no longer.
+/// The backlog from topic creation is drained before the measurement, for at most this long.
 const CATCH_UP_MAX: Duration = Duration::from_secs(15);
-/// The pace is looked at this often.
+/// The pacing interval.
 const TICK: Duration = Duration::from_millis(1);
 
 #[derive(Clone)]
 pub struct Load {
     pub topic: String,
-    /// Another one, which is there, gets as much for each partition; all records have keys then.
+    /// A second, existing topic that gets the same load per partition. If it is set, all records have keys.
     pub compacted: Option<String>,
     pub connections: usize,
     pub partitions: i32,
     pub replicas: i16,
     pub acks: i16,
-    /// Before compression.
+    /// The batch size before compression.
     pub batch_bytes: usize,
     pub codec: protocol::records::Compression,
-    /// As much as they take, if it is 0.
+    /// The target rate, or 0 for no limit.
     pub mb_per_second: f64,
     pub warm_up: Duration,
-    /// How many times it is measured, without a pause.
+    /// The number of consecutive measurements.
     pub times: u64,
-    /// Each reads all that is written.
+    /// The number of readers. Each reads all produced records.
     pub readers: usize,
-    /// A topic that is read from its beginning meanwhile; the load ends with it.
+    /// A topic that is read from its beginning during the load. The load ends when the reader has caught up.
     pub behind: Option<String>,
-    /// The load ends when so much has been written, and the topic stays.
+    /// If set, the load ends after this many MB and the topic is kept.
     pub fill_mb: u64,
-    /// The nodes are those of the floor.
+    /// Whether the nodes run the floor instead of a broker.
     pub is_floor: bool,
 }
 
@@ -66,7 +66,7 @@ impl Default for Load {
     }
 }
 
-/// What the nodes and this process had used when the measured time began.
+/// The CPU times of the nodes and of this process at the start of the measurement.
 struct Before {
     at: Instant,
     nodes: Duration,
@@ -80,15 +80,15 @@ struct Run<'a> {
     poll: Poll,
     producers: Vec<Connection>,
     readers: Vec<Reader>,
-    /// Since the measured time began.
+    /// Counted from the start of the measurement.
     batches: u64,
     delivered: u64,
     latencies: Latencies,
     before: Option<Before>,
-    /// When the measured time begins: once all has gone well for as long as the warm-up takes.
+    /// The start of the measurement, which follows a full warm-up period without errors.
     begins: Instant,
     start: Instant,
-    /// Requests that have been due since the start, at a fixed rate.
+    /// At a fixed rate, the number of requests that have become due since the start.
     asked: u64,
 }
 
@@ -146,7 +146,7 @@ impl Run<'_> {
             if self.before.is_none() && now >= start + self.load.warm_up + PATIENCE {
                 return Err("leaders are not ready".to_owned());
             }
-            // Whose turn it is goes round, so that all are used at any rate. What is late counts from when it was due.
+            // Round-robin uses all connections at any rate. Latency counts from the time a request was due.
             while per_second > 0.0 && self.asked < (now.duration_since(start).as_secs_f64() * per_second) as u64 {
                 let connection = &mut self.producers[self.asked as usize % self.load.connections];
                 self.asked += 1;

@@ -1,4 +1,4 @@
-//! A consumer's connection to one node: it fetches whatever the node leads of a topic, with the defaults of Kafka's consumers.
+//! A consumer's connection to one node. It fetches a topic's partitions on that leader, with Kafka's consumer defaults.
 
 use std::io::{ErrorKind, Write};
 
@@ -14,7 +14,7 @@ use protocol::records::Batches;
 use crate::Failure;
 use crate::nodes::CLIENT_ID;
 
-/// The last one that names topics.
+/// The last Fetch version that identifies topics by name.
 const FETCH: i16 = 12;
 const MAX_WAIT_MS: i32 = 500;
 const BYTES_MAX: i32 = 50 << 20;
@@ -46,7 +46,7 @@ struct Position {
 }
 
 impl Reader {
-    /// Of these partitions; the floor gives whatever it has.
+    /// Creates a reader of these partitions. The floor ignores them and returns all its data.
     pub fn new(stream: TcpStream, topic: &str, partitions: &[i32], begin: Begin) -> Result<Reader, Failure> {
         let position = |partition: &i32| Position { partition: *partition, offset: 0, has_caught_up: false };
         let mut reader = Reader {
@@ -63,7 +63,7 @@ impl Reader {
         Ok(reader)
     }
 
-    /// The measured time begins.
+    /// Called when the measurement starts.
     pub fn measured(&mut self) -> Result<(), Failure> {
         self.may_ask = true;
         self.write()
@@ -110,7 +110,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Returns how many bytes of batches have come.
+    /// Returns the number of batch bytes received.
     pub fn on_event(&mut self, is_writable: bool) -> Result<u64, Failure> {
         self.is_writable |= is_writable;
         let mut bytes = 0;
@@ -138,7 +138,7 @@ fn take(positions: &mut [Position], frame: &[u8]) -> Result<u64, Failure> {
     for part in response.responses.iter().flat_map(|topic| &topic.partitions) {
         match ErrorCode::from_i16(part.error_code) {
             ErrorCode::None => {}
-            // The leader has only just heard of the topic.
+            // The topic is new, and the leader may not know it yet.
             ErrorCode::NotLeaderOrFollower | ErrorCode::UnknownTopicOrPartition => continue,
             code => return Err(format!("a fetch was refused: {}", code.name())),
         }

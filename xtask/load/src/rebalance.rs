@@ -1,5 +1,5 @@
-//! One group of many members over many partitions, of either protocol: how long until everybody has his assignment when
-//! all join, when one leaves, and when one dies without a word.
+//! Measures the rebalances of one large group on each protocol: the time until every member has its assignment after
+//! all join, after one leaves, and after one dies silently.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -17,9 +17,9 @@ use crate::{classic, consumer};
 const TOPIC: &str = "bench-groups";
 const MEMBERS: usize = 100;
 const PARTITIONS: i32 = 1_000;
-/// The shortest that brokers allow by default, in both protocols: how long a silent member is waited for.
+/// The shortest session timeout that brokers allow by default.
 const SESSION_MS: i32 = 6_000;
-/// Real clients take 3 s and 5 s; these would measure nothing else.
+/// Real clients use 3 s and 5 s, which would dominate the measurement.
 const HEARTBEAT: Duration = Duration::from_millis(100);
 const GROUP_KEY: i8 = 0;
 
@@ -33,7 +33,7 @@ enum Protocol {
     Consumer,
 }
 
-/// What a member has, since when, and as of which generation or epoch.
+/// A member's partition count, its generation or epoch, and when it got the assignment.
 #[derive(Clone, Copy)]
 struct Holding {
     generation: i32,
@@ -56,7 +56,7 @@ pub fn run(nodes: &Nodes) -> Result<(), Failure> {
     admin.create_topic(&topic).map_err(|e| e.to_string())?;
     for protocol in [Protocol::Classic, Protocol::Consumer] {
         let name = if protocol == Protocol::Classic { "classic" } else { "consumer" };
-        // The first round warms up: a JVM needs it, and the coordinator's topic has to be made.
+        // The first round warms up the JVM and creates `__consumer_offsets`.
         for is_warm in [false, true] {
             let group = format!("rebalance-{name}-{is_warm}");
             let resource = Resource { kind: Resource::GROUP, name: group.clone() };
@@ -74,7 +74,7 @@ fn coordinator(nodes: &Nodes, group: &str) -> Result<Node, Failure> {
     nodes.get(*ids.first().ok_or("no coordinator")?).cloned()
 }
 
-/// With a name, the figures are printed under it.
+/// Prints the figures under `name`, if one is given.
 fn one_group(node: &Node, protocol: Protocol, group: &str, name: Option<&str>) -> Result<(), Failure> {
     let shared = Shared::default();
     let orders: Arc<Vec<AtomicU8>> = Arc::new((0..MEMBERS).map(|_| AtomicU8::new(RUN)).collect());
@@ -124,8 +124,8 @@ fn one_group(node: &Node, protocol: Protocol, group: &str, name: Option<&str>) -
     after
 }
 
-/// Waits until so many members have all partitions among them, evenly, as of one generation behind `before`: which one,
-/// and since when.
+/// Waits until `count` members share all partitions evenly in one generation later than `before`. Returns that
+/// generation and the time at which it settled.
 fn settle(shared: &Shared, count: usize, before: i32) -> Result<(i32, Instant), Failure> {
     let start = Instant::now();
     loop {

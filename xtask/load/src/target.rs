@@ -1,4 +1,4 @@
-//! Where the load goes: a topic of a cluster that speaks Kafka's protocol, or the nodes of the floor.
+//! The target of the load: a topic on a Kafka-compatible cluster, or the floor's nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::nodes::{CLIENT_ID, Node, Nodes, PATIENCE};
 use crate::produce::Load;
 use crate::reader::{Begin, Reader};
 
-/// The last version that names topics.
+/// The last Produce version that identifies topics by name.
 pub const PRODUCE: i16 = 12;
 const RECORD_BYTES: usize = 1000;
 
@@ -30,15 +30,15 @@ pub struct Target<'a> {
     load: &'a Load,
     /// Requests, one for each partition that the node leads.
     frames: Vec<(&'a Node, Arc<Vec<Vec<u8>>>)>,
-    /// It was made for this load, and goes with it.
+    /// Whether the topic was created for this load and is deleted after it.
     is_ours: bool,
-    /// Of what is sent, before compression.
+    /// The batch size before compression.
     pub batch_bytes: usize,
     pub batch_records: usize,
 }
 
 impl Target<'_> {
-    /// Makes the topic, unless it is there.
+    /// Creates the topic if it does not exist.
     pub fn prepare<'a>(nodes: &'a Nodes, load: &'a Load) -> Result<Target<'a>, Failure> {
         let (batch, batch_bytes, batch_records) = batch(load);
         let (mut frames, mut is_ours) = (Vec::new(), !load.is_floor && load.fill_mb == 0);
@@ -74,7 +74,7 @@ impl Target<'_> {
         Ok(Target { nodes, load, frames, is_ours, batch_bytes, batch_records })
     }
 
-    /// Each goes to the leader of some partitions; their tokens begin at 0.
+    /// Opens the producer connections, spread over the leaders. Their poll tokens start at 0.
     pub fn producers(&self, poll: &Poll) -> Result<Vec<Connection>, Failure> {
         let connection = |i: usize| {
             let (node, frames) = &self.frames[i % self.frames.len()];
@@ -110,7 +110,7 @@ impl Target<'_> {
     }
 }
 
-/// The leader of each partition, once so many have one.
+/// Waits until `count` partitions have a leader and returns the leaders.
 fn leaders(nodes: &Nodes, topic: &str, count: usize) -> Result<BTreeMap<i32, i32>, Failure> {
     let (start, mut admin) = (Instant::now(), nodes.admin()?);
     loop {
@@ -137,7 +137,7 @@ fn dial(node: &Node, poll: &Poll, token: usize) -> Result<TcpStream, Failure> {
     Ok(stream)
 }
 
-/// With its size before compression, and how many records it has.
+/// Returns a batch, its uncompressed size and its record count.
 fn batch(load: &Load) -> (Vec<u8>, usize, usize) {
     let mut builder = BatchBuilder::new(BatchSpec { compression: load.codec, ..Default::default() });
     let now = std::time::SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64);
@@ -150,11 +150,11 @@ fn batch(load: &Load) -> (Vec<u8>, usize, usize) {
     (builder.build(), size, count)
 }
 
-/// JSON as services write it: names that come again, numbers that do not.
+/// Returns JSON that compresses like real data: the field names repeat and the numbers vary.
 fn text(record: u64, length: usize) -> Vec<u8> {
     let (mut out, mut number) = (Vec::with_capacity(length + 64), record + 1);
     while out.len() < length {
-        // Knuth's constants for a generator of 64 bits.
+        // These are Knuth's constants for a 64-bit linear congruential generator.
         number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let (order, cents) = (number >> 40, (number >> 20) % 100_000);
         out.extend_from_slice(format!("{{\"order\":{order},\"state\":\"shipped\",\"cents\":{cents}}},").as_bytes());

@@ -1,4 +1,4 @@
-//! Transactional producers of version 2: each transaction writes a few records to every partition and is committed.
+//! Producers on transaction version 2. Each transaction writes a few records to every partition and commits.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -21,7 +21,7 @@ const RECORDS: usize = 10;
 const RECORD_BYTES: usize = 100;
 const TRANSACTION_KEY: i8 = 1;
 const WARM_UP: Duration = Duration::from_secs(3);
-/// Between attempts at what is just ending, or has no leader.
+/// The retry backoff while the previous transaction is completing or a partition has no leader.
 const PAUSE: Duration = Duration::from_millis(2);
 const INIT: i16 = 4;
 const PRODUCE: i16 = 12;
@@ -32,7 +32,7 @@ pub fn run(nodes: &Nodes, time: Duration) -> Result<(), Failure> {
     let topic =
         NewTopic { name: TOPIC.to_owned(), partitions: PARTITIONS, replication_factor: 3, ..Default::default() };
     admin.create_topic(&topic).map_err(|e| e.to_string())?;
-    // A JVM needs it, and the coordinator's topic has to be made.
+    // This warms up the JVM and creates `__transaction_state`.
     many(nodes, 10, WARM_UP)?;
     for producers in [1, 100] {
         let cpu = nodes.cpu()?;
@@ -48,7 +48,7 @@ pub fn run(nodes: &Nodes, time: Duration) -> Result<(), Failure> {
     fail_over(nodes)
 }
 
-/// How long whole transactions, and their EndTxn alone, took.
+/// Returns the latencies of whole transactions and of their EndTxn requests.
 fn many(nodes: &Nodes, producers: usize, time: Duration) -> Result<(Latencies, Latencies), Failure> {
     let leaders = leaders(nodes)?;
     let ids: Vec<String> = (0..producers).map(|i| format!("bench-{producers}-{i}")).collect();
@@ -140,7 +140,7 @@ impl Producer {
         self.connections.get_mut(&node).ok_or_else(|| format!("no connection to node {node}"))
     }
 
-    /// The records of one transaction, to each leader at once.
+    /// Writes one transaction's records to all leaders in parallel.
     fn write(&mut self) -> Result<(), Failure> {
         let mut left: Vec<i32> = (0..PARTITIONS).collect();
         let start = Instant::now();
@@ -162,7 +162,7 @@ impl Producer {
                     decode_response::<ProduceRequest<'_>>(&frame, PRODUCE).map_err(|e| e.to_string())?;
                 for p in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
                     match ErrorCode::from_i16(p.error_code) {
-                        // The transaction before is still ending.
+                        // The previous transaction is still completing.
                         ErrorCode::ConcurrentTransactions if start.elapsed() < PATIENCE => left.push(p.index),
                         ErrorCode::NotEnoughReplicas if start.elapsed() < PATIENCE => left.push(p.index),
                         ErrorCode::None => {}
@@ -177,7 +177,7 @@ impl Producer {
         Ok(())
     }
 
-    /// Each transaction has an epoch, and its sequences begin anew.
+    /// Each transaction has a new epoch, so its sequences start at 0.
     fn batch(&self, partition: i32) -> Vec<u8> {
         let spec = BatchSpec {
             producer_id: self.producer_id,
@@ -239,7 +239,7 @@ fn produce<'a>(id: &'a str, partitions: &[i32], batches: &'a [Vec<u8>]) -> Produ
     }
 }
 
-/// The coordinator dies under an open transaction: how long until that is committed, and until a whole one is.
+/// Kills the coordinator of an open transaction, and times its commit and the next complete transaction.
 fn fail_over(nodes: &Nodes) -> Result<(), Failure> {
     let id = "bench-fail-over".to_owned();
     let ids = [id.clone()];

@@ -1,5 +1,5 @@
-//! `cargo xtask bench acls`: what 100,000 ACLs and 5,000 topics mean for whom they speak of (`xtask/load/src/acls.rs`). One node of
-//! each side, since every broker decides for itself.
+//! `cargo xtask bench acls`: the latency of an ordinary user with 100,000 ACLs and 5,000 topics in the cluster
+//! (`xtask/load/src/acls.rs`). Each side runs one node, since every broker authorizes on its own.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! `cargo xtask bench groups` and `bench transactions`: what the coordinators cost and how long they take, under a load
-//! that `xtask/load` makes and measures. At the end of a leg it kills a coordinator.
+//! `cargo xtask bench groups` and `bench transactions`: the coordinators' cost and latency under load from
+//! `xtask/load`, which kills a coordinator at the end of each leg.
 
 use std::path::Path;
 
@@ -9,8 +9,8 @@ use acceptance::process;
 use super::Options;
 use super::figures::{Figure, load, load_program, print_table};
 
-/// Sessions as short as brokers allow by default; no pauses before a rebalance or between assignments, for the clock would
-/// show nothing else.
+/// Sessions may be as short as the classic default minimum. The initial rebalance delay and the assignment interval are
+/// off because they would dominate the measurement.
 const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\noffsets.topic.replication.factor=3\n\
                         transaction.state.log.replication.factor=3\ntransaction.state.log.min.isr=2\n\
                         auto.create.topics.enable=false\ngroup.initial.rebalance.delay.ms=0\n\

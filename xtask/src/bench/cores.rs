@@ -1,5 +1,5 @@
-//! `cargo xtask bench cores`: what one node gives with one processor, with two, and so on. Its clients send batches that were
-//! compressed beforehand and that the node has to open, so that they need little of the machine themselves.
+//! `cargo xtask bench cores`: one node's throughput on one CPU, on two, and so on. The clients send precompressed
+//! batches, which the node has to decompress, so they use little CPU themselves.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,7 +16,7 @@ use super::{JVM, parse_numbers, table};
 const USAGE: &str = "usage: cargo xtask bench cores [--seconds N] [--only kafka|zwirn] [--write]";
 const LOAD: &str = "--nodes-are brokers --topic cores --replicas 1 --acks 1 --partitions 100 --connections 200 --batch 16384 --codec gzip";
 
-/// Of one side: processors, and MB a second.
+/// One side's throughput in MB/s for each number of CPUs.
 pub type Speeds = Vec<(usize, f64)>;
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {

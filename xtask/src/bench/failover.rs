@@ -1,6 +1,6 @@
-//! `cargo xtask bench failover`: what the death of a broker costs clients at their defaults. All clients are at work at the
-//! same time; the broker that leads what they write to, or coordinates what they do, is killed (`kill -9`) and comes back,
-//! again and again. The cost of a kill for a client is the longest time that one of its deeds took.
+//! `cargo xtask bench failover`: how long a broker failure stalls clients with default settings. All clients run
+//! concurrently while their partition leader or coordinator is repeatedly killed (`kill -9`) and restarted. A kill's
+//! cost for a client is the duration of its slowest operation.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -18,18 +18,18 @@ const USAGE: &str = "\
 usage: cargo xtask bench failover [--kills N] [--kafka-kills N] [--partitions N,...] [--deeds produce,commit,transact]
                                   [--clients NAME,...] [--only kafka|zwirn] [--write]";
 const CLIENTS: &str = "librdkafka,java,franz-go,sarama,kafkajs,aiokafka";
-/// One coordinator for all clients.
+/// All clients share one coordinator.
 const SETTINGS: &str = "min.insync.replicas=2\noffsets.topic.num.partitions=1\ntransaction.state.log.num.partitions=1\n\
                         group.initial.rebalance.delay.ms=0\n";
 const TOPIC: &str = "beats";
-/// After there is a new leader, for clients that have not heard of it.
+/// After a new leader is elected, clients get this long to discover it.
 const SETTLE: Duration = Duration::from_secs(3);
-/// librdkafka keeps away from an address that has refused it for up to `reconnect.backoff.max.ms`, 10 s; the node that comes
-/// back may lead after the next kill.
+/// librdkafka avoids an address that refused a connection for up to `reconnect.backoff.max.ms` (10 s), and the
+/// restarted node may become the leader after the next kill.
 const REST: Duration = Duration::from_secs(11);
-/// Apache Kafka's sessions are 9 s long.
+/// Apache Kafka's broker session timeout is 9 s.
 const LEADER_MAX: Duration = Duration::from_secs(60);
-/// Deeds of each client before the first kill.
+/// The number of operations that each client completes before the first kill.
 const WARM_UP: usize = 20;
 
 struct Options {
@@ -41,7 +41,7 @@ struct Options {
     sides: Vec<Side>,
 }
 
-/// Beginning and end in Unix milliseconds, and whether it came to nothing.
+/// One client operation: its start and end in Unix milliseconds, and whether it failed.
 #[derive(Clone, Copy)]
 struct Beat {
     from_ms: u64,
@@ -49,7 +49,7 @@ struct Beat {
     is_lost: bool,
 }
 
-/// A client's program at work; it ends with this value.
+/// A running client process, which is killed on drop.
 struct Worker {
     name: String,
     _child: Running,
@@ -80,7 +80,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     }
     let mut figures = Vec::new();
     for deed in &options.deeds {
-        // Coordinators care for no topic of the clients.
+        // The partition count of the clients' topic does not affect coordinators.
         let counts = if deed == "produce" { &options.partitions[..] } else { &[1] };
         for partitions in counts {
             for side in &options.sides {
@@ -186,7 +186,7 @@ impl Leg<'_> {
         Ok(Worker { name: name.to_owned(), _child: child, beats })
     }
 
-    /// Returns from when to when what the clients do may have suffered.
+    /// Returns the time span in which client operations may have been affected.
     fn kill_and_restart(&self, cluster: &mut Cluster) -> Result<(u64, u64), String> {
         let topic = match self.deed {
             "produce" => TOPIC,
@@ -215,7 +215,7 @@ impl Leg<'_> {
         let beats = worker.beats.lock().expect("nobody panics with it");
         let cost = |(from_ms, to_ms): &(u64, u64)| {
             let touched = beats.iter().filter(|beat| beat.to_ms >= *from_ms && beat.from_ms <= *to_ms);
-            // A client of which nothing was heard in all this time has waited for all of it.
+            // A client that reported nothing during the span was stalled for all of it.
             touched.map(|beat| beat.to_ms - beat.from_ms).max().unwrap_or(to_ms - from_ms)
         };
         let costs_ms: Vec<u64> = spans.iter().map(cost).collect();

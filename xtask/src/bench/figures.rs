@@ -1,4 +1,4 @@
-//! What was measured of both sides, side by side.
+//! Parses the figures of `load` and prints both sides in one table.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,7 +16,7 @@ pub struct Figure {
 }
 
 impl Figure {
-    /// A line of `load`: name, unit, what is better, value, with tabs between.
+    /// Parses a tab-separated line of `load`: name, unit, better direction and value.
     pub fn parse(line: &str) -> Result<Figure, String> {
         let figure = |fields: &[&str]| {
             let [name, unit, better, value] = fields else { return None };
@@ -28,7 +28,7 @@ impl Figure {
     }
 }
 
-/// The programs that make load, and where they are. They are built with the broker, so that all share their libraries.
+/// Builds the load generators and returns their directory. One build with the broker shares the dependencies.
 pub fn programs(root: &Path) -> Result<PathBuf, String> {
     cargo(root, &["build", "--quiet", "--release", "-p", "zwirn", "-p", "load", "-p", "floor"])?;
     Ok(target_dir(root).join("release"))
@@ -38,7 +38,7 @@ pub fn load_program(root: &Path) -> Result<PathBuf, String> {
     Ok(programs(root)?.join("load"))
 }
 
-/// `load` with these nodes to go to.
+/// Returns a `load` command that targets the cluster's nodes.
 pub fn load(program: &Path, what: &str, cluster: &Cluster) -> Command {
     let nodes = cluster.nodes.iter().zip(cluster.pids());
     let nodes: Vec<String> = nodes.map(|(node, pid)| format!("{}=127.0.0.1:{}={pid}", node.id, node.port)).collect();
@@ -47,7 +47,7 @@ pub fn load(program: &Path, what: &str, cluster: &Cluster) -> Command {
     command
 }
 
-/// Of each side's legs; one that ended early has fewer figures.
+/// Prints the medians over each side's legs. A leg that ended early has fewer figures.
 pub fn print_table(legs: &[(&'static str, Vec<Figure>)]) {
     let Some((_, figures)) = legs.iter().max_by_key(|(_, figures)| figures.len()) else { return };
     let all = |broker: &str, name: &str| {
@@ -63,7 +63,7 @@ pub fn print_table(legs: &[(&'static str, Vec<Figure>)]) {
             true => zwirn / kafka,
             false => kafka / zwirn,
         });
-        // What takes no time that the clock can see has no ratio.
+        // A time too short to measure has no ratio.
         let ratio = ratio.filter(|ratio| ratio.is_finite()).map_or_else(|| "-".to_owned(), |r| format!("{r:.1}x"));
         let name = format!("{}, {}", figure.name, figure.unit);
         println!("{name:<74} {:>12} {:>12} {ratio:>8}", shown(kafka), shown(zwirn));

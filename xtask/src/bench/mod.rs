@@ -21,7 +21,7 @@ use acceptance::cluster::{Cluster, files_under};
 use acceptance::env::{Env, Side};
 use acceptance::process;
 
-/// As Apache Kafka's figures are measured.
+/// The JVM options for all measurements of Apache Kafka.
 const JVM: [&str; 3] = ["-Xms1g", "-Xmx1g", "-XX:+UseG1GC"];
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
@@ -39,7 +39,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
 }
 
 pub struct Options {
-    /// Of each timed part of a leg.
+    /// The duration of each timed phase of a leg.
     pub seconds: u64,
     pub groups: u64,
     rounds: usize,
@@ -80,7 +80,7 @@ impl Options {
     }
 }
 
-/// Numbers by their flags. Returns who is measured: both, or one with `--only`.
+/// Parses numeric flags and returns the sides to measure: both, or the one named by `--only`.
 fn parse_numbers(args: &[&str], usage: &str, known: &mut [(&str, &mut u64)]) -> Result<Vec<Side>, String> {
     let mut sides = vec![Side::Kafka, Side::Zwirn];
     for pair in args.chunks(2) {
@@ -96,7 +96,7 @@ fn parse_numbers(args: &[&str], usage: &str, known: &mut [(&str, &mut u64)]) -> 
     if sides.is_empty() { Err(usage.to_owned()) } else { Ok(sides) }
 }
 
-/// Three nodes.
+/// Starts a three-node cluster.
 fn start(env: &Env, side: Side, settings: &str) -> Result<Cluster, String> {
     let mut cluster = Cluster::prepare(env, &format!("bench-{}", side.name()), settings)?;
     (1..=3).try_for_each(|id| cluster.format_as(env, side, id, &[]))?;
@@ -105,7 +105,7 @@ fn start(env: &Env, side: Side, settings: &str) -> Result<Cluster, String> {
     Ok(cluster)
 }
 
-/// Those of Apache Kafka have a heap of 1 GiB, as its figures are measured.
+/// Starts a node. Apache Kafka gets the benchmark's JVM options, with a 1 GiB heap.
 fn start_node(cluster: &mut Cluster, env: &Env, side: Side, id: i32) -> Result<(), String> {
     match (side, &env.kafka) {
         (Side::Kafka, Ok(kafka)) => cluster.start_command(id, kafka.java("kafka.Kafka", &JVM)),
@@ -113,13 +113,13 @@ fn start_node(cluster: &mut Cluster, env: &Env, side: Side, id: i32) -> Result<(
     }
 }
 
-/// Removes what it has written, for which the next one is not to pay.
+/// Removes the cluster's files and syncs, so that its writeback does not slow the next leg.
 fn end(cluster: Cluster) -> Result<(), String> {
     cluster.done();
     process::run(Command::new("sync"))
 }
 
-/// The machine reads a topic's files from the disk again, as far as they have been written there.
+/// Evicts a topic's clean pages from the page cache, so that reads go to the disk.
 fn forget(cluster: &Cluster, topic: &str) -> Result<(), String> {
     let is_its = |path: &PathBuf| {
         let dir = path.parent().and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
@@ -130,7 +130,7 @@ fn forget(cluster: &Cluster, topic: &str) -> Result<(), String> {
         forget.arg(format!("if={}", file.display())).args(["iflag=nocache", "count=0", "status=none"]);
         forget.stderr(Stdio::null());
         let forgotten = process::run(forget);
-        // Retention may have been faster.
+        // Retention may have deleted the file already.
         if file.exists() {
             forgotten?;
         }

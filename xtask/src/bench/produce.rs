@@ -1,5 +1,5 @@
-//! `cargo xtask bench produce`: the same load by Kafka's own `kafka-producer-perf-test`, first at a rate that both hold,
-//! then as fast as it goes. Every leg's figures are printed, then the medians.
+//! `cargo xtask bench produce`: runs Kafka's own `kafka-producer-perf-test` against both sides, first at a rate that
+//! both sustain and then at full speed. It prints every leg's figures and then the medians.
 
 use std::fs;
 use std::path::Path;
@@ -15,9 +15,9 @@ use super::{Options, median_of};
 const TOPIC: &str = "bench";
 const PARTITIONS: u32 = 3;
 const RECORD_BYTES: u64 = 1_000;
-/// Records per second that both hold.
+/// A rate in records per second that both sides sustain.
 const FIXED_RATE: u64 = 20_000;
-/// Legs at top speed send as much as takes the slower one about the time asked for.
+/// The estimated top rate of the slower side. It sizes the full-speed legs to about the requested duration.
 const TOP_RATE_GUESS: u64 = 60_000;
 const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\n\
                         auto.create.topics.enable=false\n";
@@ -28,9 +28,9 @@ struct Leg {
     mb_per_s: f64,
     p50_ms: f64,
     p99_ms: f64,
-    /// Of the three brokers, per 10⁹ bytes of records.
+    /// The CPU time of all three brokers per 10⁹ bytes of records.
     cpu_s_per_gb: f64,
-    /// Of the largest broker.
+    /// The resident memory of the largest broker.
     rss_mb: f64,
 }
 
@@ -106,7 +106,7 @@ fn parse_result(line: &str, records: u64) -> Option<Leg> {
     (sent == records).then_some(leg)
 }
 
-/// Touches memory and gives it back: a virtual machine's first touch of a page costs more than all that is measured.
+/// Touches and frees memory, because a virtual machine's first touch of a page would dominate the measurement.
 pub fn touch_memory(bytes: u64) {
     let available = fs::read_to_string("/proc/meminfo").ok().and_then(|text| field_kb(&text, "MemAvailable:"));
     let bytes = bytes.min(available.unwrap_or(0) * 1024 / 10 * 7);
@@ -167,7 +167,7 @@ fn print_summary(legs: &[(&str, &str, Leg)]) {
     }
 }
 
-/// Of each figure by itself.
+/// Takes the median of each figure separately.
 fn median(legs: impl Iterator<Item = Leg>) -> Option<Leg> {
     let legs: Vec<Leg> = legs.collect();
     let of = |figure: fn(&Leg) -> f64| median_of(legs.iter().map(figure).collect());

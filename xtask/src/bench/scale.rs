@@ -1,5 +1,5 @@
-//! `cargo xtask bench scale`: three nodes with many partitions, connections and groups. How long it takes to create them, what
-//! they need at rest, how long a killed node is missed, and how long nodes take to start, one alone and all in turn.
+//! `cargo xtask bench scale`: three nodes with many partitions, connections and groups. It measures creation time, idle
+//! CPU and memory, failover after a kill, the start of one node, and a rolling restart.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -16,9 +16,9 @@ const USAGE: &str = "\
 usage: cargo xtask bench scale [--partitions N] [--connections N] [--groups N] [--only kafka|zwirn]
                                [--write]      puts the figures on the page in docs";
 const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\nauto.create.topics.enable=false\n";
-/// Apache Kafka's controller takes no more than 10,000 records at once.
+/// Apache Kafka's controller accepts at most 10,000 records at once.
 const TOPIC_PARTITIONS: u64 = 1_000;
-/// A step that takes longer is the last of its side.
+/// A step that takes longer ends the run of its side.
 const STEP_MAX: Duration = Duration::from_secs(600);
 const REST: Duration = Duration::from_secs(10);
 
@@ -26,7 +26,7 @@ struct Leg<'a> {
     env: &'a Env,
     side: Side,
     cluster: Cluster,
-    /// With how many partitions each.
+    /// The topics with their partition counts.
     topics: Vec<(String, u64)>,
     figures: Vec<Figure>,
 }
@@ -93,7 +93,7 @@ impl Leg<'_> {
             let what = format!("--create --topic {topic} --partitions {partitions} --replication-factor 3");
             self.env.line(&format!("topics --bootstrap-server {servers} {what}"))?.good()?;
         }
-        // The metadata call them in sync before there is anything of them.
+        // The metadata lists new replicas in the ISR before their logs exist.
         wait_until(STEP_MAX, "logs on every node", || {
             let wanted: u64 = self.topics.iter().map(|(_, partitions)| partitions).sum();
             for node in &self.cluster.nodes {
@@ -106,31 +106,31 @@ impl Leg<'_> {
         .map(drop)
     }
 
-    /// Every replica of every partition.
+    /// Waits until every partition has a full ISR.
     fn in_sync(&self) -> Result<(), String> {
         self.topics.iter().try_for_each(|(topic, _)| self.cluster.wait_for_isr(topic, 3, STEP_MAX).map(drop))
     }
 
-    /// Of the largest node.
+    /// Returns the resident memory of the largest node.
     fn memory_mb(&self) -> Result<f64, String> {
         let all = self.cluster.nodes.iter().filter_map(|node| self.cluster.resident_mb(node.id));
         all.max().map(|mb| mb as f64).ok_or_else(|| "no node runs".to_owned())
     }
 
-    /// The mean of all nodes.
+    /// Returns the nodes' mean idle CPU use, in percent of a core.
     fn cpu_at_rest(&self) -> Result<f64, String> {
         let used = || -> Result<f64, String> {
             let all: Option<f64> = self.cluster.nodes.iter().map(|node| self.cluster.cpu_seconds(node.id)).sum();
             all.ok_or_else(|| "a node has ended".to_owned())
         };
-        // What comes with the last change has to be over.
+        // Work caused by the last change has to finish first.
         std::thread::sleep(REST / 2);
         let (start, before) = (Instant::now(), used()?);
         std::thread::sleep(REST);
         Ok((used()? - before) / self.cluster.nodes.len() as f64 / start.elapsed().as_secs_f64() * 100.0)
     }
 
-    /// Clients that stay until the value is dropped.
+    /// Starts idle clients, which run until the returned value is dropped.
     fn hold(&mut self, program: &Path, connections: u64, groups: u64) -> Result<Running, String> {
         let mut command = load(program, "hold", &self.cluster);
         command.args(["--topic", &self.topics[0].0, "--groups", &groups.to_string()]);
@@ -170,7 +170,7 @@ impl Leg<'_> {
         Ok(())
     }
 
-    /// One node after the other, each when the last one has caught up.
+    /// Performs a rolling restart. Each node stops after the previous one has caught up.
     fn restart_all(&mut self) -> Result<(), String> {
         let (begun, mut longest) = (Instant::now(), Duration::ZERO);
         for id in 1..=3 {

@@ -1,6 +1,6 @@
-//! `cargo xtask bench secured`: what TLS costs. Three nodes speak TLS 1.3 with each other and with clients: Kafka's tools write
-//! with acks=all and read all of it again; others do nothing but shake hands; and somebody writes a little all the while,
-//! whose answers show what a crowd at the door means for those who are in.
+//! `cargo xtask bench secured`: the cost of TLS. Three nodes use TLS 1.3 with each other and with clients. Kafka's
+//! tools produce with acks=all and consume the records, and other clients only perform handshakes. A low-rate producer
+//! shows how a burst of new connections affects the latency of established ones.
 
 use std::fs;
 use std::io::Write;
@@ -21,22 +21,22 @@ use super::{Options, median_of};
 
 const TOPIC: &str = "bench";
 const RECORD_BYTES: u64 = 1_000;
-/// Records a second; at this rate neither waits for its processors, not even if there are two for everybody.
+/// At this rate in records per second, neither side is CPU-bound, even on a two-core machine.
 const FIXED_RATE: u64 = 5_000;
 const TOP_RATE_GUESS: u64 = 30_000;
-/// Until the first record has come: a new cluster first creates the topic of the groups' offsets.
+/// The timeout for the first record. A new cluster first has to create `__consumer_offsets`.
 const CONSUMER_TIMEOUT_MS: &str = "60000";
-/// Of the one who writes while others are at the door.
+/// The rate of the producer whose latency is measured during connection bursts.
 const SMALL_RATE: u64 = 500;
 const CROWD: usize = 1_000;
-/// Connections that say nothing, and as many that say a byte a second.
+/// The number of silent connections, and also of those that send one byte per second.
 const SILENT: usize = 200;
-/// How the first handshake record of a client begins: its type, version and length.
+/// The header of a ClientHello record: its type, version and length.
 const HELLO: [u8; 5] = [22, 3, 1, 2, 0];
 
 type Figures = Vec<(&'static str, f64)>;
 
-/// A cluster with a listener for TLS beside the one by which it is prepared.
+/// A cluster with a TLS listener in addition to the one used for setup.
 struct Bench<'a> {
     env: &'a Env,
     kafka: &'a Kafka,
@@ -108,7 +108,7 @@ impl<'a> Bench<'a> {
 
     fn measure(&self, root: &Path) -> Result<Figures, String> {
         let mut figures = Figures::new();
-        // A JVM needs to be warm.
+        // This run warms up the JVM.
         self.produce(FIXED_RATE * self.seconds, FIXED_RATE as i64)?;
         let fixed = FIXED_RATE * self.seconds;
         let (cpu, _) = self.cpu_of(|| self.produce(fixed, FIXED_RATE as i64))?;
@@ -149,7 +149,7 @@ impl<'a> Bench<'a> {
         self.ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
     }
 
-    /// What the nodes needed for it, in seconds.
+    /// Runs `deed` and returns the CPU seconds that the nodes used meanwhile.
     fn cpu_of<T>(&self, deed: impl FnOnce() -> Result<T, String>) -> Result<(f64, T), String> {
         let used = || -> Result<f64, String> {
             let all: Option<f64> = self.cluster.nodes.iter().map(|node| self.cluster.cpu_seconds(node.id)).sum();
@@ -160,7 +160,7 @@ impl<'a> Bench<'a> {
         Ok((used()? - before, result))
     }
 
-    /// MB/s.
+    /// Returns the throughput in MB/s.
     fn produce(&self, records: u64, rate: i64) -> Result<f64, String> {
         let mut tool = self.kafka.java("org.apache.kafka.tools.ProducerPerformance", &["-Xms512m", "-Xmx512m"]);
         tool.args(["--topic", TOPIC, "--num-records", &records.to_string(), "--throughput", &rate.to_string()]);
@@ -172,14 +172,14 @@ impl<'a> Bench<'a> {
         Ok(rate * RECORD_BYTES as f64 / 1e6)
     }
 
-    /// MB/s.
+    /// Returns the throughput in MB/s.
     fn consume(&self, records: u64) -> Result<f64, String> {
         let mut tool = self.kafka.java("org.apache.kafka.tools.ConsumerPerformance", &["-Xms512m", "-Xmx512m"]);
         tool.args(["--bootstrap-server", &self.servers(), "--topic", TOPIC, "--messages", &records.to_string()]);
         tool.args(["--timeout", CONSUMER_TIMEOUT_MS, "--consumer.config"]).arg(&self.config);
         let said = process::output(tool)?;
-        // `start.time, end.time, data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, …`, where the last but two is without the
-        // group's beginning.
+        // The columns are `start.time, end.time, data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, …`. The ninth,
+        // `fetch.MB.sec`, excludes the initial rebalance.
         let line = said.lines().rfind(|line| line.split(", ").count() >= 10);
         let number = |at| line.and_then(|line| line.split(", ").nth(at)?.trim().parse::<f64>().ok());
         match (number(4), number(8)) {
@@ -188,7 +188,7 @@ impl<'a> Bench<'a> {
         }
     }
 
-    /// How many, one after the other from two clients that do nothing else.
+    /// Counts the handshakes of two clients that connect in a loop.
     fn shake_hands(&self) -> Result<f64, String> {
         let client = || {
             let mut openssl = Command::new("openssl");
@@ -203,7 +203,7 @@ impl<'a> Bench<'a> {
         })
     }
 
-    /// Of small writes with acks=all, while something else goes on.
+    /// Measures the latency of small acks=all writes while `meanwhile` runs.
     fn latency(
         &self,
         figures: &mut Figures,
@@ -229,7 +229,7 @@ impl<'a> Bench<'a> {
         Ok(())
     }
 
-    /// Seconds until all of them have an answer.
+    /// Opens `CROWD` connections at once and returns the seconds until all have a response.
     fn crowd(&self, root: &Path) -> Result<f64, String> {
         let mut python = Command::new("python3");
         python.arg(root.join("acceptance/clients/python/crowd.py")).args(["127.0.0.1", &self.ports[0].to_string()]);
@@ -247,19 +247,19 @@ fn gigabytes(records: u64) -> f64 {
     (records * RECORD_BYTES) as f64 / 1e9
 }
 
-/// In the last line that has one there.
+/// Returns the number before the last occurrence of `unit`.
 fn number_before(text: &str, unit: &str) -> Option<f64> {
     let before = text.rsplit_once(unit)?.0;
     before.rsplit([' ', '\n']).next()?.parse().ok()
 }
 
-/// Connections on which nothing has been said.
+/// Opens connections and sends nothing on them.
 fn hold(port: u16, count: usize) -> Result<Vec<TcpStream>, String> {
     let dial = |_| TcpStream::connect(("127.0.0.1", port)).map_err(|e| e.to_string());
     (0..count).map(dial).collect()
 }
 
-/// A byte a second on each; the node may have closed it.
+/// Sends one byte per second on each connection. Errors are ignored, since the node may close it.
 fn drip(connections: &[TcpStream], is_over: &AtomicBool) {
     for byte in HELLO.iter().chain(std::iter::repeat(&0)) {
         if is_over.load(Ordering::Relaxed) {

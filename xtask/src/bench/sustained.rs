@@ -1,6 +1,6 @@
-//! `cargo xtask bench sustained`: the same load for a long time. 50 producers write to two topics, one of which is cut by its size
-//! and one compacted; ten groups keep up with the first; and one consumer after the other reads it from its beginning, from the
-//! disk. Nothing may get slower or larger.
+//! `cargo xtask bench sustained`: a long run under constant load. 50 producers write to one topic with size-based
+//! retention and to one compacted topic. Ten groups tail the first, and successive consumers read it from the
+//! beginning, from disk. Latency and memory must not grow.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -17,7 +17,7 @@ use super::figures::{Figure, load, load_program};
 use super::table;
 
 const USAGE: &str = "usage: cargo xtask bench sustained [--minutes N] [--only kafka|zwirn] [--write]";
-/// Retention and compaction are at work from the first minutes on.
+/// These settings make retention and compaction run within the first minutes.
 const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\nauto.create.topics.enable=false\n\
                         log.retention.check.interval.ms=10000\nlog.segment.delete.delay.ms=1000\n\
                         log.cleaner.backoff.ms=5000\n";
@@ -37,17 +37,17 @@ const COMPACTED_CONFIG: [&str; 6] = [
 /// 10 MB/s of records of 1 KB.
 const LOAD: &str = "--connections 50 --batch 16384 --rate 10 --seconds 60 --warm-up 5";
 const GROUPS: usize = 10;
-/// What one reads that begins with the oldest record.
+/// The number of records that each catch-up consumer reads.
 const BEHIND_RECORDS: &str = "1000000";
 
-/// What a minute was like.
+/// The measurements of one minute.
 struct Minute {
     records_per_s: f64,
     p50_ms: f64,
     p99_ms: f64,
     /// Records that the slowest group has not committed.
     lag: u64,
-    /// Of each node.
+    /// The resident memory of each node.
     rss_mb: Vec<u64>,
     disk_gb: f64,
 }
@@ -67,7 +67,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         );
         let all = measure(&env, &cluster, &program, minutes)?;
         super::end(cluster)?;
-        // The first minute has the start in it.
+        // The first minute includes the startup.
         let (Some(second), Some(last)) = (all.get(1), all.last().filter(|_| all.len() > 2)) else {
             println!("too short for a verdict");
             continue;
@@ -105,7 +105,7 @@ fn measure(env: &Env, cluster: &Cluster, program: &Path, minutes: u64) -> Result
             super::forget(cluster, STREAM)?;
             behind = consumer(env, cluster, &format!("behind-{begun}"), BEHIND_RECORDS)?;
         }
-        // The last line of a minute.
+        // This figure is the last one of each minute.
         if figures.last().is_some_and(|figure: &Figure| figure.name == "acknowledged p99") {
             let minute = Minute::of(env, cluster, &std::mem::take(&mut figures))?;
             println!("{:>6}  {}  {begun:>10}", all.len() + 1, minute.shown());
@@ -115,7 +115,7 @@ fn measure(env: &Env, cluster: &Cluster, program: &Path, minutes: u64) -> Result
     Ok(all)
 }
 
-/// Reads so many records, from the oldest on.
+/// Starts a consumer that reads `records` records from the earliest offset.
 fn consumer(env: &Env, cluster: &Cluster, group: &str, records: &str) -> Result<Running, String> {
     let mut command = Command::new(&env.binary);
     command.args(["consumer-perf-test", "--bootstrap-server", &cluster.bootstrap(), "--topic", STREAM]);
@@ -132,7 +132,7 @@ impl Minute {
             found.map(|figure| figure.value).ok_or_else(|| format!("load says nothing of {name}"))
         };
         let files = cluster.nodes.iter().flat_map(|node| files_under(&node.log_dir, ""));
-        // Indexes are longer than what they take of the disk.
+        // Indexes are sparse files, so blocks are counted instead of lengths.
         let blocks: u64 = files.filter_map(|file| file.metadata().ok()).map(|meta| meta.blocks()).sum();
         Ok(Minute {
             records_per_s: value("produced", "records/s")?,
@@ -144,7 +144,7 @@ impl Minute {
         })
     }
 
-    /// What must not grow.
+    /// Formats the figures that must not grow.
     fn told(&self) -> String {
         let largest = self.rss_mb.iter().max().copied().unwrap_or(0);
         format!("acknowledged p50 {:.2} ms, p99 {:.2} ms, {largest} MB of memory", self.p50_ms, self.p99_ms)
@@ -164,7 +164,7 @@ impl Minute {
     }
 }
 
-/// Of the group that is furthest behind; all of them have to be there.
+/// Returns the largest lag of any group. All groups must exist.
 fn lag(env: &Env, cluster: &Cluster) -> Result<u64, String> {
     let what = format!("consumer-groups --bootstrap-server {} --describe --all-groups", cluster.bootstrap());
     let said = env.line(&what)?.good()?;

@@ -126,7 +126,7 @@ fn damage_is_named_and_passed() {
         "{err}"
     );
 
-    // With a damaged record, the batch is printed as invalid, and so are the other lines as usual.
+    // With a damaged record, all batches are printed and the second is marked invalid.
     let mut damaged = whole.clone();
     damaged[second + HEADER_LEN] = 0xff;
     let (code, out, err) = dumped("record", &damaged, options);

@@ -55,8 +55,8 @@ pub fn settings(node: &Path, authority: &Path) -> String {
     )
 }
 
-/// Key and certificate for a node that is reached by `hosts`, in a file that is named after the first of them. The
-/// directory's authority signs it; it is made where there is none.
+/// Writes the key and certificate of a node with these `hosts` to a file named after the first host. The directory's CA
+/// signs the certificate, and is created if it does not exist.
 pub fn make(directory: &Path, hosts: &[String], days: u32) -> Result<PathBuf, String> {
     let first = hosts.first().ok_or("a node needs a name or an address by which it is reached")?;
     fs::create_dir_all(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
@@ -64,7 +64,7 @@ pub fn make(directory: &Path, hosts: &[String], days: u32) -> Result<PathBuf, St
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let name: String = first.chars().map(|c| if is_plain(c) { c } else { '_' }).collect();
     let path = directory.join(format!("{name}.pem"));
-    // Running nodes take a new file up by themselves.
+    // Running nodes reload the file automatically.
     write(&path, &format!("{}{}", issued.key, issued.certificate))?;
     Ok(path)
 }
@@ -86,7 +86,7 @@ fn authority(directory: &Path) -> Result<Authority, String> {
             let name = format!("Kafka authority {}", crate::random::random_uuid());
             let issued = Authority::make(&name, for_days(AUTHORITY_DAYS))?;
             write(&key, &issued.key)?;
-            // This is no secret.
+            // The CA certificate is public, so it gets the default permissions.
             fs::write(&certificate, &issued.certificate)
                 .map_err(|error| format!("{}: {error}", certificate.display()))?;
             issued

@@ -1,5 +1,5 @@
-//! The two snapshots that formatting writes: `bootstrap.checkpoint` with the first records of the metadata log, and,
-//! for a dynamic quorum, the snapshot 0-0 with the first voters (KIP-853). Byte for byte as Kafka 4.3 writes them.
+//! Encodes the two snapshots that formatting writes: `bootstrap.checkpoint` with the first metadata records and, for a
+//! dynamic quorum, snapshot 0-0 with the initial voters (KIP-853). The bytes equal those of Kafka 4.3.
 
 use protocol::codec::encode_all;
 use protocol::messages::voters_record::{Endpoint, KRaftVersionFeature, Voter as VoterRecord};

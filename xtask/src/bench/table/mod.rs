@@ -1,4 +1,4 @@
-//! `cargo xtask bench [NAME…]`: the page with all figures. Apache Kafka, Zwirn and the floor run the same workloads,
+//! `cargo xtask bench [NAME…]` generates the benchmark page. Apache Kafka, Zwirn and the floor run the same workloads,
 //! one cluster at a time.
 
 mod page;
@@ -21,27 +21,27 @@ use workloads::{WORKLOADS, Workload};
 const USAGE: &str = "\
 usage: cargo xtask bench [NAME]... [--quick] [--rounds N] [--seconds N] [--partitions N] [--write]
        cargo xtask bench page      the page in docs anew, of the figures that are there";
-/// How long and how much.
+/// The durations and sizes of a run.
 pub struct Scale {
     rounds: usize,
-    /// Of a measured part.
+    /// The duration of each measurement.
     seconds: u64,
     /// A new Apache Kafka cluster first gets small requests for this many seconds.
     jvm_preheat: u64,
     /// Apache Kafka then warms up on each workload within these limits.
     jvm_warm_up: Limits,
-    /// Read while producers are at work.
+    /// The size of the cold topic that is read while producers run.
     cold_mb: u64,
-    /// Of the cluster that has many.
+    /// The partition count of the many-partitions workload.
     partitions: u32,
-    /// Memory that a virtual machine has never used costs more at its first touch than all that is measured.
+    /// The memory to touch beforehand, because a virtual machine's first touch would dominate the measurement.
     touched_bytes: u64,
 }
 
 struct Options {
     names: Vec<String>,
     scale: Scale,
-    /// Renews the page in docs.
+    /// Whether to update the page in docs.
     is_written: bool,
 }
 
@@ -51,7 +51,7 @@ fn names() -> String {
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     if args == ["page"] {
-        // Of what docs/benchmarks.json has.
+        // Renders the page from the figures in docs/benchmarks.json.
         let dir = root.join("docs");
         return write(&dir, &Results::read(&dir));
     }
@@ -87,7 +87,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
-/// Puts what another benchmark has found on the page in docs.
+/// Adds another benchmark's results to the page in docs.
 pub fn keep(root: &Path, found: impl FnOnce(&mut Results) -> Result<(), String>) -> Result<(), String> {
     let dir = root.join("docs");
     let mut results = Results::read(&dir);
@@ -125,7 +125,7 @@ fn measure(
         for _ in 0..rounds {
             let mut figures = workload.run(&mut subject, scale, rate).map_err(failed)?;
             if results.rate(workload.name).is_none() {
-                // Ratios need a rate that both can take. The first one to be measured sets it for all.
+                // Ratios need a rate that both sides sustain. The first side measured sets it for all.
                 while let Some(less) = rate.map(|rate| rate / 2).filter(|rate| *rate > 0 && figures.contains(&None)) {
                     rate = Some(less);
                     figures = workload.run(&mut subject, scale, rate).map_err(failed)?;

@@ -1,4 +1,4 @@
-//! docs/benchmarks.md.
+//! Renders docs/benchmarks.md.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

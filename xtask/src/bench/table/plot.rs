@@ -1,4 +1,4 @@
-//! Bars from 1 to the ratio on a logarithmic scale, as SVG.
+//! Draws ratios as SVG bars that start at 1, on a logarithmic scale.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! What was measured, kept as JSON: a run of some workloads renews theirs and leaves the others.
+//! The benchmark results, stored as JSON. A run replaces the results of its own workloads and keeps the others.
 
 use std::path::Path;
 use std::process::Command;
@@ -81,7 +81,7 @@ impl Results {
         Ok(())
     }
 
-    /// Forgets what earlier runs have found of these.
+    /// Discards the earlier results of these workloads.
     pub fn begin(&mut self, workloads: &[&Workload], command: &str) -> Result<(), String> {
         self.open_section("workloads")?;
         let date = today()?;
@@ -91,7 +91,7 @@ impl Results {
         Ok(())
     }
 
-    /// At which all are measured, in MB/s.
+    /// Returns the rate in MB/s at which all sides run the workload.
     pub fn rate(&self, workload: &str) -> Option<u32> {
         self.0["workloads"][workload]["rate"].as_u64().and_then(|rate| rate.try_into().ok())
     }
@@ -109,7 +109,7 @@ impl Results {
         Ok(())
     }
 
-    /// What `bench scale` has found with so many partitions.
+    /// Stores the results of `bench scale` for this partition count.
     pub fn set_scale(&mut self, partitions: u64, legs: &[(&str, Vec<scale::Figure>)]) -> Result<(), String> {
         self.open_section("scale")?;
         for (side, figures) in legs {
@@ -130,7 +130,7 @@ impl Results {
         Ok(())
     }
 
-    /// What a side gave with so many processors, in MB/s.
+    /// Returns a side's throughput in MB/s on this number of CPUs.
     pub fn speed(&self, side: &str, cores: usize) -> Option<f64> {
         self.0["cores"]["mb_per_s"][side][cores.to_string()].as_f64()
     }
@@ -146,18 +146,18 @@ impl Results {
         Ok(())
     }
 
-    /// For how many minutes, on which day, and how the second and the last minute were.
+    /// Returns the run's length in minutes, its date, and the figures of its second and last minute.
     pub fn sustained(&self, side: &str) -> Option<(u64, &str, &Map<String, Value>)> {
         let run = &self.0["sustained"][side];
         Some((run["minutes"].as_u64()?, run["date"].as_str()?, run["told"].as_object()?))
     }
 
-    /// Each run by its number of partitions and its side, and its figures by their names; with the day of the last.
+    /// Returns the runs, keyed by partition count and side, and the date of the latest.
     pub fn scale(&self) -> Option<(&Map<String, Value>, &str)> {
         Some((self.0["scale"]["runs"].as_object()?, self.0["scale"]["date"].as_str()?))
     }
 
-    /// A row for each deed and client.
+    /// Returns a row for each operation and client.
     pub fn costs(&self) -> Vec<CostRow<'_>> {
         let deeds = self.0["failover"]["costs_ms"].as_object().into_iter().flatten();
         let rows = deeds.flat_map(|(what, clients)| {
@@ -172,7 +172,7 @@ impl Results {
         rows.collect()
     }
 
-    /// The day on which they were measured last.
+    /// Returns the date of the last failover measurement.
     pub fn costs_date(&self) -> Option<&str> {
         self.0["failover"]["date"].as_str()
     }
@@ -198,13 +198,13 @@ impl Results {
         self.0[section]["machine"].as_str().unwrap_or_default()
     }
 
-    /// The command that measured it, and its day.
+    /// Returns the command and date of the workload's measurement.
     pub fn source(&self, workload: &str) -> Option<(&str, &str)> {
         let workload = &self.0["workloads"][workload];
         Some((workload["command"].as_str()?, workload["date"].as_str()?))
     }
 
-    /// One value for each round, none for those that it was too slow for.
+    /// Returns one value per round, or `None` for a round in which the peer could not sustain the rate.
     fn values(&self, workload: &str, figure: &Figure, peer: Peer) -> Vec<Option<f64>> {
         let values = self.0["workloads"][workload]["figures"][figure.what][peer.name()].as_array();
         values.into_iter().flatten().map(Value::as_f64).collect()

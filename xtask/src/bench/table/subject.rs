@@ -1,4 +1,4 @@
-//! Three nodes under load: Apache Kafka's, Zwirn's, or those of the floor.
+//! The three-node cluster under test: Apache Kafka, Zwirn or the floor.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -44,11 +44,11 @@ pub struct Subject<'a> {
 
 pub enum Nodes {
     Brokers(Cluster),
-    /// Address and process of each, and where their files are.
+    /// Each node's address and process, and their data directory.
     Floor(Vec<(String, Running)>, PathBuf),
 }
 
-/// A line of what `load` says.
+/// One line of the output of `load`.
 pub struct Said {
     name: String,
     unit: String,
@@ -71,7 +71,7 @@ impl Subject<'_> {
         self.load("produce", line, seconds).map(drop)
     }
 
-    /// `load` with these words, and what it has measured in so many seconds.
+    /// Runs `load` with these arguments for `seconds` and returns its figures.
     pub fn load(&self, what: &str, line: &str, seconds: u64) -> Result<Vec<Said>, String> {
         let (addresses, kind) = match &self.nodes {
             Nodes::Brokers(cluster) => {
@@ -130,7 +130,7 @@ fn start_floor(program: &Path, stories: &Path) -> Result<Nodes, String> {
         Ok((address.clone(), Running(child)))
     };
     let nodes = addresses.iter().enumerate().map(start).collect::<Result<Vec<_>, String>>()?;
-    // They look for each other at first.
+    // The nodes first connect to each other.
     std::thread::sleep(Duration::from_millis(300));
     Ok(Nodes::Floor(nodes, dir))
 }

@@ -1,4 +1,4 @@
-//! What is measured, and what Zwirn wants to reach.
+//! The benchmark workloads and Zwirn's goals for them.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -13,18 +13,18 @@ use super::subject::{Subject, value};
 
 pub struct Workload {
     pub name: &'static str,
-    /// For somebody who reads the page.
+    /// The description on the page.
     pub what: &'static str,
     pub figures: &'static [Figure],
-    /// MB a second. All get less if that is more than Apache Kafka takes.
+    /// The rate in MB/s. It is lowered for all sides if Apache Kafka cannot sustain it.
     pub rate: Option<u32>,
     kind: Kind,
 }
 
 enum Kind {
-    /// What `load produce` is told; the floor gets it as well.
+    /// The arguments of `load produce`. The floor runs this workload too.
     Load(&'static str),
-    /// The same for each codec, without the floor, which looks into no batch.
+    /// Like `Load`, once per codec. The floor is left out because it does not decompress batches.
     Codecs(&'static str),
     Cold,
     Partitions,
@@ -35,9 +35,9 @@ pub struct Figure {
     pub what: &'static str,
     pub unit: &'static str,
     pub is_more_better: bool,
-    /// Times better than Apache Kafka.
+    /// The factor by which Zwirn aims to beat Apache Kafka.
     pub goal_kafka: Option<f64>,
-    /// Times better the floor may be.
+    /// The largest factor by which the floor may beat Zwirn.
     pub goal_floor: Option<f64>,
 }
 
@@ -167,7 +167,7 @@ impl Workload {
         Ok(reports)
     }
 
-    /// The values of its figures; none where the nodes were too slow for the rate.
+    /// Returns the workload's figures, with `None` where the nodes could not sustain the rate.
     pub fn run(&self, subject: &mut Subject<'_>, scale: &Scale, rate: Option<u32>) -> Result<Vec<Option<f64>>, String> {
         let figures: Vec<(&str, &str)> = match self.kind {
             Kind::Load(_) => self.figures.iter().map(|figure| (figure.what, figure.unit)).collect(),
@@ -202,7 +202,7 @@ fn partitions(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<f64>, Stri
     const VICTIM: i32 = 2;
     let (env, side) = (subject.env, subject.side);
     let cluster = subject.cluster()?;
-    // Kafka's controller takes no more than 10,000 records at once.
+    // Kafka's controller accepts at most 10,000 records at once.
     let topics: Vec<String> = (0..10).map(|i| format!("many-{i}")).collect();
     let (servers, count) = (cluster.bootstrap(), (scale.partitions / 10).max(1).to_string());
     for topic in &topics {

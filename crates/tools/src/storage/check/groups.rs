@@ -1,4 +1,4 @@
-//! Groups in `__consumer_offsets` whose members nobody would coordinate: what the log says of them last.
+//! Finds the live share and streams groups in `__consumer_offsets`. Zwirn has no coordinator for them.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use super::walk;
 
 const TOPIC: &str = "__consumer_offsets";
 
-/// Of all partitions of the topic that are here.
+/// The groups found in the local partitions of the topic.
 #[derive(Debug, Default)]
 pub struct Groups {
     pub share: BTreeSet<String>,
@@ -22,7 +22,7 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Ends early where a file cannot be read: whoever looks at the replicas says so.
+    /// Stops silently at an unreadable file, which the replica check reports.
     pub fn read(dirs: &[PathBuf]) -> Groups {
         let mut groups = Groups::default();
         for dir in dirs {
@@ -38,7 +38,7 @@ impl Groups {
         groups
     }
 
-    /// Names sort as offsets do.
+    /// Segment names sort in offset order.
     fn replica(&mut self, dir: &Path) {
         let entries = RealDisk.read_dir(dir).unwrap_or_default();
         for entry in entries.iter().filter(|entry| entry.name.ends_with(".log")) {
@@ -54,7 +54,7 @@ impl Groups {
         for record in batch.records(&mut scratch).map_err(|error| error.to_string())? {
             let record = record.map_err(|error| error.to_string())?;
             let Some((kind, key)) = record.key.and_then(<[u8]>::split_first_chunk::<2>) else { continue };
-            // Both keys are a group's name.
+            // Both key types consist of the group id.
             let groups = match i16::from_be_bytes(*kind) {
                 ShareGroupMetadataKey::TYPE => &mut self.share,
                 StreamsGroupMetadataKey::TYPE => &mut self.streams,

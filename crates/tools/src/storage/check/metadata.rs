@@ -1,4 +1,4 @@
-//! The metadata log with its snapshots: read as a start would read it, to learn what the cluster uses.
+//! Replays the metadata log and its snapshots as a starting node would, to learn which features the cluster uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,29 +17,29 @@ use super::{BOOTSTRAP_CHECKPOINT, Groups, METADATA_DIR, Report, Verdict, topic_i
 use crate::terminal::timestamp;
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
-/// Made when the first share group is.
+/// Kafka creates this topic with the first share group.
 const SHARE_STATE_TOPIC: &str = "__share_group_state";
 
-/// What ZkMigrationStateRecord says of a migration that is over, or never was.
+/// The ZkMigrationStateRecord values for no migration and for a completed one.
 const NO_MIGRATION: [i8; 2] = [0, 3];
 
-/// Features that are finalized and have no use here yet.
+/// These features may be finalized, but Zwirn does not implement them yet.
 const WITHOUT_USE: [&str; 2] = ["share.version", "streams.version"];
 
-/// What the metadata say, and what was found on the way.
+/// The replayed metadata and the findings of the replay.
 pub struct Cluster {
     pub image: MetadataImage,
-    /// Offset, epoch and time of the last record that is in it.
+    /// The offset, epoch and timestamp of the last record in the image.
     last: (i64, i32, i64),
-    /// Not only what `format` wrote.
+    /// Whether a metadata log exists in addition to the files that `format` wrote.
     pub has_log: bool,
     kraft_version: i16,
     voters: BTreeMap<i32, Uuid>,
     zk_migration: i8,
-    /// Features, and why their levels are none of ours.
+    /// The features with an unsupported level, and the reason for each.
     not_understood: BTreeMap<String, String>,
     lines: Report,
-    /// Where reading had to end: what follows is not known.
+    /// False if the replay stopped early, so that the image is incomplete.
     is_whole: bool,
 }
 
@@ -61,7 +61,7 @@ impl Cluster {
         }
     }
 
-    /// What a single file of the log says, or all of the log's directory; an error where that could not be read.
+    /// Replays one segment, one snapshot or a whole metadata log directory. Fails if it cannot be read.
     pub fn of_path(path: &Path) -> Result<Cluster, String> {
         let mut cluster = Cluster::new(true);
         if path.is_dir() {
@@ -89,7 +89,7 @@ impl Cluster {
         format!("offset {offset}, epoch {epoch}, time {date}T{clock}Z[UTC]")
     }
 
-    /// The directory in which this node votes, if the quorum's voters are written in its log.
+    /// Returns the directory id with which `node` votes, if the log has a voter set.
     pub fn voter_directory(&self, node: i32) -> Option<Uuid> {
         self.voters.get(&node).copied().filter(|id| !id.is_zero())
     }
@@ -138,7 +138,7 @@ impl Cluster {
         }
     }
 
-    /// A directory that is formatted and was never led has its features in the file that `format` wrote.
+    /// Before the first leader is elected, the feature levels are only in `bootstrap.checkpoint`.
     fn first_features(&mut self, dir: &Path) -> std::io::Result<()> {
         let path = dir.with_file_name(BOOTSTRAP_CHECKPOINT);
         if self.image.features.is_empty() && path.exists() {
@@ -157,7 +157,7 @@ impl Cluster {
         }
         let start = logs.first().map_or(0, |(base, ..)| *base);
         let mut applied = 0;
-        // The one that `format` writes comes before the log: its records are for the first leader, and repeated there.
+        // The bootstrap snapshot precedes the log, and the first leader copies its records into the log.
         match snapshots.last() {
             Some((offset, epoch)) => {
                 self.snapshot(&dir.join(format!("{offset:020}-{epoch:010}.checkpoint")))?;
@@ -220,7 +220,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Applies what lies at `from` and beyond; of a metadata transaction only once it has ended.
+    /// Applies the records from offset `from` on. A metadata transaction is held back until it ends.
     fn batch(&mut self, batch: &Batch<'_>, from: i64, held: &mut Vec<Vec<u8>>, count: &mut u64) -> Result<(), String> {
         if batch.header.is_control() {
             for (kind, value) in control_records(batch)? {
@@ -283,7 +283,7 @@ impl Cluster {
         let record = MetadataRecord::decode(value).map_err(|error| error.to_string())?;
         match &record {
             MetadataRecord::ZkMigrationState(record) => self.zk_migration = record.zk_migration_state,
-            // A node stops there, also if it was lowered again later; everything else is worth seeing all the same.
+            // A node stops at this record even if the level is lowered later. The check continues past it.
             MetadataRecord::FeatureLevel(record) => {
                 if let Some(why) = features::unsupported_feature_reason(&record.name, record.feature_level) {
                     self.not_understood.insert(record.name.to_string(), why);
@@ -295,7 +295,7 @@ impl Cluster {
         self.image.apply(&record, &mut MetadataDelta::default()).map_err(|error| error.to_string())
     }
 
-    /// The lines of the directory that holds the metadata.
+    /// Adds the report lines of the metadata directory.
     pub fn report(&self, groups: &Groups, report: &mut Report) {
         for line in &self.lines.lines {
             report.add(line.what.clone(), line.verdict, line.detail.clone());
@@ -319,7 +319,7 @@ impl Cluster {
         }
     }
 
-    /// In few words, for a log.
+    /// Returns a one-line summary for the log.
     pub fn summary(&self) -> String {
         let level = self.image.features.get(METADATA_VERSION).copied().unwrap_or_default();
         format!(
@@ -368,7 +368,7 @@ impl Cluster {
         }
     }
 
-    /// Groups are known only from partitions of `__consumer_offsets` that are here.
+    /// Only the groups in the local partitions of `__consumer_offsets` are known.
     fn report_groups(&self, groups: &Groups, report: &mut Report) {
         if !groups.share.is_empty() {
             let what =
@@ -395,7 +395,7 @@ impl Cluster {
         }
     }
 
-    /// A replica's directory against what the metadata say of it.
+    /// Compares a replica's directory with the metadata.
     pub fn compare(&self, topic: &str, partition: i32, node: i32, id: Option<Uuid>, dir: &str, report: &mut Report) {
         if !self.is_whole || !self.has_log {
             return;
@@ -413,7 +413,7 @@ impl Cluster {
         }
     }
 
-    /// Replicas that the metadata place into a directory where they are not. `had` is what was there at the last stop.
+    /// Reports replicas that the metadata assigns to this directory but are absent. `had` lists those of the last stop.
     pub fn missing(
         &self,
         meta: &MetaProperties,
@@ -446,7 +446,7 @@ impl Cluster {
     }
 }
 
-/// How many, and the first of them.
+/// Returns the count and the first few names.
 fn listed(names: &BTreeSet<String>) -> String {
     const SHOWN: usize = 5;
     let shown: Vec<&str> = names.iter().take(SHOWN).map(String::as_str).collect();
@@ -474,7 +474,7 @@ fn control_records(batch: &Batch<'_>) -> Result<Vec<(Option<ControlRecordType>, 
     Ok(kinds)
 }
 
-/// The type and version of a record that cannot be read: frame version, type and version come first.
+/// Describes an unreadable record by its type and version, which follow the frame version.
 fn describe(value: &[u8]) -> String {
     match value {
         [_, kind @ ..=127, version, ..] => format!("record type {kind}, version {version}"),

@@ -1,5 +1,5 @@
-//! `storage check`: whether directories, of Apache Kafka perhaps, can be taken over as they are. Reads, changes nothing,
-//! and must be run while nobody else uses them.
+//! `storage check`: reports whether Zwirn can start on these directories, which Apache Kafka may have written. It only
+//! reads, and no other process may be using the directories.
 
 mod groups;
 mod metadata;
@@ -21,7 +21,7 @@ use crate::terminal::Terminal;
 
 pub const METADATA_DIR: &str = "__cluster_metadata-0";
 pub const BOOTSTRAP_CHECKPOINT: &str = "bootstrap.checkpoint";
-/// What is said of a directory that a process is at work on.
+/// The report label for a directory that a running process has locked.
 pub const IN_USE: &str = "in use";
 pub const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
 const UNREACHABLE: &str = "is a dangling link or cannot be accessed: mount or restore its target";
@@ -29,15 +29,15 @@ const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
 const OFFSET_CHECKPOINTS: [&str; 4] =
     ["recovery-point-offset-checkpoint", "log-start-offset-checkpoint", HIGH_WATERMARKS, "cleaner-offset-checkpoint"];
 
-/// In the order of how bad it is.
+/// The variants are ordered by severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     Ok,
-    /// Nothing stands in the way, but the operator should know.
+    /// The node can start, but the operator should know.
     Note,
-    /// Made anew at the start, from what is there; no record is lost.
+    /// The node rebuilds the file at startup, and no record is lost.
     Repair,
-    /// Would be lost, misread or refused.
+    /// The node would lose data, misread it or refuse to start.
     Refused,
 }
 
@@ -58,7 +58,7 @@ pub struct Line {
     pub what: String,
     pub verdict: Verdict,
     pub detail: String,
-    /// How an operator names it who wants to go on all the same (`zwirn.takeover.accept`).
+    /// The name by which an operator accepts this loss in `zwirn.takeover.accept`.
     pub loss: Option<&'static str>,
 }
 
@@ -72,13 +72,13 @@ impl Report {
         self.lines.push(Line { what: what.into(), verdict, detail: detail.into(), loss: None });
     }
 
-    /// Refused, unless the operator accepts it by this name.
+    /// Adds a refusal that the operator can override by accepting `loss`.
     pub fn lose(&mut self, loss: &'static str, what: impl Into<String>, detail: impl Into<String>) {
         let detail = format!("{} [{loss}]", detail.into());
         self.lines.push(Line { what: what.into(), verdict: Verdict::Refused, detail, loss: Some(loss) });
     }
 
-    /// What the operator has accepted is no reason to stay any more.
+    /// Downgrades the accepted refusals to notes.
     pub fn accept(&mut self, accepted: &[String]) {
         for line in &mut self.lines {
             if line.verdict == Verdict::Refused
@@ -121,10 +121,10 @@ impl Report {
     }
 }
 
-/// What is looked at.
+/// The input of a check.
 pub struct Asked<'a> {
     pub dirs: &'a [PathBuf],
-    /// Whose the directories have to be, where a configuration says it.
+    /// The node that must own the directories, if a configuration was given.
     pub node_id: Option<i32>,
     pub accepted: &'a [String],
 }
@@ -135,7 +135,7 @@ pub fn run(dirs: &[PathBuf], terminal: &mut Terminal<'_>) -> u8 {
     conclude(worst, terminal)
 }
 
-/// Says what the worst line of the tables comes to, and gives the exit code.
+/// Prints the conclusion for the worst verdict and returns the exit code.
 pub fn conclude(worst: Verdict, terminal: &mut Terminal<'_>) -> u8 {
     terminal.line(match worst {
         Verdict::Ok | Verdict::Note => "Can be taken over as it is.",
@@ -145,7 +145,7 @@ pub fn conclude(worst: Verdict, terminal: &mut Terminal<'_>) -> u8 {
     u8::from(worst == Verdict::Refused)
 }
 
-/// Prints the table of each directory, and returns the worst of it.
+/// Prints each directory's table and returns the worst verdict.
 pub fn look(asked: &Asked<'_>, terminal: &mut Terminal<'_>) -> Verdict {
     let mut worst = Verdict::Ok;
     let dirs = asked.dirs;
@@ -168,7 +168,7 @@ pub fn look(asked: &Asked<'_>, terminal: &mut Terminal<'_>) -> Verdict {
     worst
 }
 
-/// Read from the directory that holds the metadata log; before a first start there is only what `format` wrote.
+/// Reads the metadata log, or before the first start the bootstrap snapshot that `format` wrote.
 fn find_cluster(dirs: &[PathBuf]) -> Option<(PathBuf, Cluster)> {
     let holds = |name: &str| dirs.iter().find(|dir| dir.join(name).exists());
     let dir = holds(METADATA_DIR).or_else(|| holds(BOOTSTRAP_CHECKPOINT))?;
@@ -235,7 +235,7 @@ fn quarantined(dir: &Path, report: &mut Report) {
     report.add("quarantine", verdict, detail);
 }
 
-/// meta.properties, as a start needs it.
+/// Reads meta.properties and checks it as a starting node would.
 fn owner(dir: &Path, report: &mut Report) -> Option<MetaProperties> {
     const NAME: &str = "meta.properties";
     let meta = match MetaProperties::read(&RealDisk, dir) {
@@ -271,7 +271,7 @@ fn owner(dir: &Path, report: &mut Report) -> Option<MetaProperties> {
     Some(meta)
 }
 
-/// Why a node cannot own a directory with such a meta.properties.
+/// Returns the reason why a node cannot use a directory with this meta.properties.
 pub fn fault_of(meta: &MetaProperties) -> Option<&'static str> {
     match meta {
         MetaProperties { version: 0, .. } => {
@@ -313,10 +313,10 @@ fn same_owner(dir: &Path, meta: &MetaProperties, others: &[(PathBuf, MetaPropert
     }
 }
 
-/// Whoever runs on the directory holds its lock, a JVM or a node of ours.
+/// Checks the directory's `.lock`, which a running Kafka or Zwirn node holds.
 pub fn lock(dir: &Path, report: &mut Report) {
     let path = dir.join(".lock");
-    // The file is not made here: this command changes nothing.
+    // This command is read-only, so it does not create the file.
     if !path.exists() {
         return;
     }

@@ -1,4 +1,4 @@
-//! One replica's directory: every batch of every segment, and the files beside them.
+//! Checks one replica's directory: every batch of every segment, and the accompanying files.
 
 use std::fs;
 use std::path::Path;
@@ -18,7 +18,7 @@ const DAMAGE_MARKER: &str = "zwirn-damage";
 pub struct Replica {
     pub topic_id: Option<Uuid>,
     pub bytes: u64,
-    /// Empty if there is nothing to say.
+    /// Empty if there are no findings.
     pub report: Report,
 }
 
@@ -78,7 +78,7 @@ fn segments(dir: &Path, names: &[(String, u64)], was_clean: bool, replica: &mut 
 fn judge(name: &str, end: std::io::Result<End>, len: u64, is_last: bool, was_clean: bool, report: &mut Report) {
     match end {
         Ok(End::Whole) => {}
-        // As after any crash. A stop in order leaves nothing half written.
+        // A torn tail is normal after a crash. A clean shutdown leaves none.
         Ok(End::CutOff { at }) if is_last && !was_clean => {
             report.repair(name, format!("the last {} bytes are no whole batch, and are cut off", len - at));
         }
@@ -88,7 +88,7 @@ fn judge(name: &str, end: std::io::Result<End>, len: u64, is_last: bool, was_cle
     }
 }
 
-/// The two indexes of a segment: made anew if they are missing or cannot be right.
+/// Checks a segment's two indexes, which the node rebuilds if they are missing or invalid.
 fn index(dir: &Path, names: &[(String, u64)], base: i64, log_len: u64, report: &mut Report) {
     for (suffix, size) in [("index", OFFSET_ENTRY), ("timeindex", TIME_ENTRY)] {
         let name = format!("{base:020}.{suffix}");
@@ -104,7 +104,7 @@ fn index(dir: &Path, names: &[(String, u64)], base: i64, log_len: u64, report: &
     }
 }
 
-/// Entries grow, up to the zeros behind the last one; positions lie within the segment.
+/// Entries must increase up to the zero padding, and positions must lie within the segment.
 fn is_sane(bytes: &[u8], size: usize, log_len: u64) -> bool {
     if !bytes.len().is_multiple_of(size) {
         return false;
@@ -113,7 +113,7 @@ fn is_sane(bytes: &[u8], size: usize, log_len: u64) -> bool {
     let mut last: Option<(u64, u64)> = None;
     for entry in bytes.chunks_exact(size) {
         if entry.iter().all(|byte| *byte == 0) {
-            // Of an active segment, or of a first entry that says nothing.
+            // Zeros are an active segment's preallocated space or an empty first entry.
             break;
         }
         let (head, tail) = entry.split_at(size - 4);
@@ -136,7 +136,7 @@ fn beside(dir: &Path, name: &str, len: u64, log_end: i64, report: &mut Report) {
     let Some(end) = base_of(name, ".snapshot") else { return };
     match ProducerStates::read_snapshot(&RealDisk, &dir.join(name), end) {
         None => report.repair(name, "is damaged: producers' states are replayed from the log"),
-        // Only the one of a stop in order says how things stand.
+        // Only a snapshot at the log end, as a clean shutdown writes it, shows the current state.
         Some(states) if end == log_end => {
             let open = states.entries().values().filter_map(|entry| entry.current_txn_first_offset).min();
             if let Some(from) = open {

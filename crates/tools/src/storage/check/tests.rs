@@ -1,4 +1,4 @@
-//! Directories that Apache Kafka 4.3.1 left behind, as they are and with damage done to them.
+//! Checks directories written by Apache Kafka 4.3.1, both intact and damaged.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ impl Copy {
         copy
     }
 
-    /// The group coordinator's one partition, as it is before the first group.
+    /// Creates the only `__consumer_offsets` partition as it is before the first group.
     fn empty_offsets(&self) {
         let dir = self.0.join(OFFSETS);
         fs::create_dir_all(&dir).unwrap();
@@ -39,8 +39,8 @@ impl Copy {
         fs::write(dir.join("partition.metadata"), "version: 0\ntopic_id: a-DaOMUyQUiG7onV6BE95g").unwrap();
     }
 
-    /// The same partition with the groups that Apache Kafka had: of consumers, a share group, one that was deleted, and
-    /// one of streams.
+    /// Installs the partition as recorded from Apache Kafka, with consumer groups, a share group, a deleted group and a
+    /// streams group.
     pub(crate) fn with_groups(self) -> Copy {
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let _ = fs::remove_dir_all(self.0.join(OFFSETS));

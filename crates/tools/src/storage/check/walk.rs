@@ -1,4 +1,4 @@
-//! The batches of a segment, one in memory at a time, and where they stop being whole.
+//! Reads a segment's batches one at a time and finds where the valid data ends.
 
 use std::fs::File;
 use std::io::{BufReader, Read};
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use protocol::records::{Batch, BatchHeader, LOG_OVERHEAD, MESSAGE_LEN_MIN, RecordError};
 
-/// Larger ones no broker would have taken.
+/// No broker would have accepted a larger batch.
 const BATCH_BYTES_MAX: u64 = 1 << 30;
 
 /// How a walk ended.
@@ -17,14 +17,14 @@ pub enum End {
     CutOff {
         at: u64,
     },
-    /// What cannot be a batch, or one whose checksum is wrong, and something follows it.
+    /// The bytes are not a batch or have a wrong checksum, and more data follows.
     Damaged {
         at: u64,
         why: String,
     },
 }
 
-/// Calls `see` with each batch and its position; an error of it ends the walk as damage.
+/// Calls `see` with each batch and its position. An error from `see` ends the walk as damage.
 pub fn batches(path: &Path, mut see: impl FnMut(u64, &Batch<'_>) -> Result<(), String>) -> std::io::Result<End> {
     let file = File::open(path)?;
     let len = file.metadata()?.len();
@@ -48,7 +48,7 @@ pub fn batches(path: &Path, mut see: impl FnMut(u64, &Batch<'_>) -> Result<(), S
             Err(error) => return Ok(End::Damaged { at, why: error.to_string() }),
         };
         if let Err(error) = batch.verify_crc() {
-            // The last one may have been under way when power failed.
+            // A power failure may have interrupted the write of the last batch.
             let is_last = at + size == len;
             return Ok(if is_last { End::CutOff { at } } else { End::Damaged { at, why: error.to_string() } });
         }
@@ -60,7 +60,7 @@ pub fn batches(path: &Path, mut see: impl FnMut(u64, &Batch<'_>) -> Result<(), S
     Ok(End::Whole)
 }
 
-/// Of a batch that begins like this, of whatever format.
+/// Returns the size of the batch that begins with `head`, in any message format.
 fn size_of(head: &[u8]) -> Option<u64> {
     let length = i32::from_be_bytes(*head.get(8..)?.first_chunk()?);
     u64::try_from(length).ok().map(|length| length + LOG_OVERHEAD as u64).filter(|size| *size >= MESSAGE_LEN_MIN as u64)
@@ -80,7 +80,7 @@ fn is_zero(head: &[u8], reader: &mut impl Read) -> std::io::Result<bool> {
     }
 }
 
-/// Whether batches follow each other as a log's must.
+/// Checks that batch offsets increase as they must in a log.
 #[derive(Debug)]
 pub struct Order {
     next: i64,
