@@ -1,4 +1,4 @@
-//! `kafka-broker-api-versions`: what each broker can do, and in which versions.
+//! `kafka-broker-api-versions`: lists the API versions that each broker supports.
 
 use protocol::api::ApiKey;
 
@@ -45,7 +45,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Every API that clients know, in the order of the keys, then those of the broker that nobody here knows.
+/// Lists every known client API by key, followed by the broker's unknown ones.
 fn text(versions: &Versions) -> String {
     let offered: std::collections::BTreeMap<i16, (i16, i16)> = versions.iter().collect();
     let mut lines = Vec::new();

@@ -1,5 +1,5 @@
-//! The command line as argparse4j reads it, which some of Kafka's tools use: sub-commands with options of their own,
-//! each with a long and perhaps a short name; `--name value`, `--name=value`, `-n value`, `-n=value`, `-nvalue`.
+//! Parses command lines like argparse4j, which some of Kafka's tools use. Subcommands have their own options, each with
+//! a long and an optional short name: `--name value`, `--name=value`, `-n value`, `-n=value`, `-nvalue`.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ pub enum Kind {
     Flag,
     Value,
     Append,
-    /// One or more values behind one name.
+    /// The option takes one or more values.
     Many,
 }
 
@@ -49,7 +49,7 @@ pub struct Command {
     pub name: &'static str,
     pub about: &'static str,
     pub options: &'static [Option_],
-    /// Groups of options of which one at most may be given.
+    /// Groups of mutually exclusive options.
     pub exclusive: &'static [&'static [&'static str]],
 }
 
@@ -57,7 +57,7 @@ pub struct Program {
     pub name: &'static str,
     pub about: &'static str,
     pub examples: &'static [&'static str],
-    /// Before, or behind, the sub-command.
+    /// The global options, which may precede or follow the subcommand.
     pub options: &'static [Option_],
     /// Empty: the program has no sub-commands.
     pub commands: &'static [Command],
@@ -74,7 +74,7 @@ impl Parsed {
         self.found.contains_key(long)
     }
 
-    /// The last one given counts.
+    /// Returns the last value given.
     pub fn get(&self, long: &str) -> Option<&str> {
         self.found.get(long).and_then(|all| all.last()).map(String::as_str)
     }
@@ -91,12 +91,12 @@ impl Parsed {
 }
 
 impl Program {
-    /// `Err` holds the exit code; what was to be said has been said.
+    /// `Err` holds the exit code. The help or error message has already been printed.
     pub fn parse(&self, args: &[String], terminal: &mut Terminal<'_>) -> Result<Parsed, u8> {
         self.parse_or(args, terminal, |message, terminal| self.refuse(args, message, terminal))
     }
 
-    /// The same, for tools with words of their own about a mistake.
+    /// Like `parse`, for tools that report errors in their own format.
     pub fn parse_or(
         &self,
         args: &[String],
@@ -167,7 +167,7 @@ impl Program {
         })
     }
 
-    /// The option and the value that is written together with its name.
+    /// Returns the option and the value attached to its name, if any.
     fn option<'a>(
         &self,
         arg: &'a str,

@@ -1,4 +1,4 @@
-//! `kafka-client-metrics`: which metrics clients shall push to the brokers (KIP-714).
+//! `kafka-client-metrics`: manages the subscriptions to client metrics (KIP-714).
 
 use crate::client::{Client, ClientError, Resource};
 use crate::groups::connect;

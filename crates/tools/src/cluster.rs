@@ -1,4 +1,4 @@
-//! `kafka-cluster`: the cluster's id, its nodes, and the end of a broker's membership.
+//! `kafka-cluster`: shows the cluster id and the nodes, and unregisters brokers.
 
 use crate::argparse::{Command, Option_, Parsed, Program, flag, value};
 use crate::client::{Client, ClientError};

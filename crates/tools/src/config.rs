@@ -1,5 +1,5 @@
-//! `zwirn config explain`: what a key means, what holds for it, and where it can be changed. The same tables, as a
-//! page, are docs/configuration.md.
+//! `zwirn config explain` shows a key's meaning, its effective value and where it can be changed. docs/configuration.md
+//! is generated from the same tables.
 
 use std::fmt::Write;
 
@@ -87,7 +87,7 @@ fn explain_key(name: &str, brokers: &[ConfigEntry], topics: &[ConfigEntry]) -> R
     if !out.is_empty() {
         return Ok(out);
     }
-    // The key may be one of a listener, or of a plugin, that only the file knows.
+    // The file may have listener or plugin keys that are in no table.
     if let Some(entry) = brokers.iter().find(|entry| entry.name == name) {
         let value = entry.value.as_deref().unwrap_or("(not shown: it may be a secret)");
         return Ok(format!("{name}\n  Value       {value}\n  Source      {}\n", source(entry.source)));
@@ -204,7 +204,7 @@ fn changes(kind: Kind, key: &ConfigKey) -> &'static str {
     }
 }
 
-/// What is not a default, or, without a file, every name.
+/// Lists the non-default values, or all keys if no file was given.
 fn overview(brokers: &[ConfigEntry]) -> String {
     let mut out = String::new();
     if brokers.is_empty() {
@@ -220,7 +220,7 @@ fn overview(brokers: &[ConfigEntry]) -> String {
     out
 }
 
-/// Kafka knows no keys that begin like this.
+/// The prefix of Zwirn's own keys.
 const OWN: &str = "zwirn.";
 
 const RULES: &str = "

@@ -1,4 +1,4 @@
-//! `kafka-consumer-perf-test`: reads records as fast as it can and says how fast that was.
+//! `kafka-consumer-perf-test`: consumes at full speed and reports the throughput.
 
 use std::time::{Duration, Instant};
 
@@ -68,7 +68,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
 }
 
-/// Exactly one of two.
+/// Requires exactly one of the two options.
 fn one_of(parsed: &Parsed, names: [&str; 2]) -> Result<(), Stop> {
     if parsed.has(names[0]) != parsed.has(names[1]) {
         return Ok(());
@@ -259,7 +259,8 @@ fn summary(options: &Options, begun_ms: i64, elapsed: Duration, count: Count, jo
     )
 }
 
-/// DIFFERS: Kafka's client measures some hundred things; these are the ones that this client counts, by Kafka's names.
+/// DIFFERS: with `--print-metrics`, Kafka's consumer-perf-test prints all metrics of its client. Zwirn's prints only
+/// the rates and totals of bytes and records, under Kafka's names.
 fn metrics(count: Count, elapsed: Duration, terminal: &mut Terminal<'_>) {
     let seconds = elapsed.as_secs_f64();
     let tags = "{client-id=perf-consumer-client}";

@@ -34,7 +34,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
 }
 
-/// The same ports on all addresses.
+/// Replaces each listener's host with 0.0.0.0.
 pub fn everywhere(listeners: &str) -> String {
     let one = |listener: &str| match listener.trim().split_once("://") {
         Some((name, address)) => format!("{name}://0.0.0.0:{}", address.rsplit(':').next().unwrap_or_default()),
@@ -50,7 +50,7 @@ fn ready(args: &[String]) -> Result<(), String> {
         match arg.as_str() {
             "-b" | "--bootstrap_broker_list" | "--bootstrap-broker-list" => bootstrap = rest.next(),
             "-c" | "--config" => config = rest.next(),
-            // What is spoken there is said by the configuration.
+            // The security protocol is taken from the configuration file.
             "-s" | "--security-protocol" => drop(rest.next()),
             _ => numbers.push(arg.parse::<u32>().map_err(|_| format!("{arg} is no number\n{}", HELP.trim_end()))?),
         }

@@ -1,4 +1,4 @@
-//! Moments and durations as Kafka's tools read them: ISO 8601, in the form that Java's classes take.
+//! Parses ISO 8601 timestamps and durations in the forms that Kafka's tools accept.
 
 use time::{Date, Month};
 
@@ -46,7 +46,8 @@ fn zone_ms(text: &str) -> Option<i64> {
     (hours < 24 && minutes < 60).then_some(sign * (hours * 60 + minutes) * 60_000)
 }
 
-/// A moment in UTC as `SimpleDateFormat` writes it: years, months, days and the clock; quoted text and other signs stay.
+/// Formats a UTC timestamp like `SimpleDateFormat`. Quoted text and characters other than date and time fields are
+/// kept.
 pub fn format_moment(ms: i64, format: &str) -> String {
     let stamp = timestamp(ms); // 2026-11-23 05:02:49,032
     // The year may have more than four digits, so positions count from its last four.

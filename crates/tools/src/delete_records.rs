@@ -22,7 +22,7 @@ const USAGE: Usage = Usage {
     ],
 };
 
-/// Kafka's classes of the exceptions for files that make no sense.
+/// The exception classes that Kafka's tool uses for an invalid file.
 const OPERATION: &str = "org.apache.kafka.tools.AdminOperationException";
 const COMMAND: &str = "org.apache.kafka.tools.AdminCommandFailedException";
 

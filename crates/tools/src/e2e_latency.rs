@@ -67,7 +67,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
 }
 
-/// The five or six arguments of old, in their order.
+/// Converts the five or six legacy positional arguments to named options.
 fn named(args: &[String], terminal: &mut Terminal<'_>) -> Result<Vec<String>, String> {
     let is_named = |arg: &String| REQUIRED.iter().any(|name| arg.strip_prefix("--") == Some(name));
     if args.is_empty() || args.iter().any(is_named) || args.iter().any(|arg| arg == "--help" || arg == "--version") {
@@ -121,7 +121,7 @@ fn read(parsed: &Parsed) -> Result<Options, Stop> {
     })
 }
 
-/// One random letter, so often: a record tells itself from the one before, most of the time.
+/// Repeats one random letter, so that a record usually differs from the previous one.
 fn letters(rng: &mut fastrand::Rng, len: usize) -> Vec<u8> {
     vec![rng.u8(b'A'..=b'Z'); len]
 }
@@ -170,7 +170,7 @@ fn run(options: &Options, parsed: &Parsed, terminal: &mut Terminal<'_>) -> Resul
     Ok(())
 }
 
-/// Reads all partitions from their ends on; makes the topic if need be.
+/// Assigns all partitions at their ends, and creates the topic if it does not exist.
 fn assign(consumer: &mut Consumer, topic: &str, terminal: &mut Terminal<'_>) -> Result<(), ClientError> {
     let client = &mut consumer.client;
     if !client.topic_names()?.contains_key(topic) {

@@ -1,4 +1,4 @@
-//! `kafka-features`: levels of features, as they are and as they are to be.
+//! `kafka-features`: describes and changes feature levels.
 
 use std::fmt::Write;
 
@@ -154,7 +154,7 @@ fn updates(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<Vec<FeatureUp
         put(METADATA_VERSION, release.0)?;
         for feature in SUPPORTED.iter().filter(|feature| feature.name != METADATA_VERSION) {
             let level = default_level(feature.name, release);
-            // To raise something to 0 means nothing.
+            // An upgrade to level 0 is skipped.
             if upgrade != Upgrade::Upgrade || level > 0 {
                 put(feature.name, level)?;
             }

@@ -29,7 +29,8 @@ pub fn read_node_properties(path: impl AsRef<Path>) -> io::Result<String> {
 }
 
 /// Returns the lines of a stream without their line ends. Lines keep their bytes unless a byte-order mark announces UTF-16.
-// DIFFERS: Kafka's console producer sends a byte-order mark as part of the first record, and sends UTF-16 input garbled.
+// DIFFERS: Kafka's console producer sends a byte-order mark as part of the first record and garbles UTF-16 input.
+// Zwirn's drops the mark and converts UTF-16 to UTF-8.
 pub fn lines(mut input: impl BufRead) -> impl Iterator<Item = Vec<u8>> {
     let mut encoding = None;
     std::iter::from_fn(move || {

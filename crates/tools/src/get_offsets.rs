@@ -32,11 +32,11 @@ const USAGE: Usage = Usage {
     ],
 };
 
-/// Which partitions of which topics.
+/// A filter on topics and partitions.
 #[derive(Debug)]
 struct Rule {
     topic: Regex,
-    /// First, and the end, which does not belong to it.
+    /// The end of the range is exclusive.
     partitions: std::ops::Range<i64>,
     only: BTreeSet<i32>,
 }
@@ -161,7 +161,7 @@ fn rules(parsed: &Parsed) -> Result<Vec<Rule>, String> {
     Ok(vec![Rule { topic, partitions: 0..i64::MAX, only }])
 }
 
-/// `topic`, `topic:N`, `topic:N-M` (M does not belong to it), `topic:N-`, `topic:-M`; the topic may be left out.
+/// Parses `topic`, `topic:N`, `topic:N-M` (M is exclusive), `topic:N-` or `topic:-M`. The topic is optional.
 fn parse_rule(text: &str) -> Result<Rule, String> {
     let bad = || format!("Invalid rule specification: {text}");
     let (topic, partitions) = text.split_once(':').unwrap_or((text, ""));

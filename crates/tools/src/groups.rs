@@ -61,7 +61,7 @@ fn check(parsed: &Parsed) -> Result<(), Stop> {
     parsed.exclude("streams", &["consumer", "group-type", "protocol", "share"])
 }
 
-/// An admin client, as the tools about groups make it.
+/// Creates the admin client of the group tools.
 pub fn connect(parsed: &Parsed) -> Result<Client, Stop> {
     let props = match parsed.get("command-config")? {
         Some(path) => Props::load(path).map_err(Stop::Message)?,
@@ -94,7 +94,7 @@ fn list(parsed: &Parsed, mut client: Client) -> Result<Vec<GroupListing>, Client
     Ok(groups)
 }
 
-/// Brokers and older versions write types in their own case; the tools show them with a capital.
+/// Capitalizes a group type, because brokers report it in varying case.
 pub fn capital(kind: &str) -> String {
     let mut chars = kind.chars();
     chars.next().map_or_else(String::new, |first| first.to_uppercase().chain(chars).collect())

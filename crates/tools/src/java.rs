@@ -20,7 +20,7 @@ pub fn string_hash(text: &str) -> u32 {
     text.encode_utf16().fold(0u32, |hash, unit| hash.wrapping_mul(31).wrapping_add(u32::from(unit)))
 }
 
-/// As `HashMap` does it.
+/// Spreads the high bits of a hash as `HashMap` does.
 fn spread(hash: u32) -> u32 {
     hash ^ (hash >> 16)
 }
@@ -30,7 +30,7 @@ fn partition_hash(topic: &str, partition: i32) -> u32 {
     spread(31u32.wrapping_mul(31u32.wrapping_add(partition as u32)).wrapping_add(string_hash(topic)))
 }
 
-/// Sorts as a `HashMap` by partition that grew from its default size is walked.
+/// Sorts into the iteration order of a `HashMap` keyed by partition that grew from its default size.
 pub fn partition_order<T>(items: &mut [T], key: impl Fn(&T) -> (&str, i32)) {
     let mut capacity = 16;
     while items.len() * 4 > capacity * 3 {
@@ -42,19 +42,19 @@ pub fn partition_order<T>(items: &mut [T], key: impl Fn(&T) -> (&str, i32)) {
     });
 }
 
-/// Sorts as a `HashMap` filled in the given order is walked. `sized`: the map was made for that many entries, rather
-/// than growing from its default.
+/// Sorts into the iteration order of a `HashMap` filled in the given order. If `sized`, the map was created for that
+/// many entries instead of growing from its default size.
 pub fn hash_order<T>(items: &mut [T], key: impl Fn(&T) -> &str, sized: bool) {
     hash_order_by(items, |item| string_hash(key(item)), sized);
 }
 
-/// The same for keys that are no strings, by their hashes.
+/// Like `hash_order`, for keys that are not strings.
 pub fn hash_order_by<T>(items: &mut [T], hash: impl Fn(&T) -> u32, sized: bool) {
     let mut capacity = if sized { items.len().max(1).next_power_of_two() } else { 16 };
     while items.len() * 4 > capacity * 3 {
         capacity *= 2;
     }
-    // Stable: entries of one bucket keep the order in which they came.
+    // The sort is stable, so the entries of one bucket keep their insertion order.
     items.sort_by_key(|item| spread(hash(item)) as usize & (capacity - 1));
 }
 

@@ -1,5 +1,5 @@
-//! The command line as jopt-simple reads it, which most of Kafka's tools use: `--name value` and `--name=value`, no
-//! abbreviations, names of several letters also behind one dash, options that may repeat.
+//! Parses command lines like jopt-simple, which most of Kafka's tools use: `--name value` or `--name=value`. Long names
+//! also work with one dash, options may repeat, and abbreviations are not accepted.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -33,7 +33,7 @@ pub const fn optional(name: &'static str, help: &'static str) -> Opt {
     Opt { name, arg: Arg::Optional, help }
 }
 
-/// What a tool is, for its help text.
+/// A tool's description and options, for its help text.
 #[derive(Clone, Copy, Debug)]
 pub struct Usage {
     pub about: &'static str,
@@ -41,19 +41,19 @@ pub struct Usage {
     pub options: &'static [Opt],
 }
 
-/// Why the tool ends before it began.
+/// The reason why a tool exits before it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
     /// A message, then the help text, then exit 1.
     Usage(String),
     /// A message and exit 1, no help text.
     Message(String),
-    /// Everything is said already.
+    /// Exits with this code. The output has already been printed.
     Exit(u8),
 }
 
 impl Stop {
-    /// Prints what is to be said and returns the exit code.
+    /// Prints the message and returns the exit code.
     pub fn report(self, usage: &Usage, terminal: &mut Terminal<'_>) -> u8 {
         match self {
             Stop::Usage(message) => {
@@ -70,7 +70,7 @@ impl Stop {
     }
 }
 
-/// Kafka's version whose behaviour the tools have; `--version` prints it.
+/// The Kafka version whose tools these match. `--version` prints it.
 pub const KAFKA_VERSION: &str = "4.3.1";
 
 #[derive(Clone, Debug, Default)]
@@ -125,7 +125,7 @@ impl Usage {
         Ok(parsed)
     }
 
-    /// The same, for tools that print their help behind a mistake in the options.
+    /// Like `parse`, for tools that print their help after a usage error.
     pub fn parse_with_help(&self, args: &[String], terminal: &mut Terminal<'_>) -> Result<Parsed, Stop> {
         self.parse(args, terminal).map_err(|stop| match stop {
             Stop::Message(message) => Stop::Usage(message),
@@ -175,7 +175,7 @@ const COMMON: &[Opt] = &[
     flag("version", "Show the version of Apache Kafka whose tool this one stands for."),
 ];
 
-/// A lone dash is a value, a negative number is one only behind an option that takes it.
+/// A lone dash is a value. A negative number is a value only after an option that takes one.
 fn looks_like_option(token: &str) -> bool {
     token.len() > 1 && token.starts_with('-')
 }
@@ -214,7 +214,7 @@ impl Parsed {
         }
     }
 
-    /// `used` goes with none of `others`.
+    /// Fails if `used` is given together with any of `others`.
     pub fn exclude(&self, used: &str, others: &[&str]) -> Result<(), Stop> {
         match others.iter().find(|other| self.has(used) && self.has(other)) {
             Some(other) => Err(Stop::Usage(format!("Option \"[{used}]\" can't be used with option \"[{other}]\""))),

@@ -1,4 +1,4 @@
-//! `kafka-leader-election`: lets partitions choose their leaders again.
+//! `kafka-leader-election`: triggers preferred or unclean leader elections.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ const OPERATION: &str = "org.apache.kafka.tools.AdminOperationException";
 const OPTION: &str = "joptsimple.OptionException";
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A message, the exception it comes with, and exceptions behind that one.
+/// An error message with its exception class and suppressed exceptions.
 #[derive(Debug)]
 struct Failure {
     class: &'static str,
@@ -148,7 +148,7 @@ fn check(parsed: &Parsed) -> Result<(), Failure> {
     }
 }
 
-/// `None` for all.
+/// Returns the selected partitions, or `None` for all.
 fn partitions(parsed: &Parsed) -> Result<Option<Vec<TopicPartition>>, Failure> {
     if let Some(path) = option(parsed, "path-to-json-file")? {
         let text = crate::files::read_text(path).map_err(|_| {

@@ -1,7 +1,7 @@
-//! Apache Kafka's command-line tools, native: the same flags, results, error lines and exit codes as 4.3.1, without a
-//! JVM. Each tool is one file; [`find`] knows them by every name they are called by.
+//! Native versions of Apache Kafka's command-line tools, with the flags, output, error lines and exit codes of 4.3.1.
+//! Each tool is one module, and [`find`] looks a tool up by any of its names.
 
-// They panic where a reader has gone away or a disk is full.
+// The print macros panic on a closed pipe or a full disk.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod acls;
@@ -57,16 +57,16 @@ pub use jopt::KAFKA_VERSION;
 use metadata::config::NodeConfig;
 use terminal::Terminal;
 
-/// What a server does about its directories before it uses them: lines for its log, or why it must not start.
+/// Prepares a server's directories before it opens them. Returns log lines, or the reason why it must not start.
 pub fn before_start(config: &NodeConfig) -> Result<Vec<String>, String> {
     let taken_over = takeover::before_start(config)?;
     Ok(storage::restore::at_start(config).into_iter().chain(taken_over).collect())
 }
 
 pub struct Tool {
-    /// As a sub-command of the binary.
+    /// The subcommand name.
     pub name: &'static str,
-    /// As a script of Kafka, without `.sh`; empty if it has none.
+    /// The name of Kafka's script without `.sh`, or empty if there is none.
     pub script: &'static str,
     pub about: &'static str,
     pub main: fn(&[String], &mut Terminal<'_>) -> u8,

@@ -1,4 +1,4 @@
-//! `zwirn links DIR`: a link to this program under the name of each of Kafka's scripts that it stands for.
+//! `zwirn links DIR` creates a symlink to this binary for each Kafka script that it replaces.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::symlink;
@@ -16,7 +16,7 @@ tool. Called through such a link the program is that tool.
   --force    replace what has such a name already
 ";
 
-/// Around the node itself; the others are the tools' own.
+/// The server's scripts. The other names come from the tool table.
 const SCRIPTS: [&str; 3] = ["kafka-server-start", "kafka-server-stop", "kafka-run-class"];
 
 pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
@@ -58,7 +58,7 @@ fn make(dir: &Path, force: bool) -> Result<usize, String> {
             }
             match symlink(&exe, &path) {
                 Ok(()) => count += 1,
-                // Made before, by this very program.
+                // The link already points to this binary.
                 Err(error)
                     if error.kind() == ErrorKind::AlreadyExists && path.read_link().is_ok_and(|to| to == exe) => {}
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {

@@ -1,4 +1,4 @@
-//! `kafka-log-dirs --describe`: which replicas lie in which directory of which broker.
+//! `kafka-log-dirs --describe`: lists the replicas in each broker's log directories.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;

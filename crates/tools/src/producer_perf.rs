@@ -1,4 +1,4 @@
-//! `kafka-producer-perf-test`: sends records at a given rate, or as fast as it can, and says how long they took.
+//! `kafka-producer-perf-test`: produces at a given rate or at full speed, and reports throughput and latency.
 
 use std::time::{Duration, Instant};
 
@@ -42,13 +42,13 @@ const PROGRAM: Program = Program {
     commands: &[],
 };
 
-/// Latencies kept for the percentiles; of more records, every n-th.
+/// The maximum number of latency samples for the percentiles. Larger runs sample every n-th record.
 const SAMPLES_MAX: u64 = 500_000;
 const MIB: f64 = 1024.0 * 1024.0;
 
 pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     if args.is_empty() {
-        // As recorded: help and no failure.
+        // Kafka's tool prints its help and exits with 0.
         let _ = PROGRAM.parse(&["--help".to_owned()], terminal);
         return 0;
     }
@@ -78,7 +78,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
 }
 
-/// What the options have to be among themselves.
+/// Validates the options and their combinations.
 fn check(parsed: &Parsed) -> Result<(), String> {
     let number = |name: &str| parsed.number::<i64>(name);
     let records = number("num-records")?.unwrap_or(0);
@@ -134,7 +134,8 @@ fn payload(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<Payload, Stri
     Ok(Payload::File(records))
 }
 
-// DIFFERS: Kafka's producer-perf-test keeps the carriage return of a Windows line end in each payload.
+// DIFFERS: Kafka's producer-perf-test keeps the carriage return of a Windows line end in each payload. Zwirn's removes
+// it.
 fn split_payloads(text: &str, delimiter: &str) -> Vec<Vec<u8>> {
     let delimiter = delimiter.replace("\\n", "\n").replace("\\r", "\r").replace("\\t", "\t");
     let payloads: Vec<&str> = if delimiter == "\n" { text.lines().collect() } else { text.split(&delimiter).collect() };
@@ -242,7 +243,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// One value after the other.
+/// Generates the record values.
 struct Values {
     payload: Payload,
     rng: fastrand::Rng,
@@ -339,7 +340,7 @@ impl Tally {
     }
 }
 
-/// Of all records, of those after the warm-up, and of those since the last report.
+/// Tallies of all records, of those after the warm-up, and of those since the last report.
 struct Stats {
     begun: Instant,
     interval: Duration,
@@ -402,8 +403,8 @@ impl Stats {
         }
     }
 
-    /// DIFFERS: Kafka's client measures some hundred things; these are the ones that this client counts, by Kafka's
-    /// names.
+    /// DIFFERS: with `--print-metrics`, Kafka's producer-perf-test prints all metrics of its client. Zwirn's prints
+    /// only the record, byte and error counts and rates, under Kafka's names.
     fn metrics(&self, topic: &str, terminal: &mut Terminal<'_>) {
         let seconds = self.begun.elapsed().as_secs_f64();
         let client = "{client-id=perf-producer-client}";

@@ -1,4 +1,4 @@
-//! `kafka-metadata-quorum`: who votes on the cluster's metadata, who leads, how far each has come.
+//! `kafka-metadata-quorum`: shows the quorum's leader, its voters and their replication progress.
 
 use crate::argparse::{Command, Parsed, Program, flag, required, value};
 use crate::client::{Client, Quorum, QuorumMember, Settings};
@@ -155,7 +155,7 @@ fn members(members: &[QuorumMember]) -> String {
     format!("[{}]", members.iter().map(one).collect::<Vec<_>>().join(", "))
 }
 
-/// `now_ms`: show times as how long ago.
+/// If `now_ms` is given, times are shown relative to it.
 fn replication(quorum: &Quorum, now_ms: Option<i64>) -> String {
     let (leaders, followers): (Vec<_>, Vec<_>) = quorum.voters.iter().partition(|voter| voter.id == quorum.leader);
     let leader_end = leaders.first().map_or(0, |leader| leader.log_end_offset);

@@ -1,4 +1,4 @@
-//! `kafka-metadata-quorum add-controller` and `remove-controller`: the voters of a quorum that is written in its log.
+//! `kafka-metadata-quorum add-controller` and `remove-controller` change the voters of a dynamic quorum.
 
 use std::net::Ipv6Addr;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::argparse::Parsed;
 use crate::client::{Client, NewVoter, VoterListener};
 use crate::terminal::Terminal;
 
-/// The new controller's own properties file says who it is and where it listens, its directory which one it has.
+/// Reads the new controller's id and listeners from its properties file, and its directory id from its directory.
 pub fn add(client: &mut Client, parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let path = parsed
         .get("command-config")
@@ -76,7 +76,7 @@ pub fn remove(client: &mut Client, parsed: &Parsed, terminal: &mut Terminal<'_>)
     if !dry_run {
         client.remove_raft_voter(id, directory_id).map_err(|error| error.exception())?;
     }
-    // With Kafka's second blank, for scripts that look for it.
+    // Kafka prints two spaces here, and scripts may match them.
     let what = if dry_run { "DRY RUN of removing" } else { "Removed" };
     terminal.line(format_args!("{what}  KRaft controller {id} with directory id {directory_id}"));
     Ok(())

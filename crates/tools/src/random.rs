@@ -13,7 +13,7 @@ pub fn random_bytes() -> [u8; 16] {
     bytes
 }
 
-/// Letters that nobody can foretell, for a log-in.
+/// Returns an unpredictable nonce for a SASL login.
 pub fn nonce() -> String {
     random_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
 }

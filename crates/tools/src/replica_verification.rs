@@ -1,5 +1,5 @@
-//! `kafka-replica-verification`: reads every replica of partitions side by side, for as long as it runs, and says where they
-//! differ and how far they are behind.
+//! `kafka-replica-verification`: continuously fetches all replicas of partitions and reports where they differ and how
+//! far they lag.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ const USAGE: Usage = Usage {
     ],
 };
 
-/// Of a batch, what all its copies share.
+/// The fields of a batch that must be equal on all replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Seen {
     last: i64,
@@ -39,7 +39,7 @@ struct Seen {
     crc: u32,
 }
 
-/// What one replica has from the offset on that all were asked for.
+/// One replica's response to a fetch from the common offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Copy {
     high_watermark: i64,
@@ -48,7 +48,7 @@ struct Copy {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Difference {
-    /// There is no telling what belongs together from here on.
+    /// The batch boundaries differ, so later batches cannot be compared.
     Offsets(String),
     Contents(String),
 }
@@ -73,7 +73,7 @@ enum Never {}
 
 struct Verification {
     client: Client,
-    /// What is next of each partition.
+    /// The next fetch offset of each partition.
     offsets: BTreeMap<TopicPartition, i64>,
     replicas: BTreeMap<i32, Vec<TopicPartition>>,
     expected: BTreeMap<TopicPartition, usize>,
@@ -91,7 +91,7 @@ impl Verification {
     fn prepare(parsed: &Parsed) -> Result<Verification, Stop> {
         let bootstrap = parsed.get("broker-list")?.unwrap_or_default();
         let pattern = parsed.get("topics-include")?.unwrap_or(".*");
-        // As Kafka's lists of topics: commas separate alternatives, quotes do not count.
+        // As in Kafka's topic filters, commas separate alternatives and quotes are ignored.
         let pattern = pattern.trim().replace(',', "|").replace(['"', '\''], "");
         let wanted = Regex::new(&format!("^(?:{pattern})$"));
         let wanted = wanted.map_err(|_| Stop::Message(format!("{pattern} is an invalid regex")))?;
@@ -124,12 +124,12 @@ impl Verification {
             return Err(Stop::Message("No topics found. --topics-include filters out all, or there is none.".into()));
         }
         verification.find_offsets(time)?;
-        // Where nothing is as new as that, what comes will be.
+        // A partition without a record at or after that time starts at its end.
         verification.find_offsets(LATEST)?;
         Ok(verification)
     }
 
-    /// Of partitions that have none yet.
+    /// Looks up the start offsets of the partitions that have none yet.
     fn find_offsets(&mut self, time: i64) -> Result<(), Stop> {
         let open = self.expected.keys().filter(|key| !self.offsets.contains_key(*key));
         let asked: Vec<_> = open.map(|key| (key.clone(), time)).collect();
@@ -148,7 +148,7 @@ impl Verification {
         loop {
             let copies = self.fetch();
             let is_whole = copies.len() == self.expected.len();
-            // Of the partition that is furthest behind.
+            // This tracks the partition with the largest lag.
             let mut worst: Option<(i64, String, i64)> = None;
             for (key, copies) in copies {
                 let name = format!("{}-{}", key.0, key.1);
@@ -172,7 +172,7 @@ impl Verification {
                 let (now, count) = (timestamp(wall_ms()), self.expected.len());
                 let line =
                     format!("{now}: max lag is {lag} for partition {name} at offset {offset} among {count} partitions");
-                // Nobody reads it any more, and nothing else would end this.
+                // If stdout is closed, nothing else would end this loop.
                 if writeln!(terminal.out, "{line}").and_then(|()| terminal.out.flush()).is_err() {
                     return Err(Stop::Exit(1));
                 }
@@ -183,7 +183,7 @@ impl Verification {
         }
     }
 
-    /// Partitions of which every replica has answered. All brokers are asked before the first answer is awaited.
+    /// Returns the partitions for which every replica responded. All requests are sent before any response is read.
     fn fetch(&mut self) -> BTreeMap<TopicPartition, BTreeMap<i32, Copy>> {
         let brokers: Vec<i32> = self.replicas.keys().copied().collect();
         let asked: Vec<_> = brokers.into_iter().map(|broker| (broker, self.ask(broker))).collect();
@@ -245,7 +245,7 @@ impl Verification {
         let response = answer.get()?;
         let mut out = Vec::new();
         for topic in &response.responses {
-            // By name or by id, as the version has it.
+            // The response identifies topics by name or by id, depending on its version.
             let is_it = |name: &str, id: Uuid| match topic.topic.as_ref() {
                 "" => topic.topic_id == id,
                 given => given == name,
@@ -254,7 +254,7 @@ impl Verification {
             let Some((name, _)) = named else { continue };
             for partition in topic.partitions.iter().filter(|p| ErrorCode::from_i16(p.error_code) == ErrorCode::None) {
                 let bytes = partition.records.as_ref().map_or(&[][..], |records| records.bytes());
-                // What is cut off at the end comes again.
+                // A partial batch at the end is fetched again.
                 let whole = Batches::new(bytes).map_while(Result::ok);
                 let batches = whole.map(|batch| Seen {
                     last: batch.header.last_offset(),
@@ -269,7 +269,7 @@ impl Verification {
     }
 }
 
-/// Batch by batch, as far as every replica has it committed: where to go on, and what is not the same.
+/// Compares the batches that are committed on every replica. Returns the next offset and the differences.
 fn compare(name: &str, from: i64, copies: &BTreeMap<i32, Copy>) -> (i64, Vec<Difference>) {
     let (mut next, mut differences) = (from, Vec::new());
     let Some((first_id, first)) = copies.first_key_value() else { return (next, differences) };

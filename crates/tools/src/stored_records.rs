@@ -1,5 +1,5 @@
-//! Records of Kafka's own topics as JSON: the two halves of a coordinator's record, metadata records, and what tiered
-//! storage writes about its segments. Shared by dump-log and by console-consumer's formatters.
+//! Formats the records of internal topics as JSON: coordinator keys and values, metadata records, and tiered storage's
+//! segment metadata. dump-log and console-consumer's formatters share it.
 
 use protocol::codec::{Decode, decode_all};
 use protocol::json;
@@ -10,7 +10,7 @@ use protocol::messages::{
 };
 use protocol::wire::{DecodeError, Reader, Uuid};
 
-/// Whose topic it is: each coordinator numbers its records for itself.
+/// The coordinator that owns the topic. Each one has its own record type numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Coordinator {
     Group,
@@ -35,7 +35,7 @@ pub enum Unreadable {
     Broken(String),
 }
 
-/// A number, which is the record's type in a key and the version in a value, and the JSON of the rest.
+/// A key's record type or a value's version, and the JSON of the remaining bytes.
 pub type Half = (i16, String);
 
 fn version<'a>(bytes: &'a [u8], what: &str) -> Result<(i16, Reader<'a>), Unreadable> {
@@ -51,7 +51,7 @@ fn broken(what: &str, version: i16) -> impl Fn(DecodeError) -> Unreadable {
 pub fn key(coordinator: Coordinator, bytes: &[u8]) -> Result<Half, Unreadable> {
     let (record_type, mut reader) = version(bytes, "key")?;
     let layout = coordinator.layout("coordinator-key", record_type)?;
-    // Keys have one version, which is not theirs alone: the number in front is the type.
+    // Keys have only version 0. Their leading number is the record type.
     let json = json::message(layout, &mut reader, 0).map_err(broken("key", record_type))?;
     Ok((record_type, json))
 }
@@ -75,7 +75,7 @@ fn value_with(
     Ok((version, json))
 }
 
-/// The same, with what consumers say in a classic group's members shown as JSON too.
+/// Like `value`, and also decodes the subscriptions and assignments of a classic group's members.
 pub fn value_with_members(coordinator: Coordinator, record_type: i16, bytes: &[u8]) -> Result<Half, Unreadable> {
     if coordinator == Coordinator::Group && record_type == GROUP_METADATA && is_of_consumers(bytes) {
         return value_with(coordinator, record_type, bytes, &|field, bytes| match field {
@@ -94,7 +94,7 @@ fn is_of_consumers(bytes: &[u8]) -> bool {
     GroupMetadataValue::decode(&mut reader, version).is_ok_and(|value| value.protocol_type == "consumer")
 }
 
-/// What does not decode stays bytes.
+/// Returns `None` if the bytes do not decode, so that they are shown raw.
 fn embedded(name: &str, bytes: &[u8]) -> Option<String> {
     let (version, mut reader) = version(bytes, name).ok()?;
     json::message(layout::find(name)?, &mut reader, version).ok()
@@ -108,7 +108,7 @@ pub fn metadata(bytes: &[u8]) -> Result<String, String> {
     Ok(format!("{{\"type\":\"{}\",\"version\":{version},\"data\":{json}}}", upper_snake(layout.name)))
 }
 
-/// Frame version, type and version in front of a record of the metadata log, or of the log of remote segments.
+/// Reads the frame version, type and version that precede a metadata or remote log metadata record.
 fn framed<'a>(table: &str, bytes: &'a [u8]) -> Result<(&'static Layout, i16, Reader<'a>), String> {
     let mut reader = Reader::new(bytes);
     let mut number = |what: &str| {
@@ -137,7 +137,7 @@ fn upper_snake(name: &str) -> String {
     out
 }
 
-/// A record of `__remote_log_metadata`, as Kafka's classes call themselves.
+/// Formats a record of `__remote_log_metadata` like the `toString` of Kafka's classes.
 pub fn remote_log(bytes: &[u8]) -> Result<String, String> {
     let (layout, version, mut reader) = framed("storage-and-raft-files", bytes)?;
     let body = reader.take(reader.left()).map_err(|error| error.to_string())?;

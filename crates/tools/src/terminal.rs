@@ -1,12 +1,12 @@
-//! Where a tool writes, and how Kafka's tools write log lines on stderr.
+//! A tool's output streams, and log lines in the format of Kafka's tools.
 
 use std::io::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use time::UtcDateTime;
 
-/// The two output streams of a tool; tests hand in buffers. Write errors are ignored except where a tool would go on
-/// for ever: a reader that has gone away must not turn a finished command into a failed one.
+/// The two output streams of a tool. Tests pass buffers. Write errors are ignored unless the tool would otherwise run
+/// forever, because a closed pipe must not turn a completed command into a failure.
 pub struct Terminal<'a> {
     pub out: &'a mut dyn Write,
     pub err: &'a mut dyn Write,
@@ -27,7 +27,7 @@ impl Terminal<'_> {
         let _ = writeln!(self.err, "[{}] {level} {message} ({class})", timestamp(wall_ms()));
     }
 
-    /// An exception handed to the logger: its text ends with a newline of its own, where the stack trace was.
+    /// Logs an exception. As in Kafka, an extra newline follows where the stack trace would be.
     pub fn log_exception(&mut self, exception: &str, class: &str) {
         self.log("ERROR", &format!("{exception}\n"), class);
     }

@@ -1,4 +1,4 @@
-//! `kafka-transactions`: transactional ids, producers of a partition, transactions that hang, and ways to end them.
+//! `kafka-transactions`: describes transactions and producers, and finds and aborts hanging transactions.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::client::{Client, ClientError, Topics};
 use crate::quorum::{connect, table};
 use crate::terminal::{Terminal, wall_ms};
 
-/// Partitions in one request, and topics: more would be a giant answer.
+/// The maximum number of partitions or topics per request, which bounds the response size.
 const BATCH_MAX: usize = 500;
 
 const PROGRAM: Program = Program {
@@ -111,7 +111,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
 }
 
-/// What could not be done, and why, in the words of Kafka's tool.
+/// Formats a failure as Kafka's tool does.
 fn failed(what: impl std::fmt::Display) -> impl Fn(ClientError) -> String {
     move |error| format!("{what}: {error}. Enable debug logging for additional detail.")
 }
@@ -233,14 +233,14 @@ fn abort(parsed: &Parsed, client: &mut Client) -> Result<(), String> {
             let missing = |name: &str| format!("Missing required argument --{name}");
             let producer_epoch = parsed.number("producer-epoch")?.ok_or_else(|| missing("producer-epoch"))?;
             let epoch: i32 = parsed.number("coordinator-epoch")?.ok_or_else(|| missing("coordinator-epoch"))?;
-            // −1 stands for a producer that no coordinator has written for; every coordinator's epoch is at least 0.
+            // −1 means that no coordinator has written a marker for the producer. Real epochs start at 0.
             AbortSpec { partition: key, producer_id, producer_epoch, coordinator_epoch: epoch.max(0) }
         }
     };
     client.abort_transaction(&spec).map_err(failed(format_args!("Failed to abort transaction {spec}")))
 }
 
-/// The producer whose open transaction begins there.
+/// Finds the producer whose open transaction starts at offset `start`.
 fn producer_at(key: TopicPartition, start: i64, client: &mut Client) -> Result<AbortSpec, String> {
     let (topic, partition) = (&key.0, key.1);
     let what = format!("Failed to validate producer state for partition {topic}-{partition}");
@@ -349,7 +349,7 @@ fn searched(
     Ok(out)
 }
 
-/// Of open transactions those whose coordinator does not know them, and so will never end them.
+/// Returns the open transactions that their coordinator does not know and will therefore never end.
 fn hanging(
     open: Vec<(TopicPartition, ProducerState)>,
     client: &mut Client,

@@ -1,5 +1,5 @@
-//! `kafka-verifiable-consumer`: a member of a group that tells as lines of JSON what it is given, what it reads and what
-//! it commits, for tests that check afterwards what was promised.
+//! `kafka-verifiable-consumer`: a group member that prints its assignments, records and commits as JSON lines, so that
+//! system tests can verify delivery guarantees.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -98,7 +98,7 @@ fn prepare(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(Options, Gro
     Ok((options, GroupReader::new(settings, FetchConfig { reset, ..Default::default() }, member, subscribed)))
 }
 
-/// What one fetch brought of one partition.
+/// The records that one fetch returned for one partition.
 #[derive(Default)]
 struct Summary {
     count: u64,
@@ -130,7 +130,7 @@ fn run(options: &Options, mut reader: GroupReader, terminal: &mut Terminal<'_>) 
     reader.leave();
     event("shutdown_complete", "", terminal);
     if !requested {
-        // Kafka's tool says so at every end.
+        // Kafka's tool prints this event on every exit.
         event("shutdown_requested", "", terminal);
     }
     0
@@ -202,7 +202,7 @@ fn round(
     Ok(())
 }
 
-/// Partitions that are gone, and those that have come.
+/// Prints the revoked and the newly assigned partitions.
 fn tell_assignment(now: Vec<TopicPartition>, before: &mut Vec<TopicPartition>, terminal: &mut Terminal<'_>) {
     if now == *before {
         return;

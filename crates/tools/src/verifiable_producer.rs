@@ -1,5 +1,5 @@
-//! `kafka-verifiable-producer`: sends 0, 1, 2, … and tells each record's fate as a line of JSON, for tests that check
-//! afterwards what was promised.
+//! `kafka-verifiable-producer`: sends 0, 1, 2, … and prints each record's result as a JSON line, so that system tests
+//! can verify delivery guarantees.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +33,7 @@ const PROGRAM: Program = Program {
     commands: &[],
 };
 
-/// What has been said of a record and is still needed for its answer.
+/// The key and value of a sent record, kept until its result is printed.
 struct Sent {
     key: Option<String>,
     value: String,
@@ -63,7 +63,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
 }
 
-/// The configuration that a verifiable tool is given, in its new or its old option.
+/// Loads the client properties from `--command-config` or from the deprecated option `old`.
 pub fn command_config(parsed: &Parsed, old: &str, terminal: &mut Terminal<'_>) -> Result<Props, String> {
     if parsed.has(old) && parsed.has("command-config") {
         return Err(format!("Options --{old} and --command-config are mutually exclusive."));
@@ -95,7 +95,7 @@ fn prepare(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(Options, Pro
         create_time: (create_time != -1).then_some(create_time),
     };
     let file = command_config(parsed, "producer.config", terminal)?;
-    // What a file says goes before what the options say, as in Kafka's tool.
+    // As in Kafka's tool, the file overrides the options.
     let mut props = Props::default();
     props.set("acks", acks);
     props.set("retries", "0");
@@ -110,7 +110,7 @@ fn prepare(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(Options, Pro
     Ok((options, Producer::new(settings, producer_config(&props)?)))
 }
 
-/// A line of JSON with the moment and the name of what happened in front.
+/// Prints a JSON line that starts with the timestamp and the event's name.
 pub fn event(name: &str, fields: &str, terminal: &mut Terminal<'_>) {
     terminal.line(format_args!("{{\"timestamp\":{},\"name\":\"{name}\"{fields}}}", wall_ms()));
     let _ = terminal.out.flush();
@@ -121,7 +121,7 @@ pub fn text_or_null(text: Option<&str>) -> String {
     text.map_or_else(|| "null".to_owned(), quoted)
 }
 
-/// Ctrl-C and its like end the tool in good order.
+/// Returns a flag that SIGINT and SIGTERM set to request a clean shutdown.
 pub fn stop_flag() -> Arc<AtomicBool> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
@@ -201,7 +201,7 @@ fn failure(topic: &str, sent: &Sent, error: &ClientError, terminal: &mut Termina
     event("producer_send_error", &fields, terminal);
 }
 
-/// Tells what is known by now; returns how many were acknowledged.
+/// Prints the results that have arrived and returns how many records were acknowledged.
 fn report(
     topic: &str,
     producer: &mut Producer,

@@ -1,5 +1,5 @@
-//! What Apache Kafka 4.3.1's tools said where no cluster is needed: the same command lines, the same words and exit
-//! codes. Cases that need a cluster are compared live, by `cargo xtask tools`.
+//! Replays recorded runs of Apache Kafka 4.3.1's tools that need no cluster, and expects the same output and exit
+//! codes. `cargo xtask tools` compares the cases that need a cluster live.
 
 use std::path::{Path, PathBuf};
 
@@ -32,7 +32,7 @@ fn golden(name: &str) -> PathBuf {
 struct Recording {
     args: Vec<String>,
     exit: u8,
-    /// Kafka's own help followed; ours has its own words.
+    /// Kafka's help text followed. Ours is worded differently and is not compared.
     help: bool,
     out: String,
     err: String,
@@ -56,7 +56,7 @@ fn recording(name: &str) -> Recording {
     }
 }
 
-/// Without the lines that say where in Java something happened.
+/// Removes the lines of a Java stack trace.
 fn without_trace(text: &str) -> String {
     text.lines().filter(|line| !line.starts_with("\tat ")).map(|line| format!("{line}\n")).collect()
 }
@@ -71,7 +71,7 @@ fn what_was_recorded_is_said_again() {
         let exit = (tool.main)(&recorded.args[1..], &mut Terminal { out: &mut out, err: &mut err });
         let (out, err) = (String::from_utf8(out).unwrap(), String::from_utf8(err).unwrap());
         let expected = without_trace(&recorded.err);
-        // Where help follows it may stand on either stream.
+        // If help follows, the message may be on either stream.
         let same = match recorded.help {
             true => (err.starts_with(&expected) || out.starts_with(&expected)) && out.starts_with(&recorded.out),
             false => err == expected && out == recorded.out,

@@ -1,11 +1,11 @@
-//! Every key of server.properties, as Kafka 4.3.1 defines it, one row each: type, default, valid values, how it may
-//! change, where it takes effect, and what it is for or why it has no effect here. A value that is used as it stands is
-//! read into the field of [`Settings`] behind the row. Its name is the key's with underscores for dots, its type the key's
-//! own, except that every time in milliseconds is an `i64`, as clocks are here, and that replication factors are `i16`, as
-//! on the wire.
+//! Every key of server.properties that Kafka 4.3.1 defines. A row holds the type, the default, the valid values, the
+//! update mode, the nodes on which the key takes effect, and its purpose or the reason why it has no effect. A value
+//! that needs no further processing is read into the [`Settings`] field named after the row. The field has the key's
+//! name with underscores for dots, and the key's type, except that times in milliseconds are `i64`, like our clocks,
+//! and replication factors are `i16`, as on the wire.
 //!
-//! Keys without effect are here too: DescribeConfigs lists them, and a file may contain them. `cargo xtask tidy` finds
-//! rows that claim an effect though nobody reads the value.
+//! Keys without effect are listed too, because DescribeConfigs returns them and a file may contain them. `cargo xtask
+//! tidy` reports rows that claim an effect although no code reads the value.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use super::keys::Valid::{
 use super::keys::{ConfigKey, internal, key};
 use super::settings::{Setting, table};
 
-/// What a node that Apache Kafka ran before may be told to go on without.
+/// The Kafka features whose loss an operator can accept in `zwirn.takeover.accept`.
 pub const TAKEOVER_LOSSES: &[&str] = &[
     "assignors",
     "cruise-control",
@@ -44,7 +44,7 @@ const TIERED: &str = "Tiered storage is not offered.";
 const TLS_CLASS: &str = "Java classes cannot be loaded: a node that speaks TLS does not start with it.";
 const TLS_PROVIDER: &str = "Of Java's own; TLS is built in.";
 
-// Sorted by name: `keys::find` searches it by halves.
+// The table is sorted by name because `keys::find` uses binary search.
 table! {
     key("add.partitions.to.txn.retry.backoff.max.ms", Int, Is("100"), AtLeast(0), ReadOnly, Brokers, "How long a partition's leader goes on asking whether a transaction may write, while the one before it still ends.") => add_partitions_to_txn_retry_backoff_max_ms: i64,
     key("add.partitions.to.txn.retry.backoff.ms", Int, Is("20"), AtLeast(1), ReadOnly, Brokers, "How long a partition's leader waits before it asks again whether a transaction may write.") => add_partitions_to_txn_retry_backoff_ms: i64,

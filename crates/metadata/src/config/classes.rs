@@ -1,5 +1,5 @@
-//! Finds custom Java classes that would decide who gets in, under which name, and with which rights. Zwirn cannot load
-//! them, and ignoring one could open what it kept closed, so a node refuses to start if one would be used.
+//! Finds custom Java classes that would control authentication, principal names or authorization. Zwirn cannot load
+//! them, and ignoring one could grant access that it denied, so a node refuses to start if one would be used.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
-//! Listeners that come and go while the node runs (`DynamicListenerConfig`): what `listeners` and
-//! `listener.security.protocol.map` make of those in the file, and which changes there can be.
+//! Adds and removes listeners at runtime (`DynamicListenerConfig`). It applies dynamic values of `listeners` and
+//! `listener.security.protocol.map` to the file's listeners, and validates changes to them.
 //!
-//! What the cluster is told of this broker's addresses is what holds when it registers, that is, at its start: a new
-//! listener takes connections at once, and is named to clients from the next start on. Those of the controller stay as
-//! the file has them.
+//! A broker advertises its addresses only when it registers at startup. A new listener therefore accepts connections
+//! immediately, but is advertised only after the next restart. Controller listeners never change at runtime.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +14,12 @@ const KEYS: [&str; 2] = ["listeners", "listener.security.protocol.map"];
 
 type Values<'a> = BTreeMap<&'a str, &'a str>;
 
-/// What can only be known of a change by a try, at the node itself.
+/// The parts of a change that the node can validate only by trying them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trial {
-    /// They have to be opened.
+    /// The listeners that must be opened.
     pub listeners: Vec<Listener>,
-    /// Their keys and certificates have to be loaded.
+    /// The TLS settings whose keys and certificates must be loaded.
     pub tls: Tls,
 }
 
@@ -44,8 +43,8 @@ impl NodeConfig {
         KEYS.iter().any(|key| values.get(key).copied() != self.properties.get(*key).map(String::as_str))
     }
 
-    /// `self` is what the file says. Settings that make no sense together, such as older ones beside a new file, leave
-    /// it at that.
+    /// `self` is the file's configuration. It is returned unchanged if the dynamic values conflict with it, as older
+    /// ones may after the file was edited.
     pub(super) fn with_listeners(self, values: &Values<'_>) -> NodeConfig {
         if !self.names_other_listeners(values) {
             return self;
@@ -62,7 +61,7 @@ impl NodeConfig {
         for listener in &mut listeners {
             match own(&listener.name) {
                 Some(own) if own.kind_is_controller => listener.clone_from(own),
-                // The system has chosen one.
+                // The listener keeps the port that the OS chose.
                 Some(own) if listener.port == 0 => listener.port = own.port,
                 _ => {}
             }
@@ -82,7 +81,7 @@ impl NodeConfig {
             return Ok(());
         }
         let network = self.network(then)?;
-        // What was wrong before is no reason to keep it.
+        // If the current settings are invalid, any valid change is allowed.
         let Ok(before) = self.network(now) else { return Ok(()) };
         let find = |network: &Network, name: &str| network.listeners.iter().find(|l| l.name == name).cloned();
         if let Some(gone) = before.advertised_listeners.iter().find(|e| find(&network, &e.name).is_none()) {
@@ -100,8 +99,8 @@ impl NodeConfig {
                         "the listener {name} is open and cannot change its security protocol meanwhile"
                     ));
                 }
-                // DIFFERS: Kafka notes another address of a listener that it has, goes on listening at the old one
-                // until it is restarted, and then cannot close it any more.
+                // DIFFERS: Kafka accepts a dynamic change of an existing listener's address, keeps listening on the old
+                // one until a restart, and can no longer close the listener. Zwirn rejects the change.
                 Some(old) if (&old.host, old.port) != (host, *port) => {
                     return Err(format!(
                         "the listener {name} is open at port {} and cannot move while the node runs; \
@@ -109,7 +108,7 @@ impl NodeConfig {
                         old.port
                     ));
                 }
-                // DIFFERS: Kafka opens it at a port that nobody is told.
+                // DIFFERS: Kafka opens a dynamic listener with port 0 on an unpublished port. Zwirn rejects it.
                 None if *port == 0 => return Err(format!("the listener {name} needs a port of its own")),
                 _ => {}
             }
@@ -117,7 +116,7 @@ impl NodeConfig {
         Ok(())
     }
 
-    /// `keys` are those that the change names, whether it gives them another value or not: files may have changed.
+    /// `keys` are all keys in the change, including those with an unchanged value, whose files may have changed.
     pub fn tried_by(&self, now: DynamicConfigs<'_>, then: DynamicConfigs<'_>, keys: &[String]) -> Trial {
         let ((before, _), (after, _)) = (self.if_dynamic(now), self.if_dynamic(then));
         let named: Vec<(&str, &str)> = keys.iter().filter_map(|key| own_key(key)).collect();
@@ -128,7 +127,7 @@ impl NodeConfig {
         });
         let (before, mut listeners) = (before.listeners, after.listeners);
         let stays = |old: &Listener| listeners.iter().any(|new| new.name == old.name);
-        // Whether the port of one that is closed is free can only be seen then.
+        // A port that this change releases cannot be tested until its old listener is closed.
         let free: Vec<u16> = before.iter().filter(|old| !stays(old)).map(|old| old.port).collect();
         listeners.retain(|new| !before.iter().any(|old| old.name == new.name) && !free.contains(&new.port));
         Trial { listeners, tls }
@@ -170,7 +169,7 @@ mod tests {
         let both = vec![("PLAINTEXT".to_owned(), 4711), ("C".to_owned(), 9095)];
         assert_eq!(change(none, "PLAINTEXT://:0,c://:9095"), Ok(("C".to_owned(), both)));
         assert_eq!(change(none, "PLAINTEXT://:0").expect("B is not advertised").1.len(), 1);
-        // C takes the port that B leaves: whether it is free can only be seen then.
+        // C takes over B's port, which cannot be tested while B is open.
         assert_eq!(change(none, "PLAINTEXT://:0,C://:9094").expect("valid").0, "");
         for (value, why) in [
             ("B://:9094", "advertised"),
@@ -201,7 +200,7 @@ mod tests {
         let all = [("PLAINTEXT://here", 4711), ("B://here", 9094), ("C://here", 9095)];
         assert_eq!(told(file.with_dynamic(now)), all.map(|(name, port)| (name.to_owned(), port)));
         assert!(file.check_change(now, then, &BTreeMap::new()).is_err());
-        // What was recorded before the file changed is no reason not to start.
+        // A dynamic value that predates an edit of the file must not prevent the start.
         let older = listeners("GONE://:1");
         let now = file.with_dynamic(DynamicConfigs { broker: Some(&older), cluster: None });
         assert_eq!(now.listeners, file.listeners);

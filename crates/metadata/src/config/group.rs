@@ -1,5 +1,5 @@
-//! What holds for one group, and for one subscription to clients' metrics: their own settings over those of the brokers.
-//! Mirrors GroupConfig, ClientMetricsConfigs, and ConfigHelper's part for both.
+//! The configs of groups and of client metrics subscriptions, whose own values override the broker's. Mirrors
+//! GroupConfig, ClientMetricsConfigs, and the matching parts of ConfigHelper.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ static CLIENT_METRICS_KEYS: &[ConfigKey] = &[
     ),
 ];
 
-/// What a client can be told by (`ClientMetricsConfigs.ALLOWED_MATCH_PARAMS`).
+/// The client properties that `match` may select on (`ClientMetricsConfigs.ALLOWED_MATCH_PARAMS`).
 const MATCH_PARAMS: &[&str] = &[
     "client_instance_id",
     "client_id",
@@ -53,7 +53,7 @@ pub fn client_metrics_key(name: &str) -> Option<&'static ConfigKey> {
     CLIENT_METRICS_KEYS.iter().find(|key| key.name == name)
 }
 
-/// Where a group's value comes from if it has none of its own.
+/// Returns the broker key that supplies the default of a group key.
 fn broker_name(name: &str) -> Option<&'static str> {
     broker_key(&format!("group.{name}")).map(|key| key.name)
 }
@@ -94,7 +94,7 @@ pub fn describe_client_metrics_configs(own: Option<&BTreeMap<String, String>>) -
     CLIENT_METRICS_KEYS.iter().map(entry).collect()
 }
 
-/// The strongest of the synonyms holds, or else the key's default.
+/// The value is that of the first synonym, or else the key's default.
 fn described(key: &'static ConfigKey, synonyms: Vec<ConfigSynonym>) -> ConfigEntry {
     let first = synonyms.first();
     ConfigEntry {
@@ -109,7 +109,7 @@ fn described(key: &'static ConfigKey, synonyms: Vec<ConfigSynonym>) -> ConfigEnt
     }
 }
 
-/// All settings of one group together. The messages are those that tools print.
+/// Validates a group's configs as a whole. The tools print these messages.
 pub fn validate_group_configs(
     own: &BTreeMap<String, String>,
     dynamic: DynamicConfigs<'_>,
@@ -149,7 +149,7 @@ pub fn validate_group_configs(
     Ok(())
 }
 
-/// All settings of one subscription together.
+/// Validates a subscription's configs as a whole.
 pub fn validate_client_metrics_configs(own: &BTreeMap<String, String>) -> Result<(), (ErrorCode, String)> {
     for (name, value) in own {
         let Some(key) = client_metrics_key(name) else {
@@ -179,7 +179,7 @@ pub fn validate_client_metrics_configs(own: &BTreeMap<String, String>) -> Result
 mod tests {
     use super::*;
 
-    /// As Kafka 4.3.1 answers for a group and a subscription with one setting each.
+    /// The expected values are Kafka 4.3.1's, for a group and a subscription with one setting each.
     #[test]
     fn groups_and_subscriptions_show_all_their_settings() {
         let text = "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@h:9093\n\

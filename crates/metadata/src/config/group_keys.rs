@@ -10,7 +10,7 @@ use super::keys::{ConfigKey, key};
 const SHARE: &str = "Share groups are not offered.";
 const STREAMS: &str = "Streams groups are not offered.";
 
-/// Sorted by name: `keys::find` searches it by halves.
+/// The table is sorted by name because `keys::find` uses binary search.
 #[rustfmt::skip]
 pub(super) static GROUP_KEYS: &[ConfigKey] = &[
     key("consumer.assignment.interval.ms", Int, Is("1000"), AtLeast(0), PerBroker, Brokers, "The least time between two assignments of the group."),

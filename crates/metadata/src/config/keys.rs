@@ -1,4 +1,4 @@
-//! What a configuration key is: its type, its default, its valid values, and how it may change.
+//! The definition of a configuration key: its type, default, valid values and update mode.
 
 use super::broker_keys::BROKER_KEYS;
 use super::group_keys::GROUP_KEYS;
@@ -43,7 +43,7 @@ pub enum DefaultValue {
     Is(&'static str),
 }
 
-/// How a broker key changes while the node runs. Topic and group keys always may.
+/// The dynamic update mode of a broker key. Topic and group keys are always dynamic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Update {
     ReadOnly,
@@ -86,7 +86,7 @@ pub struct ConfigKey {
     pub valid: Valid,
     pub update: Update,
     pub effect: Effect,
-    /// What the key is for, in a sentence; why it has no effect, if it has none.
+    /// One sentence on the key's purpose, or on why it has no effect.
     pub about: &'static str,
     /// Accepted, but not shown by DescribeConfigs.
     pub internal: bool,
@@ -100,7 +100,7 @@ impl ConfigKey {
         }
     }
 
-    /// What the key is for, to who asks about it alone.
+    /// Returns the key's description for use outside the table, which has a separate effect column.
     pub fn meaning(&self) -> String {
         match self.effect {
             Effect::Nowhere => format!("No effect. {}", self.about),

@@ -1,4 +1,4 @@
-//! Listeners: where this node listens, what it tells others to dial, and which of them speak to whom.
+//! Parses and validates the listener settings: bind addresses, advertised addresses, and each listener's role.
 
 use std::collections::BTreeMap;
 
@@ -42,13 +42,13 @@ impl SecurityProtocol {
     }
 }
 
-/// Limits that a listener may have of its own.
+/// The connection limits that can be set per listener.
 pub(super) const MAX_CONNECTIONS: &str = "max.connections";
 pub(super) const MAX_CREATION_RATE: &str = "max.connection.creation.rate";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listener {
-    /// In capitals, whatever the file says.
+    /// The name, normalized to upper case.
     pub name: String,
     /// `None` listens on every interface.
     pub host: Option<String>,
@@ -57,7 +57,7 @@ pub struct Listener {
     pub kind_is_controller: bool,
 }
 
-/// What may come in at one listener; `i32::MAX` is no limit.
+/// The connection limits of one listener. `i32::MAX` means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListenerLimits {
     /// `listener.name.<listener>.max.connections`
@@ -70,12 +70,12 @@ impl ListenerLimits {
     pub(super) const NONE: ListenerLimits = ListenerLimits { connections: i32::MAX, creation_rate: i32::MAX };
 }
 
-/// A listener as its own keys call it, and the rest of such a key.
+/// Splits `listener.name.<listener>.<key>` into the listener and the key.
 pub(super) fn own_key(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix("listener.name.")?.split_once('.')
 }
 
-/// By the names of the listeners that have any.
+/// Returns the limits by listener name, for the listeners that have any.
 pub(super) fn limits(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) -> BTreeMap<String, ListenerLimits> {
     let mut limits = BTreeMap::new();
     for (name, value) in values {
@@ -91,7 +91,7 @@ pub(super) fn limits(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>)
     limits
 }
 
-/// Everything the listener keys say together.
+/// The combined result of all listener keys.
 pub(super) struct Network {
     pub(super) listeners: Vec<Listener>,
     pub(super) advertised_listeners: Vec<Endpoint>,
@@ -106,7 +106,7 @@ pub(super) const UNKNOWN_HOST: &str = "localhost";
 
 pub(super) type Protocols = BTreeMap<String, SecurityProtocol>;
 
-/// `values` are the file's, `roles` and `voter` (this node's own address among the static voters) were read before.
+/// `values` come from the file. `voter` is this node's own address in the static voter list.
 pub(super) fn read(
     values: &BTreeMap<&str, &str>,
     roles: Roles,
@@ -149,12 +149,12 @@ pub(super) fn read(
     network
 }
 
-/// Names without a word about them in the map are refused where they are used, except for controller listeners while
-/// the map is not set: those speak plain text (KIP-1069's default).
+/// A listener that is missing from the map is rejected where it is used. If the map is not set, controller listeners
+/// default to PLAINTEXT (KIP-1069).
 fn protocols(map: Option<&str>, controller_names: &[String], problems: &mut Problems<'_>) -> Protocols {
     let builtin = "PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL";
     let mut protocols = Protocols::new();
-    // Commas at its end mean nothing to Kafka, and scripts leave them there.
+    // Kafka ignores trailing commas, and scripts often leave them.
     for entry in list(map.unwrap_or(builtin).trim_end_matches([',', ' '])) {
         let read = entry.split_once(':').and_then(|(name, protocol)| {
             Some((name.trim().to_uppercase(), SecurityProtocol::from_name(&protocol.trim().to_uppercase())?))
@@ -254,8 +254,8 @@ fn broker_endpoints(listeners: &[Listener], advertised: Option<&[Address]>, cont
     }
 }
 
-/// KafkaConfig.effectiveAdvertisedControllerListeners: what is advertised, else the listener's own address; the first
-/// controller listener, if it names no host, is what the static voters say of this node.
+/// Mirrors KafkaConfig.effectiveAdvertisedControllerListeners: the advertised address, or else the listener's own. If
+/// the first controller listener has no host, this node's entry in the static voter list is used.
 fn controller_endpoints(
     listeners: &[Listener],
     advertised: Option<&[Address]>,

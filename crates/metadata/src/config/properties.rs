@@ -11,9 +11,10 @@ pub struct Property {
     pub line: u32,
 }
 
-/// As [`decode_properties`], for a node's own file; `is_there` tells whether a directory exists.
-// DIFFERS: a directory whose name has letters beyond ASCII, saved as UTF-8, is found if it is there under that name only.
-// Kafka makes one with other letters beside it, maybe on another disk; and earlier versions of this node used it.
+/// Like [`decode_properties`], for a node's own file. `is_there` returns whether a directory exists.
+// DIFFERS: Kafka reads server.properties as ISO 8859-1, so a non-ASCII log directory saved as UTF-8 makes it create a
+// directory with a garbled name, possibly on another disk. Zwirn reads the file as UTF-8 if the directory exists only
+// under its UTF-8 name, which earlier Zwirn releases used.
 pub fn decode_node_properties(bytes: &[u8], is_there: &dyn Fn(&str) -> bool) -> String {
     let text = decode_properties(bytes);
     let Some(utf8) = std::str::from_utf8(bytes).ok().filter(|utf8| !utf8.is_ascii()) else { return text };
@@ -27,8 +28,8 @@ pub fn decode_node_properties(bytes: &[u8], is_there: &dyn Fn(&str) -> bool) -> 
     if is_meant { utf8.to_owned() } else { text }
 }
 
-/// Comments (`#`, `!`), continuation by a trailing backslash, escapes, and `=`, `:` or blanks between key and value.
-/// A key may come back more than once; the last one wins.
+/// Supports comments (`#`, `!`), line continuation with a trailing backslash, escapes, and `=`, `:` or whitespace as
+/// the separator. If a key occurs more than once, the last value wins.
 pub fn parse_properties(text: &str) -> Vec<Property> {
     let mut entries = Vec::new();
     // A line ends with \n, \r\n or \r.

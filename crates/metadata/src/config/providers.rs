@@ -1,5 +1,5 @@
-//! Values that stand elsewhere: `${env:NAME}`, `${file:path:key}` and `${dir:path:file}` in a properties file, by the
-//! providers that `config.providers` names (KIP-297, KIP-421, KIP-632).
+//! Resolves `${env:NAME}`, `${file:path:key}` and `${dir:path:file}` in a properties file, with the providers listed in
+//! `config.providers` (KIP-297, KIP-421, KIP-632).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,7 +7,7 @@ use std::io;
 use super::properties::parse_properties;
 use super::validate::list;
 
-/// The world outside of the file; whoever reads files hands it in.
+/// Access to the environment and the file system, supplied by the caller.
 pub struct Outside<'a> {
     pub env: &'a dyn Fn(&str) -> Option<String>,
     pub file: &'a dyn Fn(&str) -> io::Result<String>,
@@ -29,11 +29,11 @@ const CLASSES: &[(&str, Provider)] = &[
 /// A provider under the name that the file gives it.
 struct Named {
     provider: Provider,
-    /// `allowed.paths`: files may only be read below these; all, if there are none.
+    /// `allowed.paths`: only files below these paths may be read. An empty list allows all.
     allowed: Vec<String>,
 }
 
-/// The values that differ from what the file says, or what is wrong with which key.
+/// Returns the values that changed by substitution, or the failing key and its error.
 pub(super) fn resolve(
     entries: &BTreeMap<&str, &str>,
     outside: Option<&Outside<'_>>,
@@ -78,7 +78,7 @@ fn named(name: &str, entries: &BTreeMap<&str, &str>) -> Result<Named, (String, S
     Ok(Named { provider: *provider, allowed })
 }
 
-/// Once, from left to right: what a provider returns is not looked at again.
+/// Substitutes in one pass from left to right, so a provider's result is not expanded again.
 fn substitute(
     value: &str,
     providers: &BTreeMap<&str, Named>,
@@ -96,7 +96,7 @@ fn substitute(
         let found = match (parts.as_slice(), parts.first().and_then(|name| providers.get(name))) {
             ([_, key], Some(named)) => Some(look_up(named, "", key, outside, files)?),
             ([_, path, key], Some(named)) => Some(look_up(named, path, key, outside, files)?),
-            // Not for us: other programs write such things too.
+            // Other programs use this syntax too, so unknown references stay unchanged.
             _ => None,
         };
         match found {
@@ -109,7 +109,8 @@ fn substitute(
     Ok(out)
 }
 
-// DIFFERS: a reference to a variable, file or key that does not exist stops the start; Kafka takes it as plain text.
+// DIFFERS: if a config provider reference such as `${env:NAME}` names a missing variable, file or key, Kafka takes it
+// as plain text. Zwirn refuses to start.
 fn look_up(
     named: &Named,
     path: &str,

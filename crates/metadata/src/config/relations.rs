@@ -2,8 +2,8 @@
 //!
 //! `--check` and a directory's first start refuse a contradiction, and so does a dynamic change that would introduce one.
 //! Relations that every start enforces are in `node` and `listeners`.
-// DIFFERS: Kafka refuses every start with contradictory settings. Here a node whose directories were in use before only
-// logs a warning, so that an upgrade does not stop it.
+// DIFFERS: Kafka refuses every start with contradictory settings. Zwirn only logs a warning if the node's directories
+// were in use before, so that an upgrade does not stop it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

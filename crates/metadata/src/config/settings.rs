@@ -1,8 +1,8 @@
-//! Values that are used as they stand, each read into a field of its own type.
+//! The settings that need no further processing, each parsed into a typed field.
 
 use super::validate::{list, parse_double};
 
-/// Makes of the rows of the broker's keys the table, and of those with a field the type `Settings`.
+/// Generates the broker key table from its rows, and `Settings` from the rows that name a field.
 macro_rules! table {
     ($($key:expr $(=> $field:ident: $type:ty)?,)*) => {
         pub(super) static BROKER_KEYS: &[ConfigKey] = &[$($key),*];
@@ -14,7 +14,7 @@ macro_rules! table {
         }
 
         impl Settings {
-            /// `file` has been checked, key by key.
+            /// Every value in `file` has been validated.
             pub(super) fn read(file: &BTreeMap<&str, &str>) -> Settings {
                 let text = |key: ConfigKey| file.get(key.name).copied().map(str::trim).or(key.default_value());
                 Settings { $($($field: <$type>::read(text($key)),)?)* }
@@ -28,7 +28,7 @@ macro_rules! table {
 }
 pub(super) use table;
 
-/// How a value is read from the text of a file that has been checked, key by key; `None` for a key without a default.
+/// Parses a validated value. `text` is `None` for an unset key without a default.
 pub(super) trait Setting {
     fn read(text: Option<&str>) -> Self;
 }

@@ -1,4 +1,4 @@
-//! Is a value one that its key allows? The messages are those that Kafka's clients show to their users.
+//! Validates configuration values. The messages are those that Kafka's clients show to their users.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,13 +6,13 @@ use super::keys::{ConfigKey, ConfigType, Update, Valid, broker_key, broker_keys,
 use super::topic::TopicConfig;
 use super::{DynamicConfigs, NodeConfig, synonyms};
 
-/// One configuration of a topic: is the name known, and is the value one that it allows?
+/// Checks that a topic key is known and that its value is valid.
 pub fn validate_topic_config(name: &str, value: &str) -> Result<(), String> {
     let key = topic_key(name).ok_or_else(|| format!("Unknown topic config name: {name}"))?;
     check(key, value)
 }
 
-/// All configurations of a topic together, over what the brokers' own settings say (LogConfig.validate).
+/// Validates a topic's configs as a whole, on top of the broker's settings (LogConfig.validate).
 pub fn validate_topic_configs(
     overrides: &BTreeMap<String, String>,
     dynamic: DynamicConfigs<'_>,
@@ -60,7 +60,7 @@ const PER_LISTENER_ONLY: &[&str] = &[
     "ssl.truststore.type",
 ];
 
-/// All dynamic configurations of one broker, or, without `per_broker`, of the default of all brokers.
+/// Validates the dynamic configs of one broker if `per_broker` is set, or else the cluster-wide defaults.
 pub fn validate_broker_configs(configs: &BTreeMap<String, String>, per_broker: bool) -> Result<(), String> {
     let update_of = |name: &str| broker_key(name).map(|key| key.update);
     let named = |wanted: &dyn Fn(&str) -> bool, message: &str| {
@@ -87,7 +87,7 @@ pub fn validate_broker_configs(configs: &BTreeMap<String, String>, per_broker: b
     )
 }
 
-/// Every key of the file: what is wrong with its value, in Kafka's words.
+/// Returns Kafka's error message for each invalid value in the file.
 pub(super) fn check_file(values: &BTreeMap<&str, &str>) -> Vec<(&'static str, String)> {
     broker_keys()
         .iter()
@@ -95,7 +95,7 @@ pub(super) fn check_file(values: &BTreeMap<&str, &str>) -> Vec<(&'static str, St
         .collect()
 }
 
-/// The value in the form that Kafka shows it: trimmed, lists without blanks, numbers and booleans in their one spelling.
+/// Normalizes a value as Kafka displays it: trimmed, with no spaces in lists, and with canonical numbers and booleans.
 pub(super) fn canonical(key: &ConfigKey, value: &str) -> String {
     let value = value.trim();
     match key.config_type {
@@ -106,7 +106,7 @@ pub(super) fn canonical(key: &ConfigKey, value: &str) -> String {
         ConfigType::Double => parse_double(value).map_or_else(|| value.to_owned(), double_to_string),
         ConfigType::List => {
             let items = list(value);
-            // ConfigDef drops what is there twice, except from lists without a list validator.
+            // ConfigDef removes duplicates, except from lists without a list validator.
             let mut seen = BTreeSet::new();
             let distinct = matches!(key.valid, Valid::ListOf(..));
             let kept: Vec<&str> = items.into_iter().filter(|item| !distinct || seen.insert(*item)).collect();
@@ -121,7 +121,7 @@ pub(super) fn list(value: &str) -> Vec<&str> {
     if value.is_empty() { Vec::new() } else { value.split(',').map(str::trim).collect() }
 }
 
-/// `value` as its key's type, within its key's valid values.
+/// Checks that `value` parses as the key's type and is within its valid values.
 pub(super) fn check(key: &ConfigKey, value: &str) -> Result<(), String> {
     let trimmed = value.trim();
     let not_a_number = || {
@@ -143,7 +143,7 @@ pub(super) fn check(key: &ConfigKey, value: &str) -> Result<(), String> {
             Ok(number) => check_number(key, f64::from(number), &number.to_string()),
             Err(_) => not_a_number(),
         },
-        // Range compares as doubles, so does Kafka's.
+        // Kafka's Range validator also compares as doubles.
         ConfigType::Long => match trimmed.parse::<i64>() {
             Ok(number) => check_number(key, number as f64, &number.to_string()),
             Err(_) => not_a_number(),
@@ -221,7 +221,7 @@ fn check_list(key: &ConfigKey, items: &[&str]) -> Result<(), String> {
             let why = format!("{name} must be the literal '*' or a list of replicas in the following format: {form}");
             invalid(key, &shown, &why)
         }
-        // The addresses themselves are read, and refused with a remedy, where they are used: see `listeners`.
+        // `listeners` parses and validates the addresses themselves.
         _ => Ok(()),
     }
 }
@@ -230,7 +230,7 @@ fn invalid(key: &ConfigKey, shown: &str, why: &str) -> Result<(), String> {
     Err(format!("Invalid value {shown} for configuration {}: {why}", key.name))
 }
 
-/// What Double.parseDouble reads, hexadecimal floating point apart.
+/// Accepts the syntax of Double.parseDouble, except hexadecimal floating point.
 pub(super) fn parse_double(text: &str) -> Option<f64> {
     match text {
         "NaN" | "+NaN" | "-NaN" => return Some(f64::NAN),

@@ -124,8 +124,8 @@ fn remove(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> 
     Ok(())
 }
 
-/// DIFFERS: Kafka's tool asks a terminal only, and ends with a NullPointerException where there is none. This one also
-/// reads an answer from a pipe.
+/// DIFFERS: `kafka-acls --remove` in Kafka reads its confirmation only from a terminal and throws a
+/// NullPointerException without one. Zwirn's tool also reads the answer from a pipe.
 fn confirmed(question: &str, terminal: &mut Terminal<'_>) -> Result<bool, Failure> {
     terminal.line(question);
     let _ = terminal.out.flush();

@@ -1,4 +1,4 @@
-//! The options of `kafka-acls`, and which ACLs of which resources they mean.
+//! Parses the options of `kafka-acls` into resources and ACLs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +48,7 @@ pub const USAGE: Usage = Usage {
     ],
 };
 
-/// ACLs by their resource, or by the pattern that stands for several.
+/// ACLs grouped by resource pattern.
 pub type ByResource = BTreeMap<Resource, BTreeSet<Acl>>;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,7 +72,7 @@ impl std::fmt::Display for Resource {
     }
 }
 
-/// In the order in which Kafka's tool looks at them, so that the same mistake is named first.
+/// Checks in the same order as Kafka's tool, so that both report the same mistake first.
 pub fn check(parsed: &Parsed) -> Result<(), Stop> {
     let wrong = |message: &str| Err(Stop::Usage(message.to_owned()));
     match (parsed.has("bootstrap-server"), parsed.has("bootstrap-controller")) {
@@ -118,7 +118,7 @@ pub fn pattern(parsed: &Parsed) -> Result<i8, Failure> {
     }
 }
 
-/// What the command line names; only the cluster has no pattern.
+/// Returns the resources on the command line. The pattern type applies to all but the cluster.
 pub fn resources(parsed: &Parsed) -> Result<Vec<Resource>, Failure> {
     let pattern = pattern(parsed)?;
     let mut out = Vec::new();
@@ -143,7 +143,7 @@ fn cluster() -> Resource {
     Resource { kind: ResourceType::Cluster as i8, name: CLUSTER_NAME.to_owned(), pattern }
 }
 
-/// The ACLs to add or to remove. A resource without any stands for all that it has.
+/// Returns the ACLs to add or remove. An empty set selects all ACLs of its resource.
 pub fn wanted(parsed: &Parsed) -> Result<ByResource, Failure> {
     let mut out = ByResource::new();
     let mut add = |resource: &Resource, operations: &[i8]| -> Result<(), Failure> {
@@ -151,7 +151,7 @@ pub fn wanted(parsed: &Parsed) -> Result<ByResource, Failure> {
         out.entry(resource.clone()).or_default().extend(acls);
         Ok(())
     };
-    // Principals are read before resources are missed, as Kafka's tool does.
+    // As in Kafka's tool, a bad principal is reported before a missing resource.
     principals(parsed, "allow-principal")?;
     principals(parsed, "deny-principal")?;
     let resources = resources(parsed)?;
@@ -208,7 +208,7 @@ const OPERATIONS: &[(&str, Operation)] = &[
     ("TWOPHASECOMMIT", Operation::TwoPhaseCommit),
 ];
 
-/// Zero is none that any resource has.
+/// Returns 0, which no resource supports, for an unknown name.
 fn operation(name: &str) -> i8 {
     let name = name.to_ascii_uppercase();
     OPERATIONS.iter().find(|(known, _)| *known == name).map_or(0, |(_, operation)| *operation as i8)
@@ -225,7 +225,7 @@ fn principals(parsed: &Parsed, option: &str) -> Result<Vec<String>, Failure> {
     .collect()
 }
 
-/// Only `--list` has it, whose value may be missing.
+/// Only `--list` accepts `--principal`, and its value is optional.
 pub fn listed_principals(parsed: &Parsed) -> Result<Vec<String>, Failure> {
     principals(parsed, "principal")
 }

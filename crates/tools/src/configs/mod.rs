@@ -18,9 +18,9 @@ use crate::terminal::Terminal;
 use options::{Entities, USAGE, check_name, parse_additions};
 
 enum Failure {
-    /// Nothing but a message, as for a wrong command line.
+    /// Only a message is printed, as for a usage error.
     Message(String),
-    /// With the command line and the exception.
+    /// The command line and the exception are printed.
     Thrown(String),
 }
 
@@ -52,7 +52,8 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
 }
 
-/// DIFFERS: Kafka repeats passwords, too, which end in the logs of whatever has called the tool.
+/// DIFFERS: on failure, Kafka's `kafka-configs` echoes its command line including passwords, which then end up in the
+/// caller's logs. Zwirn's tool hides them.
 fn without_secrets(arg: &str) -> Cow<'_, str> {
     let lower = arg.to_ascii_lowercase();
     let is_secret = ["password", "jaas.config", "secret", "ssl.keystore.key"].iter().any(|name| lower.contains(name));
@@ -138,7 +139,7 @@ fn alter(
     Ok(())
 }
 
-/// Kafka's way: the last letter goes, so that `client-metrics` becomes `client-metric`.
+/// Drops the last letter as Kafka does, so that `client-metrics` becomes `client-metric`.
 fn singular(plural: &str) -> &str {
     &plural[..plural.len().saturating_sub(1)]
 }
@@ -185,8 +186,8 @@ fn exists(kind: i8, name: &str, client: &mut Client) -> Result<bool, Failure> {
         Resource::BROKER | Resource::BROKER_LOGGER => {
             name.is_empty() || client.learn_nodes()?.iter().any(|id| id.to_string() == name)
         }
-        // A group exists by its members or by its configuration; whether a broker that cannot list either knows it,
-        // its answer tells.
+        // A group exists if it has members or configs. If the broker cannot list config resources, the group is assumed
+        // to exist and the describe response decides.
         Resource::GROUP => {
             client.group_ids()?.iter().any(|id| id == name)
                 || !client.supports(ApiKey::ListConfigResources)?
@@ -216,7 +217,7 @@ fn every(kind: i8, client: &mut Client) -> Result<Vec<String>, Failure> {
     })
 }
 
-/// The source of what is set on the resource itself.
+/// Returns the config source of values that are set on the resource itself.
 fn own_source(kind: i8, name: &str) -> Option<i8> {
     match kind {
         Resource::TOPIC => Some(1),

@@ -1,4 +1,4 @@
-//! The options of `kafka-configs`, and what they say together.
+//! Parses and validates the options of `kafka-configs`.
 
 use std::net::ToSocketAddrs;
 
@@ -61,7 +61,7 @@ const DEFAULTS: &[(&str, &str)] = &[
 
 const KINDS: &[&str] = &["topics", "clients", "users", "brokers", "ips", "client-metrics", "groups", "broker-loggers"];
 
-/// What has a default of its own.
+/// The entity types that have a default entity.
 const WITH_DEFAULT: &[&str] = &["users", "clients", "brokers", "ips"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,7 +90,7 @@ pub fn entities(parsed: &Parsed) -> Result<Entities, Stop> {
     Ok(Entities { kinds, names })
 }
 
-/// In the order in which Kafka's tool looks at them, so that the same mistake is named first.
+/// Checks in the same order as Kafka's tool, so that both report the same mistake first.
 pub fn check(parsed: &Parsed) -> Result<Entities, Stop> {
     let wrong = |message: &str| Err(Stop::Message(message.to_owned()));
     if parsed.has("alter") == parsed.has("describe") {
@@ -143,7 +143,7 @@ pub fn check(parsed: &Parsed) -> Result<Entities, Stop> {
     Ok(entities)
 }
 
-/// An address, or a name that has one.
+/// Returns whether `name` is an IP address or a resolvable host name.
 fn is_host(name: &str) -> bool {
     (name, 0).to_socket_addrs().is_ok_and(|mut addresses| addresses.next().is_some())
 }
@@ -214,7 +214,7 @@ pub fn check_name(key: &str) -> Result<(), String> {
     }
 }
 
-/// At separators outside of brackets.
+/// Splits at separators outside of brackets.
 fn split(text: &str, separator: char) -> Vec<&str> {
     let mut out = Vec::new();
     let (mut from, mut inside) = (0, false);

@@ -1,4 +1,4 @@
-//! Quotas of users, clients and addresses: not configurations to the cluster, but set and shown by the same tool.
+//! Quotas of users, clients and IP addresses. `kafka-configs` manages them although they use separate APIs.
 
 use security::scram::{Mechanism, NAME_WARNING, is_name_portable};
 
@@ -16,7 +16,7 @@ const OF_CLIENTS: &[&str] =
     &["producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate"];
 const OF_ADDRESSES: &[&str] = &["connection_creation_rate"];
 
-/// How the protocol calls an entity type of the command line.
+/// Maps a command-line entity type to the protocol's name.
 fn kind(plural: &str) -> &'static str {
     match plural {
         "users" => "user",
@@ -25,7 +25,7 @@ fn kind(plural: &str) -> &'static str {
     }
 }
 
-/// What the command line names; types without a name stand for all of their entities.
+/// Builds the filter from the command line. A type without a name matches all its entities.
 fn filter(entities: &Entities) -> Result<Vec<Filter>, Failure> {
     if entities.names.len() > entities.kinds.len() {
         return Err(Failure::Message("More entity names specified than entity types".to_owned()));
@@ -43,7 +43,7 @@ pub fn describe(entities: &Entities, client: &mut Client, terminal: &mut Termina
     for entry in entries {
         terminal.line(line(entry));
     }
-    // Quotas of clients are not of users alone, and a default user has no password.
+    // SCRAM credentials are shown only for plain user entities, and the default user has none.
     let is_users = !entities.kinds.iter().any(|kind| ["clients", "ips"].contains(&kind.as_str()));
     if is_users && !entities.names.iter().any(String::is_empty) {
         scram::describe(entities, client, terminal)?;
@@ -112,7 +112,7 @@ fn is_scram(key: &str) -> bool {
     Mechanism::of_name(key).is_some()
 }
 
-/// Whether all names are of what this entity has.
+/// Checks that all keys are valid for this entity type.
 fn check_names(plural: &str, is_user: bool, set: &[(String, String)], delete: &[String]) -> Result<(), String> {
     let is_known = |key: &&String| match plural {
         "ips" => OF_ADDRESSES.contains(&key.as_str()),

@@ -1,4 +1,4 @@
-//! SCRAM credentials of users: set and deleted as if they were configurations, shown behind the quotas.
+//! SCRAM credentials, which the tool sets and deletes like configs and prints after the quotas.
 
 use security::scram::{ITERATIONS_MIN, Mechanism};
 
@@ -8,7 +8,7 @@ use crate::client::Client;
 use crate::client::scram::Credential;
 use crate::terminal::Terminal;
 
-/// Of all users, or of the one that is named.
+/// Describes the credentials of the named user, or of all users.
 pub fn describe(entities: &Entities, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<(), Failure> {
     for (user, credentials) in client.describe_scram(&entities.names)? {
         match credentials {
@@ -33,9 +33,9 @@ pub fn describe(entities: &Entities, client: &mut Client, terminal: &mut Termina
     Ok(())
 }
 
-/// `iterations=8192,password=secret`, the first part as one likes.
+/// Parses `iterations=8192,password=secret`. The iterations are optional.
 pub fn credential(mechanism: Mechanism, text: &str) -> Result<Credential, String> {
-    // Kafka's tool repeats the text, which may have the password.
+    // Unlike Kafka's message, this one omits the input, which may contain the password.
     let wrong = || {
         let (name, shape) = (mechanism.name(), "[iterations=NUMBER,password=PASSWORD]");
         format!("Invalid credential property {}; write {name}={shape}", name.replace('-', "_"))

@@ -17,19 +17,19 @@ enum Shape {
     Float,
 }
 
-/// What is made of a record.
+/// The output format of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Style {
     Fields,
     Nothing,
-    /// JSON of a coordinator's records, of these types only; of all if there are none.
+    /// Prints a coordinator's records as JSON, limited to these record types unless the list is empty.
     Coordinator(Coordinator, &'static [i16]),
 }
 
 /// By the name of Kafka's class, without its package.
 const STYLES: &[(&str, Style)] = &[
     ("DefaultMessageFormatter", Style::Fields),
-    // Prints, and logs what Kafka's configuration of the tools does not show.
+    // It also logs, but at a level that Kafka's tools do not show.
     ("LoggingMessageFormatter", Style::Fields),
     ("NoOpMessageFormatter", Style::Nothing),
     ("OffsetsMessageFormatter", Style::Coordinator(Coordinator::Group, &[0, 1])),
@@ -157,7 +157,7 @@ impl Formatter {
     }
 }
 
-/// One JSON object right behind the other, as Kafka's formatters write them.
+/// Writes JSON objects without a separator, as Kafka's formatters do.
 fn coordinator_record(
     message: &Message<'_>,
     coordinator: Coordinator,

@@ -1,8 +1,10 @@
 //! `kafka-console-consumer`: prints records.
 //!
-//! Without `--partition` it is a member of a consumer group, named or made up, as Kafka's tool is.
+//! Without `--partition` it joins a consumer group with the given or a generated id, as Kafka's tool does.
 //!
-//! DIFFERS: a member of the classic protocol offers the range assignor only. Where a broker has no groups at all, a consumer without `--group` reads all partitions directly.
+//! DIFFERS: on the classic protocol, Zwirn's console consumer offers only the range assignor, whereas Kafka's also
+//! offers cooperative-sticky. If the broker does not support groups and `--group` is not given, Zwirn's reads all
+//! partitions directly.
 
 pub mod formatter;
 mod options;
@@ -21,13 +23,13 @@ use options::{Options, USAGE, Wanted};
 
 const CLASS: &str = "org.apache.kafka.tools.consumer.ConsoleConsumer";
 
-/// What Kafka's tool says to every member that speaks the classic protocol; scripts that compare streams know it.
+/// Kafka's tool prints this notice for every classic member, and scripts that compare output expect it.
 const NEW_PROTOCOL: &str = "The consumer rebalance protocol (KIP-848) is production-ready! Set group.protocol=consumer to \
                             try it out. See https://kafka.apache.org/documentation/#consumer_rebalance_protocol";
 
 /// How long one fetch waits for records; bounds how late Ctrl-C is noticed.
 const POLL: Duration = Duration::from_millis(250);
-/// How often to look whether the cluster has more topics or partitions.
+/// The interval of the metadata refresh that discovers new topics and partitions.
 const REFRESH: Duration = Duration::from_secs(30);
 
 pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
@@ -86,11 +88,11 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
 
 enum End {
     Done,
-    /// Nothing came in time, or the cluster refuses.
+    /// The timeout expired, or the cluster returned an error.
     Failed(String),
-    /// The reader of the output is gone.
+    /// Standard output was closed.
     NobodyListens,
-    /// A record that its deserializer refuses.
+    /// A record could not be deserialized.
     BadRecord(String),
 }
 
@@ -127,11 +129,11 @@ impl Run {
         End::Done
     }
 
-    /// Lets the member do its part; true if there may be something to read.
+    /// Advances the membership and returns whether there may be partitions to fetch.
     fn turn(&mut self) -> Result<bool, ClientError> {
         let Some(member) = &mut self.member else { return Ok(true) };
         match member.turn(&mut self.consumer) {
-            // A broker without a coordinator: the partitions can be read all the same.
+            // Without group support on the broker, the partitions are read directly.
             Err(ClientError::Unsupported(_)) if !self.options.group_given => {
                 self.member = None;
                 self.refreshed = None;
@@ -141,7 +143,7 @@ impl Run {
         }
     }
 
-    /// One round of fetches; says if it is the last.
+    /// Fetches once and returns the reason to stop, if there is one.
     fn poll(&mut self, terminal: &mut Terminal<'_>) -> Result<Option<End>, ClientError> {
         let left = self.options.timeout.map_or(POLL, |timeout| timeout.saturating_sub(self.last_record.elapsed()));
         let (options, count, last) = (&self.options, &mut self.count, &mut self.last_record);
@@ -168,7 +170,7 @@ impl Run {
         Ok(end)
     }
 
-    /// Looks for the partitions to read: at the start, while they are missing, and now and then.
+    /// Discovers the partitions to read: at startup, while they are missing, and then periodically.
     fn maybe_assign(&mut self) -> Result<(), ClientError> {
         let complete = match &self.options.wanted {
             Wanted::Partition(topic, partition, _) => self.consumer.is_assigned(topic, *partition),
@@ -236,7 +238,7 @@ impl Run {
         }
         if let Some(member) = &mut self.member {
             let mut topics: BTreeSet<String> = assign.into_iter().map(|(topic, ..)| topic).collect();
-            // A topic that is yet to come is subscribed to as well.
+            // The subscription includes a topic that does not exist yet.
             if let Wanted::Topic(topic) = &self.options.wanted {
                 topics.insert(topic.clone());
             }

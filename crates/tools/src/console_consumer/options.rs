@@ -61,7 +61,7 @@ pub const USAGE: Usage = Usage {
 pub enum Wanted {
     Topic(String),
     Matching(Regex),
-    /// And the offset, if it is given as a number.
+    /// The topic, the partition, and the offset if it was given as a number.
     Partition(String, i32, Option<i64>),
 }
 
@@ -74,12 +74,12 @@ pub struct Options {
     pub timeout: Option<Duration>,
     pub skip_errors: bool,
     pub systest_events: bool,
-    /// How to be a member of a group; not used with `--partition`.
+    /// The group membership settings, which are unused with `--partition`.
     pub member: MemberConfig,
-    /// The group was named, rather than made up.
+    /// Whether the user named the group. Otherwise its id is generated.
     pub group_given: bool,
     bootstrap: String,
-    /// Told when the consumer is made, as by Kafka's.
+    /// An invalid isolation level. As in Kafka, it is reported when the consumer is created.
     bad_isolation: Option<String>,
     props: Props,
 }
@@ -132,7 +132,7 @@ impl Options {
         })
     }
 
-    /// A member of a group, of the protocol before KIP-848.
+    /// Returns whether the tool joins a group with the classic protocol.
     pub fn speaks_classic(&self) -> bool {
         let protocol = self.props.get("group.protocol").unwrap_or("classic");
         !matches!(self.wanted, Wanted::Partition(..)) && protocol.eq_ignore_ascii_case("classic")
@@ -154,7 +154,7 @@ impl Options {
     }
 }
 
-/// Kafka's defaults. A group that was made up commits nothing: nobody will ask for its offsets.
+/// Uses Kafka's defaults. A generated group does not commit, since its offsets would never be read.
 pub fn member_config(group: Option<&str>, props: &Props) -> Result<MemberConfig, Stop> {
     let int = |key: &str, default: i32| {
         props.number::<i32>(key, "INT").map(|given| given.unwrap_or(default)).map_err(Stop::Message)
@@ -180,7 +180,7 @@ pub fn member_config(group: Option<&str>, props: &Props) -> Result<MemberConfig,
     })
 }
 
-/// Some settings belong to the broker in the new protocol, and are refused beside it, as by Kafka's consumer.
+/// Like Kafka's consumer, rejects settings that the broker controls under `group.protocol=consumer`.
 fn new_protocol(props: &Props) -> Result<bool, Stop> {
     match props.get("group.protocol").unwrap_or("classic").to_ascii_lowercase().as_str() {
         "classic" => return Ok(false),
@@ -218,7 +218,7 @@ fn required(parsed: &Parsed) -> Result<(), Stop> {
     parsed.require(&["bootstrap-server"])
 }
 
-/// Where to begin, and the offset if it is a number.
+/// Returns the reset policy, and the start offset if it was given as a number.
 fn start(parsed: &Parsed, props: &Props) -> Result<(Reset, Option<i64>), Stop> {
     let beginning = parsed.has("from-beginning");
     let configured = props.get("auto.offset.reset");

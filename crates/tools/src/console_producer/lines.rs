@@ -1,4 +1,4 @@
-//! What a line of the console producer means: headers, key and value, separated as its properties say.
+//! Parses a console producer line into headers, key and value, using the configured separators.
 
 use crate::props::Props;
 
@@ -57,7 +57,7 @@ impl LineReader {
         Ok(reader)
     }
 
-    /// DIFFERS: bytes that are no UTF-8 stay as they are; Kafka's tool replaces them.
+    /// DIFFERS: Kafka's console producer replaces bytes that are not valid UTF-8. Zwirn's sends them unchanged.
     pub fn parse(&mut self, line: &[u8], number: u64) -> Result<Parsed, String> {
         let mut rest = line;
         let mut parsed = Parsed::default();
@@ -80,7 +80,7 @@ impl LineReader {
         self.null_marker.as_ref().is_some_and(|marker| marker.as_bytes() == field)
     }
 
-    /// What stands before the separator; `rest` moves behind it.
+    /// Returns the text before the separator and advances `rest` past it.
     fn cut<'l>(
         &self,
         line: &[u8],

@@ -47,8 +47,8 @@ fn run(options: Options, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let lines = read_stdin();
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        // The first ends the input, so that what was read is still sent; a second one ends the tool. If signals cannot
-        // be caught, the first does.
+        // The first signal ends the input, so that buffered records are still sent, and a second one ends the tool. If
+        // the handler cannot be installed, the first one ends it.
         let _ = signal_hook::flag::register_conditional_default(signal, stop.clone());
         let _ = signal_hook::flag::register(signal, stop.clone());
     }
@@ -76,7 +76,7 @@ fn run(options: Options, terminal: &mut Terminal<'_>) -> Result<(), String> {
         show_prompt = true;
         number += 1;
         if let Err(exception) = produce(&mut producer, &mut reader, &line, number, &options, terminal) {
-            // What was read before the mistake is sent all the same.
+            // The records before the bad line are still sent.
             producer.flush();
             report(&mut producer, &options.topic, terminal);
             return Err(exception);
@@ -135,7 +135,7 @@ fn report(producer: &mut Producer, topic: &str, terminal: &mut Terminal<'_>) {
     }
 }
 
-/// As Kafka's callback logs a record that could not be sent. The tool goes on, and ends with 0.
+/// Logs a failed record as Kafka's callback does. The tool continues and exits with 0.
 fn log_failure(
     terminal: &mut Terminal<'_>,
     topic: &str,
@@ -153,7 +153,7 @@ fn log_failure(
     terminal.error(error.exception());
 }
 
-/// A name that no resolver knows is a mistake, not a broker that is down.
+/// An unresolvable host name is a configuration error and is not retried.
 fn check_resolvable(settings: &Settings) -> Result<(), String> {
     use std::net::ToSocketAddrs;
     let known = |host: &str, port| (host, port).to_socket_addrs().is_ok_and(|mut all| all.next().is_some());
@@ -167,7 +167,7 @@ fn check_resolvable(settings: &Settings) -> Result<(), String> {
     ))
 }
 
-/// Reads in a thread of its own, because a read of the standard input cannot be given up.
+/// Reads in a separate thread, because a read of stdin cannot be cancelled.
 fn read_stdin() -> Receiver<Vec<u8>> {
     let (sender, receiver) = sync_channel(LINES_AHEAD);
     std::thread::spawn(move || {

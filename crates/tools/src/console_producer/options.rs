@@ -1,4 +1,4 @@
-//! The options of `kafka-console-producer`, and what they make of the producer's configuration.
+//! Maps the options of `kafka-console-producer` to the producer's configuration.
 
 use std::time::Duration;
 
@@ -165,7 +165,7 @@ pub fn producer_config(props: &Props) -> Result<Config, String> {
             "Invalid value {codec} for configuration compression.type: String must be one of: none, gzip, snappy, lz4, zstd"
         )
     })?;
-    // As in Kafka's producer: on, unless another setting speaks against it.
+    // As in Kafka's producer, idempotence is on unless another setting conflicts with it.
     let possible = config.acks == -1 && config.retries > 0 && config.in_flight_max <= 5;
     config.idempotence = props.bool("enable.idempotence", true) && possible;
     config.in_flight_max = config.in_flight_max.max(1);

@@ -39,7 +39,7 @@ pub fn run(
     Ok(())
 }
 
-/// Says what is special about the group's state; false if there is no such group.
+/// Prints a note on the group's state. Returns false if the group does not exist.
 fn note(group: &GroupDescription, terminal: &mut Terminal<'_>) -> bool {
     let id = &group.group_id;
     match group.state.as_str() {
@@ -55,7 +55,7 @@ fn or_missing(value: Option<impl ToString>) -> String {
     value.map_or(MISSING.to_owned(), |value| value.to_string())
 }
 
-/// The header and the rows: those of members, the one with the most partitions first, then those that nobody reads.
+/// Returns the header, then each member's rows (most partitions first), then the unassigned partitions.
 fn offsets(group: &GroupDescription, verbose: bool, client: &mut Client) -> Result<Vec<Vec<String>>, ClientError> {
     let committed = client.committed(&group.group_id, None)?;
     let mut members: Vec<&GroupMember> = group.members.iter().filter(|m| !m.assignment.is_empty()).collect();
@@ -164,7 +164,7 @@ fn members(group: &GroupDescription, verbose: bool, terminal: &mut Terminal<'_>)
         header.insert(2, "GROUP-INSTANCE-ID");
         least.insert(2, 17);
     }
-    // A group on its way from one protocol to the other says of each member which one it speaks.
+    // While a group migrates between protocols, a column shows which one each member uses.
     let speaks = |new: bool| group.members.iter().any(|member| member.upgraded == Some(new));
     let on_the_way = speaks(true) && speaks(false);
     if verbose {

@@ -63,12 +63,12 @@ const USAGE: Usage = Usage {
     ],
 };
 
-/// What ends the tool without its purpose.
+/// An error that ends the tool.
 #[derive(Debug)]
 pub enum Failure {
-    /// A mistake in the options that shows late: the help text follows, exit 1.
+    /// A usage error found after parsing. The help text follows, and the exit code is 1.
     Usage(String),
-    /// The message, and the exception that it stands for if it is another one.
+    /// The message, and the exception text if it differs.
     Failed(String, Option<String>),
 }
 
@@ -77,13 +77,13 @@ impl Failure {
         Failure::Failed(error.to_string(), Some(error.exception()))
     }
 
-    /// As Kafka's tool shows an error that came to it wrapped in another.
+    /// Formats the error as Kafka's tool shows one wrapped in an ExecutionException.
     pub fn wrapped(error: ClientError) -> Failure {
         let exception = error.exception();
         Failure::Failed(exception.clone(), Some(format!("java.util.concurrent.ExecutionException: {exception}")))
     }
 
-    /// The same, wrapped twice.
+    /// Like `wrapped`, with a RuntimeException around it.
     pub fn nested(error: ClientError) -> Failure {
         let exception = format!("java.util.concurrent.ExecutionException: {}", error.exception());
         Failure::Failed(exception.clone(), Some(format!("java.lang.RuntimeException: {exception}")))
@@ -137,7 +137,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
 }
 
-/// How this tool says on stdout what went wrong.
+/// Prints an error to stdout in this tool's format.
 pub fn group_error(text: &str, terminal: &mut Terminal<'_>) {
     terminal.line(format_args!("\nError: {text}"));
 }
@@ -190,7 +190,7 @@ fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     parsed.exclude("topic", &["list", "describe"])
 }
 
-/// Some options mean something only beside others.
+/// Rejects the option `name` unless one of the options `with` is given too.
 fn available(parsed: &Parsed, name: &str, with: &[&str]) -> Result<(), Stop> {
     if !parsed.has(name) || with.iter().any(|other| parsed.has(other)) {
         return Ok(());
@@ -235,7 +235,7 @@ const STATES: &[&str] =
     &["PreparingRebalance", "CompletingRebalance", "Stable", "Dead", "Empty", "Assigning", "Reconciling"];
 const TYPES: &[&str] = &["Classic", "Consumer"];
 
-/// The names of a list, whatever their case, as the cluster spells them.
+/// Parses a case-insensitive list of names and returns their canonical spelling.
 fn names_of(parsed: &Parsed, option: &str, what: [&str; 2], known: &[&str]) -> Result<Vec<String>, Failure> {
     let Some(text) = parsed.get(option).map_err(Failure::of_stop)?.filter(|text| !text.is_empty()) else {
         return Ok(vec![]);

@@ -1,8 +1,8 @@
 //! The CSV file of `--reset-offsets --export` and `--from-file`.
 //!
 //! A row is `topic,partition,offset`, or `group,topic,partition,offset` for several groups.
-// DIFFERS: Kafka's consumer-groups tool reads only the CSV that it exports. Here a spreadsheet may have saved the file, with
-// semicolons or tabs, a title, a header row that names the columns, and empty rows or columns.
+// DIFFERS: Kafka's consumer-groups tool reads only the CSV that it exports. Zwirn's also reads files saved by a
+// spreadsheet, with semicolons or tabs, a title, a header row that names the columns, and empty rows or columns.
 
 use std::collections::BTreeMap;
 

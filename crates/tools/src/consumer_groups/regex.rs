@@ -1,4 +1,4 @@
-//! `--validate-regex`: whether a broker would take a subscription. Brokers read regular expressions in RE2's syntax.
+//! `--validate-regex` checks whether a broker would accept a subscription pattern. Brokers use RE2 syntax.
 
 use regex_lite::Regex;
 
@@ -15,7 +15,7 @@ pub fn validate(regex: &str, terminal: &mut Terminal<'_>) {
     }
 }
 
-/// `a**`, which RE2 refuses and our own library takes.
+/// Finds a repetition such as `a**`, which RE2 rejects and our regex library accepts.
 fn nested_repetition(regex: &str) -> Option<&str> {
     let bytes = regex.as_bytes();
     let (mut at, mut in_class, mut repeated) = (0, false, None);
@@ -40,15 +40,15 @@ fn nested_repetition(regex: &str) -> Option<&str> {
             return regex.get(first..at);
         } else {
             repeated = Some(from);
-            // One question mark behind it means as little as possible.
+            // One question mark after a repetition makes it lazy.
             at += usize::from(bytes.get(at) == Some(&b'?'));
         }
     }
     None
 }
 
-/// What RE2 knows and our own library does not: literal text between `\Q` and `\E`, and classes of Unicode, of which
-/// only the form matters here.
+/// Rewrites the RE2 syntax that our regex library lacks: literal text between `\Q` and `\E`, and Unicode classes, of
+/// which only the form is checked.
 fn in_our_syntax(regex: &str) -> String {
     let mut out = String::new();
     let mut rest = regex;

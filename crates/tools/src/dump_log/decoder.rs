@@ -72,7 +72,7 @@ fn coordinator_record(
     record: &Record<'_>,
 ) -> Result<(Option<String>, Option<String>), String> {
     let offset = record.offset;
-    // DIFFERS: on a keyless coordinator record, `kafka-dump-log` exits in Kafka. Zwirn reports it and continues.
+    // DIFFERS: a coordinator record without a key ends Kafka's dump-log. Zwirn's reports the damage and continues.
     let Some(key) = record.key else {
         return Ok((Some(format!("Error at offset {offset}, skipping. The record has no key.")), None));
     };

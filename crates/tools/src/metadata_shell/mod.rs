@@ -1,5 +1,5 @@
-//! `kafka-metadata-shell`: walks through a snapshot of the metadata log, or a segment of it, as through a file system. Only
-//! reads, also while the node is running.
+//! `kafka-metadata-shell`: browses a metadata snapshot or segment like a file system. It only reads, so it is safe
+//! while the node is running.
 
 mod tree;
 
@@ -81,11 +81,11 @@ struct Shell {
     history: Vec<String>,
 }
 
-/// A node, and the names that lead to it.
+/// A node and its path components.
 type Found<'a> = (Vec<&'a str>, &'a Node);
 
 impl Shell {
-    /// Whether to go on.
+    /// Runs one command and returns false on `exit`.
     fn run(&mut self, words: &[String], terminal: &mut Terminal<'_>) -> bool {
         let Some((command, args)) = words.split_first() else { return true };
         let here = [".".to_owned()];
@@ -144,7 +144,7 @@ impl Shell {
         }
     }
 
-    /// Files first, then what is in each directory, under its name if there is more than one thing to show.
+    /// Lists files first and then each directory's entries, under a heading if there is more than one target.
     fn list(&self, paths: &[String], terminal: &mut Terminal<'_>) {
         let (mut files, mut dirs) = (Vec::new(), Vec::new());
         for path in paths {
@@ -171,7 +171,7 @@ impl Shell {
         }
     }
 
-    /// All that a path stands for, with `*`, `?` and `{a,b}` in its names.
+    /// Expands a path, whose components may contain `*`, `?` and `{a,b}`.
     fn find(&self, path: &str) -> Vec<Found<'_>> {
         let mut found: Vec<Found<'_>> = vec![(Vec::new(), &self.root)];
         let here = self.here.iter().map(String::as_str).filter(|_| !path.starts_with('/'));
@@ -185,7 +185,7 @@ impl Shell {
                     }
                     (_, Node::File(_)) => {}
                     (_, Node::Dir(entries)) => {
-                        // A name that is there as it stands is meant, whatever letters it has.
+                        // An exact match wins, even if the name contains glob characters.
                         let exact = entries.get_key_value(part).into_iter();
                         let fitting = entries.iter().filter(|_| !entries.contains_key(part));
                         let all = exact.chain(fitting.filter(|(name, _)| fits(part, name)));
@@ -232,7 +232,7 @@ fn fits(pattern: &str, name: &str) -> bool {
     let Some(first) = pattern.chars().next() else { return name.is_empty() };
     let rest = &pattern[first.len_utf8()..];
     match first {
-        // A run of them says no more than one, and would be tried in every way.
+        // Consecutive stars are collapsed to avoid exponential backtracking.
         '*' if rest.starts_with('*') => fits(rest, name),
         '*' => name.char_indices().map(|(at, _)| at).chain([name.len()]).any(|at| fits(rest, &name[at..])),
         '{' if rest.contains('}') => {

@@ -1,4 +1,4 @@
-//! The cluster's metadata as files and directories, named and written as Apache Kafka's shell has them.
+//! Presents the cluster metadata as files and directories, with the names and formats of Apache Kafka's shell.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -14,10 +14,10 @@ use options::USAGE;
 
 const COMMAND: &str = "org.apache.kafka.tools.AdminCommandFailedException";
 
-/// Why the tool ends with an error. It says so on stdout, as Kafka's does.
+/// An error that ends the tool. As in Kafka, it is printed to stdout.
 #[derive(Debug)]
 enum Failure {
-    /// Nothing but a message.
+    /// Only a message is printed.
     Terse(String),
     /// The message, and the exception's class with it.
     Thrown { class: String, message: String },

@@ -36,7 +36,7 @@ pub const USAGE: Usage = Usage {
 
 const ACTIONS: [&str; 5] = ["generate", "execute", "verify", "cancel", "list"];
 
-/// What an action needs, and what else may come with it.
+/// Returns an action's required and optional arguments.
 fn arguments(action: &str) -> (&'static [&'static str], &'static [&'static str]) {
     match action {
         "verify" => (&["reassignment-json-file"], &["bootstrap-server", "command-config", "preserve-throttles"]),
@@ -64,7 +64,7 @@ fn arguments(action: &str) -> (&'static [&'static str], &'static [&'static str])
     }
 }
 
-/// The one action, everything else in order.
+/// Validates the options and returns the single action.
 pub fn check(parsed: &Parsed) -> Result<&'static str, Stop> {
     let wrong = |message: String| Err(Stop::Usage(message));
     let given: Vec<&'static str> = ACTIONS.into_iter().filter(|action| parsed.has(action)).collect();

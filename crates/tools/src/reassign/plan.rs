@@ -1,4 +1,4 @@
-//! Plans: what moves where, as JSON that other tools write and read, and the throttles that follow from them.
+//! Reads and writes reassignment plans in Kafka's JSON format, and derives their throttles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ pub type Replica = (String, i32, i32);
 pub type Assignment = BTreeMap<TopicPartition, Vec<i32>>;
 const ANY: &str = "any";
 
-/// Partitions as they are listed, and replicas that have to go to a certain directory.
+/// The partitions in file order, and the replicas that have a target log directory.
 #[derive(Debug, Default)]
 pub struct Plan {
     pub partitions: Vec<(TopicPartition, Vec<i32>)>,
@@ -86,7 +86,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Each partition once, each with replicas, each of those once.
+    /// Validates the plan: partitions are unique, and each has a non-empty list of distinct replicas.
     pub fn assignment(&self) -> Result<Assignment, Failure> {
         if self.partitions.is_empty() {
             return Err(command("Partition reassignment list cannot be empty"));
@@ -139,7 +139,7 @@ pub fn ids(ids: &[i32], separator: &str) -> String {
     ids.iter().map(i32::to_string).collect::<Vec<_>>().join(separator)
 }
 
-/// In the form that `--execute` reads.
+/// Formats an assignment as the JSON that `--execute` reads.
 pub fn json(assignment: &Assignment, dirs: &BTreeMap<Replica, String>) -> String {
     let quoted = |text: &str| Value::from(text).to_string();
     let one = |((topic, partition), replicas): (&TopicPartition, &Vec<i32>)| {
@@ -156,14 +156,14 @@ pub fn json(assignment: &Assignment, dirs: &BTreeMap<Replica, String>) -> String
     format!("{{\"version\":1,\"partitions\":[{}]}}", partitions.join(","))
 }
 
-/// Where a partition's records come from, and where they go.
+/// The source and destination brokers of a partition move.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Flow {
     pub sources: BTreeSet<i32>,
     pub destinations: BTreeSet<i32>,
 }
 
-/// Of everything that moves already, and of what is to move.
+/// Returns the flows of the ongoing and of the requested reassignments.
 pub fn flows(
     moving: &BTreeMap<TopicPartition, Moves>,
     wanted: &Assignment,
@@ -183,7 +183,7 @@ pub fn flows(
     flows
 }
 
-/// `partition:broker` of each topic, for one side of the flows, sorted as text as Kafka's tool has it.
+/// Returns each topic's `partition:broker` list for one side of the flows, sorted as text like Kafka's.
 pub fn throttled(
     flows: &BTreeMap<TopicPartition, Flow>,
     side: impl Fn(&Flow) -> &BTreeSet<i32>,

@@ -1,4 +1,4 @@
-//! The actions, over the admin client.
+//! Runs the reassignment actions through the admin client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ const FOLLOWER_RATE: &str = "follower.replication.throttled.rate";
 const DIR_RATE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
 const LEADER_REPLICAS: &str = "leader.replication.throttled.replicas";
 const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.replicas";
-/// Topics are described in pieces of so many partitions.
+/// The number of partitions per DescribeTopicPartitions page.
 const PAGE: i32 = 2_000;
 
 pub struct Run<'a, 't> {
@@ -30,7 +30,7 @@ pub struct Run<'a, 't> {
     pub timeout_ms: i64,
 }
 
-/// How `--execute` is to go about it; a negative throttle is none.
+/// The options of `--execute`. A negative throttle means no throttle.
 pub struct Wish {
     pub additional: bool,
     pub may_change_factor: bool,
@@ -38,7 +38,7 @@ pub struct Wish {
     pub dir_throttle: i64,
 }
 
-/// Where a replica is, and where it is on its way to.
+/// A replica's current and future log directory.
 #[derive(Clone, Debug, Default)]
 struct Place {
     current: Option<String>,
@@ -246,7 +246,7 @@ impl Run<'_, '_> {
         Ok(())
     }
 
-    /// A line for each replica that has to go to a directory, and whether any is still on its way.
+    /// Returns a status line for each log directory move, and whether any is still in progress.
     fn dir_states(&mut self, wanted: &BTreeMap<Replica, String>) -> Result<(String, bool), Failure> {
         let places = self.places(wanted.keys())?;
         let mut replicas: Vec<(&Replica, &String)> = wanted.iter().collect();
@@ -333,7 +333,7 @@ impl Run<'_, '_> {
         let back: BTreeMap<Replica, String> =
             back.filter_map(|(replica, place)| Some((replica, place.current?))).collect();
         if back.is_empty() {
-            // Kafka's tool ends this line nowhere.
+            // Kafka's tool prints no newline here.
             let _ = self.terminal.out.write_all(b"None of the specified partition moves are active.");
         } else {
             self.move_dirs(back)?;
@@ -341,7 +341,7 @@ impl Run<'_, '_> {
         if preserve { Ok(()) } else { self.clear_throttles(&plan) }
     }
 
-    /// A replica that was moved to a broker and to a directory there must arrive first.
+    /// Retries until each replica exists on its broker, since it cannot change directories before that.
     fn move_dirs(&mut self, mut pending: BTreeMap<Replica, String>) -> Result<(), Failure> {
         if pending.is_empty() {
             return Ok(());
@@ -415,7 +415,7 @@ impl Run<'_, '_> {
         Ok(out)
     }
 
-    /// The partitions of a plan as they are.
+    /// Returns the current assignment of a plan's partitions.
     fn current(&mut self, wanted: &Assignment) -> Result<Assignment, Failure> {
         let topics: Vec<String> = wanted.keys().map(|(topic, _)| topic.clone()).collect();
         let mut current = self.assignment_of(&topics)?;
@@ -436,7 +436,7 @@ impl Run<'_, '_> {
         Ok(places.into_iter().filter_map(|(replica, place)| Some((replica, place.current?))).collect())
     }
 
-    /// In which directories replicas are; nothing of those whose broker has none.
+    /// Returns the replicas' log directories. A replica that its broker does not have is omitted.
     fn places<'r>(
         &mut self,
         replicas: impl IntoIterator<Item = &'r Replica>,
@@ -466,14 +466,14 @@ impl Run<'_, '_> {
     }
 }
 
-/// Sorted by partition, each with what was wrong.
+/// Returns the error messages, sorted by partition.
 fn failures(results: Vec<(TopicPartition, Result<(), ClientError>)>) -> Vec<String> {
     let failed = results.into_iter().filter_map(|(partition, result)| Some((partition, result.err()?)));
     let failed: BTreeMap<TopicPartition, ClientError> = failed.collect();
     failed.iter().map(|(partition, error)| format!("{}: {error}", shown(partition))).collect()
 }
 
-/// As many replicas as a topic's partitions have, placed as new ones would be.
+/// Proposes an assignment with each topic's replication factor, placed like that of a new topic.
 fn propose(current: &Assignment, usable: &[UsableBroker]) -> Result<Assignment, Failure> {
     let mut topics: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     for ((topic, _), replicas) in current {

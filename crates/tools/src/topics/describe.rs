@@ -13,7 +13,7 @@ use crate::terminal::Terminal;
 
 const PAGE_LIMIT: i32 = 2000;
 
-/// What to leave out.
+/// The options that filter the output.
 struct Report {
     under_replicated: bool,
     under_min_isr: bool,
@@ -60,14 +60,14 @@ pub fn run(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) ->
         return Ok(());
     }
     let limit = parsed.number("partition-size-limit-per-response")?.unwrap_or(PAGE_LIMIT);
-    // By id there is Metadata only, which does not know of eligible leader replicas.
+    // Topics given by id are described with Metadata, which lacks eligible leader replicas.
     let mut topics = match parsed.has("topic-id") {
         true => client.describe_by_metadata(&names)?,
         false => client.describe_topics(&names, limit)?,
     };
     let configs = client.topic_configs(&names)?;
     let moves = client.reassignments()?;
-    // A partition whose leader's broker is gone from the cluster is as good as without one.
+    // A partition whose leader is not a live broker counts as unavailable.
     client.refresh("describeCluster", Topics::None, false)?;
     let live: Vec<i32> = client.metadata.brokers.keys().copied().collect();
     topics.sort_by(|a, b| a.name.cmp(&b.name));

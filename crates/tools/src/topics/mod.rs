@@ -16,7 +16,7 @@ use options::USAGE;
 /// The logger's name in Kafka's lines on stderr.
 const CLASS: &str = "org.apache.kafka.tools.TopicCommand";
 
-/// A failed command: what stdout says and the exception that the log names.
+/// A failed command: the message for stdout and the exception for the log line.
 struct Failure {
     message: String,
     exception: String,
@@ -25,7 +25,7 @@ struct Failure {
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Failure {
         let message = error.to_string();
-        // Kafka's own tool checks values before it sends them, with another exception than the broker's.
+        // Kafka's tool validates values before it sends them and throws a different exception than the broker.
         let by_value = error.code() == Some(ErrorCode::InvalidConfig) && message.starts_with("Invalid value ");
         let exception = match by_value {
             true => format!("org.apache.kafka.common.config.ConfigException: {message}"),
@@ -158,7 +158,7 @@ fn alter(parsed: &Parsed, client: &mut Client) -> Result<(), Failure> {
         None => None,
     };
     for name in names {
-        // The assignment names all partitions; the broker wants those of the new ones.
+        // The option lists all partitions, but the request takes only the new ones.
         let existing = client.metadata.topics.get(&name).map_or(0, |topic| topic.partitions.len());
         let new = assignment.as_ref().map(|all| all.get(existing..).unwrap_or_default());
         client.create_partitions(&name, partitions, new)?;

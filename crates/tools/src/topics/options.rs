@@ -97,7 +97,7 @@ fn required(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Each option with the actions it goes with. Several reports show what any of them would.
+/// Checks that each option is used with an action that allows it. Several report filters select their union.
 fn combinations(parsed: &Parsed) -> Result<(), Stop> {
     let only_with = |option: &str, allowed: &[&str]| {
         let others: Vec<&str> = ACTIONS.iter().copied().filter(|action| !allowed.contains(action)).collect();
