@@ -173,7 +173,7 @@ impl Channels {
                     Ok((received, place)) => {
                         bytes += received.len;
                         metrics.bytes_in += received.len as u64;
-                        let mut at = HandOn { node: node, budget: &mut self.budget, metrics, frames: 0 };
+                        let mut at = HandOn { node, budget: &mut self.budget, metrics, frames: 0 };
                         let end = channel.hand_on(received, &mut self.scratch[place], &mut at);
                         frames += at.frames;
                         end

@@ -68,7 +68,7 @@ enum Event {
         node: i32,
         incarnation: u32,
         id: WorkId,
-        job: Job,
+        job: Box<Job>,
     },
     Wake(usize),
 }
@@ -403,7 +403,7 @@ impl World {
         }
     }
 
-    fn on_run(&mut self, node: i32, incarnation: u32, id: WorkId, job: Job) {
+    fn on_run(&mut self, node: i32, incarnation: u32, id: WorkId, job: Box<Job>) {
         let host = &self.hosts[&node];
         if host.incarnation != incarnation || host.node.is_none() {
             return;
@@ -423,7 +423,7 @@ impl World {
             Work::Job(job @ (Job::DeriveCredential(_) | Job::ProveScram(_))) => job.run(),
             Work::Job(job) => {
                 let delay = self.disk_delay(node);
-                return self.post(delay, Event::Run { node, incarnation, id, job });
+                return self.post(delay, Event::Run { node, incarnation, id, job: Box::new(job) });
             }
             // No port is ever in use on a simulated host.
             Work::TryConfig(_) => Output::Trial(Ok(())),
