@@ -104,7 +104,8 @@ impl NodeConfig {
     /// if the configuration names one, and whether the cluster certainly has other nodes.
     pub fn tls_peers(&self, listener: &str) -> Option<(Option<&str>, bool)> {
         let is_for_controllers = self.controller_listener_names.first().is_some_and(|name| name == listener);
-        if !is_for_controllers && !(self.roles.broker && self.inter_broker_listener_name == listener) {
+        let is_for_brokers = self.roles.broker && self.inter_broker_listener_name == listener;
+        if !is_for_controllers && !is_for_brokers {
             return None;
         }
         let voters = &self.controller_quorum_voters;
