@@ -13,23 +13,12 @@ pub(crate) fn own_resource(node: &NodeConfig) -> ConfigResource {
 
 /// This broker's dynamic settings and the cluster-wide defaults.
 pub(crate) fn dynamic_configs<'a>(image: &'a MetadataImage, node: &NodeConfig) -> DynamicConfigs<'a> {
-    DynamicConfigs {
-        broker: image.configs.get(&own_resource(node)),
-        cluster: image.configs.get(&ConfigResource::all_brokers()),
-    }
+    DynamicConfigs::of(image, node.node_id)
 }
 
 /// The effective settings of a topic.
 pub(crate) fn topic_config(image: &MetadataImage, node: &NodeConfig, topic: &str) -> TopicConfig {
     TopicConfig::resolve(image.topic_configs(topic), dynamic_configs(image, node), node)
-}
-
-/// `transaction.partition.verification.enable`, which can be set for the whole cluster at run time.
-pub(crate) fn verifies_transactions(image: &MetadataImage, node: &NodeConfig) -> bool {
-    const KEY: &str = "transaction.partition.verification.enable";
-    let set = |resource: &ConfigResource| image.configs.get(resource).and_then(|keys| keys.get(KEY));
-    let set = set(&own_resource(node)).or_else(|| set(&ConfigResource::all_brokers()));
-    set.map_or(node.transaction_partition_verification_enable, |value| value == "true")
 }
 
 pub(crate) fn log_config(topic: &TopicConfig, node: &NodeConfig) -> LogConfig {

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use metadata::config::{NodeConfig, TopicConfig};
+use metadata::config::NodeConfig;
 
 use crate::memory::Bound;
 
@@ -13,7 +13,7 @@ pub fn run(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     BOUND.enforce(text.len(), || match NodeConfig::from_text(&text, "server.properties", &[]) {
         Ok((config, warnings)) => {
-            TopicConfig::effective(None, None, &config);
+            config.default_topic_configs();
             show(warnings.iter());
         }
         Err(errors) => show(errors.iter()),

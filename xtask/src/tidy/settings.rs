@@ -10,7 +10,6 @@ use super::{Source, bare};
 const CONFIG: &str = "crates/metadata/src/config/";
 /// The crates that act on settings. `tools` does so before a node starts.
 const READERS: [&str; 7] = ["broker", "console", "credentials", "metadata", "server", "tls", "tools"];
-const TOPIC_CONFIG: &str = "crates/metadata/src/config/topic.rs";
 
 pub fn check(sources: &[Source], faults: &mut Vec<String>) {
     let is_table = |source: &Source| source.path.starts_with(CONFIG) && source.path.ends_with("_keys.rs");
@@ -22,8 +21,11 @@ pub fn check(sources: &[Source], faults: &mut Vec<String>) {
         .flat_map(|source| source.code_lines())
         .flat_map(|(_, line)| fields_read(&bare(line)))
         .collect();
-    let named: BTreeSet<&str> =
+    let mut named: BTreeSet<&str> =
         code().flat_map(|source| source.code_lines()).flat_map(|(_, line)| quoted(line)).collect();
+    // A broker key is read through the topic key that inherits it.
+    let rows = tables.iter().flat_map(|table| table.code_lines());
+    named.extend(rows.filter_map(|(_, line)| quoted(line.split_once(".inherits(")?.1).next()));
     for table in tables {
         for (number, line) in table.code_lines() {
             let Some(row) = Row::parse(line).filter(|row| row.has_effect) else { continue };
@@ -34,13 +36,6 @@ pub fn check(sources: &[Source], faults: &mut Vec<String>) {
                     table.path, row.key
                 ));
             }
-        }
-    }
-    let topic = sources.iter().filter(|source| source.path == TOPIC_CONFIG).flat_map(|source| source.code_lines());
-    for (number, line) in topic {
-        let field = line.strip_prefix("    pub ").and_then(|rest| rest.split_once(':'));
-        if let Some((field, _)) = field.filter(|(field, _)| !read.contains(*field)) {
-            faults.push(format!("{TOPIC_CONFIG}:{number}: nobody reads {field}"));
         }
     }
 }

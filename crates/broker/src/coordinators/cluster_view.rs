@@ -1,16 +1,12 @@
 //! The group coordinator's view of the cluster, read from the metadata image on demand.
 
-use std::collections::BTreeMap;
-
 use coordinator::{ClusterView, GroupSettings};
 use metadata::ConfigResource;
-use metadata::config::broker_key;
 use protocol::enums::config_resource_type;
 use protocol::wire::Uuid;
 use security::acl::{Operation, ResourceType};
 
 use crate::authorization::{Requester, Rights};
-use crate::settings::own_resource;
 use crate::world::World;
 
 impl ClusterView for World<'_> {
@@ -46,7 +42,7 @@ impl ClusterView for World<'_> {
         let own = self.image.configs.get(&resource);
         let value = |name: &str, min: i64, max: i64, default: i64| {
             let own = own.and_then(|own| own.get(name)).and_then(|value| value.parse::<i64>().ok());
-            own.map_or_else(|| dynamic(self, &format!("group.{name}")).unwrap_or(default), |v| v.max(min).min(max))
+            own.map_or(default, |v| v.max(min).min(max))
         };
         let heartbeat_ms = value(
             "consumer.heartbeat.interval.ms",
@@ -113,13 +109,4 @@ impl ClusterView for ClientClusterView<'_> {
     fn group_settings(&self, group: &str) -> GroupSettings {
         self.world.group_settings(group)
     }
-}
-
-/// Returns a dynamic broker setting. A value for this broker overrides the cluster-wide default.
-fn dynamic(world: &World<'_>, name: &str) -> Option<i64> {
-    let key = broker_key(name)?;
-    let set = |resource: &ConfigResource| -> Option<&BTreeMap<String, String>> { world.image.configs.get(resource) };
-    let own = set(&own_resource(world.config)).and_then(|own| own.get(key.name));
-    let value = own.or_else(|| set(&ConfigResource::all_brokers())?.get(key.name));
-    value?.parse().ok()
 }

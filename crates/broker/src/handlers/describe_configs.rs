@@ -107,16 +107,15 @@ fn configs_of(
 ) -> Result<Vec<ConfigEntry>, (ErrorCode, String)> {
     let name = resource.resource_name.as_ref();
     let own = |kind: i8, name: &str| call.world.image.configs.get(&ConfigResource { kind, name: name.to_owned() });
-    let cluster = call.world.image.configs.get(&ConfigResource::all_brokers());
     let own_id = call.world.config.node_id.to_string();
-    let dynamic = DynamicConfigs { broker: own(BROKER, &own_id), cluster };
+    let dynamic = DynamicConfigs::of(call.world.image, call.world.config.node_id);
     match resource.resource_type {
         TOPIC if !is_valid_topic_name(name) => {
             Err((ErrorCode::InvalidTopicException, format!("{name:?} is not a legal topic name")))
         }
         TOPIC if call.world.image.topic(name).is_none() => Err((ErrorCode::UnknownTopicOrPartition, String::new())),
         TOPIC => Ok(describe_topic_configs(call.world.image.topic_configs(name), dynamic, call.world.config)),
-        BROKER if name.is_empty() => Ok(describe_broker_defaults(cluster.unwrap_or(&BTreeMap::new()))),
+        BROKER if name.is_empty() => Ok(describe_broker_defaults(dynamic.cluster.unwrap_or(&BTreeMap::new()))),
         BROKER if name == own_id => Ok(describe_broker_configs(dynamic, call.world.config)),
         BROKER => Err((
             ErrorCode::InvalidRequest,

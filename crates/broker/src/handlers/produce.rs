@@ -245,7 +245,7 @@ fn begin_verifications(
         adds: version >= ProduceRequest::TRANSACTION_V2_SINCE,
         knows_abortable: version >= ProduceRequest::TRANSACTION_ABORTABLE_SINCE,
     };
-    let is_off = !settings::verifies_transactions(call.world.image, call.world.config);
+    let is_off = !call.world.config.transaction_partition_verification_enable;
     let mut verified = VerificationResults { is_off, ..Default::default() };
     let Some(conn) = call.cx.reply.to.conn().filter(|_| support.adds || !is_off) else { return Ok(verified) };
     let mut producer = None;

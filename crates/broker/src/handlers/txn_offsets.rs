@@ -96,7 +96,7 @@ fn begin_txn_offsets(
     let world = call.world;
     let partition = coordinators.group_partition(&request.group_id, &world);
     coordinators.group_shard(&request.group_id, &world)?;
-    let verifies = crate::settings::verifies_transactions(call.world.image, call.world.config);
+    let verifies = call.world.config.transaction_partition_verification_enable;
     coordinators.set_verifies(verifies);
     if !support.adds && !verifies {
         return Ok(None);

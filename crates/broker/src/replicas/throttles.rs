@@ -1,14 +1,12 @@
 //! Replication throttles (KIP-73) limit how fast followers catch up, on both the leader and the follower. In-sync
 //! replicas are never throttled, so that a throttle cannot shrink an ISR.
 
-use std::collections::BTreeMap;
-
+use metadata::MetadataImage;
 use metadata::config::NodeConfig;
-use metadata::{ConfigResource, MetadataImage};
 use protocol::time::Now;
 
 use crate::rate::{Rate, Window};
-use crate::settings::own_resource;
+use crate::settings::dynamic_configs;
 
 const LEADER_RATE: &str = "leader.replication.throttled.rate";
 const FOLLOWER_RATE: &str = "follower.replication.throttled.rate";
@@ -87,11 +85,9 @@ impl Throttles {
 
     /// Reads the rates from the dynamic configuration only. This broker's value overrides the cluster default.
     pub fn update(&mut self, image: &MetadataImage, node: &NodeConfig) {
-        let layers = [own_resource(node), ConfigResource::all_brokers()];
+        let dynamic = dynamic_configs(image, node);
         let read = |key: &str| {
-            let set: Option<&BTreeMap<String, String>> =
-                layers.iter().filter_map(|r| image.configs.get(r)).find(|configs| configs.contains_key(key));
-            let value = set.and_then(|configs| configs.get(key))?.trim().parse::<i64>().ok()?;
+            let value = dynamic.get(key)?.trim().parse::<i64>().ok()?;
             (value < i64::MAX).then_some(value.max(0) as f64)
         };
         self.leader.limit = read(LEADER_RATE);

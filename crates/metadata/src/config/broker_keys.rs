@@ -405,7 +405,7 @@ table! {
     key("transaction.state.log.segment.bytes", Int, Is("104857600"), AtLeast(1), ReadOnly, Brokers, "The segment size of __transaction_state.") => transaction_state_log_segment_bytes: i32,
     key("transaction.two.phase.commit.enable", Boolean, Is("false"), Any, ReadOnly, Nowhere, "Transactions in two phases (KIP-939) are not offered."),
     key("transactional.id.expiration.ms", Int, Is("604800000"), AtLeast(1), ReadOnly, Brokers, "How long an unused transactional id is remembered.") => transactional_id_expiration_ms: i64,
-    key("unclean.leader.election.enable", Boolean, Is("false"), Any, ClusterWide, Controllers, "Whether a replica that misses records may lead when no other is left.") => unclean_leader_election_enable: bool,
+    key("unclean.leader.election.enable", Boolean, Is("false"), Any, ClusterWide, Controllers, "Whether a replica that misses records may lead when no other is left."),
     internal("unclean.leader.election.interval.ms", Long, Is("300000"), AtLeast(1), ReadOnly, Controllers, "How often partitions without a leader are looked at, for those where unclean.leader.election.enable lets a replica lead.") => unclean_leader_election_interval_ms: i64,
     internal("unstable.api.versions.enable", Boolean, Is("false"), Any, ReadOnly, Nowhere, "There are no unstable versions of APIs."),
     internal("unstable.feature.versions.enable", Boolean, Is("false"), Any, ReadOnly, Nowhere, "There are no unstable levels of features."),

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::keys::{ConfigKey, Update, broker_key, broker_keys, topic_keys};
+use super::resolver::Resolver;
 use super::synonyms::without_listener;
-use super::topic::Resolver;
 use super::validate::canonical;
 use super::{DynamicConfigs, NodeConfig, synonyms};
 
@@ -51,21 +51,21 @@ pub fn describe_topic_configs(
     dynamic: DynamicConfigs<'_>,
     node: &NodeConfig,
 ) -> Vec<ConfigEntry> {
-    let read = Resolver { topic: overrides, dynamic, file: &node.properties };
+    let read = Resolver::new(overrides, dynamic, node);
     let is_set = |key: &ConfigKey| overrides.is_some_and(|own| own.contains_key(key.name));
     let shown = topic_keys().iter().filter(|key| !key.internal || is_set(key));
-    shown.map(|key| topic_entry(key, &read)).collect()
+    shown.map(|key| topic_entry(key, read)).collect()
 }
 
-fn topic_entry(key: &'static ConfigKey, read: &Resolver<'_>) -> ConfigEntry {
-    let value = Some(read.text(key.name));
+fn topic_entry(key: &'static ConfigKey, read: Resolver<'_>) -> ConfigEntry {
+    let value = Some(read.topic_value(key.name));
     let mut synonyms = Vec::new();
     if read.topic.is_some_and(|topic| topic.contains_key(key.name)) {
         let source = ConfigSource::DynamicTopicConfig;
         synonyms.push(ConfigSynonym { name: key.name.to_owned(), value: value.clone(), source });
     }
-    if let Some(strongest) = synonyms::of_topic_key(key.name).first() {
-        synonyms.extend(broker_chain(strongest.name, read.dynamic, read.file, false));
+    if let Some(strongest) = key.inherits {
+        synonyms.extend(broker_chain(strongest, read, false));
     }
     ConfigEntry {
         name: key.name.to_owned(),
@@ -81,17 +81,13 @@ fn topic_entry(key: &'static ConfigKey, read: &Resolver<'_>) -> ConfigEntry {
 
 /// All configurations of this broker, sorted by name, with those that no table knows; internal ones where they are set.
 pub fn describe_broker_configs(dynamic: DynamicConfigs<'_>, node: &NodeConfig) -> Vec<ConfigEntry> {
-    describe_broker(dynamic, &node.properties)
-}
-
-fn describe_broker(dynamic: DynamicConfigs<'_>, file: &BTreeMap<String, String>) -> Vec<ConfigEntry> {
-    let layers = [dynamic.broker, dynamic.cluster, Some(file)];
-    let set = layers.into_iter().flatten().flat_map(|layer| layer.keys());
+    let read = Resolver::new(None, dynamic, node);
+    let set = read.broker_layers().flat_map(|(_, layer)| layer.keys());
     let mut names: Vec<&str> = set.map(String::as_str).collect();
     names.extend(broker_keys().iter().filter(|key| !key.internal).map(|key| key.name));
     names.sort_unstable();
     names.dedup();
-    names.into_iter().map(|name| broker_entry(name, dynamic, file)).collect()
+    names.into_iter().map(|name| broker_entry(name, read)).collect()
 }
 
 /// What was set for all brokers at once: the answer for the broker resource without a name.
@@ -99,7 +95,7 @@ pub fn describe_broker_defaults(cluster: &BTreeMap<String, String>) -> Vec<Confi
     let dynamic = DynamicConfigs { broker: None, cluster: Some(cluster) };
     let file = BTreeMap::new();
     let entries = cluster.keys().map(|name| {
-        let mut entry = broker_entry(name, dynamic, &file);
+        let mut entry = broker_entry(name, Resolver { topic: None, dynamic, file: &file });
         entry.synonyms.retain(|synonym| synonym.source == ConfigSource::DynamicDefaultBrokerConfig);
         entry.source = entry.synonyms.first().map_or(ConfigSource::DefaultConfig, |synonym| synonym.source);
         entry
@@ -107,18 +103,18 @@ pub fn describe_broker_defaults(cluster: &BTreeMap<String, String>) -> Vec<Confi
     entries.collect()
 }
 
-fn broker_entry(name: &str, dynamic: DynamicConfigs<'_>, file: &BTreeMap<String, String>) -> ConfigEntry {
+fn broker_entry(name: &str, read: Resolver<'_>) -> ConfigEntry {
     let key = broker_key(name);
     let kind = key.or_else(|| broker_key(without_listener(name)?));
     // A key that nobody knows may hold a secret of a plugin.
     let is_sensitive = kind.is_none_or(ConfigKey::is_sensitive);
-    let chain = broker_chain(name, dynamic, file, is_sensitive);
-    let set = [dynamic.broker, dynamic.cluster, Some(file)].into_iter().flatten().find_map(|layer| layer.get(name));
+    let chain = broker_chain(name, read, is_sensitive);
+    let set = read.broker_value(name);
     let value = match (key, set) {
         _ if is_sensitive => None,
         (Some(key), Some(value)) => Some(canonical(key, value)),
         (Some(key), None) => key.default_value().map(str::to_owned),
-        (None, value) => value.cloned(),
+        (None, value) => value.map(str::to_owned),
     };
     ConfigEntry {
         name: name.to_owned(),
@@ -141,26 +137,16 @@ const DYNAMIC_ONLY: [&str; 3] = [
 
 /// Every place where `name` or a synonym of it has a value, the strongest first, beginning with `name` itself:
 /// Kafka leaves out what comes before (DynamicBrokerConfig's listener overrides, units that are not asked for).
-pub(super) fn broker_chain(
-    name: &str,
-    dynamic: DynamicConfigs<'_>,
-    file: &BTreeMap<String, String>,
-    is_sensitive: bool,
-) -> Vec<ConfigSynonym> {
+pub(super) fn broker_chain(name: &str, read: Resolver<'_>, is_sensitive: bool) -> Vec<ConfigSynonym> {
     let names = synonyms::of_broker_key(name);
-    let layers = [
-        (dynamic.broker, ConfigSource::DynamicBrokerConfig),
-        (dynamic.cluster, ConfigSource::DynamicDefaultBrokerConfig),
-        (Some(file), ConfigSource::StaticBrokerConfig),
-    ];
     let mut chain = Vec::new();
     let mut push = |name: &str, value: &str, source: ConfigSource| {
         let value = if is_sensitive { None } else { Some(value.to_owned()) };
         chain.push(ConfigSynonym { name: name.to_owned(), value, source });
     };
-    for (layer, source) in layers {
+    for (source, layer) in read.broker_layers() {
         for name in &names {
-            if let Some(value) = layer.and_then(|layer| layer.get(*name)) {
+            if let Some(value) = layer.get(*name) {
                 push(name, value, source);
             }
         }

@@ -58,7 +58,7 @@ impl NodeConfig {
     /// The file's keys, and what was set over them.
     pub fn values_with<'a>(&'a self, dynamic: DynamicConfigs<'a>) -> BTreeMap<&'a str, &'a str> {
         let mut values: BTreeMap<&str, &str> = self.properties.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
-        for (name, value) in [dynamic.cluster, dynamic.broker].into_iter().flatten().flatten() {
+        for (name, value) in dynamic.layers().rev().flat_map(|(_, layer)| layer) {
             // A listener's own limit is one beside that of the node, and no other spelling of it.
             let limit = own_key(name).map(|(_, limit)| limit);
             let limit = limit.filter(|limit| [MAX_CONNECTIONS, MAX_CREATION_RATE].contains(limit));

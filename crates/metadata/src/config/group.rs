@@ -13,7 +13,7 @@ use super::keys::Update::PerBroker;
 use super::keys::Valid::{Any, ListOf};
 use super::keys::{ConfigKey, broker_key, group_key, group_keys, key};
 use super::validate::{canonical, check, list};
-use super::{DynamicConfigs, NodeConfig};
+use super::{DynamicConfigs, NodeConfig, Resolver};
 
 /// Sorted by name.
 static CLIENT_METRICS_KEYS: &[ConfigKey] = &[
@@ -75,7 +75,7 @@ pub fn describe_group_configs(
             synonyms.push(synonym(key.name, &canonical(key, value), ConfigSource::DynamicGroupConfig));
         }
         match broker_name(key.name) {
-            Some(broker_name) => synonyms.extend(broker_chain(broker_name, dynamic, &node.properties, false)),
+            Some(broker_name) => synonyms.extend(broker_chain(broker_name, Resolver::new(None, dynamic, node), false)),
             None => synonyms.extend(key.default_value().map(|v| synonym(key.name, v, ConfigSource::DefaultConfig))),
         }
         described(key, synonyms)
@@ -119,7 +119,7 @@ pub fn validate_group_configs(
         check(group_key(name).ok_or_else(|| format!("Unknown group config name: {name}"))?, value)?;
     }
     let broker = |name: &str| -> Option<i64> {
-        let chain = broker_chain(broker_key(name)?.name, dynamic, &node.properties, false);
+        let chain = broker_chain(broker_key(name)?.name, Resolver::new(None, dynamic, node), false);
         chain.first()?.value.as_ref()?.parse().ok()
     };
     for (name, value) in own {

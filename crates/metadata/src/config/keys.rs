@@ -90,9 +90,15 @@ pub struct ConfigKey {
     pub about: &'static str,
     /// Accepted, but not shown by DescribeConfigs.
     pub internal: bool,
+    /// For a topic key, the broker key that supplies its default.
+    pub(super) inherits: Option<&'static str>,
 }
 
 impl ConfigKey {
+    pub(super) const fn inherits(self, broker_key: &'static str) -> ConfigKey {
+        ConfigKey { inherits: Some(broker_key), ..self }
+    }
+
     pub fn default_value(&self) -> Option<&'static str> {
         match self.default {
             DefaultValue::Is(value) => Some(value),
@@ -122,7 +128,7 @@ pub(super) const fn key(
     effect: Effect,
     about: &'static str,
 ) -> ConfigKey {
-    ConfigKey { name, config_type, default, valid, update, effect, about, internal: false }
+    ConfigKey { name, config_type, default, valid, update, effect, about, internal: false, inherits: None }
 }
 
 pub(super) const fn internal(
@@ -202,6 +208,7 @@ mod tests {
             assert!(table.is_sorted_by(|a, b| a.name < b.name));
             for key in table {
                 assert!(key.about.ends_with('.'), "{}: what is it for?", key.name);
+                assert!(key.inherits.is_none_or(|name| broker_key(name).is_some()), "{}", key.name);
                 if let Some(value) = key.default_value() {
                     assert_eq!(super::super::validate::check(key, value), Ok(()), "{}", key.name);
                 }

@@ -17,6 +17,7 @@ mod node;
 mod properties;
 mod providers;
 mod relations;
+mod resolver;
 mod sasl;
 mod settings;
 mod synonyms;
@@ -40,22 +41,14 @@ pub use listeners::{Listener, ListenerLimits, SecurityProtocol};
 pub use node::{ConfigError, NodeConfig, RACK_AWARE_SELECTOR, Roles, Warning};
 pub use properties::{Property, decode_node_properties, parse_properties};
 pub use providers::Outside;
+pub use resolver::DynamicConfigs;
+pub(crate) use resolver::Resolver;
 pub use sasl::{Sasl, SaslListener};
 pub use synonyms::{broker_key_synonyms, topic_key_synonyms};
 pub use text::decode_text;
 pub use tls::{Tls, TlsListener};
-pub use topic::{CleanupPolicy, CompressionType, TimestampType, TopicConfig};
+pub use topic::{CleanupPolicy, CompressionType, TimestampType};
+pub use topic_keys::TopicConfig;
 pub use validate::{
     double_to_string, validate_broker_config, validate_broker_configs, validate_topic_config, validate_topic_configs,
 };
-
-use std::collections::BTreeMap;
-
-/// What an operator set while the cluster runs, as the metadata log holds it.
-#[derive(Clone, Copy, Default)]
-pub struct DynamicConfigs<'a> {
-    /// The resource of this broker's id.
-    pub broker: Option<&'a BTreeMap<String, String>>,
-    /// The resource with the empty name, the default of all brokers.
-    pub cluster: Option<&'a BTreeMap<String, String>>,
-}

@@ -12,6 +12,7 @@ use security::tokens::TokenSecret;
 use crate::image::Endpoint;
 
 use super::Settings;
+use super::TopicConfig;
 use super::authorizer;
 use super::classes;
 use super::dynamic::JMX_REPORTER;
@@ -22,7 +23,6 @@ use super::providers::{self, Outside};
 use super::relations;
 use super::sasl::{self, LoginFile, Sasl};
 use super::tls::{self, Tls};
-use super::topic::TopicConfig;
 use super::validate::{check_file, list};
 
 /// Values of `replica.selector.class`: two classes of Kafka's that are known here; others are ignored.
@@ -272,7 +272,7 @@ impl NodeConfig {
 
     /// The settings of a topic without any of its own, while nothing was set dynamically.
     pub fn default_topic_configs(&self) -> TopicConfig {
-        TopicConfig::effective(None, None, self)
+        TopicConfig::resolve(None, super::DynamicConfigs::default(), self)
     }
 
     pub(super) fn with_log_times(self, times: &LogTimes) -> NodeConfig {
@@ -690,10 +690,11 @@ mod tests {
         };
         let cluster = map(&[("log.retention.ms", "5000"), ("min.insync.replicas", "2")]);
         let topic = map(&[("retention.ms", "7"), ("cleanup.policy", "compact,delete")]);
-        let read = TopicConfig::effective(Some(&topic), Some(&cluster), &config);
+        let dynamic = crate::config::DynamicConfigs { broker: None, cluster: Some(&cluster) };
+        let read = TopicConfig::resolve(Some(&topic), dynamic, &config);
         assert_eq!((read.retention_ms, read.min_insync_replicas), (7, 2));
         assert!(read.cleanup_policy.compact && read.cleanup_policy.delete);
-        assert_eq!(TopicConfig::effective(None, Some(&cluster), &config).retention_ms, 5000);
+        assert_eq!(TopicConfig::resolve(None, dynamic, &config).retention_ms, 5000);
         assert_eq!(read.compression_type, crate::config::CompressionType::Zstd { level: 3 });
     }
 

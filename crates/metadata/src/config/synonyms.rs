@@ -1,6 +1,8 @@
 //! Which broker keys stand behind a topic's configuration, and which broker keys are one setting in several units.
 //! Mirrors ServerTopicConfigSynonyms and DynamicBrokerConfig.brokerConfigSynonyms.
 
+use super::keys::{ConfigKey, topic_key};
+
 const MINUTE_MS: i64 = 60_000;
 const HOUR_MS: i64 = 3_600_000;
 
@@ -25,67 +27,35 @@ static ROLL_JITTER: &[Synonym] =
     &[same("log.roll.jitter.ms"), Synonym { name: "log.roll.jitter.hours", factor: HOUR_MS }];
 static FLUSH_MS: &[Synonym] = &[same("log.flush.interval.ms"), same("log.flush.scheduler.interval.ms")];
 
-/// The broker keys of a topic key, the strongest first; none for what only a topic can have.
-pub(super) fn of_topic_key(name: &str) -> &'static [Synonym] {
-    macro_rules! one {
-        ($name:literal) => {{
-            static ONE: &[Synonym] = &[same($name)];
-            ONE
-        }};
-    }
-    match name {
-        "cleanup.policy" => one!("log.cleanup.policy"),
-        "compression.gzip.level" => one!("compression.gzip.level"),
-        "compression.lz4.level" => one!("compression.lz4.level"),
-        "compression.type" => one!("compression.type"),
-        "compression.zstd.level" => one!("compression.zstd.level"),
-        "delete.retention.ms" => one!("log.cleaner.delete.retention.ms"),
-        "file.delete.delay.ms" => one!("log.segment.delete.delay.ms"),
-        "flush.messages" => one!("log.flush.interval.messages"),
-        "flush.ms" => FLUSH_MS,
-        "index.interval.bytes" => one!("log.index.interval.bytes"),
-        "local.retention.bytes" => one!("log.local.retention.bytes"),
-        "local.retention.ms" => one!("log.local.retention.ms"),
-        "max.compaction.lag.ms" => one!("log.cleaner.max.compaction.lag.ms"),
-        "max.message.bytes" => one!("message.max.bytes"),
-        "message.timestamp.after.max.ms" => one!("log.message.timestamp.after.max.ms"),
-        "message.timestamp.before.max.ms" => one!("log.message.timestamp.before.max.ms"),
-        "message.timestamp.type" => one!("log.message.timestamp.type"),
-        "min.cleanable.dirty.ratio" => one!("log.cleaner.min.cleanable.ratio"),
-        "min.compaction.lag.ms" => one!("log.cleaner.min.compaction.lag.ms"),
-        "min.insync.replicas" => one!("min.insync.replicas"),
-        "preallocate" => one!("log.preallocate"),
-        "retention.bytes" => one!("log.retention.bytes"),
-        "retention.ms" => RETENTION,
-        "segment.bytes" => one!("log.segment.bytes"),
-        "segment.index.bytes" => one!("log.index.size.max.bytes"),
-        "segment.jitter.ms" => ROLL_JITTER,
-        "segment.ms" => ROLL,
-        "unclean.leader.election.enable" => one!("unclean.leader.election.enable"),
-        _ => &[],
-    }
-}
-
-/// The keys that are the same setting as `name`, the strongest first; only `name` itself for most.
-pub(super) fn of_broker_key(name: &str) -> Vec<&str> {
+/// Returns the group of keys that express the same setting as `name`, the strongest first.
+fn group_of(name: &str) -> Option<&'static [Synonym]> {
     // The scheduler's interval is only a default of `log.flush.interval.ms`, so the relation holds in one direction.
-    let group = match name {
-        "log.roll.ms" | "log.roll.hours" => ROLL,
-        "log.roll.jitter.ms" | "log.roll.jitter.hours" => ROLL_JITTER,
-        "log.flush.interval.ms" => FLUSH_MS,
-        "log.retention.ms" | "log.retention.minutes" | "log.retention.hours" => RETENTION,
-        _ => {
-            let mut names = vec![name];
-            names.extend(without_listener(name));
-            return names;
-        }
-    };
-    group.iter().map(|synonym| synonym.name).collect()
+    match name {
+        "log.roll.ms" | "log.roll.hours" => Some(ROLL),
+        "log.roll.jitter.ms" | "log.roll.jitter.hours" => Some(ROLL_JITTER),
+        "log.flush.interval.ms" => Some(FLUSH_MS),
+        "log.retention.ms" | "log.retention.minutes" | "log.retention.hours" => Some(RETENTION),
+        _ => None,
+    }
 }
 
-/// The broker keys that a topic key's value comes from where the topic has none of its own, the strongest first.
+/// Returns the broker keys that supply a topic key's default, the strongest first.
+pub(super) fn of_topic_key(key: &ConfigKey) -> impl Iterator<Item = Synonym> {
+    let weaker = key.inherits.and_then(group_of).into_iter().flatten().skip(1);
+    key.inherits.map(same).into_iter().chain(weaker.copied())
+}
+
+/// Returns `name` and the keys that express the same setting, the strongest first.
+pub(super) fn of_broker_key(name: &str) -> Vec<&str> {
+    match group_of(name) {
+        Some(group) => group.iter().map(|synonym| synonym.name).collect(),
+        None => [name].into_iter().chain(without_listener(name)).collect(),
+    }
+}
+
+/// Returns the broker keys that supply a topic key's default, the strongest first.
 pub fn topic_key_synonyms(name: &str) -> Vec<&'static str> {
-    of_topic_key(name).iter().map(|synonym| synonym.name).collect()
+    topic_key(name).into_iter().flat_map(of_topic_key).map(|synonym| synonym.name).collect()
 }
 
 /// Other names of the same setting of a broker, in other units.

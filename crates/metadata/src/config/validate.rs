@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::TopicConfig;
 use super::keys::{ConfigKey, ConfigType, Update, Valid, broker_key, broker_keys, topic_key};
-use super::topic::TopicConfig;
 use super::{DynamicConfigs, NodeConfig, synonyms};
 
 /// Checks that a topic key is known and that its value is valid.

@@ -243,12 +243,8 @@ impl Controller {
         checked.map_err(|why| ApiError::new(ErrorCode::InvalidConfig, why))
     }
 
-    fn dynamic_configs(&self) -> DynamicConfigs<'_> {
-        let node = ConfigResource::broker(self.settings.node.node_id);
-        DynamicConfigs {
-            broker: self.image.configs.get(&node),
-            cluster: self.image.configs.get(&ConfigResource::all_brokers()),
-        }
+    pub(super) fn dynamic_configs(&self) -> DynamicConfigs<'_> {
+        DynamicConfigs::of(&self.image, self.settings.node.node_id)
     }
 
     /// The topic's configuration and the source of each value, for the CreateTopics response.

@@ -62,9 +62,9 @@ pub use topics::topic_name_error;
 use unclean_recovery::UncleanRecovery;
 pub use unclean_recovery::{LogEnd, LogEndReport};
 
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, Resolver};
 use crate::features::MetadataVersion;
-use crate::image::{ConfigResource, MetadataDelta, MetadataImage};
+use crate::image::{MetadataDelta, MetadataImage};
 
 /// A record that is not yet encoded.
 type Record = MetadataRecord<'static>;
@@ -251,27 +251,20 @@ impl Controller {
         encoded
     }
 
-    /// Resolves a topic key. The precedence is: topic, this node's dynamic value, the cluster default, this node's
-    /// file.
-    fn topic_config<'a>(&'a self, topic: &str, key: &str, fallback: &'a str) -> &'a str {
-        let topic = self.image.config(&ConfigResource::topic(topic), key);
-        let node = || self.image.config(&ConfigResource::broker(self.settings.node.node_id), key);
-        let cluster = || self.image.config(&ConfigResource::all_brokers(), key);
-        topic.or_else(node).or_else(cluster).unwrap_or(fallback)
+    fn topic_config(&self, topic: &str, key: &str) -> String {
+        Resolver::new(self.image.topic_configs(topic), self.dynamic_configs(), &self.settings.node).topic_value(key)
     }
 
     /// `min.insync.replicas`, capped at the replication factor (KIP-966).
     fn effective_min_isr(&self, topic: Uuid) -> usize {
         let Some(topic) = self.image.topics.get(&topic) else { return 1 };
-        let fallback = self.settings.node.min_insync_replicas.to_string();
-        let configured = self.topic_config(&topic.name, MIN_INSYNC_REPLICAS, &fallback).parse().unwrap_or(1usize);
+        let configured = self.topic_config(&topic.name, MIN_INSYNC_REPLICAS).parse().unwrap_or(1usize);
         let replicas = topic.partitions.values().next().map_or(1, |p| p.replicas.len());
         configured.min(replicas)
     }
 
     fn unclean_election_is_enabled(&self, topic: &str) -> bool {
-        let fallback = if self.settings.node.unclean_leader_election_enable { "true" } else { "false" };
-        self.topic_config(topic, UNCLEAN_LEADER_ELECTION_ENABLE, fallback).eq_ignore_ascii_case("true")
+        self.topic_config(topic, UNCLEAN_LEADER_ELECTION_ENABLE) == "true"
     }
 
     /// Generates a random id as Kafka does. It is a version 4 UUID that does not start with a dash when printed,

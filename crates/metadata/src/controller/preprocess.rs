@@ -90,7 +90,7 @@ fn check_own(
         }
     }
     config::validate_broker_configs(&after, true)?;
-    let current = DynamicConfigs { broker: own, cluster: image.configs.get(&ConfigResource::all_brokers()) };
+    let current = DynamicConfigs::of(image, file.node_id);
     let proposed = DynamicConfigs { broker: Some(&after), ..current };
     file.check_change(current, proposed, &after)?;
     Ok(file.tried_by(current, proposed, &keys))

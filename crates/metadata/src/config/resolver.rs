@@ -1,0 +1,95 @@
+//! Decides which value of a setting applies. This is the only file that knows the order of precedence: a topic's own value,
+//! this broker's dynamic value, the dynamic default of all brokers, the node's file, and last the key's default.
+
+use std::collections::BTreeMap;
+
+use super::describe::ConfigSource;
+use super::keys::{ConfigKey, broker_key, topic_key};
+use super::validate::{canonical, check};
+use super::{NodeConfig, synonyms};
+use crate::image::{ConfigResource, MetadataImage};
+
+type Layer = BTreeMap<String, String>;
+
+/// The broker settings that operators have changed at run time, as the metadata log holds them.
+#[derive(Clone, Copy, Default)]
+pub struct DynamicConfigs<'a> {
+    /// The resource with this broker's id.
+    pub broker: Option<&'a Layer>,
+    /// The resource with the empty name, which holds the defaults of all brokers.
+    pub cluster: Option<&'a Layer>,
+}
+
+impl<'a> DynamicConfigs<'a> {
+    pub fn of(image: &'a MetadataImage, node_id: i32) -> Self {
+        DynamicConfigs {
+            broker: image.configs.get(&ConfigResource::broker(node_id)),
+            cluster: image.configs.get(&ConfigResource::all_brokers()),
+        }
+    }
+
+    /// Returns the layers that exist, the strongest first.
+    pub(super) fn layers(self) -> impl DoubleEndedIterator<Item = (ConfigSource, &'a Layer)> {
+        let layers = [
+            (ConfigSource::DynamicBrokerConfig, self.broker),
+            (ConfigSource::DynamicDefaultBrokerConfig, self.cluster),
+        ];
+        layers.into_iter().filter_map(|(source, layer)| Some((source, layer?)))
+    }
+
+    /// Returns the value of a key that can only be set dynamically. [`NodeConfig::with_dynamic`] applies all other keys.
+    pub fn get(self, name: &str) -> Option<&'a str> {
+        self.layers().find_map(|(_, layer)| layer.get(name)).map(String::as_str)
+    }
+}
+
+/// Looks up settings in all layers.
+#[derive(Clone, Copy)]
+pub(crate) struct Resolver<'a> {
+    pub(super) topic: Option<&'a Layer>,
+    pub(super) dynamic: DynamicConfigs<'a>,
+    pub(super) file: &'a Layer,
+}
+
+impl<'a> Resolver<'a> {
+    /// `topic` holds a topic's own settings.
+    pub fn new(topic: Option<&'a Layer>, dynamic: DynamicConfigs<'a>, node: &'a NodeConfig) -> Self {
+        Resolver { topic, dynamic, file: &node.properties }
+    }
+
+    /// Returns the layers of broker settings, the strongest first.
+    pub(super) fn broker_layers(self) -> impl Iterator<Item = (ConfigSource, &'a Layer)> {
+        self.dynamic.layers().chain([(ConfigSource::StaticBrokerConfig, self.file)])
+    }
+
+    /// Returns `None` if no layer sets the key.
+    pub(super) fn broker_value(self, name: &str) -> Option<&'a str> {
+        self.broker_layers().find_map(|(_, layer)| layer.get(name)).map(String::as_str)
+    }
+
+    /// Returns the value of a topic key in Kafka's canonical form.
+    ///
+    /// A later release may have stored a value that this one cannot read. The next layer applies then, because a replica
+    /// must still open its log.
+    pub fn topic_value(self, name: &str) -> String {
+        let key = topic_key(name).expect("callers name keys of the table");
+        let is_valid = |key: &ConfigKey, value: &str| check(key, value).is_ok();
+        if let Some(value) = self.topic.and_then(|topic| topic.get(name)).filter(|value| is_valid(key, value)) {
+            return canonical(key, value);
+        }
+        for synonym in synonyms::of_topic_key(key) {
+            let broker_key = broker_key(synonym.name).expect("synonyms name keys of the table");
+            let Some(value) = self.broker_value(synonym.name).filter(|value| is_valid(broker_key, value)) else {
+                continue;
+            };
+            let value = canonical(broker_key, value);
+            return match value.parse::<i64>() {
+                Ok(number) if synonym.factor != 1 => number.saturating_mul(synonym.factor).max(-1).to_string(),
+                // Every negative retention means "no limit", which Kafka shows as -1.
+                Ok(number) if name == "retention.ms" => number.max(-1).to_string(),
+                _ => value,
+            };
+        }
+        key.default_value().map(str::to_owned).unwrap_or_default()
+    }
+}
