@@ -76,6 +76,28 @@ fn send_metadata_requests(cluster: &mut Cluster, topic_id: Uuid) -> Vec<Probe> {
     ]
 }
 
+/// These fail in any case, because the cluster has no coordinators.
+fn send_coordinator_requests(cluster: &mut Cluster) -> Vec<Probe> {
+    use offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+    use offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
+    use txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
+    let partitions = one!(OffsetCommitRequestPartition { partition_index: 0 });
+    let committed = one!(OffsetCommitRequestTopic { name: "t".into(), partitions });
+    let partitions = one!(OffsetDeleteRequestPartition { partition_index: 0 });
+    let deleted = one!(OffsetDeleteRequestTopic { name: "t".into(), partitions });
+    let partitions = one!(TxnOffsetCommitRequestPartition { partition_index: 0 });
+    let topics = one!(TxnOffsetCommitRequestTopic { name: "t".into(), partitions });
+    let added = one!(add_partitions_to_txn_request::AddPartitionsToTxnTopic { name: "t".into(), partitions: vec![0] });
+    vec![
+        probe!(cluster, 9, OffsetCommitRequest { topics: committed }, |r| r.topics[0].partitions[0].error_code),
+        probe!(cluster, 0, OffsetDeleteRequest { topics: deleted }, |r| r.error_code),
+        probe!(cluster, 3, TxnOffsetCommitRequest { topics }, |r| r.topics[0].partitions[0].error_code),
+        probe!(cluster, 3, AddPartitionsToTxnRequest { v3_and_below_topics: added }, |r| {
+            r.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
+        }),
+    ]
+}
+
 /// Returns for each probe whether it succeeded, or `None` while it has no response.
 fn outcomes(cluster: &Cluster, probes: &[Probe]) -> Vec<(ApiKey, Option<bool>)> {
     let response = |probe: &Probe| cluster.answers.get(&probe.conn)?.front();
@@ -157,7 +179,8 @@ fn a_silent_controller_delays_only_the_first_requests() {
     let mut cluster = with_broker();
     cluster.paused.insert(CONTROLLER);
     let unknown = Uuid::from_random([7; 16]);
-    let first = send_metadata_requests(&mut cluster, unknown);
+    let mut first = send_metadata_requests(&mut cluster, unknown);
+    first.extend(send_coordinator_requests(&mut cluster));
     cluster.run(100);
     assert_all(&cluster, &first, None);
     cluster.run(450);
