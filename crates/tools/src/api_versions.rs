@@ -11,7 +11,7 @@ const USAGE: Usage = Usage {
     about: "Shows the APIs of each broker with their versions, and which of them this client would use.",
     examples: &["zwirn broker-api-versions --bootstrap-server localhost:9092"],
     options: &[
-        value("bootstrap-server", "Brokers to start from, host:port separated by commas. Required."),
+        value("bootstrap-server", "The brokers to connect to, as host:port separated by commas. Required."),
         value("command-config", "Properties file for the client."),
     ],
 };

@@ -5,8 +5,8 @@ use crate::client::{Client, ClientError};
 use crate::quorum::connect;
 use crate::terminal::Terminal;
 
-const BOOTSTRAP: Option_ = value("bootstrap-server", "-b", "Brokers to start from.");
-const CONTROLLER: Option_ = value("bootstrap-controller", "-C", "Controllers to start from, instead of brokers.");
+const BOOTSTRAP: Option_ = value("bootstrap-server", "-b", "The brokers to connect to.");
+const CONTROLLER: Option_ = value("bootstrap-controller", "-C", "The controllers to connect to, instead of brokers.");
 const CONFIG: Option_ = value("command-config", "-c", "Properties file for the client.");
 const OLD_CONFIG: Option_ = value("config", "", "Old name of --command-config.");
 
@@ -27,7 +27,7 @@ const PROGRAM: Program = Program {
         },
         Command {
             name: "unregister",
-            about: "Forget a broker that will not come back.",
+            about: "Unregister a broker that will not come back.",
             options: &[
                 BOOTSTRAP,
                 CONTROLLER,
@@ -45,7 +45,7 @@ const PROGRAM: Program = Program {
                 CONTROLLER,
                 CONFIG,
                 OLD_CONFIG,
-                flag("include-fenced-brokers", "", "Also brokers that do not serve at the moment."),
+                flag("include-fenced-brokers", "", "Include fenced brokers."),
             ],
             exclusive: &[&["bootstrap-server", "bootstrap-controller"]],
         },

@@ -14,9 +14,9 @@ use crate::terminal::Terminal;
 const USAGE: &str = "\
 config: explains configuration keys.
 
-  zwirn config explain [KEY] [-c FILE]   what a key means and where it can be changed; with a properties file,
-                                         what holds with it; without a key, everything that the file sets
-  zwirn config reference                 every key, as the Markdown page docs/configuration.md
+  zwirn config explain [KEY] [-c FILE]   shows what a key means and how it can be changed. With a file it shows the
+                                         effective value, and without a key everything that the file sets.
+  zwirn config reference                 prints every key as Markdown (docs/configuration.md).
 ";
 
 pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
@@ -50,7 +50,9 @@ fn explain(args: &[&str]) -> Result<String, String> {
         match *arg {
             "-c" | "--config" => file = Some(*rest.next().ok_or_else(|| format!("{arg} needs a file\n\n{USAGE}"))?),
             "-h" | "--help" => return Ok(USAGE.to_owned()),
-            name if name.starts_with('-') || key.is_some() => return Err(format!("{name}: what is it?\n\n{USAGE}")),
+            name if name.starts_with('-') || key.is_some() => {
+                return Err(format!("{name}: unexpected argument\n\n{USAGE}"));
+            }
             name => key = Some(name),
         }
     }
@@ -93,7 +95,7 @@ fn explain_key(name: &str, brokers: &[ConfigEntry], topics: &[ConfigEntry]) -> R
         return Ok(format!("{name}\n  Value       {value}\n  Source      {}\n", source(entry.source)));
     }
     let nearest = nearest_broker_key(name).map(|nearest| format!("; did you mean {nearest}?"));
-    Err(format!("{name} is no key of Kafka's{}", nearest.unwrap_or_default()))
+    Err(format!("{name} is not a known key{}", nearest.unwrap_or_default()))
 }
 
 fn card(kind: Kind, key: &ConfigKey, entry: Option<&ConfigEntry>) -> String {

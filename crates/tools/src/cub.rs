@@ -10,7 +10,7 @@ const HELP: &str = "\
 cub kafka-ready [-c FILE] -b HOST:PORT,... BROKERS SECONDS
 cub listeners ADVERTISED_LISTENERS
 
-Waits until a cluster has as many brokers; turns the listeners that clients are told of into those to listen on.
+kafka-ready waits until the cluster has BROKERS brokers. listeners derives listeners from advertised listeners.
 ";
 
 pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
@@ -21,7 +21,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         }
         [command, rest @ ..] if command == "kafka-ready" => ready(rest),
         [command, ..] if command == "zk-ready" => {
-            Err("there is no ZooKeeper any more, and nothing to wait for".to_owned())
+            Err("Zwirn does not use ZooKeeper, so there is nothing to wait for".to_owned())
         }
         _ => Err(HELP.trim_end().to_owned()),
     };
@@ -52,7 +52,7 @@ fn ready(args: &[String]) -> Result<(), String> {
             "-c" | "--config" => config = rest.next(),
             // The security protocol is taken from the configuration file.
             "-s" | "--security-protocol" => drop(rest.next()),
-            _ => numbers.push(arg.parse::<u32>().map_err(|_| format!("{arg} is no number\n{}", HELP.trim_end()))?),
+            _ => numbers.push(arg.parse::<u32>().map_err(|_| format!("{arg} is not a number\n{}", HELP.trim_end()))?),
         }
     }
     let (Some(bootstrap), [brokers, seconds]) = (bootstrap, &numbers[..]) else {

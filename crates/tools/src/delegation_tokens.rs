@@ -12,24 +12,24 @@ use crate::props::Props;
 use crate::terminal::Terminal;
 
 const USAGE: Usage = Usage {
-    about: "Creates, renews, expires and describes delegation tokens: log-ins for a time, without a user's password.",
+    about: "Creates, renews, expires and describes delegation tokens, which are temporary credentials.",
     examples: &[
         "zwirn delegation-tokens --bootstrap-server localhost:9092 --command-config alice.properties --create --max-life-time-period -1 --renewer-principal User:bob",
         "zwirn delegation-tokens --bootstrap-server localhost:9092 --command-config bob.properties --renew --renew-time-period -1 --hmac …",
         "zwirn delegation-tokens --bootstrap-server localhost:9092 --command-config alice.properties --describe",
     ],
     options: &[
-        value("bootstrap-server", "Brokers to start from, host:port separated by commas. Required."),
-        value("command-config", "Properties file for the client, with its log-in. Required."),
+        value("bootstrap-server", "The brokers to connect to, as host:port separated by commas. Required."),
+        value("command-config", "Properties file for the client, with its credentials. Required."),
         flag("create", "Create a token; needs --max-life-time-period."),
-        flag("renew", "Let a token live longer; needs --hmac and --renew-time-period."),
-        flag("expire", "Let a token end; needs --hmac and --expiry-time-period."),
+        flag("renew", "Renew a token; needs --hmac and --renew-time-period."),
+        flag("expire", "Expire a token; needs --hmac and --expiry-time-period."),
         flag("describe", "Show tokens of the owners given, or all that the client may see."),
-        optional("owner-principal", "Whose token it is, as User:name."),
-        optional("renewer-principal", "Who else may renew it, as User:name. May be repeated."),
-        value("max-life-time-period", "How long the token may be renewed, in milliseconds; -1: as the broker says."),
-        value("renew-time-period", "From now on, in milliseconds; -1: as the broker says."),
-        value("expiry-time-period", "From now on, in milliseconds; -1: at once."),
+        optional("owner-principal", "The token's owner, as User:name."),
+        optional("renewer-principal", "Another principal that may renew the token, as User:name. May be repeated."),
+        value("max-life-time-period", "The token's maximum lifetime in milliseconds; -1 means the broker's default."),
+        value("renew-time-period", "The new expiry in milliseconds from now; -1 means the broker's default."),
+        value("expiry-time-period", "The expiry in milliseconds from now; -1 expires the token at once."),
         optional("hmac", "The token's HMAC."),
     ],
 };

@@ -10,13 +10,13 @@ use crate::props::Props;
 use crate::terminal::Terminal;
 
 const USAGE: Usage = Usage {
-    about: "Deletes the oldest records of partitions, up to an offset that stays.",
+    about: "Deletes the records of partitions that lie before the given offsets.",
     examples: &[
         "zwirn delete-records --bootstrap-server localhost:9092 --offset-json-file offsets.json",
         "offsets.json: {\"partitions\": [{\"topic\": \"orders\", \"partition\": 0, \"offset\": 42}], \"version\": 1}",
     ],
     options: &[
-        value("bootstrap-server", "Brokers to start from, host:port separated by commas. Required."),
+        value("bootstrap-server", "The brokers to connect to, as host:port separated by commas. Required."),
         value("offset-json-file", "The offsets, see the example; -1 stands for the high watermark. Required."),
         value("command-config", "Properties file for the client."),
     ],

@@ -22,10 +22,10 @@ const USAGE: Usage = Usage {
          --record-size 100",
     ],
     options: &[
-        value("bootstrap-server", "Brokers to start from, host:port separated by commas. Required."),
-        value("topic", "The topic; made with one partition if there is none. Required."),
+        value("bootstrap-server", "The brokers to connect to, as host:port separated by commas. Required."),
+        value("topic", "The topic, which is created with one partition if it does not exist. Required."),
         value("num-records", "How many records. Required."),
-        value("producer-acks", "Who acknowledges a record: 1 or all. Required."),
+        value("producer-acks", "The producer's acks: 1 or all. Required."),
         value("record-size", "Bytes of a value. Required."),
         optional("record-key-size", "Bytes of a key (0)."),
         optional("record-header-key-size", "Bytes of a header's key (0)."),

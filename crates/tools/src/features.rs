@@ -10,11 +10,12 @@ use crate::quorum::connect;
 use crate::storage::features::{default_level, dependencies, parse_feature, parse_release, version_mapping};
 use crate::terminal::Terminal;
 
-const RELEASE: Option_ = value("release-version", "", "A release: all features as it has them.");
-const METADATA: Option_ = value("metadata", "", "Old way to say --feature metadata.version=<level>, by release.");
+const RELEASE: Option_ = value("release-version", "", "Set all features to the levels of this release.");
+const METADATA: Option_ =
+    value("metadata", "", "Old form of --feature metadata.version=<level>, which takes a release.");
 const FEATURE: Option_ = append("feature", "", "feature=level; may be repeated.");
-const DRY_RUN: Option_ = flag("dry-run", "", "Only say whether it could be done.");
-const UNSAFE: Option_ = flag("unsafe", "", "Even if metadata would be lost.");
+const DRY_RUN: Option_ = flag("dry-run", "", "Only validate the change.");
+const UNSAFE: Option_ = flag("unsafe", "", "Proceed even if metadata would be lost.");
 
 const PROGRAM: Program = Program {
     name: "features",
@@ -24,15 +25,15 @@ const PROGRAM: Program = Program {
         "zwirn features --bootstrap-server localhost:9092 upgrade --release-version 4.3",
     ],
     options: &[
-        value("bootstrap-server", "", "Brokers to start from."),
-        value("bootstrap-controller", "", "Controllers to start from, instead of brokers."),
+        value("bootstrap-server", "", "The brokers to connect to."),
+        value("bootstrap-controller", "", "The controllers to connect to, instead of brokers."),
         value("command-config", "", "Properties file for the client."),
     ],
     commands: &[
         Command {
             name: "describe",
             about: "Show supported and finalized levels.",
-            options: &[value("node-id", "", "Ask this node; otherwise any.")],
+            options: &[value("node-id", "", "The node to query (default: any).")],
             exclusive: &[],
         },
         Command {
@@ -61,7 +62,7 @@ const PROGRAM: Program = Program {
         },
         Command {
             name: "feature-dependencies",
-            about: "Show what a level needs.",
+            about: "Show the dependencies of a feature level.",
             options: &[Option_ { required: true, ..FEATURE }],
             exclusive: &[],
         },

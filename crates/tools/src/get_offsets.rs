@@ -18,7 +18,7 @@ const USAGE: Usage = Usage {
         "zwirn get-offsets --bootstrap-server localhost:9092 --topic-partitions 'orders:0-2,bills' --time earliest",
     ],
     options: &[
-        value("bootstrap-server", "Brokers to start from, host:port separated by commas. Required."),
+        value("bootstrap-server", "The brokers to connect to, as host:port separated by commas. Required."),
         value("topic", "Regular expression for topics; all if left out."),
         value("partitions", "Partition ids, separated by commas; all if left out."),
         value("topic-partitions", "Patterns separated by commas: topic, topic:1, topic:0-3, topic:5-, topic:-3, :2."),
@@ -26,7 +26,7 @@ const USAGE: Usage = Usage {
             "time",
             "latest or -1 (default), earliest or -2, max-timestamp or -3, earliest-local or -4,\n                                    latest-tiered or -5, earliest-pending-upload or -6, or milliseconds since 1970.",
         ),
-        flag("exclude-internal-topics", "Leave out Kafka's own topics."),
+        flag("exclude-internal-topics", "Exclude internal topics."),
         value("command-config", "Properties file for the client."),
         value("broker-list", "Old name of --bootstrap-server."),
     ],

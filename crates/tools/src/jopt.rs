@@ -172,7 +172,7 @@ impl Usage {
 
 const COMMON: &[Opt] = &[
     flag("help", "Show this text."),
-    flag("version", "Show the version of Apache Kafka whose tool this one stands for."),
+    flag("version", "Show the version of Apache Kafka that this tool is compatible with."),
 ];
 
 /// A lone dash is a value. A negative number is a value only after an option that takes one.

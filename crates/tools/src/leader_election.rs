@@ -13,13 +13,13 @@ use crate::props::Props;
 use crate::terminal::Terminal;
 
 const USAGE: Usage = Usage {
-    about: "Elects leaders: the preferred replica, or, where no leader is left, any replica that lives.",
+    about: "Elects the preferred replica as leader, or any live replica of a partition that has no leader.",
     examples: &[
         "zwirn leader-election --bootstrap-server localhost:9092 --election-type preferred --all-topic-partitions",
         "zwirn leader-election --bootstrap-server localhost:9092 --election-type unclean --topic orders --partition 0",
     ],
     options: &[
-        value("bootstrap-server", "Brokers to start from, host:port separated by commas. Required."),
+        value("bootstrap-server", "The brokers to connect to, as host:port separated by commas. Required."),
         value("election-type", "preferred: back to the first replica. unclean: any, records may be lost. Required."),
         value("topic", "One topic, with --partition."),
         value("partition", "The partition of --topic."),

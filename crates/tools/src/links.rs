@@ -10,8 +10,8 @@ use crate::terminal::Terminal;
 const HELP: &str = "\
 zwirn links DIR [--force]
 
-Makes links to this program in DIR, named as Kafka's scripts: kafka-topics.sh and kafka-topics, and so on for every
-tool. Called through such a link the program is that tool.
+Creates links to this program in DIR with the names of Kafka's scripts, such as kafka-topics.sh and kafka-topics.
+When the program is called through a link, it runs that tool.
 
   --force    replace what has such a name already
 ";

@@ -13,8 +13,8 @@ const USAGE: Usage = Usage {
     about: "Shows brokers' log directories, and the size and lag of each replica in them, as JSON.",
     examples: &["zwirn log-dirs --bootstrap-server localhost:9092 --describe --topic-list orders,bills"],
     options: &[
-        value("bootstrap-server", "Brokers to start from, host:port separated by commas. Required."),
-        flag("describe", "The one thing this tool does. Required."),
+        value("bootstrap-server", "The brokers to connect to, as host:port separated by commas. Required."),
+        flag("describe", "Describe the log directories. Required."),
         value("topic-list", "Topics separated by commas; all if left out."),
         value("broker-list", "Broker ids separated by commas; all if left out."),
         value("command-config", "Properties file for the client."),

@@ -12,28 +12,32 @@ use crate::random::{random_uuid, rng};
 use crate::terminal::{Terminal, wall_ms};
 
 const OPTIONS: &[Option_] = &[
-    value("bootstrap-server", "", "Brokers to start from, host:port separated by commas."),
+    value("bootstrap-server", "", "The brokers to connect to, as host:port separated by commas."),
     required("topic", "", "Topic to send to."),
     required("num-records", "", "How many records."),
     required("throughput", "", "Records per second; -1 for as many as possible."),
     value("record-size", "", "Bytes of each record, random letters."),
     value("payload-file", "", "Take records at random from this file instead."),
-    value("payload-delimiter", "", "What separates the records of the file (a new line)."),
+    value("payload-delimiter", "", "The separator of the records in the file (a line end)."),
     flag("payload-monotonic", "", "The records are 0, 1, 2, …"),
     many("command-property", "", "Producer configuration, one or more key=value."),
     value("command-config", "", "Producer configuration, properties file."),
     many("producer-props", "", "Old way to give producer configuration, several key=value."),
     value("producer.config", "", "Old name of --command-config."),
     value("reporting-interval", "", "Milliseconds between reports (5000)."),
-    value("warmup-records", "", "So many at the beginning are left out of a second summary, that of the steady state."),
-    value("transactional-id", "", "Send in transactions of this id."),
-    value("transaction-duration-ms", "", "Commit after so many milliseconds (3000); alone it makes up an id."),
-    flag("print-metrics", "", "Show what was counted, at the end."),
+    value("warmup-records", "", "The number of warm-up records, which a second, steady-state summary excludes."),
+    value("transactional-id", "", "Send in transactions with this transactional id."),
+    value(
+        "transaction-duration-ms",
+        "",
+        "Commit after this many milliseconds (3000). Without a transactional id, the tool generates one.",
+    ),
+    flag("print-metrics", "", "Print metrics at the end."),
 ];
 
 const PROGRAM: Program = Program {
     name: "kafka-producer-perf-test",
-    about: "Sends records at a rate, or as fast as it can, and says how long they took.",
+    about: "Produces records at a given rate or as fast as possible, and reports throughput and latency.",
     examples: &[
         "zwirn producer-perf-test --bootstrap-server localhost:9092 --topic t --num-records 100000 --record-size 1000 \
          --throughput -1",

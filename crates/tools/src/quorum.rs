@@ -8,7 +8,7 @@ use crate::terminal::{Terminal, wall_ms};
 
 const PROGRAM: Program = Program {
     name: "metadata-quorum",
-    about: "Shows the quorum of controllers, leader, voters, observers and how far each has come, and changes its voters.",
+    about: "Shows the controller quorum's leader, voters and observers with their progress, and changes its voters.",
     examples: &[
         "zwirn metadata-quorum --bootstrap-server localhost:9092 describe --status",
         "zwirn metadata-quorum --bootstrap-controller localhost:9093 describe --replication --human-readable",
@@ -16,9 +16,13 @@ const PROGRAM: Program = Program {
         "zwirn metadata-quorum --bootstrap-server localhost:9092 remove-controller -i 4 -d M0_d6kXpTzqjJ1XHWxU1jA",
     ],
     options: &[
-        value("bootstrap-server", "", "Brokers to start from."),
-        value("bootstrap-controller", "", "Controllers to start from, instead of brokers."),
-        value("command-config", "", "Properties file for the client; for add-controller that of the new controller."),
+        value("bootstrap-server", "", "The brokers to connect to."),
+        value("bootstrap-controller", "", "The controllers to connect to, instead of brokers."),
+        value(
+            "command-config",
+            "",
+            "Properties file for the client. For add-controller, pass the new controller's file.",
+        ),
     ],
     commands: &[
         Command {
@@ -27,19 +31,19 @@ const PROGRAM: Program = Program {
             options: &[
                 flag("status", "", "Leader, epoch, high watermark, lag, members."),
                 flag("replication", "", "A table with each member's log end and lag."),
-                flag("human-readable", "", "With --replication: how long ago, rather than milliseconds since 1970."),
+                flag("human-readable", "", "With --replication: show ages instead of milliseconds since 1970."),
             ],
             exclusive: &[],
         },
         Command {
             name: "add-controller",
-            about: "Make a controller that runs and follows the quorum one of its voters.",
+            about: "Add a running controller that has caught up to the voters.",
             options: &[flag("dry-run", "", "Only show what would be done.")],
             exclusive: &[],
         },
         Command {
             name: "remove-controller",
-            about: "Take a controller out of the voters; it may be gone for good.",
+            about: "Remove a controller from the voters. It does not have to be running.",
             options: &[
                 required("controller-id", "-i", "The controller's node.id."),
                 required("controller-directory-id", "-d", "Its directory id, as describe --replication shows it."),

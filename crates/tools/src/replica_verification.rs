@@ -22,12 +22,12 @@ const USAGE: Usage = Usage {
     about: "Validates that all replicas of partitions have the same data, up to the high watermark, until it is stopped.",
     examples: &["zwirn replica-verification --broker-list localhost:9092 --topics-include 'orders|bills' --time -2"],
     options: &[
-        value("broker-list", "Brokers to start from, host:port separated by commas. Required."),
+        value("broker-list", "The brokers to connect to, as host:port separated by commas. Required."),
         value("topics-include", "A regular expression for the topics' names; all if left out."),
         value("time", "Where to begin: a timestamp, -1 for the end (default) or -2 for the beginning."),
-        value("fetch-size", "Bytes of each partition that are asked for at once; 1048576 if left out."),
+        value("fetch-size", "The maximum bytes per partition in one fetch (1048576)."),
         value("max-wait-ms", "How long a broker may wait for new records; 1000 if left out."),
-        value("report-interval-ms", "How often the greatest lag is told; 30000 if left out."),
+        value("report-interval-ms", "How often the maximum lag is reported, in ms (30000)."),
     ],
 };
 

@@ -14,14 +14,14 @@ const BATCH_MAX: usize = 500;
 
 const PROGRAM: Program = Program {
     name: "kafka-transactions.sh",
-    about: "Shows transactions and the producers that write them, finds those that hang, and ends them.",
+    about: "Shows transactions and their producers, and finds and aborts hanging transactions.",
     examples: &[
         "zwirn transactions --bootstrap-server localhost:9092 list",
         "zwirn transactions --bootstrap-server localhost:9092 find-hanging --broker-id 1",
         "zwirn transactions --bootstrap-server localhost:9092 abort --topic orders --partition 0 --start-offset 42",
     ],
     options: &[
-        required("bootstrap-server", "", "Brokers to start from, host:port separated by commas."),
+        required("bootstrap-server", "", "The brokers to connect to, as host:port separated by commas."),
         value("command-config", "", "Properties file for the client."),
     ],
     commands: &[
@@ -29,7 +29,7 @@ const PROGRAM: Program = Program {
             name: "list",
             about: "List transactional ids and their states.",
             options: &[
-                value("duration-filter", "", "Only transactions that run for more milliseconds than that."),
+                value("duration-filter", "", "Only transactions that have run for longer than this many milliseconds."),
                 value("transactional-id-pattern", "", "Only ids that match this regular expression."),
             ],
             exclusive: &[],
@@ -56,8 +56,8 @@ const PROGRAM: Program = Program {
             options: &[
                 required("topic", "", "The topic."),
                 required("partition", "", "The partition's number."),
-                value("start-offset", "", "Where the transaction begins; enough for brokers from 3.0 on."),
-                value("producer-id", "", "For older brokers, with the two below."),
+                value("start-offset", "", "The transaction's start offset, which suffices for brokers since 3.0."),
+                value("producer-id", "", "The producer id. Older brokers need it together with both epochs."),
                 value("producer-epoch", "", "The producer's epoch."),
                 value("coordinator-epoch", "", "The epoch of the coordinator's partition."),
             ],
@@ -65,10 +65,14 @@ const PROGRAM: Program = Program {
         },
         Command {
             name: "find-hanging",
-            about: "Find transactions that nobody will end.",
+            about: "Find hanging transactions, which no coordinator will end.",
             options: &[
                 value("broker-id", "", "Search the partitions of this broker."),
-                value("max-transaction-timeout", "", "In minutes: what is younger does not hang (15)."),
+                value(
+                    "max-transaction-timeout",
+                    "",
+                    "The age in minutes below which a transaction does not count as hanging (15).",
+                ),
                 value("topic", "", "Search this topic only."),
                 value("partition", "", "Search this partition of --topic only."),
             ],

@@ -16,17 +16,17 @@ use crate::terminal::{Terminal, wall_ms};
 
 const PROGRAM: Program = Program {
     name: "verifiable-producer",
-    about: "Sends growing numbers and tells what became of each as a line of JSON.",
+    about: "Produces increasing numbers and reports each result as a line of JSON.",
     examples: &["zwirn verifiable-producer --bootstrap-server localhost:9092 --topic t --max-messages 100"],
     options: &[
         required("topic", "", "Topic to send to."),
-        required("bootstrap-server", "", "Brokers to start from, host:port separated by commas."),
-        value("max-messages", "", "How many; -1 (default) until the process is stopped."),
+        required("bootstrap-server", "", "The brokers to connect to, as host:port separated by commas."),
+        value("max-messages", "", "The number of records; -1 (default) runs until the process is stopped."),
         value("throughput", "", "Records per second; -1 (default) for as many as possible."),
         value("acks", "", "0, 1 or -1 (default)."),
-        value("message-create-time", "", "Timestamp of the first record; the others follow as time goes by."),
-        value("value-prefix", "", "A number and a point in front of every value."),
-        value("repeating-keys", "", "Keys 0, 1, … below this number, again and again."),
+        value("message-create-time", "", "The timestamp of the first record. Later records add the elapsed time."),
+        value("value-prefix", "", "A number that prefixes every value, followed by a dot."),
+        value("repeating-keys", "", "Cycle through the keys 0, 1, … below this number."),
         value("command-config", "", "Properties file for the producer."),
         value("producer.config", "", "Old name of --command-config."),
     ],

@@ -33,7 +33,7 @@ impl NodeConfig {
     pub fn with_dynamic(&self, dynamic: DynamicConfigs<'_>) -> NodeConfig {
         let (config, problem) = self.if_dynamic(dynamic);
         if let Some(why) = problem {
-            tracing::error!(why, "TLS and who may log in stay as the file has it");
+            tracing::error!(why, "the dynamic TLS and SASL settings are invalid, so those of the file still apply");
         }
         config
     }
@@ -159,7 +159,7 @@ fn check_local_retention(values: &BTreeMap<&str, &str>, then: &NodeConfig) -> Re
         // -2 is whatever holds for the whole.
         let is_beyond = number(local).is_some_and(|value| value != -2 && (value == -1 || value > whole));
         if whole != -1 && is_beyond {
-            return Err(format!("{local} is more than what is kept at all, {whole}"));
+            return Err(format!("{local} must not exceed the total retention ({whole})"));
         }
     }
     Ok(())

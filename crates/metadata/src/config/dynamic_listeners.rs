@@ -52,7 +52,7 @@ impl NodeConfig {
         let network = match self.network(values) {
             Ok(network) => network,
             Err(why) => {
-                tracing::error!(why, "the listeners stay those of the file");
+                tracing::error!(why, "the dynamic listener settings are invalid, so those of the file still apply");
                 return self;
             }
         };
@@ -96,7 +96,7 @@ impl NodeConfig {
             match find(&before, name) {
                 Some(old) if old.security_protocol != *security_protocol => {
                     return Err(format!(
-                        "the listener {name} is open and cannot change its security protocol meanwhile"
+                        "the listener {name} is open and cannot change its security protocol while the node runs"
                     ));
                 }
                 // DIFFERS: Kafka accepts a dynamic change of an existing listener's address, keeps listening on the old
@@ -177,7 +177,7 @@ mod tests {
             ("PLAINTEXT://:0,C://:0", "port of its own"),
             ("PLAINTEXT://:0,D://:9095", "no security protocol"),
             ("PLAINTEXT://:0,CONTROLLER://:9095", "must not listen"),
-            ("PLAINTEXT://:0,C://:9094,B://:9094", "both want port"),
+            ("PLAINTEXT://:0,C://:9094,B://:9094", "both use port"),
             ("PLAINTEXT", "not NAME://host:port"),
         ] {
             let refused = change(none, value).expect_err(value);

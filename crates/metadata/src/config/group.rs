@@ -25,7 +25,7 @@ static CLIENT_METRICS_KEYS: &[ConfigKey] = &[
         ListOf(&[], true),
         PerBroker,
         Brokers,
-        "Which clients are asked, as name=pattern; all if left out.",
+        "The clients that the subscription applies to, as name=pattern. The default is all clients.",
     ),
     key(
         "metrics",
@@ -34,7 +34,7 @@ static CLIENT_METRICS_KEYS: &[ConfigKey] = &[
         ListOf(&[], true),
         PerBroker,
         Brokers,
-        "Which metrics they push, by the beginnings of their names; * for all.",
+        "The name prefixes of the metrics that clients push; * means all.",
     ),
 ];
 

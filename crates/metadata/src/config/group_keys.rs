@@ -7,15 +7,15 @@ use super::keys::Update::PerBroker;
 use super::keys::Valid::{Any, AtLeast, OneOf};
 use super::keys::{ConfigKey, key};
 
-const SHARE: &str = "Share groups are not offered.";
-const STREAMS: &str = "Streams groups are not offered.";
+const SHARE: &str = "Share groups are not implemented.";
+const STREAMS: &str = "Streams groups are not implemented.";
 
 /// The table is sorted by name because `keys::find` uses binary search.
 #[rustfmt::skip]
 pub(super) static GROUP_KEYS: &[ConfigKey] = &[
-    key("consumer.assignment.interval.ms", Int, Is("1000"), AtLeast(0), PerBroker, Brokers, "The least time between two assignments of the group."),
-    key("consumer.heartbeat.interval.ms", Int, Is("5000"), AtLeast(1), PerBroker, Brokers, "How often members of the group say that they are there."),
-    key("consumer.session.timeout.ms", Int, Is("45000"), AtLeast(1), PerBroker, Brokers, "How long a silent member stays in the group."),
+    key("consumer.assignment.interval.ms", Int, Is("1000"), AtLeast(0), PerBroker, Brokers, "The minimum time between two assignments of the group."),
+    key("consumer.heartbeat.interval.ms", Int, Is("5000"), AtLeast(1), PerBroker, Brokers, "The heartbeat interval of the group's members."),
+    key("consumer.session.timeout.ms", Int, Is("45000"), AtLeast(1), PerBroker, Brokers, "The time without a heartbeat after which the coordinator removes a member from the group."),
     key("share.assignment.interval.ms", Int, Is("1000"), AtLeast(0), PerBroker, Nowhere, SHARE),
     key("share.auto.offset.reset", Str, Is("latest"), Any, PerBroker, Nowhere, SHARE),
     key("share.delivery.count.limit", Int, Is("5"), AtLeast(2), PerBroker, Nowhere, SHARE),

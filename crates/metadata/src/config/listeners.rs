@@ -133,7 +133,8 @@ pub(super) fn read(
     let advertised =
         get("advertised.listeners").map(|text| addresses("advertised.listeners", text, &protocols, problems));
     if let Some((name, ..)) = advertised.iter().flatten().find(|(_, host, ..)| host.as_deref() == Some("0.0.0.0")) {
-        let what = format!("{name} is advertised as 0.0.0.0, which nobody can dial; use an address that clients reach");
+        let what =
+            format!("{name} is advertised as 0.0.0.0, which clients cannot connect to; use a host that they can reach");
         problems.error("advertised.listeners", &what);
     }
     let mut network = Network {
@@ -181,11 +182,11 @@ fn addresses(key: &'static str, text: &str, protocols: &Protocols, problems: &mu
     let mut read = Vec::new();
     for entry in list(text) {
         let Some((name, host, port)) = parse_address(entry) else {
-            problems.error(key, &format!("{entry} is not NAME://host:port (the host may be left out)"));
+            problems.error(key, &format!("{entry} is not NAME://host:port (the host is optional)"));
             continue;
         };
         if read.iter().any(|(other, ..): &Address| *other == name) {
-            problems.error(key, &format!("the name {name} is there twice; each listener needs its own"));
+            problems.error(key, &format!("the name {name} appears twice; each listener needs a unique name"));
             continue;
         }
         match protocols.get(&name) {
@@ -228,7 +229,8 @@ fn check_listeners(listeners: &[Listener], problems: &mut Problems<'_>) {
             one.port != 0 && one.port == other.port && !apart
         });
         if let Some(other) = clash {
-            let what = format!("{} and {} both want port {}; give each its own", other.name, one.name, one.port);
+            let what =
+                format!("{} and {} both use port {}; give each listener its own port", other.name, one.name, one.port);
             problems.error("listeners", &what);
         }
     }
@@ -287,8 +289,7 @@ fn inter_broker_listener_name(
     let named = values.get("inter.broker.listener.name").map(|name| name.trim().to_uppercase());
     let protocol = values.get("security.inter.broker.protocol").map(|name| name.trim());
     if named.is_some() && protocol.is_some() {
-        let what =
-            "only one of inter.broker.listener.name and security.inter.broker.protocol may be set; keep the name";
+        let what = "only one of inter.broker.listener.name and security.inter.broker.protocol may be set; keep inter.broker.listener.name";
         problems.error("security.inter.broker.protocol", what);
     }
     let key = if named.is_some() { "inter.broker.listener.name" } else { "security.inter.broker.protocol" };
@@ -310,12 +311,11 @@ fn check_roles(network: &Network, roles: Roles, problems: &mut Problems<'_>) {
     let listens = |name: &String| listeners.iter().any(|listener| listener.name == *name);
     if roles.controller {
         for name in controllers.iter().filter(|name| !listens(name)) {
-            let what =
-                format!("a controller listens on {name}, but listeners has no such name; add {name}://:9093 to it");
+            let what = format!("a controller must listen on {name}; add {name}://:9093 to listeners");
             problems.error("listeners", &what);
         }
         if !roles.broker && listeners.iter().any(|listener| !listener.kind_is_controller) {
-            let what = "a node that is only a controller has only listeners that controller.listener.names names";
+            let what = "every listener of a controller-only node must be in controller.listener.names";
             problems.error("listeners", what);
         }
     } else if let Some(listener) = listeners.iter().find(|listener| listener.kind_is_controller) {
@@ -327,7 +327,7 @@ fn check_roles(network: &Network, roles: Roles, problems: &mut Problems<'_>) {
     }
     if roles.broker {
         if advertised_listeners.is_empty() {
-            let what = "no listener is left for clients and brokers; are all of them in controller.listener.names?";
+            let what = "a broker needs a listener that is not in controller.listener.names";
             problems.error("listeners", what);
         }
         for endpoint in advertised_listeners.iter().filter(|endpoint| !listens(&endpoint.name)) {

@@ -350,13 +350,13 @@ fn share_node_id<'a>(values: &mut BTreeMap<&'a str, &'a str>, problems: &mut Pro
         (Some(node), None) => drop(values.insert("broker.id", node)),
         (None, Some(broker)) => drop(values.insert("node.id", broker)),
         (Some(node), Some(broker)) if node.trim() != broker.trim() => {
-            problems.error("broker.id", "must equal node.id where both are set; leave broker.id out");
+            problems.error("broker.id", "must equal node.id if both are set; remove broker.id");
         }
         (Some(_), Some(_)) => {}
-        (None, None) => problems.error("node.id", "is missing; give every node of the cluster its own number, from 0"),
+        (None, None) => problems.error("node.id", "is missing; give each node of the cluster a unique id of 0 or more"),
     }
     if !values.contains_key("process.roles") {
-        let what = "is missing; set it to broker, controller or broker,controller (ZooKeeper mode is not offered)";
+        let what = "is missing; set it to broker, controller or broker,controller (ZooKeeper mode is not supported)";
         problems.error("process.roles", what);
     }
 }
@@ -366,7 +366,7 @@ fn refuse_unsupported(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>
     classes::refuse(values, problems);
     let is_true = |key: &str| values.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
     if is_true("remote.log.storage.system.enable") {
-        problems.error("remote.log.storage.system.enable", "tiered storage is not offered; set it to false");
+        problems.error("remote.log.storage.system.enable", "tiered storage is not implemented; set it to false");
     }
 }
 
@@ -395,7 +395,7 @@ fn warn_unknown(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) {
             continue;
         }
         if GONE.contains(name) || name.starts_with("zookeeper.") || name.starts_with("password.encoder.") {
-            problems.warn(name, "has no meaning since Kafka 4.0 and is ignored; remove it");
+            problems.warn(name, "was removed in Kafka 4.0 and is ignored; remove it");
         } else if let Some(nearest) = nearest_broker_key(name) {
             problems.warn(name, &format!("is not a known key and is ignored; did you mean {nearest}?"));
         } else {
@@ -413,13 +413,14 @@ fn warn_unknown(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) {
     }
 }
 
-/// One that was meant to close a door may be misspelt.
+/// A misspelt listener name would silently drop a setting that restricts access.
 fn warn_of_no_listener(values: &BTreeMap<&str, &str>, config: &NodeConfig, problems: &mut Problems<'_>) {
     for name in values.keys() {
         let Some((listener, _)) = own_key(name) else { continue };
         if !config.protocols.keys().any(|known| known.to_lowercase() == listener) {
-            let what =
-                format!("has no effect: {listener} is no listener of listener.security.protocol.map, in small letters");
+            let what = format!(
+                "has no effect: {listener} is not the lower-case name of a listener in listener.security.protocol.map"
+            );
             problems.warn(name, &what);
         }
     }
@@ -529,7 +530,7 @@ fn voters(text: &str, problems: &mut Problems<'_>) -> Vec<(i32, String, u16)> {
         });
         match read {
             Some((id, ..)) if voters.iter().any(|(other, ..)| *other == id) => {
-                problems.error("controller.quorum.voters", &format!("the id {id} is there twice"));
+                problems.error("controller.quorum.voters", &format!("the id {id} appears twice"));
             }
             Some(voter) => voters.push(voter),
             None => problems.error("controller.quorum.voters", &format!("{entry} is not id@host:port")),
@@ -561,9 +562,9 @@ fn check_cordoned(config: &NodeConfig, problems: &mut Problems<'_>) {
     let cordoned = &config.cordoned_log_dirs;
     let is_known = |dir: &&String| *dir == ALL_DIRS || config.log_dirs.iter().any(|d| config.is_named(d, dir));
     if cordoned.len() > 1 && cordoned.iter().any(|dir| dir == ALL_DIRS) {
-        problems.error("cordoned.log.dirs", "names * for all directories, and others beside it; leave those out");
+        problems.error("cordoned.log.dirs", "* already means all directories; remove the other entries");
     } else if let Some(dir) = cordoned.iter().find(|dir| config.roles.broker && !is_known(dir)) {
-        problems.error("cordoned.log.dirs", &format!("names {dir}, which is not one of log.dirs as they stand there"));
+        problems.error("cordoned.log.dirs", &format!("{dir} is not in log.dirs; spell it exactly as log.dirs does"));
     }
 }
 
@@ -594,7 +595,7 @@ fn check_together(config: &NodeConfig, problems: &mut Problems<'_>) {
     check_quorum(config, problems);
     let shown = &config.zwirn_http_tls_listener;
     if !shown.is_empty() && !config.tls.contains_key(&shown.to_uppercase()) {
-        problems.error("zwirn.http.tls.listener", &format!("{shown} is no listener of this node that speaks TLS"));
+        problems.error("zwirn.http.tls.listener", &format!("{shown} is not a TLS listener of this node"));
     }
     for (key, value, least) in [
         ("log.roll.ms", config.log_roll_ms, 1),
@@ -612,7 +613,7 @@ fn check_together(config: &NodeConfig, problems: &mut Problems<'_>) {
         problems.error("max.connections.per.ip.overrides", &format!("{entry} is not host:number"));
     }
     if config.max_connections_per_ip == 0 && config.max_connections_per_ip_overrides.trim().is_empty() {
-        problems.error("max.connections.per.ip", "may be 0 only where max.connections.per.ip.overrides lets some in");
+        problems.error("max.connections.per.ip", "may be 0 only if max.connections.per.ip.overrides is set");
     }
     check_cordoned(config, problems);
     if config.log_retention_ms == 0 {
@@ -705,12 +706,12 @@ mod tests {
              Invalid value zero for configuration num.partitions: Not a number of type INT";
         assert_eq!(error, expected);
         assert!(error_of("controller.quorum.voters=2@b:1\n").contains("must be among the voters"));
-        assert!(error_of("listeners=PLAINTEXT://:9092\n").contains("a controller listens on CONTROLLER"));
-        assert!(error_of("advertised.listeners=PLAINTEXT://0.0.0.0:9092\n").contains("nobody can dial"));
+        assert!(error_of("listeners=PLAINTEXT://:9092\n").contains("a controller must listen on CONTROLLER"));
+        assert!(error_of("advertised.listeners=PLAINTEXT://0.0.0.0:9092\n").contains("cannot connect to"));
         assert!(error_of("inter.broker.listener.name=INTERNAL\n").contains("which is not advertised"));
         assert!(error_of("process.roles=broker\n").contains("must not listen on it"));
         assert!(error_of("authorizer.class.name=x.Y\n").contains("StandardAuthorizer"));
-        assert!(error_of("listeners=PLAINTEXT://:9092,CONTROLLER://:9092\n").contains("both want port 9092"));
+        assert!(error_of("listeners=PLAINTEXT://:9092,CONTROLLER://:9092\n").contains("both use port 9092"));
         let missing = NodeConfig::from_text("", "f", &[]).expect_err("nothing is there");
         assert_eq!(missing.len(), 2, "{missing:?}");
     }
@@ -736,10 +737,10 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_door_is_told() {
+    fn a_misspelt_security_setting_warns() {
         let standard = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n";
         for (more, why) in [
-            ("listener.name.plaintexd.max.connections=5\n", "plaintexd is no listener"),
+            ("listener.name.plaintexd.max.connections=5\n", "plaintexd is not the lower-case name"),
             ("super.users=User:a,User:b\n", "User:a,User:b matches no user"),
             ("super.users=User:a;user:b\n", "user:b matches no user"),
         ] {

@@ -129,7 +129,9 @@ fn look_up(
         _ if !named.allowed.is_empty() && (!is_allowed || has_steps_back) => {
             Err(format!("{path} is not below the provider's allowed.paths"))
         }
-        Provider::Directory if key.contains('/') || key == ".." => Err(format!("{key} is no name of a file in {path}")),
+        Provider::Directory if key.contains('/') || key == ".." => {
+            Err(format!("{key} is not the name of a file in {path}"))
+        }
         Provider::Directory => {
             let file = format!("{}/{key}", path.trim_end_matches('/'));
             (outside.file)(&file).map_err(|error| format!("{file} cannot be read: {error}"))
@@ -188,7 +190,7 @@ mod tests {
         assert_eq!(of("broker.rack=${env:NONE}\n").0, "broker.rack");
         assert!(of("a=${file:/nope:x}\n").1.contains("/nope cannot be read"));
         assert!(of("a=${file:/etc/a.properties:z}\n").1.contains("has no entry z"));
-        assert!(of("a=${dir:/run/secrets:../x}\n").1.contains("no name of a file"));
+        assert!(of("a=${dir:/run/secrets:../x}\n").1.contains("not the name of a file"));
         let limited = "config.providers.dir.param.allowed.paths=/run/other\na=${dir:/run/secrets:pw}\n";
         assert!(of(limited).1.contains("allowed.paths"));
         assert_eq!(run("config.providers=x\n").unwrap_err().0, "config.providers.x.class");

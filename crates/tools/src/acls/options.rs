@@ -8,7 +8,7 @@ use super::Failure;
 use crate::jopt::{Parsed, Stop, Usage, flag, optional, value};
 
 pub const USAGE: Usage = Usage {
-    about: "Adds, removes and lists ACLs: who may do what to topics, groups and the cluster.",
+    about: "Adds, removes and lists the ACLs of topics, groups and the cluster.",
     examples: &[
         "zwirn acls --bootstrap-server localhost:9092 --command-config admin.properties --list",
         "zwirn acls --bootstrap-server localhost:9092 --add --allow-principal User:alice --operation Read --topic orders",
@@ -16,13 +16,13 @@ pub const USAGE: Usage = Usage {
         "zwirn acls --bootstrap-server localhost:9092 --remove --allow-principal User:alice --consumer --topic orders --group billing",
     ],
     options: &[
-        value("bootstrap-server", "Brokers to start from, host:port separated by commas."),
-        value("bootstrap-controller", "Controllers to start from, instead of brokers."),
+        value("bootstrap-server", "The brokers to connect to, as host:port separated by commas."),
+        value("bootstrap-controller", "The controllers to connect to, instead of brokers."),
         optional("command-config", "Properties file for the client."),
         flag("add", "Add ACLs."),
-        flag("remove", "Remove ACLs; without principals all of the resources."),
-        flag("list", "List ACLs, of the resources given or of all."),
-        value("topic", "A topic; * stands for all. May be repeated, as all resources may."),
+        flag("remove", "Remove ACLs. Without principals, remove all ACLs of the resources."),
+        flag("list", "List the ACLs of the given resources, or all ACLs."),
+        value("topic", "A topic; * means all. Every resource option may be repeated."),
         value("group", "A consumer group."),
         flag("cluster", "The cluster itself."),
         value("transactional-id", "A transactional id."),
@@ -32,10 +32,10 @@ pub const USAGE: Usage = Usage {
             "resource-pattern-type",
             "literal (default), or prefixed: whatever begins with the name. To list and remove also any, and match: all that concern it.",
         ),
-        value("allow-principal", "Who may, as User:name; User:* is everybody."),
-        value("deny-principal", "Who may not, whatever else allows it."),
-        value("allow-host", "From which address the allowed may; all if it is not given."),
-        value("deny-host", "From which address the denied may not; all if it is not given."),
+        value("allow-principal", "The principal to allow, as User:name; User:* means every user."),
+        value("deny-principal", "The principal to deny. A deny rule overrides every allow rule."),
+        value("allow-host", "The address from which --allow-principal is allowed (default: all)."),
+        value("deny-host", "The address from which --deny-principal is denied (default: all)."),
         value(
             "operation",
             "All (default), Read, Write, Create, Delete, Alter, Describe, ClusterAction, DescribeConfigs, AlterConfigs, IdempotentWrite, CreateTokens, DescribeTokens or TwoPhaseCommit.",

@@ -38,7 +38,7 @@ const PROGRAM: Program = Program {
         "zwirn quarantine purge --bootstrap-server localhost:9092 --topic orders",
     ],
     options: &[
-        required("bootstrap-server", "", "Brokers to start from."),
+        required("bootstrap-server", "", "The brokers to connect to."),
         value("command-config", "", "Properties file for the client."),
         value("topic", "", "Selects the entries of this topic. Every command except list requires it."),
         value("partition", "", "Selects the entries of this partition."),

@@ -35,7 +35,7 @@ pub(super) fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), St
     }
     let directory = std::path::absolute(directory).map_err(|error| error.to_string())?;
     terminal.line(format!(
-        "{} is for whoever connects, clients too. Keep {AUTHORITY_KEY} where no node is: the next call signs with it.",
+        "Nodes and clients must trust {}. Keep {AUTHORITY_KEY} off the nodes; the next run signs with it.",
         directory.join(AUTHORITY).display()
     ));
     for path in made {
@@ -58,7 +58,7 @@ pub fn settings(node: &Path, authority: &Path) -> String {
 /// Writes the key and certificate of a node with these `hosts` to a file named after the first host. The directory's CA
 /// signs the certificate, and is created if it does not exist.
 pub fn make(directory: &Path, hosts: &[String], days: u32) -> Result<PathBuf, String> {
-    let first = hosts.first().ok_or("a node needs a name or an address by which it is reached")?;
+    let first = hosts.first().ok_or("a node needs a host name or an IP address")?;
     fs::create_dir_all(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
     let issued = authority(directory)?.sign(hosts, for_days(days))?;
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
@@ -92,10 +92,10 @@ fn authority(directory: &Path) -> Result<Authority, String> {
             issued
         }
         (Some(_), None) => {
-            return Err(format!("{} is missing: bring it back, or choose another --directory", key.display()));
+            return Err(format!("{} is missing: restore it, or choose another --directory", key.display()));
         }
         (None, Some(_)) => {
-            return Err(format!("{} is missing: bring it back, or choose another --directory", certificate.display()));
+            return Err(format!("{} is missing: restore it, or choose another --directory", certificate.display()));
         }
     };
     Authority::read(&issued).map_err(|error| format!("{}: {error}", directory.display()))

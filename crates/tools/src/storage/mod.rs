@@ -24,7 +24,7 @@ const CONFIG: crate::argparse::Option_ = required("config", "-c", "The node's se
 
 const PROGRAM: Program = Program {
     name: "storage",
-    about: "Formats the directories of a node before its first start, and says what is in them.",
+    about: "Formats a node's directories before its first start, and inspects them.",
     examples: &[
         "zwirn storage random-uuid",
         "zwirn storage format -t M0_d6kXpTzqjJ1XHWxU1jA -c server-1.properties",
@@ -36,13 +36,13 @@ const PROGRAM: Program = Program {
     commands: &[
         Command {
             name: "info",
-            about: "Show the directories and whom they belong to.",
+            about: "Show the directories with their cluster and node ids.",
             options: &[CONFIG],
             exclusive: &[],
         },
         Command {
             name: "check",
-            about: "Say whether directories, of Apache Kafka perhaps, can be taken over as they are: check DIR…",
+            about: "Check whether directories of Zwirn or Apache Kafka can be taken over as they are: check DIR…",
             options: &[value("config", "-c", "Take the directories from this server.properties.")],
             exclusive: &[],
         },
@@ -52,53 +52,53 @@ const PROGRAM: Program = Program {
             options: &[
                 CONFIG,
                 required("cluster-id", "-t", "The cluster's id, the same on all nodes (see random-uuid)."),
-                append(
-                    "add-scram",
-                    "-S",
-                    "A SCRAM credential to begin with: SCRAM-SHA-256=[name=alice,password=secret].",
-                ),
-                flag("ignore-formatted", "-g", "Leave directories alone that are formatted already."),
-                value("release-version", "-r", "Format as this release would, e.g. 4.0; 4.3-IV0 if left out."),
+                append("add-scram", "-S", "An initial SCRAM credential: SCRAM-SHA-256=[name=alice,password=secret]."),
+                flag("ignore-formatted", "-g", "Skip directories that are already formatted."),
+                value("release-version", "-r", "The release to format for, e.g. 4.0 (default: 4.3-IV0)."),
                 append("feature", "-f", "A feature's level, e.g. group.version=1; may be repeated."),
-                flag("standalone", "-s", "This controller is the whole first quorum."),
-                flag("no-initial-controllers", "-N", "The quorum exists, or is formatted elsewhere."),
-                value("initial-controllers", "-I", "The first quorum: id@host:port:directory-id, separated by commas."),
+                flag("standalone", "-s", "Make this controller the only initial voter."),
+                flag("no-initial-controllers", "-N", "Join a quorum that exists or is formatted elsewhere."),
+                value(
+                    "initial-controllers",
+                    "-I",
+                    "The initial voters: id@host:port:directory-id, separated by commas.",
+                ),
             ],
             exclusive: &[&["standalone", "no-initial-controllers", "initial-controllers"]],
         },
         Command {
             name: "certificates",
-            about: "Make an authority, and a key and certificate for each node, all in PEM.",
+            about: "Create a certificate authority, and a key and certificate for each node, as PEM.",
             options: &[
                 append(
                     "node",
                     "-n",
-                    "Names and addresses by which a node is reached, separated by commas; once for each node.",
+                    "A node's host names and IP addresses, separated by commas. Repeat it for each node.",
                 ),
                 value(
                     "directory",
                     "-d",
-                    "Where the files are; this one if left out. An authority that is there signs.",
+                    "The output directory (default: the current one). An existing authority in it is reused.",
                 ),
-                value("days", "", "How long the nodes' certificates are good for; 365 if left out."),
+                value("days", "", "The validity of the nodes' certificates in days (default: 365)."),
             ],
             exclusive: &[],
         },
         Command {
             name: "restore",
-            about: "Write meta.properties anew where it is lost and the data are not.",
-            options: &[CONFIG, value("cluster-id", "-t", "The cluster's id, where no other directory has it.")],
+            about: "Recreate a lost meta.properties in a directory that still has its data.",
+            options: &[CONFIG, value("cluster-id", "-t", "The cluster id, if no other directory has it.")],
             exclusive: &[],
         },
         Command {
             name: "version-mapping",
             about: "Show the feature levels of a release.",
-            options: &[value("release-version", "-r", "The release; 4.3-IV0 if left out.")],
+            options: &[value("release-version", "-r", "The release (default: 4.3-IV0).")],
             exclusive: &[],
         },
         Command {
             name: "feature-dependencies",
-            about: "Show what levels of features need.",
+            about: "Show the dependencies of feature levels.",
             options: &[append("feature", "-f", "feature=level; may be repeated.")],
             exclusive: &[],
         },

@@ -289,7 +289,7 @@ fn a_server_refuses_the_wrong_directory() {
     let why = before_start(&other).unwrap_err();
     assert!(why.contains("meta.properties") && why.contains("node.id=1, the configuration says node.id=2"), "{why}");
     dir.change("meta.properties", |text| *text = b"version=0\nbroker.id=1\ncluster.id=x\n".to_vec());
-    assert!(before_start(&config(&dir, "")).unwrap_err().contains("version=0 is of a broker with ZooKeeper"));
+    assert!(before_start(&config(&dir, "")).unwrap_err().contains("version=0 belongs to a ZooKeeper-mode broker"));
     // A second directory is refused only if it certainly belongs to another node.
     let first = Copy::new("start-owner-first");
     let both = |second: &Copy| {

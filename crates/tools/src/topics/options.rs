@@ -11,7 +11,7 @@ pub const USAGE: Usage = Usage {
         "zwirn topics --bootstrap-server localhost:9092 --describe --under-replicated-partitions",
     ],
     options: &[
-        value("bootstrap-server", "Brokers to start from, host:port separated by commas. Required."),
+        value("bootstrap-server", "The brokers to connect to, as host:port separated by commas. Required."),
         flag("create", "Create the topic."),
         flag("list", "List topics, one name per line."),
         flag("describe", "Show partitions, leaders, replicas and configuration."),
@@ -27,8 +27,8 @@ pub const USAGE: Usage = Usage {
         ),
         value("config", "name=value for the new topic; may be repeated."),
         value("delete-config", "No longer does anything; configs are changed with kafka-configs."),
-        flag("if-not-exists", "With --create: be content if the topic exists."),
-        flag("if-exists", "With --alter, --delete, --describe: be content if there is no such topic."),
+        flag("if-not-exists", "With --create: succeed if the topic exists."),
+        flag("if-exists", "With --alter, --delete, --describe: succeed if the topic does not exist."),
         flag("under-replicated-partitions", "With --describe: only partitions with a replica that is not in sync."),
         flag(
             "under-min-isr-partitions",
@@ -38,12 +38,12 @@ pub const USAGE: Usage = Usage {
         flag("unavailable-partitions", "With --describe: only partitions without a leader."),
         flag(
             "topics-with-overrides",
-            "With --describe: only topics with configuration of their own, without partitions.",
+            "With --describe: only topics with configuration overrides, without their partitions.",
         ),
-        flag("exclude-internal", "With --list and --describe: leave out Kafka's own topics."),
-        value("partition-size-limit-per-response", "With --describe: partitions per answer of the broker (2000)."),
+        flag("exclude-internal", "With --list and --describe: exclude internal topics."),
+        value("partition-size-limit-per-response", "With --describe: the maximum partitions per response (2000)."),
         value("command-config", "Properties file for the client."),
-        value("zookeeper", "Gone since Kafka 3.0; use --bootstrap-server."),
+        value("zookeeper", "Removed in Kafka 3.0; use --bootstrap-server."),
     ],
 };
 

@@ -108,7 +108,9 @@ impl Cluster {
             Ok(None) => {}
             Ok(Some(id)) if id == Uuid::ONE => {}
             Ok(Some(id)) => cluster.lines.refuse("metadata log", format!("partition.metadata names topic id {id}")),
-            Err(why) => cluster.lines.repair("metadata log", format!("partition.metadata {why}; it is written anew")),
+            Err(why) => {
+                cluster.lines.repair("metadata log", format!("partition.metadata {why}; the start rewrites it"))
+            }
         }
         cluster.quorum_state(&dir);
         if let Err(error) = cluster.load(&dir, was_clean).and_then(|()| cluster.first_features(&dir)) {
@@ -183,8 +185,10 @@ impl Cluster {
             match end {
                 End::Whole => {}
                 End::CutOff { at } if i + 1 == count && !was_clean => {
-                    self.lines
-                        .repair(&name, format!("the last {} bytes are no whole batch, and are cut off", len - at));
+                    self.lines.repair(
+                        &name,
+                        format!("the last {} bytes are an incomplete batch, which the start truncates", len - at),
+                    );
                 }
                 End::CutOff { at } => self.refuse(&name, format!("ends within a batch at position {at}")),
                 End::Damaged { at, why } => self.refuse(&name, format!("position {at} of {len}: {why}")),
@@ -309,12 +313,12 @@ impl Cluster {
             report.refuse("migration", "from ZooKeeper is under way: finish it with Apache Kafka 3.9 first");
         }
         if !image.acls.is_empty() {
-            let what = format!("{} ACLs, which count where authorizer.class.name is set", image.acls.len());
+            let what = format!("{} ACLs, which apply if authorizer.class.name is set", image.acls.len());
             report.note("access control", what);
         }
         report.note_scram_names(image.scram.keys().map(|(user, _)| user.as_str()));
         if !image.tokens.is_empty() {
-            let what = format!("{}, which count where delegation.token.secret.key is set", image.tokens.len());
+            let what = format!("{}, which are valid if delegation.token.secret.key is set", image.tokens.len());
             report.note("delegation tokens", what);
         }
     }
@@ -401,15 +405,15 @@ impl Cluster {
             return;
         }
         let Some(known) = self.image.topic(topic) else {
-            return report.note(dir, "its topic is not in the metadata: it is put aside as a stray");
+            return report.note(dir, "its topic is not in the metadata: the start renames it to -stray");
         };
         let is_here = known.partitions.get(&partition).is_some_and(|p| p.replicas.contains(&node));
         if id.is_some_and(|id| id != known.id) {
-            report.note(dir, "is of an earlier topic of that name: it is put aside as a stray");
+            report.note(dir, "belongs to an earlier topic of that name: the start renames it to -stray");
         } else if !is_here {
-            report.note(dir, "this node is no replica of it any more: it is put aside as a stray");
+            report.note(dir, "this node is no longer one of its replicas: the start renames it to -stray");
         } else if id.is_none() {
-            report.repair(dir, "has no partition.metadata; it is written anew");
+            report.repair(dir, "has no partition.metadata; the start rewrites it");
         }
     }
 

@@ -139,8 +139,8 @@ pub fn run(dirs: &[PathBuf], terminal: &mut Terminal<'_>) -> u8 {
 pub fn conclude(worst: Verdict, terminal: &mut Terminal<'_>) -> u8 {
     terminal.line(match worst {
         Verdict::Ok | Verdict::Note => "Can be taken over as it is.",
-        Verdict::Repair => "Can be taken over; what says \"repair\" is made anew at the first start.",
-        Verdict::Refused => "Cannot be taken over as it is: see what says \"REFUSED\".",
+        Verdict::Repair => "Can be taken over; the first start rebuilds the items marked \"repair\".",
+        Verdict::Refused => "Cannot be taken over as it is: see the items marked \"REFUSED\".",
     });
     u8::from(worst == Verdict::Refused)
 }
@@ -187,7 +187,7 @@ pub fn print(head: &str, report: &Report, terminal: &mut Terminal<'_>) {
 
 fn directory(dir: &Path, cluster: Option<&Cluster>, report: &mut Report) -> Option<MetaProperties> {
     if !dir.is_dir() {
-        report.refuse("directory", if dir.exists() { "is no directory" } else { "does not exist" });
+        report.refuse("directory", if dir.exists() { "is not a directory" } else { "does not exist" });
         return None;
     }
     let meta = owner(dir, report);
@@ -245,7 +245,7 @@ fn owner(dir: &Path, report: &mut Report) -> Option<MetaProperties> {
             report.refuse(
                 NAME,
                 match has_data {
-                    true => "is lost, the data is not: zwirn storage restore -c FILE writes it anew; do not format",
+                    true => "is lost, but the data remain: zwirn storage restore -c FILE recreates it; do not format",
                     false => "is not there: the directory is not formatted",
                 },
             );
@@ -274,11 +274,11 @@ fn owner(dir: &Path, report: &mut Report) -> Option<MetaProperties> {
 /// Returns the reason why a node cannot use a directory with this meta.properties.
 pub fn fault_of(meta: &MetaProperties) -> Option<&'static str> {
     match meta {
-        MetaProperties { version: 0, .. } => {
-            Some("version=0 is of a broker with ZooKeeper: migrate the cluster to KRaft with Apache Kafka 3.9 first")
-        }
+        MetaProperties { version: 0, .. } => Some(
+            "version=0 belongs to a ZooKeeper-mode broker: migrate the cluster to KRaft with Apache Kafka 3.9 first",
+        ),
         MetaProperties { version: 2.., .. } | MetaProperties { version: ..0, .. } => {
-            Some("its version is not known, only 1 is: it was written by a later release")
+            Some("has an unknown version: a later release wrote it")
         }
         MetaProperties { cluster_id: None, .. } => Some("has no cluster.id: it is damaged, restore the file"),
         MetaProperties { node_id: None, .. } => Some("has no node.id: it is damaged, restore the file"),
@@ -291,7 +291,8 @@ pub fn fault_of(meta: &MetaProperties) -> Option<&'static str> {
 
 fn belongs_to(meta: &MetaProperties, wanted: Option<i32>, report: &mut Report) {
     if let (Some(wanted), Some(found)) = (wanted, meta.node_id.filter(|id| Some(*id) != wanted)) {
-        let what = format!("node.id={found}, the configuration says node.id={wanted}: these are files of another node");
+        let what =
+            format!("node.id={found}, the configuration says node.id={wanted}: these files belong to another node");
         report.refuse("meta.properties", what);
     }
 }
@@ -301,9 +302,9 @@ fn same_owner(dir: &Path, meta: &MetaProperties, others: &[(PathBuf, MetaPropert
         let fault = if other == dir {
             "is named twice"
         } else if theirs.cluster_id != meta.cluster_id {
-            "is of another cluster"
+            "belongs to another cluster"
         } else if theirs.node_id != meta.node_id {
-            "is of another node"
+            "belongs to another node"
         } else if theirs.directory_id == meta.directory_id {
             "has the same directory.id: one is a copy of the other"
         } else {
@@ -347,14 +348,14 @@ fn replicas(
     let mut found = BTreeSet::new();
     for entry in entries.iter().filter(|entry| entry.is_dir && entry.name != METADATA_DIR) {
         let Some((topic, partition, kind)) = parse_partition_dir(&entry.name) else {
-            report.note(&entry.name, "is no replica's directory, and is left alone");
+            report.note(&entry.name, "is not a replica directory, and is left alone");
             continue;
         };
         match kind {
             DirKind::Deleted => report.note(&entry.name, "was deleted, and is removed at the start"),
             DirKind::Stray => report.note(&entry.name, "is a stray replica, and is left alone"),
             DirKind::Future => report
-                .note(&entry.name, "is a replica on its way between two directories, which the start goes on with"),
+                .note(&entry.name, "is a replica that is moving between two directories; the start resumes the move"),
             DirKind::Replica => {
                 let replica = replica::look(&dir.join(&entry.name), was_clean);
                 let name = &entry.name;

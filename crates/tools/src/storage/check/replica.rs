@@ -25,7 +25,7 @@ pub struct Replica {
 pub fn look(dir: &Path, was_clean: bool) -> Replica {
     let mut report = Report::default();
     let id = topic_id(dir).unwrap_or_else(|why| {
-        report.repair("partition.metadata", format!("{why}; it is written anew"));
+        report.repair("partition.metadata", format!("{why}; the start rewrites it"));
         None
     });
     let mut replica = Replica { topic_id: id, bytes: 0, report };
@@ -80,7 +80,10 @@ fn judge(name: &str, end: std::io::Result<End>, len: u64, is_last: bool, was_cle
         Ok(End::Whole) => {}
         // A torn tail is normal after a crash. A clean shutdown leaves none.
         Ok(End::CutOff { at }) if is_last && !was_clean => {
-            report.repair(name, format!("the last {} bytes are no whole batch, and are cut off", len - at));
+            report.repair(
+                name,
+                format!("the last {} bytes are an incomplete batch, which the start truncates", len - at),
+            );
         }
         Ok(End::CutOff { at }) => report.refuse(name, format!("ends within a batch at position {at}")),
         Ok(End::Damaged { at, why }) => report.refuse(name, format!("damaged at position {at} of {len}: {why}")),
@@ -172,7 +175,7 @@ fn epochs(dir: &Path, report: &mut Report) {
     const NAME: &str = "leader-epoch-checkpoint";
     let lines = match checkpoint::read_lines(&RealDisk, &dir.join(NAME)) {
         Ok(lines) => lines,
-        Err(error) => return report.repair(NAME, format!("{error}; it is made anew from the batches")),
+        Err(error) => return report.repair(NAME, format!("{error}; the start rebuilds it from the batches")),
     };
     let parse = |line: &String| {
         let (epoch, start) = line.split_once(' ')?;
@@ -182,6 +185,6 @@ fn epochs(dir: &Path, report: &mut Report) {
     let grows =
         |entries: &Vec<(i32, i64)>| entries.windows(2).all(|pair| matches!(pair, [a, b] if a.0 < b.0 && a.1 <= b.1));
     if !entries.as_ref().is_some_and(grows) {
-        report.repair(NAME, "its entries do not grow; it is made anew from the batches");
+        report.repair(NAME, "its entries are not in ascending order; the start rebuilds it from the batches");
     }
 }

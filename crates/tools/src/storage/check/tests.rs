@@ -281,7 +281,7 @@ fn messages_of_old_formats_are_no_damage() {
         fs::copy(golden.join(format!("old-{magic}.log")), replica.join("00000000000000000100.log")).unwrap();
     }
     let (code, text) = dir.check();
-    assert!(code == 0 && !text.contains("REFUSED") && !text.contains("cut off"), "{text}");
+    assert!(code == 0 && !text.contains("REFUSED") && !text.contains("truncates"), "{text}");
     dir.change("old-0/00000000000000000100.log", |log| log[30] ^= 1);
     assert!(dir.check().1.contains("damaged at position 0"), "the first of them, which is short");
 }
