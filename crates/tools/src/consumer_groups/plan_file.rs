@@ -89,7 +89,8 @@ fn is_title(row: &Row) -> bool {
     match &row.cells[..] {
         // An entry with the wrong delimiter is a single cell.
         [cell] => !cell.split([' ', ':', ',', ';', '\t']).skip(1).all(is_number) || !cell.contains(char::is_numeric),
-        cells => !cells.iter().skip(1).any(|cell| is_number(cell)),
+        [_, second] => !is_number(second),
+        cells => !cells.iter().skip(1).any(|cell| cell.starts_with(char::is_numeric)),
     }
 }
 
@@ -206,7 +207,7 @@ mod tests {
             "Offsets, as of 2024-05-01;;\n;;\nTopic;Partition;Offset\nt;3;1\nt;0;7000\n",
             "Note,NEW-OFFSET,PARTITION,TOPIC,GROUP\nlate,1,3,t,g\n,7000,0,t,g\n",
             ",t,3,1,,\n,t,0,7000,,\n",
-            "t,3,1.0\n# replay\nt,0,7000.00\n",
+            "t,3.0,1.0\n# replay\nt,0,7000.00\n",
             "t,3,5\nt,0,7000\nt,3,1\n",
         ] {
             assert_eq!(of_one_group(text), Ok(BTreeMap::from([("g".to_owned(), plan())])), "{text:?}");

@@ -147,6 +147,16 @@ pub fn existing(topic: &str, client: &mut Client) -> Result<Vec<i32>, ClientErro
     }
 }
 
+/// A row with a mistyped group would otherwise drop out of the plan unnoticed. Only the first `--group` warns.
+fn warn_of_unused_groups(plans: &BTreeMap<String, Plan>, group: &str, groups: &[String], terminal: &mut Terminal<'_>) {
+    let unused: Vec<&str> = plans.keys().filter(|name| !groups.contains(name)).map(String::as_str).collect();
+    if !unused.is_empty() && groups.first().is_some_and(|first| first == group) {
+        let text =
+            format!("The rows of these groups are ignored because --group does not name them: {}", unused.join(", "));
+        terminal.log("WARN", &text, CLASS);
+    }
+}
+
 // DIFFERS: if an offset plan names a topic that does not exist, Kafka's tool retries until its timeout and does not name
 // the topic. Here the tool names it at once.
 fn check_topics(partitions: &[TopicPartition], path: &str, client: &mut Client) -> Result<(), Failure> {
@@ -232,6 +242,7 @@ fn plan(
     }
     if let Some(path) = parsed.get("from-file").map_err(of_stop)? {
         let all = from_file(path, parsed.all("group"))?;
+        warn_of_unused_groups(&all, group, parsed.all("group"), terminal);
         let Some(wanted) = all.get(group) else {
             group_error(&format!("No reset plan for group {group} found"), terminal);
             return Ok(vec![]);
