@@ -90,7 +90,7 @@ pub enum Contact {
     /// The peer rejected this node's login.
     Denied,
     /// The peer requires a login, and this node has no credentials or token for it.
-    Unvouched,
+    NoCredentials,
     /// The peer accepted the login but denies this node's requests.
     Unauthorized,
 }
@@ -442,7 +442,7 @@ impl<P> Links<P> {
         let Some(link) = self.by_id.get(&id).filter(|link| !matches!(link.state, State::Waiting)) else { return };
         let contact = match link.state {
             State::Connecting => Contact::Unreached,
-            State::LoggingIn(Some(sasl::Client::Away)) => Contact::Unvouched,
+            State::LoggingIn(Some(sasl::Client::Away)) => Contact::NoCredentials,
             _ => Contact::Silent,
         };
         self.contacts.push_back((link.peer.clone(), contact));
@@ -606,12 +606,12 @@ mod tests {
             link.state = State::LoggingIn(Some(sasl::Client::Away));
         }
         links.tick(Now { mono_ms: 60_000, ..now }, &mut effects);
-        assert_eq!(links.contacts.pop_front(), Some((peer.clone(), Contact::Unvouched)));
+        assert_eq!(links.contacts.pop_front(), Some((peer.clone(), Contact::NoCredentials)));
         // The same holds for a node without credentials.
         links.logins.insert("C".to_owned(), sasl::Login::nobody(sasl::Mechanism::Plain));
         links.request(&peer, Outgoing::new(ApiVersionsRequest::default()), ((), 2_000), now, &mut effects);
         let id = *links.by_id.keys().next().expect("a link");
         links.log_in(id, now, &mut effects);
-        assert_eq!(links.contacts.pop_front(), Some((peer, Contact::Unvouched)));
+        assert_eq!(links.contacts.pop_front(), Some((peer, Contact::NoCredentials)));
     }
 }

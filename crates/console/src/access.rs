@@ -41,7 +41,7 @@ impl ClusterAccess<'_> {
     pub fn of(config: &NodeConfig) -> Option<ClusterAccess<'_>> {
         let takes_passwords = |listener: &Listener| {
             let sasl = config.sasl.listeners.get(&listener.name);
-            sasl.is_some_and(|sasl| sasl.mechanisms.iter().any(|(mechanism, _)| !mechanism.is_vouched()))
+            sasl.is_some_and(|sasl| sasl.mechanisms.iter().any(|(mechanism, _)| !mechanism.is_external()))
         };
         let rank = |listener: &Listener| match listener.security_protocol {
             SecurityProtocol::Plaintext => Some(1),
@@ -115,7 +115,7 @@ impl ClusterAccess<'_> {
         })?;
         let sasl = self.config.sasl.listeners.get(&self.listener.name);
         let sasl = sasl.ok_or(AccessError::Forbidden("the listener has no SASL mechanism"))?;
-        let mut ways: Vec<_> = sasl.mechanisms.iter().map(|(way, _)| *way).filter(|way| !way.is_vouched()).collect();
+        let mut ways: Vec<_> = sasl.mechanisms.iter().map(|(way, _)| *way).filter(|way| !way.is_external()).collect();
         // The configuration lists the PLAIN users. Any other user is a SCRAM user, most likely with SHA-512.
         let is_plain = sasl.users.contains_key(&name);
         ways.sort_by_key(|way| ((way.name() == "PLAIN") != is_plain, std::cmp::Reverse(way.name())));

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use security::Secret;
-use security::vouched::Settings;
+use security::external::Settings;
 use tls::{Client, Session, WIRE_BYTES};
 use ureq::config::Config;
 use ureq::http::Uri;

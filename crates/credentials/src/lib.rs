@@ -8,8 +8,8 @@ mod proxy;
 
 use std::sync::Arc;
 
+use security::external::{Settings, Verdict};
 use security::sasl::Mechanism;
-use security::vouched::{Settings, Verdict};
 
 /// A listener's state for one mechanism.
 #[derive(Clone)]
@@ -39,15 +39,15 @@ pub enum ClientExchange {
 
 /// Why the client cannot produce its next message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Denial {
+pub struct LoginError {
     pub why: String,
     /// A retry may succeed.
-    pub is_passing: bool,
+    pub is_transient: bool,
 }
 
-impl<T: Into<String>> From<T> for Denial {
-    fn from(why: T) -> Denial {
-        Denial { why: why.into(), is_passing: false }
+impl<T: Into<String>> From<T> for LoginError {
+    fn from(why: T) -> LoginError {
+        LoginError { why: why.into(), is_transient: false }
     }
 }
 
@@ -63,9 +63,9 @@ impl Server {
 
     /// Explains why no client can log in at the moment, although the settings are valid. It may wait for the OAuth
     /// server.
-    pub fn lack(&self) -> Option<String> {
+    pub fn why_unusable(&self) -> Option<String> {
         match self {
-            Server::OAuth(validator) => validator.lack(),
+            Server::OAuth(validator) => validator.why_unusable(),
             Server::Kerberos(_) => None,
         }
     }
@@ -98,9 +98,9 @@ impl Client {
     }
 
     /// Explains why this client has no credentials at all.
-    pub fn lack(&self) -> Option<&str> {
+    pub fn why_unusable(&self) -> Option<&str> {
         match self {
-            Client::OAuth(bearer) => bearer.lack(),
+            Client::OAuth(bearer) => bearer.why_unusable(),
             Client::Kerberos(_) => None,
         }
     }
@@ -116,7 +116,7 @@ impl Client {
 
 impl ClientExchange {
     /// Returns the next message, or `None` when the login is complete. The first call has no `message`.
-    pub fn step(&mut self, message: Option<&[u8]>) -> Result<Option<Vec<u8>>, Denial> {
+    pub fn step(&mut self, message: Option<&[u8]>) -> Result<Option<Vec<u8>>, LoginError> {
         match self {
             ClientExchange::OAuth(exchange) => Ok(exchange.step(message)?),
             ClientExchange::Kerberos(exchange) => exchange.step(message),

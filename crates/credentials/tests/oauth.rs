@@ -5,8 +5,8 @@ use std::net::{TcpListener, TcpStream};
 use std::thread::{self, JoinHandle};
 
 use credentials::Client;
+use security::external::Settings;
 use security::sasl::Mechanism;
-use security::vouched::Settings;
 use tls::{Server, Session, WIRE_BYTES};
 
 const STORES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tls/tests/data");
@@ -125,7 +125,7 @@ fn https_is_tunnelled_and_verified_by_the_jvm_trust_store() {
         while session.is_handshaking() {
             let mut byte = [0];
             socket.read_exact(&mut byte).expect("a handshake");
-            session.shake(&byte).expect("the client trusts the server");
+            session.advance_handshake(&byte).expect("the client trusts the server");
             session.flush(&mut socket).expect("the client waits");
         }
         let request = read_request(&mut Decrypted(&mut session, &socket));

@@ -23,8 +23,8 @@ pub fn run(data: &[u8]) {
     BOUND.enforce(data.len(), || {
         let mut session = Session::server(&server).expect("a valid configuration");
         let (first, second) = data.split_at(data.len() / 2);
-        let _ = session.shake(first);
-        let _ = session.shake(second);
+        let _ = session.advance_handshake(first);
+        let _ = session.advance_handshake(second);
         let _ = session.flush(&mut std::io::sink());
     });
 }
@@ -33,6 +33,6 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let client = Client::load(&key).expect("the test key stores");
     let mut session = Session::client(&client, "broker.example").expect("a valid configuration");
     let mut hello = Vec::new();
-    session.shake(&[]).and_then(|()| session.flush(&mut hello).map_err(|e| e.to_string())).expect("memory");
+    session.advance_handshake(&[]).and_then(|()| session.flush(&mut hello).map_err(|e| e.to_string())).expect("memory");
     vec![hello, vec![0x15, 3, 3, 0, 2, 2, 46], vec![0, 0, 0, 9, 0, 18, 0, 3, 0, 0, 0, 1, 0]]
 }

@@ -3,6 +3,7 @@
 
 pub mod acl;
 pub mod bearer;
+pub mod external;
 pub mod jaas;
 mod java_regex;
 pub mod jvm;
@@ -14,7 +15,6 @@ pub mod sasl;
 pub mod scram;
 mod secret;
 pub mod tokens;
-pub mod vouched;
 
 pub use mapping::PrincipalRules;
 pub use nonce::Nonces;

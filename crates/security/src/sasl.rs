@@ -39,8 +39,8 @@ impl Mechanism {
         }
     }
 
-    /// Whether the mechanism relies on an external service: see [`crate::vouched`].
-    pub fn is_vouched(self) -> bool {
+    /// Whether the mechanism relies on an external service: see [`crate::external`].
+    pub fn is_external(self) -> bool {
         matches!(self, Mechanism::OAuthBearer | Mechanism::Gssapi)
     }
 
@@ -74,7 +74,7 @@ pub struct TokenUser {
 pub enum Step {
     Ask(Vec<u8>),
     /// The login has succeeded, and `answer` is the server's final message.
-    Welcome {
+    Success {
         user: String,
         /// The id of the delegation token that the client used.
         token: Option<String>,
@@ -126,7 +126,7 @@ impl Server {
                 Ok(Step::Ask(question))
             }
             Server::Asked { user, token, scram } => match scram.check(message) {
-                Ok(answer) => Ok(Step::Welcome { user, token, answer }),
+                Ok(answer) => Ok(Step::Success { user, token, answer }),
                 Err(scram::WRONG_PASSWORD) if token.is_some() => {
                     Err(Refusal { user: Some(user), why: "the HMAC of the delegation token is wrong", told: None })
                 }
@@ -169,7 +169,7 @@ fn plain(message: &[u8], users: &BTreeMap<String, Secret>) -> Result<Step, Refus
     let wrong = "Authentication failed: Invalid username or password";
     match users.get(user) {
         Some(right) if right.is(password) => {
-            Ok(Step::Welcome { user: user.to_owned(), token: None, answer: Vec::new() })
+            Ok(Step::Success { user: user.to_owned(), token: None, answer: Vec::new() })
         }
         Some(_) => refused("the password is wrong", wrong),
         None => refused("there is no such user", wrong),
@@ -224,7 +224,7 @@ impl Login {
             == (other.mechanism, &other.user, other.by_token, &other.password.text)
     }
 
-    pub fn vouched(mechanism: Mechanism) -> Login {
+    pub fn external(mechanism: Mechanism) -> Login {
         Login::nobody(mechanism)
     }
 
@@ -234,7 +234,7 @@ impl Login {
     }
 
     pub fn is_nobody(&self) -> bool {
-        self.user.is_empty() && !self.mechanism.is_vouched()
+        self.user.is_empty() && !self.mechanism.is_external()
     }
 
     /// Returns the client and its first message. For `nonce` see [`Server::step`].
@@ -287,7 +287,7 @@ mod tests {
         let nobody = |_: scram::Mechanism, _: &str| Err("there are none");
         let users = Users { plain: &users, scram: &nobody, tokens: &|_, _| Err("there are none") };
         let ask = |message: &str| Server::New(Mechanism::Plain).step(message.as_bytes(), "", &users);
-        let welcome = Step::Welcome { user: "alice".to_owned(), token: None, answer: Vec::new() };
+        let welcome = Step::Success { user: "alice".to_owned(), token: None, answer: Vec::new() };
         assert_eq!(ask("\0alice\0right"), Ok(welcome));
         assert!(ask("alice\0alice\0right").is_ok());
         for (message, told) in [
@@ -333,7 +333,7 @@ mod tests {
             loop {
                 let (answer, known_as) = match server.step(&message, "s", &users).map_err(|refusal| refusal.why)? {
                     Step::Ask(question) => (question, None),
-                    Step::Welcome { answer, user, token } => (answer, Some((user, token.is_some()))),
+                    Step::Success { answer, user, token } => (answer, Some((user, token.is_some()))),
                 };
                 match client.step(&mut login, &answer)? {
                     Some(next) => message = next,

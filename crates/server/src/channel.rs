@@ -46,10 +46,10 @@ pub enum ReadEnd {
 }
 
 /// What is between the socket and the frames.
-pub enum Secrecy {
+pub enum Encryption {
     None,
     /// TLS is being agreed on; a worker has the session, if it is not here.
-    Shaking {
+    Handshaking {
         session: Option<Box<Session>>,
         /// The client's time ends then; while a worker has the session, what is left of that time.
         until_ms: i64,
@@ -57,19 +57,19 @@ pub enum Secrecy {
     Session(Box<Session>),
 }
 
-impl Secrecy {
-    pub fn shaking(session: Session, until_ms: i64) -> Secrecy {
-        Secrecy::Shaking { session: Some(Box::new(session)), until_ms }
+impl Encryption {
+    pub fn handshaking(session: Session, until_ms: i64) -> Encryption {
+        Encryption::Handshaking { session: Some(Box::new(session)), until_ms }
     }
 
     pub fn has_output(&self) -> bool {
-        matches!(self, Secrecy::Session(session) if session.has_output())
+        matches!(self, Encryption::Session(session) if session.has_output())
     }
 }
 
 pub struct Channel {
     pub stream: TcpStream,
-    pub secrecy: Secrecy,
+    pub encryption: Encryption,
     pub purpose: Purpose,
     pub reader: FrameReader,
     pub output: Output,
@@ -93,7 +93,7 @@ impl Channel {
     pub fn new(stream: TcpStream, purpose: Purpose, frame_max: Limit, now_ms: i64) -> Channel {
         Channel {
             stream,
-            secrecy: Secrecy::None,
+            encryption: Encryption::None,
             purpose,
             reader: FrameReader::new(frame_max),
             output: Output::default(),
@@ -118,8 +118,8 @@ impl Channel {
 
     /// Writes what the socket takes; see `Output::write`.
     pub fn write(&mut self, wire: &mut [u8]) -> io::Result<(usize, Progress)> {
-        match &mut self.secrecy {
-            Secrecy::Session(session) => self.output.write_encrypted(&mut self.stream, session, wire),
+        match &mut self.encryption {
+            Encryption::Session(session) => self.output.write_encrypted(&mut self.stream, session, wire),
             _ => self.output.write(&self.stream),
         }
     }
@@ -137,8 +137,8 @@ impl Channel {
                 Room::Exhausted { missing, growth } => return Err(ReadEnd::Exhausted { missing, growth }),
             };
             let wanted = room.len();
-            let read = match &mut self.secrecy {
-                Secrecy::Session(session) => session.read(&mut self.stream, at.wire, room),
+            let read = match &mut self.encryption {
+                Encryption::Session(session) => session.read(&mut self.stream, at.wire, room),
                 _ => self.stream.read(room),
             };
             let len = match read {
@@ -154,8 +154,8 @@ impl Channel {
                 self.reader.advance(len);
             }
             // A short read means that the socket is empty (epoll(7)), unless its end was announced already.
-            let is_empty = match &self.secrecy {
-                Secrecy::Session(session) => session.is_drained(),
+            let is_empty = match &self.encryption {
+                Encryption::Session(session) => session.is_drained(),
                 _ => len < wanted,
             };
             let bytes = if is_shared { &at.scratch[..len] } else { self.reader.own() };
@@ -201,7 +201,7 @@ impl Channel {
 impl Drop for Channel {
     /// OpenSSL and Java report a TLS connection that ends without close_notify as an error.
     fn drop(&mut self) {
-        if let Secrecy::Session(session) = &mut self.secrecy {
+        if let Encryption::Session(session) = &mut self.encryption {
             session.close(&mut self.stream);
         }
     }

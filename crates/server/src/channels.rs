@@ -10,7 +10,7 @@ use mio::event::Event;
 use mio::{Events, Poll, Token};
 use protocol::records::Scratch;
 
-use crate::channel::{Channel, HandOn, Intake, Purpose, ReadEnd, Received, Secrecy};
+use crate::channel::{Channel, Encryption, HandOn, Intake, Purpose, ReadEnd, Received};
 use crate::clock;
 use crate::frame::Budget;
 use crate::metrics::Metrics;
@@ -47,7 +47,7 @@ pub struct Channels {
     /// Have bytes to write.
     dirty: Vec<Token>,
     /// Still shake hands, and could go on.
-    shaking: Vec<Token>,
+    handshaking: Vec<Token>,
     /// Others have the node meanwhile: what can be done without it is.
     pub has_company: bool,
     records: Scratch,
@@ -68,7 +68,7 @@ impl Channels {
             paused: HashSet::new(),
             ready: VecDeque::new(),
             dirty: Vec::new(),
-            shaking: Vec::new(),
+            handshaking: Vec::new(),
             has_company: false,
             records: Scratch::default(),
         }
@@ -101,14 +101,14 @@ impl Channels {
 
     /// Something is left to do at once.
     pub fn has_work(&self) -> bool {
-        !self.ready.is_empty() || !self.dirty.is_empty() || !self.shaking.is_empty()
+        !self.ready.is_empty() || !self.dirty.is_empty() || !self.handshaking.is_empty()
     }
 
     /// Not for a link that is not there yet.
     pub fn on_event(&mut self, event: &Event) {
         let Some(channel) = self.all.get_mut(&event.token()) else { return };
-        let is_shaking = matches!(channel.secrecy, Secrecy::Shaking { .. });
-        if matches!(channel.purpose, Purpose::Link { connected: false, .. }) && !is_shaking {
+        let is_tls_pending = matches!(channel.encryption, Encryption::Handshaking { .. });
+        if matches!(channel.purpose, Purpose::Link { connected: false, .. }) && !is_tls_pending {
             return;
         }
         channel.hung_up |= event.is_read_closed() || event.is_error();
@@ -132,8 +132,8 @@ impl Channels {
         self.dirty.push(token);
     }
 
-    pub fn take_shaking(&mut self) -> Vec<Token> {
-        std::mem::take(&mut self.shaking)
+    pub fn take_handshaking(&mut self) -> Vec<Token> {
+        std::mem::take(&mut self.handshaking)
     }
 
     /// Drops the socket and everything that is known of it.
@@ -210,7 +210,7 @@ impl Channels {
     /// One read of each that is ready, while there is room. It needs no node. With nobody to share that with, it is one read
     /// at a time: its bytes are still in the processor's cache when the node gets them.
     pub fn receive(&mut self) -> Pass {
-        let Channels { all, scratch, wire, budget, over_budget, starved, paused, ready, shaking, .. } = self;
+        let Channels { all, scratch, wire, budget, over_budget, starved, paused, ready, handshaking, .. } = self;
         let has_company = self.has_company;
         let mut records = has_company.then_some(&mut self.records);
         let now_ms = clock::now().mono_ms;
@@ -223,8 +223,8 @@ impl Channels {
             if !channel.readable || paused.contains(&token) || starved.contains_key(&token) {
                 continue;
             }
-            if matches!(channel.secrecy, Secrecy::Shaking { .. }) {
-                shaking.push(token);
+            if matches!(channel.encryption, Encryption::Handshaking { .. }) {
+                handshaking.push(token);
                 continue;
             }
             let over_budget = *over_budget == Some(token);
@@ -244,7 +244,7 @@ impl Channels {
     /// Remembers why reading stopped; returns it if the connection is over.
     fn on_read(&mut self, token: Token, end: ReadEnd) -> Option<ReadEnd> {
         let channel = self.all.get_mut(&token)?;
-        if channel.secrecy.has_output() {
+        if channel.encryption.has_output() {
             self.dirty.push(token);
         }
         if self.over_budget == Some(token) && channel.reader.kept() == 0 {
@@ -269,8 +269,8 @@ impl Channels {
     /// Whether the connection still holds.
     pub fn write_one(&mut self, token: Token, metrics: &mut Metrics) -> bool {
         let Some(channel) = self.all.get_mut(&token) else { return true };
-        if matches!(channel.secrecy, Secrecy::Shaking { .. }) {
-            self.shaking.push(token);
+        if matches!(channel.encryption, Encryption::Handshaking { .. }) {
+            self.handshaking.push(token);
             return true;
         }
         if channel.write_blocked || matches!(channel.purpose, Purpose::Link { connected: false, .. }) {
@@ -362,7 +362,7 @@ impl Channels {
     /// For another thread, unless something about it is still open.
     pub fn give(&mut self, token: Token) -> Option<Channel> {
         let channel = self.all.get(&token)?;
-        let is_settled = !matches!(channel.secrecy, Secrecy::Shaking { .. })
+        let is_settled = !matches!(channel.encryption, Encryption::Handshaking { .. })
             && !matches!(channel.purpose, Purpose::Link { connected: false, .. })
             && !self.starved.contains_key(&token)
             && self.over_budget != Some(token);

@@ -44,10 +44,10 @@ fn relay(mut network: &std::net::TcpStream, session: &mut Session, mut endpoint:
         if len == 0 || Instant::now() >= until {
             return Ok(());
         }
-        let shaken = session.shake(&received[..len]);
+        let advanced = session.advance_handshake(&received[..len]);
         // This also sends the alert of a failed handshake.
         session.flush(&mut network)?;
-        shaken.map_err(io::Error::other)?;
+        advanced.map_err(io::Error::other)?;
     }
     // The first request may have come with the end of the handshake.
     let mut len = 0;

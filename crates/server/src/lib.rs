@@ -11,6 +11,7 @@ mod channels;
 mod clock;
 mod complaints;
 mod connection_limits;
+mod credential_providers;
 mod dial;
 mod encrypted_http;
 mod endpoints;
@@ -36,7 +37,6 @@ mod shared;
 mod signals;
 mod sockets;
 mod supervisor;
-mod vouchers;
 mod workers;
 
 use std::io::{Read, Write};
@@ -49,14 +49,14 @@ use metadata::config::{NodeConfig, Outside, decode_node_properties, decode_text}
 use storage::real::RealDisk;
 
 use crate::args::{Args, Command};
+use crate::credential_providers::CredentialProviders;
 use crate::endpoints::Endpoints;
 use crate::http::Http;
 pub use crate::http::{Handoff, HandoffSink};
 pub use crate::http_head::RequestHead;
 use crate::reactor::Reactor;
-use crate::secured::Secured;
+use crate::secured::TlsContexts;
 use crate::supervisor::Supervisor;
-use crate::vouchers::Vouchers;
 
 pub use metrics::reference as metrics_reference;
 
@@ -108,8 +108,8 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
         return Err(config.contradictions.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n  "));
     }
     if args.check {
-        let secured = Secured::open(&config)?;
-        Vouchers::open(&config)?;
+        let secured = TlsContexts::open(&config)?;
+        CredentialProviders::open(&config)?;
         for warning in &warnings {
             say(&format!("warning: {warning}"));
         }
@@ -124,8 +124,8 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
         tracing::warn!("{warning}");
     }
     // These log warnings, so logging has to start first.
-    let secured = (Secured::open(&config)?, Vouchers::open(&config)?);
-    Secured::log_findings(&config);
+    let secured = (TlsContexts::open(&config)?, CredentialProviders::open(&config)?);
+    TlsContexts::log_findings(&config);
     for line in before_start(&config)? {
         tracing::info!("{line}");
     }

@@ -18,11 +18,12 @@ use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 use protocol::time::Now;
 
-use crate::channel::{Channel, Purpose, ReadEnd, Secrecy, connect_result};
+use crate::channel::{Channel, Encryption, Purpose, ReadEnd, connect_result};
 use crate::channels::Channels;
 use crate::clock;
 use crate::complaints::Complaints;
 use crate::connection_limits::{AcceptRate, has_host_names, per_ip_max};
+use crate::credential_providers::CredentialProviders;
 use crate::dial::{Dials, Target};
 use crate::frame::Limit;
 use crate::handshakes::Handshakes;
@@ -31,12 +32,11 @@ use crate::listening::{ListenerSet, OpenListener, name_of};
 use crate::logging;
 use crate::metrics::{Metrics, Names};
 use crate::network_thread::{self, LoadMeter};
-use crate::secured::Secured;
+use crate::secured::TlsContexts;
 use crate::shared::{FIRST, NodeLock, Shared, ThreadMessage};
 use crate::signals::{self, SignalAction, Signals};
 use crate::sockets;
 use crate::supervisor::Supervisor;
-use crate::vouchers::Vouchers;
 use crate::workers::{Job, JobResult, Workers};
 
 mod handshake;
@@ -76,9 +76,9 @@ pub struct Reactor {
     per_ip_max: HashMap<IpAddr, i32>,
     accept_rate: AcceptRate,
     token_next: usize,
-    secured: Secured,
+    secured: TlsContexts,
     handshakes: Handshakes,
-    vouchers: Vouchers,
+    providers: CredentialProviders,
     complaints: Complaints,
     metrics: Metrics,
     load: LoadMeter,
@@ -99,7 +99,7 @@ impl Reactor {
         config: Arc<NodeConfig>,
         listeners: Vec<TcpListener>,
         (mut http, names): (Http, Names),
-        (secured, vouchers): (Secured, Vouchers),
+        (secured, providers): (TlsContexts, CredentialProviders),
         now: Now,
     ) -> io::Result<Reactor> {
         let poll = Poll::new()?;
@@ -110,8 +110,8 @@ impl Reactor {
             config.log_cleaner_threads.max(0) as usize,
             config.log_cleaner_io_max_bytes_per_second,
         )?;
-        if vouchers.are_needed() {
-            workers.want_vouchers()?;
+        if providers.are_needed() {
+            workers.start_login_threads()?;
         }
         let mut listening = ListenerSet::default();
         let mut token_next = TOKEN_FIRST;
@@ -140,7 +140,7 @@ impl Reactor {
             accept_rate: AcceptRate::new(config.max_connection_creation_rate, now.mono_ms),
             secured,
             handshakes: Handshakes::default(),
-            vouchers,
+            providers,
             complaints: Complaints::default(),
             metrics: Metrics::default(),
             load: LoadMeter::default(),
@@ -184,9 +184,9 @@ impl Reactor {
             for (token, end) in over {
                 self.on_over(token, end);
             }
-            for token in self.channels.take_shaking() {
+            for token in self.channels.take_handshaking() {
                 if self.write_handshake(token) {
-                    self.shake(token);
+                    self.queue_handshake(token);
                 }
             }
             // All readable bytes have been read by now. A paused connection must not hide that its peer has died.
@@ -226,9 +226,9 @@ impl Reactor {
     /// Handles the result of a connection attempt. `Channels::wait` handles the events of established connections.
     fn on_dialled(&mut self, token: Token, event: &mio::event::Event) {
         let Some(channel) = self.channels.get_mut(token) else { return };
-        let is_shaking = matches!(channel.secrecy, Secrecy::Shaking { .. });
+        let is_tls_pending = matches!(channel.encryption, Encryption::Handshaking { .. });
         if let Purpose::Link { id, connected: false } = channel.purpose
-            && !is_shaking
+            && !is_tls_pending
         {
             match connect_result(&channel.stream) {
                 None => {}
@@ -280,10 +280,10 @@ impl Reactor {
 
     fn count_out(&mut self, purpose: Purpose) {
         if let Purpose::Link { id, .. } = purpose {
-            self.vouchers.link_closed(id);
+            self.providers.link_closed(id);
         }
         if let Purpose::Conn { id, peer, listener } = purpose {
-            self.vouchers.closed(id);
+            self.providers.closed(id);
             self.metrics.closed += 1;
             self.listening.disconnected(listener);
             if let Some(count) = self.per_ip.get_mut(&peer) {
@@ -335,8 +335,8 @@ impl Reactor {
             self.metrics.refused += 1;
             return tracing::debug!(%peer, limit, "connection refused");
         }
-        let secrecy = match self.secrecy_of(&listener.name) {
-            Ok(secrecy) => secrecy,
+        let encryption = match self.encryption_of(&listener.name) {
+            Ok(encryption) => encryption,
             Err(error) => return tracing::error!(%peer, listener = listener.name, error, "connection refused"),
         };
         let token = self.new_token();
@@ -350,7 +350,7 @@ impl Reactor {
         let purpose = Purpose::Conn { id, listener: by, peer };
         let frame_max = Limit(self.config.socket_request_max_bytes.max(0) as usize, "socket.request.max.bytes");
         let mut channel = Channel::new(stream, purpose, frame_max, clock::now().mono_ms);
-        channel.secrecy = secrecy;
+        channel.encryption = encryption;
         self.channels.insert(token, channel);
         *self.per_ip.entry(peer).or_default() += 1;
         self.listening.open[at].connected();
@@ -404,8 +404,8 @@ impl Reactor {
             tracing::error!(%error, "log.cleaner.threads: the node cannot start another thread");
         }
         self.secured.keep(&self.config, &self.workers, clock::now().mono_ms, true);
-        self.vouchers.follow(&self.config);
-        if let Some(Err(error)) = self.vouchers.are_needed().then(|| self.workers.want_vouchers()) {
+        self.providers.follow(&self.config);
+        if let Some(Err(error)) = self.providers.are_needed().then(|| self.workers.start_login_threads()) {
             tracing::error!(%error, "the node cannot start a thread for logins");
         }
         self.follow_listeners();
@@ -559,9 +559,11 @@ impl Reactor {
                 self.workers.submit(Job::TryConfig { id, listeners: trial.listeners, backlog, keys });
             }
             Work::VerifyLogin { conn, listener, mechanism, message } => {
-                self.vouch(id, conn, (listener, mechanism), message)
+                self.verify_login(id, conn, (listener, mechanism), message)
             }
-            Work::ContinueLogin { link, listener, host, message } => self.present(id, link, (&listener, host), message),
+            Work::ContinueLogin { link, listener, host, message } => {
+                self.produce_login(id, link, (&listener, host), message)
+            }
         }
     }
 
@@ -577,10 +579,14 @@ impl Reactor {
                 }
                 JobResult::PageMade { page } => self.on_metrics_page(page),
                 JobResult::Listening { listener, result } => self.on_listening(listener, result),
-                JobResult::Shaken { token, session, result } => self.on_shaken(token, session, result),
+                JobResult::HandshakeStep { token, session, result } => self.on_handshake_step(token, session, result),
                 JobResult::LookedAtKeys { found } => self.secured.found(found),
-                JobResult::Vouched { id, conn, exchange, verdict } => self.on_vouched(id, conn, exchange, verdict),
-                JobResult::Presented { id, link, exchange, next } => self.on_presented(id, link, exchange, next),
+                JobResult::LoginVerified { id, conn, exchange, verdict } => {
+                    self.on_login_verified(id, conn, exchange, verdict)
+                }
+                JobResult::LoginProduced { id, link, exchange, next } => {
+                    self.on_login_produced(id, link, exchange, next)
+                }
                 JobResult::ResolvedLimits { overrides, limits } => {
                     if overrides == self.config.max_connections_per_ip_overrides {
                         self.per_ip_max = limits;

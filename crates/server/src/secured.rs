@@ -136,7 +136,7 @@ impl NewKeys {
 }
 
 #[derive(Default)]
-pub struct Secured {
+pub struct TlsContexts {
     /// The keys are listener names.
     loaded: BTreeMap<String, Loaded>,
     tried: BTreeMap<String, Source>,
@@ -145,10 +145,10 @@ pub struct Secured {
     warn_ms: i64,
 }
 
-impl Secured {
+impl TlsContexts {
     /// Loads all listeners at the start, where any error is fatal.
-    pub fn open(config: &NodeConfig) -> Result<Secured, String> {
-        let mut secured = Secured::default();
+    pub fn open(config: &NodeConfig) -> Result<TlsContexts, String> {
+        let mut secured = TlsContexts::default();
         for found in secured.look(config).run() {
             secured.loaded.insert(found.name.clone(), found.loaded?);
             secured.tried.insert(found.name, found.source);
@@ -173,7 +173,7 @@ impl Secured {
     /// For `--check`: fails if the certificates cannot work, and returns warnings otherwise.
     pub fn check_for_operator(&self, config: &NodeConfig) -> Result<Vec<String>, String> {
         let (fatal, warnings): (Vec<_>, Vec<_>) =
-            Secured::findings(config)?.into_iter().partition(|found| found.is_fatal);
+            TlsContexts::findings(config)?.into_iter().partition(|found| found.is_fatal);
         if !fatal.is_empty() {
             return Err(fatal.into_iter().map(|found| found.message).collect::<Vec<_>>().join("\n  "));
         }
@@ -186,7 +186,7 @@ impl Secured {
 
     /// A start only warns, because the operator may replace the files while the node runs.
     pub fn log_findings(config: &NodeConfig) {
-        for finding in Secured::findings(config).unwrap_or_default() {
+        for finding in TlsContexts::findings(config).unwrap_or_default() {
             tracing::warn!("{}", finding.message);
         }
     }
@@ -305,7 +305,7 @@ mod tests {
              ssl.truststore.location={STORES}/ca.pem\n"
         );
         let (config, _) = NodeConfig::from_text(&text, "f", &[]).expect("valid");
-        let secured = Secured::open(&config).expect("all is there");
+        let secured = TlsContexts::open(&config).expect("all is there");
         let check = |listener: &str, keys: &[(&str, &str)]| {
             let own = keys
                 .iter()

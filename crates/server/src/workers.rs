@@ -13,17 +13,17 @@ use credentials::{ClientExchange, ServerExchange};
 use metadata::config::Listener;
 use mio::net::TcpListener;
 use mio::{Token, Waker};
-use security::vouched::Verdict;
+use security::external::Verdict;
 use storage::FlushWork;
 use tls::Session;
 
 use crate::connection_limits::per_ip_max;
+use crate::credential_providers::{ClientStep, ServerStep};
 use crate::ip_family::IpPreference;
 use crate::metrics::{self, Facts, Names, Process};
 use crate::platform;
 use crate::secured::{Found, Look, NewKeys};
 use crate::sockets::listen_at;
-use crate::vouchers::{Presenting, Vouching};
 
 /// Disks handle a few concurrent fsyncs well, and more threads would only wait for each other.
 const FLUSHERS: usize = 4;
@@ -38,7 +38,7 @@ const HANDSHAKERS: usize = 2;
 const BACKGROUND_NICE: i32 = 5;
 /// Incoming and outgoing logins each have their own threads, so that a slow token endpoint does not block clients'
 /// logins.
-const VOUCHERS: usize = 2;
+const LOGIN_THREADS: usize = 2;
 /// A throttled cleaner checks its rate at least this often.
 const THROTTLE_POLL: Duration = Duration::from_millis(100);
 
@@ -48,11 +48,11 @@ pub enum Job {
     ResolveLimits { overrides: String },
     TryConfig { id: WorkId, listeners: Vec<Listener>, backlog: i32, keys: Vec<NewKeys> },
     Listen { listener: Listener, backlog: i32 },
-    Shake { token: Token, session: Box<Session>, received: Vec<u8> },
+    Handshake { token: Token, session: Box<Session>, received: Vec<u8> },
     LookAtKeys { look: Look },
     MakePage { facts: Box<Facts>, names: Names },
-    Vouch { id: WorkId, conn: ConnId, work: Vouching },
-    Present { id: WorkId, link: LinkId, work: Presenting },
+    VerifyLogin { id: WorkId, conn: ConnId, work: ServerStep },
+    ProduceLogin { id: WorkId, link: LinkId, work: ClientStep },
 }
 
 pub enum JobResult {
@@ -60,11 +60,11 @@ pub enum JobResult {
     Resolved { host: String, addresses: io::Result<Vec<SocketAddr>> },
     ResolvedLimits { overrides: String, limits: HashMap<IpAddr, i32> },
     Listening { listener: Listener, result: Result<TcpListener, String> },
-    Shaken { token: Token, session: Box<Session>, result: Result<(), String> },
+    HandshakeStep { token: Token, session: Box<Session>, result: Result<(), String> },
     LookedAtKeys { found: Vec<Found> },
     PageMade { page: String },
-    Vouched { id: WorkId, conn: ConnId, exchange: Option<ServerExchange>, verdict: Verdict },
-    Presented { id: WorkId, link: LinkId, exchange: Option<ClientExchange>, next: Result<Option<Vec<u8>>, String> },
+    LoginVerified { id: WorkId, conn: ConnId, exchange: Option<ServerExchange>, verdict: Verdict },
+    LoginProduced { id: WorkId, link: LinkId, exchange: Option<ClientExchange>, next: Result<Option<Vec<u8>>, String> },
 }
 
 /// Nothing joins the threads, so that a hanging flush cannot keep the node from stopping.
@@ -75,9 +75,9 @@ pub struct Workers {
     handshakes: Arc<Queue>,
     pages: Arc<Queue>,
     cleanings: Arc<Queue>,
-    vouchings: Arc<Queue>,
-    presentings: Arc<Queue>,
-    has_vouchers: bool,
+    server_logins: Arc<Queue>,
+    client_logins: Arc<Queue>,
+    has_login_threads: bool,
     results: Arc<Results>,
     resolvers: usize,
     cleaners: usize,
@@ -109,9 +109,9 @@ impl Workers {
             handshakes: queue(),
             pages: queue(),
             cleanings: queue(),
-            vouchings: queue(),
-            presentings: queue(),
-            has_vouchers: false,
+            server_logins: queue(),
+            client_logins: queue(),
+            has_login_threads: false,
             results,
             resolvers: 0,
             cleaners: 0,
@@ -163,11 +163,11 @@ impl Workers {
     }
 
     /// Starts the threads for OAuth and Kerberos logins, which most nodes do not need.
-    pub fn want_vouchers(&mut self) -> io::Result<()> {
-        if !std::mem::replace(&mut self.has_vouchers, true) {
-            for at in 0..VOUCHERS {
-                self.spawn(&self.vouchings, format!("voucher-{at}"))?;
-                self.spawn(&self.presentings, format!("presenter-{at}"))?;
+    pub fn start_login_threads(&mut self) -> io::Result<()> {
+        if !std::mem::replace(&mut self.has_login_threads, true) {
+            for at in 0..LOGIN_THREADS {
+                self.spawn(&self.server_logins, format!("sasl-server-{at}"))?;
+                self.spawn(&self.client_logins, format!("sasl-client-{at}"))?;
             }
         }
         Ok(())
@@ -192,9 +192,9 @@ impl Workers {
             | Job::Listen { .. }
             | Job::LookAtKeys { .. } => &self.names,
             Job::MakePage { .. } => &self.pages,
-            Job::Shake { .. } => &self.handshakes,
-            Job::Vouch { .. } => &self.vouchings,
-            Job::Present { .. } => &self.presentings,
+            Job::Handshake { .. } => &self.handshakes,
+            Job::VerifyLogin { .. } => &self.server_logins,
+            Job::ProduceLogin { .. } => &self.client_logins,
         };
         queue.jobs.lock().expect("no worker panics with the lock").push_back(job);
         queue.wanted.notify_one();
@@ -266,17 +266,17 @@ impl Job {
                 let result = opened.map(drop).and_then(|()| keys.iter().try_for_each(NewKeys::check));
                 JobResult::Node { id, output: Output::Trial(result), took: Duration::ZERO }
             }
-            Job::Shake { token, mut session, received } => {
-                let result = session.shake(&received);
-                JobResult::Shaken { token, session, result }
+            Job::Handshake { token, mut session, received } => {
+                let result = session.advance_handshake(&received);
+                JobResult::HandshakeStep { token, session, result }
             }
-            Job::Vouch { id, conn, work } => {
+            Job::VerifyLogin { id, conn, work } => {
                 let (exchange, verdict) = work.run();
-                JobResult::Vouched { id, conn, exchange, verdict }
+                JobResult::LoginVerified { id, conn, exchange, verdict }
             }
-            Job::Present { id, link, work } => {
+            Job::ProduceLogin { id, link, work } => {
                 let (exchange, next) = work.run();
-                JobResult::Presented { id, link, exchange, next }
+                JobResult::LoginProduced { id, link, exchange, next }
             }
             Job::LookAtKeys { look } => JobResult::LookedAtKeys { found: look.run() },
             Job::MakePage { mut facts, names } => {

@@ -10,7 +10,7 @@ use protocol::time::Now;
 use storage::mem::MemDisk;
 
 use crate::assemble;
-use crate::vouchers::{present, vouch};
+use crate::external_logins::{produce_login, verify_login};
 
 /// A configuration that adds a listener on this port is rejected, because the port is in use.
 pub const PORT_TAKEN: u16 = 666;
@@ -326,8 +326,8 @@ impl Cluster {
                 let taken = trial.listeners.iter().find(|listener| listener.port == PORT_TAKEN);
                 Output::Trial(taken.map_or(Ok(()), |listener| Err(format!("{} is taken", listener.port))))
             }
-            Work::VerifyLogin { message, .. } => Output::Verdict(vouch(&message, now)),
-            Work::ContinueLogin { message, .. } => Output::LoginMessage(present(message.as_deref())),
+            Work::VerifyLogin { message, .. } => Output::Verdict(verify_login(&message, now)),
+            Work::ContinueLogin { message, .. } => Output::LoginMessage(produce_login(message.as_deref())),
         };
         if let Some(node) = self.node(id) {
             node.done(work_id, output, now);

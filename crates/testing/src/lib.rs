@@ -3,7 +3,7 @@
 //! simulator has its own driver, which adds latency.
 
 mod cluster;
-mod vouchers;
+mod external_logins;
 
 use std::path::Path;
 

@@ -117,7 +117,7 @@ impl Session {
         let mut received = vec![0; WIRE_BYTES];
         let mut len = 0;
         loop {
-            let advanced = session.shake(&received[..len]);
+            let advanced = session.advance_handshake(&received[..len]);
             // A failed handshake still sends its alert.
             let flushed = session.flush(stream);
             advanced.map_err(invalid)?;
@@ -171,7 +171,7 @@ impl Session {
 
     /// Advances the handshake with bytes from the peer, which may take a millisecond or two. The reply, which may be an
     /// alert, waits for `flush`.
-    pub fn shake(&mut self, received: &[u8]) -> Result<(), String> {
+    pub fn advance_handshake(&mut self, received: &[u8]) -> Result<(), String> {
         let mut bytes = std::mem::take(&mut self.kept);
         bytes.extend_from_slice(received);
         if bytes.len() > KEPT_BYTES_MAX {
@@ -310,14 +310,14 @@ impl Session {
 /// Runs a handshake in memory between the two configurations, without checking host names.
 pub fn check_trust(client: &Client, server: &Server) -> Result<(), String> {
     let mut sides = [Session::client(&client.without_name_check(), "localhost")?, Session::server(server)?];
-    sides[0].shake(&[])?;
+    sides[0].advance_handshake(&[])?;
     while sides.iter().any(|side| side.is_handshaking() || side.has_output()) {
         let mut is_silent = true;
         for (from, to) in [(0, 1), (1, 0)] {
             let mut wire = Vec::new();
             sides[from].flush(&mut wire).map_err(|error| error.to_string())?;
             is_silent &= wire.is_empty();
-            sides[to].shake(&wire)?;
+            sides[to].advance_handshake(&wire)?;
         }
         if is_silent {
             return Err("the handshake stalls".to_owned());

@@ -33,7 +33,7 @@ fn handshake(server: &Keys, client: &Keys, host: &str) -> Result<(), String> {
     let client = Session::client(&Client::load(&|key| client.get(key).cloned())?, host)?;
     let (mut sides, mut wire) = ([client, server], Vec::new());
     for turn in 0..6 {
-        sides[turn % 2].shake(&std::mem::take(&mut wire))?;
+        sides[turn % 2].advance_handshake(&std::mem::take(&mut wire))?;
         sides[turn % 2].flush(&mut wire).expect("memory");
     }
     assert!(!sides.iter().any(Session::is_handshaking));

@@ -29,14 +29,14 @@ fn meet(server: &Keys, client: &Keys, host: &str) -> Result<(Session, Session), 
     let server = Server::load(&|key| server.get(key).cloned())?;
     let client = Client::load(&|key| client.get(key).cloned())?;
     let (mut server, mut client) = (Session::server(&server)?, Session::client(&client, host)?);
-    client.shake(&[])?;
+    client.advance_handshake(&[])?;
     while server.is_handshaking() || client.is_handshaking() || client.has_output() || server.has_output() {
         for (from, to, who) in [(0, 1, "server"), (1, 0, "client")] {
             let both = [&mut client, &mut server];
             let mut wire = Vec::new();
             both[from].flush(&mut wire).map_err(|error| error.to_string())?;
             for piece in wire.chunks(700) {
-                both[to].shake(piece).map_err(|why| format!("{who}: {why}"))?;
+                both[to].advance_handshake(piece).map_err(|why| format!("{who}: {why}"))?;
             }
         }
     }
@@ -135,7 +135,7 @@ fn each_handshake_failure_has_its_own_message() {
             .contains("ssl.enabled.protocols")
     );
     let loaded = Server::load(&|key| server("").get(key).cloned()).expect("valid");
-    let plain = Session::server(&loaded).expect("valid").shake(&[0, 0, 0, 40, 0, 18, 0, 4, 0, 0, 0, 1]);
+    let plain = Session::server(&loaded).expect("valid").advance_handshake(&[0, 0, 0, 40, 0, 18, 0, 4, 0, 0, 0, 1]);
     assert!(plain.expect_err("no TLS").contains("plain text"));
 }
 

@@ -3,10 +3,10 @@
 use std::io;
 
 use metadata::config::Trial;
+use security::external::Verdict;
 use security::sasl::{Answered, Answering, Mechanism};
 use security::scram::Credential;
 use security::tokens::CredentialWork;
-use security::vouched::Verdict;
 use storage::{CleanStep, CleanWork, FlushWork, Log, NewLog, NewLogs, ReadWork, StorageError};
 
 use super::{ConnId, Effect, LinkId};

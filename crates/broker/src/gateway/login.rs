@@ -12,9 +12,9 @@ use protocol::error::ErrorCode;
 use protocol::messages::{SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse};
 use protocol::refusal::{self, RefusalParams};
 use security::Principal;
+use security::external::Verdict;
 use security::sasl::{Mechanism, Refusal, Server, Step, Users};
 use security::scram;
-use security::vouched::Verdict;
 
 use super::connections::DelayedClose;
 use super::{Context, Destination, Gateway, Head, LogInCounts, ReplyTo};
@@ -51,7 +51,7 @@ enum Stage {
         is_bare: bool,
     },
     /// An external provider is verifying the client's last message.
-    Vouched {
+    Verifying {
         mechanism: Mechanism,
         /// `None` for a frame without a header.
         reply: Option<ReplyTo>,
@@ -70,7 +70,7 @@ impl Session {
     fn takes_bare(&self) -> bool {
         matches!(
             self.stage,
-            Stage::Authenticating { is_bare: true, .. } | Stage::Vouched { reply: None, .. } | Stage::Failed
+            Stage::Authenticating { is_bare: true, .. } | Stage::Verifying { reply: None, .. } | Stage::Failed
         )
     }
 
@@ -258,22 +258,22 @@ impl Gateway {
         self.refuse(reply, &response, failure(mechanism, user, why), world);
     }
 
-    /// Returns the effect that asks an external provider, if the mechanism needs one. [`Gateway::vouched`] continues
+    /// Returns the effect that asks an external provider, if the mechanism needs one. [`Gateway::login_verified`] continues
     /// with the result.
     fn ask_provider(&mut self, conn: ConnId, message: &[u8], reply: Option<ReplyTo>) -> Option<Effect> {
         let connection = self.connections.get_mut(conn)?;
         let (listener, session) = (connection.listener, connection.session.as_mut()?);
         let Stage::Authenticating { mechanism, .. } = session.stage else { return None };
-        if !mechanism.is_vouched() {
+        if !mechanism.is_external() {
             return None;
         }
-        session.stage = Stage::Vouched { mechanism, reply };
+        session.stage = Stage::Verifying { mechanism, reply };
         let listener = self.connections.listener(Some(listener))?.to_owned();
         Some(Owner::Connection(conn).run(Work::VerifyLogin { conn, listener, mechanism, message: message.to_vec() }))
     }
 
     /// Applies the external provider's verdict on the client's last message. Returns the response if it is due now.
-    pub fn vouched(
+    pub fn login_verified(
         &mut self,
         conn: ConnId,
         verdict: Verdict,
@@ -281,11 +281,11 @@ impl Gateway {
         effects: &mut Vec<Effect>,
     ) -> Option<(ReplyTo, SaslAuthenticateResponse<'static>)> {
         let session = self.connections.get_mut(conn)?.session.as_mut()?;
-        let Stage::Vouched { mechanism, reply } = session.stage else { return None };
+        let Stage::Verifying { mechanism, reply } = session.stage else { return None };
         session.stage = Stage::Authenticating { mechanism, server: Server::New(mechanism), is_bare: reply.is_none() };
         let progress = match verdict {
             Verdict::Ask(answer) => Ok(Progress { answer, session_ms: 0 }),
-            Verdict::Welcome { user, answer, ends_ms } => {
+            Verdict::Success { user, answer, ends_ms } => {
                 match self.complete_login(conn, mechanism, (user, None), ends_ms, world) {
                     Ok(session_ms) => Ok(Progress { answer, session_ms }),
                     Err(Refusal { user, why, told }) => Err((user, why.to_owned(), told.map(str::to_owned))),
@@ -318,7 +318,7 @@ impl Gateway {
     /// The mechanism of the authentication in progress.
     fn mechanism(&self, conn: ConnId) -> Option<&'static str> {
         match &self.session(conn)?.stage {
-            Stage::Authenticating { mechanism, .. } | Stage::Vouched { mechanism, .. } => Some(mechanism.name()),
+            Stage::Authenticating { mechanism, .. } | Stage::Verifying { mechanism, .. } => Some(mechanism.name()),
             _ => None,
         }
     }
@@ -342,7 +342,7 @@ impl Gateway {
         let users = Users { plain: &listener.users, scram: &scram, tokens: &tokens };
         let (user, token, answer) = match server.step(message, &self.nonces.draw(), &users)? {
             Step::Ask(answer) => return Ok(Progress { answer, session_ms: 0 }),
-            Step::Welcome { user, token, answer } => (user, token, answer),
+            Step::Success { user, token, answer } => (user, token, answer),
         };
         let ends_ms = match &token {
             Some(token) => match world.image.token_owner(token, world.now.wall_ms) {

@@ -29,7 +29,7 @@ impl<P> Links<P> {
         };
         if login.is_nobody() {
             let why = "this node's JAAS entry for the listener has no username and password";
-            return self.on_denied(id, Contact::Unvouched, why, effects);
+            return self.on_denied(id, Contact::NoCredentials, why, effects);
         }
         link.state = State::LoggingIn(None);
         link.renew_ms = i64::MAX;
@@ -75,7 +75,7 @@ impl<P> Links<P> {
                     let (error, offered) = (ErrorCode::from_i16(response.error_code).name(), response.mechanisms);
                     return Err(format!("{} is not taken ({error}), but {offered:?}", login.mechanism.name()));
                 }
-                if login.mechanism.is_vouched() {
+                if login.mechanism.is_external() {
                     *client = Some(sasl::Client::Away);
                     let (listener, host) = (link.peer.listener.clone(), link.peer.host.clone());
                     effects.push(Owner::Link(id).run(Work::ContinueLogin { link: id, listener, host, message: None }));
@@ -101,7 +101,7 @@ impl<P> Links<P> {
                     return Ok(());
                 }
                 if matches!(client, sasl::Client::Away) {
-                    if !login.mechanism.is_vouched() {
+                    if !login.mechanism.is_external() {
                         return Err("it did not wait for an answer".to_owned());
                     }
                     let (listener, host) = (link.peer.listener.clone(), link.peer.host.clone());
@@ -121,7 +121,7 @@ impl<P> Links<P> {
     }
 
     /// What others have this node say.
-    pub fn presented(
+    pub fn login_produced(
         &mut self,
         id: LinkId,
         next: Result<Option<Vec<u8>>, String>,
@@ -133,7 +133,7 @@ impl<P> Links<P> {
             return;
         }
         match next {
-            Err(why) => self.on_denied(id, Contact::Unvouched, &why, effects),
+            Err(why) => self.on_denied(id, Contact::NoCredentials, &why, effects),
             next => self.on_next(id, next, now, effects),
         }
     }

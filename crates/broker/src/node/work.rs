@@ -80,12 +80,12 @@ impl Node {
                 self.handle_held(held, now);
             }
             (Owner::Connection(conn), Output::Verdict(verdict)) => {
-                if let Some((to, response)) = self.gateway.vouched(conn, verdict, world, effects) {
+                if let Some((to, response)) = self.gateway.login_verified(conn, verdict, world, effects) {
                     self.reply(to, to.respond(&response));
                 }
             }
             (Owner::Link(link), Output::ScramProof(proof)) => self.links.answered(link, *proof, now, effects),
-            (Owner::Link(link), Output::LoginMessage(next)) => self.links.presented(link, next, now, effects),
+            (Owner::Link(link), Output::LoginMessage(next)) => self.links.login_produced(link, next, now, effects),
             _ => unreachable!("the driver returns the output of the work that it was given"),
         }
     }

@@ -147,7 +147,9 @@ fn report_failure(
         Contact::Refused => "nobody listens there",
         Contact::Unreached => "no connection can be made",
         Contact::Denied => "it does not let this node log in; see its log, and sasl.jaas.config for that listener",
-        Contact::Unvouched => "this node has nothing to log in by; its own log says why it cannot log in to another",
+        Contact::NoCredentials => {
+            "this node has nothing to log in by; its own log says why it cannot log in to another"
+        }
         Contact::Unauthorized => {
             "it denies this node ClusterAction; super.users of all nodes must have this one's user"
         }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use security::vouched::Settings;
+use security::external::Settings;
 
 use super::library;
 

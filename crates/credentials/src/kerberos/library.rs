@@ -363,7 +363,7 @@ impl Drop for Context {
 }
 
 /// The next message, and whether the peer is now authenticated.
-pub struct Said {
+pub struct StepOutput {
     pub token: Vec<u8>,
     pub is_complete: bool,
 }
@@ -378,7 +378,7 @@ impl Context {
     }
 
     /// `token` is the peer's message. A client starts with an empty one.
-    pub fn step(&mut self, token: &[u8]) -> Result<Said, Failure> {
+    pub fn step(&mut self, token: &[u8]) -> Result<StepOutput, Failure> {
         check_length(token)?;
         let (functions, mut code, mut said) = (self.functions, 0, Out::new(self.functions));
         let token = buffer(token);
@@ -424,7 +424,7 @@ impl Context {
             }
         };
         functions.check(status, code)?;
-        Ok(Said { token: said.copy(), is_complete: status & CONTINUE_NEEDED == 0 })
+        Ok(StepOutput { token: said.copy(), is_complete: status & CONTINUE_NEEDED == 0 })
     }
 
     /// Returns the client's principal. It needs a server's complete context.

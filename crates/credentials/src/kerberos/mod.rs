@@ -7,13 +7,13 @@ mod tickets;
 
 use std::sync::Arc;
 
+use security::external::{Settings, Verdict};
 use security::kerberos::{CHOICE, OFFER, ShortNames, check_choice, check_offer};
-use security::vouched::{Settings, Verdict};
 
-use crate::Denial;
+use crate::LoginError;
 
 use entry::EXAMPLE;
-use library::{Context, Credential, Failure, Name, Said};
+use library::{Context, Credential, Failure, Name, StepOutput};
 
 pub use tickets::Tickets;
 
@@ -66,7 +66,7 @@ const NOT_IN_KEYTAB: i32 = 39_756_033;
 
 /// Small clock differences cause these errors: a client or ticket that is not valid yet, and a false replay when two
 /// messages share a timestamp. Apache Kafka's clients retry after them.
-fn is_passing(failure: &Failure) -> bool {
+fn is_transient(failure: &Failure) -> bool {
     matches!(failure.code.wrapping_sub(ERRORS), 21 | 33 | 34)
 }
 
@@ -124,7 +124,7 @@ impl ServerExchange {
         match std::mem::replace(&mut self.stage, Stage::Over) {
             Stage::Greeting(context) => self.greet(context, message).unwrap_or_else(|failure| {
                 let why = format!("{}{} (the node is {})", failure.text, remedy(&failure), self.keys.of);
-                if is_passing(&failure) { Verdict::Later { why } } else { refused(why) }
+                if is_transient(&failure) { Verdict::Later { why } } else { refused(why) }
             }),
             Stage::Known(context) => self.offer(context).unwrap_or_else(|failure| refused(failure.text)),
             Stage::Offered(context) => {
@@ -138,7 +138,7 @@ impl ServerExchange {
         // Kerberos needs one message from each side, so a longer exchange is rejected.
         let is_first = context.is_none();
         let mut context = context.map_or_else(|| Context::server(self.keys.keys.clone()), Ok)?;
-        let Said { token, is_complete } = context.step(message)?;
+        let StepOutput { token, is_complete } = context.step(message)?;
         match is_complete {
             true if token.is_empty() => return self.offer(context),
             true => self.stage = Stage::Known(context),
@@ -159,7 +159,7 @@ impl ServerExchange {
         let choice = context.unwrap(message)?;
         let user = check_choice(&choice).and_then(|()| self.keys.names.apply(&principal, &self.keys.own_realm));
         Ok(match user {
-            Ok(user) => Verdict::Welcome { user, answer: Vec::new(), ends_ms: None },
+            Ok(user) => Verdict::Success { user, answer: Vec::new(), ends_ms: None },
             Err(why) => Verdict::Refused { user: Some(principal), why: why.to_owned(), told: None },
         })
     }
@@ -177,11 +177,11 @@ impl ClientExchange {
         ClientExchange { tickets, host: host.to_owned(), stage: Stage::Greeting(None) }
     }
 
-    pub(crate) fn step(&mut self, message: Option<&[u8]>) -> Result<Option<Vec<u8>>, Denial> {
+    pub(crate) fn step(&mut self, message: Option<&[u8]>) -> Result<Option<Vec<u8>>, LoginError> {
         let Some(message) = message else {
             let (context, said) = self.tickets.greet(&self.host).map_err(|failure| {
-                let denial = self.complaint(&failure);
-                Denial { is_passing: denial.is_passing || self.tickets.may_come_back(&failure), ..denial }
+                let error = self.complaint(&failure);
+                LoginError { is_transient: error.is_transient || self.tickets.may_come_back(&failure), ..error }
             })?;
             return Ok(Some(self.said(context, said)));
         };
@@ -200,15 +200,15 @@ impl ClientExchange {
         }
     }
 
-    fn said(&mut self, context: Context, Said { token, is_complete }: Said) -> Vec<u8> {
+    fn said(&mut self, context: Context, StepOutput { token, is_complete }: StepOutput) -> Vec<u8> {
         self.stage = if is_complete { Stage::Known(context) } else { Stage::Greeting(Some(context)) };
         token
     }
 
-    fn complaint(&self, failure: &Failure) -> Denial {
-        Denial {
+    fn complaint(&self, failure: &Failure) -> LoginError {
+        LoginError {
             why: format!("{}{} (at {}, as {})", failure.text, remedy(failure), self.host, self.tickets.owner()),
-            is_passing: is_passing(failure),
+            is_transient: is_transient(failure),
         }
     }
 }

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use ring::rand::{SecureRandom, SystemRandom};
-use security::vouched::Settings;
+use security::external::Settings;
 
 use super::entry::{self, Cache, EXAMPLE, KeyTab};
-use super::library::{Context, Credential, Failure, Name, Said};
+use super::library::{Context, Credential, Failure, Name, StepOutput};
 use super::{NO_KDC, UNKNOWN_SERVER, prepare};
 
 /// New tickets go to another memory cache, so that logins in progress keep theirs. A cache is reused after this many
@@ -72,7 +72,7 @@ impl Tickets {
     }
 
     /// Creates the first message for the service on `host`.
-    pub fn greet(&self, host: &str) -> Result<(Context, Said), Failure> {
+    pub fn greet(&self, host: &str) -> Result<(Context, StepOutput), Failure> {
         let credential = self.credential()?;
         self.has_begun.store(true, Ordering::Relaxed);
         let greet = |server: Result<Name, Failure>| {

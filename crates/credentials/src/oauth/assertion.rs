@@ -7,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use ring::rand::{SecureRandom, SystemRandom};
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, RSA_PKCS1_SHA256, RsaKeyPair};
 use security::Secret;
-use security::vouched::Settings;
+use security::external::Settings;
 use serde_json::{Map, Value, json};
 
 use super::validator::now_ms;

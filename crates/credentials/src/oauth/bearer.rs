@@ -9,7 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use ring::rand::{SecureRandom, SystemRandom};
 use security::Secret;
 use security::bearer::{Message, check};
-use security::vouched::Settings;
+use security::external::Settings;
 use serde_json::{Map, Value, json};
 
 use super::endpoint::{self, Endpoint};
@@ -83,7 +83,7 @@ impl Bearer {
     }
 
     /// Explains why no token source is configured.
-    pub fn lack(&self) -> Option<&str> {
+    pub fn why_unusable(&self) -> Option<&str> {
         if let Source::Nowhere(why) = &self.source { Some(why) } else { None }
     }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use security::Secret;
-use security::vouched::Settings;
+use security::external::Settings;
 use serde_json::Value;
 
 use super::assertion::{self, Assertion};

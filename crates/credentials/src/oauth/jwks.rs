@@ -7,7 +7,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use security::vouched::Settings;
+use security::external::Settings;
 
 use super::files;
 use super::keys::KeySet;

@@ -12,7 +12,7 @@ mod validator;
 use std::sync::Arc;
 
 use security::bearer::{INVALID_TOKEN, Message, SEPARATOR};
-use security::vouched::{Settings, Verdict};
+use security::external::{Settings, Verdict};
 
 pub use bearer::Bearer;
 pub use keys::KeySet;
@@ -74,7 +74,7 @@ impl ServerExchange {
         };
         match self.validator.validate(message.token.reveal()) {
             Ok((user, ends_ms)) if message.acts_as.is_empty() || message.acts_as == user => {
-                Verdict::Welcome { user, answer: Vec::new(), ends_ms: Some(ends_ms) }
+                Verdict::Success { user, answer: Vec::new(), ends_ms: Some(ends_ms) }
             }
             Ok((user, _)) => {
                 let told = "Authentication failed: Client requested an authorization id that is different from the \

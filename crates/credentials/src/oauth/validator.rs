@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use security::bearer::INSUFFICIENT_SCOPE;
-use security::vouched::Settings;
+use security::external::Settings;
 
 use super::jwks::{self, Jwks};
 use super::keys::Fault;
@@ -71,7 +71,7 @@ impl Validator {
     }
 
     /// Explains why no client can log in at the moment.
-    pub fn lack(&self) -> Option<String> {
+    pub fn why_unusable(&self) -> Option<String> {
         let Kind::Signed { keys, .. } = &self.kind else { return None };
         keys.keys().err()
     }

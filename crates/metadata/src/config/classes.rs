@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use security::vouched::KNOWN_CLASSES;
+use security::external::KNOWN_CLASSES;
 
 use super::listeners::{SecurityProtocol, own_key};
 use super::node::Problems;

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use security::Secret;
+use security::external::Settings;
 use security::jaas::{self, Entry};
 use security::sasl::{Login, Mechanism, OFFERED};
 use security::scram::Password;
-use security::vouched::Settings;
 
 use super::keys::broker_key;
 use super::listeners::own_key;
@@ -36,7 +36,7 @@ pub struct SaslListener {
     /// The PLAIN users. SCRAM users are in the metadata.
     pub users: BTreeMap<String, Secret>,
     /// The settings of the external mechanisms.
-    pub vouched: BTreeMap<Mechanism, Arc<Settings>>,
+    pub external: BTreeMap<Mechanism, Arc<Settings>>,
 }
 
 /// The maps' keys are listener names in upper case.
@@ -46,7 +46,7 @@ pub struct Sasl {
     /// This node's credentials for other nodes.
     pub logins: BTreeMap<String, Login>,
     /// The settings for those logins that use an external mechanism.
-    pub vouched: BTreeMap<String, Arc<Settings>>,
+    pub external: BTreeMap<String, Arc<Settings>>,
     file: Arc<LoginFile>,
 }
 
@@ -254,9 +254,9 @@ pub(super) fn read(values: &BTreeMap<&str, &str>, config: &NodeConfig, problems:
             continue;
         }
         let mut at = At { listener: name, mechanism, values, file: &sasl.file, problems };
-        if mechanism.is_vouched() {
-            sasl.vouched.insert(name.clone(), at.settings());
-            sasl.logins.insert(name.clone(), Login::vouched(mechanism));
+        if mechanism.is_external() {
+            sasl.external.insert(name.clone(), at.settings());
+            sasl.logins.insert(name.clone(), Login::external(mechanism));
             continue;
         }
         let login = at.login(key == CONTROLLER);
@@ -287,7 +287,7 @@ fn read_listener(
         Some(enabled) => (own.as_str(), *enabled),
         None => (ENABLED, values.get(ENABLED).copied().unwrap_or(KERBEROS)),
     };
-    let mut listener = SaslListener { mechanisms: Vec::new(), users: BTreeMap::new(), vouched: BTreeMap::new() };
+    let mut listener = SaslListener { mechanisms: Vec::new(), users: BTreeMap::new(), external: BTreeMap::new() };
     if list(enabled).is_empty() {
         problems.error(key, &format!("the listener {name} needs a mechanism, one of {OFFERED}"));
     }
@@ -297,12 +297,12 @@ fn read_listener(
         if mechanism == Mechanism::Plain {
             listener.users = at.users();
         }
-        if mechanism.is_vouched() {
+        if mechanism.is_external() {
             let settings = at.settings();
             if mechanism == Mechanism::OAuthBearer {
                 at.warn_of_trust(&settings);
             }
-            listener.vouched.insert(mechanism, settings);
+            listener.external.insert(mechanism, settings);
         }
         listener.mechanisms.push((mechanism, at.session_ms()));
     }
@@ -423,12 +423,12 @@ mod tests {
         let named = |_: &str| Some("-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file:/k".to_owned());
         let outside = Outside { env: &named, file: &|_| Err(std::io::Error::other("no such file")) };
         let (config, _) = NodeConfig::from_text_and(&text, "f", &[], Some(&outside)).expect("valid");
-        let settings = &config.sasl.listeners["CLIENTS"].vouched[&Mechanism::OAuthBearer];
+        let settings = &config.sasl.listeners["CLIENTS"].external[&Mechanism::OAuthBearer];
         assert_eq!(settings.key("sasl.oauthbearer.sub.claim.name"), Some("c"));
         assert_eq!(settings.key("sasl.oauthbearer.expected.issuer"), Some("a"));
         assert_eq!(settings.option("clientSecret"), Some("hunter2"));
         assert_eq!(settings.system["org.apache.kafka.sasl.oauthbearer.allowed.urls"], "file:/k");
-        assert_eq!(config.sasl.vouched["CLIENTS"], *settings);
+        assert_eq!(config.sasl.external["CLIENTS"], *settings);
         assert!(!format!("{:?}", config.sasl).contains("hunter2"));
     }
 

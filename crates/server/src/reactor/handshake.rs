@@ -7,7 +7,7 @@ use broker::LinkId;
 use mio::Token;
 use tls::Session;
 
-use crate::channel::{Channel, Purpose, Secrecy};
+use crate::channel::{Channel, Encryption, Purpose};
 use crate::clock;
 use crate::handshakes::Rank;
 use crate::workers::Job;
@@ -23,12 +23,12 @@ const HELLO: u8 = 22;
 
 impl Reactor {
     /// A connection to a TLS listener starts with a handshake.
-    pub(super) fn secrecy_of(&self, listener: &str) -> Result<Secrecy, String> {
+    pub(super) fn encryption_of(&self, listener: &str) -> Result<Encryption, String> {
         if !self.config.tls.contains_key(listener) {
-            return Ok(Secrecy::None);
+            return Ok(Encryption::None);
         }
         let server = self.secured.server(listener).ok_or("the listener's keys are not loaded")?;
-        Ok(Secrecy::shaking(Session::server(server)?, clock::now().mono_ms + PATIENCE_MS))
+        Ok(Encryption::handshaking(Session::server(server)?, clock::now().mono_ms + PATIENCE_MS))
     }
 
     /// Starts TLS on a newly connected link. Returns whether the link uses TLS.
@@ -40,9 +40,9 @@ impl Reactor {
         let session = client.and_then(|client| Session::client(client, host));
         match session {
             Ok(session) => {
-                channel.secrecy = Secrecy::Shaking { session: None, until_ms: i64::MAX };
+                channel.encryption = Encryption::Handshaking { session: None, until_ms: i64::MAX };
                 self.handshakes.sent();
-                self.workers.submit(Job::Shake { token, session: Box::new(session), received: Vec::new() });
+                self.workers.submit(Job::Handshake { token, session: Box::new(session), received: Vec::new() });
             }
             Err(why) => self.tls_failed(token, &why),
         }
@@ -51,9 +51,9 @@ impl Reactor {
 
     /// Queues a handshake that has received bytes. The client's timeout pauses meanwhile, and `until_ms` holds the
     /// remaining time.
-    pub(super) fn shake(&mut self, token: Token) {
+    pub(super) fn queue_handshake(&mut self, token: Token) {
         let Some(channel) = self.channels.get_mut(token) else { return };
-        let Secrecy::Shaking { session, until_ms } = &mut channel.secrecy else { return };
+        let Encryption::Handshaking { session, until_ms } = &mut channel.encryption else { return };
         // The session is queued or with a worker, and reading resumes when it returns.
         let Some(taken) = session.take() else { return };
         *until_ms = until_ms.saturating_sub(clock::now().mono_ms);
@@ -105,7 +105,7 @@ impl Reactor {
                 self.metrics.bytes_in += n as u64;
                 self.handshakes.sent();
                 received.truncate(n);
-                self.workers.submit(Job::Shake { token, session, received });
+                self.workers.submit(Job::Handshake { token, session, received });
             }
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
                 channel.readable = false;
@@ -124,7 +124,7 @@ impl Reactor {
     }
 
     /// A worker has taken the handshake one step further.
-    pub(super) fn on_shaken(&mut self, token: Token, session: Box<Session>, result: Result<(), String>) {
+    pub(super) fn on_handshake_step(&mut self, token: Token, session: Box<Session>, result: Result<(), String>) {
         self.handshakes.came_back();
         self.take_step(token, session, result);
         self.go_on_with_handshakes();
@@ -148,7 +148,7 @@ impl Reactor {
         }
         self.metrics.handshakes += 1;
         let (purpose, peer) = (channel.purpose, session.peer());
-        channel.secrecy = Secrecy::Session(session);
+        channel.encryption = Encryption::Session(session);
         self.channels.is_readable(token);
         match purpose {
             Purpose::Conn { id, listener, .. } => {
@@ -165,7 +165,7 @@ impl Reactor {
     /// Sends the rest of a handshake step. Returns whether the handshake is still in progress.
     pub(super) fn write_handshake(&mut self, token: Token) -> bool {
         let Some(channel) = self.channels.get_mut(token) else { return false };
-        let Secrecy::Shaking { session, .. } = &mut channel.secrecy else { return false };
+        let Encryption::Handshaking { session, .. } = &mut channel.encryption else { return false };
         match session.as_mut().map_or(Ok(()), |session| session.flush(&mut channel.stream)) {
             Ok(()) => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => channel.write_blocked = true,
@@ -220,11 +220,11 @@ impl Reactor {
     }
 
     pub(super) fn close_endless_handshakes(&mut self, now_ms: i64) {
-        let is_late = |secrecy: &Secrecy| match secrecy {
-            Secrecy::Shaking { session, until_ms } => session.is_some() && *until_ms <= now_ms,
+        let is_late = |encryption: &Encryption| match encryption {
+            Encryption::Handshaking { session, until_ms } => session.is_some() && *until_ms <= now_ms,
             _ => false,
         };
-        let late = self.channels.iter().filter(|(_, channel)| is_late(&channel.secrecy)).map(|(token, _)| token);
+        let late = self.channels.iter().filter(|(_, channel)| is_late(&channel.encryption)).map(|(token, _)| token);
         for token in late.collect::<Vec<_>>() {
             self.tls_failed(
                 token,
@@ -236,7 +236,7 @@ impl Reactor {
 
 /// Returns the session to its channel, and resumes the peer's timeout.
 fn give_back(channel: &mut Channel, session: Box<Session>) {
-    if let Secrecy::Shaking { session: place, until_ms } = &mut channel.secrecy {
+    if let Encryption::Handshaking { session: place, until_ms } = &mut channel.encryption {
         *place = Some(session);
         *until_ms = until_ms.saturating_add(clock::now().mono_ms);
     }

@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use broker::{ConnId, LinkId, Output, WorkId};
 use credentials::{ClientExchange, ServerExchange};
 use mio::Token;
+use security::external::Verdict;
 use security::sasl::Mechanism;
-use security::vouched::Verdict;
 
 use crate::clock;
 use crate::shared::FIRST;
@@ -18,9 +18,9 @@ use super::Reactor;
 const LOG_IN: &str = "(log-in)";
 
 impl Reactor {
-    pub(super) fn vouch(&mut self, id: WorkId, conn: ConnId, of: (String, Mechanism), message: Vec<u8>) {
-        match self.vouchers.vouching(conn, of, message) {
-            Some(work) => self.workers.submit(Job::Vouch { id, conn, work }),
+    pub(super) fn verify_login(&mut self, id: WorkId, conn: ConnId, of: (String, Mechanism), message: Vec<u8>) {
+        match self.providers.server_step(conn, of, message) {
+            Some(work) => self.workers.submit(Job::VerifyLogin { id, conn, work }),
             None => {
                 let why = "the listener's configuration changed during the login".to_owned();
                 self.node.done(id, Output::Verdict(Verdict::Refused { user: None, why, told: None }), clock::now());
@@ -28,15 +28,21 @@ impl Reactor {
         }
     }
 
-    pub(super) fn on_vouched(&mut self, id: WorkId, conn: ConnId, exchange: Option<ServerExchange>, verdict: Verdict) {
+    pub(super) fn on_login_verified(
+        &mut self,
+        id: WorkId,
+        conn: ConnId,
+        exchange: Option<ServerExchange>,
+        verdict: Verdict,
+    ) {
         let token = Token(conn.0 as usize);
         if self.channels.get(token).is_some() || self.node.shared_ref().owner(token) != FIRST {
-            self.vouchers.vouched(conn, exchange, &verdict);
+            self.providers.login_verified(conn, exchange, &verdict);
         }
         self.node.done(id, Output::Verdict(verdict), clock::now());
     }
 
-    pub(super) fn on_presented(
+    pub(super) fn on_login_produced(
         &mut self,
         id: WorkId,
         link: LinkId,
@@ -55,14 +61,14 @@ impl Reactor {
             tracing::warn!(address, why, unsaid, "this node cannot log in to another");
         }
         if token.is_some() {
-            self.vouchers.presented(link, exchange, &next);
+            self.providers.login_produced(link, exchange, &next);
         }
         self.node.done(id, Output::LoginMessage(next), now);
     }
 
-    pub(super) fn present(&mut self, id: WorkId, link: LinkId, to: (&str, String), message: Option<Vec<u8>>) {
-        match self.vouchers.presenting(link, to, message) {
-            Some(work) => self.workers.submit(Job::Present { id, link, work }),
+    pub(super) fn produce_login(&mut self, id: WorkId, link: LinkId, to: (&str, String), message: Option<Vec<u8>>) {
+        match self.providers.client_step(link, to, message) {
+            Some(work) => self.workers.submit(Job::ProduceLogin { id, link, work }),
             None => {
                 self.node.done(id, Output::LoginMessage(Err("the configuration has changed".to_owned())), clock::now())
             }

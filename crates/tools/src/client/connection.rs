@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-use credentials::Denial;
+use credentials::LoginError;
 use protocol::api::ApiKey;
 use protocol::codec::Request;
 use protocol::error::ErrorCode;
@@ -162,23 +162,23 @@ impl Connection {
         };
         connection.negotiate(deadline)?;
         if let Some(login) = &security.login {
-            connection.log_in(login.clone(), (security.vouched.as_ref(), &address.host), deadline)?;
+            connection.log_in(login.clone(), (security.external.as_ref(), &address.host), deadline)?;
         }
         // Brokers answer ApiVersions before authentication, so only a completed login counts.
         connection.has_answered = security.login.is_some();
         Ok(connection)
     }
 
-    /// `vouched` provides the credentials of external mechanisms. `host` is the name that was dialled.
+    /// `external` provides the credentials of external mechanisms. `host` is the name that was dialled.
     fn log_in(
         &mut self,
         mut login: Login,
-        (vouched, host): (Option<&credentials::Client>, &str),
+        (external, host): (Option<&credentials::Client>, &str),
         deadline: Instant,
     ) -> Result<(), ClientError> {
-        let refused = |denial: Denial| match denial.is_passing {
-            true => ClientError::Network(denial.why),
-            false => ClientError::server(ErrorCode::SaslAuthenticationFailed, Some(&denial.why)),
+        let refused = |error: LoginError| match error.is_transient {
+            true => ClientError::Network(error.why),
+            false => ClientError::server(ErrorCode::SaslAuthenticationFailed, Some(&error.why)),
         };
         let mechanism = login.mechanism.name();
         let handshake = SaslHandshakeRequest { mechanism: mechanism.into() };
@@ -196,7 +196,7 @@ impl Connection {
         }
         let version = self.versions.common(ApiKey::SaslAuthenticate)?;
         let (mut client, mut message) = login.begin(&nonce());
-        let mut asking = vouched.map(|client| client.begin(host));
+        let mut asking = external.map(|client| client.begin(host));
         if let Some(asking) = &mut asking {
             message = asking.step(None).map_err(refused)?.unwrap_or_default();
         }

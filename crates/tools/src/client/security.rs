@@ -5,10 +5,10 @@ use std::fmt;
 
 use metadata::config::SecurityProtocol;
 use security::Secret;
+use security::external::{KNOWN_CLASSES, Settings};
 use security::jaas::{self, Entry};
 use security::sasl::{Login, Mechanism, OFFERED};
 use security::scram::Password;
-use security::vouched::{KNOWN_CLASSES, Settings};
 
 use crate::props::Props;
 
@@ -33,7 +33,7 @@ pub struct Security {
     pub tls: Option<tls::Client>,
     pub login: Option<Login>,
     /// The credential provider of an external mechanism.
-    pub vouched: Option<credentials::Client>,
+    pub external: Option<credentials::Client>,
 }
 
 impl fmt::Debug for Security {
@@ -59,8 +59,8 @@ impl Security {
             if key.starts_with("javax.") { jvm.get(key).cloned() } else { props.get(key).map(str::to_owned) }
         };
         let tls = protocol.has_tls().then(|| tls::Client::load(&key)).transpose()?;
-        let (login, vouched) = protocol.has_login().then(|| login(props)).transpose()?.unzip();
-        Ok(Security { tls, login, vouched: vouched.flatten() })
+        let (login, external) = protocol.has_login().then(|| login(props)).transpose()?.unzip();
+        Ok(Security { tls, login, external: external.flatten() })
     }
 }
 
@@ -85,7 +85,7 @@ impl Security {
             password: Password::new(Secret::from(user.password)),
             by_token: false,
         });
-        Ok(Security { tls, login, vouched: None })
+        Ok(Security { tls, login, external: None })
     }
 }
 
@@ -110,7 +110,7 @@ fn login(props: &Props) -> Result<(Login, Option<credentials::Client>), String> 
             format!("{JAAS} is missing; for {name} it is {module} required{options};{otherwise}")
         })?,
     };
-    if mechanism.is_vouched() {
+    if mechanism.is_external() {
         let keys = props.iter().filter(|(key, _)| key.starts_with("sasl."));
         let settings = Settings {
             keys: keys.map(|(key, value)| (key.to_owned(), Secret::from(value))).collect(),
@@ -118,9 +118,9 @@ fn login(props: &Props) -> Result<(Login, Option<credentials::Client>), String> 
             system: jvm_properties(),
         };
         let client = credentials::Client::new(mechanism, &settings)?;
-        return match client.lack() {
+        return match client.why_unusable() {
             Some(why) => Err(format!("there is no token to log in with: {why}")),
-            None => Ok((Login::vouched(mechanism), Some(client))),
+            None => Ok((Login::external(mechanism), Some(client))),
         };
     }
     let option = |key: &str| {

@@ -155,7 +155,7 @@ mod tests {
         let (mut wire, mut room) = (vec![0; WIRE_BYTES], vec![0; WIRE_BYTES]);
         while session.is_handshaking() {
             let len = (&socket).read(&mut wire)?;
-            session.shake(&wire[..len]).map_err(io::Error::other)?;
+            session.advance_handshake(&wire[..len]).map_err(io::Error::other)?;
             session.flush(&mut &socket)?;
         }
         loop {

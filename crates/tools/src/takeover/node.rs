@@ -96,23 +96,23 @@ fn check_tls(config: &NodeConfig, name: &str, keys: &TlsListener, what: String, 
 fn log_ins(config: &NodeConfig, report: &mut Report) {
     let listeners = config.sasl.listeners.iter();
     for (name, (mechanism, settings)) in
-        listeners.flat_map(|(name, listener)| listener.vouched.iter().map(move |vouched| (name, vouched)))
+        listeners.flat_map(|(name, listener)| listener.external.iter().map(move |external| (name, external)))
     {
         let what = format!("{} at {name}", mechanism.name());
         match credentials::Server::new(*mechanism, settings) {
-            Ok(server) => match server.lack() {
+            Ok(server) => match server.why_unusable() {
                 Some(why) => report.note(what, format!("no client can log in at the moment: {why}")),
                 None => report.ok(what, "clients can log in"),
             },
             Err(why) => report.refuse(what, why),
         }
     }
-    for (name, settings) in &config.sasl.vouched {
+    for (name, settings) in &config.sasl.external {
         let Some(login) = config.sasl.logins.get(name) else { continue };
         let what = format!("login to {name}");
         match credentials::Client::new(login.mechanism, settings) {
             Err(why) => report.refuse(what, why),
-            Ok(client) => match client.lack() {
+            Ok(client) => match client.why_unusable() {
                 Some(why) if config.controller_listener_names.contains(name) => report.refuse(what, why),
                 Some(why) => report.note(what, why),
                 None => {}

@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 use broker::{ConnId, LinkId};
 use credentials::{Client, ClientExchange, Server, ServerExchange};
 use metadata::config::NodeConfig;
+use security::external::{Settings, Verdict};
 use security::sasl::Mechanism;
-use security::vouched::{Settings, Verdict};
 
 /// A provider that is built from its settings on first use, because that may read files and block.
 pub struct LazyProvider<T> {
@@ -27,7 +27,7 @@ impl<T> LazyProvider<T> {
 type All<K, T> = BTreeMap<K, Arc<LazyProvider<T>>>;
 
 #[derive(Default)]
-pub struct Vouchers {
+pub struct CredentialProviders {
     /// The keys are listener names.
     servers: All<(String, Mechanism), Server>,
     clients: All<String, Client>,
@@ -36,20 +36,20 @@ pub struct Vouchers {
 }
 
 /// A step of a client's login, which a worker runs.
-pub struct Vouching {
+pub struct ServerStep {
     server: Arc<LazyProvider<Server>>,
     exchange: Option<ServerExchange>,
     message: Vec<u8>,
 }
 
-pub struct Presenting {
+pub struct ClientStep {
     client: Arc<LazyProvider<Client>>,
     host: String,
     exchange: Option<ClientExchange>,
     message: Option<Vec<u8>>,
 }
 
-impl Vouching {
+impl ServerStep {
     pub fn run(self) -> (Option<ServerExchange>, Verdict) {
         let begin = || self.server.get(Server::new).map(Server::begin);
         match self.exchange.map_or_else(begin, Ok) {
@@ -62,13 +62,13 @@ impl Vouching {
     }
 }
 
-impl Presenting {
+impl ClientStep {
     pub fn run(self) -> (Option<ClientExchange>, Result<Option<Vec<u8>>, String>) {
         let begin = || self.client.get(Client::new).map(|client| client.begin(&self.host));
         match self.exchange.map_or_else(begin, Ok) {
             Ok(mut exchange) => {
                 // A node retries after any failure.
-                let next = exchange.step(self.message.as_deref()).map_err(|denial| denial.why);
+                let next = exchange.step(self.message.as_deref()).map_err(|error| error.why);
                 (Some(exchange), next)
             }
             Err(why) => (None, Err(why)),
@@ -76,36 +76,36 @@ impl Presenting {
     }
 }
 
-impl Vouchers {
+impl CredentialProviders {
     /// Builds all providers at the start, where any error is fatal.
-    pub fn open(config: &NodeConfig) -> Result<Vouchers, String> {
-        let mut vouchers = Vouchers::default();
-        vouchers.follow(config);
-        for ((listener, mechanism), server) in &vouchers.servers {
+    pub fn open(config: &NodeConfig) -> Result<CredentialProviders, String> {
+        let mut providers = CredentialProviders::default();
+        providers.follow(config);
+        for ((listener, mechanism), server) in &providers.servers {
             server.get(Server::new).map_err(|why| format!("{} at the listener {listener}: {why}", mechanism.name()))?;
         }
-        for (listener, client) in &vouchers.clients {
+        for (listener, client) in &providers.clients {
             let failed = |why: &str| format!("this node cannot log in to {listener}: {why}");
-            match client.get(Client::new).map_err(|why| failed(&why))?.lack() {
+            match client.get(Client::new).map_err(|why| failed(&why))?.why_unusable() {
                 Some(why) if config.controller_listener_names.contains(listener) => return Err(failed(why)),
                 // A single broker never logs in to others.
                 Some(why) => tracing::warn!("{}", failed(why)),
                 None => {}
             }
         }
-        Ok(vouchers)
+        Ok(providers)
     }
 
     /// Applies a new configuration. An unchanged provider keeps its keys and tokens.
     pub fn follow(&mut self, config: &NodeConfig) {
         let listeners = config.sasl.listeners.iter();
         let servers = listeners.flat_map(|(name, listener)| {
-            listener.vouched.iter().map(|(mechanism, settings)| ((name.clone(), *mechanism), *mechanism, settings))
+            listener.external.iter().map(|(mechanism, settings)| ((name.clone(), *mechanism), *mechanism, settings))
         });
         self.servers = kept(&self.servers, servers);
         let clients = config
             .sasl
-            .vouched
+            .external
             .iter()
             .filter_map(|(name, settings)| Some((name.clone(), config.sasl.logins.get(name)?.mechanism, settings)));
         self.clients = kept(&self.clients, clients);
@@ -115,29 +115,29 @@ impl Vouchers {
         !self.servers.is_empty() || !self.clients.is_empty()
     }
 
-    pub fn vouching(&mut self, conn: ConnId, of: (String, Mechanism), message: Vec<u8>) -> Option<Vouching> {
-        Some(Vouching { server: self.servers.get(&of)?.clone(), exchange: self.by_clients.remove(&conn), message })
+    pub fn server_step(&mut self, conn: ConnId, of: (String, Mechanism), message: Vec<u8>) -> Option<ServerStep> {
+        Some(ServerStep { server: self.servers.get(&of)?.clone(), exchange: self.by_clients.remove(&conn), message })
     }
 
     /// Keeps the exchange only while it continues, so a re-authentication starts a new one.
-    pub fn vouched(&mut self, conn: ConnId, exchange: Option<ServerExchange>, verdict: &Verdict) {
+    pub fn login_verified(&mut self, conn: ConnId, exchange: Option<ServerExchange>, verdict: &Verdict) {
         if let (Some(exchange), Verdict::Ask(_)) = (exchange, verdict) {
             self.by_clients.insert(conn, exchange);
         }
     }
 
     /// `host` is the peer's name as the link connects to it.
-    pub fn presenting(
+    pub fn client_step(
         &mut self,
         link: LinkId,
         (listener, host): (&str, String),
         message: Option<Vec<u8>>,
-    ) -> Option<Presenting> {
+    ) -> Option<ClientStep> {
         let exchange = self.by_us.remove(&link).filter(|_| message.is_some());
-        Some(Presenting { client: self.clients.get(listener)?.clone(), host, exchange, message })
+        Some(ClientStep { client: self.clients.get(listener)?.clone(), host, exchange, message })
     }
 
-    pub fn presented(
+    pub fn login_produced(
         &mut self,
         link: LinkId,
         exchange: Option<ClientExchange>,

@@ -48,7 +48,7 @@ impl Settings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Ask(Vec<u8>),
-    Welcome {
+    Success {
         user: String,
         /// The server's final message.
         answer: Vec<u8>,
