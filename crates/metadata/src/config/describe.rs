@@ -1,4 +1,4 @@
-//! What DescribeConfigs answers: every key with its value, where that comes from, and what it hides (ConfigHelper).
+//! Builds DescribeConfigs entries: each key's value, its source and its synonyms (Kafka's ConfigHelper).
 
 use std::collections::BTreeMap;
 
@@ -32,20 +32,20 @@ pub struct ConfigSynonym {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigEntry {
     pub name: String,
-    /// `None` where there is no value, and where it is a secret.
+    /// `None` if the key has no value or is sensitive.
     pub value: Option<String>,
     pub source: ConfigSource,
     pub is_sensitive: bool,
     pub read_only: bool,
-    /// `ConfigType` on the wire; 0 for a key that nobody knows.
+    /// The protocol's `ConfigType`, or 0 for an unknown key.
     pub config_type: i8,
-    /// What the tables say of it.
+    /// The key's row in the key tables.
     pub key: Option<&'static ConfigKey>,
-    /// The whole chain, the strongest first; the caller drops it if the client did not ask.
+    /// All synonyms in order of precedence. The caller drops them if the client did not ask for them.
     pub synonyms: Vec<ConfigSynonym>,
 }
 
-/// All configurations of a topic, sorted by name, the internal ones only where the topic sets them. `overrides` are its own.
+/// Describes a topic's configs, sorted by name. Internal keys appear only if the topic's `overrides` set them.
 pub fn describe_topic_configs(
     overrides: Option<&BTreeMap<String, String>>,
     dynamic: DynamicConfigs<'_>,
@@ -79,7 +79,7 @@ fn topic_entry(key: &'static ConfigKey, read: Resolver<'_>) -> ConfigEntry {
     }
 }
 
-/// All configurations of this broker, sorted by name, with those that no table knows; internal ones where they are set.
+/// Describes this broker's configs, sorted by name, including unknown keys. Internal keys appear only if they are set.
 pub fn describe_broker_configs(dynamic: DynamicConfigs<'_>, node: &NodeConfig) -> Vec<ConfigEntry> {
     let read = Resolver::new(None, dynamic, node);
     let set = read.broker_layers().flat_map(|(_, layer)| layer.keys());
@@ -90,7 +90,7 @@ pub fn describe_broker_configs(dynamic: DynamicConfigs<'_>, node: &NodeConfig) -
     names.into_iter().map(|name| broker_entry(name, read)).collect()
 }
 
-/// What was set for all brokers at once: the answer for the broker resource without a name.
+/// Describes the cluster-wide defaults, which form the broker resource with the empty name.
 pub fn describe_broker_defaults(cluster: &BTreeMap<String, String>) -> Vec<ConfigEntry> {
     let dynamic = DynamicConfigs { broker: None, cluster: Some(cluster) };
     let file = BTreeMap::new();
@@ -106,7 +106,7 @@ pub fn describe_broker_defaults(cluster: &BTreeMap<String, String>) -> Vec<Confi
 fn broker_entry(name: &str, read: Resolver<'_>) -> ConfigEntry {
     let key = broker_key(name);
     let kind = key.or_else(|| broker_key(without_listener(name)?));
-    // A key that nobody knows may hold a secret of a plugin.
+    // An unknown key may hold a plugin's secret.
     let is_sensitive = kind.is_none_or(ConfigKey::is_sensitive);
     let chain = broker_chain(name, read, is_sensitive);
     let set = read.broker_value(name);
@@ -128,15 +128,15 @@ fn broker_entry(name: &str, read: Resolver<'_>) -> ConfigEntry {
     }
 }
 
-/// To Kafka these have no default, as no file can set them.
+/// Kafka reports no default for these keys, because they can only be set dynamically.
 const DYNAMIC_ONLY: [&str; 3] = [
     "follower.replication.throttled.rate",
     "leader.replication.throttled.rate",
     "replica.alter.log.dirs.io.max.bytes.per.second",
 ];
 
-/// Every place where `name` or a synonym of it has a value, the strongest first, beginning with `name` itself:
-/// Kafka leaves out what comes before (DynamicBrokerConfig's listener overrides, units that are not asked for).
+/// Returns every source in which `name` or a synonym has a value, in order of precedence. As in Kafka, the chain starts
+/// at `name` and omits stronger synonyms, such as listener overrides and finer units.
 pub(super) fn broker_chain(name: &str, read: Resolver<'_>, is_sensitive: bool) -> Vec<ConfigSynonym> {
     let names = synonyms::of_broker_key(name);
     let mut chain = Vec::new();
@@ -168,7 +168,7 @@ mod tests {
         entries.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
     }
 
-    /// In the words of `kafka-configs --describe --all`.
+    /// Formats an entry as `kafka-configs --describe --all` does.
     fn line(entries: &[ConfigEntry], name: &str) -> String {
         let entry = entries.iter().find(|entry| entry.name == name).expect("described");
         let show = |value: &Option<String>| value.clone().unwrap_or_else(|| "null".to_owned());

@@ -1,8 +1,7 @@
-//! What operators set while the node runs, over what its file says: the configuration that holds now, and whether one
-//! may follow another.
+//! Applies dynamic broker configs on top of the node's file, and validates changes to them.
 //!
-//! Kafka's order is kept: this broker's own settings, those of all brokers, the file, the built-in defaults. A key that
-//! is set dynamically hides its other spellings in the file (`log.retention.ms` a `log.retention.hours`).
+//! The precedence is Kafka's: per-broker configs, cluster-wide defaults, the file, the built-in defaults. A dynamic key
+//! also overrides its synonyms in the file, so `log.retention.ms` overrides `log.retention.hours`.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +11,7 @@ use super::node::{LogTimes, Problems, conflicts};
 use super::validate::{check, list};
 use super::{DynamicConfigs, NodeConfig, Settings, classes, relations, sasl, synonyms, tls};
 
-/// Threads of Kafka's, which may grow and shrink by no more than half at a time. Only the cleaner's exist here.
+/// Kafka's thread pools, which one change may at most halve or double. Only the cleaner's pool exists in Zwirn.
 const THREADS: &[&str] = &[
     "background.threads",
     "log.cleaner.threads",
@@ -28,8 +27,8 @@ const THREADS: &[&str] = &[
 pub(super) const JMX_REPORTER: &str = "org.apache.kafka.common.metrics.JmxReporter";
 
 impl NodeConfig {
-    /// The configuration that holds now. Values that are wrong, and keys that may not change, are passed over: a record
-    /// of the metadata log may be older than the rule that forbids it.
+    /// Returns the effective configuration. Invalid values and read-only keys are skipped, because a metadata record
+    /// may predate the rule that forbids it.
     pub fn with_dynamic(&self, dynamic: DynamicConfigs<'_>) -> NodeConfig {
         let (config, problem) = self.if_dynamic(dynamic);
         if let Some(why) = problem {
@@ -38,7 +37,7 @@ impl NodeConfig {
         config
     }
 
-    /// The same for a change that may be refused, and why TLS and who may log in would stay as the file has it.
+    /// Like `with_dynamic`, but returns the reason why the TLS and SASL settings fell back to those of the file.
     pub(super) fn if_dynamic(&self, dynamic: DynamicConfigs<'_>) -> (NodeConfig, Option<String>) {
         let values = self.values_with(dynamic);
         let settings = Settings::read(&values);
@@ -55,11 +54,11 @@ impl NodeConfig {
         }
     }
 
-    /// The file's keys, and what was set over them.
+    /// Returns the file's values with the dynamic configs applied.
     pub fn values_with<'a>(&'a self, dynamic: DynamicConfigs<'a>) -> BTreeMap<&'a str, &'a str> {
         let mut values: BTreeMap<&str, &str> = self.properties.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
         for (name, value) in dynamic.layers().rev().flat_map(|(_, layer)| layer) {
-            // A listener's own limit is one beside that of the node, and no other spelling of it.
+            // A listener's limit applies in addition to the node's limit and is not a synonym of it.
             let limit = own_key(name).map(|(_, limit)| limit);
             let limit = limit.filter(|limit| [MAX_CONNECTIONS, MAX_CREATION_RATE].contains(limit));
             if sasl::is_own_key(name) || tls::is_own_key(name) || classes::is_own_key(name) {
@@ -80,8 +79,8 @@ impl NodeConfig {
         values
     }
 
-    /// Whether the node may go from one set of dynamic settings to another while it runs. `self` is what the file says,
-    /// `changed` what an operator wants of one resource.
+    /// Checks whether the running node may go from the dynamic configs `now` to `then`. `self` is the file's
+    /// configuration, and `changed` holds the requested configs of one resource.
     pub fn check_change(
         &self,
         now: DynamicConfigs<'_>,
@@ -95,7 +94,7 @@ impl NodeConfig {
         for (name, value) in changed {
             let name = name.as_str();
             match own_key(name) {
-                // Of a listener that is not there nobody knows what would be wrong.
+                // The keys of a listener that does not exist cannot be validated.
                 Some((listener, _)) if !self.listeners.iter().any(|l| l.name.to_ascii_lowercase() == listener) => {}
                 Some((_, limit @ (MAX_CONNECTIONS | MAX_CREATION_RATE))) if value.trim().parse() == Ok(0) => {
                     return Err(format!("Invalid {limit} {value}"));
@@ -156,7 +155,7 @@ fn check_local_retention(values: &BTreeMap<&str, &str>, then: &NodeConfig) -> Re
     for (local, whole) in
         [("log.local.retention.ms", then.log_retention_ms), ("log.local.retention.bytes", retention_bytes)]
     {
-        // -2 is whatever holds for the whole.
+        // -2 means the same retention as the whole log.
         let is_beyond = number(local).is_some_and(|value| value != -2 && (value == -1 || value > whole));
         if whole != -1 && is_beyond {
             return Err(format!("{local} must not exceed the total retention ({whole})"));
@@ -207,7 +206,7 @@ mod tests {
         let own = map(&[("max.connections", "9"), ("log.roll.ms", "soon")]);
         let now = file.with_dynamic(DynamicConfigs { broker: Some(&own), cluster: Some(&cluster) });
         assert_eq!((now.max_connections, now.log_retention_ms), (9, 1000));
-        // A key that may not change, and a value that is none.
+        // A read-only key and an invalid value are both ignored.
         assert_eq!((now.num_partitions, now.log_roll_ms), (3, file.log_roll_ms));
         let now = file.with_dynamic(DynamicConfigs { broker: None, cluster: Some(&cluster) });
         assert_eq!(now.max_connections, 8);
@@ -234,7 +233,7 @@ mod tests {
         assert_eq!(back.limits_of("PLAINTEXT").connections, 7);
     }
 
-    /// The server gives directories their full names; the file and operators may go on with short ones.
+    /// The server makes directory paths absolute, while the file and operators may still use relative ones.
     #[test]
     fn directories_are_cordoned_by_either_name() {
         let mut file = node("cordoned.log.dirs=a\n");
@@ -261,7 +260,7 @@ mod tests {
         assert!(may("cordoned.log.dirs", "a") && may("cordoned.log.dirs", "*") && may("cordoned.log.dirs", ""));
         assert!(!may("cordoned.log.dirs", "b") && !may("cordoned.log.dirs", "a/") && !may("cordoned.log.dirs", "*,a"));
         assert!(may("metric.reporters", "") && !may("metric.reporters", "x.Y"));
-        // Too little for each of the threads.
+        // This buffer is too small to divide among the threads.
         assert!(!may("log.cleaner.dedupe.buffer.size", "4000000"));
         assert!(!may("log.retention.ms", "0") && may("log.retention.ms", "-1"));
     }

@@ -1,7 +1,7 @@
-//! Configuration: the keys of server.properties, of topics and of groups, and what they mean to this node.
+//! The configuration keys of server.properties, topics and groups, and their effective values on this node.
 //!
-//! Start at [`NodeConfig`] (what the file says, typed and checked) and [`TopicConfig`] (what holds for one topic).
-//! `keys` knows every key of Kafka 4.3.1, also those that this node ignores, because DescribeConfigs lists them.
+//! Start at [`NodeConfig`] (the typed and validated file) and [`TopicConfig`] (a topic's effective settings). `keys`
+//! lists every key of Kafka 4.3.1, including those that Zwirn ignores, because DescribeConfigs returns them.
 
 mod authorizer;
 mod broker_keys;

@@ -1,5 +1,5 @@
-//! What server.properties says, typed and checked: every rule of KafkaConfig that concerns a KRaft node without tiered
-//! storage and Java plugins. Those are refused by name, because to ignore them would be a lie.
+//! The typed and validated server.properties. It enforces every rule of KafkaConfig for a KRaft node without tiered
+//! storage or Java plugins. Settings that need those are rejected by name instead of being silently ignored.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,7 +25,7 @@ use super::sasl::{self, LoginFile, Sasl};
 use super::tls::{self, Tls};
 use super::validate::{check_file, list};
 
-/// Values of `replica.selector.class`: two classes of Kafka's that are known here; others are ignored.
+/// The two supported values of `replica.selector.class`. Other classes are ignored.
 const LEADER_SELECTOR: &str = "org.apache.kafka.common.replica.LeaderSelector";
 pub const RACK_AWARE_SELECTOR: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
 
@@ -45,12 +45,12 @@ pub struct NodeConfig {
     /// The first of `log_dirs`, unless the file names another.
     pub metadata_log_dir: PathBuf,
     pub listeners: Vec<Listener>,
-    /// Of the broker's listeners only.
+    /// The advertised broker listeners, without the controller listeners.
     pub advertised_listeners: Vec<Endpoint>,
     pub controller_advertised: Vec<Endpoint>,
     pub controller_listener_names: Vec<String>,
     pub inter_broker_listener_name: String,
-    /// What is spoken on listeners, by their names, those of other nodes among them.
+    /// The security protocol of each listener name, including names that only other nodes listen on.
     pub protocols: BTreeMap<String, SecurityProtocol>,
     pub sasl: Sasl,
     pub tls: Tls,
@@ -61,18 +61,18 @@ pub struct NodeConfig {
     /// From `log.roll.ms` or `.hours`.
     pub log_roll_ms: i64,
     pub log_roll_jitter_ms: i64,
-    /// `None` lets everybody do everything.
+    /// `None` disables authorization.
     pub authorizer: Option<Authorizer>,
-    /// `None` where there are no delegation tokens.
+    /// `None` disables delegation tokens.
     pub token_secret: Option<TokenSecret>,
     /// `--check` and a directory's first start refuse these. Each is also among the warnings.
     pub contradictions: Vec<ConfigError>,
     pub(super) listener_limits: BTreeMap<String, ListenerLimits>,
-    /// What the file said, the last of each key, for DescribeConfigs.
+    /// The file's last value of each key, for DescribeConfigs.
     pub properties: BTreeMap<String, String>,
-    /// Advertised where nothing names a host.
+    /// The host that is advertised if the configuration names none.
     pub(super) host_name: String,
-    /// Where directories are that the file and operators name without saying so.
+    /// The directory against which relative paths are resolved.
     pub(super) work_dir: PathBuf,
     pub(super) settings: Settings,
 }
@@ -91,11 +91,11 @@ impl DerefMut for NodeConfig {
     }
 }
 
-/// Something that keeps the node from starting. Display names the key, the value, the file and the remedy.
+/// An error that prevents the start. Its `Display` names the key, the value, the file and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
     pub key: String,
-    /// As the file has it; `None` if it has not, or if it is a secret.
+    /// The value in the file, or `None` if it is absent or sensitive.
     pub value: Option<String>,
     pub origin: String,
     /// `None` if the key is not in the file, or came from the command line.
@@ -118,7 +118,7 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// Something the operator should know, but that does not keep the node from starting. The same shape, other weight.
+/// A problem that the operator should know about but that does not prevent the start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Warning(pub ConfigError);
 
@@ -136,12 +136,12 @@ type Entries<'a> = BTreeMap<&'a str, (&'a str, Place)>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
     Line(u32),
-    /// The caller's list, which has no lines.
+    /// A property list from the caller, which has no line numbers.
     List,
     CommandLine,
 }
 
-/// What was found while reading, in the order of finding.
+/// The errors and warnings in the order in which they were found.
 #[derive(Default)]
 pub(super) struct Problems<'a> {
     origin: &'a str,
@@ -156,12 +156,12 @@ impl Problems<'_> {
         self.errors.push(error);
     }
 
-    /// Errors for somebody who has no file before him.
+    /// Returns the errors without file positions, for dynamic changes.
     pub(super) fn messages(self) -> Vec<String> {
         self.errors.into_iter().map(|error| format!("{}: {}", error.key, error.message)).collect()
     }
 
-    /// What listeners and this node's own log-ins share was looked at for each, and is told once.
+    /// Removes duplicate errors. A key that several listeners or logins share is checked once for each.
     fn once(self) -> Vec<ConfigError> {
         let mut told = Vec::new();
         for error in self.errors {
@@ -209,7 +209,7 @@ impl NodeConfig {
         NodeConfig::build(entries.collect(), origin, LoginFile::default())
     }
 
-    /// A file's text, and what the command line puts over it.
+    /// Parses a file's text and applies the command-line overrides.
     pub fn from_text(
         text: &str,
         origin: &str,
@@ -218,7 +218,7 @@ impl NodeConfig {
         NodeConfig::from_text_and(text, origin, overrides, None)
     }
 
-    /// The same, with a way to what `${…}` refers to (`config.providers`).
+    /// Like `from_text`, and resolves `${…}` references (`config.providers`) through `outside`.
     pub fn from_text_and(
         text: &str,
         origin: &str,
@@ -255,7 +255,7 @@ impl NodeConfig {
         }
         refuse_unsupported(&values, &mut problems);
         warn_unknown(&values, &mut problems);
-        // What follows reads values as their types, so it must not see one that is none.
+        // The code below assumes that every value parses as its key's type.
         if !problems.errors.is_empty() {
             return Err(problems.errors);
         }
@@ -270,7 +270,7 @@ impl NodeConfig {
         if problems.errors.is_empty() { Ok((config, problems.warnings)) } else { Err(problems.once()) }
     }
 
-    /// The settings of a topic without any of its own, while nothing was set dynamically.
+    /// Returns the settings of a topic without overrides, ignoring dynamic broker configs.
     pub fn default_topic_configs(&self) -> TopicConfig {
         TopicConfig::resolve(None, super::DynamicConfigs::default(), self)
     }
@@ -293,12 +293,12 @@ impl NodeConfig {
         self.cordoned_log_dirs.iter().any(|named| named == ALL_DIRS || self.is_named(dir, named))
     }
 
-    /// As strings: `/data/` is not `/data`, to Apache Kafka either.
+    /// Compares paths as strings, as Apache Kafka does, so `/data/` differs from `/data`.
     fn is_named(&self, dir: &Path, name: &str) -> bool {
         self.work_dir.join(name).as_os_str() == dir.as_os_str()
     }
 
-    /// Puts the port that the system chose for a listener of port 0 wherever this node tells others of it.
+    /// Replaces port 0 with the port that the OS chose, in the listener and in its advertised endpoints.
     pub fn set_bound_port(&mut self, listener: usize, port: u16) {
         let Some(listener) = self.listeners.get_mut(listener) else { return };
         listener.port = port;
@@ -308,7 +308,7 @@ impl NodeConfig {
         }
     }
 
-    /// Clients are told, and name, directories as they are to be found from anywhere.
+    /// Makes the directories absolute, because requests and responses use absolute paths.
     pub fn set_work_dir(&mut self, work_dir: &Path) {
         work_dir.clone_into(&mut self.work_dir);
         for dir in self.log_dirs.iter_mut().chain([&mut self.metadata_log_dir]) {
@@ -361,7 +361,7 @@ fn share_node_id<'a>(values: &mut BTreeMap<&'a str, &'a str>, problems: &mut Pro
     }
 }
 
-/// What would change who may do what, or where data is, must not be dropped in silence.
+/// Rejects unsupported settings that would affect access control or where data is stored.
 fn refuse_unsupported(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) {
     classes::refuse(values, problems);
     let is_true = |key: &str| values.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
@@ -371,7 +371,7 @@ fn refuse_unsupported(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>
 }
 
 fn warn_unknown(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) {
-    // Read by plugins, or by nobody since Kafka 4.0; Kafka itself only logs them as unused.
+    // Only plugins read these keys, or Kafka 4.0 removed them. Kafka just logs them as unused.
     const GONE: &[&str] = &[
         "inter.broker.protocol.version",
         "log.message.format.version",
@@ -512,7 +512,7 @@ impl LogTimes {
         let minutes = number("log.retention.minutes").map(|minutes| minutes.saturating_mul(60_000));
         let retention = number("log.retention.ms").or(minutes).or(hours("log.retention.hours"));
         LogTimes {
-            // Only negative retention is allowed by the checks, and it means "no limit".
+            // Only the retention may be negative, which means unlimited.
             retention_ms: retention.unwrap_or(168 * 3_600_000).max(-1),
             roll_ms: number("log.roll.ms").or(hours("log.roll.hours")).unwrap_or(168 * 3_600_000),
             roll_jitter_ms: number("log.roll.jitter.ms").or(hours("log.roll.jitter.hours")).unwrap_or(0),
@@ -550,7 +550,7 @@ fn bootstrap_servers(text: &str, problems: &mut Problems<'_>) -> Vec<(String, u1
     servers
 }
 
-/// What is wrong with a configuration as a whole.
+/// Returns the violations of the rules between keys.
 pub(super) fn conflicts(config: &NodeConfig) -> Vec<String> {
     let mut problems = Problems::default();
     check_together(config, &mut problems);
@@ -676,7 +676,7 @@ mod tests {
         assert_eq!(config.default_topic_configs().retention_ms, 3_600_000);
         assert_eq!(config.inter_broker_listener_name, "PLAINTEXT");
         assert_eq!(config.broker_session_timeout_ms, 9000);
-        // The voters know this node's controller by name; clients are told the machine's.
+        // The controller advertises its host from the voter list, and the broker the machine's host name.
         config.set_host_name("machine");
         assert_eq!(config.controller_advertised[0].host, "127.0.0.1");
         assert_eq!(config.advertised_listeners[0].host, "machine");

@@ -1,4 +1,4 @@
-//! Which broker keys stand behind a topic's configuration, and which broker keys are one setting in several units.
+//! Maps topic keys to the broker keys that supply their defaults, and groups broker keys that differ only in unit.
 //! Mirrors ServerTopicConfigSynonyms and DynamicBrokerConfig.brokerConfigSynonyms.
 
 use super::keys::{ConfigKey, topic_key};
@@ -6,7 +6,7 @@ use super::keys::{ConfigKey, topic_key};
 const MINUTE_MS: i64 = 60_000;
 const HOUR_MS: i64 = 3_600_000;
 
-/// A broker key and what one unit of it is worth in the topic key's unit.
+/// A broker key and the factor that converts its value to the topic key's unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Synonym {
     pub(super) name: &'static str,
@@ -58,7 +58,7 @@ pub fn topic_key_synonyms(name: &str) -> Vec<&'static str> {
     topic_key(name).into_iter().flat_map(of_topic_key).map(|synonym| synonym.name).collect()
 }
 
-/// Other names of the same setting of a broker, in other units.
+/// Returns the broker keys that express the same setting in other units.
 pub fn broker_key_synonyms(name: &str) -> Vec<&str> {
     of_broker_key(name).into_iter().filter(|other| *other != name).collect()
 }

@@ -1,4 +1,4 @@
-//! `--reset-offsets`: where a group without members shall go on, planned, exported or committed.
+//! `--reset-offsets` plans new offsets for an empty group, and prints, exports or commits them.
 
 use std::collections::BTreeMap;
 
@@ -110,7 +110,7 @@ fn reset(parsed: &Parsed, group: &str, client: &mut Client, terminal: &mut Termi
     Ok(plan)
 }
 
-/// Which partitions are meant.
+/// Returns the partitions that the options select.
 fn scope(parsed: &Parsed, group: &str, client: &mut Client) -> Result<Vec<TopicPartition>, Failure> {
     if parsed.has("all-topics") {
         return Ok(client.committed(group, None).map_err(Failure::nested)?.into_keys().collect());
@@ -157,8 +157,8 @@ fn warn_of_unused_groups(plans: &BTreeMap<String, Plan>, group: &str, groups: &[
     }
 }
 
-// DIFFERS: if an offset plan names a topic that does not exist, Kafka's tool retries until its timeout and does not name
-// the topic. Here the tool names it at once.
+// DIFFERS: if an offset reset plan names a topic that does not exist, Kafka's consumer-groups tool retries until its
+// timeout and does not name the topic. Zwirn's fails immediately and names it.
 fn check_topics(partitions: &[TopicPartition], path: &str, client: &mut Client) -> Result<(), Failure> {
     let mut topics: Vec<&str> = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
     topics.sort_unstable();
@@ -273,7 +273,7 @@ fn offsets(partitions: &[TopicPartition], timestamp: i64, client: &mut Client) -
     Ok(out)
 }
 
-/// The first record not before that moment; partitions without one go to their end.
+/// Finds the first offset at or after `timestamp`. A partition without one is reset to its end.
 fn at_time(
     partitions: &[TopicPartition],
     timestamp: i64,
@@ -293,7 +293,7 @@ fn at_time(
     Ok(plan)
 }
 
-/// An offset that does not exist becomes the nearest one that does.
+/// Clamps each offset to its partition's range.
 fn in_range(mut wanted: Plan, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<Plan, Failure> {
     partition_order(&mut wanted, |((topic, partition), _)| (topic, *partition));
     let keys: Vec<TopicPartition> = wanted.iter().map(|(key, _)| key.clone()).collect();
