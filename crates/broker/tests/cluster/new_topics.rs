@@ -28,7 +28,7 @@ macro_rules! probe {
 
 /// A list with one message.
 macro_rules! one {
-    ($($path:ident)::+ { $($fields:tt)* }) => { vec![$($path)::+ { $($fields)*, ..Default::default() }] };
+    ($($path:ident)::+ { $($fields:tt)* }) => { vec![$($path)::+ { $($fields)* }] };
 }
 
 fn send_log_requests(cluster: &mut Cluster, topic_id: Uuid) -> Vec<Probe> {
