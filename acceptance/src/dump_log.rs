@@ -118,22 +118,22 @@ fn is_named_by_offset(path: &Path) -> bool {
         || (name.len() > 20 && name.bytes().take(20).all(|byte| byte.is_ascii_digit()) && !name.ends_with(".cleaned"))
 }
 
-struct Said {
+struct ToolOutput {
     out: String,
     /// The order of files is ignored, because it comes from a hash map.
     err: Vec<String>,
     code: Option<i32>,
 }
 
-fn said(mut command: Command) -> Result<Said, String> {
+fn said(mut command: Command) -> Result<ToolOutput, String> {
     let output = command.output().map_err(|e| format!("{}: {e}", command.get_program().display()))?;
     let err = String::from_utf8_lossy(&output.stderr);
     let mut err: Vec<String> = err.lines().map(str::to_owned).collect();
     err.sort();
-    Ok(Said { out: String::from_utf8_lossy(&output.stdout).into_owned(), err, code: output.status.code() })
+    Ok(ToolOutput { out: String::from_utf8_lossy(&output.stdout).into_owned(), err, code: output.status.code() })
 }
 
-fn difference(theirs: &Said, ours: &Said) -> Option<String> {
+fn difference(theirs: &ToolOutput, ours: &ToolOutput) -> Option<String> {
     let both = theirs.out.lines().zip(ours.out.lines()).enumerate();
     for (i, (kafka, zwirn)) in both {
         // Zwirn words its messages about bad records differently.

@@ -12,14 +12,14 @@ pub struct Row {
     pub name: &'static str,
     /// The directory below `acceptance/clients`.
     dir: &'static str,
-    how: How,
+    how: Toolchain,
     /// The parts that the client runs. With [`EVERYTHING`], the program itself omits what its client lacks.
     parts: &'static str,
 }
 
 const EVERYTHING: &str = "ledger,consumer,shapes,admin,transactions";
 
-enum How {
+enum Toolchain {
     /// Java sources, of which the first has `main`, and jars as `group:artifact:version`. Without jars, the program
     /// uses Apache Kafka's.
     Java {
@@ -39,29 +39,39 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "java",
         dir: "java",
-        how: How::Java { sources: &["Ledger.java", "Beats.java"], jars: &[] },
+        how: Toolchain::Java { sources: &["Ledger.java", "Beats.java"], jars: &[] },
         parts: EVERYTHING,
     },
     Row {
         name: "java-3.9",
         dir: "java",
-        how: How::Java {
+        how: Toolchain::Java {
             sources: &["Ledger.java", "Beats.java"],
             jars: &["org.apache.kafka:kafka-clients:3.9.2", install::SLF4J],
         },
         parts: EVERYTHING,
     },
-    Row { name: "librdkafka", dir: "python", how: How::Python { program: "ledger_confluent" }, parts: EVERYTHING },
-    Row { name: "franz-go", dir: "franz-go", how: How::Go, parts: EVERYTHING },
-    Row { name: "sarama", dir: "sarama", how: How::Go, parts: EVERYTHING },
-    Row { name: "rdkafka", dir: "rdkafka", how: How::Rust, parts: EVERYTHING },
-    Row { name: "kafkajs", dir: "kafkajs", how: How::Node, parts: EVERYTHING },
-    Row { name: "kafka-python", dir: "python", how: How::Python { program: "ledger_kafka_python" }, parts: EVERYTHING },
-    Row { name: "aiokafka", dir: "python", how: How::Python { program: "ledger_aiokafka" }, parts: EVERYTHING },
+    Row {
+        name: "librdkafka",
+        dir: "python",
+        how: Toolchain::Python { program: "ledger_confluent" },
+        parts: EVERYTHING,
+    },
+    Row { name: "franz-go", dir: "franz-go", how: Toolchain::Go, parts: EVERYTHING },
+    Row { name: "sarama", dir: "sarama", how: Toolchain::Go, parts: EVERYTHING },
+    Row { name: "rdkafka", dir: "rdkafka", how: Toolchain::Rust, parts: EVERYTHING },
+    Row { name: "kafkajs", dir: "kafkajs", how: Toolchain::Node, parts: EVERYTHING },
+    Row {
+        name: "kafka-python",
+        dir: "python",
+        how: Toolchain::Python { program: "ledger_kafka_python" },
+        parts: EVERYTHING,
+    },
+    Row { name: "aiokafka", dir: "python", how: Toolchain::Python { program: "ledger_aiokafka" }, parts: EVERYTHING },
     Row {
         name: "streams",
         dir: "java",
-        how: How::Java {
+        how: Toolchain::Java {
             sources: &["Streams.java", "Ledger.java", "Beats.java"],
             jars: &["org.apache.kafka:kafka-streams:4.3.1", install::SLF4J],
         },
@@ -70,7 +80,7 @@ pub const ROWS: &[Row] = &[
     Row {
         name: "connect",
         dir: "java",
-        how: How::Java {
+        how: Toolchain::Java {
             sources: &["Connect.java", "Ledger.java", "Beats.java"],
             jars: &["org.apache.kafka:connect-runtime:4.3.1", "org.apache.kafka:connect-file:4.3.1", install::SLF4J],
         },
@@ -94,7 +104,7 @@ impl Row {
         let source = root.join("acceptance/clients").join(self.dir);
         let place = crate::process::target_dir(root).join("clients").join(self.name);
         match &self.how {
-            How::Java { sources, jars } => {
+            Toolchain::Java { sources, jars } => {
                 let sources: Vec<PathBuf> = sources.iter().map(|file| source.join(file)).collect();
                 if jars.is_empty() {
                     let kafka = kafka.as_ref().map_err(|why| Failure::Skipped(why.clone()))?;
@@ -103,10 +113,10 @@ impl Row {
                 install::jars(&place, jars)?;
                 install::java(&sources, &place.join("libs"), &place)
             }
-            How::Python { program } => install::python(&source.join(program), &place),
-            How::Go => install::go(&source, "ledger", &place),
-            How::Node => install::node(&source, &place),
-            How::Rust => install::rust(&source, &place),
+            Toolchain::Python { program } => install::python(&source.join(program), &place),
+            Toolchain::Go => install::go(&source, "ledger", &place),
+            Toolchain::Node => install::node(&source, &place),
+            Toolchain::Rust => install::rust(&source, &place),
         }
     }
 }
@@ -122,12 +132,12 @@ impl Row {
         let source = root.join("acceptance/clients").join(self.dir);
         let place = crate::process::target_dir(root).join("clients").join(self.name);
         match &self.how {
-            How::Java { .. } => {
+            Toolchain::Java { .. } => {
                 let kafka = kafka.as_ref().map_err(|why| Failure::Skipped(why.clone()))?;
                 install::java(&[source.join("Login.java")], kafka.libs(), &place)
             }
-            How::Go => install::go(&source, "login", &place),
-            How::Python { program } => {
+            Toolchain::Go => install::go(&source, "login", &place),
+            Toolchain::Python { program } => {
                 let installed = install::python(&source.join(program), &place)?;
                 Ok(installed.with_program(source.join(program.replace("ledger", "login")).with_extension("py")))
             }

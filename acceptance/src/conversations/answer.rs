@@ -12,12 +12,12 @@ const DAY_MS: i128 = 86_400_000;
 
 /// A cluster's ids, in the order in which it first mentioned them.
 #[derive(Default)]
-pub struct Seen {
+pub struct IdOrder {
     ids: BTreeMap<(String, String), usize>,
     counts: BTreeMap<String, usize>,
 }
 
-impl Seen {
+impl IdOrder {
     fn number(&mut self, kind: &str, id: String) -> usize {
         let count = self.counts.entry(kind.to_owned()).or_default();
         *self.ids.entry((kind.to_owned(), id)).or_insert_with(|| {
@@ -28,7 +28,7 @@ impl Seen {
 }
 
 /// Returns a response's lines, each with its indexed path.
-pub fn lines(api: &str, value: &Value, rules: &Rules, seen: &mut Seen) -> Vec<(String, String)> {
+pub fn lines(api: &str, value: &Value, rules: &Rules, seen: &mut IdOrder) -> Vec<(String, String)> {
     let mut out = Vec::new();
     let mut value = value.clone();
     sort(api, &mut value, rules);
@@ -77,7 +77,7 @@ fn sort_text(value: &Value) -> (i64, String) {
     }
 }
 
-fn flatten(at: &str, plain: &str, value: &Value, rules: &Rules, seen: &mut Seen, out: &mut Vec<(String, String)>) {
+fn flatten(at: &str, plain: &str, value: &Value, rules: &Rules, seen: &mut IdOrder, out: &mut Vec<(String, String)>) {
     let ignored = rules.is_ignored(plain);
     let text = match value {
         Value::Struct(fields) => {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Compared;
 use super::answer::ELEMENTS;
-use super::conversation::Said;
+use super::conversation::Exchange;
 use super::rules::{self, Rules};
 use super::script::{Differs, Script, What};
 
@@ -13,7 +13,7 @@ const MISSING: &str = "nothing";
 /// The number of differences that are shown per response.
 const SHOWN_MAX: usize = 8;
 
-pub fn script(script: &Script, theirs: &[Said], ours: &[Said], rules: &Rules, result: &mut Compared) {
+pub fn script(script: &Script, theirs: &[Exchange], ours: &[Exchange], rules: &Rules, result: &mut Compared) {
     let mut seen = BTreeSet::new();
     // A difference that occurs in several versions is reported once.
     let mut told: Vec<(usize, Vec<String>, Vec<String>)> = Vec::new();
@@ -69,8 +69,13 @@ fn excuses(rule: &Differs, api: &str, path: &str, ours: &str) -> bool {
 }
 
 /// Each entry is a path, Kafka's value and Zwirn's value.
-pub fn differences(theirs: &Said, ours: &Said, rules: &Rules, fields: &mut usize) -> Vec<(String, String, String)> {
-    let table = |said: &Said| said.lines.iter().cloned().collect::<BTreeMap<String, String>>();
+pub fn differences(
+    theirs: &Exchange,
+    ours: &Exchange,
+    rules: &Rules,
+    fields: &mut usize,
+) -> Vec<(String, String, String)> {
+    let table = |said: &Exchange| said.lines.iter().cloned().collect::<BTreeMap<String, String>>();
     let (a, b) = (table(theirs), table(ours));
     let paths: BTreeSet<&String> = a.keys().chain(b.keys()).collect();
     *fields += paths.len();

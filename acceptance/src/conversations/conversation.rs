@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::net::{AddressFamily, SocketType};
 
-use super::answer::{self, Seen};
+use super::answer::{self, IdOrder};
 use super::codec::{Names, Schema, Value};
 use super::rules::Rules;
 use super::script::{self, Listener, Script, What};
@@ -21,7 +21,7 @@ const WAITED_FROM: Duration = Duration::from_millis(700);
 const ANSWER_BYTES_MAX: i32 = 100 << 20;
 
 /// A response and the request that it belongs to.
-pub struct Said {
+pub struct Exchange {
     /// The step in the script.
     pub step: usize,
     pub api: String,
@@ -30,7 +30,7 @@ pub struct Said {
     pub lines: Vec<(String, String)>,
 }
 
-impl Said {
+impl Exchange {
     pub fn shown(&self) -> String {
         let lines: String = self.lines.iter().map(|(path, value)| format!("    {path} = {value}\n")).collect();
         format!("{} {} (line {})\n{lines}", self.api, self.version, self.line)
@@ -38,7 +38,7 @@ impl Said {
 }
 
 /// The responses, and the reason if the script could not be followed to its end.
-pub fn hold(script: &Script, schema: &Schema, rules: &Rules, node: &Node) -> (Vec<Said>, Result<(), String>) {
+pub fn hold(script: &Script, schema: &Schema, rules: &Rules, node: &Node) -> (Vec<Exchange>, Result<(), String>) {
     let mut conversation = Conversation {
         schema,
         rules,
@@ -51,12 +51,12 @@ pub fn hold(script: &Script, schema: &Schema, rules: &Rules, node: &Node) -> (Ve
         correlation_id: 0,
         names: Names::default(),
         word: String::new(),
-        seen: Seen::default(),
+        seen: IdOrder::default(),
         said: Vec::new(),
     };
     for (step, said) in script.steps.iter().enumerate() {
         if let Err(why) = conversation.step(step, said) {
-            let last = conversation.said.last().map(Said::shown).unwrap_or_default();
+            let last = conversation.said.last().map(Exchange::shown).unwrap_or_default();
             return (
                 conversation.said,
                 Err(format!("{}; the last answer was to {last}", script::Wrong(said.line, why))),
@@ -81,8 +81,8 @@ struct Conversation<'a> {
     names: Names,
     /// The current value of `each`, for messages.
     word: String,
-    seen: Seen,
-    said: Vec<Said>,
+    seen: IdOrder,
+    said: Vec<Exchange>,
 }
 
 /// A request whose answer is awaited.
@@ -95,7 +95,7 @@ struct Due {
 }
 
 /// The result of waiting for a response.
-enum Heard {
+enum Reception {
     Frame(Vec<u8>),
     Closed,
     Nothing,
@@ -182,10 +182,10 @@ impl Conversation<'_> {
         self.on_answer(&due, heard, started.elapsed() >= WAITED_FROM)
     }
 
-    fn on_answer(&mut self, due: &Due, heard: Heard, waited: bool) -> Result<(), String> {
+    fn on_answer(&mut self, due: &Due, heard: Reception, waited: bool) -> Result<(), String> {
         let request = &due.request;
         let mut lines = Vec::new();
-        if let Heard::Frame(frame) = &heard {
+        if let Reception::Frame(frame) = &heard {
             match self.decode(due, frame)? {
                 Some(value) => {
                     for (name, path) in &request.lets {
@@ -249,15 +249,15 @@ impl Conversation<'_> {
         Ok(())
     }
 
-    fn note(&mut self, at: (usize, usize), asked: (&str, String), heard: &Heard, mut lines: Vec<(String, String)>) {
+    fn note(&mut self, at: (usize, usize), asked: (&str, String), heard: &Reception, mut lines: Vec<(String, String)>) {
         let what = match heard {
-            Heard::Frame(_) => "an answer",
-            Heard::Closed => "the connection was closed",
-            Heard::Nothing => "no answer",
+            Reception::Frame(_) => "an answer",
+            Reception::Closed => "the connection was closed",
+            Reception::Nothing => "no answer",
         };
         lines.insert(0, ("answer".to_owned(), what.to_owned()));
         let ((step, line), (api, version)) = (at, asked);
-        self.said.push(Said { step, line, api: api.to_owned(), version, lines });
+        self.said.push(Exchange { step, line, api: api.to_owned(), version, lines });
     }
 
     /// Returns the current connection, or opens one.
@@ -279,11 +279,11 @@ impl Conversation<'_> {
     }
 
     /// Sends bytes and waits for a response. With `is_quiet`, a second request proves that the first has none.
-    fn exchange(&mut self, bytes: &[u8], is_quiet: bool) -> Result<Heard, String> {
+    fn exchange(&mut self, bytes: &[u8], is_quiet: bool) -> Result<Reception, String> {
         let mut stream = self.connection()?;
         const PROBE_ID: i32 = -7;
         if stream.write_all(bytes).is_err() {
-            return Ok(Heard::Closed);
+            return Ok(Reception::Closed);
         }
         if !is_quiet {
             return Ok(self.read(stream));
@@ -292,12 +292,14 @@ impl Conversation<'_> {
         let probe = self.schema.request("ApiVersions", 0, PROBE_ID, &nothing, &self.names)?;
         let whole = [&(probe.len() as i32).to_be_bytes()[..], &probe].concat();
         if stream.write_all(&whole).is_err() {
-            return Ok(Heard::Closed);
+            return Ok(Reception::Closed);
         }
         let heard = self.read(stream);
         match &heard {
-            Heard::Frame(frame) if frame.get(..4) == Some(&PROBE_ID.to_be_bytes()) => return Ok(Heard::Nothing),
-            Heard::Frame(_) => {
+            Reception::Frame(frame) if frame.get(..4) == Some(&PROBE_ID.to_be_bytes()) => {
+                return Ok(Reception::Nothing);
+            }
+            Reception::Frame(_) => {
                 let stream = self.connection()?;
                 self.read(stream);
             }
@@ -307,14 +309,14 @@ impl Conversation<'_> {
     }
 
     /// Reads the next frame, and keeps the connection if there was one.
-    fn read(&mut self, mut stream: TcpStream) -> Heard {
+    fn read(&mut self, mut stream: TcpStream) -> Reception {
         match read_frame(&mut stream) {
             Ok(frame) => {
                 self.streams.insert(self.who.clone(), stream);
-                Heard::Frame(frame)
+                Reception::Frame(frame)
             }
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => Heard::Nothing,
-            Err(_) => Heard::Closed,
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => Reception::Nothing,
+            Err(_) => Reception::Closed,
         }
     }
 
@@ -380,7 +382,7 @@ impl Conversation<'_> {
         let frame = self.schema.request(api, version, self.correlation_id, body, &self.names)?;
         let whole = [&(frame.len() as i32).to_be_bytes()[..], &frame].concat();
         match self.exchange(&whole, false)? {
-            Heard::Frame(answer) => self.schema.response(api, version, &answer),
+            Reception::Frame(answer) => self.schema.response(api, version, &answer),
             _ => Err(format!("no answer to {api}")),
         }
     }

@@ -23,7 +23,7 @@ use crate::secured;
 use crate::stages::Outcome;
 use crate::tools::SETTINGS;
 use codec::Schema;
-use conversation::Said;
+use conversation::Exchange;
 use rules::Rules;
 use script::{Nodes, Script};
 
@@ -145,7 +145,7 @@ impl Work {
         Ok(result)
     }
 
-    fn talk_to(&self, env: &Env, side: Side) -> Result<Vec<Vec<Said>>, String> {
+    fn talk_to(&self, env: &Env, side: Side) -> Result<Vec<Vec<Exchange>>, String> {
         let started = Instant::now();
         let name = side.name();
         let mut cluster = None;

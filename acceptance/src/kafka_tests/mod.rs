@@ -16,7 +16,7 @@ use crate::env::{Side, release_binary};
 use crate::jars::KAFKA_VERSION;
 use crate::process;
 use crate::stages;
-use report::{Known, Outcome, Test};
+use report::{KnownFailures, Outcome, Test};
 
 const USAGE: &str = "usage: cargo xtask kafka-tests [--against zwirn|kafka] [--only CLASS[#METHOD]]...";
 
@@ -159,8 +159,8 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let jvm = Jvm::new(root, against)?;
     // Apache Kafka has no known failures.
     let known = match against {
-        Side::Zwirn => Known::read(&root.join(KNOWN))?,
-        Side::Kafka => Known::default(),
+        Side::Zwirn => KnownFailures::read(&root.join(KNOWN))?,
+        Side::Kafka => KnownFailures::default(),
     };
     println!("{:<56} {:>6} {:>6} {:>10} {:>7}", "class", "passed", "failed", "not for us", "seconds");
     let mut failed = 0;
@@ -181,7 +181,7 @@ pub fn stage(root: &Path) -> Result<stages::Outcome, String> {
         Err(Failure::Skipped(why)) => return Ok(stages::Outcome::Skipped(why)),
         Err(Failure::Failed(why)) => return Err(why),
     };
-    let known = Known::read(&root.join(KNOWN))?;
+    let known = KnownFailures::read(&root.join(KNOWN))?;
     let mut passed = 0;
     for selected in selection(&EVERY_TIME) {
         let results = Results::of(&jvm.run(&selected)?, &known);
@@ -220,7 +220,7 @@ struct Results {
 }
 
 impl Results {
-    fn of(tests: &[Test], known: &Known) -> Results {
+    fn of(tests: &[Test], known: &KnownFailures) -> Results {
         let passed = tests.iter().filter(|test| test.outcome == Outcome::Passed).count();
         let (mut failures, mut not_for_us) = (Vec::new(), Vec::new());
         for test in tests {
@@ -236,7 +236,7 @@ impl Results {
 }
 
 /// Prints a class's line and its failures, and returns their number.
-fn print_class(class: &str, tests: &Result<Vec<Test>, String>, known: &Known, seconds: u64) -> usize {
+fn print_class(class: &str, tests: &Result<Vec<Test>, String>, known: &KnownFailures, seconds: u64) -> usize {
     let tests = match tests {
         Ok(tests) => tests,
         Err(why) => {

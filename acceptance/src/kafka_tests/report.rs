@@ -58,21 +58,21 @@ fn unescaped(text: &str) -> String {
 
 /// Failures that are known or unrelated to Zwirn, each with its reason.
 #[derive(Default)]
-pub struct Known(Vec<(String, String)>);
+pub struct KnownFailures(Vec<(String, String)>);
 
-impl Known {
-    pub fn read(path: &Path) -> Result<Known, String> {
+impl KnownFailures {
+    pub fn read(path: &Path) -> Result<KnownFailures, String> {
         let text = fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
-        Known::parse(&text).map_err(|line| format!("{}: no two spaces before a reason: {line}", path.display()))
+        KnownFailures::parse(&text).map_err(|line| format!("{}: no two spaces before a reason: {line}", path.display()))
     }
 
-    fn parse(text: &str) -> Result<Known, &str> {
+    fn parse(text: &str) -> Result<KnownFailures, &str> {
         let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
         let entry = |line| {
             let (what, reason) = str::split_once(line, "  ").ok_or(line)?;
             Ok((what.to_owned(), reason.trim().to_owned()))
         };
-        lines.map(entry).collect::<Result<_, _>>().map(Known)
+        lines.map(entry).collect::<Result<_, _>>().map(KnownFailures)
     }
 
     /// Returns the reason if the list names the test, in any repetition, or a text that its failure contains.
@@ -119,7 +119,7 @@ Caused by: NOT-IN-THIS-JVM Log.roll
     #[test]
     fn a_failure_is_known_by_its_test_or_by_its_text() {
         let tests = tests(XML);
-        let reason = |known| Known::parse(known).expect("well formed").reason(&tests[1]).map(str::to_owned);
+        let reason = |known| KnownFailures::parse(known).expect("well formed").reason(&tests[1]).map(str::to_owned);
         assert_eq!(reason("# why\nSomeTest#testBad  as it is"), Some("as it is".to_owned()));
         assert_eq!(reason("NOT-IN-THIS-JVM  inside"), Some("inside".to_owned()));
         assert_eq!(reason("SomeTest#testB  another\nSTREAMS  only printed"), None);

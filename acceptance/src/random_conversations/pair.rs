@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::Fault;
-use crate::conversations::answer::{self, Seen};
+use crate::conversations::answer::{self, IdOrder};
 use crate::conversations::codec::{Names, Schema, Value};
 use crate::conversations::compare;
-use crate::conversations::conversation::{Said, find, read_frame};
+use crate::conversations::conversation::{Exchange, find, read_frame};
 use crate::conversations::rules::Rules;
 use crate::conversations::script::{self, What};
 
@@ -48,7 +48,7 @@ struct Side {
     names: Names,
     /// Named parts of requests, which `@name` in a body refers to.
     parts: BTreeMap<String, String>,
-    seen: Seen,
+    seen: IdOrder,
     streams: BTreeMap<u64, TcpStream>,
 }
 
@@ -80,7 +80,7 @@ impl Pair {
             port,
             names: Names::default(),
             parts: BTreeMap::new(),
-            seen: Seen::default(),
+            seen: IdOrder::default(),
             streams: BTreeMap::new(),
         };
         let sides = ports.map(side);
@@ -136,7 +136,7 @@ impl Pair {
             side.streams.clear();
             side.names.variables.clear();
             side.parts.clear();
-            side.seen = Seen::default();
+            side.seen = IdOrder::default();
         }
     }
 
@@ -334,7 +334,7 @@ impl Pair {
             }
             let answer = with_sorted_topics(only_of(&self.conversation, api, side.with_names(answer)));
             let lines = answer::lines(api, &answer, &self.speech.rules, &mut side.seen);
-            said.push(Said { step: 0, api: api.to_owned(), version: version.to_string(), line: 0, lines });
+            said.push(Exchange { step: 0, api: api.to_owned(), version: version.to_string(), line: 0, lines });
         }
         let differences = compare::differences(&said[0], &said[1], &self.speech.rules, &mut 0);
         if differences.is_empty() {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::logs::{self, Weight};
 use super::shape::Shape;
-use super::{Ground, Told};
+use super::{Ground, RoundResult};
 use crate::cluster::Cluster;
 use crate::env::{Side, expect, wait_until};
 use crate::process::Dialogue;
@@ -53,7 +53,7 @@ pub struct Field<'a> {
     pub shape: Shape,
     pub cluster: Cluster,
     pub random: Random,
-    pub told: &'a mut Told,
+    pub told: &'a mut RoundResult,
     load: Dialogue,
     sides: BTreeMap<i32, Side>,
     /// The description of the cluster, which must not depend on the node that responds.
@@ -70,7 +70,7 @@ impl<'a> Field<'a> {
         shape: Shape,
         name: &str,
         seed: u64,
-        told: &'a mut Told,
+        told: &'a mut RoundResult,
     ) -> Result<Field<'a>, String> {
         let cluster = shape.cluster(ground, &format!("takeover-{name}"))?;
         let mut command = ground.program("Load", "-Xmx512m")?;

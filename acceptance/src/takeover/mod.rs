@@ -63,7 +63,7 @@ fn compile(root: &Path, libs: &Path, classes: &Path) -> Result<(), String> {
 }
 
 /// The result of a round.
-struct Told {
+struct RoundResult {
     round: String,
     version: String,
     seed: u64,
@@ -155,10 +155,10 @@ pub fn stage(root: &Path) -> Result<Outcome, String> {
     )))
 }
 
-fn play(ground: &Ground, round: &Round, seed: u64) -> Told {
+fn play(ground: &Ground, round: &Round, seed: u64) -> RoundResult {
     println!("=== {} of Apache Kafka {}, seed {seed}", round.name, ground.kafka.version());
     let started = Instant::now();
-    let mut told = Told {
+    let mut told = RoundResult {
         round: round.name.to_owned(),
         version: ground.kafka.version().to_owned(),
         seed,
@@ -179,7 +179,7 @@ fn play(ground: &Ground, round: &Round, seed: u64) -> Told {
     told
 }
 
-fn table(told: &[Told]) {
+fn table(told: &[RoundResult]) {
     println!(
         "\n{:<22} {:>7} {:>8} {:>5} {:>6} {:>8} {:>9} {:>7} {:>8}",
         "round", "kafka", "seed", "steps", "faults", "records", "silence", "took", "findings"

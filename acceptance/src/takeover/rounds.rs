@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::field::{End, Field};
 use super::shape::Shape;
-use super::{Ground, Told};
+use super::{Ground, RoundResult};
 use crate::env::Side;
 
 pub struct Round {
@@ -59,14 +59,14 @@ impl Round {
         Round { name: "short", shape: TOGETHER, has_acls: false, course: Course::Short }
     }
 
-    pub fn play(&self, ground: &Ground, seed: u64, told: &mut Told) {
+    pub fn play(&self, ground: &Ground, seed: u64, told: &mut RoundResult) {
         let before = told.findings.len();
         if let Err(why) = self.try_play(ground, seed, told) {
             told.findings.insert(before, why);
         }
     }
 
-    fn try_play(&self, ground: &Ground, seed: u64, told: &mut Told) -> Result<(), String> {
+    fn try_play(&self, ground: &Ground, seed: u64, told: &mut RoundResult) -> Result<(), String> {
         let mut field = Field::begin(ground, self.shape, self.name, seed, told)?;
         let played = self.run(&mut field);
         if played.is_err() {

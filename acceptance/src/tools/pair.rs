@@ -11,8 +11,8 @@ const STOP_MAX: Duration = Duration::from_secs(60);
 
 pub struct Pair<'p> {
     env: &'p Env,
-    kafka: Half,
-    zwirn: Half,
+    kafka: SideCluster,
+    zwirn: SideCluster,
     stdin: String,
     /// The reason why the next case differs.
     differs: Option<String>,
@@ -20,14 +20,15 @@ pub struct Pair<'p> {
 }
 
 /// One of the two clusters.
-struct Half {
+struct SideCluster {
     side: Side,
     cluster: Cluster,
 }
 
 impl<'p> Pair<'p> {
     pub fn start(env: &'p Env, nodes: usize) -> Result<Self, String> {
-        let (zwirn, kafka) = (Half::start(env, Side::Zwirn, nodes)?, Half::start(env, Side::Kafka, nodes)?);
+        let (zwirn, kafka) =
+            (SideCluster::start(env, Side::Zwirn, nodes)?, SideCluster::start(env, Side::Kafka, nodes)?);
         Ok(Pair { env, kafka, zwirn, stdin: String::new(), differs: None, same: 0 })
     }
 
@@ -88,7 +89,7 @@ impl<'p> Pair<'p> {
         let theirs = self.env.kafka(&class(name)?, &args, &self.stdin).map_err(|why| format!("{rest}\n{why}"))?;
         let ours = ours(self.env, &self.zwirn.words(&words), &self.stdin)?;
         self.stdin.clear();
-        let mask = |text: &str, side: &Half| mask(&side.masked(text));
+        let mask = |text: &str, side: &SideCluster| mask(&side.masked(text));
         let found = [("stdout", &theirs.stdout, &ours.stdout), ("stderr", &theirs.stderr, &ours.stderr)]
             .into_iter()
             .find_map(|(what, theirs, ours)| {
@@ -111,14 +112,14 @@ impl<'p> Pair<'p> {
     }
 }
 
-impl Half {
-    fn start(env: &Env, side: Side, nodes: usize) -> Result<Half, String> {
+impl SideCluster {
+    fn start(env: &Env, side: Side, nodes: usize) -> Result<SideCluster, String> {
         // Each node has two directories.
         let settings = |plan: &Plan| format!("{SETTINGS}log.dirs={0},{0}b\n", plan.log_dir.display());
         let cluster = Cluster::serving(env, side, &format!("tools-{}", side.name()), nodes, &settings)?;
         let files = cluster.dir.join("files");
         std::fs::create_dir_all(&files).map_err(|e| format!("{}: {e}", files.display()))?;
-        Ok(Half { side, cluster })
+        Ok(SideCluster { side, cluster })
     }
 
     fn start_again(&mut self, env: &Env, id: i32) -> Result<(), String> {

@@ -45,7 +45,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use broker::Node;
-use metadata::config::{NodeConfig, Outside, decode_node_properties, decode_text};
+use metadata::config::{NodeConfig, ProviderInputs, decode_node_properties, decode_text};
 use storage::real::RealDisk;
 
 use crate::args::{Args, Command};
@@ -101,7 +101,7 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
     let bytes = std::fs::read(&args.file).map_err(|error| format!("{}: {error}", args.file))?;
     let text = decode_node_properties(&bytes, &|dir| Path::new(dir).exists());
     let outside =
-        Outside { env: &|name| std::env::var(name).ok(), file: &|path| Ok(decode_text(&std::fs::read(path)?)) };
+        ProviderInputs { env: &|name| std::env::var(name).ok(), file: &|path| Ok(decode_text(&std::fs::read(path)?)) };
     let (mut config, warnings) = NodeConfig::from_text_and(&text, &args.file, &args.overrides, Some(&outside))
         .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n  "))?;
     if !config.contradictions.is_empty() && (args.is_strict || is_first_start(&config)) {

@@ -135,7 +135,7 @@ pub fn end(why: &str) -> ! {
 /// Writes the reason for the exit to the log and to standard error. A stalled reader cannot block the exit.
 pub fn log_fatal(why: &str) {
     let is_full = why.contains("os error 28");
-    let hint = if is_full { ". The disk is full: make room on it, or give the node a larger one" } else { "" };
+    let hint = if is_full { ". The disk is full: free some space, or give the node a larger disk" } else { "" };
     tracing::error!("{why}{hint}");
     let text = format!("zwirn server: {why}{hint}\n");
     let (done, written) = std::sync::mpsc::channel();

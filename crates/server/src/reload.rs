@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use metadata::config::{
-    NodeConfig, Outside, Update, broker_key, decode_node_properties, decode_text, parse_properties,
+    NodeConfig, ProviderInputs, Update, broker_key, decode_node_properties, decode_text, parse_properties,
 };
 use signal_hook::consts::SIGUSR1;
 use signal_hook::low_level;
@@ -42,7 +42,7 @@ fn changes(
     let bytes = std::fs::read(path).map_err(|error| format!("{path}: {error}"))?;
     let text = decode_node_properties(&bytes, &|dir| Path::new(dir).exists());
     let outside =
-        Outside { env: &|name| std::env::var(name).ok(), file: &|path| Ok(decode_text(&std::fs::read(path)?)) };
+        ProviderInputs { env: &|name| std::env::var(name).ok(), file: &|path| Ok(decode_text(&std::fs::read(path)?)) };
     NodeConfig::from_text_and(&text, path, overrides, Some(&outside))
         .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))?;
     Ok(differences(started, &settings(&text)))

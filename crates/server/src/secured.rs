@@ -67,27 +67,27 @@ impl Loaded {
 }
 
 /// The result of reloading a listener whose source has changed.
-pub struct Found {
+pub struct ReloadedKeys {
     name: String,
     source: Source,
     loaded: Result<Loaded, String>,
 }
 
-pub struct Look {
+pub struct KeyReload {
     /// Each listener's name, keys and last source, and whether this node serves it.
     listeners: Vec<(String, Arc<TlsListener>, Option<Source>, bool)>,
     /// The listener whose certificate the HTTP endpoint uses.
     of_pages: String,
 }
 
-impl Look {
-    pub fn run(self) -> Vec<Found> {
+impl KeyReload {
+    pub fn run(self) -> Vec<ReloadedKeys> {
         let mut found = Vec::new();
         for (name, keys, last, is_own) in self.listeners {
             let source = Source::of(&keys);
             if last.as_ref() != Some(&source) {
                 let loaded = load(&name, &keys, is_own, name == self.of_pages);
-                found.push(Found { name, source, loaded });
+                found.push(ReloadedKeys { name, source, loaded });
             }
         }
         found
@@ -191,12 +191,12 @@ impl TlsContexts {
         }
     }
 
-    fn look(&self, config: &NodeConfig) -> Look {
+    fn look(&self, config: &NodeConfig) -> KeyReload {
         let listeners = config.tls.iter().map(|(name, keys)| {
             let is_own = config.listeners.iter().any(|listener| listener.name == *name);
             (name.clone(), keys.clone(), self.tried.get(name).cloned(), is_own)
         });
-        Look { listeners: listeners.collect(), of_pages: config.zwirn_http_tls_listener.to_uppercase() }
+        KeyReload { listeners: listeners.collect(), of_pages: config.zwirn_http_tls_listener.to_uppercase() }
     }
 
     /// Schedules the periodic check. `is_urgent` is set after a configuration change.
@@ -222,9 +222,9 @@ impl TlsContexts {
         new.collect()
     }
 
-    pub fn found(&mut self, found: Vec<Found>) {
+    pub fn found(&mut self, found: Vec<ReloadedKeys>) {
         self.is_looking = false;
-        for Found { name, source, loaded } in found {
+        for ReloadedKeys { name, source, loaded } in found {
             let old = self.loaded.get(&name);
             let is_good = |new: &Loaded| old.map_or(Ok(()), |old| new.check_expiry(old, &name, &source.keys));
             match loaded.and_then(|new| is_good(&new).map(|()| new)) {

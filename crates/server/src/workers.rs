@@ -22,7 +22,7 @@ use crate::credential_providers::{ClientStep, ServerStep};
 use crate::ip_family::IpPreference;
 use crate::metrics::{self, Facts, Names, Process};
 use crate::platform;
-use crate::secured::{Found, Look, NewKeys};
+use crate::secured::{KeyReload, NewKeys, ReloadedKeys};
 use crate::sockets::listen_at;
 
 /// Disks handle a few concurrent fsyncs well, and more threads would only wait for each other.
@@ -49,7 +49,7 @@ pub enum Job {
     TryConfig { id: WorkId, listeners: Vec<Listener>, backlog: i32, keys: Vec<NewKeys> },
     Listen { listener: Listener, backlog: i32 },
     Handshake { token: Token, session: Box<Session>, received: Vec<u8> },
-    LookAtKeys { look: Look },
+    LookAtKeys { look: KeyReload },
     MakePage { facts: Box<Facts>, names: Names },
     VerifyLogin { id: WorkId, conn: ConnId, work: ServerStep },
     ProduceLogin { id: WorkId, link: LinkId, work: ClientStep },
@@ -61,7 +61,7 @@ pub enum JobResult {
     ResolvedLimits { overrides: String, limits: HashMap<IpAddr, i32> },
     Listening { listener: Listener, result: Result<TcpListener, String> },
     HandshakeStep { token: Token, session: Box<Session>, result: Result<(), String> },
-    LookedAtKeys { found: Vec<Found> },
+    LookedAtKeys { found: Vec<ReloadedKeys> },
     PageMade { page: String },
     LoginVerified { id: WorkId, conn: ConnId, exchange: Option<ServerExchange>, verdict: Verdict },
     LoginProduced { id: WorkId, link: LinkId, exchange: Option<ClientExchange>, next: Result<Option<Vec<u8>>, String> },

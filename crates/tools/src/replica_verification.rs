@@ -33,7 +33,7 @@ const USAGE: Usage = Usage {
 
 /// The fields of a batch that must be equal on all replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Seen {
+struct BatchIdentity {
     last: i64,
     next: i64,
     crc: u32,
@@ -43,7 +43,7 @@ struct Seen {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Copy {
     high_watermark: i64,
-    batches: Vec<Seen>,
+    batches: Vec<BatchIdentity>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -256,7 +256,7 @@ impl Verification {
                 let bytes = partition.records.as_ref().map_or(&[][..], |records| records.bytes());
                 // A partial batch at the end is fetched again.
                 let whole = Batches::new(bytes).map_while(Result::ok);
-                let batches = whole.map(|batch| Seen {
+                let batches = whole.map(|batch| BatchIdentity {
                     last: batch.header.last_offset(),
                     next: batch.header.next_offset(),
                     crc: batch.header.crc,
@@ -274,7 +274,7 @@ fn compare(name: &str, from: i64, copies: &BTreeMap<i32, Copy>) -> (i64, Vec<Dif
     let (mut next, mut differences) = (from, Vec::new());
     let Some((first_id, first)) = copies.first_key_value() else { return (next, differences) };
     for (at, seen) in first.batches.iter().enumerate() {
-        let others: Option<Vec<(i32, Seen)>> = copies
+        let others: Option<Vec<(i32, BatchIdentity)>> = copies
             .iter()
             .map(|(id, copy)| Some((*id, *copy.batches.get(at).filter(|batch| batch.last < copy.high_watermark)?)))
             .collect();
@@ -309,7 +309,10 @@ mod tests {
     fn copies_are_compared_up_to_what_is_committed() {
         let copy = |high_watermark, batches: &[(i64, u32)]| Copy {
             high_watermark,
-            batches: batches.iter().map(|(last, crc)| Seen { last: *last, next: last + 1, crc: *crc }).collect(),
+            batches: batches
+                .iter()
+                .map(|(last, crc)| BatchIdentity { last: *last, next: last + 1, crc: *crc })
+                .collect(),
         };
         let compared = |a: Copy, b: Copy| compare("t-0", 5, &BTreeMap::from([(1, a), (2, b)]));
         assert_eq!(compared(copy(9, &[(6, 1), (8, 2), (9, 3)]), copy(10, &[(6, 1), (8, 2), (9, 4)])), (9, vec![]));

@@ -4,7 +4,7 @@ use chronicle::{MergedEvent, Recording, Sentence, Subject, explain, merge};
 use protocol::json::quoted;
 
 use crate::argparse::{Option_, Parsed, Program, flag, value};
-use crate::client::{Client, Silence, TopicDescription};
+use crate::client::{Client, MissingRecording, TopicDescription};
 use crate::java::string_hash;
 use crate::quorum::connect;
 use crate::terminal::{Terminal, timestamp};
@@ -184,13 +184,13 @@ pub fn of_group(client: &mut Client, group: &str) -> Result<Why, String> {
 /// Fetches the recordings of all nodes. With a `topic`, they include only that topic's partition events.
 pub fn ask(client: &mut Client, topic: Option<&str>, about: Subject, now: Vec<String>) -> Result<Why, String> {
     let recordings = client.recordings(topic).map_err(|error| error.exception())?;
-    if let (true, Some((_, Silence::Denied))) = (recordings.told.is_empty(), recordings.silent.first()) {
+    if let (true, Some((_, MissingRecording::Denied))) = (recordings.told.is_empty(), recordings.silent.first()) {
         return Err("Cluster authorization failed: this command needs DESCRIBE on the cluster.".to_owned());
     }
     let missing = recordings.silent.iter().map(|(id, silence)| match silence {
-        Silence::Away => format!("Node {id} does not answer, so its own events are missing."),
-        Silence::Stranger => format!("Node {id} records no events: it runs Apache Kafka or an older Zwirn."),
-        Silence::Denied => format!("Node {id} denied the request: it needs DESCRIBE on the cluster."),
+        MissingRecording::Away => format!("Node {id} does not answer, so its own events are missing."),
+        MissingRecording::Stranger => format!("Node {id} records no events: it runs Apache Kafka or an older Zwirn."),
+        MissingRecording::Denied => format!("Node {id} denied the request: it needs DESCRIBE on the cluster."),
     });
     let missing = missing.collect();
     let seen = merge(recordings.told.into_iter().collect::<Vec<Recording>>());

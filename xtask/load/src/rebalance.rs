@@ -35,7 +35,7 @@ enum Protocol {
 
 /// A member's partition count, its generation or epoch, and when it got the assignment.
 #[derive(Clone, Copy)]
-struct Holding {
+struct MemberAssignment {
     generation: i32,
     partitions: usize,
     since: Instant,
@@ -43,7 +43,7 @@ struct Holding {
 
 #[derive(Default)]
 struct View {
-    members: BTreeMap<usize, Holding>,
+    members: BTreeMap<usize, MemberAssignment>,
     failure: Option<Failure>,
 }
 
@@ -158,7 +158,7 @@ fn publish(shared: &Shared, number: usize, generation: i32, partitions: usize) {
     let mut view = shared.lock().expect("nobody panics with it");
     let known = view.members.get(&number);
     if known.is_none_or(|known| (known.generation, known.partitions) != (generation, partitions)) {
-        view.members.insert(number, Holding { generation, partitions, since: Instant::now() });
+        view.members.insert(number, MemberAssignment { generation, partitions, since: Instant::now() });
     }
 }
 

@@ -43,7 +43,7 @@ struct Options {
 
 /// One client operation: its start and end in Unix milliseconds, and whether it failed.
 #[derive(Clone, Copy)]
-struct Beat {
+struct TimedOperation {
     from_ms: u64,
     to_ms: u64,
     is_lost: bool,
@@ -53,7 +53,7 @@ struct Beat {
 struct Worker {
     name: String,
     _child: Running,
-    beats: Arc<Mutex<Vec<Beat>>>,
+    beats: Arc<Mutex<Vec<TimedOperation>>>,
 }
 
 /// What the kills of one leg cost one client, in milliseconds.
@@ -237,7 +237,7 @@ impl Worker {
 }
 
 /// `beat 1700000000000 1700000000004`, or `lost` and a reason behind it.
-fn parse_beat(line: &str) -> Option<Beat> {
+fn parse_beat(line: &str) -> Option<TimedOperation> {
     let mut words = line.split(' ');
     let is_lost = match words.next()? {
         "beat" => false,
@@ -245,7 +245,7 @@ fn parse_beat(line: &str) -> Option<Beat> {
         _ => return None,
     };
     let (from_ms, to_ms) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-    Some(Beat { from_ms, to_ms, is_lost }).filter(|beat| beat.from_ms <= beat.to_ms)
+    Some(TimedOperation { from_ms, to_ms, is_lost }).filter(|beat| beat.from_ms <= beat.to_ms)
 }
 
 fn unix_ms() -> u64 {

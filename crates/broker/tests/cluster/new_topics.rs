@@ -1,5 +1,8 @@
 //! Requests about a topic that was just created, and about one that does not exist.
 
+// The macro `one` adds the defaults even to a message whose fields are all given.
+#![allow(clippy::needless_update)]
+
 use super::*;
 
 const CONTROLLER: i32 = 1;
@@ -28,7 +31,7 @@ macro_rules! probe {
 
 /// A list with one message.
 macro_rules! one {
-    ($($path:ident)::+ { $($fields:tt)* }) => { vec![$($path)::+ { $($fields)* }] };
+    ($($path:ident)::+ { $($fields:tt)* }) => { vec![$($path)::+ { $($fields)*, ..Default::default() }] };
 }
 
 fn send_log_requests(cluster: &mut Cluster, topic_id: Uuid) -> Vec<Probe> {

@@ -24,7 +24,7 @@ enum Key {
     Ed25519(Vec<u8>),
 }
 
-struct Named {
+struct NamedKey {
     id: Option<String>,
     algorithm: Option<String>,
     key: Key,
@@ -38,7 +38,7 @@ pub enum Fault {
     Signature,
 }
 
-pub struct KeySet(Vec<Named>);
+pub struct KeySet(Vec<NamedKey>);
 
 impl KeySet {
     /// Skips keys of unsupported types, and keys that are not for signatures.
@@ -48,7 +48,7 @@ impl KeySet {
         if keys.len() > KEYS_MAX {
             return Err("has too many keys");
         }
-        let keys: Vec<Named> = keys.iter().filter_map(Value::as_object).filter_map(named).collect();
+        let keys: Vec<NamedKey> = keys.iter().filter_map(Value::as_object).filter_map(named).collect();
         match keys.is_empty() {
             true => Err("has no public key for signatures by RSA, P-256, P-384, P-521 or Ed25519"),
             false => Ok(KeySet(keys)),
@@ -59,7 +59,7 @@ impl KeySet {
         let algorithm = token.header("alg").filter(|name| ALGORITHMS.contains(name)).ok_or(Fault::Algorithm)?;
         let id = token.header("kid");
         // Servers often label an RSA key RS256 and sign with another hash. Kafka's validator accepts that.
-        let fits = |named: &&Named| {
+        let fits = |named: &&NamedKey| {
             (id.is_none() || named.id.as_deref() == id)
                 && named.algorithm.as_deref().is_none_or(|named| named == algorithm || is_rsa(named))
                 && named.key.can(algorithm)
@@ -73,7 +73,7 @@ impl KeySet {
     }
 }
 
-fn named(key: &Map<String, Value>) -> Option<Named> {
+fn named(key: &Map<String, Value>) -> Option<NamedKey> {
     let text = |name: &str| key.get(name)?.as_str();
     let bytes = |name: &str| BASE64.decode(text(name)?.trim_end_matches('=')).ok();
     if text("use").is_some_and(|only| only != "sig") {
@@ -95,7 +95,7 @@ fn named(key: &Map<String, Value>) -> Option<Named> {
         ("OKP", Some("Ed25519")) => Key::Ed25519(bytes("x")?),
         _ => return None,
     };
-    Some(Named { id: text("kid").map(str::to_owned), algorithm: text("alg").map(str::to_owned), key })
+    Some(NamedKey { id: text("kid").map(str::to_owned), algorithm: text("alg").map(str::to_owned), key })
 }
 
 /// The list excludes `none`, and HMAC, whose secret the server would have to publish.

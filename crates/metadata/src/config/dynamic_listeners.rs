@@ -86,7 +86,7 @@ impl NodeConfig {
         let find = |network: &Network, name: &str| network.listeners.iter().find(|l| l.name == name).cloned();
         if let Some(gone) = before.advertised_listeners.iter().find(|e| find(&network, &e.name).is_none()) {
             return Err(format!(
-                "listeners must go on naming {}, which is advertised; to close it, leave it out of \
+                "listeners must still include {}, which is advertised; to close it, leave it out of \
                  advertised.listeners in the node's file and restart the node",
                 gone.name
             ));

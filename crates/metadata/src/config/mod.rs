@@ -40,7 +40,7 @@ pub use keys::{nearest_broker_key, topic_key, topic_keys};
 pub use listeners::{Listener, ListenerLimits, SecurityProtocol};
 pub use node::{ConfigError, NodeConfig, RACK_AWARE_SELECTOR, Roles, Warning};
 pub use properties::{Property, decode_node_properties, parse_properties};
-pub use providers::Outside;
+pub use providers::ProviderInputs;
 pub use resolver::DynamicConfigs;
 pub(crate) use resolver::Resolver;
 pub use sasl::{Sasl, SaslListener};

@@ -19,7 +19,7 @@ use super::dynamic::JMX_REPORTER;
 use super::keys::{broker_key, nearest_broker_key};
 use super::listeners::{self, Listener, ListenerLimits, Network, SecurityProtocol, own_key, split_host_port};
 use super::properties::parse_properties;
-use super::providers::{self, Outside};
+use super::providers::{self, ProviderInputs};
 use super::relations;
 use super::sasl::{self, LoginFile, Sasl};
 use super::tls::{self, Tls};
@@ -223,7 +223,7 @@ impl NodeConfig {
         text: &str,
         origin: &str,
         overrides: &[(String, String)],
-        outside: Option<&Outside<'_>>,
+        outside: Option<&ProviderInputs<'_>>,
     ) -> Result<(NodeConfig, Vec<Warning>), Vec<ConfigError>> {
         let file = parse_properties(text);
         let mut entries: Entries<'_> =

@@ -8,7 +8,7 @@ use super::properties::parse_properties;
 use super::validate::list;
 
 /// Access to the environment and the file system, supplied by the caller.
-pub struct Outside<'a> {
+pub struct ProviderInputs<'a> {
     pub env: &'a dyn Fn(&str) -> Option<String>,
     pub file: &'a dyn Fn(&str) -> io::Result<String>,
 }
@@ -27,7 +27,7 @@ const CLASSES: &[(&str, Provider)] = &[
 ];
 
 /// A provider under the name that the file gives it.
-struct Named {
+struct NamedProvider {
     provider: Provider,
     /// `allowed.paths`: only files below these paths may be read. An empty list allows all.
     allowed: Vec<String>,
@@ -36,7 +36,7 @@ struct Named {
 /// Returns the values that changed by substitution, or the failing key and its error.
 pub(super) fn resolve(
     entries: &BTreeMap<&str, &str>,
-    outside: Option<&Outside<'_>>,
+    outside: Option<&ProviderInputs<'_>>,
 ) -> Result<BTreeMap<String, String>, (String, String)> {
     let names = list(entries.get("config.providers").copied().unwrap_or_default());
     if names.is_empty() {
@@ -64,7 +64,7 @@ pub(super) fn resolve(
     Ok(out)
 }
 
-fn named(name: &str, entries: &BTreeMap<&str, &str>) -> Result<Named, (String, String)> {
+fn named(name: &str, entries: &BTreeMap<&str, &str>) -> Result<NamedProvider, (String, String)> {
     let key = format!("config.providers.{name}.class");
     let Some(class) = entries.get(key.as_str()).map(|class| class.trim()) else {
         return Err((key, format!("is missing; config.providers names {name}")));
@@ -75,14 +75,14 @@ fn named(name: &str, entries: &BTreeMap<&str, &str>) -> Result<Named, (String, S
     };
     let allowed = entries.get(format!("config.providers.{name}.param.allowed.paths").as_str());
     let allowed = list(allowed.copied().unwrap_or_default()).into_iter().map(str::to_owned).collect();
-    Ok(Named { provider: *provider, allowed })
+    Ok(NamedProvider { provider: *provider, allowed })
 }
 
 /// Substitutes in one pass from left to right, so a provider's result is not expanded again.
 fn substitute(
     value: &str,
-    providers: &BTreeMap<&str, Named>,
-    outside: &Outside<'_>,
+    providers: &BTreeMap<&str, NamedProvider>,
+    outside: &ProviderInputs<'_>,
     files: &mut BTreeMap<String, BTreeMap<String, String>>,
 ) -> Result<String, String> {
     let mut out = String::new();
@@ -112,10 +112,10 @@ fn substitute(
 // DIFFERS: if a config provider reference such as `${env:NAME}` names a missing variable, file or key, Kafka takes it
 // as plain text. Zwirn refuses to start.
 fn look_up(
-    named: &Named,
+    named: &NamedProvider,
     path: &str,
     key: &str,
-    outside: &Outside<'_>,
+    outside: &ProviderInputs<'_>,
     files: &mut BTreeMap<String, BTreeMap<String, String>>,
 ) -> Result<String, String> {
     let is_below = |root: &String| {
@@ -161,7 +161,7 @@ mod tests {
             "/run/secrets/pw" => Ok("secret".to_owned()),
             _ => Err(io::ErrorKind::NotFound.into()),
         };
-        resolve(&entries, Some(&Outside { env: &env, file: &file }))
+        resolve(&entries, Some(&ProviderInputs { env: &env, file: &file }))
     }
 
     const CLASS: &str = "org.apache.kafka.common.config.provider";

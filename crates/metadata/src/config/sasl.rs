@@ -16,7 +16,7 @@ use security::scram::Password;
 use super::keys::broker_key;
 use super::listeners::own_key;
 use super::node::{NodeConfig, Problems};
-use super::providers::Outside;
+use super::providers::ProviderInputs;
 use super::validate::{check, list};
 
 const JAAS: &str = "sasl.jaas.config";
@@ -76,7 +76,7 @@ impl Sasl {
 }
 
 impl LoginFile {
-    pub(super) fn read(outside: &Outside<'_>) -> LoginFile {
+    pub(super) fn read(outside: &ProviderInputs<'_>) -> LoginFile {
         let properties = security::jvm::system_properties(outside.env);
         let sections = jaas::file_of(&properties).map_or(Ok(BTreeMap::new()), |path| {
             let text = (outside.file)(path).map_err(|error| error.to_string());
@@ -87,7 +87,7 @@ impl LoginFile {
 }
 
 /// Reads the settings of one mechanism on one listener.
-struct At<'a, 'p> {
+struct MechanismSettings<'a, 'p> {
     listener: &'a str,
     mechanism: Mechanism,
     values: &'a BTreeMap<&'a str, &'a str>,
@@ -95,7 +95,7 @@ struct At<'a, 'p> {
     problems: &'a mut Problems<'p>,
 }
 
-impl At<'_, '_> {
+impl MechanismSettings<'_, '_> {
     /// Prefixes `name` with the listener and the mechanism.
     fn key(&self, name: &str) -> String {
         format!("listener.name.{}.{}.{name}", self.listener.to_lowercase(), self.mechanism.name().to_lowercase())
@@ -253,7 +253,7 @@ pub(super) fn read(values: &BTreeMap<&str, &str>, config: &NodeConfig, problems:
             problems.error(key, &what);
             continue;
         }
-        let mut at = At { listener: name, mechanism, values, file: &sasl.file, problems };
+        let mut at = MechanismSettings { listener: name, mechanism, values, file: &sasl.file, problems };
         if mechanism.is_external() {
             sasl.external.insert(name.clone(), at.settings());
             sasl.logins.insert(name.clone(), Login::external(mechanism));
@@ -293,7 +293,7 @@ fn read_listener(
     }
     for mechanism in list(enabled) {
         let Some(mechanism) = known(mechanism, key, problems) else { continue };
-        let mut at = At { listener: name, mechanism, values, file, problems };
+        let mut at = MechanismSettings { listener: name, mechanism, values, file, problems };
         if mechanism == Mechanism::Plain {
             listener.users = at.users();
         }
@@ -394,16 +394,16 @@ mod tests {
             "/etc/jaas.conf" => Ok(sections.to_owned()),
             _ => Err(std::io::Error::other("no such file")),
         };
-        let outside = Outside { env: &named, file: &read };
+        let outside = ProviderInputs { env: &named, file: &read };
         let (config, _) = NodeConfig::from_text_and(&text, "f", &[], Some(&outside)).expect("valid");
         assert!(config.sasl.listeners["CLIENTS"].users["a"].is("b"));
         assert_eq!(config.sasl.logins["CLIENTS"].user, "n");
         let misspelt = |_: &str| Ok(sections.replace("KafkaServer", "KafkaServr"));
-        let outside = Outside { env: &named, file: &misspelt };
+        let outside = ProviderInputs { env: &named, file: &misspelt };
         let errors = NodeConfig::from_text_and(&text, "f", &[], Some(&outside)).expect_err("nobody is named");
         assert!(errors[0].to_string().contains("has no section KafkaServer"), "{}", errors[0]);
         let missing = |_: &str| Err(std::io::Error::other("no such file"));
-        let outside = Outside { env: &named, file: &missing };
+        let outside = ProviderInputs { env: &named, file: &missing };
         let errors = NodeConfig::from_text_and(&text, "f", &[], Some(&outside)).expect_err("there is no such file");
         assert!(errors[0].to_string().contains("/etc/jaas.conf: no such file"), "{}", errors[0]);
     }
@@ -421,7 +421,7 @@ mod tests {
              clientSecret=\"hunter2\";\n"
         );
         let named = |_: &str| Some("-Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file:/k".to_owned());
-        let outside = Outside { env: &named, file: &|_| Err(std::io::Error::other("no such file")) };
+        let outside = ProviderInputs { env: &named, file: &|_| Err(std::io::Error::other("no such file")) };
         let (config, _) = NodeConfig::from_text_and(&text, "f", &[], Some(&outside)).expect("valid");
         let settings = &config.sasl.listeners["CLIENTS"].external[&Mechanism::OAuthBearer];
         assert_eq!(settings.key("sasl.oauthbearer.sub.claim.name"), Some("c"));

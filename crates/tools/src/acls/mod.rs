@@ -131,7 +131,9 @@ fn confirmed(question: &str, terminal: &mut Terminal<'_>) -> Result<bool, Failur
     let _ = terminal.out.flush();
     let mut answer = String::new();
     match std::io::stdin().read_line(&mut answer) {
-        Ok(0) | Err(_) => Err(Failure::Thrown("nobody is there to answer; --force removes without asking".to_owned())),
+        Ok(0) | Err(_) => {
+            Err(Failure::Thrown("there is no input to confirm with; --force removes without asking".to_owned()))
+        }
         Ok(_) => Ok(answer.trim_end_matches(['\r', '\n']).eq_ignore_ascii_case("y")),
     }
 }

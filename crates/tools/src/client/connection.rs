@@ -279,14 +279,16 @@ impl Connection {
     /// Returns the next frame without its length prefix. The buffer grows as bytes arrive, not by the claimed length.
     pub fn receive(&mut self, deadline: Instant) -> Result<Vec<u8>, ClientError> {
         self.set_read_timeout(left(deadline))?;
-        let frame = read_frame(&mut self.reader).map_err(|error| match error.kind() {
-            ErrorKind::WouldBlock | ErrorKind::TimedOut => ClientError::Network("no answer in time".to_owned()),
+        let frame = read_frame(&mut self.reader).map_err(|error| {
+            match error.kind() {
+            ErrorKind::WouldBlock | ErrorKind::TimedOut => ClientError::Network("the request timed out".to_owned()),
             ErrorKind::UnexpectedEof if !self.has_answered => ClientError::Network(
-                "the other side closed the connection at its first request; does that listener want TLS or a log-in? \
+                "the other side closed the connection at its first request; does that listener require TLS or a login? \
                  (security.protocol)"
                     .to_owned(),
             ),
             _ => failed(&error),
+        }
         })?;
         self.has_answered = true;
         Ok(frame)

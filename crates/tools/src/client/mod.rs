@@ -47,7 +47,7 @@ pub use connection::{ANSWER_BYTES_MAX, Address, Answer, Connection, Versions, re
 use error::not_enabled;
 pub use error::{ClientError, exception_class, not_of_controllers};
 pub use metadata::{Broker, Metadata, Partition, Topic, Topics};
-pub use recordings::{Recordings, Silence};
+pub use recordings::{MissingRecording, Recordings};
 pub use security::Security;
 pub use voters::{NewVoter, VoterListener};
 

@@ -25,7 +25,7 @@ const TOPICS_AT_ONCE: usize = 1_000;
 
 /// Why a node's recording is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Silence {
+pub enum MissingRecording {
     /// The node does not respond.
     Away,
     /// The node is not Zwirn, or is a release without recordings.
@@ -37,12 +37,12 @@ pub enum Silence {
 #[derive(Debug, Default)]
 pub struct Recordings {
     pub told: Vec<Recording>,
-    pub silent: Vec<(i32, Silence)>,
+    pub silent: Vec<(i32, MissingRecording)>,
 }
 
-fn read(tags: &UnknownTags) -> Result<Recording, Silence> {
-    let (_, bytes) = tags.iter().find(|(tag, _)| *tag == TAG).ok_or(Silence::Stranger)?;
-    let (node, events) = bytes.split_first_chunk().ok_or(Silence::Denied)?;
+fn read(tags: &UnknownTags) -> Result<Recording, MissingRecording> {
+    let (_, bytes) = tags.iter().find(|(tag, _)| *tag == TAG).ok_or(MissingRecording::Stranger)?;
+    let (node, events) = bytes.split_first_chunk().ok_or(MissingRecording::Denied)?;
     Ok(Recording { node: i32::from_be_bytes(*node), events: chronicle::decode(events) })
 }
 
@@ -55,15 +55,15 @@ impl Client {
         let mut out = Recordings::default();
         for ids in ids.chunks(AT_ONCE) {
             let ask = |id: i32| {
-                let mut client = self.impatient();
+                let mut client = self.with_short_timeouts();
                 let plain = describe_cluster_request(self.settings.controllers, false);
                 let build = |version: i16| DescribeClusterRequest { unknown_tags: tags(), ..plain(version) };
-                let answer = client.once(Target::Broker(id), build).map_err(|_| Silence::Away)?;
-                read(&answer.get().map_err(|_| Silence::Away)?.unknown_tags)
+                let answer = client.once(Target::Broker(id), build).map_err(|_| MissingRecording::Away)?;
+                read(&answer.get().map_err(|_| MissingRecording::Away)?.unknown_tags)
             };
-            let told: Vec<(i32, Result<Recording, Silence>)> = std::thread::scope(|scope| {
+            let told: Vec<(i32, Result<Recording, MissingRecording>)> = std::thread::scope(|scope| {
                 let asked: Vec<_> = ids.iter().map(|id| (*id, scope.spawn(|| ask(*id)))).collect();
-                asked.into_iter().map(|(id, told)| (id, told.join().unwrap_or(Err(Silence::Away)))).collect()
+                asked.into_iter().map(|(id, told)| (id, told.join().unwrap_or(Err(MissingRecording::Away)))).collect()
             });
             for (id, told) in told {
                 match told {
@@ -74,7 +74,7 @@ impl Client {
         }
         // Clients may be unable to reach the controllers, so the active one is queried through a broker.
         let build = |_: i16| DescribeQuorumRequest { unknown_tags: tags(), ..describe_quorum_request() };
-        if let Ok(answer) = self.impatient().once(Target::Any, build)
+        if let Ok(answer) = self.with_short_timeouts().once(Target::Any, build)
             && let Ok(recording) = read(&answer.get()?.unknown_tags)
             && out.told.iter().all(|other| other.node != recording.node)
         {
@@ -85,7 +85,7 @@ impl Client {
     }
 
     /// Returns a silent client with short timeouts, for nodes that may not respond.
-    pub(crate) fn impatient(&self) -> Client {
+    pub(crate) fn with_short_timeouts(&self) -> Client {
         let settings = Settings {
             connect_timeout: PATIENCE.min(self.settings.connect_timeout),
             request_timeout: PATIENCE.min(self.settings.request_timeout),

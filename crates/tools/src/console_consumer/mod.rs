@@ -19,7 +19,7 @@ use crate::client::membership::Member;
 use crate::client::{Client, ClientError, Topics};
 use crate::terminal::Terminal;
 pub use options::member_config;
-use options::{Options, USAGE, Wanted};
+use options::{Options, TopicSelection, USAGE};
 
 const CLASS: &str = "org.apache.kafka.tools.consumer.ConsoleConsumer";
 
@@ -55,7 +55,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     let _ = signal_hook::flag::register(signal_hook::consts::SIGTERM, stop.clone());
     let consumer = Consumer::new(Client::new(settings), options.fetch);
     let member = match options.wanted {
-        Wanted::Partition(..) => None,
+        TopicSelection::Partition(..) => None,
         _ => Some(Member::new(options.member.clone())),
     };
     let mut run =
@@ -173,19 +173,21 @@ impl Run {
     /// Discovers the partitions to read: at startup, while they are missing, and then periodically.
     fn maybe_assign(&mut self) -> Result<(), ClientError> {
         let complete = match &self.options.wanted {
-            Wanted::Partition(topic, partition, _) => self.consumer.is_assigned(topic, *partition),
-            Wanted::Topic(_) | Wanted::Matching(_) => self.refreshed.is_some_and(|at| at.elapsed() < REFRESH),
+            TopicSelection::Partition(topic, partition, _) => self.consumer.is_assigned(topic, *partition),
+            TopicSelection::Topic(_) | TopicSelection::Matching(_) => {
+                self.refreshed.is_some_and(|at| at.elapsed() < REFRESH)
+            }
         };
         if complete {
             return Ok(());
         }
         let result = match &self.options.wanted {
-            Wanted::Partition(topic, ..) | Wanted::Topic(topic) => {
+            TopicSelection::Partition(topic, ..) | TopicSelection::Topic(topic) => {
                 let watched = self.member.iter().flat_map(Member::watched).filter(|other| other != topic);
                 let names: Vec<&str> = [topic.as_str()].into_iter().chain(watched).collect();
                 self.consumer.client.refresh_once(Topics::Named(&names), true)
             }
-            Wanted::Matching(_) => self.consumer.client.refresh_once(Topics::All, false),
+            TopicSelection::Matching(_) => self.consumer.client.refresh_once(Topics::All, false),
         };
         match result {
             Ok(()) => {}
@@ -203,8 +205,8 @@ impl Run {
         let mut assign = Vec::new();
         for (name, topic) in &self.consumer.client.metadata.topics {
             match &self.options.wanted {
-                Wanted::Partition(wanted, ..) | Wanted::Topic(wanted) if wanted != name => continue,
-                Wanted::Matching(regex) if !regex.is_match(name) || topic.internal => continue,
+                TopicSelection::Partition(wanted, ..) | TopicSelection::Topic(wanted) if wanted != name => continue,
+                TopicSelection::Matching(regex) if !regex.is_match(name) || topic.internal => continue,
                 _ => {}
             }
             use protocol::error::ErrorCode;
@@ -228,7 +230,7 @@ impl Run {
             }
             found = true;
             match &self.options.wanted {
-                Wanted::Partition(_, partition, offset) => {
+                TopicSelection::Partition(_, partition, offset) => {
                     if topic.partitions.contains_key(partition) {
                         assign.push((name.clone(), *partition, *offset));
                     }
@@ -239,7 +241,7 @@ impl Run {
         if let Some(member) = &mut self.member {
             let mut topics: BTreeSet<String> = assign.into_iter().map(|(topic, ..)| topic).collect();
             // The subscription includes a topic that does not exist yet.
-            if let Wanted::Topic(topic) = &self.options.wanted {
+            if let TopicSelection::Topic(topic) = &self.options.wanted {
                 topics.insert(topic.clone());
             }
             member.subscribe(topics, &mut self.consumer);
@@ -251,7 +253,7 @@ impl Run {
                 self.consumer.assign(&topic, partition, offset);
             }
         }
-        let waiting = !found && !matches!(self.options.wanted, Wanted::Matching(_));
+        let waiting = !found && !matches!(self.options.wanted, TopicSelection::Matching(_));
         self.refreshed = if waiting { None } else { Some(Instant::now()) };
         Ok(())
     }

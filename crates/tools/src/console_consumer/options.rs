@@ -58,7 +58,7 @@ pub const USAGE: Usage = Usage {
 };
 
 #[derive(Debug)]
-pub enum Wanted {
+pub enum TopicSelection {
     Topic(String),
     Matching(Regex),
     /// The topic, the partition, and the offset if it was given as a number.
@@ -67,7 +67,7 @@ pub enum Wanted {
 
 #[derive(Debug)]
 pub struct Options {
-    pub wanted: Wanted,
+    pub wanted: TopicSelection,
     pub fetch: FetchConfig,
     pub formatter: Formatter,
     pub max_messages: Option<u64>,
@@ -105,9 +105,9 @@ impl Options {
         let (reset, offset) = start(parsed, &props)?;
         let topic = parsed.get("topic")?.map(str::to_owned);
         let wanted = match (topic, partition, parsed.get("include")?) {
-            (Some(topic), Some(partition), _) => Wanted::Partition(topic, partition, offset),
-            (Some(topic), None, _) => Wanted::Topic(topic),
-            (None, _, include) => Wanted::Matching(include_regex(include.unwrap_or_default())?),
+            (Some(topic), Some(partition), _) => TopicSelection::Partition(topic, partition, offset),
+            (Some(topic), None, _) => TopicSelection::Topic(topic),
+            (None, _, include) => TopicSelection::Matching(include_regex(include.unwrap_or_default())?),
         };
         let level = parsed.get("isolation-level")?.or(props.get("isolation.level")).unwrap_or("read_uncommitted");
         let bad_isolation = (!matches!(level, "read_committed" | "read_uncommitted")).then(|| level.to_owned());
@@ -135,7 +135,7 @@ impl Options {
     /// Returns whether the tool joins a group with the classic protocol.
     pub fn speaks_classic(&self) -> bool {
         let protocol = self.props.get("group.protocol").unwrap_or("classic");
-        !matches!(self.wanted, Wanted::Partition(..)) && protocol.eq_ignore_ascii_case("classic")
+        !matches!(self.wanted, TopicSelection::Partition(..)) && protocol.eq_ignore_ascii_case("classic")
     }
 
     pub fn settings(&self) -> Result<Settings, ClientError> {
@@ -147,7 +147,7 @@ impl Options {
         }
         let client_id = self.props.get("client.id").unwrap_or("console-consumer");
         let mut settings = Settings::new(&self.bootstrap, client_id)?;
-        let group = if matches!(self.wanted, Wanted::Partition(..)) { "null" } else { &self.member.group };
+        let group = if matches!(self.wanted, TopicSelection::Partition(..)) { "null" } else { &self.member.group };
         settings.warn_as = Some(format!("Consumer clientId={client_id}, groupId={group}"));
         settings.apply(&self.props)?;
         Ok(settings)

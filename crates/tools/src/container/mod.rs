@@ -12,7 +12,9 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use metadata::config::{NodeConfig, Outside, broker_key, decode_node_properties, nearest_broker_key, parse_properties};
+use metadata::config::{
+    NodeConfig, ProviderInputs, broker_key, decode_node_properties, nearest_broker_key, parse_properties,
+};
 use storage::MetaProperties;
 use storage::real::RealDisk;
 
@@ -97,7 +99,7 @@ pub fn plan(args: &[String], context: &Context<'_>) -> Result<NodePlan, String> 
     let properties = settings.text();
     let kafka_opts = jaas_file.kafka_opts(&variables);
     let env = |name: &str| if name == "KAFKA_OPTS" { Some(kafka_opts.clone()) } else { std::env::var(name).ok() };
-    let outside = Outside { env: &env, file: &|path| crate::files::read_text(path) };
+    let outside = ProviderInputs { env: &env, file: &|path| crate::files::read_text(path) };
     let (config, _) = NodeConfig::from_text_and(&properties, "", &[], Some(&outside)).map_err(|errors| {
         let explain = |error: &metadata::config::ConfigError| {
             let value = error.value.as_ref().map(|value| format!("={value}")).unwrap_or_default();

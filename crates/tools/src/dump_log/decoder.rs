@@ -108,7 +108,7 @@ impl Class {
     }
 
     fn show(self, bytes: &[u8]) -> Result<String, String> {
-        let short = |_| format!("{} bytes are no number of this decoder", bytes.len());
+        let short = |_| format!("this decoder cannot read a number from {} bytes", bytes.len());
         match self {
             Class::Text => Ok(String::from_utf8_lossy(bytes).into_owned()),
             Class::Integer => bytes.try_into().map(|bytes| i32::from_be_bytes(bytes).to_string()).map_err(short),

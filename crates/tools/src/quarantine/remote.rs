@@ -90,7 +90,7 @@ impl Brokers {
         let mut listing = Listing::default();
         for ids in ids.chunks(PARALLEL_BROKERS) {
             let ledgers: Vec<_> = std::thread::scope(|scope| {
-                let clients = ids.iter().map(|id| (*id, client.impatient()));
+                let clients = ids.iter().map(|id| (*id, client.with_short_timeouts()));
                 let threads: Vec<_> = clients.map(|(id, own)| scope.spawn(move || ledger(own, id, topic))).collect();
                 threads.into_iter().map(|thread| thread.join().expect("listing does not panic")).collect()
             });

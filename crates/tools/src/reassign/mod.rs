@@ -75,7 +75,7 @@ fn act(parsed: &Parsed, action: &str, terminal: &mut Terminal<'_>) -> Result<(),
         "verify" => run.verify(&file(parsed, "reassignment-json-file")?, parsed.has("preserve-throttles")),
         "cancel" => run.cancel(&file(parsed, "reassignment-json-file")?, parsed.has("preserve-throttles")),
         _ => {
-            let wish = run::Wish {
+            let wish = run::ExecuteOptions {
                 additional: parsed.has("additional"),
                 may_change_factor: !parsed.has("disallow-replication-factor-change"),
                 throttle: number("throttle", -1)?,

@@ -34,7 +34,7 @@ fn document(text: &str) -> Result<Value, Failure> {
     match value.get("version").map_or(Some(1), Value::as_i64) {
         Some(1) => Ok(value),
         version => {
-            let shown = version.map_or_else(|| "that is no number".to_owned(), |version| version.to_string());
+            let shown = version.map_or_else(|| "(not a number)".to_owned(), |version| version.to_string());
             Err(operation(format!("Not supported version field value {shown}")))
         }
     }

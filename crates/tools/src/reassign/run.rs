@@ -31,7 +31,7 @@ pub struct Run<'a, 't> {
 }
 
 /// The options of `--execute`. A negative throttle means no throttle.
-pub struct Wish {
+pub struct ExecuteOptions {
     pub additional: bool,
     pub may_change_factor: bool,
     pub throttle: i64,
@@ -40,7 +40,7 @@ pub struct Wish {
 
 /// A replica's current and future log directory.
 #[derive(Clone, Debug, Default)]
-struct Place {
+struct ReplicaDirs {
     current: Option<String>,
     future: Option<String>,
 }
@@ -122,7 +122,7 @@ impl Run<'_, '_> {
         Ok(usable)
     }
 
-    pub fn execute(&mut self, text: &str, wish: &Wish) -> Result<(), Failure> {
+    pub fn execute(&mut self, text: &str, wish: &ExecuteOptions) -> Result<(), Failure> {
         let plan = Plan::parse(text)?;
         let wanted = plan.assignment()?;
         let moving = self.client.reassignments()?;
@@ -165,7 +165,7 @@ impl Run<'_, '_> {
         &mut self,
         flows: &BTreeMap<TopicPartition, plan::Flow>,
         plan: &Plan,
-        wish: &Wish,
+        wish: &ExecuteOptions,
     ) -> Result<(), Failure> {
         if wish.throttle >= 0 {
             let leaders = plan::throttled(flows, |flow| &flow.sources);
@@ -440,9 +440,9 @@ impl Run<'_, '_> {
     fn places<'r>(
         &mut self,
         replicas: impl IntoIterator<Item = &'r Replica>,
-    ) -> Result<BTreeMap<Replica, Place>, Failure> {
+    ) -> Result<BTreeMap<Replica, ReplicaDirs>, Failure> {
         let replicas: BTreeSet<&Replica> = replicas.into_iter().collect();
-        let mut places: BTreeMap<Replica, Place> = BTreeMap::new();
+        let mut places: BTreeMap<Replica, ReplicaDirs> = BTreeMap::new();
         if replicas.is_empty() {
             return Ok(places);
         }

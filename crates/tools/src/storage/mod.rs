@@ -11,7 +11,7 @@ mod scram;
 
 use std::path::PathBuf;
 
-use metadata::config::{ConfigError, NodeConfig, Outside, Warning};
+use metadata::config::{ConfigError, NodeConfig, ProviderInputs, Warning};
 
 use crate::argparse::{Command, Program, append, flag, required, value};
 use crate::random::random_uuid;
@@ -211,7 +211,7 @@ fn load(path: &str) -> Result<NodeConfig, String> {
 
 /// Parses a node's configuration and resolves its references to environment variables and files.
 pub(crate) fn read(text: &str, origin: &str) -> Result<(NodeConfig, Vec<Warning>), Vec<ConfigError>> {
-    let outside = Outside { env: &|name| std::env::var(name).ok(), file: &|path| crate::files::read_text(path) };
+    let outside = ProviderInputs { env: &|name| std::env::var(name).ok(), file: &|path| crate::files::read_text(path) };
     NodeConfig::from_text_and(text, origin, &[], Some(&outside))
 }
 

@@ -46,21 +46,20 @@ machine, and need a tenth of what the node needs.
 ";
 
 const SUSTAINED: &str = "
-## For a long time
+## Sustained load
 
-50 producers write 10 MB/s with acks=all to two topics, one of which is cut by its size and one compacted; ten groups keep up,
-and one consumer after the other reads from the beginning, from the disk. The second minute, and the last one:
+50 producers write 10 MB/s with acks=all to two topics, one with size retention and one compacted. Ten groups keep up, and
+successive consumers read from the beginning, from the disk. These are the figures of the second and the last minute:
 ";
 
 const KILLED: &str = "
 ## A killed broker
 
-Clients at their defaults do the same small thing again and again, all at the same time; then the broker that leads what they
-write to, or coordinates what they do, gets `kill -9`. The longest time that one deed took, in ms: median / worst of so
-many kills.
+Clients with default settings repeat one small operation, all at the same time. Then the partition's leader or the coordinator
+gets `kill -9`. The table shows the longest time that one operation took, in ms: the median and the worst of that many kills.
 
-What is left with Zwirn beyond half a second are pauses that clients make by themselves: franz-go doubles its own with each
-broker that refuses it, and KafkaJS asks the coordinator that it knows until its consumer has failed and begins anew.
+With Zwirn, pauses beyond half a second come from the clients. franz-go doubles its backoff with each refused connection, and
+KafkaJS keeps asking the old coordinator until its consumer fails and restarts.
 ";
 
 const MANY: &str = "
@@ -172,7 +171,7 @@ fn many(results: &Results) -> String {
 /// What `bench failover` has measured.
 fn killed_broker(results: &Results) -> String {
     let Some(date) = results.costs_date() else { return String::new() };
-    let mut out = format!("{KILLED}\n| deed | client | Kafka | Zwirn |\n|---|---|--:|--:|\n");
+    let mut out = format!("{KILLED}\n| operation | client | Kafka | Zwirn |\n|---|---|--:|--:|\n");
     let shown = |kills: Option<Kills>| {
         kills.map_or_else(String::new, |kills| format!("{} / {} of {}", kills.median_ms, kills.worst_ms, kills.count))
     };

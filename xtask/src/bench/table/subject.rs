@@ -49,7 +49,7 @@ pub enum Nodes {
 }
 
 /// One line of the output of `load`.
-pub struct Said {
+pub struct Measurement {
     name: String,
     unit: String,
     value: f64,
@@ -72,7 +72,7 @@ impl Subject<'_> {
     }
 
     /// Runs `load` with these arguments for `seconds` and returns its figures.
-    pub fn load(&self, what: &str, line: &str, seconds: u64) -> Result<Vec<Said>, String> {
+    pub fn load(&self, what: &str, line: &str, seconds: u64) -> Result<Vec<Measurement>, String> {
         let (addresses, kind) = match &self.nodes {
             Nodes::Brokers(cluster) => {
                 let nodes = cluster.nodes.iter().zip(cluster.pids());
@@ -92,7 +92,7 @@ impl Subject<'_> {
         let said = |line: &str| {
             let fields: Vec<&str> = line.split('\t').collect();
             let [name, unit, _, value] = fields[..] else { return None };
-            Some(Said { name: name.to_owned(), unit: unit.to_owned(), value: value.parse().ok()? })
+            Some(Measurement { name: name.to_owned(), unit: unit.to_owned(), value: value.parse().ok()? })
         };
         text.lines().map(|line| said(line).ok_or_else(|| format!("load has said: {line}"))).collect()
     }
@@ -115,7 +115,7 @@ impl Subject<'_> {
     }
 }
 
-pub fn value(said: &[Said], name: &str, unit: &str) -> Result<f64, String> {
+pub fn value(said: &[Measurement], name: &str, unit: &str) -> Result<f64, String> {
     let found = said.iter().find(|said| said.name == name && said.unit == unit);
     found.map(|said| said.value).ok_or_else(|| format!("load says nothing of {name} in {unit}"))
 }

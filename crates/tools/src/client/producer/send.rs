@@ -373,7 +373,7 @@ impl Producer {
             .map(|(node, _)| *node)
             .collect();
         for node in late {
-            self.lost(node, "no answer in time");
+            self.lost(node, "the request timed out");
         }
         let timeout = self.config.delivery_timeout;
         let mut expired = Vec::new();

@@ -122,7 +122,7 @@ impl Report {
 }
 
 /// The input of a check.
-pub struct Asked<'a> {
+pub struct CheckInput<'a> {
     pub dirs: &'a [PathBuf],
     /// The node that must own the directories, if a configuration was given.
     pub node_id: Option<i32>,
@@ -131,7 +131,7 @@ pub struct Asked<'a> {
 
 /// Exit code 0 if all directories can be taken over, 1 if one cannot.
 pub fn run(dirs: &[PathBuf], terminal: &mut Terminal<'_>) -> u8 {
-    let worst = look(&Asked { dirs, node_id: None, accepted: &[] }, terminal);
+    let worst = look(&CheckInput { dirs, node_id: None, accepted: &[] }, terminal);
     conclude(worst, terminal)
 }
 
@@ -146,7 +146,7 @@ pub fn conclude(worst: Verdict, terminal: &mut Terminal<'_>) -> u8 {
 }
 
 /// Prints each directory's table and returns the worst verdict.
-pub fn look(asked: &Asked<'_>, terminal: &mut Terminal<'_>) -> Verdict {
+pub fn look(asked: &CheckInput<'_>, terminal: &mut Terminal<'_>) -> Verdict {
     let mut worst = Verdict::Ok;
     let dirs = asked.dirs;
     let cluster = find_cluster(dirs);
@@ -202,7 +202,7 @@ fn directory(dir: &Path, cluster: Option<&Cluster>, report: &mut Report) -> Opti
         // Only a broker's log manager writes the marker.
         report.ok("last stop", "is not recorded in a directory that holds only the metadata log");
     } else {
-        report.note("last stop", "not in order, or it never ran: what may be damaged is looked at again at the start");
+        report.note("last stop", "unclean, or the node never ran; the start verifies the unflushed segments");
     }
     for name in OFFSET_CHECKPOINTS {
         match checkpoint::read_offsets(&RealDisk, &dir.join(name)) {

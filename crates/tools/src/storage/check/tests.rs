@@ -161,7 +161,7 @@ fn what_the_operator_accepts_is_a_note() {
     let dirs = [dir.0.clone()];
     let look = |accepted: &[&str], out: &mut Vec<u8>, err: &mut Vec<u8>| {
         let accepted: Vec<String> = accepted.iter().map(|name| (*name).to_owned()).collect();
-        look(&Asked { dirs: &dirs, node_id: Some(1), accepted: &accepted }, &mut Terminal { out, err })
+        look(&CheckInput { dirs: &dirs, node_id: Some(1), accepted: &accepted }, &mut Terminal { out, err })
     };
     assert_eq!(look(&["share-groups"], &mut out, &mut err), Verdict::Refused);
     assert_eq!(look(&["share-groups", "streams-groups"], &mut out, &mut err), Verdict::Note);
@@ -201,7 +201,7 @@ fn the_files_of_a_node_with_zookeeper_or_of_another_node_are_refused() {
 
     let dir = Copy::new("other-node");
     let (mut out, mut err) = (Vec::new(), Vec::new());
-    let asked = Asked { dirs: std::slice::from_ref(&dir.0), node_id: Some(7), accepted: &[] };
+    let asked = CheckInput { dirs: std::slice::from_ref(&dir.0), node_id: Some(7), accepted: &[] };
     assert_eq!(look(&asked, &mut Terminal { out: &mut out, err: &mut err }), Verdict::Refused);
     let text = String::from_utf8(out).unwrap();
     assert!(text.contains("node.id=1, the configuration says node.id=7"), "{text}");
