@@ -66,7 +66,7 @@ fn count(root: &Path, path: &str) -> Result<u64, String> {
     command.args(NODE.map(|function| format!("--toggle-collect={function}*")));
     command.arg(target_dir(root).join("release/simulator")).args(["--hot-path", path]);
     let requests = process::output(command)?;
-    let requests: u64 = requests.trim().parse().map_err(|_| format!("the simulator has said: {requests}"))?;
+    let requests: u64 = requests.trim().parse().map_err(|_| format!("the simulator printed: {requests}"))?;
     let text = std::fs::read_to_string(&out).map_err(|e| format!("{}: {e}", out.display()))?;
     let total = text.lines().rev().find_map(|line| line.strip_prefix("totals: ")?.trim().parse::<u64>().ok());
     match total {

@@ -27,55 +27,55 @@ usage: cargo xtask <command>
                           everything CI runs; --long adds the long stages, --only runs just these stages,
                           --fail-on-skip fails if a stage lacks a prerequisite
   lint                    linters and type checkers on new Python, TypeScript and JavaScript files
-  tidy [--write]          layers, forbidden calls, lengths, differences; --write renews what is generated from the code
-  codegen [--check]       the messages of crates/protocol from their schema
-  jars [--version X]...   Apache Kafka's jars into target/kafka or target/kafka-X, for tests and comparisons
+  tidy [--write]          checks layers, forbidden calls, lengths and differences; --write updates generated pages
+  codegen [--check]       generates the messages of crates/protocol from their schema
+  jars [--version X]...   downloads Apache Kafka's jars into target/kafka or target/kafka-X, for tests and comparisons
   oracle [--values N] [--seed S] [--only MESSAGE]
-                          Kafka's own classes and our codec have to make the same of the same bytes
+                          checks that Kafka's classes and Zwirn's codec decode the same bytes alike
   compaction [--rounds N] [--seed N]
-                          the same logs compacted by Kafka's cleaner and by ours
-  conversations [NAME]... the same requests to Apache Kafka and to Zwirn, and the answers compared
+                          compacts the same logs with Kafka's cleaner and with Zwirn's, and compares the results
+  conversations [NAME]... sends the same requests to Apache Kafka and to Zwirn, and compares the responses
   random-conversations [--seeds N] [--seed N] [--steps N] [--only KIND]...
-                          the same for what groups' members and transactional producers ask for at random
-  dump-log [DIR]          dump-log of Apache Kafka and of Zwirn on the recorded files, or those below DIR
+                          does the same with random requests of group members and transactional producers
+  dump-log [DIR]          compares Apache Kafka's and Zwirn's dump-log on the recorded files, or those below DIR
   clients [--against zwirn|kafka] [--short] [NAME]...
-                          real clients of many languages, while a broker is killed and comes back
-  logins [NAME]...        real clients log in over TLS by every mechanism that they have, write and read
+                          runs real clients in many languages while a broker is killed and restarted
+  logins [NAME]...        real clients log in over TLS with every mechanism that they support, then produce and consume
   tools [--broker HOST:PORT] [NAME]...
-                          the command-line tools of Apache Kafka and of Zwirn, and what they say compared
+                          compares the output of Apache Kafka's and Zwirn's command-line tools
   kafka-tests [--against zwirn|kafka] [--only CLASS[#METHOD]]...
-                          Apache Kafka's own integration tests, with Zwirn's processes for its brokers
+                          runs Apache Kafka's own integration tests with Zwirn processes as the brokers
   metric-names NAMES RULES.yml [--exporter VERSION]
-                          compares zwirn.metrics.names=NAMES with what the JMX exporter and these rules make of Apache Kafka
+                          compares zwirn.metrics.names=NAMES with the JMX exporter's output for Kafka and these rules
   package NAME            builds a container image or a package; without a name it lists them
   compose FILE...         starts the Kafka services of compose files with Zwirn's image, and has a client write and read
-  deny                    licences and advisories, by cargo-deny
+  deny                    checks licences and advisories with cargo-deny
   fuzz [TARGET]... [--seconds N]
-                          libFuzzer on what comes from sockets and disks; needs cargo-fuzz and a nightly toolchain
-  hot-paths [--write]     instructions that a node needs for a request, compared with those of xtask/instructions.txt
+                          runs libFuzzer on network and disk input; needs cargo-fuzz and a nightly toolchain
+  hot-paths [--write]     counts a node's instructions per request, and compares them with xtask/instructions.txt
   damage [--seed N] [--rounds N]
                           Zwirn and Apache Kafka start on copies of damaged logs; Zwirn must keep every intact record
   swap [--steps N] [--seed N]
-                          nodes of Apache Kafka and of Zwirn take each other's places, at random, under a producer
+                          swaps nodes between Apache Kafka and Zwirn at random while a producer writes
   takeover [--versions X,…] [--minutes M] [--seed N] [--only ROUND] [--control]
-                          a live cluster of Apache Kafka becomes one of Zwirn and goes back, node by node, under load
+                          migrates a live Apache Kafka cluster to Zwirn and back, node by node, under load
   bench [NAME]... [--quick] [--rounds N] [--seconds N] [--partitions N] [--write]
-                          Apache Kafka, Zwirn, and the least program that does the same, under the same workloads: a page,
-                          which --write puts into docs; --quick takes more than seven minutes
+                          runs the same workloads against Apache Kafka, Zwirn and a minimal baseline program;
+                          --write updates docs/benchmarks.md; --quick takes more than seven minutes
   bench produce [--seconds N] [--pairs N] [--only kafka|zwirn]
-                          produce with RF=3 and acks=all: Apache Kafka against Zwirn
+                          compares Apache Kafka and Zwirn on produce requests with RF=3 and acks=all
   bench groups|transactions [--seconds N] [--pairs N] [--groups N] [--only kafka|zwirn]
-                          the coordinators: rebalances, idle groups, commits, transactions, fail-over
+                          measures the coordinators: rebalances, idle groups, commits, transactions, failover
   bench failover [--kills N] [--kafka-kills N] [--partitions N,…] [--deeds LIST] [--clients LIST] [--only kafka|zwirn]
-                          what a killed broker costs real clients that produce, commit offsets, or commit transactions
+                          measures how long a killed broker stalls real clients' writes, commits and transactions
   bench secured [--seconds N] [--pairs N] [--only kafka|zwirn]
-                          what TLS costs, and what others notice of a thousand clients that connect at once
+                          measures the cost of TLS, and how a thousand simultaneous connects affect other clients
   bench cores [--seconds N] [--only kafka|zwirn] [--write]
-                          what one node gives with one processor, with two, and so on
+                          measures one node's throughput with one CPU, with two, and so on
   bench scale [--partitions N] [--connections N] [--groups N] [--only kafka|zwirn] [--write]
-                          many of all three: what they need at rest, starts, a killed node, a rolling restart
+                          measures idle cost, starts, a killed node and a rolling restart at that scale
   bench sustained [--minutes N] [--only kafka|zwirn] [--write]
-                          the same load for half an hour, with retention, compaction, and a reader of old records";
+                          runs a constant load for 30 minutes, with retention, compaction and a reader of old records";
 
 fn main() -> ExitCode {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is in the workspace").to_owned();

@@ -1,4 +1,4 @@
-//! What both sides made of the same bytes, and which differences are meant.
+//! Compares how both sides decoded the same bytes, and lists the deliberate differences.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use registry::ReencodeError;
 
 use crate::kafka::Answer;
 
-/// Faults that are printed; of the rest only the number.
+/// This many faults are printed; the rest are only counted.
 const SHOWN_MAX: usize = 40;
 const SHOWN_PER_MESSAGE: usize = 3;
 const HEX_BYTES_MAX: usize = 400;
 
-/// Where Kafka's classes take what we refuse. Everything else that only one side takes is a fault.
+/// The inputs that Kafka's classes accept and we refuse. Any other input that only one side accepts is a fault.
 fn tolerated(error: &DecodeError, left: usize) -> Option<&'static str> {
     match error {
         DecodeError::Trailing(n) if *n == left => {
@@ -33,7 +33,7 @@ fn tolerated(error: &DecodeError, left: usize) -> Option<&'static str> {
     }
 }
 
-/// The numbers that are reported at the end, and what went wrong.
+/// The counts and faults that are reported at the end.
 #[derive(Default)]
 pub struct Findings {
     pub from_kafka: u64,
@@ -50,7 +50,7 @@ impl Findings {
         self.faults.entry(message.to_owned()).or_default().push(text);
     }
 
-    /// Compares what both made of `input`; `what` says which question it was.
+    /// Compares both sides' results for `input`; `what` names the case.
     pub fn compare(
         &mut self,
         name: &str,

@@ -1,5 +1,5 @@
-//! The files that a node reads before it says anything: quorum-state and the snapshots of producers. Kafka's readers
-//! and writers against ours, not just the messages inside.
+//! Compares Kafka's readers and writers with ours on the files that a node reads at startup: quorum-state and producer
+//! snapshots. The comparison covers the whole files, not just the messages inside.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ use crate::mutate;
 
 const SNAPSHOT_VERSION: i16 = 1;
 
-/// How many files were compared.
+/// Returns the number of files compared.
 pub fn compare(kafka: &mut Kafka, findings: &mut Findings, values: u64, seed: u64) -> Result<u64, String> {
     let mut rng = Rng::with_seed(seed ^ 0xf11e);
     for _ in 0..values {
@@ -34,7 +34,7 @@ pub fn compare(kafka: &mut Kafka, findings: &mut Findings, values: u64, seed: u6
 fn quorum_states(kafka: &mut Kafka, findings: &mut Findings, kraft_version: i16, rng: &mut Rng) -> Result<(), String> {
     let voters = (1..=rng.i32(1..6)).map(|id| (id, Endpoint::new("localhost", 9093))).collect();
     let voters = VoterSet::from_config("CONTROLLER", &voters);
-    // Whoever has voted in version 0 does not know for which directory.
+    // Version 0 does not record the directory id of a vote.
     let directory = Some(Uuid(rng.u128(..).to_be_bytes())).filter(|_| kraft_version > 0);
     let voted = ReplicaKey { id: rng.i32(0..), directory_id: directory };
     let state = ElectionState {
@@ -55,7 +55,7 @@ fn quorum_states(kafka: &mut Kafka, findings: &mut Findings, kraft_version: i16,
     Ok(())
 }
 
-/// One as it was written, one damaged.
+/// Compares one intact snapshot and one damaged snapshot.
 fn producer_snapshots(kafka: &mut Kafka, findings: &mut Findings, rng: &mut Rng) -> Result<(), String> {
     let mut ids: Vec<i64> = (0..rng.usize(0..5)).map(|_| rng.i64(0..)).collect();
     ids.sort_unstable();
@@ -76,7 +76,7 @@ fn producer_snapshots(kafka: &mut Kafka, findings: &mut Findings, rng: &mut Rng)
     Ok(())
 }
 
-/// A producer of whom nothing but a marker is known has no batch.
+/// A producer that is known only from a marker has no batch.
 fn producer(producer_id: i64, rng: &mut Rng) -> ProducerEntry {
     let has_batch = rng.u8(0..4) > 0;
     ProducerEntry {

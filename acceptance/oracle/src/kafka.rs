@@ -1,11 +1,11 @@
-//! The JVM that holds Kafka's classes: questions go to its standard input, answers come from its standard output in
-//! the same order. What they look like is said in `Oracle.java`.
+//! The JVM that runs Kafka's classes. It reads questions from standard input and writes the answers to standard output
+//! in the same order. `Oracle.java` describes the format.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::thread;
 
-/// An answer is never longer than this; more means that the two sides no longer speak of the same thing.
+/// A longer answer means that the two sides are out of step.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// A message that Kafka's jars have.
@@ -18,7 +18,7 @@ pub struct KafkaMessage {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The bytes asked for, and how many bytes of the question the decoder did not look at.
+    /// The requested bytes, and the number of input bytes that the decoder left unread.
     Done {
         bytes: Vec<u8>,
         left: usize,
@@ -55,7 +55,7 @@ impl Question {
         Question { second: 1, ..Question::generate(message, version, seed) }
     }
 
-    /// How a request is answered that is refused as a whole.
+    /// Asks for the error response to a request that is refused as a whole.
     pub fn refusal(api_key: i16, version: i16, code: i16, request: &[u8]) -> Question {
         Question { op: b'E', message: api_key, version, second: code, payload: request.to_vec() }
     }
@@ -70,7 +70,7 @@ impl Question {
         Question { op: b'A', message: 0, version: 0, second: 0, payload: fields.to_vec() }
     }
 
-    /// The file quorum-state, to be written again for this kraft.version.
+    /// Asks Kafka to rewrite a quorum-state file for this kraft.version.
     pub fn quorum_state(kraft_version: i16, bytes: &[u8]) -> Question {
         Question { op: b'Q', message: 0, version: 0, second: kraft_version, payload: bytes.to_vec() }
     }
@@ -142,7 +142,7 @@ impl Kafka {
         Ok(bytes)
     }
 
-    /// Asks everything at once, since a pipe holds little: one thread writes while the other reads.
+    /// Sends all questions. A pipe holds little, so one thread writes while the other reads.
     pub fn ask(&mut self, questions: &[Question]) -> Result<Vec<Answer>, String> {
         let Kafka { questions: out, answers, .. } = self;
         let (sent, received) = thread::scope(|scope| {
@@ -164,7 +164,7 @@ impl Kafka {
     }
 }
 
-/// The outer error is the pipe's, the inner one the oracle's own: it was asked something that it does not understand.
+/// The outer error comes from the pipe. The inner one means that the oracle did not understand the question.
 fn receive(answers: &mut impl Read) -> io::Result<Result<Answer, String>> {
     let mut head = [0; 9];
     answers.read_exact(&mut head)?;

@@ -1,5 +1,5 @@
-//! The codec oracle: Apache Kafka's own generated classes and our codec are given the same bytes, and have to make the
-//! same of them. Started by `cargo xtask oracle`, which compiles `Oracle.java` and finds the jars; a program of its own,
+//! The codec oracle checks that Apache Kafka's generated classes and our codec decode the same bytes alike.
+//! `cargo xtask oracle` compiles `Oracle.java`, finds the jars and starts it. It is a separate program,
 //! so that xtask can generate the codec even while it does not compile. Start with `exchange`.
 
 mod compare;
@@ -26,11 +26,11 @@ use registry::{Entry, ReencodeError};
 use compare::{Findings, hex};
 use kafka::{Answer, Kafka, Question};
 
-/// Written by hand in Kafka and compared by hand here.
+/// Kafka does not generate the code for these messages, so they have their own comparison here.
 const NOT_GENERATED: &[&str] = &["AbortedTxn"];
-/// Damaged forms of each value.
+/// The number of damaged copies of each value.
 const DAMAGED_PER_VALUE: usize = 3;
-/// Values of one version that are exchanged at once.
+/// The number of values of one version that are exchanged at once.
 const BATCH: u64 = 64;
 
 const USAGE: &str = "usage: oracle --classes DIR --libs DIR [--values N] [--seed S] [--only MESSAGE]";
@@ -77,7 +77,7 @@ struct Subject {
     index: i16,
     entry: &'static Entry,
     schema: Message,
-    /// Is written into the metadata log, in a frame.
+    /// The message is written to the metadata log, in a frame.
     is_metadata_record: bool,
 }
 
@@ -124,7 +124,7 @@ fn run(args: &Args) -> Result<(), String> {
 
 fn jvm(args: &Args) -> Result<Command, String> {
     let mut command = Command::new("java");
-    // Short runs of many classes: the first compiler does.
+    // The run is short and loads many classes, so the C1 compiler is enough.
     command.args(["-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp"]);
     command.arg(format!("{}:{}/*", args.classes, args.libs)).arg("Oracle");
     let entries = std::fs::read_dir(&args.libs).map_err(|e| format!("{}: {e}", args.libs))?;
@@ -135,7 +135,7 @@ fn jvm(args: &Args) -> Result<Command, String> {
     Ok(command)
 }
 
-/// Every message of either side has to be one of the other's, with the same versions and number.
+/// Checks that both sides have the same messages, with the same versions and API keys.
 fn subjects(kafka: &Kafka, findings: &mut Findings) -> Result<Vec<Subject>, String> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/protocol/schema");
     let mut schemas: BTreeMap<String, (Message, bool)> = BTreeMap::new();
@@ -167,14 +167,14 @@ fn subjects(kafka: &Kafka, findings: &mut Findings) -> Result<Vec<Subject>, Stri
     Ok(out)
 }
 
-/// Bytes that one side is asked about, and what the question is called.
+/// The bytes that one side is asked about, and the name of the case.
 struct Case {
     what: String,
     bytes: Vec<u8>,
     to: i16,
 }
 
-/// Random values of one version: Kafka's to us, ours to Kafka, both damaged, and Kafka's taken to another version.
+/// Exchanges random values of one version in both directions, intact and damaged, and converts Kafka's to another.
 fn exchange(
     kafka: &mut Kafka,
     findings: &mut Findings,
@@ -227,7 +227,7 @@ fn exchange(
     Ok(())
 }
 
-/// What Kafka wrote comes back as it was, and every field holds what Kafka says that it holds.
+/// Checks that Kafka's bytes survive a round trip, and that every field has the value that Kafka reports.
 fn kafkas_values(
     kafka: &mut Kafka,
     findings: &mut Findings,
@@ -254,7 +254,7 @@ fn kafkas_values(
     Ok(())
 }
 
-/// The same bytes in the frame that metadata records have in the log; sometimes it is the frame that is damaged.
+/// Compares the same bytes in the frame of a metadata record. Some cases damage the frame itself.
 fn metadata_values(
     kafka: &mut Kafka,
     findings: &mut Findings,
@@ -296,14 +296,14 @@ fn aborted_txns(kafka: &mut Kafka, findings: &mut Findings, args: &Args) -> Resu
     let questions: Vec<Question> = fields.iter().map(|fields| Question::aborted_txn(fields)).collect();
     let entry = registry::find("AbortedTxn").ok_or("there is no AbortedTxn")?;
     for (fields, answer) in fields.iter().zip(kafka.ask(&questions)?) {
-        // The version stands in front, as it does before the records of a coordinator.
+        // The version comes first, as in a coordinator's records.
         let ours = entry.reencode(fields, 0).map(|bytes| [&0i16.to_be_bytes()[..], &bytes].concat());
         findings.compare(entry.name, "v0 as an entry of a transaction index", fields, &answer, &ours);
     }
     Ok(())
 }
 
-/// Which headers, versions and listeners each API has. How many API versions were compared.
+/// Compares each API's headers, versions and listeners. Returns the number of API versions compared.
 fn header_versions(kafka: &mut Kafka, findings: &mut Findings) -> Result<usize, String> {
     let every =
         |key: &ApiKey| (*key.versions().start()..=key.latest_unstable()).map(|version| (*key, version)).collect();

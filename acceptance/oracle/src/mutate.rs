@@ -1,8 +1,8 @@
-//! Damage: what a broken or hostile peer might send instead of a message.
+//! Damages messages in the ways that a broken or hostile peer might.
 
 use fastrand::Rng;
 
-/// Values at the edges of lengths, counts and numbers of variable length, and bytes that are no UTF-8.
+/// Boundary values for lengths, counts and varints, and bytes that are not UTF-8.
 const EDGES: &[&[u8]] = &[
     &[0x00],
     &[0x01],
@@ -28,7 +28,7 @@ const EDGES: &[&[u8]] = &[
     &[0x80, 0x80, 0x80, 0x80, 0x80],
 ];
 
-/// One to three changes.
+/// Applies one to three changes.
 pub fn damage(rng: &mut Rng, bytes: &[u8], other: &[u8]) -> Vec<u8> {
     let mut out = bytes.to_vec();
     for _ in 0..rng.usize(1..4) {

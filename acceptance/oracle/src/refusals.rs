@@ -1,5 +1,5 @@
-//! How requests are answered that are refused as a whole: Kafka's `getErrorResponse` against [`protocol::refusal`], for
-//! every API and version.
+//! Compares the responses to requests that are refused as a whole: Kafka's `getErrorResponse` and
+//! [`protocol::refusal`], for every API and version.
 
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
@@ -11,12 +11,12 @@ use crate::kafka::{Answer, Kafka, Question};
 use crate::{Args, Subject};
 
 const CODE: ErrorCode = ErrorCode::ClusterAuthorizationFailed;
-/// Of fewer random requests Kafka may not take one: it reads no ACLs with a 0 in them.
+/// With fewer random requests, Kafka might accept none: it rejects ACLs that contain a 0.
 const REQUESTS_MIN: u64 = 64;
 /// As in `Oracle.java`.
 const REASON: &str = "not today";
 
-/// How many answers were compared.
+/// Returns the number of responses compared.
 pub fn compare(kafka: &mut Kafka, findings: &mut Findings, subjects: &[Subject], args: &Args) -> Result<usize, String> {
     let mut compared = 0;
     for subject in subjects.iter().filter(|subject| subject.entry.kind == "request") {
@@ -32,7 +32,7 @@ pub fn compare(kafka: &mut Kafka, findings: &mut Findings, subjects: &[Subject],
                 requests.iter().map(|request| Question::refusal(key as i16, version, CODE.into(), request)).collect();
             let mut answered = 0;
             for (request, answer) in requests.iter().zip(kafka.ask(&asked)?) {
-                // Random values that Kafka's request does not take, or that want no answer.
+                // Kafka's request class rejects these random values, or the request needs no response.
                 if !matches!(answer, Answer::Done { .. }) {
                     continue;
                 }
@@ -63,7 +63,7 @@ fn requests(
     version: i16,
     args: &Args,
 ) -> Result<Vec<Vec<u8>>, String> {
-    // Kafka puts their parts into maps, which give them back in another order and without empty ones.
+    // Kafka keeps their parts in maps, which reorder them and drop the empty ones.
     let in_maps = matches!(key, ApiKey::Produce | ApiKey::WriteTxnMarkers);
     let question = if in_maps { Question::generate_single } else { Question::generate };
     let asked: Vec<Question> = (0..args.values.max(REQUESTS_MIN))

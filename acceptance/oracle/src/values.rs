@@ -1,5 +1,5 @@
 //! Random values in Kafka's wire format, from the tables in `crates/protocol/schema`. The bytes are written without our
-//! codec and not always in the form that an encoder would choose: numbers of variable length may be padded, and tagged
+//! codec and not always in the form that an encoder would choose: varints may be padded, and tagged
 //! fields may hold their default.
 
 use acceptance::schema::{Field, Message};
@@ -8,7 +8,7 @@ use fastrand::Rng;
 const NUMBERS: &[i64] =
     &[0, 1, -1, 127, -128, 16_383, i16::MAX as i64, i32::MAX as i64, i32::MIN as i64, i64::MAX, i64::MIN];
 const LENGTHS: &[usize] = &[0, 0, 1, 2, 5, 9, 20, 126, 127, 128, 300];
-/// Structs within structs below which arrays have an element at most.
+/// Below this nesting depth, arrays have at most one element.
 const DEEP: usize = 3;
 
 pub fn random(message: &Message, version: i16, rng: &mut Rng) -> Vec<u8> {
@@ -22,7 +22,7 @@ struct Values<'v> {
     message: &'v Message,
     version: i16,
     flexible: bool,
-    /// Whether numbers of variable length are sometimes longer than they need to be.
+    /// Whether varints are sometimes longer than they need to be.
     padded: bool,
     rng: &'v mut Rng,
     out: Vec<u8>,
@@ -178,7 +178,7 @@ impl Values<'_> {
         }
         if self.padded && len < 5 && self.one_in(8) {
             self.out.push(value as u8 | 0x80);
-            // Zeros up to the longest form there is.
+            // The padding is zeros, up to the longest valid form.
             let more = self.rng.usize(0..5 - len);
             self.out.extend(std::iter::repeat_n(0x80, more));
             self.out.push(0);

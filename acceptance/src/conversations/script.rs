@@ -3,14 +3,14 @@
 //! ```text
 //! title What the steps below are about
 //! slow                 anywhere: the script is left out of CI
-//! locked               anywhere: it is held with nodes that look at their callers' rights
-//! secured              anywhere: and with nodes that want a log-in
-//! unasked What is never asked, since Kafka suffers from it, and what each of the two makes of it
+//! locked               anywhere: the script runs against nodes that authorize requests
+//! secured              anywhere: the nodes also require a login
+//! unasked A request that is left out because Kafka mishandles it, and what each broker does with it
 //! CreateTopics 2-7 {Topics:[{Name:a-$v NumPartitions:1 ReplicationFactor:1}] TimeoutMs:9000}
-//!   each k = a b         the request again and again, with $k in it
+//!   each k = a b         the request is sent once for each value of $k
 //!   let id = Topics[0].TopicId
-//!   differs Topics.ErrorCode why it does
-//!   lacks Topics.Configs why Kafka says more
+//!   differs Topics.ErrorCode the reason for the difference
+//!   lacks Topics.Configs the reason why Kafka returns more
 //! await a-2 a-3/5      the topics are in the metadata, with a leader; the second has five partitions
 //! until ErrorCode=62 API 2 {…}   asked until the answer has that; `settle` until there is no error
 //! as b                 from here on another connection is used, until another name comes or nothing behind `as`

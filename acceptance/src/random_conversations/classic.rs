@@ -1,13 +1,13 @@
-//! Members of the classic protocol: mostly what a client does next, sometimes what none should do.
+//! Members of the classic protocol. They mostly act like a real client, and sometimes break the protocol.
 
 use super::pair::Answers;
 use super::{Conversation, Fault};
 use crate::conversations::codec::Value;
 use crate::conversations::conversation::find;
 
-/// What a member is, as it knows itself.
+/// The states of a member, from its own point of view.
 const OUT: u32 = 0;
-/// It has an id and no place in a generation.
+/// The member has an id but is not in a generation.
 const NAMED: u32 = 1;
 const JOINED: u32 = 2;
 const STABLE: u32 = 3;
@@ -40,7 +40,7 @@ pub fn step(conversation: &mut Conversation<'_>) -> Result<(), Fault> {
     }
 }
 
-/// Whatever the member's state is.
+/// Sends a random request, whatever the member's state is.
 fn anything(conversation: &mut Conversation<'_>, client: u64, state: u32) -> Result<(), Fault> {
     let group = conversation.name.clone();
     match conversation.random(12) {
@@ -48,7 +48,7 @@ fn anything(conversation: &mut Conversation<'_>, client: u64, state: u32) -> Res
         1 => sync(conversation, client),
         2 => say(conversation, client, "Heartbeat", &[2, 4], "GenerationId:$g"),
         3 => say(conversation, client, "Heartbeat", &[3], "GenerationId:77"),
-        // One that only has an id leaves without anybody noticing; see `crates/coordinator/src/classic/leave.rs`.
+        // A member that has only an id leaves without effect; see `crates/coordinator/src/classic/leave.rs`.
         4 | 5 if state != NAMED => leave(conversation, client),
         6 => commit(conversation, client),
         7 | 8 => super::groups::look(conversation, client),
@@ -149,7 +149,7 @@ fn heard(conversation: &mut Conversation<'_>, client: u64, api: &str, answers: &
         }
         ("SyncGroup", "0") => STABLE,
         ("LeaveGroup", "0") => OUT,
-        // Somebody else has the instance's place, or nobody knows the member.
+        // Another member has taken the instance id, or the coordinator does not know the member.
         (_, "25" | "82") => OUT,
         (_, "22" | "27") => NAMED,
         _ => before,
@@ -157,7 +157,7 @@ fn heard(conversation: &mut Conversation<'_>, client: u64, api: &str, answers: &
     conversation.clients.insert(client, next);
 }
 
-/// What a leader assigns: a partition to each member, in the order of what they said of themselves.
+/// Returns the leader's assignment: one partition per member, in the order of the members' metadata.
 fn assignments(joined: &Value) -> String {
     let member = |i: usize| {
         let at = |field: &str| find(joined, &format!("Members[{i}].{field}"));

@@ -36,7 +36,7 @@ pub fn secure(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
             let said = fs::read_to_string(dir.join("dev.log")).unwrap_or_default();
             expect(properties.lines().all(|line| said.contains(line)), || format!("{client} was not printed"))
         })?;
-        expect(wire::metadata(base, "secured").is_err(), || "somebody got in without a log-in".to_owned())?;
+        expect(wire::metadata(base, "secured").is_err(), || "a client got in without a login".to_owned())?;
         let line = format!(
             "acls --bootstrap-server localhost:{base} --command-config {client} --add \
              --allow-principal User:other --operation Read --topic secured"
@@ -77,7 +77,7 @@ fn in_foreground(
     expect(text.contains(&format!("localhost:{base},")), || format!("no bootstrap list in {text}"))?;
     wait_until(Duration::from_secs(5), "the nodes to be gone", || {
         let open = (0..3).find(|i| wire::connect(base + 100 * i).is_ok());
-        expect(open.is_none(), || format!("somebody still listens on {:?}", open.map(|i| base + 100 * i)))
+        expect(open.is_none(), || format!("a node still listens on {:?}", open.map(|i| base + 100 * i)))
     })?;
     let _ = fs::remove_dir_all(&dir);
     Ok(())

@@ -1,5 +1,5 @@
-//! Nodes and clients that log in by Kerberos, with a KDC of the story's own: three nodes of Zwirn, one of which is killed under
-//! load and goes on as Apache Kafka, Java's and C's clients, and those who do not get in.
+//! Kerberos logins with the story's own KDC. One of three Zwirn nodes is killed under load and restarts as Apache
+//! Kafka. The story covers Java and C clients, and logins that must fail.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -27,7 +27,7 @@ struct Realm {
     kdc: Kdc,
     dir: PathBuf,
     servers: Vec<String>,
-    /// Of a client.
+    /// A client's keytab.
     alice: PathBuf,
 }
 
@@ -63,7 +63,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let cache = realm.kdc.cache("alice", &realm.alice, "1h")?;
     realm.ask(env, &realm.of_cache(&cache)?)?.stdout_is(&offsets)?;
     cluster.wait_for_isr(TOPIC, 3, SOON)?;
-    // A JVM has other words for it.
+    // The killed node now runs Kafka, which words its messages differently.
     realm.servers.remove(killed as usize - 1);
     realm.said_twice(env, &cluster)?;
     realm.strangers_stay_out(env, &cluster)?;
@@ -127,7 +127,7 @@ impl Realm {
         self.client("cache", &format!("useTicketCache=true ticketCache=\"{}\"", cache.display()))
     }
 
-    /// One of our tools.
+    /// Runs one of our tools.
     fn ask(&self, env: &Env, config: &Path) -> Result<Output, String> {
         self.ask_at(env, &self.servers.join(","), config)
     }
@@ -139,7 +139,7 @@ impl Realm {
         finish(tool, "", SOON)
     }
 
-    /// Java's client writes; returns who has been killed meanwhile.
+    /// Produces with the Java client, and returns the node that was killed meanwhile.
     fn write_while_one_is_killed(&self, env: &Env, cluster: &mut Cluster) -> Result<i32, String> {
         let (records, servers) = (RECORDS.to_string(), format!("bootstrap.servers={}", self.servers.join(",")));
         let mut java = env.kafka_command("org.apache.kafka.tools.ProducerPerformance", &[])?;
@@ -189,8 +189,8 @@ impl Realm {
         Ok(", kcat")
     }
 
-    /// Whoever shows a ticket in the very words of somebody before may do so by chance: the node hears no more of it, and
-    /// says nothing, so that clients try again.
+    /// A repeated authenticator can be a coincidence. The node closes the connection without an error
+    /// response, so that clients retry.
     fn said_twice(&self, env: &Env, cluster: &Cluster) -> Result<(), String> {
         let address = &self.servers[0];
         let port = address.rsplit(':').next().and_then(|port| port.parse().ok()).ok_or("an address has a port")?;
@@ -220,7 +220,7 @@ impl Realm {
         cluster.wait_until_said("it may try again")
     }
 
-    /// Clients and operators are told why.
+    /// Checks that clients and operators learn why a login fails.
     fn strangers_stay_out(&self, env: &Env, cluster: &Cluster) -> Result<(), String> {
         let refused = |config: &Path, why: &str| {
             let said = self.ask(env, config)?;
@@ -241,7 +241,7 @@ impl Realm {
         cluster.wait_until_said("export it again (kadmin: ktadd)")
     }
 
-    /// A file of that name that is no library comes first.
+    /// A file with the library's name that is not a library comes first in the search path.
     fn without_the_library(&self, env: &Env, cluster: &Cluster) -> Result<(), String> {
         let dir = self.dir.join("no-library");
         fs::create_dir_all(&dir).map_err(|e| e.to_string())?;

@@ -1,5 +1,5 @@
-//! Nodes and clients that log in with the tokens of an OpenID server, which end after seconds and are renewed while all
-//! goes on.
+//! Nodes and clients log in with tokens from an OpenID server. The tokens expire after seconds and are renewed under
+//! load.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use crate::process::{Output, finish};
 const TOPIC: &str = "vouched";
 const SOON: Duration = Duration::from_secs(30);
 const HOLDS_SECONDS: u32 = 20;
-/// More than a token of the server holds.
+/// This is longer than the lifetime of the server's tokens.
 const LONGER: Duration = Duration::from_secs(25);
 
 pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
@@ -46,7 +46,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     cluster.create_topic(env, TOPIC, 1, &[])?;
     let servers = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",");
 
-    // Java's client writes for longer than its token and those of the nodes hold.
+    // The Java client produces for longer than its token and the nodes' tokens are valid.
     let mut java = env.kafka_command("org.apache.kafka.tools.ProducerPerformance", &[])?;
     let records = LONGER.as_secs().to_string();
     java.args(["--topic", TOPIC, "--num-records", &records, "--record-size", "10", "--throughput", "1"]);
@@ -66,7 +66,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     ask(&openid.client("tool", "client.id=alice", "client.secret=alice-secret", "kafka")?)?.stdout_is(&offsets)?;
     ask(&openid.signer()?)?.stdout_is(&offsets)?;
 
-    // A right token for somebody else, and one that nobody signed.
+    // One token is valid but meant for another audience, and the other is unsigned.
     for config in
         [openid.client("other", "client.id=alice", "client.secret=alice-secret", "other")?, openid.unsigned()?]
     {
@@ -83,7 +83,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     Ok(())
 }
 
-/// What those say who ask it.
+/// The configurations of the server's nodes and clients.
 impl OpenId {
     fn of_node(&self, listeners: &str, port: u16) -> String {
         let (url, jaas) = (&self.url, self.jaas());
@@ -129,7 +129,7 @@ impl OpenId {
         self.endpoint(name, scope, &format!("{prefix}.{id}\n{prefix}.{secret}\n"))
     }
 
-    /// Without a secret: it signs what it says.
+    /// Returns the configuration of a client that has no secret and signs an assertion instead.
     fn signer(&self) -> Result<PathBuf, String> {
         let prefix = "sasl.oauthbearer.assertion";
         let text = format!(

@@ -103,7 +103,7 @@ fn replace(cluster: &Cluster, store: &Path, bytes: &[u8], said: &str) -> Result<
     fs::write(&new, bytes).and_then(|()| fs::rename(&new, store)).map_err(|e| e.to_string())?;
     wait_until(SOON, "every node to look at its new key store", || {
         expect([1, 2, 3].map(count).iter().zip(before).all(|(now, before)| *now > before), || {
-            format!("nobody says: {said}")
+            format!("the log lacks: {said}")
         })
     })
     .map(drop)

@@ -333,7 +333,7 @@ impl<'a> Field<'a> {
         let replica = format!("{PLAIN}-0");
         let dirs = self.shape.nodes().into_iter().flat_map(|id| self.shape.log_dirs(&self.cluster, id));
         let path = dirs.map(|dir| dir.join(&replica).join("00000000000000000000.log")).find(|path| path.exists());
-        let path = path.ok_or_else(|| format!("nobody has the beginning of {replica}"))?;
+        let path = path.ok_or_else(|| format!("no node has the beginning of {replica}"))?;
         let failed = |e: std::io::Error| format!("{}: {e}", path.display());
         let whole = std::fs::read(&path).map_err(failed)?;
         let mut damaged = whole.clone();

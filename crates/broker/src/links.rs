@@ -364,7 +364,7 @@ impl<P> Links<P> {
         }
         let correlation = frame.first_chunk::<4>().map(|bytes| i32::from_be_bytes(*bytes));
         let Some(request) = correlation.and_then(|c| link.in_flight.remove(&c)) else {
-            tracing::warn!(peer = %link.peer.host, port = link.peer.port, "peer answered what was not asked");
+            tracing::warn!(peer = %link.peer.host, port = link.peer.port, "peer sent an unexpected response");
             self.drop_link(id, Failure::Disconnected, effects);
             return None;
         };

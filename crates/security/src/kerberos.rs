@@ -6,7 +6,7 @@ use std::fmt;
 use crate::java_regex::{Pattern, Replacement};
 use crate::mapping::Case;
 
-/// Messages are neither signed nor encrypted after the log-in: TLS does that.
+/// Messages are neither signed nor encrypted after the login: TLS does that.
 const NO_LAYER: u8 = 1;
 /// One byte for the layer, and three for its maximum message size.
 const CHOICE_BYTES: usize = 4;

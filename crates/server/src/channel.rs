@@ -1,4 +1,4 @@
-//! One socket of the loop: its frames in, its bytes out, and why it is not read just now.
+//! One socket of the event loop: its incoming frames, its outgoing bytes, and the reasons to stop reading it.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::IpAddr;
@@ -15,23 +15,23 @@ use crate::logging;
 use crate::metrics::Metrics;
 use crate::output::{Output, Progress};
 
-/// A peer that does not take its answers is not read on until it does.
+/// Above this much unsent output, the node stops reading from the peer until the peer reads its responses.
 const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose {
-    /// Opened by a client, a broker or a controller; with the token of the socket that took it.
+    /// A client, broker or controller opened the connection. `listener` is the socket that accepted it.
     Conn { id: ConnId, listener: Token, peer: IpAddr },
-    /// Opened by us.
+    /// This node opened the connection.
     Link { id: LinkId, connected: bool },
 }
 
-/// Why reading stopped, and so when it goes on.
+/// The reason why reading stopped, which decides when it resumes.
 #[derive(Debug)]
 pub enum ReadEnd {
-    /// Nothing more is there; the socket's readiness will say.
+    /// The socket is empty. Reading resumes at its next readiness event.
     Drained,
-    /// There may be more.
+    /// The socket may have more bytes.
     More,
     /// The node or the output is full.
     Paused,
@@ -39,19 +39,19 @@ pub enum ReadEnd {
     Exhausted { missing: usize, growth: usize },
     /// The peer closed.
     Closed,
-    /// The network or the peer broke it.
+    /// The network or the peer broke the connection.
     Broken(io::Error),
-    /// The peer sent what no frame can be.
+    /// The peer sent bytes that are not a valid frame.
     Refused(FrameError),
 }
 
-/// What is between the socket and the frames.
+/// The TLS layer between the socket and the frames.
 pub enum Encryption {
     None,
-    /// TLS is being agreed on; a worker has the session, if it is not here.
+    /// The TLS handshake is in progress. `session` is `None` while a worker has it.
     Handshaking {
         session: Option<Box<Session>>,
-        /// The client's time ends then; while a worker has the session, what is left of that time.
+        /// The handshake's deadline, or the remaining time while a worker has the session.
         until_ms: i64,
     },
     Session(Box<Session>),
@@ -73,19 +73,19 @@ pub struct Channel {
     pub purpose: Purpose,
     pub reader: FrameReader,
     pub output: Output,
-    /// Readiness is told once (edge-triggered); this remembers it.
+    /// Readiness is edge-triggered and reported only once, so this flag remembers it.
     pub readable: bool,
-    /// Its thread will look at it.
+    /// The channel is in its thread's `ready` queue.
     pub is_queued: bool,
     /// The peer will send no more: read until the end, however short the reads.
     pub hung_up: bool,
     pub write_blocked: bool,
     pub last_active_ms: i64,
-    /// Last time its unfinished frame grew.
+    /// The last time that its unfinished frame grew.
     pub last_read_ms: i64,
-    /// A client that is let in: only for such a one records are looked at, which may mean to decompress them.
+    /// Only an authenticated client's records are inspected, because that may require decompressing them.
     pub is_authenticated: bool,
-    /// What it made its thread do since the threads last looked, in bytes.
+    /// The work that this channel has caused since the threads last compared their load, in bytes.
     pub work: u64,
 }
 
@@ -108,7 +108,7 @@ impl Channel {
         }
     }
 
-    /// The node wants no more of it now, or it does not take its answers.
+    /// Whether the node wants no more requests from the peer now, or the peer is not reading its responses.
     pub fn is_held_back(&self, node: &Node) -> bool {
         match self.purpose {
             Purpose::Conn { id, .. } => self.output.bytes() >= OUTPUT_BYTES_MAX || !node.may_read(id),
@@ -116,7 +116,7 @@ impl Channel {
         }
     }
 
-    /// Writes what the socket takes; see `Output::write`.
+    /// Writes as much as the socket accepts; see `Output::write`.
     pub fn write(&mut self, wire: &mut [u8]) -> io::Result<(usize, Progress)> {
         match &mut self.encryption {
             Encryption::Session(session) => self.output.write_encrypted(&mut self.stream, session, wire),
@@ -124,10 +124,10 @@ impl Channel {
         }
     }
 
-    /// Reads once from the socket, without the node.
+    /// Reads once from the socket, without the node lock.
     pub fn receive(&mut self, at: &mut Intake<'_>) -> Result<Received, ReadEnd> {
         if self.reader.has_frame() {
-            // The node has to take it first.
+            // The node has to take the buffered frame first.
             return Ok(Received::default());
         }
         loop {
@@ -167,7 +167,7 @@ impl Channel {
         }
     }
 
-    /// Gives the node each whole frame where it lies: in `bytes`, if they were read into the thread's buffer.
+    /// Passes each whole frame to the node in place. The frames are in `bytes` if the read used the thread's buffer.
     pub fn hand_on(&mut self, received: Received, bytes: &mut [u8], at: &mut HandOn<'_>) -> ReadEnd {
         let purpose = self.purpose;
         if let Purpose::Conn { id, .. } = purpose {
@@ -191,7 +191,7 @@ impl Channel {
         match taken {
             Err(error) => ReadEnd::Refused(error),
             Ok(()) if self.is_held_back(at.node) => ReadEnd::Paused,
-            // What was kept may hold whole frames, if the node wanted no more of them.
+            // The buffer may still hold whole frames that the node did not accept.
             Ok(()) if received.is_last && !self.reader.has_frame() => ReadEnd::Drained,
             Ok(()) => ReadEnd::More,
         }
@@ -207,36 +207,36 @@ impl Drop for Channel {
     }
 }
 
-/// What one read has brought.
+/// The result of one read.
 #[derive(Debug, Default)]
 pub struct Received {
     pub len: usize,
-    /// Into the thread's buffer, not the connection's own.
+    /// The bytes are in the thread's buffer, not in the connection's own.
     pub is_shared: bool,
     /// The socket has no more for now.
     is_last: bool,
-    /// Of each whole frame, if there was somebody to look.
+    /// One inspection per whole frame, or none if the read did not inspect records.
     inspections: Vec<Inspection>,
 }
 
-/// What reading needs of the thread.
+/// The thread's resources that a read uses.
 pub struct Intake<'a> {
-    /// What is left of it.
+    /// The unused part of the thread's buffer.
     pub scratch: &'a mut [u8],
     pub wire: &'a mut [u8],
     pub budget: &'a mut Budget,
     pub now_ms: i64,
     pub over_budget: bool,
-    /// For records, if they are to be looked at before the node has them.
+    /// Scratch space for records, if they are inspected before the node gets them.
     pub records: Option<&'a mut Scratch>,
 }
 
-/// What handing on needs.
+/// The state that `Channel::hand_on` uses.
 pub struct HandOn<'a> {
     pub node: &'a mut Node,
     pub budget: &'a mut Budget,
     pub metrics: &'a mut Metrics,
-    /// Handed on so far.
+    /// The number of frames passed to the node so far.
     pub frames: usize,
 }
 

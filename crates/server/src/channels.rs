@@ -1,4 +1,4 @@
-//! The open connections of one thread: which of them have something to read or to write, and what holds the others back.
+//! The open connections of one thread: which of them are ready to read or write, and why the others are paused.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::io;
@@ -19,36 +19,36 @@ use crate::output::Progress;
 use crate::shared::NodeLock;
 
 const SCRATCH_BYTES: usize = 256 * 1024;
-/// What one read must find free of it.
+/// A further read in the same pass needs this much free space in the scratch buffer.
 const ROOM_BYTES_MIN: usize = 64 * 1024;
-/// A turn ends when so much has been read, so that answers leave.
+/// A turn ends after reading this many bytes, so that responses get sent.
 const TURN_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// The same for tiny requests, whose answers may be many times their size.
+/// A turn also ends after this many frames, because responses can be many times larger than tiny requests.
 const TURN_FRAMES_MAX: usize = 1000;
-/// A frame for which others wait, because memory is used up, must go on within this time.
+/// When memory is exhausted, the frame that others wait for must make progress within this time.
 const STALLED_MS: i64 = 10_000;
-/// What a system call counts beside the bytes that it moves.
+/// The work that a system call counts as, in addition to the bytes that it moves.
 const CALL_WORK: u64 = 8 * 1024;
 
 pub struct Channels {
     all: HashMap<Token, Channel>,
     scratch: Vec<u8>,
-    /// For what is encrypted.
+    /// The buffer for encrypted bytes.
     wire: Vec<u8>,
     budget: Budget,
-    /// The one frame that may exceed the budget, so that somebody gets on.
+    /// The one frame that may exceed the budget, so that at least one connection makes progress.
     over_budget: Option<Token>,
-    /// Waiting for memory: what their frames miss, and what they need now.
+    /// Connections that wait for memory, with the bytes that their frame lacks and the bytes that they need now.
     starved: BTreeMap<Token, (usize, usize)>,
-    /// The node or their own output holds them back.
+    /// Connections that the node or their own unsent output holds back.
     paused: HashSet<Token>,
-    /// May have something to read.
+    /// Connections that may have bytes to read.
     ready: VecDeque<Token>,
-    /// Have bytes to write.
+    /// Connections that have bytes to write.
     dirty: Vec<Token>,
-    /// Still shake hands, and could go on.
+    /// Connections whose TLS handshake can continue.
     handshaking: Vec<Token>,
-    /// Others have the node meanwhile: what can be done without it is.
+    /// Other threads share the node, so this thread does as much as it can without the node lock.
     pub has_company: bool,
     records: Scratch,
 }
@@ -94,17 +94,17 @@ impl Channels {
         self.all.insert(token, channel);
     }
 
-    /// Memory that unfinished frames hold.
+    /// The memory that unfinished frames hold.
     pub fn receive_bytes(&self) -> usize {
         self.budget.used()
     }
 
-    /// Something is left to do at once.
+    /// Whether any connection has work that can be done right away.
     pub fn has_work(&self) -> bool {
         !self.ready.is_empty() || !self.dirty.is_empty() || !self.handshaking.is_empty()
     }
 
-    /// Not for a link that is not there yet.
+    /// Records a socket's readiness. It ignores a link whose TCP connection is not established yet.
     pub fn on_event(&mut self, event: &Event) {
         let Some(channel) = self.all.get_mut(&event.token()) else { return };
         let is_tls_pending = matches!(channel.encryption, Encryption::Handshaking { .. });
@@ -136,7 +136,7 @@ impl Channels {
         std::mem::take(&mut self.handshaking)
     }
 
-    /// Drops the socket and everything that is known of it.
+    /// Removes the channel and all state about it.
     pub fn remove(&mut self, token: Token) -> Option<Channel> {
         let mut channel = self.all.remove(&token)?;
         channel.reader.discard(&mut self.budget);
@@ -154,15 +154,15 @@ impl Channels {
 
     pub fn send(&mut self, token: Token, frame: Frame) {
         let Some(channel) = self.all.get_mut(&token) else { return };
-        // With bytes waiting, it is on a list already, or its socket is full.
+        // A channel that already has output is on a list, or its socket is full.
         if channel.output.is_empty() {
             self.dirty.push(token);
         }
         channel.output.push(frame);
     }
 
-    /// Hands to the node what has been received, and what else has come: it is let go while bytes are moved. Returns those
-    /// that are over.
+    /// Passes `pass` and further reads to the node, and releases the node lock while it reads. Returns the connections
+    /// that have ended.
     pub fn hand_on(&mut self, node: &mut NodeLock, mut pass: Pass, metrics: &mut Metrics) -> Vec<(Token, ReadEnd)> {
         let (mut over, mut bytes, mut frames) = (Vec::new(), 0, 0);
         loop {
@@ -183,7 +183,7 @@ impl Channels {
                     over.push((token, end));
                 }
             }
-            // Who becomes ready now has its turn next time, unless little has been done yet.
+            // Connections that are still ready wait for the next turn, unless this turn has done little work.
             if self.ready.is_empty() || bytes >= TURN_BYTES_MAX || frames >= TURN_FRAMES_MAX {
                 return over;
             }
@@ -191,8 +191,8 @@ impl Channels {
         }
     }
 
-    /// What a thread does while it lets the node go: it writes what waits, waits for events, and reads what has come. Returns
-    /// the connections that broke with it.
+    /// Writes pending output, waits for events and reads new input, all without the node lock. Returns the
+    /// connections that broke while writing.
     pub fn wait(
         &mut self,
         (poll, events): (&mut Poll, &mut Events),
@@ -207,8 +207,8 @@ impl Channels {
         (broken, polled, self.receive())
     }
 
-    /// One read of each that is ready, while there is room. It needs no node. With nobody to share that with, it is one read
-    /// at a time: its bytes are still in the processor's cache when the node gets them.
+    /// Reads once from each ready connection while the buffer has space, without the node lock. A thread that has the
+    /// node to itself does one read per pass, so the bytes are still in the CPU cache when the node gets them.
     pub fn receive(&mut self) -> Pass {
         let Channels { all, scratch, wire, budget, over_budget, starved, paused, ready, handshaking, .. } = self;
         let has_company = self.has_company;
@@ -241,7 +241,7 @@ impl Channels {
         pass
     }
 
-    /// Remembers why reading stopped; returns it if the connection is over.
+    /// Records why reading stopped, and returns the reason if the connection has ended.
     fn on_read(&mut self, token: Token, end: ReadEnd) -> Option<ReadEnd> {
         let channel = self.all.get_mut(&token)?;
         if channel.encryption.has_output() {
@@ -260,13 +260,13 @@ impl Channels {
         None
     }
 
-    /// Writes what waits and what the sockets take, without the node. Returns those that broke.
+    /// Writes as much pending output as the sockets accept, without the node lock. Returns the broken connections.
     pub fn write(&mut self, metrics: &mut Metrics) -> Vec<Token> {
         let dirty = std::mem::take(&mut self.dirty);
         dirty.into_iter().filter(|token| !self.write_one(*token, metrics)).collect()
     }
 
-    /// Whether the connection still holds.
+    /// Returns false if the connection broke.
     pub fn write_one(&mut self, token: Token, metrics: &mut Metrics) -> bool {
         let Some(channel) = self.all.get_mut(&token) else { return true };
         if matches!(channel.encryption, Encryption::Handshaking { .. }) {
@@ -286,7 +286,7 @@ impl Channels {
                 match progress {
                     Progress::Empty => {}
                     Progress::Blocked => channel.write_blocked = true,
-                    // Others have their turn first.
+                    // Other connections get their turn first.
                     Progress::More => self.dirty.push(token),
                 }
                 true
@@ -298,7 +298,7 @@ impl Channels {
         }
     }
 
-    /// Those whose hindrance may be gone try again next turn; a try that fails puts them back.
+    /// Queues the connections that may be able to read again. A failed attempt pauses them again.
     pub fn resume(&mut self, node: &Node) {
         let Channels { paused, all, ready, .. } = self;
         paused.retain(|token| {
@@ -309,7 +309,7 @@ impl Channels {
             }
             is_held
         });
-        // Memory may have come free; if not, the frame that misses least goes on above the budget.
+        // Memory may have been freed. The frame that lacks the fewest bytes may continue above the budget.
         if self.starved.is_empty() {
             return;
         }
@@ -327,12 +327,12 @@ impl Channels {
         });
     }
 
-    /// Clients' connections that the node holds back.
+    /// Returns the client connections that the node holds back.
     pub fn held_back(&self) -> Vec<ConnId> {
         self.paused.iter().map(|token| ConnId(token.0 as u64)).collect()
     }
 
-    /// Clients that have been silent for too long.
+    /// Returns the client connections that have been idle for too long.
     pub fn idle(&self, limit_ms: i64, now_ms: i64) -> Vec<Token> {
         let is_idle = |channel: &Channel| {
             matches!(channel.purpose, Purpose::Conn { .. })
@@ -342,24 +342,24 @@ impl Channels {
         self.all.iter().filter(|(_, channel)| is_idle(channel)).map(|(token, _)| *token).collect()
     }
 
-    /// Clients that came by a listener.
+    /// Returns the connections that `listener` accepted.
     pub fn by(&self, listener: Token) -> Vec<Token> {
         let is_by = |c: &Channel| matches!(c.purpose, Purpose::Conn { listener: by, .. } if by == listener);
         self.all.iter().filter(|(_, channel)| is_by(channel)).map(|(token, _)| *token).collect()
     }
 
-    /// The frame above the budget, if it stands still while others wait for memory.
+    /// Returns the connection above the budget if its frame has stalled while others wait for memory.
     pub fn stalled(&self, now_ms: i64) -> Option<Token> {
         let token = self.over_budget.filter(|_| !self.starved.is_empty())?;
         self.all.get(&token).is_none_or(|c| now_ms - c.last_read_ms > STALLED_MS).then_some(token)
     }
 
-    /// What they have made the thread do since this was last asked.
+    /// Returns and resets the work that each connection has caused.
     pub fn take_work(&mut self) -> Vec<(Token, u64)> {
         self.all.iter_mut().map(|(token, channel)| (*token, std::mem::take(&mut channel.work))).collect()
     }
 
-    /// For another thread, unless something about it is still open.
+    /// Removes a channel for another thread, unless it is connecting, in a handshake, or short of memory.
     pub fn give(&mut self, token: Token) -> Option<Channel> {
         let channel = self.all.get(&token)?;
         let is_settled = !matches!(channel.encryption, Encryption::Handshaking { .. })
@@ -372,7 +372,7 @@ impl Channels {
         Some(channel)
     }
 
-    /// From another thread. Both lists find out by themselves if there is nothing to do.
+    /// Takes a channel from another thread. It goes on both lists, which is harmless if it has nothing to do.
     pub fn adopt(&mut self, token: Token, mut channel: Channel) {
         self.budget.take_over(&channel.reader);
         (channel.is_queued, channel.write_blocked) = (false, false);
@@ -382,7 +382,7 @@ impl Channels {
     }
 }
 
-/// Once: two reads of one pass could not be told apart.
+/// Queues a channel at most once, because two reads of it in one pass could not be told apart.
 fn queue(ready: &mut VecDeque<Token>, token: Token, channel: &mut Channel) {
     if !std::mem::replace(&mut channel.is_queued, true) {
         ready.push_back(token);

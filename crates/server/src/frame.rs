@@ -33,7 +33,7 @@ impl std::fmt::Display for FrameError {
             }
             _ => "",
         };
-        write!(f, "a frame of {announced} bytes, allowed are 1 to {limit} ({key}){guess}")
+        write!(f, "a frame of {announced} bytes, but the range is 1 to {limit} ({key}){guess}")
     }
 }
 

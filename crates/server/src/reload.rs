@@ -20,7 +20,7 @@ pub fn listen(path: &str, text: &str, overrides: &[(String, String)]) -> io::Res
     let follow = move || {
         while asked.read(&mut [0; 64]).is_ok_and(|n| n > 0) {
             match changes(&path, &started, &overrides) {
-                Ok(changes) if changes.is_empty() => tracing::info!("reload: {path} is as it was at the start"),
+                Ok(changes) if changes.is_empty() => tracing::info!("reload: {path} is unchanged since the start"),
                 Ok(changes) => changes.iter().for_each(|change| tracing::warn!("reload: {path}: {change}")),
                 Err(why) => tracing::error!("reload: the next start would fail: {why}"),
             }

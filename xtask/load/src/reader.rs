@@ -143,7 +143,7 @@ fn take(positions: &mut [Position], frame: &[u8]) -> Result<u64, Failure> {
             code => return Err(format!("a fetch was refused: {}", code.name())),
         }
         let position = positions.iter_mut().find(|position| position.partition == part.partition_index);
-        let position = position.ok_or("a partition that nobody has asked for")?;
+        let position = position.ok_or("the partition was not requested")?;
         for batch in Batches::new(part.records.as_ref().map_or(&[], |records| records.bytes())) {
             let batch = batch.map_err(|e| e.to_string())?;
             position.offset = batch.header.next_offset();

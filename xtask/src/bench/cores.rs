@@ -35,7 +35,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
             let shown: Vec<String> = figures.iter().map(|f| format!("{} {:.1} {}", f.name, f.value, f.unit)).collect();
             println!("{}, {cores} cores: {}", side.name(), shown.join(", "));
             let speed = figures.iter().find(|figure| figure.name == "produced" && figure.unit == "MB/s");
-            speeds.push((*cores, speed.ok_or("load says nothing of its speed")?.value));
+            speeds.push((*cores, speed.ok_or("load did not report its speed")?.value));
         }
         legs.push((side.name(), speeds));
     }

@@ -253,7 +253,7 @@ fn unix_ms() -> u64 {
 }
 
 fn print_table(figures: &[Figure]) {
-    println!("\nlongest time that a deed took when its broker was killed, in ms: median and worst of all kills");
+    println!("\nlongest time that an operation took when its broker was killed, in ms: median and worst of all kills");
     println!("{:<28} {:<12} {:>16} {:>16}", "", "", "kafka", "zwirn");
     let mut rows: Vec<(&str, &str)> = Vec::new();
     for figure in figures {

@@ -24,7 +24,7 @@ impl Figure {
             let (name, unit) = ((*name).to_owned(), (*unit).to_owned());
             Some(Figure { name, unit, is_more_better, value: value.parse().ok()? })
         };
-        figure(&line.split('\t').collect::<Vec<_>>()).ok_or_else(|| format!("load has said: {line}"))
+        figure(&line.split('\t').collect::<Vec<_>>()).ok_or_else(|| format!("load printed: {line}"))
     }
 }
 

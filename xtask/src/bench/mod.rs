@@ -60,7 +60,7 @@ impl Options {
                 "--only" if ["kafka", "zwirn"].contains(value) => options.only = Some((*value).to_owned()),
                 _ => {
                     return Err(format!(
-                        "{arg} {value}: unknown; --seconds N, --pairs N, --groups N and --only kafka|zwirn are there"
+                        "{arg} {value}: unknown; use --seconds N, --pairs N, --groups N or --only kafka|zwirn"
                     ));
                 }
             }

@@ -47,7 +47,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
             .collect();
         let mut leg = Leg { env: &env, side, cluster: super::start(&env, side, SETTINGS)?, topics, figures: vec![] };
         if let Err(why) = leg.measure(&program, partitions, connections, groups) {
-            println!("    {why}\n    nothing more is asked of {}", side.name());
+            println!("    {why}\n    the run ends here for {}", side.name());
         }
         legs.push((side.name(), leg.figures));
         super::end(leg.cluster)?;

@@ -132,7 +132,7 @@ impl<'a> Bench<'a> {
             took = self.crowd(root)?;
             Ok(())
         })?;
-        figures.push(("the last of the 1000 is in after s", took));
+        figures.push(("time to connect all 1000, s", took));
         let (first, is_over) = (self.ports[0], AtomicBool::new(false));
         let silent = hold(first, 2 * SILENT)?;
         let names = ["while 400 dial and are silent or slow, p99 ms", "while 400 dial and are silent or slow, max ms"];
@@ -168,7 +168,7 @@ impl<'a> Bench<'a> {
         tool.args(["--producer-props", "acks=all", "batch.size=131072", "linger.ms=5"]);
         tool.arg(format!("bootstrap.servers={}", self.servers()));
         let said = process::output(tool)?;
-        let rate = number_before(&said, " records/sec").ok_or_else(|| format!("the producer has said:\n{said}"))?;
+        let rate = number_before(&said, " records/sec").ok_or_else(|| format!("the producer printed:\n{said}"))?;
         Ok(rate * RECORD_BYTES as f64 / 1e6)
     }
 
@@ -184,7 +184,7 @@ impl<'a> Bench<'a> {
         let number = |at| line.and_then(|line| line.split(", ").nth(at)?.trim().parse::<f64>().ok());
         match (number(4), number(8)) {
             (Some(read), Some(mib)) if read as u64 >= records => Ok(mib * 1.048_576),
-            _ => Err(format!("{records} records were to be read; the consumer has said:\n{said}")),
+            _ => Err(format!("{records} records were to be read; the consumer printed:\n{said}")),
         }
     }
 
@@ -195,7 +195,7 @@ impl<'a> Bench<'a> {
             openssl.args(["s_time", "-new", "-tls1_3", "-time", &self.seconds.to_string()]);
             openssl.args(["-connect", &format!("127.0.0.1:{}", self.ports[0])]);
             let said = process::output(openssl)?;
-            number_before(&said, " connections in ").ok_or_else(|| format!("openssl s_time has said:\n{said}"))
+            number_before(&said, " connections in ").ok_or_else(|| format!("openssl s_time printed:\n{said}"))
         };
         std::thread::scope(|scope| {
             let other = scope.spawn(client);

@@ -129,7 +129,7 @@ impl Minute {
     fn of(env: &Env, cluster: &Cluster, figures: &[Figure]) -> Result<Minute, String> {
         let value = |name: &str, unit: &str| {
             let found = figures.iter().find(|figure| figure.name == name && figure.unit == unit);
-            found.map(|figure| figure.value).ok_or_else(|| format!("load says nothing of {name}"))
+            found.map(|figure| figure.value).ok_or_else(|| format!("load did not report {name}"))
         };
         let files = cluster.nodes.iter().flat_map(|node| files_under(&node.log_dir, ""));
         // Indexes are sparse files, so blocks are counted instead of lengths.

@@ -1,27 +1,27 @@
 //! What a crate may not call: sockets, threads, files, clocks and everything else that a simulation could not repeat.
-//! Those who may are named here, with the reason.
+//! This file lists the exceptions and their reasons.
 
 use super::{Source, bare};
 
 struct Rule {
-    /// Any of them as text, in code without comments and strings.
+    /// The rule matches code that contains any of these texts outside comments and strings.
     patterns: &'static [&'static str],
     what: &'static str,
-    /// Crates, or files, that may.
+    /// The crates or files that are exempt.
     allowed: &'static [&'static str],
 }
 
-/// Mains talk to the system; so does the one file with the real disk.
+/// The crates that may call the operating system. The files of the real disk may too.
 const MAINS: [&str; 8] = ["credentials", "server", "tls", "tools", "console", "zwirn", "acceptance", "xtask"];
 const REAL_DISK: &str = "crates/storage/src/real.rs";
 const REAL_MEMORY: &str = "crates/storage/src/real/memory.rs";
 const REAL_PLATFORM: &str = "crates/storage/src/real/platform.rs";
-/// Says where the system's library for Kerberos finds its configuration.
+/// This file tells the system's Kerberos library where its configuration is.
 const KERBEROS: &str = "crates/credentials/src/kerberos/library.rs";
-/// The targets that read real files, and the counters of an allocator.
+/// The fuzz targets that read real files, and the allocator's counters.
 const FUZZ_DUMP: &str = "crates/fuzzing/src/dump.rs";
 const FUZZ_MEMORY: &str = "crates/fuzzing/src/memory.rs";
-/// Prints for whoever started it, and measures how long that took.
+/// The simulator's `main` prints results and measures the run's duration.
 const SIMULATOR_MAIN: &str = "crates/simulator/src/main.rs";
 
 const RULES: &[Rule] = &[
@@ -99,7 +99,7 @@ const RULES: &[Rule] = &[
     },
     Rule {
         patterns: &["static mut ", "thread_local!", "lazy_static!", "LazyLock", "static ref "],
-        what: "state that belongs to nobody",
+        what: "global state",
         allowed: &["acceptance", "xtask", FUZZ_MEMORY],
     },
     Rule {

@@ -1,4 +1,4 @@
-//! What has been read, each record by its place.
+//! The records that have been read, by their position.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -28,7 +28,7 @@ impl Book {
         Ok(())
     }
 
-    /// In the order of offsets every key counts up from 0 without a gap: nothing lost, doubled or out of order. Returns
+    /// Checks that every key counts up from 0 in offset order, so no record is lost, duplicated or reordered. Returns
     /// how many records came more than once.
     pub fn check(&self, expected: usize) -> Outcome<usize> {
         let mut due: HashMap<&str, usize> = HashMap::new();

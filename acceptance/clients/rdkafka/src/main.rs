@@ -1,4 +1,4 @@
-//! The ledger with the crate rdkafka, librdkafka under tokio: what is promised, see ../../README.md.
+//! The client scenario for the rdkafka crate (librdkafka under tokio). ../../README.md describes the checks.
 
 mod book;
 mod parts;
@@ -29,7 +29,7 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 
 pub type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// What the program was asked for, and what it will say at its end.
+/// The program's arguments and its final report.
 pub struct Play {
     args: HashMap<String, String>,
     pub name: String,
@@ -70,7 +70,7 @@ async fn main() -> ExitCode {
     if failed.is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Of the crate, as it is locked.
+/// Returns the crate's locked version.
 fn version() -> &'static str {
     let lock = include_str!("../Cargo.lock");
     let after = lock.split_once("name = \"rdkafka\"\nversion = \"").map_or("", |(_, rest)| rest);
@@ -103,7 +103,7 @@ impl Play {
         config
     }
 
-    /// Numbered records, a group of two members, a broker killed in the middle.
+    /// Produces numbered records for a group of two members, and has a broker killed on the way.
     async fn ledger(&mut self, part: &str) -> Outcome {
         let is_new = part == "consumer";
         let (topic, group) = (format!("{}-{part}", self.name), format!("{}-{part}-group", self.name));
@@ -122,7 +122,7 @@ impl Play {
         let has_failed = || members.iter().any(|m| m.task.is_finished());
         let count = self.records;
         eventually("all records are read", || has_failed() || book.lock().unwrap().len() >= count).await?;
-        // librdkafka's older call, all that the crate has, does not see groups of the new protocol.
+        // The crate has only librdkafka's older call, which does not see groups of the new protocol.
         let state =
             |wanted: &str, size: usize| is_new || self.group(&group).is_some_and(|g| g == (wanted.into(), size));
         eventually("the group is stable with two members", || {
@@ -148,7 +148,7 @@ impl Play {
         Ok(())
     }
 
-    /// State of a group and how many members it has.
+    /// Returns a group's state and member count.
     pub fn group(&self, group: &str) -> Option<(String, usize)> {
         let list = self.admin.inner().fetch_group_list(Some(group), PATIENCE).ok()?;
         let seen = list.groups().iter().find(|seen| seen.name() == group)?;
@@ -230,7 +230,7 @@ async fn read(consumer: Arc<StreamConsumer>, is_over: Arc<AtomicBool>, book: Arc
                 }
             }
             Ok(Err(why @ KafkaError::MessageConsumptionFatal(_))) => return Err(why.into()),
-            // The client helps itself; it only says what it met.
+            // The client recovers by itself and only reports the error.
             Ok(Err(why)) => eprintln!("while reading: {why}"),
             Err(_) => {}
         }
@@ -253,7 +253,7 @@ async fn commit(consumer: &StreamConsumer) -> Outcome {
             Some(RebalanceInProgress | IllegalGeneration | UnknownMemberId | NoOffset | StaleMemberEpoch) => {
                 return Ok(());
             }
-            // The coordinator is another, or about to be.
+            // The coordinator has moved, or is about to.
             Some(
                 CoordinatorLoadInProgress
                 | CoordinatorNotAvailable
@@ -266,7 +266,7 @@ async fn commit(consumer: &StreamConsumer) -> Outcome {
     }
 }
 
-/// Offset and metadata.
+/// Returns the committed offset and its metadata.
 pub fn committed(reader: &StreamConsumer, topic: &str, partition: i32) -> Outcome<(Offset, String)> {
     let mut wanted = TopicPartitionList::new();
     wanted.add_partition(topic, partition);

@@ -1,4 +1,4 @@
-//! The parts of the plot besides the ledger.
+//! The parts of the scenario other than the ledger.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -23,11 +23,11 @@ fn now_ms() -> i64 {
 }
 
 impl Play {
-    /// Every compression, headers, nulls, timestamps.
+    /// Checks every compression type, headers, nulls and timestamps.
     pub async fn shapes(&self) -> Outcome {
         let topic = format!("{}-shapes", self.name);
         self.create_topic(&topic, 1).await?;
-        // Old, but not so old that retention would take it.
+        // The timestamps are old, but within the retention time.
         let base_time = now_ms() - 3_600_000;
         let mut sent: Vec<Shape> = Vec::new();
         for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
@@ -53,7 +53,7 @@ impl Play {
         same("records", &sent, &read.iter().map(shape_of).collect())
     }
 
-    /// From the beginning to the end that this isolation shows, and no more than so many.
+    /// Reads at most `most` records, from the beginning to the end that this isolation level shows.
     fn read_all(&self, topic: &str, partitions: i32, most: usize, isolation: &str) -> Outcome<Vec<OwnedMessage>> {
         let reader: BaseConsumer = self
             .config(&[("group.id", "none"), ("isolation.level", isolation), ("enable.partition.eof", "true")])
@@ -75,7 +75,7 @@ impl Play {
         Ok(read)
     }
 
-    /// What an admin client does.
+    /// Checks the admin client's calls.
     pub async fn admin_calls(&self) -> Outcome {
         let (topic, options) = (format!("{}-admin", self.name), AdminOptions::new());
         self.create_topic(&topic, PARTITIONS).await?;
@@ -98,7 +98,7 @@ impl Play {
         let replicas = seen.topics()[0].partitions().iter().map(|p| (p.replicas().len(), p.isr().len())).collect();
         same("replicas and ISR", &vec![(3, 3); PARTITIONS as usize], &replicas)?;
         self.await_config(topic, "min.insync.replicas", "2").await?;
-        // The call replaces all that is set for the topic.
+        // The call replaces the topic's whole configuration.
         let altered = AlterConfig::new(ResourceSpecifier::Topic(topic)).set("retention.ms", "3600000");
         let altered = self.admin.alter_configs(&[altered.set("min.insync.replicas", "2")], &options).await?;
         altered.into_iter().try_for_each(|answer| answer.map(drop).map_err(|(_, code)| code))?;
@@ -115,7 +115,7 @@ impl Play {
         same("a topic that exists", &Some(&RDKafkaErrorCode::TopicAlreadyExists), &refused.downcast_ref())
     }
 
-    /// The broker that is asked may have heard of it a moment later than another.
+    /// Waits for a configuration value, because the queried broker may learn of it later than another.
     async fn await_config(&self, topic: &str, key: &str, value: &str) -> Outcome {
         let until = Instant::now() + PATIENCE;
         loop {
@@ -231,7 +231,7 @@ fn next_batch(consumer: &BaseConsumer, most: usize) -> Outcome<Vec<OwnedMessage>
         match consumer.poll(Duration::from_millis(200)) {
             Some(Ok(message)) => batch.push(message.detach()),
             Some(Err(why @ KafkaError::MessageConsumptionFatal(_))) => return Err(why.into()),
-            // The client helps itself; it only says what it met.
+            // The client recovers by itself and only reports the error.
             Some(Err(why)) => eprintln!("while reading: {why}"),
             None => break,
         }
@@ -239,7 +239,7 @@ fn next_batch(consumer: &BaseConsumer, most: usize) -> Outcome<Vec<OwnedMessage>
     Ok(batch)
 }
 
-/// One transaction. After an aborted one the consumer is where it was before.
+/// Runs one transaction. After an abort, the consumer is back at its previous position.
 async fn transform(
     consumer: &BaseConsumer,
     producer: &FutureProducer,

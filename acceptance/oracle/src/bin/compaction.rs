@@ -1,9 +1,9 @@
-//! The same log directories, compacted by Kafka's cleaner and by ours: what is left has to be the same, batch by batch.
-//! Started by `cargo xtask compaction`, which compiles `Compaction.java` and finds the jars.
+//! Compacts the same logs with Kafka's cleaner and with ours. The results must be equal, batch by batch.
+//! `cargo xtask compaction` compiles `Compaction.java`, finds the jars and starts this program.
 //!
-//! Each round makes a directory from a seed with Kafka's own log, then goes through several passes: the high watermark
-//! and the clock move on, both clean, both results are compared and looked at by Kafka's dump-log. The next pass of both
-//! begins with what either of them has left.
+//! Each round writes a directory from a seed with Kafka's own log, then runs several passes. In a pass, the high
+//! watermark and the clock advance, both cleaners run, and the results are compared and checked by Kafka's dump-log.
+//! Both start the next pass from one of the two results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,7 +20,7 @@ use storage::real::RealDisk;
 use storage::{CleanLimits, CleanStep, Evidence, Log, LogConfig, OpenOptions};
 
 const USAGE: &str = "usage: compaction --classes DIR --libs DIR --work DIR [--rounds N] [--seed N]";
-/// When the first record was written.
+/// The timestamp of the first record.
 const BEGIN_MS: i64 = 1_700_000_000_000;
 const PARTITION: &str = "compaction-0";
 
@@ -86,7 +86,7 @@ fn run(args: &Args) -> Result<(), String> {
         args.seed,
         start.elapsed().as_secs_f64()
     );
-    // Rounds that show nothing would pass for ever.
+    // Rounds that exercise nothing would always pass.
     let is_telling = total.cleaned > 0 && total.emptied > 0 && total.horizons > 0 && total.compressed > 0;
     if is_telling || args.rounds < 8 { Ok(()) } else { Err("the rounds have shown too little".to_owned()) }
 }
@@ -162,18 +162,18 @@ fn round(kafka: &mut Kafka, work: &Path, seed: u64, total: &mut Counts) -> Resul
     let stops = kafka.ask(&format!("make {} {seed} {words}", theirs.display()))?;
     let stops: Vec<i64> = stops.split_whitespace().filter_map(|word| word.parse().ok()).collect();
     copy_dir(&theirs, &ours).map_err(|e| e.to_string())?;
-    // The last passes find nothing new, but horizons that have passed.
+    // The last passes find no new records, only expired delete horizons.
     let end = stops.last().copied().ok_or("an empty log")?;
     let watermarks = stops.iter().copied().chain([end, end]);
     let mut checkpoint = None;
     let mut now_ms = BEGIN_MS + 100_000;
     for (pass, high_watermark) in watermarks.enumerate() {
         now_ms += rng.i64(0..80_000);
-        // What the last passes have found clean is dirty to one who has lost the checkpoint.
+        // Without the checkpoint, a cleaner treats the section that earlier passes cleaned as dirty.
         let is_lost = rng.u32(0..4) == 0 || checkpoint.is_some_and(|offset| is_blinded(&theirs, offset));
         checkpoint = checkpoint.filter(|_| !is_lost);
         let line = format!("clean {} {high_watermark} {now_ms} {} {words}", theirs.display(), checkpoint.unwrap_or(-1));
-        // For whoever looks into a difference.
+        // This copy helps to debug a difference.
         let before = work.join("before").join(PARTITION);
         let _ = fs::remove_dir_all(&before);
         copy_dir(&theirs, &before).map_err(|e| e.to_string())?;
@@ -196,14 +196,14 @@ fn round(kafka: &mut Kafka, work: &Path, seed: u64, total: &mut Counts) -> Resul
         if !ours_look.contains(" 0 sane") {
             total.checks += 1;
         }
-        // Both go on from the same bytes: other compressors make other sizes, and those other groups of segments.
+        // Both continue from the same bytes: different compressors give different sizes, and so other segment groups.
         let (from, to) = if rng.bool() { (&theirs, &ours) } else { (&ours, &theirs) };
         fs::remove_dir_all(to).and_then(|()| copy_dir(from, to)).map_err(|e| e.to_string())?;
     }
     Ok(())
 }
 
-/// Whether Kafka's cleaner, when it begins at `offset`, takes a transaction for still being aborted that ended before:
+/// Whether Kafka's cleaner, starting at `offset`, treats an aborted transaction that ended earlier as still open:
 /// see `DIFFERS` in the cleaner's `read_dirty_section`.
 fn is_blinded(dir: &Path, offset: i64) -> bool {
     let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
@@ -250,11 +250,11 @@ fn clean(
                     log.on_cleaned(&work, end_offset);
                     upto = Some(end_offset);
                 }
-                CleanStep::Cancelled => return Err("nobody has cancelled our pass".to_owned()),
+                CleanStep::Cancelled => return Err("our pass was cancelled unexpectedly".to_owned()),
             }
         }
     }
-    // What waits to be removed is.
+    // This poll deletes the files that are scheduled for deletion.
     log.poll(Now { mono_ms: i64::MAX, ..now }).map_err(|e| e.to_string())?;
     log.close().map_err(|e| e.to_string())?;
     Ok(Pass { said: format!("{clean_bytes} {dirty_bytes} {is_due} {}", upto.unwrap_or(-1)), upto })
@@ -276,7 +276,7 @@ fn files(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>, String> {
     for entry in fs::read_dir(dir).map_err(|e| format!("{}: {e}", dir.display()))?.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let bytes = fs::read(entry.path()).map_err(|e| format!("{name}: {e}"))?;
-        // Kafka makes the index of aborted transactions when it is needed, but may leave it empty.
+        // Kafka creates the index of aborted transactions on demand, but may leave it empty.
         if !(name.ends_with(".txnindex") && bytes.is_empty()) {
             out.insert(name, bytes);
         }
@@ -291,7 +291,7 @@ fn compare_dirs(theirs: &Path, ours: &Path, total: &mut Counts) -> Result<(), St
         let lacking: Vec<_> = names(&theirs).symmetric_difference(&names(&ours)).cloned().collect();
         return Err(format!("only one side has {}", lacking.join(", ")));
     }
-    // Compressors differ, and with them where in the file things are.
+    // The compressors differ, so file positions differ too.
     let mut differs_in_size = BTreeSet::new();
     for (name, bytes) in theirs.iter().filter(|(name, _)| name.ends_with(".log")) {
         let other = &ours[name];
@@ -302,7 +302,7 @@ fn compare_dirs(theirs: &Path, ours: &Path, total: &mut Counts) -> Result<(), St
     for (name, bytes) in theirs.iter().filter(|(name, _)| !name.ends_with(".log")) {
         let (base, suffix) = name.split_once('.').unwrap_or((name, ""));
         let is_free = matches!(suffix, "index" | "timeindex") && differs_in_size.contains(base);
-        // Entries of producers come in any order out of Kafka's hash map.
+        // Kafka writes producer entries in the arbitrary order of its hash map.
         if !is_free && suffix != "snapshot" && bytes != &ours[name] {
             return Err(format!("{name} differs:\n{}\n{}", hex(bytes), hex(&ours[name])));
         }
@@ -310,7 +310,7 @@ fn compare_dirs(theirs: &Path, ours: &Path, total: &mut Counts) -> Result<(), St
     Ok(())
 }
 
-/// Whether sizes differ, which only compressed batches may.
+/// Returns whether sizes differ, which is allowed only for compressed batches.
 fn compare_batches(theirs: &[u8], ours: &[u8], total: &mut Counts) -> Result<bool, String> {
     let mut others = Batches::new(ours);
     let mut differs = false;

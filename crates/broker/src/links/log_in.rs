@@ -1,4 +1,4 @@
-//! A link that says who this node is (SASL), before its first request and whenever the peer wants to hear it again
+//! SASL authentication of a link. A link logs in before its first request, and again before its session expires
 //! (KIP-368).
 
 use protocol::api::ApiKey;
@@ -17,11 +17,11 @@ use crate::effect::{Effect, Frame, Job, LinkId, Owner, Work};
 
 const HANDSHAKE_VERSION: i16 = SaslHandshakeRequest::SASL_AUTHENTICATE_SINCE;
 
-/// The share of that time after which a link logs in anew.
+/// A link re-authenticates after this share of its session's lifetime.
 const RENEWAL_PERCENT: i64 = 85;
 
 impl<P> Links<P> {
-    /// The peer's versions are known: names the mechanism, or lets requests go where nobody wants to know.
+    /// Starts the SASL handshake once the peer's versions are known. On a listener without SASL it opens the link.
     pub(super) fn log_in(&mut self, id: LinkId, now: Now, effects: &mut Vec<Effect>) {
         let Some(link) = self.by_id.get_mut(&id) else { return };
         let Some(login) = self.logins.get(&link.peer.listener) else {
@@ -45,7 +45,7 @@ impl<P> Links<P> {
         self.drain(id, now, effects);
     }
 
-    /// If it is time, and nothing is under way any more.
+    /// Re-authenticates the link if that is due and no request is in flight.
     pub(super) fn renew(&mut self, id: LinkId, now: Now, effects: &mut Vec<Effect>) {
         let is_due = |link: &super::Link<P>| {
             matches!(link.state, State::Up) && link.renew_ms <= now.mono_ms && link.in_flight.is_empty()
@@ -55,7 +55,7 @@ impl<P> Links<P> {
         }
     }
 
-    /// The peer's answer to the last message of the exchange, or why it comes to nothing.
+    /// Handles the peer's response to the last message of the exchange. An error says why the login failed.
     pub(super) fn on_login_answer(
         &mut self,
         id: LinkId,
@@ -64,16 +64,16 @@ impl<P> Links<P> {
         effects: &mut Vec<Effect>,
     ) -> Result<(), String> {
         let link = self.by_id.get_mut(&id).ok_or("the link is gone")?;
-        let login = self.logins.get_mut(&link.peer.listener).ok_or("nothing is known to log in with any more")?;
+        let login = self.logins.get_mut(&link.peer.listener).ok_or("the listener has no credentials any more")?;
         let version = authenticate_version(link);
-        let State::LoggingIn(client) = &mut link.state else { return Err("it was not asked".to_owned()) };
+        let State::LoggingIn(client) = &mut link.state else { return Err("the link is not logging in".to_owned()) };
         let next = match client {
             None => {
                 let response: SaslHandshakeResponse<'_> =
                     read(frame, ApiKey::SaslHandshake, HANDSHAKE_VERSION).map_err(|error| error.to_string())?;
                 if response.error_code != 0 {
                     let (error, offered) = (ErrorCode::from_i16(response.error_code).name(), response.mechanisms);
-                    return Err(format!("{} is not taken ({error}), but {offered:?}", login.mechanism.name()));
+                    return Err(format!("{} is refused ({error}); enabled: {offered:?}", login.mechanism.name()));
                 }
                 if login.mechanism.is_external() {
                     *client = Some(sasl::Client::Away);
@@ -102,7 +102,7 @@ impl<P> Links<P> {
                 }
                 if matches!(client, sasl::Client::Away) {
                     if !login.mechanism.is_external() {
-                        return Err("it did not wait for an answer".to_owned());
+                        return Err("the login expected no response".to_owned());
                     }
                     let (listener, host) = (link.peer.listener.clone(), link.peer.host.clone());
                     let message = Some(response.auth_bytes.to_vec());
@@ -120,7 +120,7 @@ impl<P> Links<P> {
         Ok(())
     }
 
-    /// What others have this node say.
+    /// Continues a login with the message that an external mechanism has produced.
     pub fn login_produced(
         &mut self,
         id: LinkId,
@@ -146,7 +146,7 @@ impl<P> Links<P> {
         }
     }
 
-    /// What was reckoned for the link, which others to the same listener need not reckon again.
+    /// Continues a login with a computed SCRAM proof. Other links to the same listener reuse the derived keys.
     pub fn answered(&mut self, id: LinkId, answered: sasl::Answered, now: Now, effects: &mut Vec<Effect>) {
         let Some(link) = self.by_id.get_mut(&id) else { return };
         let State::LoggingIn(Some(client @ sasl::Client::Away)) = &mut link.state else { return };
@@ -159,7 +159,7 @@ impl<P> Links<P> {
 
     pub(super) fn on_denied(&mut self, id: LinkId, contact: Contact, why: &str, effects: &mut Vec<Effect>) {
         let Some(Link { peer, .. }) = self.by_id.get(&id) else { return };
-        tracing::debug!(peer = peer.host, port = peer.port, listener = peer.listener, why, "log-in failed");
+        tracing::debug!(peer = peer.host, port = peer.port, listener = peer.listener, why, "login failed");
         self.contacts.push_back((peer.clone(), contact));
         self.drop_link(id, Failure::Disconnected, effects);
     }

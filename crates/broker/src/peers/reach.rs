@@ -109,7 +109,7 @@ impl Peers {
             address,
             cluster_id = self.cluster_id,
             their_cluster_id = theirs,
-            "what listens at a controller's address belongs to another cluster: INCONSISTENT_CLUSTER_ID"
+            "the node at a controller's address belongs to another cluster: INCONSISTENT_CLUSTER_ID"
         );
     }
 
@@ -147,11 +147,9 @@ fn report_failure(
         Contact::Refused => "nobody listens there",
         Contact::Unreached => "no connection can be made",
         Contact::Denied => "it does not let this node log in; see its log, and sasl.jaas.config for that listener",
-        Contact::NoCredentials => {
-            "this node has nothing to log in by; its own log says why it cannot log in to another"
-        }
+        Contact::NoCredentials => "this node has no credentials; its own log says why it cannot log in to another",
         Contact::Unauthorized => {
-            "it denies this node ClusterAction; super.users of all nodes must have this one's user"
+            "it denies this node ClusterAction; super.users on all nodes must list this node's user"
         }
         _ => "it takes connections but does not answer",
     };

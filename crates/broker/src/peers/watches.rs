@@ -5,7 +5,7 @@
 //! a connection to every unfenced broker, at an address where that broker has confirmed its id and cluster. A refusal
 //! counts only after such a connection has broken.
 //!
-//! Other modules act on the result: the active controller fences the broker (`active.rs`), and other nodes briefly hold
+//! Other modules act on the result: the `controller` component fences the broker, and other nodes briefly hold
 //! metadata requests about its partitions (`doubts.rs`). Silence is never evidence.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -15,7 +15,7 @@ use crate::workers::Job;
 use super::Reactor;
 
 /// Rate-limits these warnings separately from those of listeners.
-const LOG_IN: &str = "(log-in)";
+const LOG_IN: &str = "(login)";
 
 impl Reactor {
     pub(super) fn verify_login(&mut self, id: WorkId, conn: ConnId, of: (String, Mechanism), message: Vec<u8>) {

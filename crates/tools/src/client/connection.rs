@@ -189,7 +189,7 @@ impl Connection {
             ErrorCode::None => {}
             ErrorCode::UnsupportedSaslMechanism => return Err(not_enabled(mechanism, &response.mechanisms)),
             ErrorCode::IllegalSaslState => {
-                let why = "nobody logs in at that listener; set security.protocol to the same without SASL_";
+                let why = "that listener does not use SASL; set security.protocol to the same without SASL_";
                 return Err(ClientError::server(ErrorCode::IllegalSaslState, Some(why)));
             }
             code => return Err(ClientError::server(code, None)),

@@ -15,7 +15,7 @@ use crate::terminal::Terminal;
 
 pub const USAGE: Usage = Usage {
     about: "Prints the records of topics, from now on or from their beginning.\n\
-            Without --partition it is a member of a group: of --group, or of one of its own that nobody else uses.",
+            Without --partition it joins the group given by --group, or else a new group of its own.",
     examples: &[
         "zwirn console-consumer --bootstrap-server localhost:9092 --topic orders --from-beginning",
         "zwirn console-consumer --bootstrap-server localhost:9092 --topic orders --partition 0 --offset 42 --max-messages 1",

@@ -20,7 +20,7 @@ use workloads::{WORKLOADS, Workload};
 
 const USAGE: &str = "\
 usage: cargo xtask bench [NAME]... [--quick] [--rounds N] [--seconds N] [--partitions N] [--write]
-       cargo xtask bench page      the page in docs anew, of the figures that are there";
+       cargo xtask bench page      regenerates docs/benchmarks.md from the stored figures";
 /// The durations and sizes of a run.
 pub struct Scale {
     rounds: usize,

@@ -41,8 +41,8 @@ const RULES: &str = "\
 const CORES: &str = "
 ## More processors
 
-One node, and batches of 16 KiB that it has to unzip, over 200 connections to 100 partitions. The clients are on the same
-machine, and need a tenth of what the node needs.
+One node receives compressed batches of 16 KiB over 200 connections to 100 partitions, and has to decompress them. The
+clients run on the same machine and use a tenth as much CPU as the node.
 ";
 
 const SUSTAINED: &str = "
@@ -65,23 +65,24 @@ KafkaJS keeps asking the old coordinator until its consumer fails and restarts.
 const MANY: &str = "
 ## Many partitions, connections and groups
 
-Three nodes with 5,000 connections and 1,000 groups; every partition has three replicas, and nobody writes. An empty cell is a
-step that took too long, or that came after one.
+Three nodes hold 5,000 connections and 1,000 groups. Every partition has three replicas, and no client produces. An
+empty cell means that this step or an earlier one took too long.
 ";
 
 const LARGER: &str = "
 ### A million partitions, a thousand brokers
 
-What hurts first there, reckoned from the figures above, from 100,000 partitions on six nodes, and from 15 nodes at rest:
+These limits come first at that scale. They are extrapolated from the figures above, from 100,000 partitions on six
+nodes, and from 15 idle nodes:
 
-- **Open files.** A log that is written or read keeps one open, two from its second segment on, and older ones that somebody
-  reads until the next begins; other logs need none. A node at its limit (`ulimit -n`) refuses what needs one more, and ends
-  if it cannot write down whom it votes for.
-- **Brokers that follow each other.** Each one that a node shares partitions with costs it 0.07 % of a core at rest. With a
-  thousand of them that is two thirds of a core.
-- **Answers with all topics.** A partition is 42 bytes of a Metadata answer: 42 MB for everybody who asks for all of them.
-- **Memory.** A partition takes 0.4 KB in every node, 0.4 GB in all, and a replica 6 KB more where it is.
-- **The controller** looks at every partition when a broker comes or goes. The metadata log has 70 bytes for each.
+- **Open files.** A log in use keeps one file open, or two once it has a second segment. An older segment that is read
+  stays open until the next segment begins. Idle logs need no open file. A node at its limit (`ulimit -n`) refuses
+  operations that need another file, and exits if it cannot persist its quorum vote.
+- **Replication peers.** An idle node spends 0.07 % of a core on each broker that it shares partitions with. A thousand
+  such brokers cost two thirds of a core.
+- **Metadata responses.** A partition takes 42 bytes of a response, so each request for all topics returns 42 MB.
+- **Memory.** A partition takes 0.4 KB on every node, or 0.4 GB for a million. A replica takes 6 KB more on its broker.
+- **The controller** scans all partitions when a broker joins or leaves. The metadata log takes 70 bytes per partition.
 ";
 
 pub fn page(results: &Results) -> String {

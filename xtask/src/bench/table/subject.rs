@@ -94,13 +94,13 @@ impl Subject<'_> {
             let [name, unit, _, value] = fields[..] else { return None };
             Some(Measurement { name: name.to_owned(), unit: unit.to_owned(), value: value.parse().ok()? })
         };
-        text.lines().map(|line| said(line).ok_or_else(|| format!("load has said: {line}"))).collect()
+        text.lines().map(|line| said(line).ok_or_else(|| format!("load printed: {line}"))).collect()
     }
 
     pub fn cluster(&mut self) -> Result<&mut Cluster, String> {
         match &mut self.nodes {
             Nodes::Brokers(cluster) => Ok(cluster),
-            Nodes::Floor(..) => Err("the floor has no such thing".to_owned()),
+            Nodes::Floor(..) => Err("the floor does not support it".to_owned()),
         }
     }
 
@@ -117,7 +117,7 @@ impl Subject<'_> {
 
 pub fn value(said: &[Measurement], name: &str, unit: &str) -> Result<f64, String> {
     let found = said.iter().find(|said| said.name == name && said.unit == unit);
-    found.map(|said| said.value).ok_or_else(|| format!("load says nothing of {name} in {unit}"))
+    found.map(|said| said.value).ok_or_else(|| format!("load did not report {name} in {unit}"))
 }
 
 fn start_floor(program: &Path, stories: &Path) -> Result<Nodes, String> {
