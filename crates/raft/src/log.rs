@@ -282,7 +282,7 @@ impl MetadataLog {
         for pair in ids.windows(2) {
             let &[(id, size), (next, _)] = pair else { break };
             let too_large = u64::try_from(cfg.retention_bytes).is_ok_and(|max| self.log.size_bytes() + total > max);
-            if !too_large && !self.is_too_old(id, cfg, now)? {
+            if !too_large && !self.is_too_old(id, cfg, now) {
                 break;
             }
             // Only committed records may be deleted, and a snapshot covers only committed records.
@@ -294,12 +294,9 @@ impl MetadataLog {
         Ok(cleaned)
     }
 
-    fn is_too_old(&self, id: OffsetAndEpoch, cfg: &QuorumConfig, now: Now) -> io::Result<bool> {
-        if cfg.retention_ms < 0 {
-            return Ok(false);
-        }
-        let timestamp = control::snapshot_timestamp(&self.snapshots.read(id)?)?;
-        Ok(id != BOOTSTRAP_SNAPSHOT_ID && now.wall_ms - timestamp > cfg.retention_ms)
+    fn is_too_old(&self, id: OffsetAndEpoch, cfg: &QuorumConfig, now: Now) -> bool {
+        let has_expired = |timestamp| now.wall_ms.saturating_sub(timestamp) > cfg.retention_ms;
+        cfg.retention_ms >= 0 && id != BOOTSTRAP_SNAPSHOT_ID && self.snapshots.timestamp(id).is_some_and(has_expired)
     }
 }
 

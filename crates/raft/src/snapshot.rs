@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use storage::disposal::SideFiles;
 use storage::{DiskRef, FileRef, FlushWork, OpenMode};
 
+use crate::control;
 use crate::types::OffsetAndEpoch;
 
 /// The snapshot that `kafka-storage format` writes for a dynamic voter. It precedes the log and is never sent to other
@@ -19,6 +20,8 @@ pub const BOOTSTRAP_SNAPSHOT_ID: OffsetAndEpoch = OffsetAndEpoch::new(0, 0);
 const SUFFIX: &str = ".checkpoint";
 const PART_SUFFIX: &str = ".checkpoint.part";
 const DELETED_SUFFIX: &str = ".checkpoint.deleted";
+/// The first batch of a snapshot holds the header and the voter set.
+const FIRST_BATCH_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FileKind {
@@ -53,6 +56,8 @@ pub struct Snapshots {
     dir: PathBuf,
     /// The size of each snapshot.
     complete: BTreeMap<OffsetAndEpoch, u64>,
+    /// The timestamp of each snapshot whose header is readable, so that retention does not wait for the disk.
+    timestamps: BTreeMap<OffsetAndEpoch, i64>,
     deleted: Vec<(i64, PathBuf)>,
     part_next: u64,
 }
@@ -60,16 +65,17 @@ pub struct Snapshots {
 impl Snapshots {
     /// Removes what is partial, deleted, or older than the log, and lists the rest.
     pub fn open(disk: DiskRef, dir: &Path, log_start_offset: i64) -> io::Result<Self> {
-        let (mut complete, mut unneeded) = (BTreeMap::new(), Vec::new());
-        for entry in disk.read_dir(dir)? {
+        let (complete, timestamps) = (BTreeMap::new(), BTreeMap::new());
+        let mut out = Self { disk, dir: dir.to_owned(), complete, timestamps, deleted: Vec::new(), part_next: 0 };
+        let mut unneeded = Vec::new();
+        for entry in out.disk.read_dir(dir)? {
             let Some((id, kind)) = parse_name(&entry.name) else { continue };
             if kind == FileKind::Complete && id.offset >= log_start_offset {
-                complete.insert(id, entry.len);
+                out.add(id, entry.len);
             } else {
                 unneeded.push(entry.name);
             }
         }
-        let out = Self { disk, dir: dir.to_owned(), complete, deleted: Vec::new(), part_next: 0 };
         if log_start_offset > 0 && out.latest().is_none() {
             let reason = format!(
                 "{}: the metadata log starts at {log_start_offset}, but there is no snapshot at or beyond that offset",
@@ -99,6 +105,11 @@ impl Snapshots {
 
     pub fn size(&self, id: OffsetAndEpoch) -> Option<u64> {
         self.complete.get(&id).copied()
+    }
+
+    /// Returns the time of the last record that the snapshot covers.
+    pub fn timestamp(&self, id: OffsetAndEpoch) -> Option<i64> {
+        self.timestamps.get(&id).copied()
     }
 
     /// Returns the snapshots with their sizes, oldest first.
@@ -136,11 +147,19 @@ impl Snapshots {
     /// Registers a snapshot whose file is frozen.
     pub fn add(&mut self, id: OffsetAndEpoch, size: u64) {
         self.complete.insert(id, size);
+        match self.read_chunk(id, 0, FIRST_BATCH_BYTES_MAX).and_then(|head| control::snapshot_timestamp(&head)) {
+            Ok(timestamp) => _ = self.timestamps.insert(id, timestamp),
+            Err(error) => tracing::warn!(
+                snapshot = %id, %error,
+                "the snapshot's header cannot be read, so only metadata.max.retention.bytes can delete it"
+            ),
+        }
     }
 
     /// Removes the snapshots before `id`. Their files are renamed and kept until `due_ms`, for readers that still use
     /// them.
     pub fn remove_before(&mut self, id: OffsetAndEpoch, due_ms: i64) -> io::Result<()> {
+        self.timestamps = self.timestamps.split_off(&id);
         let kept = self.complete.split_off(&id);
         for (old, _) in std::mem::replace(&mut self.complete, kept) {
             let path = self.path(old);

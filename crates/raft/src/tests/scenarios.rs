@@ -298,6 +298,27 @@ fn old_snapshots_and_their_log_are_deleted_and_lagging_replicas_still_catch_up()
 }
 
 #[test]
+fn snapshots_expire_by_their_header_timestamp_across_a_restart() {
+    let mut c = Cluster::of(11, 1, 0);
+    c.nodes.get_mut(&1).expect("the only node").cfg.retention_ms = 200_000;
+    let snapshots = |c: &Cluster| c.nodes[&1].disk.files_with(dir(), ".checkpoint").len();
+    for _ in 0..3 {
+        c.kill(1, false);
+        c.start(1);
+        c.settle_leader(5_000);
+        c.propose();
+        c.run_for(100);
+        c.snapshot(1).expect("a state to keep");
+        c.run_for(100);
+    }
+    c.run_for(130_000);
+    assert_eq!(snapshots(&c), 3);
+    c.run_for(130_000);
+    assert_eq!(snapshots(&c), 1);
+    c.expect_sound();
+}
+
+#[test]
 fn elections_work_with_voters_that_do_not_know_pre_vote() {
     let mut c = Cluster::of(12, 3, 0);
     // This simulates peers that do not support Vote version 2. Real votes also use version 2, so they are answered only
