@@ -202,7 +202,7 @@ fn directory(dir: &Path, cluster: Option<&Cluster>, report: &mut Report) -> Opti
         // Only a broker's log manager writes the marker.
         report.ok("last stop", "is not recorded in a directory that holds only the metadata log");
     } else {
-        report.note("last stop", "unclean, or the node never ran; the start verifies the unflushed segments");
+        report.note("last stop", "unclean, or the node never ran; the start verifies the latest segments");
     }
     for name in OFFSET_CHECKPOINTS {
         match checkpoint::read_offsets(&RealDisk, &dir.join(name)) {
