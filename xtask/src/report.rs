@@ -1,4 +1,4 @@
-//! What `cargo xtask test` prints about its stages, and whether the run succeeds.
+//! The stage report of `cargo xtask test`, which also decides whether the run succeeds.
 
 use acceptance::missing::{Missing, merge_commands};
 use acceptance::stages::Outcome;

@@ -69,7 +69,7 @@ pub fn schema(root: &Path) -> Result<Schema, String> {
     Ok(Schema::parse(&read(&root.join("crates/protocol/schema/rpc.txt"))?))
 }
 
-/// What may differ between any two clusters.
+/// Returns the rules for the fields that may differ between any two clusters.
 pub fn rules_text(root: &Path) -> Result<String, String> {
     read(&root.join(SCRIPTS).join("rules.txt"))
 }

@@ -39,7 +39,7 @@ pub(super) struct Swap<'a> {
     kafka: &'a Jars,
     pub cluster: Cluster,
     client: Dialogue,
-    /// What the client saw before the last stop.
+    /// The client's report from before the last stop.
     seen: Option<String>,
     /// The implementation on each node.
     pub sides: [Side; 3],

@@ -88,7 +88,7 @@ pub fn of_clients(text: &str) -> Vec<String> {
     worth_reading(Side::Kafka, text)
 }
 
-/// What a line of [`worth_reading`], prefixed with its implementation, means for the round.
+/// The severity of a line from [`worth_reading`], prefixed with its implementation, for the round.
 pub enum Weight {
     /// Something is wrong.
     Finding,

@@ -15,6 +15,6 @@ pub struct RebalanceEvent {
     pub generation: i32,
     pub member: String,
     pub client: ClientInfo,
-    /// What the member did, for example "joined".
+    /// The member's action, for example "joined".
     pub cause: &'static str,
 }

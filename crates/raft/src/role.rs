@@ -82,7 +82,7 @@ pub struct Follower {
     pub evidence: Evidence,
 }
 
-/// What connection failures indicate about the leader.
+/// The leader's state, as far as connection failures indicate it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evidence {
     None,

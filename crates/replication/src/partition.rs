@@ -58,7 +58,7 @@ pub enum Role {
     },
 }
 
-/// What a follower's append has changed.
+/// The result of a follower's append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FollowerAppend {
     pub appended: bool,

@@ -95,7 +95,7 @@ impl PrincipalRules {
         for rule in &self.0 {
             let Rule::Replace { pattern, replacement, case } = rule else { return Some(subject.to_owned()) };
             if pattern.matches(subject).ok()? {
-                // Kafka then calls `replaceAll`, which searches anew and may match only parts of the subject.
+                // Kafka then calls `replaceAll`, which searches again and may match only parts of the subject.
                 return pattern.replace(subject, replacement.as_ref().ok()?, true).ok().map(|name| case.of(name));
             }
         }

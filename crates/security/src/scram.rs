@@ -80,7 +80,7 @@ fn xor(out: &mut [u8], with: &[u8]) {
     out.iter_mut().zip(with).for_each(|(out, byte)| *out ^= byte);
 }
 
-/// What a server stores for a user.
+/// The credential that a server stores for a user.
 #[derive(Clone)]
 pub struct Credential {
     pub salt: Vec<u8>,

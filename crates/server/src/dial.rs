@@ -55,7 +55,7 @@ pub struct Dials {
     now_ms: i64,
 }
 
-/// What the caller does next for a link.
+/// The caller's next step for a link.
 pub enum DialStep {
     /// It waits for the socket to become writable.
     Connecting(TcpStream),

@@ -96,7 +96,7 @@ impl Budget {
     }
 }
 
-/// What the receiver did with a frame.
+/// The result of passing a frame to its receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
     /// It took the frame and wants the next.
@@ -107,7 +107,7 @@ pub enum Delivery {
     Retry,
 }
 
-/// What a reader needs before it can take more bytes.
+/// The condition that must hold before a reader can take more bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Room {
     /// The reader holds no bytes. The caller reads into the shared buffer and calls `feed`.

@@ -37,7 +37,7 @@ pub struct Handoff {
 
 pub type HandoffSink = Box<dyn Fn(Handoff)>;
 
-/// What a route does with a request.
+/// A route's answer to a request.
 pub enum Answer {
     Reply(Reply),
     /// The reply is not ready. The route is called again after the next turn.
@@ -187,7 +187,7 @@ impl Http {
     }
 }
 
-/// What happens to a connection after an event.
+/// The next step for a connection after an event.
 enum Step {
     Wait,
     Close,

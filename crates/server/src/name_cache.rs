@@ -1,4 +1,4 @@
-//! What this node knows about the host names that it connects to: running lookups, recent answers, and failed addresses.
+//! A cache for the host names that this node connects to: running lookups, recent answers, and failed addresses.
 //!
 //! Names move, so every connection attempt causes a lookup and normally waits for it. A slow name server would make every
 //! attempt time out before its answer arrives. In that case an attempt uses the previous answer, and the lookup renews it.

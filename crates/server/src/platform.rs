@@ -116,7 +116,7 @@ pub fn thread_times() -> ThreadTimes {
     ThreadTimes { running: cpu_clock(libc::CLOCK_THREAD_CPUTIME_ID).unwrap_or_default(), queued: Duration::ZERO }
 }
 
-/// What every Unix system reports about this process.
+/// The resource usage that every Unix system reports for this process.
 pub struct ProcessUsage {
     pub cpu: Option<Duration>,
     pub open_files: Option<usize>,

@@ -43,7 +43,7 @@ const SESSION_MS: i64 = 2_000;
 /// next request.
 const LOGIN: i32 = 0;
 
-/// What a client asks the simulator to do.
+/// An action that a client asks the simulator to perform.
 pub enum Action {
     /// Connects to a node's port, and closes the previous connection.
     Dial(i32, u16),

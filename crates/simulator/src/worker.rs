@@ -27,7 +27,7 @@ const FAULT_INTERVAL_MS: i64 = 6_000;
 /// How long a due stall waits for the worst moment.
 const STALL_WAIT_MS: i64 = 2_000;
 
-/// What the worker does with its partitions.
+/// The worker's task on its partitions.
 enum Work {
     Commit,
     Transform(Box<TransactionalProducer>),

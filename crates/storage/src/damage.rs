@@ -1,4 +1,4 @@
-//! What a log knows about its own damage.
+//! A log's record of its own damage.
 //!
 //! Evidence of damage never deletes anything. It tells the broker that this replica should not lead, and from which offset
 //! it should copy the records again. A false suspicion therefore costs time only.

@@ -244,7 +244,7 @@ impl MemDisk {
         self.tree().writes_left = Some((writes, error));
     }
 
-    /// What is left of the count given to [`MemDisk::fail_after`].
+    /// Returns the remainder of the count given to [`MemDisk::fail_after`].
     pub fn operations_left(&self) -> u64 {
         self.tree().writes_left.map_or(u64::MAX, |(left, _)| left)
     }

@@ -82,7 +82,7 @@ impl Log {
             .then(|| now.wall_ms.saturating_sub(self.config.retention_ms))
     }
 
-    /// What [`Log::apply_retention`] would have to read of the oldest segment.
+    /// Returns the part of the oldest segment that [`Log::apply_retention`] would have to read.
     pub fn cold_retention(&mut self, now: Now) -> Option<ColdRead> {
         let cutoff_ms = self.retention_cutoff_ms(now)?;
         let oldest = self.segments.values_mut().next()?;

@@ -23,7 +23,7 @@ pub struct Scanner {
     wasted_bytes: u64,
 }
 
-/// What the intact batches in a range of a file hold. Offsets, epochs and the timestamp are −1 if there are none.
+/// A summary of the intact batches in a file range. Offsets, epochs and the timestamp are −1 if there are none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
     pub first_offset: i64,

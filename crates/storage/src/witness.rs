@@ -48,7 +48,7 @@ impl LogEnd {
     }
 }
 
-/// What the last process that used a log directory since the machine booted has recorded about
+/// The record that the last process to use a log directory since the machine booted has kept about
 /// itself and its logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootNote {

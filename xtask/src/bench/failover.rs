@@ -56,7 +56,7 @@ struct Worker {
     beats: Arc<Mutex<Vec<TimedOperation>>>,
 }
 
-/// What the kills of one leg cost one client, in milliseconds.
+/// The cost of one leg's kills for one client, in milliseconds.
 pub struct Figure {
     pub side: Side,
     pub what: String,

@@ -1,4 +1,4 @@
-//! What a crate may not call: sockets, threads, files, clocks and everything else that a simulation could not repeat.
+//! The calls that a crate may not make: sockets, threads, files, clocks and everything else that a simulation could not repeat.
 //! This file lists the exceptions and their reasons.
 
 use super::{Source, bare};

@@ -52,7 +52,7 @@ pub(crate) type Handled = Result<Reply, DecodeError>;
 /// The value of a field of authorized operations that the client has not asked for (KIP-430).
 const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
 
-/// What every handler receives.
+/// The context that every handler receives.
 pub(crate) struct Call<'a> {
     pub cx: &'a Context,
     pub world: World<'a>,

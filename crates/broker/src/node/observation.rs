@@ -1,4 +1,4 @@
-//! What the node reports about itself: status, metrics, log levels, recorded events, and whether it may stop.
+//! The node's reports about itself: status, metrics, log levels, recorded events, and whether it may stop.
 
 use chronicle::stop::Verdict;
 use chronicle::{EventKind, Recording};

@@ -39,7 +39,7 @@ pub(crate) enum PartitionRef {
     ByName(String, i32),
 }
 
-/// What a request needs for each of its partitions.
+/// The condition that a request needs for each of its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Need {
     /// The image must contain the partition.

@@ -75,7 +75,7 @@ fn delete_topic(cluster: &mut Cluster) {
     cluster.ask(1, ApiKey::DeleteTopics, 6, &DeleteTopicsRequest { topics, timeout_ms: 5_000, ..Default::default() });
 }
 
-/// What `zwirn why t` says about the quarantine.
+/// Returns the sentences of `zwirn why t` about the quarantine.
 fn why(cluster: &mut Cluster) -> Vec<String> {
     let events = chronicle::merge(vec![cluster.node(1).expect("it runs").recording()]);
     let about = chronicle::Subject::Topic { topic: "t".to_owned(), partition: None, replicas: vec![1] };

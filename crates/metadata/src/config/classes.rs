@@ -17,7 +17,7 @@ const PRINCIPAL_BUILDER: &str = "principal-builder";
 pub struct ForeignClass {
     pub key: String,
     pub class: String,
-    /// What the class would decide, and the alternative.
+    /// The decision that the class would make, and the alternative to it.
     pub why: String,
     /// The name in `TAKEOVER_LOSSES` that lets the node start without the class.
     pub loss: Option<&'static str>,

@@ -63,7 +63,7 @@ struct StoredReport {
     latest_ms: i64,
 }
 
-/// What the controller knows about the log of an available replica, from the least to the most promising.
+/// The state of an available replica's log as the controller knows it, from the least to the most promising.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum LogState {
     Empty,

@@ -9,7 +9,7 @@ pub mod config_resource_type {
     pub const GROUP: i8 = 32;
 }
 
-/// What IncrementalAlterConfigs does with a key.
+/// The operation that IncrementalAlterConfigs applies to a key.
 pub mod config_operation {
     pub const SET: i8 = 0;
     pub const DELETE: i8 = 1;

@@ -39,7 +39,7 @@ struct Flags {
     comments: bool,
 }
 
-/// What a backslash sequence stands for, inside or outside a class.
+/// The meaning of a backslash sequence, inside or outside a class.
 enum Escape {
     Char(char),
     /// A whole class, with its brackets.

@@ -1,4 +1,4 @@
-//! What `list` and `show` print.
+//! The output of `list` and `show`.
 
 use std::io;
 

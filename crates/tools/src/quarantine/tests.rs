@@ -47,7 +47,7 @@ impl Fixture {
         self.disk.open(Path::new(&format!("/q/{}", entry.id)), OpenMode::Read).unwrap()
     }
 
-    /// What replay does with each data batch.
+    /// Returns, for each data batch, the reason why replay skips it.
     fn skips(&self, includes_undecided: bool) -> Vec<Option<Skip>> {
         let open = |entry: &EntryInfo| self.open(entry);
         let transactions = Transactions::new(&self.entries, &open);

@@ -118,7 +118,7 @@ pub fn page(results: &Results) -> String {
     out + &processors(results) + &sustained(results) + &killed_broker(results) + &many(results)
 }
 
-/// What `bench sustained` has measured.
+/// Formats the results of `bench sustained`.
 fn sustained(results: &Results) -> String {
     let mut out = String::new();
     for side in ["kafka", "zwirn"] {
@@ -135,7 +135,7 @@ fn sustained(results: &Results) -> String {
     if out.is_empty() { out } else { format!("{SUSTAINED}\n{out}") }
 }
 
-/// What `bench cores` has measured.
+/// Formats the results of `bench cores`.
 fn processors(results: &Results) -> String {
     let Some(date) = results.cores_date() else { return String::new() };
     let mut out = format!("{CORES}\n| processors | Kafka, MB/s | Zwirn, MB/s |\n|--:|--:|--:|\n");
@@ -151,7 +151,7 @@ fn processors(results: &Results) -> String {
     )
 }
 
-/// What `bench scale` has measured.
+/// Formats the results of `bench scale`.
 fn many(results: &Results) -> String {
     let Some((runs, date)) = results.scale() else { return String::new() };
     let heads: Vec<String> = runs.keys().map(|run| run.trim().replacen(' ', " partitions, ", 1)).collect();
@@ -169,7 +169,7 @@ fn many(results: &Results) -> String {
     out + LARGER
 }
 
-/// What `bench failover` has measured.
+/// Formats the results of `bench failover`.
 fn killed_broker(results: &Results) -> String {
     let Some(date) = results.costs_date() else { return String::new() };
     let mut out = format!("{KILLED}\n| operation | client | Kafka | Zwirn |\n|---|---|--:|--:|\n");

@@ -15,7 +15,7 @@ use super::workloads::{Figure, Workload};
 /// The sections of the page. Each names the machine that it was measured on.
 pub struct Results(Value);
 
-/// What the kills of a broker cost one client.
+/// The cost of a broker's kills for one client.
 pub struct CostRow<'a> {
     pub what: &'a str,
     pub client: &'a str,
