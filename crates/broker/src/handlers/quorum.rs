@@ -2,9 +2,9 @@
 
 use protocol::codec::{Decode, Message};
 use protocol::messages::{
-    AddRaftVoterRequest, BeginQuorumEpochRequest, DescribeQuorumRequest, DescribeQuorumResponse, EndQuorumEpochRequest,
-    FetchRequest, FetchSnapshotRequest, RemoveRaftVoterRequest, UpdateRaftVoterRequest, VoteRequest,
+    AddRaftVoterRequest, DescribeQuorumRequest, DescribeQuorumResponse, FetchRequest, RemoveRaftVoterRequest,
 };
+use protocol::time::Now;
 use raft::{Quorum, RequestContext};
 
 use super::{Call, Handled, recording};
@@ -12,82 +12,18 @@ use crate::gateway::{Gateway, Reply};
 use crate::quorum::MetadataQuorum;
 use crate::recorder::Recorder;
 
-fn ask_quorum<'b, Q: Decode<'b>, A: Message>(
+/// Handles a request that the quorum answers at once, with the method `ask`.
+pub(crate) fn ask_quorum<'b, Q: Decode<'b>, A: Message>(
     call: &Call<'_>,
     body: &'b [u8],
-    ask: impl FnOnce(&mut Quorum, RequestContext<'_>, &Q) -> A,
+    ask: impl FnOnce(&mut Quorum, RequestContext<'_>, &Q, Now) -> A,
     gateway: &Gateway,
     quorum: &mut MetadataQuorum,
 ) -> Handled {
     let request: Q = call.decode(body)?;
     let listener = gateway.listener(call.cx.listener);
-    quorum.answer(call.cx.reply, listener, |quorum, ctx| ask(quorum, ctx, &request));
+    quorum.answer(call.cx.reply, listener, |quorum, ctx| ask(quorum, ctx, &request, call.world.now));
     Ok(Reply::Later)
-}
-
-pub(crate) fn vote(call: &Call<'_>, body: &[u8], gateway: &Gateway, quorum: &mut MetadataQuorum) -> Handled {
-    ask_quorum(
-        call,
-        body,
-        |quorum, ctx, request: &VoteRequest<'_>| quorum.on_vote(ctx, request, call.world.now),
-        gateway,
-        quorum,
-    )
-}
-
-pub(crate) fn begin_quorum_epoch(
-    call: &Call<'_>,
-    body: &[u8],
-    gateway: &Gateway,
-    quorum: &mut MetadataQuorum,
-) -> Handled {
-    ask_quorum(
-        call,
-        body,
-        |quorum, ctx, request: &BeginQuorumEpochRequest<'_>| quorum.on_begin_quorum_epoch(ctx, request, call.world.now),
-        gateway,
-        quorum,
-    )
-}
-
-pub(crate) fn end_quorum_epoch(
-    call: &Call<'_>,
-    body: &[u8],
-    gateway: &Gateway,
-    quorum: &mut MetadataQuorum,
-) -> Handled {
-    ask_quorum(
-        call,
-        body,
-        |quorum, ctx, request: &EndQuorumEpochRequest<'_>| quorum.on_end_quorum_epoch(ctx, request, call.world.now),
-        gateway,
-        quorum,
-    )
-}
-
-pub(crate) fn fetch_snapshot(call: &Call<'_>, body: &[u8], gateway: &Gateway, quorum: &mut MetadataQuorum) -> Handled {
-    ask_quorum(
-        call,
-        body,
-        |quorum, ctx, request: &FetchSnapshotRequest<'_>| quorum.on_fetch_snapshot(ctx, request, call.world.now),
-        gateway,
-        quorum,
-    )
-}
-
-pub(crate) fn update_raft_voter(
-    call: &Call<'_>,
-    body: &[u8],
-    gateway: &Gateway,
-    quorum: &mut MetadataQuorum,
-) -> Handled {
-    ask_quorum(
-        call,
-        body,
-        |quorum, ctx, request: &UpdateRaftVoterRequest<'_>| quorum.on_update_raft_voter(ctx, request, call.world.now),
-        gateway,
-        quorum,
-    )
 }
 
 pub(crate) fn describe_quorum(
@@ -102,8 +38,8 @@ pub(crate) fn describe_quorum(
     ask_quorum(
         call,
         body,
-        |quorum, ctx, request: &DescribeQuorumRequest<'_>| {
-            let response = quorum.on_describe_quorum(ctx, request, call.world.now);
+        |quorum, ctx, request: &DescribeQuorumRequest<'_>, now| {
+            let response = quorum.on_describe_quorum(ctx, request, now);
             DescribeQuorumResponse { unknown_tags: recording, ..response }
         },
         gateway,

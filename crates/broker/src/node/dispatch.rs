@@ -4,6 +4,7 @@ use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 use protocol::wire::DecodeError;
+use raft::Quorum;
 use storage::Guard;
 
 use super::Node;
@@ -225,16 +226,24 @@ impl Node {
         };
         match cx.reply.key {
             ApiKey::Fetch => quorum::metadata_log_fetch(call, body, access.gateway, access.quorum),
-            ApiKey::FetchSnapshot => quorum::fetch_snapshot(call, body, access.gateway, access.quorum),
-            ApiKey::Vote => quorum::vote(call, body, access.gateway, access.quorum),
-            ApiKey::BeginQuorumEpoch => quorum::begin_quorum_epoch(call, body, access.gateway, access.quorum),
-            ApiKey::EndQuorumEpoch => quorum::end_quorum_epoch(call, body, access.gateway, access.quorum),
+            ApiKey::FetchSnapshot => {
+                quorum::ask_quorum(call, body, Quorum::on_fetch_snapshot, access.gateway, access.quorum)
+            }
+            ApiKey::Vote => quorum::ask_quorum(call, body, Quorum::on_vote, access.gateway, access.quorum),
+            ApiKey::BeginQuorumEpoch => {
+                quorum::ask_quorum(call, body, Quorum::on_begin_quorum_epoch, access.gateway, access.quorum)
+            }
+            ApiKey::EndQuorumEpoch => {
+                quorum::ask_quorum(call, body, Quorum::on_end_quorum_epoch, access.gateway, access.quorum)
+            }
             ApiKey::DescribeQuorum => {
                 quorum::describe_quorum(call, body, access.gateway, access.quorum, &self.recorder)
             }
             ApiKey::AddRaftVoter => quorum::add_raft_voter(call, body, access.quorum),
             ApiKey::RemoveRaftVoter => quorum::remove_raft_voter(call, body, access.quorum),
-            ApiKey::UpdateRaftVoter => quorum::update_raft_voter(call, body, access.gateway, access.quorum),
+            ApiKey::UpdateRaftVoter => {
+                quorum::ask_quorum(call, body, Quorum::on_update_raft_voter, access.gateway, access.quorum)
+            }
             ApiKey::CreateTopics => topic_changes::create_topics(call, body, access),
             ApiKey::DeleteTopics => topic_changes::delete_topics(call, body, access),
             ApiKey::CreatePartitions => topic_changes::create_partitions(call, body, access),
