@@ -2,6 +2,7 @@
 //! and request-by-request comparisons with Apache Kafka. `cargo xtask` runs them.
 
 pub mod batch;
+pub mod chaos;
 pub mod clients;
 pub mod cluster;
 pub mod compaction;
@@ -28,6 +29,7 @@ pub mod secured;
 pub mod stages;
 pub mod stories;
 pub mod takeover;
+pub mod testbed;
 pub mod testkit;
 pub mod tools;
 pub mod wire;

@@ -7,7 +7,7 @@ use crate::process::has_program;
 const APT_INSTALL: &str = "sudo apt-get install ";
 
 /// The Debian package of each program whose package has another name.
-const PACKAGES: [(&str, &str); 14] = [
+const PACKAGES: [(&str, &str); 17] = [
     ("cc", "gcc libc6-dev"),
     ("chromedriver", "chromium-driver"),
     ("dpkg-deb", "dpkg"),
@@ -18,9 +18,12 @@ const PACKAGES: [(&str, &str); 14] = [
     ("keytool", "openjdk-17-jdk-headless"),
     ("mvn", "maven"),
     ("node", "nodejs"),
+    ("nsenter", "util-linux"),
     ("promtool", "prometheus"),
     ("python3", "python3 python3-venv"),
+    ("setpriv", "util-linux"),
     ("systemd-analyze", "systemd"),
+    ("tc", "iproute2"),
     ("unshare", "util-linux"),
 ];
 

@@ -81,6 +81,11 @@ pub fn produced(answer: &[u8]) -> Result<(i16, i64), String> {
 
 /// Sends ListOffsets version 1 and returns the end offset.
 pub fn end_offset(port: u16, topic: &str, partition: i32) -> Result<i64, String> {
+    let response = request(port, 2, 1, &end_offset_request(topic, partition))?;
+    listed_offset(&response).map_err(|error| format!("{topic}-{partition}: {error}"))
+}
+
+pub fn end_offset_request(topic: &str, partition: i32) -> Vec<u8> {
     let mut body = Vec::new();
     body.extend((-1i32).to_be_bytes());
     body.extend(1i32.to_be_bytes());
@@ -88,8 +93,11 @@ pub fn end_offset(port: u16, topic: &str, partition: i32) -> Result<i64, String>
     body.extend(1i32.to_be_bytes());
     body.extend(partition.to_be_bytes());
     body.extend((-1i64).to_be_bytes());
-    let answer = request(port, 2, 1, &body)?;
-    let mut r = Reader { bytes: &answer };
+    body
+}
+
+pub fn listed_offset(answer: &[u8]) -> Result<i64, String> {
+    let mut r = Reader { bytes: answer };
     r.i32()?;
     r.string()?;
     r.i32()?;
@@ -97,7 +105,7 @@ pub fn end_offset(port: u16, topic: &str, partition: i32) -> Result<i64, String>
     let error = i16::from_be_bytes(r.take(2)?.try_into().expect("two bytes"));
     r.take(8)?;
     let offset = i64::from_be_bytes(r.take(8)?.try_into().expect("eight bytes"));
-    if error == 0 { Ok(offset) } else { Err(format!("{topic}-{partition}: error {error}")) }
+    if error == 0 { Ok(offset) } else { Err(format!("error {error}")) }
 }
 
 /// Sends Fetch version 4 and returns the records from an offset on, at least one batch.
@@ -114,6 +122,11 @@ pub fn fetch_with(
     max_wait_ms: i32,
     max_bytes: i32,
 ) -> Result<Vec<u8>, String> {
+    let response = request(port, 1, 4, &fetch_request(topic, partition, offset, max_wait_ms, max_bytes))?;
+    fetched(&response).map_err(|error| format!("{topic}-{partition}: {error}"))
+}
+
+pub fn fetch_request(topic: &str, partition: i32, offset: i64, max_wait_ms: i32, max_bytes: i32) -> Vec<u8> {
     let mut body = Vec::new();
     for number in [-1i32, max_wait_ms, 1, max_bytes] {
         body.extend(number.to_be_bytes());
@@ -125,8 +138,11 @@ pub fn fetch_with(
     body.extend(partition.to_be_bytes());
     body.extend(offset.to_be_bytes());
     body.extend(max_bytes.to_be_bytes());
-    let answer = request(port, 1, 4, &body)?;
-    let mut r = Reader { bytes: &answer };
+    body
+}
+
+pub fn fetched(answer: &[u8]) -> Result<Vec<u8>, String> {
+    let mut r = Reader { bytes: answer };
     r.take(8)?;
     r.string()?;
     r.take(8)?;
@@ -135,7 +151,7 @@ pub fn fetch_with(
     let aborted = r.i32()?.max(0) as usize;
     r.take(16 * aborted)?;
     let len = r.i32()?.max(0) as usize;
-    if error == 0 { Ok(r.take(len)?.to_vec()) } else { Err(format!("{topic}-{partition}: error {error}")) }
+    if error == 0 { Ok(r.take(len)?.to_vec()) } else { Err(format!("error {error}")) }
 }
 
 /// Sends a request with header version 1 and returns the response's body.
@@ -186,27 +202,27 @@ fn string(out: &mut Vec<u8>, text: &str) {
     out.extend(text.as_bytes());
 }
 
-struct Reader<'a> {
-    bytes: &'a [u8],
+pub(crate) struct Reader<'a> {
+    pub bytes: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, n: usize) -> Result<&'a [u8], String> {
+    pub fn take(&mut self, n: usize) -> Result<&'a [u8], String> {
         let (head, tail) = self.bytes.split_at_checked(n).ok_or("the answer ends early")?;
         self.bytes = tail;
         Ok(head)
     }
 
-    fn i32(&mut self) -> Result<i32, String> {
+    pub fn i32(&mut self) -> Result<i32, String> {
         Ok(i32::from_be_bytes(self.take(4)?.try_into().expect("four bytes")))
     }
 
-    fn string(&mut self) -> Result<(), String> {
+    pub fn string(&mut self) -> Result<String, String> {
         let length = i16::from_be_bytes(self.take(2)?.try_into().expect("two bytes"));
-        self.take(length.max(0) as usize).map(|_| ())
+        self.take(length.max(0) as usize).map(|bytes| String::from_utf8_lossy(bytes).into_owned())
     }
 
-    fn ids(&mut self) -> Result<Vec<i32>, String> {
+    pub fn ids(&mut self) -> Result<Vec<i32>, String> {
         (0..self.i32()?).map(|_| self.i32()).collect()
     }
 }

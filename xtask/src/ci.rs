@@ -5,8 +5,8 @@ use std::path::Path;
 use acceptance::process::cargo;
 use acceptance::stages::{Outcome, Stage};
 use acceptance::{
-    clients, compaction, conversations, damage, dump_log, kafka_tests, oracle, page, random_conversations, stories,
-    takeover, testkit, tools,
+    chaos, clients, compaction, conversations, damage, dump_log, kafka_tests, oracle, page, random_conversations,
+    stories, takeover, testkit, tools,
 };
 
 use crate::report::{self, SkipPolicy};
@@ -63,6 +63,7 @@ fn waiting() -> Vec<Stage> {
         Stage::new("release build", |root| {
             cargo(root, &["build", "--quiet", "--release", "-p", "zwirn", "-p", "simulator"])
         }),
+        Stage::new("chaos", chaos::stage).long(),
         Stage::new("clients", clients::stage),
         Stage::new("logins", clients::logins::stage),
         Stage::new("takeover", takeover::stage),

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use acceptance::{
-    clients, compaction, conversations, damage, dump_log, jars, kafka_tests, metric_names, oracle,
+    chaos, clients, compaction, conversations, damage, dump_log, jars, kafka_tests, metric_names, oracle,
     random_conversations, stories, takeover, tools,
 };
 
@@ -55,6 +55,8 @@ usage: cargo xtask <command>
   hot-paths [--write]     counts a node's instructions per request, and compares them with xtask/instructions.txt
   damage [--seed N] [--rounds N]
                           Zwirn and Apache Kafka start on copies of damaged logs; Zwirn must keep every intact record
+  chaos [--minutes M] [--seed N] [--against zwirn|kafka] [--faults NAME,…] [--without NAME,…] [--self-test]
+                          combines process, network, disk and clock faults, and checks every record; needs root
   swap [--steps N] [--seed N]
                           swaps nodes between Apache Kafka and Zwirn at random while a producer writes
   takeover [--versions X,…] [--minutes M] [--seed N] [--only ROUND] [--control]
@@ -107,6 +109,7 @@ fn main() -> ExitCode {
         ["hot-paths", "--write"] => hot_paths::run(&root, true),
         ["fuzz", ref rest @ ..] => fuzz::run(&root, rest),
         ["damage", ref rest @ ..] => damage::run(&root, rest),
+        ["chaos", ref rest @ ..] => chaos::run(&root, rest),
         ["swap", ref rest @ ..] => stories::swap(&root, rest),
         ["takeover", ref rest @ ..] => takeover::run(&root, rest),
         ["bench", ref rest @ ..] => bench::run(&root, rest),

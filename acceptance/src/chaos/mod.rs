@@ -1,0 +1,188 @@
+//! `cargo xtask chaos` runs real processes under combinations of faults, and checks them against an independent ledger.
+//! docs/chaos.md describes the faults and the checks.
+//!
+//! A seed fixes a round's faults and their times. The timing of the processes varies between runs.
+
+mod faults;
+mod round;
+mod schedule;
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use crate::env::{Env, Side, expect};
+use crate::stages::Outcome;
+use crate::testbed::admin::Admin;
+use crate::testbed::isolation::{check_prerequisites, is_isolated, run_isolated};
+use crate::testbed::workload::Workload;
+use crate::testbed::{Testbed, unix_time};
+use round::Round;
+use schedule::{KINDS, Kind, Schedule};
+
+const USAGE: &str = "\
+usage: cargo xtask chaos [--minutes M] [--seed N] [--against zwirn|kafka] [--faults NAME,...] [--without NAME,...]
+       cargo xtask chaos --self-test [--against zwirn|kafka]";
+/// Each finding keeps a directory.
+const FINDINGS_MAX: usize = 10;
+
+struct Options {
+    /// Without a duration, one round runs.
+    duration: Option<Duration>,
+    seed: u64,
+    side: Side,
+    kinds: Vec<Kind>,
+    is_self_test: bool,
+    /// The flags that a repetition of a round needs besides its seed.
+    repeat_flags: String,
+}
+
+#[derive(Default)]
+struct Totals {
+    faults: BTreeMap<Kind, usize>,
+    records: i64,
+    corrupt_responses: usize,
+    longest_healing: Duration,
+}
+
+impl Totals {
+    fn add_records(&mut self, workload: &Workload) {
+        let ledger = workload.ledger();
+        self.records += ledger.acknowledged();
+        self.corrupt_responses += ledger.corrupt_responses;
+    }
+}
+
+pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+    let options = parse(args)?;
+    if !is_isolated() {
+        if let Err(missing) = check_prerequisites() {
+            println!("chaos is skipped: {}", String::from(missing));
+            return Ok(());
+        }
+        let env = Env::new(root)?;
+        env.server(options.side)?;
+        return run_isolated(&env, &[&["chaos"], args].concat());
+    }
+    let (env, admin) = (Env::new(root)?, Admin::new(root)?);
+    if options.is_self_test { self_test(&env, &admin, &options) } else { run_rounds(&env, &admin, &options) }
+}
+
+pub fn stage(root: &Path) -> Result<Outcome, String> {
+    if let Err(missing) = check_prerequisites() {
+        return Ok(Outcome::Skipped(missing));
+    }
+    run(root, &["--self-test"])?;
+    run(root, &["--seed", "1", "--minutes", "8"]).map(Outcome::from)
+}
+
+fn parse(mut args: &[&str]) -> Result<Options, String> {
+    let mut options = Options {
+        duration: None,
+        seed: unix_time().as_secs() % 1_000_000 * 1_000,
+        side: Side::Zwirn,
+        kinds: KINDS.map(|(kind, _)| kind).to_vec(),
+        is_self_test: false,
+        repeat_flags: String::new(),
+    };
+    while let Some(&flag) = args.split_off_first() {
+        if flag == "--self-test" {
+            options.is_self_test = true;
+            continue;
+        }
+        let value = *args.split_off_first().ok_or(USAGE)?;
+        match (flag, value, value.parse::<u64>()) {
+            ("--minutes", _, Ok(minutes @ 1..=100_000)) => options.duration = Some(Duration::from_secs(60 * minutes)),
+            ("--seed", _, Ok(seed)) => options.seed = seed,
+            ("--against", "zwirn", _) => options.side = Side::Zwirn,
+            ("--against", "kafka", _) => options.side = Side::Kafka,
+            ("--faults" | "--without", ..) => {
+                let named = value.split(',').map(parse_kind).collect::<Result<Vec<_>, _>>()?;
+                options.kinds.retain(|kind| named.contains(kind) == (flag == "--faults"));
+            }
+            _ => return Err(USAGE.to_owned()),
+        }
+        if flag != "--minutes" && flag != "--seed" {
+            options.repeat_flags += &format!(" {flag} {value}");
+        }
+    }
+    expect(!options.kinds.is_empty(), || "the flags leave no fault to inject".to_owned()).map(|()| options)
+}
+
+fn parse_kind(name: &str) -> Result<Kind, String> {
+    let kind = KINDS.iter().find(|(_, known)| *known == name).map(|(kind, _)| *kind);
+    kind.ok_or_else(|| format!("no fault is called {name}; there are {}", KINDS.map(|(_, name)| name).join(", ")))
+}
+
+fn start_round<'a>(
+    env: &'a Env,
+    admin: &'a Admin,
+    side: Side,
+    seed: u64,
+    schedule: &'a Schedule,
+) -> Result<Round<'a>, String> {
+    let name = format!("chaos-{seed}");
+    let testbed = Testbed::start(env, side, &name, &schedule.nodes_with_faulty_disks, round::POLL_INTERVAL)?;
+    let mut text = String::new();
+    for (number, faults) in (1..).zip(&schedule.episodes) {
+        for fault in faults {
+            let _ = writeln!(text, "episode {number}, after {:.1} s: {fault}", fault.start.as_secs_f64());
+        }
+    }
+    std::fs::write(testbed.dir.join("schedule.txt"), text).map_err(|e| format!("{}: {e}", testbed.dir.display()))?;
+    Ok(Round { testbed, admin, schedule })
+}
+
+fn run_rounds(env: &Env, admin: &Admin, options: &Options) -> Result<(), String> {
+    let (started, mut totals, mut rounds, mut findings) = (Instant::now(), Totals::default(), 0, Vec::new());
+    let deadline = options.duration.map(|duration| started + duration);
+    while rounds == 0 || deadline.is_some_and(|deadline| Instant::now() < deadline) && findings.len() < FINDINGS_MAX {
+        let seed = options.seed.wrapping_add(rounds);
+        let schedule = Schedule::new(seed, &options.kinds);
+        println!("seed {seed}{}", if schedule.flushes_each_record { ", with flush.messages=1" } else { "" });
+        let round = start_round(env, admin, options.side, seed, &schedule)?;
+        rounds += 1;
+        let Err(finding) = round.run(deadline, &mut totals) else {
+            round.testbed.remove();
+            continue;
+        };
+        round.testbed.note(&format!("finding: {finding}"));
+        println!("FINDING in seed {seed}: {finding}");
+        println!(
+            "    The disks, the nodes' output, schedule.txt and timeline.txt are in {}",
+            round.testbed.dir.display()
+        );
+        let (binary, flags) = (env.binary.display(), &options.repeat_flags);
+        println!("    To repeat the round: ZWIRN_BINARY={binary} cargo xtask chaos --seed {seed}{flags}");
+        findings.push(seed);
+    }
+    let faults: Vec<String> = totals.faults.iter().map(|(kind, count)| format!("{count} {}", kind.name())).collect();
+    println!("faults: {}", faults.join(", "));
+    println!(
+        "{}: {rounds} rounds in {:.1} min, {} faults, {} acknowledged records, {} responses with a flipped bit, \
+         healed within {:.1} s, {} findings",
+        options.side.name(),
+        started.elapsed().as_secs_f64() / 60.0,
+        totals.faults.values().sum::<usize>(),
+        totals.records,
+        totals.corrupt_responses,
+        totals.longest_healing.as_secs_f64(),
+        findings.len()
+    );
+    expect(findings.is_empty(), || format!("these seeds have findings: {findings:?}"))
+}
+
+/// All machines lose power although the topics do not flush. That loses acknowledged records, and the ledger must say so.
+fn self_test(env: &Env, admin: &Admin, options: &Options) -> Result<(), String> {
+    let schedule = Schedule { flushes_each_record: false, ..Schedule::new(options.seed, &[Kind::Blackout]) };
+    let round = start_round(env, admin, options.side, options.seed, &schedule)?;
+    match round.run(None, &mut Totals::default()) {
+        Err(finding) if finding.contains("records are lost") => {
+            println!("The ledger has detected the loss: {finding}");
+            round.testbed.remove();
+            Ok(())
+        }
+        result => Err(format!("the ledger has not detected a loss in {}: {result:?}", round.testbed.dir.display())),
+    }
+}

@@ -1,0 +1,104 @@
+//! Administrative requests. Each is repeated at one node after another until it succeeds, and a late duplicate of it
+//! does no harm.
+
+use std::io::Write;
+use std::time::Duration;
+
+use super::{NODES, PATIENCE, connect};
+use crate::conversations::codec::{Names, Schema, Value};
+use crate::conversations::conversation::{find, read_frame};
+use crate::conversations::script::parse_body;
+use crate::env::{expect, wait_until};
+
+const TOPIC_ALREADY_EXISTS: &str = "36";
+const ELECTION_NOT_NEEDED: &str = "84";
+const UNKNOWN_TOPIC_ID: &str = "100";
+const PREFERRED_LEADER_NOT_AVAILABLE: &str = "80";
+
+pub struct Admin {
+    schema: Schema,
+}
+
+impl Admin {
+    pub fn new(root: &std::path::Path) -> Result<Admin, String> {
+        Ok(Admin { schema: crate::conversations::schema(root)? })
+    }
+
+    /// `assignment` has the replicas of each partition.
+    pub fn create_topic(&self, name: &str, assignment: &[[i32; 3]], configs: &[(&str, u32)]) -> Result<(), String> {
+        let partition =
+            |(index, [a, b, c]): (usize, &[i32; 3])| format!("{{PartitionIndex:{index} BrokerIds:[{a} {b} {c}]}} ");
+        let partitions: String = assignment.iter().enumerate().map(partition).collect();
+        let configs: String = configs.iter().map(|(key, value)| format!("{{Name:{key} Value:{value}}} ")).collect();
+        let topic =
+            format!("Name:{name} NumPartitions:-1 ReplicationFactor:-1 Assignments:[{partitions}] Configs:[{configs}]");
+        let fields = format!("Topics:[{{{topic}}}] timeoutMs:3000");
+        self.call("CreateTopics", 4, &fields, &Names::default(), &[TOPIC_ALREADY_EXISTS]).map(drop)
+    }
+
+    pub fn topic_id(&self, name: &str) -> Result<[u8; 16], String> {
+        let fields = format!("Topics:[{{Name:{name}}}] AllowAutoTopicCreation:false");
+        match first_field(&self.call("Metadata", 12, &fields, &Names::default(), &[])?, "TopicId") {
+            Some(Value::Uuid(id)) => Ok(*id),
+            _ => Err(format!("the metadata have no id for {name}")),
+        }
+    }
+
+    pub fn delete_topic(&self, id: [u8; 16]) -> Result<(), String> {
+        let names = Names { topic_ids: [("it".to_owned(), id)].into(), ..Names::default() };
+        let fields = "Topics:[{Name:null TopicId:#it}] TimeoutMs:3000";
+        self.call("DeleteTopics", 6, fields, &names, &[UNKNOWN_TOPIC_ID]).map(drop)
+    }
+
+    pub fn reassign(&self, topic: &str, partition: i32, [a, b, c]: [i32; 3]) -> Result<(), String> {
+        let topic = format!("Name:{topic} Partitions:[{{PartitionIndex:{partition} Replicas:[{a} {b} {c}]}}]");
+        let fields = format!("TimeoutMs:3000 Topics:[{{{topic}}}]");
+        self.call("AlterPartitionReassignments", 0, &fields, &Names::default(), &[]).map(drop)
+    }
+
+    /// Partitions whose preferred replica is not in sync keep their leaders.
+    pub fn elect_preferred_leaders(&self) -> Result<(), String> {
+        let accepted = [ELECTION_NOT_NEEDED, PREFERRED_LEADER_NOT_AVAILABLE];
+        self.call("ElectLeaders", 2, "TopicPartitions:null TimeoutMs:3000", &Names::default(), &accepted).map(drop)
+    }
+
+    pub fn active_controller(&self) -> Result<i32, String> {
+        let fields = "Topics:[{TopicName:__cluster_metadata Partitions:[{PartitionIndex:0}]}]";
+        let response = self.call("DescribeQuorum", 0, fields, &Names::default(), &[])?;
+        let leader = find(&response, "Topics[0].Partitions[0].LeaderId").and_then(|id| id.parse().ok());
+        leader.ok_or_else(|| "the quorum has no leader".to_owned())
+    }
+
+    fn call(&self, api: &str, version: i16, fields: &str, names: &Names, accepted: &[&str]) -> Result<Value, String> {
+        let frame = self.schema.request(api, version, 0, &parse_body(&format!("{{{fields}}}"))?, names)?;
+        let (mut nodes, mut response) = (NODES.into_iter().cycle(), Value::Null);
+        let mut attempt = || {
+            let mut stream = connect(nodes.next().expect("the cycle has no end"), Duration::from_secs(4))?;
+            let sent = stream.write_all(&[&(frame.len() as i32).to_be_bytes()[..], &frame].concat());
+            let bytes = sent.and_then(|()| read_frame(&mut stream)).map_err(|e| e.to_string())?;
+            response = self.schema.response(api, version, &bytes)?;
+            expect(!has_error(&response, accepted), || format!("{response:?}"))
+        };
+        wait_until(PATIENCE, api, || attempt().inspect_err(|_| std::thread::sleep(Duration::from_millis(200))))?;
+        Ok(response)
+    }
+}
+
+fn first_field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
+    match value {
+        Value::Struct(fields) => {
+            fields.iter().find_map(|(key, field)| if key == name { Some(field) } else { first_field(field, name) })
+        }
+        Value::List(items) => items.iter().find_map(|item| first_field(item, name)),
+        _ => None,
+    }
+}
+
+fn has_error(value: &Value, accepted: &[&str]) -> bool {
+    match value {
+        _ if find(value, "ErrorCode").is_some_and(|code| code != "0" && !accepted.contains(&&*code)) => true,
+        Value::Struct(fields) => fields.iter().any(|(_, field)| has_error(field, accepted)),
+        Value::List(items) => items.iter().any(|item| has_error(item, accepted)),
+        _ => false,
+    }
+}
