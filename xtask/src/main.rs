@@ -70,6 +70,10 @@ usage: cargo xtask <command>
                           measures the coordinators: rebalances, idle groups, commits, transactions, failover
   bench failover [--kills N] [--kafka-kills N] [--partitions N,…] [--deeds LIST] [--clients LIST] [--only kafka|zwirn]
                           measures how long a killed broker stalls real clients' writes, commits and transactions
+  bench gray [FAULT]... [--rounds N] [--only kafka|zwirn]
+                          measures the cost of frozen and cut-off brokers, slow disks and flipped bits; needs root
+  bench client-timeouts [--rounds N] [--only kafka|zwirn]
+                          measures how long real clients wait for a frozen or vanished leader; needs root
   bench secured [--seconds N] [--pairs N] [--only kafka|zwirn]
                           measures the cost of TLS, and how a thousand simultaneous connects affect other clients
   bench cores [--seconds N] [--only kafka|zwirn] [--write]

@@ -1,6 +1,7 @@
-// Steady small deeds with the Java clients at their defaults, each reported with its beginning and its end.
+// Repeats a small operation with the Java clients, and reports the start and the end of each.
 
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
@@ -31,6 +32,7 @@ final class Beats {
         Beats beats = new Beats(args);
         switch (args.get("deed")) {
             case "produce" -> beats.produce();
+            case "consume" -> beats.consume();
             case "commit" -> beats.commit();
             default -> beats.transact();
         }
@@ -39,6 +41,15 @@ final class Beats {
     static void say(long started, Exception error) {
         String line = (error == null ? "beat " : "lost ") + started + " " + System.currentTimeMillis();
         System.out.println(error == null ? line : line + " " + error);
+    }
+
+    /** Returns the client's defaults with the changes in the argument `settings`. */
+    Map<String, Object> config() {
+        Map<String, Object> config = new HashMap<>(Map.of("bootstrap.servers", args.get("bootstrap")));
+        for (String setting : args.getOrDefault("settings", "").split(",")) {
+            if (!setting.isEmpty()) config.put(setting.split("=")[0], setting.split("=")[1]);
+        }
+        return config;
     }
 
     KafkaProducer<String, String> producer(Map<String, Object> config) {
@@ -50,11 +61,18 @@ final class Beats {
     }
 
     void produce() throws Exception {
-        KafkaProducer<String, String> producer = producer(Map.of("bootstrap.servers", args.get("bootstrap")));
+        KafkaProducer<String, String> producer = producer(config());
         for (int i = 0; ; i++, Thread.sleep(PAUSE_MS)) {
             long started = System.currentTimeMillis();
             producer.send(record(i), (metadata, error) -> say(started, error));
         }
+    }
+
+    /** An operation lasts from a record's timestamp until its arrival. */
+    void consume() {
+        KafkaConsumer<String, String> consumer = new KafkaConsumer<>(config(), new StringDeserializer(), new StringDeserializer());
+        consumer.assign(List.of(new TopicPartition(topic, 0)));
+        while (true) consumer.poll(Duration.ofMillis(100)).forEach(record -> say(record.timestamp(), null));
     }
 
     void commit() {

@@ -1,4 +1,4 @@
-"""Steady small deeds with confluent-kafka at its defaults, each reported with its beginning and its end."""
+"""Repeats a small operation with confluent-kafka, and reports the start and the end of each."""
 
 import time
 
@@ -6,14 +6,25 @@ import confluent_kafka as ck
 from plot import ARGS, Beats
 
 BOOTSTRAP = {"bootstrap.servers": ARGS["bootstrap"]}
+SETTINGS = dict(setting.split("=") for setting in ARGS.get("settings", "").split(",") if setting)
 
 
 def produce(beats):
-    producer = ck.Producer(BOOTSTRAP)
+    producer = ck.Producer(BOOTSTRAP | SETTINGS)
     for i in beats.paced(producer.poll):
         started = beats.now()
         producer.produce(ARGS["topic"], value=b"beat", partition=i % beats.partitions,
                          on_delivery=lambda error, _message, started=started: beats.say(started, error))
+
+
+def consume(beats):
+    """An operation lasts from a record's timestamp until its arrival."""
+    consumer = ck.Consumer(BOOTSTRAP | SETTINGS | {"group.id": ARGS["name"], "enable.auto.commit": False})
+    consumer.assign([ck.TopicPartition(ARGS["topic"], 0, ck.OFFSET_END)])
+    while True:
+        message = consumer.poll(0.1)
+        if message is not None and not message.error():
+            beats.say(message.timestamp()[1])
 
 
 def commit(beats):
@@ -53,4 +64,4 @@ def transact(beats):
 
 
 def play():
-    {"produce": produce, "commit": commit, "transact": transact}[ARGS["deed"]](Beats())
+    {"produce": produce, "consume": consume, "commit": commit, "transact": transact}[ARGS["deed"]](Beats())

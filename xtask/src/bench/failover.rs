@@ -3,8 +3,8 @@
 //! cost for a client is the duration of its slowest operation.
 
 use std::path::Path;
-use std::process::Stdio;
-use std::sync::{Arc, Mutex};
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use acceptance::clients;
@@ -50,7 +50,7 @@ struct TimedOperation {
 }
 
 /// A running client process, which is killed on drop.
-struct Worker {
+pub struct Worker {
     name: String,
     _child: Running,
     beats: Arc<Mutex<Vec<TimedOperation>>>,
@@ -176,14 +176,7 @@ impl Leg<'_> {
             "records=0".to_owned(),
             "rate=1".to_owned(),
         ];
-        let mut command = program.command(&args);
-        command.stdin(Stdio::null());
-        let beats = Arc::new(Mutex::new(Vec::new()));
-        let heard = beats.clone();
-        let (child, _) = Running::heard(command, &cluster.dir.join(format!("{name}.err")), move |line| {
-            heard.lock().expect("nobody panics with it").extend(parse_beat(&line));
-        })?;
-        Ok(Worker { name: name.to_owned(), _child: child, beats })
+        Worker::start(name, program.command(&args), &cluster.dir)
     }
 
     /// Returns the time span in which client operations may have been affected.
@@ -212,27 +205,46 @@ impl Leg<'_> {
     }
 
     fn figure(&self, what: &str, worker: &Worker, spans: &[(u64, u64)]) -> Figure {
-        let beats = worker.beats.lock().expect("nobody panics with it");
-        let cost = |(from_ms, to_ms): &(u64, u64)| {
-            let touched = beats.iter().filter(|beat| beat.to_ms >= *from_ms && beat.from_ms <= *to_ms);
-            // A client that reported nothing during the span was stalled for all of it.
-            touched.map(|beat| beat.to_ms - beat.from_ms).max().unwrap_or(to_ms - from_ms)
-        };
-        let costs_ms: Vec<u64> = spans.iter().map(cost).collect();
+        let costs_ms: Vec<u64> = spans.iter().map(|(from_ms, to_ms)| worker.longest_ms(*from_ms, *to_ms)).collect();
         println!("    {:<12} {costs_ms:?} ms", worker.name);
-        Figure {
-            side: self.side,
-            what: what.to_owned(),
-            client: worker.name.clone(),
-            costs_ms,
-            lost: beats.iter().filter(|beat| beat.is_lost).count(),
-        }
+        Figure { side: self.side, what: what.to_owned(), client: worker.name.clone(), costs_ms, lost: worker.lost() }
     }
 }
 
 impl Worker {
-    fn count(&self) -> usize {
-        self.beats.lock().expect("nobody panics with it").len()
+    /// The client's standard error goes to a file in `dir`.
+    pub fn start(name: &str, mut command: Command, dir: &Path) -> Result<Worker, String> {
+        command.stdin(Stdio::null());
+        let beats = Arc::new(Mutex::new(Vec::new()));
+        let heard = beats.clone();
+        let (child, _) = Running::heard(command, &dir.join(format!("{name}.err")), move |line| {
+            heard.lock().expect("nobody panics with it").extend(parse_beat(&line));
+        })?;
+        Ok(Worker { name: name.to_owned(), _child: child, beats })
+    }
+
+    fn operations(&self) -> MutexGuard<'_, Vec<TimedOperation>> {
+        self.beats.lock().expect("nobody panics with it")
+    }
+
+    pub fn count(&self) -> usize {
+        self.operations().len()
+    }
+
+    pub fn lost(&self) -> usize {
+        self.operations().iter().filter(|beat| beat.is_lost).count()
+    }
+
+    pub fn has_succeeded_since(&self, from_ms: u64) -> bool {
+        self.operations().last().is_some_and(|beat| !beat.is_lost && beat.from_ms > from_ms)
+    }
+
+    /// Returns the duration of the longest operation that overlaps a time span.
+    pub fn longest_ms(&self, from_ms: u64, to_ms: u64) -> u64 {
+        let operations = self.operations();
+        let touched = operations.iter().filter(|beat| beat.to_ms >= from_ms && beat.from_ms <= to_ms);
+        // A client that reported nothing during the span was stalled for all of it.
+        touched.map(|beat| beat.to_ms - beat.from_ms).max().unwrap_or(to_ms - from_ms)
     }
 }
 
@@ -248,7 +260,7 @@ fn parse_beat(line: &str) -> Option<TimedOperation> {
     Some(TimedOperation { from_ms, to_ms, is_lost }).filter(|beat| beat.from_ms <= beat.to_ms)
 }
 
-fn unix_ms() -> u64 {
+pub fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 

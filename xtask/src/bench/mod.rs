@@ -1,12 +1,14 @@
 //! `cargo xtask bench`: Apache Kafka and Zwirn one after the other, three nodes each, under the same load. `bench` alone
-//! generates docs/benchmarks.md; `bench produce`, `groups`, `transactions`, `failover`, `secured`, `acls`, `cores`, `scale` and
-//! `sustained` each measure one subject in more detail.
+//! generates docs/benchmarks.md; `bench produce`, `groups`, `transactions`, `failover`, `gray`, `client-timeouts`, `secured`,
+//! `acls`, `cores`, `scale` and `sustained` each measure one subject in more detail.
 
 mod acls;
+mod client_timeouts;
 mod coordinators;
 mod cores;
 mod failover;
 mod figures;
+mod gray;
 mod produce;
 mod scale;
 mod secured;
@@ -28,6 +30,8 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     match args {
         ["produce", rest @ ..] => produce::run(root, rest),
         ["failover", rest @ ..] => failover::run(root, rest),
+        ["gray", rest @ ..] => gray::run(root, rest),
+        ["client-timeouts", rest @ ..] => client_timeouts::run(root, rest),
         ["secured", rest @ ..] => secured::run(root, rest),
         ["acls", rest @ ..] => acls::run(root, rest),
         ["cores", rest @ ..] => cores::run(root, rest),
