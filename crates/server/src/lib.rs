@@ -48,6 +48,7 @@ use broker::Node;
 use metadata::config::{NodeConfig, ProviderInputs, decode_node_properties, decode_text};
 use storage::real::RealDisk;
 
+pub use crate::args::USAGE;
 use crate::args::{Args, Command};
 use crate::credential_providers::CredentialProviders;
 use crate::endpoints::Endpoints;

@@ -7,7 +7,7 @@ use crate::jopt::{Parsed, Stop, Usage, value};
 use crate::props::Props;
 use crate::terminal::Terminal;
 
-const USAGE: Usage = Usage {
+pub(crate) const USAGE: Usage = Usage {
     about: "Shows the APIs of each broker with their versions, and which of them this client would use.",
     examples: &["zwirn broker-api-versions --bootstrap-server localhost:9092"],
     options: &[

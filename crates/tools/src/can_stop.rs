@@ -3,19 +3,16 @@
 use chronicle::stop::{judge, to_json};
 
 use crate::argparse::{Parsed, Program, flag, value};
-use crate::quorum::connect;
+use crate::bootstrap::{self, connect};
 use crate::terminal::Terminal;
 use crate::why::named;
 
-const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: Program = Program {
     name: "can-stop",
     about: "Checks whether a node can be restarted now without an outage. Exit code: 0 yes, 1 no, 2 unknown.",
-    examples: &[
-        "zwirn can-stop 2 --bootstrap-server localhost:9092",
-        "until zwirn can-stop 2 --bootstrap-server localhost:9092; do sleep 5; done",
-    ],
+    examples: &["zwirn can-stop 2", "until zwirn can-stop 2; do sleep 5; done"],
     options: &[
-        value("bootstrap-server", "", "Brokers to start from."),
+        bootstrap::SERVER,
         value("command-config", "", "Properties file for the client."),
         value("node", "", "The node's node.id; the option name may be omitted."),
         flag("json", "", "Print one JSON object."),
@@ -32,8 +29,8 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         Err(0) => return 0,
         Err(_) => return UNKNOWN,
     };
-    if !parsed.has("bootstrap-server") || !parsed.has("node") {
-        PROGRAM.refuse(&args, "a node and --bootstrap-server are required", terminal);
+    if !parsed.has("node") {
+        PROGRAM.refuse(&args, "a node is required", terminal);
         return UNKNOWN;
     }
     run(&parsed, terminal).unwrap_or_else(|message| {

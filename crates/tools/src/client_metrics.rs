@@ -10,7 +10,7 @@ const CLASS: &str = "org.apache.kafka.tools.ClientMetricsCommand";
 const ACTIONS: &[&str] = &["alter", "delete", "describe", "list"];
 const SETTINGS: &[&str] = &["generate-name", "interval", "match", "metrics"];
 
-const USAGE: Usage = Usage {
+pub(crate) const USAGE: Usage = Usage {
     about: "Shows and changes which metrics clients push to the brokers.",
     examples: &[
         "zwirn client-metrics --bootstrap-server localhost:9092 --list",

@@ -10,7 +10,7 @@ const CONTROLLER: Option_ = value("bootstrap-controller", "-C", "The controllers
 const CONFIG: Option_ = value("command-config", "-c", "Properties file for the client.");
 const OLD_CONFIG: Option_ = value("config", "", "Old name of --command-config.");
 
-const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: Program = Program {
     name: "cluster",
     about: "Shows the cluster's id and nodes, and unregisters brokers.",
     examples: &[

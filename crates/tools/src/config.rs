@@ -11,11 +11,11 @@ use metadata::config::{
 
 use crate::terminal::Terminal;
 
-const USAGE: &str = "\
+pub(crate) const USAGE: &str = "\
 config: explains configuration keys.
 
-  zwirn config explain [KEY] [-c FILE]   shows what a key means and how it can be changed. With a file it shows the
-                                         effective value, and without a key everything that the file sets.
+  zwirn config explain [KEY] [-c FILE]   shows what a key means and how it can be changed.
+                                         With a file it shows the effective value, and without a key all that the file sets.
   zwirn config reference                 prints every key as Markdown (docs/configuration.md).
 ";
 

@@ -18,7 +18,7 @@ const MIB: f64 = 1024.0 * 1024.0;
 const POLL: Duration = Duration::from_millis(100);
 const DATE_FORMAT: &str = "yyyy-MM-dd HH:mm:ss:SSS";
 
-const USAGE: Usage = Usage {
+pub(crate) const USAGE: Usage = Usage {
     about: "Consumes records as fast as possible and reports the throughput.",
     examples: &["zwirn consumer-perf-test --bootstrap-server localhost:9092 --topic t --num-records 100000"],
     options: &[

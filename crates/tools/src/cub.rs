@@ -6,7 +6,7 @@ use crate::client::{Client, Settings, Topics};
 use crate::props::Props;
 use crate::terminal::Terminal;
 
-const HELP: &str = "\
+pub(crate) const HELP: &str = "\
 cub kafka-ready [-c FILE] -b HOST:PORT,... BROKERS SECONDS
 cub listeners ADVERTISED_LISTENERS
 

@@ -11,7 +11,7 @@ use crate::jopt::{Parsed, Stop, Usage, flag, optional, value};
 use crate::props::Props;
 use crate::terminal::Terminal;
 
-const USAGE: Usage = Usage {
+pub(crate) const USAGE: Usage = Usage {
     about: "Creates, renews, expires and describes delegation tokens, which are temporary credentials.",
     examples: &[
         "zwirn delegation-tokens --bootstrap-server localhost:9092 --command-config alice.properties --create --max-life-time-period -1 --renewer-principal User:bob",

@@ -6,10 +6,11 @@ use crate::client::consumer::TopicPartition;
 use crate::client::{Client, Settings, Topics};
 use crate::java::{self, partition_order};
 use crate::jopt::{Parsed, Stop, Usage, value};
+use crate::progress::Progress;
 use crate::props::Props;
 use crate::terminal::Terminal;
 
-const USAGE: Usage = Usage {
+pub(crate) const USAGE: Usage = Usage {
     about: "Deletes the records of partitions that lie before the given offsets.",
     examples: &[
         "zwirn delete-records --bootstrap-server localhost:9092 --offset-json-file offsets.json",
@@ -80,8 +81,10 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Failure> {
         .map_err(|error| failure("java.util.concurrent.ExecutionException")(error.exception()))?;
     terminal.line("Records delete operation completed:");
     partition_order(&mut offsets, |((topic, partition), _)| (topic, *partition));
-    for ((topic, partition), offset) in &offsets {
-        match client.delete_records(topic, *partition, *offset) {
+    let mut progress = Progress::of_output();
+    for (done, ((topic, partition), offset)) in (0..).zip(&offsets) {
+        progress.update(done, offsets.len() as u64, || format!("Deleting records of {} partitions", offsets.len()));
+        match client.delete_records(topic, *partition, *offset).inspect_err(|_| progress.clear()) {
             Ok(low) => terminal.line(format_args!("partition: {topic}-{partition}\tlow_watermark: {low}")),
             Err(error) => {
                 if let Some(code) = error.code() {

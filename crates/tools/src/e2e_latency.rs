@@ -15,7 +15,7 @@ use crate::terminal::{Terminal, wall_ms};
 const POLL_MS: u64 = 60_000;
 const REQUIRED: &[&str] = &["bootstrap-server", "topic", "num-records", "producer-acks", "record-size"];
 
-const USAGE: Usage = Usage {
+pub(crate) const USAGE: Usage = Usage {
     about: "Sends one record at a time and measures how long it takes until a consumer has it.",
     examples: &[
         "zwirn e2e-latency --bootstrap-server localhost:9092 --topic t --num-records 1000 --producer-acks all \

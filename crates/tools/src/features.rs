@@ -17,7 +17,7 @@ const FEATURE: Option_ = append("feature", "", "feature=level; may be repeated."
 const DRY_RUN: Option_ = flag("dry-run", "", "Only validate the change.");
 const UNSAFE: Option_ = flag("unsafe", "", "Proceed even if metadata would be lost.");
 
-const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: Program = Program {
     name: "features",
     about: "Shows and changes the levels of the cluster's features.",
     examples: &[

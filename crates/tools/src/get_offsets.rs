@@ -11,7 +11,7 @@ use crate::props::Props;
 use crate::terminal::Terminal;
 use crate::topics::topic_filter;
 
-const USAGE: Usage = Usage {
+pub(crate) const USAGE: Usage = Usage {
     about: "Shows offsets of partitions, as topic:partition:offset.",
     examples: &[
         "zwirn get-offsets --bootstrap-server localhost:9092 --topic orders",

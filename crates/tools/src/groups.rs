@@ -10,7 +10,7 @@ use crate::terminal::Terminal;
 const CLASS: &str = "org.apache.kafka.tools.GroupsCommand";
 const TYPES: &[&str] = &["classic", "consumer", "share", "streams"];
 
-const USAGE: Usage = Usage {
+pub(crate) const USAGE: Usage = Usage {
     about: "Lists groups of every type.",
     examples: &["zwirn groups --bootstrap-server localhost:9092 --list"],
     options: &[

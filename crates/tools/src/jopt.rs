@@ -170,7 +170,7 @@ impl Usage {
     }
 }
 
-const COMMON: &[Opt] = &[
+pub const COMMON: &[Opt] = &[
     flag("help", "Show this text."),
     flag("version", "Show the version of Apache Kafka that this tool is compatible with."),
 ];

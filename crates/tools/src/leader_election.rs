@@ -12,7 +12,7 @@ use crate::jopt::{Parsed, Stop, Usage, flag, value};
 use crate::props::Props;
 use crate::terminal::Terminal;
 
-const USAGE: Usage = Usage {
+pub(crate) const USAGE: Usage = Usage {
     about: "Elects the preferred replica as leader, or any live replica of a partition that has no leader.",
     examples: &[
         "zwirn leader-election --bootstrap-server localhost:9092 --election-type preferred --all-topic-partitions",

@@ -7,6 +7,7 @@
 mod acls;
 mod api_versions;
 mod argparse;
+mod bootstrap;
 mod can_stop;
 pub mod client;
 mod client_metrics;
@@ -35,6 +36,7 @@ mod links;
 mod log_dirs;
 mod metadata_shell;
 mod producer_perf;
+mod progress;
 pub mod props;
 mod quarantine;
 mod quorum;
@@ -44,6 +46,7 @@ mod reassign;
 mod replica_verification;
 pub mod storage;
 mod stored_records;
+pub mod syntax;
 mod takeover;
 pub mod terminal;
 mod topics;
@@ -55,6 +58,7 @@ pub mod why;
 pub use credentials::kerberos::apply_jvm_options;
 pub use jopt::KAFKA_VERSION;
 use metadata::config::NodeConfig;
+use syntax::Table::{self, Argparse, Jopt, Text};
 use terminal::Terminal;
 
 /// Prepares a server's directories before it opens them. Returns log lines, or the reason why it must not start.
@@ -69,6 +73,7 @@ pub struct Tool {
     /// The name of Kafka's script without `.sh`, or empty if there is none.
     pub script: &'static str,
     pub about: &'static str,
+    pub table: Table,
     pub main: fn(&[String], &mut Terminal<'_>) -> u8,
 }
 
@@ -76,97 +81,198 @@ const fn tool(
     name: &'static str,
     script: &'static str,
     about: &'static str,
+    table: Table,
     main: fn(&[String], &mut Terminal<'_>) -> u8,
 ) -> Tool {
-    Tool { name, script, about, main }
+    Tool { name, script, about, table, main }
 }
 
 pub const TOOLS: &[Tool] = &[
-    tool("topics", "kafka-topics", "create, list, describe, alter and delete topics", topics::main),
-    tool("storage", "kafka-storage", "format, inspect and check a node's directories", storage::main),
-    tool("console-producer", "kafka-console-producer", "send lines as records", console_producer::main),
-    tool("console-consumer", "kafka-console-consumer", "print records", console_consumer::main),
+    tool(
+        "topics",
+        "kafka-topics",
+        "create, list, describe, alter and delete topics",
+        Jopt(&topics::USAGE),
+        topics::main,
+    ),
+    tool(
+        "storage",
+        "kafka-storage",
+        "format, inspect and check a node's directories",
+        Argparse(&storage::PROGRAM),
+        storage::main,
+    ),
+    tool(
+        "console-producer",
+        "kafka-console-producer",
+        "send lines as records",
+        Jopt(&console_producer::USAGE),
+        console_producer::main,
+    ),
+    tool(
+        "console-consumer",
+        "kafka-console-consumer",
+        "print records",
+        Jopt(&console_consumer::USAGE),
+        console_consumer::main,
+    ),
     tool(
         "consumer-groups",
         "kafka-consumer-groups",
         "show consumer groups and their lag, and reset offsets",
+        Jopt(&consumer_groups::USAGE),
         consumer_groups::main,
     ),
-    tool("groups", "kafka-groups", "list groups of every type", groups::main),
-    tool("get-offsets", "kafka-get-offsets", "show offsets of partitions", get_offsets::main),
-    tool("metadata-quorum", "kafka-metadata-quorum", "show and change the controller quorum", quorum::main),
-    tool("cluster", "kafka-cluster", "show the cluster's id and nodes", cluster::main),
+    tool("groups", "kafka-groups", "list groups of every type", Jopt(&groups::USAGE), groups::main),
+    tool(
+        "get-offsets",
+        "kafka-get-offsets",
+        "show offsets of partitions",
+        Jopt(&get_offsets::USAGE),
+        get_offsets::main,
+    ),
+    tool(
+        "metadata-quorum",
+        "kafka-metadata-quorum",
+        "show and change the controller quorum",
+        Argparse(&quorum::PROGRAM),
+        quorum::main,
+    ),
+    tool("cluster", "kafka-cluster", "show the cluster's id and nodes", Argparse(&cluster::PROGRAM), cluster::main),
     tool(
         "broker-api-versions",
         "kafka-broker-api-versions",
         "show the API versions that brokers support",
+        Jopt(&api_versions::USAGE),
         api_versions::main,
     ),
     tool(
         "producer-perf-test",
         "kafka-producer-perf-test",
         "measure producer throughput and latency",
+        Argparse(&producer_perf::PROGRAM),
         producer_perf::main,
     ),
-    tool("consumer-perf-test", "kafka-consumer-perf-test", "measure consumer throughput", consumer_perf::main),
-    tool("e2e-latency", "kafka-e2e-latency", "measure end-to-end latency", e2e_latency::main),
+    tool(
+        "consumer-perf-test",
+        "kafka-consumer-perf-test",
+        "measure consumer throughput",
+        Jopt(&consumer_perf::USAGE),
+        consumer_perf::main,
+    ),
+    tool(
+        "e2e-latency",
+        "kafka-e2e-latency",
+        "measure end-to-end latency",
+        Jopt(&e2e_latency::USAGE),
+        e2e_latency::main,
+    ),
     tool(
         "verifiable-producer",
         "kafka-verifiable-producer",
         "produce numbered records and report each result",
+        Argparse(&verifiable_producer::PROGRAM),
         verifiable_producer::main,
     ),
     tool(
         "verifiable-consumer",
         "kafka-verifiable-consumer",
         "consume records and report them as JSON",
+        Argparse(&verifiable_consumer::PROGRAM),
         verifiable_consumer::main,
     ),
-    tool("dump-log", "kafka-dump-log", "show the files of a partition", dump_log::main),
-    tool("configs", "kafka-configs", "show and change configurations", configs::main),
-    tool("acls", "kafka-acls", "list, add and remove ACLs", acls::main),
+    tool("dump-log", "kafka-dump-log", "show the files of a partition", Jopt(&dump_log::USAGE), dump_log::main),
+    tool("configs", "kafka-configs", "show and change configurations", Jopt(&configs::USAGE), configs::main),
+    tool("acls", "kafka-acls", "list, add and remove ACLs", Jopt(&acls::USAGE), acls::main),
     tool(
         "delegation-tokens",
         "kafka-delegation-tokens",
         "create, renew, expire and describe delegation tokens",
+        Jopt(&delegation_tokens::USAGE),
         delegation_tokens::main,
     ),
-    tool("features", "kafka-features", "show and change feature levels", features::main),
-    tool("log-dirs", "kafka-log-dirs", "show the replicas in brokers' log directories", log_dirs::main),
-    tool("delete-records", "kafka-delete-records", "delete the oldest records of partitions", delete_records::main),
+    tool("features", "kafka-features", "show and change feature levels", Argparse(&features::PROGRAM), features::main),
+    tool(
+        "log-dirs",
+        "kafka-log-dirs",
+        "show the replicas in brokers' log directories",
+        Jopt(&log_dirs::USAGE),
+        log_dirs::main,
+    ),
+    tool(
+        "delete-records",
+        "kafka-delete-records",
+        "delete the oldest records of partitions",
+        Jopt(&delete_records::USAGE),
+        delete_records::main,
+    ),
     tool(
         "leader-election",
         "kafka-leader-election",
         "trigger preferred or unclean leader elections",
+        Jopt(&leader_election::USAGE),
         leader_election::main,
     ),
     tool(
         "transactions",
         "kafka-transactions",
         "show transactions, and find and abort hanging ones",
+        Argparse(&transactions::PROGRAM),
         transactions::main,
     ),
-    tool("client-metrics", "kafka-client-metrics", "manage subscriptions to client metrics", client_metrics::main),
+    tool(
+        "client-metrics",
+        "kafka-client-metrics",
+        "manage subscriptions to client metrics",
+        Jopt(&client_metrics::USAGE),
+        client_metrics::main,
+    ),
     tool(
         "reassign-partitions",
         "kafka-reassign-partitions",
         "move partitions to other brokers and directories",
+        Jopt(&reassign::USAGE),
         reassign::main,
     ),
-    tool("metadata-shell", "kafka-metadata-shell", "browse a metadata log like a file system", metadata_shell::main),
+    tool(
+        "metadata-shell",
+        "kafka-metadata-shell",
+        "browse a metadata log like a file system",
+        Text(metadata_shell::HELP),
+        metadata_shell::main,
+    ),
     tool(
         "replica-verification",
         "kafka-replica-verification",
         "compare the replicas of partitions",
+        Jopt(&replica_verification::USAGE),
         replica_verification::main,
     ),
-    tool("why", "", "explain what happened to a topic, a broker or a group", why::main),
-    tool("quarantine", "", "list, show, export, replay or purge records that replicas dropped", quarantine::main),
-    tool("can-stop", "", "check whether a node can be restarted now", can_stop::main),
-    tool("config", "", "explain configuration keys and their effective values", config::main),
-    tool("takeover", "", "check whether Apache Kafka nodes can be replaced in place", takeover::main),
-    tool("cub", "", "wait until a cluster has its brokers, as scripts for Confluent's images do", cub::main),
-    tool("links", "", "create links with the names of Kafka's scripts", links::main),
+    tool("why", "", "explain what happened to a topic, a broker or a group", Argparse(&why::PROGRAM), why::main),
+    tool(
+        "quarantine",
+        "",
+        "list, show, export, replay or purge records that replicas dropped",
+        Argparse(&quarantine::PROGRAM),
+        quarantine::main,
+    ),
+    tool("can-stop", "", "check whether a node can be restarted now", Argparse(&can_stop::PROGRAM), can_stop::main),
+    tool("config", "", "explain configuration keys and their effective values", Text(config::USAGE), config::main),
+    tool(
+        "takeover",
+        "",
+        "check whether Apache Kafka nodes can be replaced in place",
+        Argparse(&takeover::PROGRAM),
+        takeover::main,
+    ),
+    tool(
+        "cub",
+        "",
+        "wait until a cluster has its brokers, as scripts for Confluent's images do",
+        Text(cub::HELP),
+        cub::main,
+    ),
+    tool("links", "", "create links with the names of Kafka's scripts", Text(links::HELP), links::main),
 ];
 
 /// By sub-command (`topics`) or by the name of Kafka's script (`kafka-topics`, `kafka-topics.sh`).

@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::TOOLS;
 use crate::terminal::Terminal;
 
-const HELP: &str = "\
+pub(crate) const HELP: &str = "\
 zwirn links DIR [--force]
 
 Creates links to this program in DIR with the names of Kafka's scripts, such as kafka-topics.sh and kafka-topics.

@@ -9,7 +9,7 @@ use crate::jopt::{Parsed, Stop, Usage, flag, value};
 use crate::props::Props;
 use crate::terminal::Terminal;
 
-const USAGE: Usage = Usage {
+pub(crate) const USAGE: Usage = Usage {
     about: "Shows brokers' log directories, and the size and lag of each replica in them, as JSON.",
     examples: &["zwirn log-dirs --bootstrap-server localhost:9092 --describe --topic-list orders,bills"],
     options: &[

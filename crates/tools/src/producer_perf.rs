@@ -35,7 +35,7 @@ const OPTIONS: &[Option_] = &[
     flag("print-metrics", "", "Print metrics at the end."),
 ];
 
-const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: Program = Program {
     name: "kafka-producer-perf-test",
     about: "Produces records at a given rate or as fast as possible, and reports throughput and latency.",
     examples: &[

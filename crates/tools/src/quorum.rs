@@ -6,7 +6,7 @@ use crate::props::Props;
 use crate::quorum_voters;
 use crate::terminal::{Terminal, wall_ms};
 
-const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: Program = Program {
     name: "metadata-quorum",
     about: "Shows the controller quorum's leader, voters and observers with their progress, and changes its voters.",
     examples: &[

@@ -18,7 +18,7 @@ use crate::jopt::{Parsed, Stop, Usage, value};
 use crate::props::Props;
 use crate::terminal::{Terminal, timestamp, wall_ms};
 
-const USAGE: Usage = Usage {
+pub(crate) const USAGE: Usage = Usage {
     about: "Validates that all replicas of partitions have the same data, up to the high watermark, until it is stopped.",
     examples: &["zwirn replica-verification --broker-list localhost:9092 --topics-include 'orders|bills' --time -2"],
     options: &[

@@ -12,7 +12,7 @@ use crate::terminal::{Terminal, wall_ms};
 /// The maximum number of partitions or topics per request, which bounds the response size.
 const BATCH_MAX: usize = 500;
 
-const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: Program = Program {
     name: "kafka-transactions.sh",
     about: "Shows transactions and their producers, and finds and aborts hanging transactions.",
     examples: &[

@@ -19,7 +19,7 @@ const CLASS: &str = "org.apache.kafka.tools.VerifiableConsumer";
 /// How long one fetch waits; bounds how late a signal is noticed.
 const POLL: Duration = Duration::from_millis(250);
 
-const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: Program = Program {
     name: "verifiable-consumer",
     about: "Consumes a topic as a group member and reports each event as a line of JSON.",
     examples: &[

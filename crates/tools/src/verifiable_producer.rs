@@ -14,7 +14,7 @@ use crate::console_producer::producer_config;
 use crate::props::Props;
 use crate::terminal::{Terminal, wall_ms};
 
-const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: Program = Program {
     name: "verifiable-producer",
     about: "Produces increasing numbers and reports each result as a line of JSON.",
     examples: &["zwirn verifiable-producer --bootstrap-server localhost:9092 --topic t --max-messages 100"],

@@ -4,22 +4,17 @@ use chronicle::{MergedEvent, Recording, Sentence, Subject, explain, merge};
 use protocol::json::quoted;
 
 use crate::argparse::{Option_, Parsed, Program, flag, value};
+use crate::bootstrap::{self, connect};
 use crate::client::{Client, MissingRecording, TopicDescription};
 use crate::java::string_hash;
-use crate::quorum::connect;
 use crate::terminal::{Terminal, timestamp};
 
-const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: Program = Program {
     name: "why",
     about: "Explains what happened to a topic, a broker or a group, and why. The newest event comes last. Times are UTC.",
-    examples: &[
-        "zwirn why orders --bootstrap-server localhost:9092",
-        "zwirn why orders:7 --bootstrap-server localhost:9092",
-        "zwirn why --broker 2 --bootstrap-server localhost:9092",
-        "zwirn why --group readers --bootstrap-server localhost:9092 --json",
-    ],
+    examples: &["zwirn why orders", "zwirn why orders:7", "zwirn why --broker 2", "zwirn why --group readers --json"],
     options: &[
-        value("bootstrap-server", "", "Brokers to start from."),
+        bootstrap::SERVER,
         value("bootstrap-controller", "", "Controllers to start from, instead of brokers."),
         value("command-config", "", "Properties file for the client."),
         value("topic", "", "The topic, or topic:partition; the option name may be omitted."),
@@ -50,8 +45,8 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         Ok(parsed) => parsed,
         Err(code) => return code,
     };
-    if parsed.has("bootstrap-server") == parsed.has("bootstrap-controller") {
-        let message = "one of the arguments --bootstrap-server --bootstrap-controller is required, and only one";
+    if parsed.has("bootstrap-server") && parsed.has("bootstrap-controller") {
+        let message = "argument --bootstrap-controller: not allowed with argument --bootstrap-server";
         return PROGRAM.refuse(&args, message, terminal);
     }
     match run(&parsed, terminal) {

@@ -55,7 +55,7 @@ pub fn called(called: &str, args: &[String]) -> Option<ExitCode> {
     }
 }
 
-const HELP: &str = "\
+pub const HELP: &str = "\
 zwirn container [configure] [NAME=VALUE]...
 
 Runs the node that the environment describes. It reads the variables and mounted files of Apache's, Confluent's and

@@ -1,39 +1,67 @@
-//! The text of `zwirn help`, and the message for an unknown command.
+//! The list of commands, the text of `zwirn help`, and the message for an unknown command.
 
 use std::fmt::Write;
 
-/// Commands that Kafka does not have, or has under another name.
-const OWN: &[(&str, &str)] = &[
-    ("demo", "start three brokers, kill the leader, and show that no record is lost"),
-    ("dev", "run a cluster for development in the foreground, on port 9092"),
-    ("server", "run a node: zwirn server server.properties [--override key=value]"),
-    ("container", "run the node that a container's variables describe (KAFKA_…, CLUSTER_ID)"),
-    ("test-cluster", "run a cluster for a test, until standard input closes"),
-    ("metrics", "list Kafka's metrics, their Prometheus names and their sources"),
-    ("version", "print the version"),
-    ("help", "print this text"),
+use tools::syntax::{Syntax, Table};
+
+pub const SUMMARY: &str = "an Apache Kafka broker and controller, and Kafka's tools, in one program";
+
+/// The commands that this crate implements, each with its summary and its help text.
+const OWN: &[(&str, &str, &str)] = &[
+    ("demo", "start three brokers, kill the leader, and show that no record is lost", crate::demo::HELP),
+    ("dev", "run a cluster for development in the foreground, on port 9092", crate::dev::HELP),
+    ("server", "run a node: zwirn server server.properties [--override key=value]", server::USAGE),
+    ("container", "run the node that a container's variables describe (KAFKA_…, CLUSTER_ID)", crate::container::HELP),
+    ("test-cluster", "run a cluster for a test, until standard input closes", crate::test_cluster::USAGE),
+    ("metrics", "list Kafka's metrics, their Prometheus names and their sources", "Prints the list as Markdown."),
+    ("completions", "print a completion script for bash, zsh or fish", crate::completions::HELP),
+    ("man", "print or install man pages", crate::man::HELP),
+    ("version", "print the version", "Prints the version of Zwirn and that of the Kafka protocol."),
+    ("help", "list the commands", "Lists the commands. Each command explains itself with --help."),
 ];
 
+pub struct Command {
+    pub name: &'static str,
+    /// The name of Kafka's script without `.sh`, or empty if there is none.
+    script: &'static str,
+    pub about: &'static str,
+    pub syntax: Syntax,
+}
+
+impl Command {
+    /// Returns the name of Kafka's script without and with `.sh`.
+    pub fn scripts(&self) -> impl Iterator<Item = String> {
+        ["", ".sh"].into_iter().filter(|_| !self.script.is_empty()).map(|suffix| format!("{}{suffix}", self.script))
+    }
+}
+
+pub fn commands() -> Vec<Command> {
+    let own = OWN.iter().map(|(name, about, help)| (*name, "", *about, Table::Text(help)));
+    let tools = tools::TOOLS.iter().map(|tool| (tool.name, tool.script, tool.about, tool.table));
+    let command =
+        |(name, script, about, table): (_, _, _, Table)| Command { name, script, about, syntax: table.syntax(name) };
+    own.chain(tools).map(command).collect()
+}
+
 pub fn overview() -> String {
-    let mut out = String::from(
-        "zwirn: an Apache Kafka broker and controller, and Kafka's tools, in one program.\n\
-         \n\
-         Usage: zwirn <command> [arguments]      zwirn <command> --help explains a command\n\
-         \n",
+    let mut out = format!(
+        "zwirn: {SUMMARY}.\n\nUsage: zwirn <command> [arguments]      zwirn <command> --help explains a command\n\n"
     );
-    for (name, about) in OWN {
-        let _ = writeln!(out, "  {name:<22}{about}");
-    }
+    let (own, kafkas): (Vec<Command>, Vec<Command>) = commands().into_iter().partition(|c| c.script.is_empty());
+    let list = |out: &mut String, commands: &[Command]| {
+        for command in commands {
+            let _ = writeln!(out, "  {:<22}{}", command.name, command.about);
+        }
+    };
+    list(&mut out, &own);
     out.push_str("\nKafka's tools (same flags and results as Apache Kafka's; kafka-<name> works as well):\n");
-    for tool in tools::TOOLS {
-        let _ = writeln!(out, "  {:<22}{}", tool.name, tool.about);
-    }
+    list(&mut out, &kafkas);
     out
 }
 
 /// The message for an unknown command, which suggests the most similar one.
 pub fn unknown(command: &str) -> String {
-    let names = OWN.iter().map(|(name, _)| *name).chain(tools::TOOLS.iter().map(|tool| tool.name));
+    let names = OWN.iter().map(|(name, ..)| *name).chain(tools::TOOLS.iter().map(|tool| tool.name));
     let nearest = names.map(|name| (distance(command, name), name)).min();
     let mut out = format!("zwirn: there is no command '{command}'");
     if let Some((1..=2, name)) = nearest {

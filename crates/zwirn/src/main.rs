@@ -6,11 +6,13 @@
 // The print macros panic on a closed pipe or a full disk, and `say!` and `complain!` do not.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod completions;
 mod container;
 mod demo;
 mod dev;
 mod help;
 mod local;
+mod man;
 mod platform;
 mod rehearse;
 mod say;
@@ -76,6 +78,8 @@ fn dispatch(command: &str, args: &[String], called: &str) -> Option<ExitCode> {
             say!("{}", server::metrics_reference().trim_end());
             return Some(ExitCode::SUCCESS);
         }
+        "completions" => return Some(completions::run(args)),
+        "man" => return Some(man::run(args)),
         "demo" => return Some(demo::run(args)),
         "test-cluster" => return Some(test_cluster::run(args)),
         "dev" => return Some(dev::run(args)),

@@ -18,7 +18,7 @@ use crate::local::{LocalCluster, NodeSpec};
 use crate::platform;
 use crate::say::{complain, say};
 
-const USAGE: &str = "\
+pub const USAGE: &str = "\
 Runs a cluster for tests, controlled through standard input and output. It exits when its input closes.
 
 Usage: zwirn test-cluster [--nodes N] [--property KEY=VALUE]...

@@ -17,12 +17,11 @@ pub fn make(repository: &Path, binary: &Path) -> Result<PathBuf, String> {
     let bin = root.join("bin");
     make_dir(&bin)?;
     super::strip(binary, &bin.join("zwirn"))?;
-    for script in super::scripts(repository, binary, &dir.join("scripts"))? {
-        // Kafka's archive has only the names that end with `.sh`.
-        if script.ends_with(".sh") {
-            link("zwirn", &bin.join(script))?;
-        }
-    }
+    let mut scripts = super::scripts(repository, binary, &dir.join("scripts"))?;
+    // Kafka's archive has only the names that end with `.sh`.
+    scripts.retain(|script| script.ends_with(".sh"));
+    scripts.iter().try_for_each(|script| link("zwirn", &bin.join(script)))?;
+    super::manuals::install(repository, binary, &root.join("share"), &scripts)?;
     put(&root.join("config/server.properties"), &super::server_properties("/tmp/kraft-combined-logs"))?;
     for client in ["producer", "consumer"] {
         put(&root.join(format!("config/{client}.properties")), "bootstrap.servers=localhost:9092\n")?;

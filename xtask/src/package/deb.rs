@@ -25,7 +25,9 @@ pub fn make(repository: &Path, binary: &Path) -> Result<PathBuf, String> {
         make_dir(path)?;
     }
     super::strip(binary, &root.join("usr/bin/zwirn"))?;
-    for name in super::scripts(repository, binary, &dir.join("scripts"))? {
+    let scripts = super::scripts(repository, binary, &dir.join("scripts"))?;
+    super::manuals::install(repository, binary, &root.join("usr/share"), &scripts)?;
+    for name in scripts {
         link("/usr/bin/zwirn", &bin.join(&name))?;
         // Other Kafka packages put the tools on the path without `.sh`.
         if !name.ends_with(".sh") {

@@ -3,6 +3,7 @@
 mod archive;
 mod deb;
 pub mod image;
+mod manuals;
 mod oci;
 
 use std::fs;
@@ -130,12 +131,15 @@ fn static_binary(root: &Path) -> Result<PathBuf, String> {
     Ok(target_dir(root).join(target).join("dist/zwirn"))
 }
 
+/// Returns the binary, or a debug build if this machine cannot run it.
+fn runnable(repository: &Path, binary: &Path) -> Result<PathBuf, String> {
+    if Platform::of(binary)?.is_native() { Ok(binary.to_owned()) } else { process::dev_program(repository, "zwirn") }
+}
+
 /// Returns the names of Kafka's scripts that the binary replaces.
 fn scripts(repository: &Path, binary: &Path, scratch: &Path) -> Result<Vec<String>, String> {
     fresh(scratch)?;
-    let is_native = Platform::of(binary)?.is_native();
-    let mut links =
-        Command::new(if is_native { binary.to_owned() } else { process::dev_program(repository, "zwirn")? });
+    let mut links = Command::new(runnable(repository, binary)?);
     links.arg("links").arg(scratch);
     output(links)?;
     let failed = |error: std::io::Error| format!("{}: {error}", scratch.display());

@@ -10,7 +10,8 @@ use crate::client::{Client, ClientError, Settings};
 use crate::jopt::{Parsed, Stop};
 use crate::props::Props;
 use crate::terminal::Terminal;
-use options::{ByResource, Resource, USAGE};
+pub(crate) use options::USAGE;
+use options::{ByResource, Resource};
 
 enum Failure {
     /// A wrong command line: the help text follows.

@@ -66,13 +66,15 @@ pub struct Consumer {
     config: FetchConfig,
     /// The next offset of each partition, or `None` until it has been looked up.
     positions: BTreeMap<TopicPartition, Option<i64>>,
+    /// The high watermarks in the latest responses.
+    ends: BTreeMap<TopicPartition, i64>,
     /// Rotates the partition that comes first in a fetch, so that a busy one cannot starve the others.
     turn: usize,
 }
 
 impl Consumer {
     pub fn new(client: Client, config: FetchConfig) -> Consumer {
-        Consumer { client, config, positions: BTreeMap::new(), turn: 0 }
+        Consumer { client, config, positions: BTreeMap::new(), ends: BTreeMap::new(), turn: 0 }
     }
 
     /// Assigns a partition. Without an offset, the reset policy chooses the position.
@@ -93,6 +95,12 @@ impl Consumer {
     /// The next offsets of the partitions that have one.
     pub fn positions(&self) -> BTreeMap<TopicPartition, i64> {
         self.positions.iter().filter_map(|(key, offset)| Some((key.clone(), (*offset)?))).collect()
+    }
+
+    /// Returns the number of offsets that are known to be unread.
+    pub fn lag(&self) -> u64 {
+        let lags = self.positions.iter().filter_map(|(key, at)| self.ends.get(key)?.checked_sub((*at)?));
+        lags.fold(0, |sum, lag| sum.saturating_add(lag.max(0) as u64))
     }
 
     /// Returns all assigned partitions, including those without a position yet.
@@ -246,6 +254,7 @@ impl Consumer {
             };
             let Some(name) = name else { continue };
             for partition in &topic.partitions {
+                self.ends.insert((name.clone(), partition.partition_index), partition.high_watermark);
                 if !self.on_partition(&name, partition, take, stale)? {
                     return Ok(false);
                 }

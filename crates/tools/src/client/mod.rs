@@ -17,6 +17,7 @@ mod new_member;
 pub mod producer;
 pub mod quotas;
 mod range;
+mod reach;
 pub mod reader;
 mod reassign;
 mod recordings;
@@ -29,6 +30,8 @@ mod voters;
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -51,6 +54,7 @@ pub use recordings::{MissingRecording, Recordings};
 pub use security::Security;
 pub use voters::{NewVoter, VoterListener};
 
+use crate::progress::is_watched;
 use crate::props::Props;
 use crate::terminal::timestamp;
 
@@ -157,12 +161,13 @@ pub struct Client {
     active: Option<i32>,
     /// When each warning was last printed, so that retries do not repeat it every second.
     warned: Mutex<BTreeMap<String, Instant>>,
+    has_explained: AtomicBool,
 }
 
 impl Client {
     pub fn new(settings: Settings) -> Client {
-        let (connections, warned) = Default::default();
-        Client { settings, metadata: Metadata::default(), connections, next: 0, active: None, warned }
+        let (connections, warned, has_explained) = Default::default();
+        Client { settings, metadata: Metadata::default(), connections, next: 0, active: None, warned, has_explained }
     }
 
     pub fn connect(bootstrap: &str) -> Result<Client, ClientError> {
@@ -335,7 +340,28 @@ impl Client {
             self.warn(&format!(
                 "Connection to node {id} ({shown}) could not be established. Node may not be available."
             ));
+            if id < 0 && settings.warn_as.is_some() {
+                self.explain_to_person(address);
+            }
         })?;
+        self.greet(id, socket, address, deadline)
+    }
+
+    /// Kafka's tools keep retrying, because scripts start them together with the cluster. A person is told so once.
+    fn explain_to_person(&self, address: &Address) {
+        if self.settings.bootstrap.len() == 1 && is_watched() && !self.has_explained.swap(true, Ordering::Relaxed) {
+            let _ = writeln!(std::io::stderr(), "Nothing listens at {address}. The tool keeps trying; Ctrl-C ends it.");
+        }
+    }
+
+    fn greet(
+        &self,
+        id: i32,
+        socket: TcpStream,
+        address: &Address,
+        deadline: Instant,
+    ) -> Result<Connection, ClientError> {
+        let settings = &self.settings;
         Connection::greet(socket, address, &settings.client_id, deadline, &settings.security).inspect_err(|error| {
             let message = format!("Connection to node {id} ({}) failed authentication due to: {error}", shown(address));
             match error.is_transient() {

@@ -15,7 +15,8 @@ use crate::java;
 use crate::jopt::{Parsed, Stop};
 use crate::props::Props;
 use crate::terminal::Terminal;
-use options::{Entities, USAGE, check_name, parse_additions};
+pub(crate) use options::USAGE;
+use options::{Entities, check_name, parse_additions};
 
 enum Failure {
     /// Only a message is printed, as for a usage error.

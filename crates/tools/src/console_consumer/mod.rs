@@ -17,9 +17,11 @@ use std::time::{Duration, Instant};
 use crate::client::consumer::{Consumer, Message};
 use crate::client::membership::Member;
 use crate::client::{Client, ClientError, Topics};
+use crate::progress::Progress;
 use crate::terminal::Terminal;
+pub(crate) use options::USAGE;
 pub use options::member_config;
-use options::{Options, TopicSelection, USAGE};
+use options::{Options, TopicSelection};
 
 const CLASS: &str = "org.apache.kafka.tools.consumer.ConsoleConsumer";
 
@@ -110,6 +112,7 @@ struct Run {
 impl Run {
     fn read(&mut self, stop: &AtomicBool, terminal: &mut Terminal<'_>) -> End {
         let max = self.options.max_messages;
+        let mut progress = Progress::of_output();
         while !stop.load(Ordering::Relaxed) && max.is_none_or(|max| self.count < max) {
             if let Err(error) = self.maybe_assign() {
                 return End::Failed(error.exception());
@@ -121,6 +124,10 @@ impl Run {
             }
             if terminal.out.flush().is_err() {
                 return End::NobodyListens;
+            }
+            let total = self.count.saturating_add(self.consumer.lag()).min(max.unwrap_or(u64::MAX));
+            if total > 0 {
+                progress.update(self.count, total, || format!("Read {} of {total} records", self.count));
             }
             if self.options.timeout.is_some_and(|timeout| self.last_record.elapsed() > timeout) {
                 return End::Failed("org.apache.kafka.common.errors.TimeoutException".to_owned());

@@ -17,7 +17,8 @@ use crate::client::producer::{Producer, Record};
 use crate::client::{ClientError, Settings};
 use crate::terminal::{Terminal, wall_ms};
 use lines::LineReader;
-use options::{Options, USAGE};
+use options::Options;
+pub(crate) use options::USAGE;
 
 /// Lines read ahead of the producer.
 const LINES_AHEAD: usize = 1024;

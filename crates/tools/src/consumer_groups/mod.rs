@@ -19,7 +19,7 @@ use crate::terminal::Terminal;
 
 const ACTIONS: &[&str] = &["list", "describe", "delete", "reset-offsets", "delete-offsets", "validate-regex"];
 
-const USAGE: Usage = Usage {
+pub(crate) const USAGE: Usage = Usage {
     about: "Lists, describes and deletes consumer groups, and resets and deletes their offsets.",
     examples: &[
         "zwirn consumer-groups --bootstrap-server localhost:9092 --list",

@@ -15,7 +15,7 @@ use crate::java::{self, hash_order};
 use crate::jopt::{Parsed, Stop, Usage, flag, optional, value};
 use crate::terminal::Terminal;
 
-const USAGE: Usage = Usage {
+pub(crate) const USAGE: Usage = Usage {
     about: "Shows what is in the files of a partition: batches and records, indexes, producers, snapshots.",
     examples: &[
         "zwirn dump-log --print-data-log --files /data/orders-0/00000000000000000000.log",

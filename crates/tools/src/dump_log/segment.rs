@@ -6,6 +6,7 @@ use protocol::records::{Batch, BatchHeader, Record, Scratch, TimestampType};
 
 use super::batches::FileBatches;
 use super::{Fatal, Findings, Options, absolute, base_offset, control};
+use crate::progress::Progress;
 use crate::terminal::Terminal;
 
 pub fn dump(path: &Path, options: Options, findings: &mut Findings, terminal: &mut Terminal<'_>) -> Result<(), Fatal> {
@@ -13,8 +14,10 @@ pub fn dump(path: &Path, options: Options, findings: &mut Findings, terminal: &m
     let mut batches = FileBatches::open(path, options.bytes_max)?;
     let mut scratch = Scratch::default();
     let mut previous = -1;
+    let (mut progress, total) = (Progress::of_output(), batches.left());
     loop {
         let position = batches.position();
+        progress.update(position, total, || format!("Reading {}", path.display()));
         let parsed = batches.next().map(Batch::parse);
         let batch = match parsed {
             Some(Ok(batch)) => batch,

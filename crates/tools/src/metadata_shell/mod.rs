@@ -9,7 +9,7 @@ use self::tree::Node;
 use crate::storage::check::Cluster;
 use crate::terminal::Terminal;
 
-const HELP: &str = "\
+pub(crate) const HELP: &str = "\
 zwirn metadata-shell --snapshot FILE [command…]
 
 Shows what the metadata log says of a cluster, as files and directories. With a command it runs that one and ends, else it

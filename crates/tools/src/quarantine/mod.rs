@@ -17,7 +17,8 @@ use storage::DiskFile;
 use storage::quarantine::Reason;
 
 use crate::argparse::{Command, Option_, Parsed, Program, append, flag, required, value};
-use crate::quorum::connect;
+use crate::bootstrap::{self, connect};
+use crate::progress::Progress;
 use crate::terminal::Terminal;
 use output::count;
 use remote::{Brokers, LivePartition};
@@ -27,18 +28,18 @@ const fn command(name: &'static str, about: &'static str, options: &'static [Opt
     Command { name, about, options, exclusive: &[] }
 }
 
-const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: Program = Program {
     name: "quarantine",
     about: "Works with the records that brokers took out of their logs after a failover, a crash or damage.",
     examples: &[
-        "zwirn quarantine list --bootstrap-server localhost:9092",
-        "zwirn quarantine show --bootstrap-server localhost:9092 --topic orders",
-        "zwirn quarantine export --bootstrap-server localhost:9092 --topic orders --output saved",
-        "zwirn quarantine replay --bootstrap-server localhost:9092 --topic orders --to-topic orders-recovered",
-        "zwirn quarantine purge --bootstrap-server localhost:9092 --topic orders",
+        "zwirn quarantine list",
+        "zwirn quarantine show --topic orders",
+        "zwirn quarantine export --topic orders --output saved",
+        "zwirn quarantine replay --topic orders --to-topic orders-recovered",
+        "zwirn quarantine purge --topic orders",
     ],
     options: &[
-        required("bootstrap-server", "", "The brokers to connect to."),
+        bootstrap::SERVER,
         value("command-config", "", "Properties file for the client."),
         value("topic", "", "Selects the entries of this topic. Every command except list requires it."),
         value("partition", "", "Selects the entries of this partition."),
@@ -165,15 +166,28 @@ fn show(parsed: &Parsed, brokers: &Brokers, entries: &[EntryInfo], terminal: &mu
 }
 
 fn export(dir: &Path, brokers: &Brokers, entries: &[EntryInfo], terminal: &mut Terminal<'_>) -> Result<(), String> {
+    let (mut progress, mut done) = (Progress::new(), 0u64);
+    let total = entries.iter().fold(0u64, |sum, entry| sum.saturating_add(entry.bytes));
     for entry in entries {
         let failed = |error| failure(entry, format_args!("the export to {} failed: {error}", dir.display()));
-        terminal.line(save(dir, entry, &*brokers.open(entry)).map_err(failed)?.display());
+        let mut on_copied = |bytes: u64| {
+            done += bytes;
+            progress.update(done, total, || "Exporting".to_owned());
+        };
+        let path = save(dir, entry, &*brokers.open(entry), &mut on_copied).map_err(failed)?;
+        progress.clear();
+        terminal.line(path.display());
     }
     Ok(())
 }
 
 /// The file gets its name once it is complete and on disk, because a purge may follow at once.
-fn save(output: &Path, entry: &EntryInfo, source: &dyn DiskFile) -> io::Result<PathBuf> {
+fn save(
+    output: &Path,
+    entry: &EntryInfo,
+    source: &dyn DiskFile,
+    on_copied: &mut dyn FnMut(u64),
+) -> io::Result<PathBuf> {
     let dir = output.join(format!("{}-{}", entry.topic, entry.partition));
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
     // dump-log takes the text before the first dot for the base offset.
@@ -183,6 +197,7 @@ fn save(output: &Path, entry: &EntryInfo, source: &dyn DiskFile) -> io::Result<P
     let mut page = vec![0; PAGE_BYTES as usize];
     let copied = (0..entry.bytes).step_by(page.len()).try_for_each(|at| {
         let len = source.read_at(&mut page, at)?;
+        on_copied(len as u64);
         file.write_all(&page[..len])
     });
     if let Err(error) = copied.and_then(|()| file.sync_all()) {
@@ -197,11 +212,14 @@ fn save(output: &Path, entry: &EntryInfo, source: &dyn DiskFile) -> io::Result<P
 
 fn purge(brokers: &Brokers, entries: &[EntryInfo], terminal: &mut Terminal<'_>) -> Result<(), String> {
     let (mut purged, mut bytes) = (0, 0u64);
+    let mut progress = Progress::new();
     let result = entries.iter().try_for_each(|entry| {
+        progress.update(purged, entries.len() as u64, || "Purging".to_owned());
         brokers.purge(entry).map_err(|error| failure(entry, error))?;
         (purged, bytes) = (purged + 1, bytes.saturating_add(entry.bytes));
         Ok(())
     });
+    progress.clear();
     terminal.line(format_args!("Purged {} ({}).", count(purged, "entry", "entries"), count(bytes, "byte", "bytes")));
     result
 }

@@ -10,7 +10,7 @@ use crate::client::{Client, ClientError, Settings};
 use crate::jopt::{Parsed, Stop};
 use crate::props::Props;
 use crate::terminal::Terminal;
-use options::USAGE;
+pub(crate) use options::USAGE;
 
 const COMMAND: &str = "org.apache.kafka.tools.AdminCommandFailedException";
 

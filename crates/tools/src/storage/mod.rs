@@ -22,7 +22,7 @@ use format::{Formatting, format};
 
 const CONFIG: crate::argparse::Option_ = required("config", "-c", "The node's server.properties.");
 
-const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: Program = Program {
     name: "storage",
     about: "Formats a node's directories before its first start, and inspects them.",
     examples: &[

@@ -17,12 +17,12 @@ pub use self::start::before_start;
 use protocol::error::ErrorCode;
 
 use crate::argparse::{Command, Parsed, Program, required, value};
-use crate::client::{Client, ClientError, Settings};
-use crate::props::Props;
+use crate::bootstrap;
+use crate::client::ClientError;
 use crate::storage::check::{self, Report, Verdict};
 use crate::terminal::Terminal;
 
-const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: Program = Program {
     name: "takeover",
     about: "Checks whether Apache Kafka nodes can be replaced in place, and in which order.",
     examples: &[
@@ -36,7 +36,7 @@ const PROGRAM: Program = Program {
             name: "check",
             about: "Check a running cluster or the files of a stopped node; exit with 0 if nothing would be lost.",
             options: &[
-                value("bootstrap-server", "", "Brokers of the cluster to check."),
+                bootstrap::SERVER,
                 value("command-config", "", "Properties file for the client."),
                 value("config", "-c", "A node's server.properties: checks its keys, certificates and directories."),
                 value("accept", "", "The losses to accept: the names in brackets, separated by commas."),
@@ -66,7 +66,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         return 1;
     }
     let result = match (parsed.get("bootstrap-server"), parsed.get("config")) {
-        (Some(servers), None) => cluster(servers, &parsed, terminal),
+        (_, None) => cluster(&parsed, terminal),
         (None, Some(path)) => node::check(path, &accepted(parsed.get("accept")), terminal),
         _ => return PROGRAM.refuse(args, "give either --bootstrap-server or --config", terminal),
     };
@@ -81,13 +81,9 @@ fn accepted(names: Option<&str>) -> Vec<String> {
     names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
-fn cluster(servers: &str, parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
-    let props = match parsed.get("command-config") {
-        Some(path) => Props::load(path)?,
-        None => Props::default(),
-    };
-    let settings = Settings::admin(servers, &props).map_err(|error| error.to_string())?;
-    let facts = running::ask(&mut Client::new(settings)).map_err(|error| match error {
+fn cluster(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
+    let (servers, _) = bootstrap::addresses(parsed);
+    let facts = running::ask(&mut bootstrap::connect(parsed)?).map_err(|error| match error {
         ClientError::Server { code: ErrorCode::ClusterAuthorizationFailed, .. } => {
             "this user may not see the whole cluster; log in as one of super.users by --command-config".to_owned()
         }

@@ -9,9 +9,10 @@ use regex_lite::Regex;
 use crate::client::{Client, ClientError, NewTopic, Settings};
 use crate::java;
 use crate::jopt::{Parsed, Stop, key_values};
+use crate::progress::Progress;
 use crate::props::Props;
 use crate::terminal::Terminal;
-use options::USAGE;
+pub(crate) use options::USAGE;
 
 /// The logger's name in Kafka's lines on stderr.
 const CLASS: &str = "org.apache.kafka.tools.TopicCommand";
@@ -169,8 +170,10 @@ fn alter(parsed: &Parsed, client: &mut Client) -> Result<(), Failure> {
 fn delete(parsed: &Parsed, client: &mut Client) -> Result<(), Failure> {
     let names = matching(parsed, client)?;
     ensure_exists(&names, parsed)?;
-    for name in names {
-        client.delete_topic(&name)?;
+    let mut progress = Progress::new();
+    for (done, name) in (0..).zip(&names) {
+        progress.update(done, names.len() as u64, || format!("Deleting {} topics", names.len()));
+        client.delete_topic(name)?;
     }
     Ok(())
 }

@@ -27,7 +27,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The producer writes for this long before the kill, and again after the failover.
 const WRITE_TIME: Duration = Duration::from_millis(1000);
 
-const HELP: &str = "\
+pub const HELP: &str = "\
 zwirn demo [--keep]
 
 Starts three brokers on this machine and creates a topic with three replicas. It then kills the leader while a producer

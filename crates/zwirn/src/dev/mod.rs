@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use crate::say::{complain, say};
 use cluster_dir::ClusterDir;
 
-const HELP: &str = "\
+pub const HELP: &str = "\
 zwirn dev [--secure] [--brokers 3] [--port 9092] [--dir .zwirn | --ephemeral]
 
 Runs a cluster in the foreground until Ctrl-C. Clients connect to ports 9092, 9192, 9292, …; the data stays in

@@ -24,6 +24,11 @@ check_config_mode() {
   mode=$(stat -c '%a %U %G' /etc/zwirn/server.properties)
   [ "$mode" = '640 root zwirn' ] || { echo "server.properties has the mode $mode after $1"; exit 1; }
 }
+# A minimal system does not unpack man pages, so the package's own list is checked.
+dpkg-deb --contents zwirn.deb > contents
+for file in man/man1/zwirn-topics.1 bash-completion/completions/zwirn zsh/vendor-completions/_zwirn fish/vendor_completions.d/zwirn.fish; do
+  grep -q "usr/share/$file\$" contents || { echo "the package lacks $file"; exit 1; }
+done
 dpkg --install zwirn.deb
 check_config_mode 'the installation'
 chmod 644 /etc/zwirn/server.properties

@@ -1,0 +1,41 @@
+//! Finds the cluster for the tools that Kafka does not have. They need no address, and fail fast at a wrong one.
+
+use crate::argparse::{Option_, Parsed, value};
+use crate::client::{Client, ClientError, Settings};
+use crate::props::Props;
+
+const VARIABLE: &str = "ZWIRN_BOOTSTRAP_SERVER";
+const DEFAULT: &str = "localhost:9092";
+
+pub const SERVER: Option_ = value(
+    "bootstrap-server",
+    "",
+    "Brokers to start from. The default is $ZWIRN_BOOTSTRAP_SERVER, then localhost:9092.",
+);
+
+/// Returns the addresses, and a sentence that says how to choose others.
+pub fn addresses(parsed: &Parsed) -> (String, String) {
+    let variable = std::env::var(VARIABLE).ok().filter(|text| !text.trim().is_empty());
+    match (parsed.get("bootstrap-controller").or(parsed.get("bootstrap-server")), variable) {
+        (Some(given), _) => (given.to_owned(), "Check the address, and that the node runs.".to_owned()),
+        (None, Some(text)) => (text, format!("The address comes from {VARIABLE}; --bootstrap-server overrides it.")),
+        (None, None) => {
+            (DEFAULT.to_owned(), format!("Name a broker with --bootstrap-server or {VARIABLE}, or run `zwirn dev`."))
+        }
+    }
+}
+
+/// Returns a client that has reached one of the addresses.
+pub fn connect(parsed: &Parsed) -> Result<Client, String> {
+    let props = parsed.get("command-config").map_or(Ok(Props::default()), Props::load)?;
+    let (addresses, advice) = addresses(parsed);
+    let mut settings = Settings::admin(&addresses, &props).map_err(|error| format!("{error}. {advice}"))?;
+    settings.controllers = parsed.has("bootstrap-controller");
+    let patience = props.get("socket.connection.setup.timeout.ms").map(|_| settings.connect_timeout);
+    let mut client = Client::new(settings);
+    match client.reach(patience) {
+        Ok(()) => Ok(client),
+        Err(ClientError::Network(why)) => Err(format!("Nothing listens at {addresses} ({why}). {advice}")),
+        Err(error) => Err(error.exception()),
+    }
+}
