@@ -16,6 +16,7 @@ mod leader;
 mod log;
 mod peers;
 mod quorum;
+mod recent;
 mod records;
 mod requests;
 mod role;

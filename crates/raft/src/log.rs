@@ -2,17 +2,20 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
-use protocol::records::Batches;
+use protocol::records::{Batches, set_base_offset, set_partition_leader_epoch};
 use protocol::time::Now;
 use storage::disposal::{self, Deletion};
 use storage::quarantine::{self, Reason};
 use storage::{
-    AppendError, AppendOrigin, DiskRef, EpochEnd, Evidence, FlushWork, Log, LogConfig, OpenOptions, OutOfRange,
+    AppendError, AppendOrigin, DirectoryWrites, DiskRef, EpochEnd, Evidence, FlushWork, Log, LogConfig, OpenOptions,
+    OutOfRange,
 };
 
 use crate::config::{BATCH_BYTES_MAX, QuorumConfig};
 use crate::control;
+use crate::recent::RecentBatches;
 use crate::records::check_fetched;
 use crate::snapshot::{BOOTSTRAP_SNAPSHOT_ID, Snapshots};
 use crate::types::{METADATA_TOPIC_ID, OffsetAndEpoch};
@@ -35,6 +38,7 @@ pub enum Validity {
 pub struct MetadataLog {
     disk: DiskRef,
     log: Log,
+    recent: RecentBatches,
     /// This log's routine entries in the quarantine, oldest first.
     quarantined: Vec<quarantine::Entry>,
     pub snapshots: Snapshots,
@@ -56,7 +60,7 @@ impl MetadataLog {
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         let snapshots = Snapshots::open(disk.clone(), dir, log.first_segment_base())?;
-        let mut out = Self { disk, log, quarantined, snapshots, flushing: None };
+        let mut out = Self { disk, log, recent: RecentBatches::default(), quarantined, snapshots, flushing: None };
         out.resolve_damage(evidence, now)?;
         // The node may have crashed between downloading a snapshot and truncating the log.
         out.restart_at_latest_snapshot(now)?;
@@ -92,6 +96,14 @@ impl MetadataLog {
         self.quarantined.retain(|entry| entry.topic_id == METADATA_TOPIC_ID && entry.reason.is_routine());
         let mut excess = self.quarantined.drain(..self.quarantined.len().saturating_sub(ROUTINE_ENTRIES_MAX));
         excess.try_for_each(|entry| disposal::delete_quarantined(&*self.disk, &entry, Deletion::QuarantineFull))
+    }
+
+    pub fn defer_writes(&mut self, directory: &Arc<DirectoryWrites>) {
+        self.log.defer_writes(directory, (METADATA_TOPIC_ID, 0));
+    }
+
+    pub fn on_written(&mut self) -> io::Result<()> {
+        Ok(self.log.on_written()?)
     }
 
     pub fn start_offset(&self) -> i64 {
@@ -151,6 +163,9 @@ impl MetadataLog {
     }
 
     pub fn truncate_to(&mut self, offset: i64, now: Now) -> io::Result<()> {
+        if offset < self.log.end_offset() {
+            self.recent = RecentBatches::default();
+        }
         self.log.truncate_to(offset, Reason::Diverged, now)?;
         self.trim_quarantine()?;
         let end = self.log.end_offset();
@@ -164,6 +179,7 @@ impl MetadataLog {
         if id <= OffsetAndEpoch::new(self.log.end_offset(), self.log.latest_epoch().unwrap_or(0)) {
             return Ok(false);
         }
+        self.recent = RecentBatches::default();
         self.log.truncate_fully_and_start_at(id.offset, now)?;
         self.flushing = self.flushing.map(|upto| upto.min(id.offset));
         self.snapshots.remove_before(id, self.delete_due_ms(now))?;
@@ -180,7 +196,11 @@ impl MetadataLog {
 
     /// Appends one batch of `epoch` at the end of the log.
     pub fn append_as_leader(&mut self, mut batch: Vec<u8>, epoch: i32, now: Now) -> io::Result<()> {
-        self.log.append_as_leader(&mut batch, epoch, AppendOrigin::Internal, now).map(drop).map_err(not_appended)
+        set_base_offset(&mut batch, self.log.end_offset());
+        set_partition_leader_epoch(&mut batch, epoch);
+        self.log.append_as_leader(&batch, epoch, AppendOrigin::Internal, now).map_err(not_appended)?;
+        self.recent.push(&batch, self.log.written_end());
+        Ok(())
     }
 
     /// Appends the valid prefix of the records. The inner error describes the first invalid batch.
@@ -188,6 +208,7 @@ impl MetadataLog {
         let (good, fault) = check_fetched(records, self.log.end_offset(), epoch);
         let good = records.get(..good).unwrap_or_default();
         self.log.append_as_follower(good, epoch, now).map_err(not_appended)?;
+        self.recent.push(good, self.log.written_end());
         Ok(fault.map_or(Ok(()), Err))
     }
 
@@ -196,6 +217,9 @@ impl MetadataLog {
     pub fn read(&mut self, from: i64, to: i64, bytes_max: usize) -> io::Result<Vec<u8>> {
         if from >= to {
             return Ok(Vec::new());
+        }
+        if let Some(bytes) = self.recent.read(from, to, bytes_max).filter(|_| from >= self.start_offset()) {
+            return Ok(bytes);
         }
         let bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
         let mut bytes = self.log.read(from, bytes_max, true, Some(to)).map_err(not_read)?.bytes()?;
@@ -209,6 +233,9 @@ impl MetadataLog {
     pub fn is_batch_start(&mut self, offset: i64) -> io::Result<bool> {
         if offset >= self.log.end_offset() {
             return Ok(offset == self.log.end_offset());
+        }
+        if let Some(base_offset) = self.recent.base_of(offset) {
+            return Ok(base_offset == offset);
         }
         Ok(self.log.read(offset, 1, true, None).map_err(not_read)?.base_offset == offset)
     }
@@ -249,7 +276,7 @@ impl MetadataLog {
     }
 
     pub fn begin_flush(&mut self) -> io::Result<Option<FlushWork>> {
-        if self.flushing.is_some() || self.is_flushed() {
+        if self.flushing.is_some() || self.flushed() >= self.log.written_end() {
             return Ok(None);
         }
         let work = self.log.begin_flush();

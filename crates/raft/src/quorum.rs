@@ -436,6 +436,21 @@ impl Quorum {
         !self.needs_flush() || self.log.is_flushed() || self.cfg.planted.ack_before_flush
     }
 
+    /// From now on the log's writes go to the directory's queue, under the metadata topic's id and partition 0.
+    pub fn defer_writes(&mut self, directory: &std::sync::Arc<storage::DirectoryWrites>) {
+        self.log.defer_writes(directory);
+    }
+
+    /// Called when queued writes of the log have run.
+    pub fn on_log_written(&mut self, result: io::Result<()>) {
+        match result.and(self.log.on_written()) {
+            Ok(()) => self.flush(),
+            // The write is repeated.
+            Err(error) if storage::checkpoint::has_too_many_files(&error) => {}
+            Err(error) => self.fail(format!("cannot append to the metadata log: {error}")),
+        }
+    }
+
     /// Called when the work of [`Effect::Flush`] is done.
     pub fn on_flushed(&mut self, result: io::Result<()>, now: Now) {
         if let Err(error) = result {

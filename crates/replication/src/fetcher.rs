@@ -14,6 +14,10 @@ use protocol::time::Now;
 
 use crate::PartitionKey;
 
+/// The next request waits this long for the records of the last response to be written. After that it leaves out the
+/// partitions on the slow disk.
+const WRITE_WAIT_MS: i64 = 20;
+
 /// A follower's next fetch offset, and the leader epoch that it believes to be current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchPosition {
@@ -65,6 +69,9 @@ pub struct Fetcher {
     /// A [`Fetcher::wake_up_request`] was sent for the request in flight.
     has_sent_wake_up: bool,
     not_before_ms: i64,
+    /// The time until which the next request waits for writes, once it has begun to.
+    write_wait_ms: Option<i64>,
+    is_waiting_for_writes: bool,
 }
 
 impl Fetcher {
@@ -81,6 +88,8 @@ impl Fetcher {
             in_flight: false,
             has_sent_wake_up: false,
             not_before_ms: i64::MIN,
+            write_wait_ms: None,
+            is_waiting_for_writes: false,
         }
     }
 
@@ -146,7 +155,23 @@ impl Fetcher {
         let has_active = self.wanted.len() > self.delayed.len();
         let delayed = self.delayed.values().copied().min().unwrap_or(i64::MAX);
         let due = if has_active { i64::MIN } else { delayed };
-        due.max(self.not_before_ms)
+        due.max(self.not_before_ms).max(self.write_wait_ms.filter(|_| self.is_waiting_for_writes).unwrap_or(i64::MIN))
+    }
+
+    /// Returns whether the next request should wait, because a fetch offset acknowledges the records before it.
+    pub fn waits_for_writes(&mut self, is_unwritten: &dyn Fn(PartitionKey) -> bool, now: Now) -> bool {
+        self.is_waiting_for_writes = !self.in_flight
+            && self.changed.iter().any(|key| is_unwritten(*key))
+            && now.mono_ms < *self.write_wait_ms.get_or_insert(now.mono_ms + WRITE_WAIT_MS);
+        self.is_waiting_for_writes
+    }
+
+    /// All records of the partition can be acknowledged now.
+    pub fn on_written(&mut self, key: PartitionKey) {
+        self.is_waiting_for_writes = false;
+        if self.delayed.get(&key) == Some(&i64::MAX) {
+            self.add(key);
+        }
     }
 
     /// Whether partitions were added that the request in flight does not list.
@@ -174,7 +199,7 @@ impl Fetcher {
     }
 
     /// Returns the next request if one is due. `position` returns `None` for a partition that must
-    /// not be fetched now; the caller has to add that partition again later.
+    /// not be fetched before [`Fetcher::on_written`].
     pub fn next_request(
         &mut self,
         limits: &Limits,
@@ -201,7 +226,11 @@ impl Fetcher {
         }
         let mut topics: Vec<FetchTopic<'static>> = Vec::new();
         for key in std::mem::take(&mut self.changed) {
-            let Some(at) = position(key) else { continue };
+            let Some(at) = position(key) else {
+                self.delayed.insert(key, i64::MAX);
+                self.leave(key);
+                continue;
+            };
             if self.delayed.contains_key(&key) || self.sent.get(&key) == Some(&at) {
                 continue;
             }
@@ -219,6 +248,10 @@ impl Fetcher {
                 Some(topic) => topic.partitions.push(partition),
                 None => topics.push(FetchTopic { topic_id: key.0, partitions: vec![partition], ..Default::default() }),
             }
+        }
+        self.write_wait_ms = None;
+        if self.wanted.len() == self.delayed.len() {
+            return None;
         }
         self.in_flight = true;
         // The fetch must not outlast the earliest backoff.

@@ -64,7 +64,7 @@ impl Partition {
     /// Returns the change to request now, if any. `broker_epoch` returns the epoch of a broker that
     /// is eligible for an ISR: registered, not fenced and not shutting down.
     pub fn poll_isr(&mut self, broker_epoch: &dyn Fn(i32) -> Option<i64>, now: Now) -> Option<IsrChange> {
-        let end = self.log.end_offset();
+        let end = self.log.written_end();
         let retry_ms = match &self.role {
             Role::Leader(leader) => leader.retry_ms,
             _ => return None,

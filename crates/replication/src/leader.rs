@@ -109,13 +109,13 @@ impl Follower {
     }
 
     pub fn is_caught_up(&self, leader_end: i64, lag_time_max_ms: i64, now: Now) -> bool {
-        self.log_end == leader_end || now.mono_ms.saturating_sub(self.last_caught_up_ms) <= lag_time_max_ms
+        self.log_end >= leader_end || now.mono_ms.saturating_sub(self.last_caught_up_ms) <= lag_time_max_ms
     }
 
     /// The leader is about to append. A follower that has the whole log is caught up now, however
     /// long ago it last fetched.
     fn on_leader_append(&mut self, leader_end: i64, now: Now) {
-        if self.log_end == leader_end {
+        if self.log_end >= leader_end {
             self.last_caught_up_ms = self.last_caught_up_ms.max(now.mono_ms);
         }
     }
@@ -149,11 +149,12 @@ impl Partition {
         broker_epoch: i64,
         now: Now,
     ) -> bool {
-        let end = self.log.end_offset();
+        // A follower cannot have more than this leader has written, so a slow disk here does not make it lag.
+        let end = self.log.written_end();
         if self.check_epoch(request.leader_epoch).is_err() || self.diverges(request) {
             return false;
         }
-        if request.offset < self.log.log_start_offset() || request.offset > end {
+        if request.offset < self.log.log_start_offset() || request.offset > self.log.end_offset() {
             return false;
         }
         let Role::Leader(leader) = &mut self.role else { return false };
@@ -187,7 +188,7 @@ impl Partition {
     }
 
     pub(crate) fn before_append(&mut self, now: Now) {
-        let end = self.log.end_offset();
+        let end = self.log.written_end();
         if let Role::Leader(leader) = &mut self.role {
             leader.followers.values_mut().for_each(|f| f.on_leader_append(end, now));
         }

@@ -4,11 +4,14 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 
 use storage::quarantine::Reason;
-use storage::{AppendError, AppendInfo, AppendOrigin, EpochEnd, Guard, Log, StorageError};
+use storage::{AppendError, AppendInfo, AppendOrigin, EpochEnd, Guard, Log, Payload, StorageError};
 
 use crate::PartitionKey;
 use crate::isr::PendingIsr;
 use crate::leader::Leader;
+
+/// A leader refuses appends while its log directory has this much queued. The broker slows producers down much earlier.
+const QUEUED_BYTES_MAX: u64 = 128 << 20;
 
 /// Deliberate bugs with which the simulator tests its checkers. All are off in a real node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -72,7 +75,7 @@ pub enum AppendRefused {
     Storage(StorageError),
 }
 
-/// Invariants, see [`Partition::check`]: the high watermark never exceeds the log end, and never
+/// Invariants, see [`Partition::check`]: the high watermark never exceeds the written end, and never
 /// decreases within one role; a leader is in its own ISR; the leader epoch and the partition epoch
 /// never decrease.
 pub struct Partition {
@@ -81,6 +84,9 @@ pub struct Partition {
     pub(crate) local: i32,
     pub(crate) log: Log,
     pub(crate) high_watermark: i64,
+    /// The offsets in the leader's last response. A follower's own follow them as the records are written.
+    leader_high_watermark: i64,
+    leader_log_start: i64,
     pub(crate) state: PartitionState,
     pub(crate) role: Role,
     pub(crate) settings: Settings,
@@ -106,7 +112,18 @@ impl Partition {
         let mut log = log;
         let high_watermark = high_watermark.clamp(log.log_start_offset(), log.end_offset());
         log.on_high_watermark(high_watermark);
-        Self { key, topic, local, log, high_watermark, state, role: Role::Idle, settings }
+        Self {
+            key,
+            topic,
+            local,
+            log,
+            high_watermark,
+            leader_high_watermark: -1,
+            leader_log_start: -1,
+            state,
+            role: Role::Idle,
+            settings,
+        }
     }
 
     pub fn log(&self) -> &Log {
@@ -185,6 +202,9 @@ impl Partition {
         let was_leader = self.is_leader();
         let is_newer = new.partition_epoch > self.state.partition_epoch;
         let before = std::mem::replace(&mut self.state, new);
+        if !same_epoch {
+            (self.leader_high_watermark, self.leader_log_start) = (-1, -1);
+        }
         if self.state.leader == Some(self.local) {
             match &mut self.role {
                 Role::Leader(leader) if same_epoch => {
@@ -231,9 +251,9 @@ impl Partition {
 
     /// Rule 5: appends a validated batch to the leader's log. With `acks_all`, nothing is written
     /// unless enough replicas are in sync.
-    pub fn append_as_leader(
+    pub fn append_as_leader<'a>(
         &mut self,
-        batch: &mut [u8],
+        batch: impl Into<Payload<'a>>,
         origin: AppendOrigin,
         acks_all: bool,
         now: Now,
@@ -243,6 +263,9 @@ impl Partition {
         }
         if acks_all && self.is_under_min_isr() {
             return Err(AppendRefused::Code(ErrorCode::NotEnoughReplicas));
+        }
+        if self.log.has_blocked_writes() || self.log.directory_queue_bytes() > QUEUED_BYTES_MAX {
+            return Err(AppendRefused::Code(ErrorCode::KafkaStorageError));
         }
         self.before_append(now);
         let planted = self.settings.planted;
@@ -287,13 +310,22 @@ impl Partition {
         None
     }
 
-    /// The result of an acks=1 write that ends at `offset`, or `None` while `flush.messages` makes
-    /// it wait for a flush.
+    /// The result of an acks=1 write that ends at `offset`, or `None` while it waits for its write or, with
+    /// `flush.messages`, for a flush.
     pub fn flush_outcome(&self, offset: i64) -> Option<ErrorCode> {
         match self.is_leader() {
             true => (self.log.ackable_end() >= offset).then_some(ErrorCode::None),
             false => Some(ErrorCode::NotLeaderOrFollower),
         }
+    }
+
+    /// Queued writes of the log have run.
+    pub fn on_written(&mut self, now: Now) -> Result<(), StorageError> {
+        self.before_append(now);
+        let result = self.log.on_written();
+        self.follow_high_watermark();
+        self.maybe_advance();
+        result.and(self.follow_log_start(now).map(drop))
     }
 
     /// A flush of everything below `upto` has succeeded.
@@ -304,10 +336,10 @@ impl Partition {
 
     /// Rule 14: appends the records of a fetch that was sent in `epoch_at_fetch`. `Err(Unexpected)`
     /// means that they do not continue this log.
-    pub fn append_as_follower(
+    pub fn append_as_follower<'a>(
         &mut self,
         fetch_offset: i64,
-        records: &[u8],
+        records: impl Into<Payload<'a>>,
         leader_high_watermark: i64,
         leader_log_start: i64,
         epoch_at_fetch: i32,
@@ -320,19 +352,23 @@ impl Partition {
         let appended = self.log.append_as_follower(records, epoch_at_fetch, now);
         // The batches before a bad one are in the log, so the high watermark is updated even after
         // an error.
-        let moved = self.follow_high_watermark(leader_high_watermark);
+        self.leader_high_watermark = leader_high_watermark;
+        let moved = self.follow_high_watermark();
         let appended = appended?.is_some();
-        let log_start_moved = leader_log_start > self.log.log_start_offset() && leader_log_start <= self.high_watermark;
-        if log_start_moved {
-            self.log.set_log_start(leader_log_start, now).map_err(AppendError::Storage)?;
-        }
+        self.leader_log_start = leader_log_start;
+        let log_start_moved = self.follow_log_start(now).map_err(AppendError::Storage)?;
         Ok(FollowerAppend { appended, high_watermark_moved: moved, log_start_moved })
     }
 
-    /// Rule 3: a follower's high watermark is the lower of the leader's and its own log end, and
+    fn follow_log_start(&mut self, now: Now) -> Result<bool, StorageError> {
+        let moves = (self.log.log_start_offset() + 1..=self.high_watermark).contains(&self.leader_log_start);
+        if moves { self.log.set_log_start(self.leader_log_start, now).map(|()| true) } else { Ok(false) }
+    }
+
+    /// Rule 3: a follower's high watermark is the lower of the leader's and its own written end, and
     /// never decreases.
-    fn follow_high_watermark(&mut self, leader_high_watermark: i64) -> bool {
-        let to = leader_high_watermark.min(self.log.end_offset());
+    fn follow_high_watermark(&mut self) -> bool {
+        let to = self.leader_high_watermark.min(self.log.written_end());
         let moved = to > self.high_watermark;
         if moved {
             self.high_watermark = to;
@@ -383,7 +419,7 @@ impl Partition {
             tracing::warn!(topic = %self.topic, partition = self.key.1, from, to = offset, high_watermark = self.high_watermark, "truncating below the high watermark");
         }
         self.log.truncate_to(offset, reason, now)?;
-        self.high_watermark = self.high_watermark.min(self.log.end_offset());
+        (self.high_watermark, self.leader_high_watermark) = (self.high_watermark.min(self.log.end_offset()), -1);
         Ok(())
     }
 

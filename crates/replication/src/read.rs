@@ -9,7 +9,7 @@ use crate::partition::{Partition, Role};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
-    /// Followers read to the log end.
+    /// Followers read everything that is written.
     LogEnd,
     HighWatermark,
     /// `isolation.level=read_committed`
@@ -89,7 +89,7 @@ pub enum TimestampQuery {
 impl Partition {
     fn readable_end(&self, isolation: Isolation) -> i64 {
         match isolation {
-            Isolation::LogEnd => self.log.end_offset(),
+            Isolation::LogEnd => self.log.written_end(),
             Isolation::HighWatermark => self.high_watermark,
             Isolation::Committed => self.last_stable_offset(),
         }

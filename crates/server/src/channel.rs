@@ -2,13 +2,18 @@
 
 use std::io::{self, ErrorKind, Read};
 use std::net::IpAddr;
+use std::ops::Range;
+use std::sync::Arc;
 
 use broker::{ConnId, Inspection, LinkId, Node};
 use mio::Token;
 use mio::net::TcpStream;
+use protocol::api::ApiKey;
 use protocol::records::Scratch;
+use storage::Payload;
 use tls::Session;
 
+use crate::client_sockets::Registration;
 use crate::clock;
 use crate::frame::{Budget, Delivery, FrameError, FrameReader, Limit, Room, frames};
 use crate::logging;
@@ -68,6 +73,7 @@ impl Encryption {
 }
 
 pub struct Channel {
+    pub registration: Option<Registration>,
     pub stream: TcpStream,
     pub encryption: Encryption,
     pub purpose: Purpose,
@@ -92,6 +98,7 @@ pub struct Channel {
 impl Channel {
     pub fn new(stream: TcpStream, purpose: Purpose, frame_max: Limit, now_ms: i64) -> Channel {
         Channel {
+            registration: None,
             stream,
             encryption: Encryption::None,
             purpose,
@@ -167,8 +174,13 @@ impl Channel {
         }
     }
 
-    /// Passes each whole frame to the node in place. The frames are in `bytes` if the read used the thread's buffer.
-    pub fn hand_on(&mut self, received: Received, bytes: &mut [u8], at: &mut HandOn<'_>) -> ReadEnd {
+    /// Passes each whole frame to the node in place. `scratch` is the thread's buffer, and the part that the read used.
+    pub fn hand_on(
+        &mut self,
+        received: Received,
+        scratch: (&mut Arc<Vec<u8>>, Range<usize>),
+        at: &mut HandOn<'_>,
+    ) -> ReadEnd {
         let purpose = self.purpose;
         if let Purpose::Conn { id, .. } = purpose {
             let (most, key) = at.node.frame_bytes_max(id);
@@ -177,7 +189,7 @@ impl Channel {
         }
         let is_held_back = self.is_held_back(at.node);
         let mut inspections = received.inspections.into_iter();
-        let mut take = |frame: &mut [u8]| match is_held_back {
+        let mut take = |frame: Payload<'_>| match is_held_back {
             true => Delivery::Retry,
             false => {
                 at.frames += 1;
@@ -185,7 +197,7 @@ impl Channel {
             }
         };
         let taken = match received.is_shared {
-            true => self.reader.feed(bytes, at.budget, &mut take),
+            true => self.reader.feed(scratch, at.budget, &mut take),
             false => self.reader.pump(at.budget, &mut take),
         };
         match taken {
@@ -242,28 +254,31 @@ pub struct HandOn<'a> {
 
 fn hand_on(
     purpose: Purpose,
-    (frame, inspection): (&mut [u8], Inspection),
+    (frame, inspection): (Payload<'_>, Inspection),
     node: &mut Node,
     metrics: &mut Metrics,
 ) -> Delivery {
     let now = clock::now();
     match purpose {
         Purpose::Conn { id, peer, .. } => {
+            let is_token = node.expects_bare_token(id);
             let before = std::time::Instant::now();
             if !node.inspected_frame(id, frame, inspection, now) {
                 return Delivery::Retry;
             }
             let took = before.elapsed();
-            metrics.count_request(frame, took, now.mono_ms);
-            logging::log_request(peer, frame);
+            let request = if is_token { &[] } else { frame.bytes() };
+            metrics.count_request(request, took, now.mono_ms);
+            logging::log_request(peer, request);
             if node.wants_request_times() {
                 node.request_took(id, took.as_nanos() as u64, now);
             }
-            if node.may_read(id) { Delivery::Continue } else { Delivery::Pause }
+            let is_secret = is_token || frame.starts_with(&(ApiKey::SaslAuthenticate as i16).to_be_bytes());
+            Delivery::Taken { is_secret, wants_more: node.may_read(id) }
         }
         Purpose::Link { id, .. } => {
             node.link_frame(id, frame, now);
-            Delivery::Continue
+            Delivery::Taken { is_secret: false, wants_more: true }
         }
     }
 }

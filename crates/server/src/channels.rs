@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use broker::{ConnId, Frame, Node};
@@ -19,6 +20,8 @@ use crate::output::Progress;
 use crate::shared::NodeLock;
 
 const SCRATCH_BYTES: usize = 256 * 1024;
+/// Queued writes keep the scratch buffers that hold their records. The thread runs them once this many are in use.
+const SCRATCHES_MAX: usize = 4;
 /// A further read in the same pass needs this much free space in the scratch buffer.
 const ROOM_BYTES_MIN: usize = 64 * 1024;
 /// A turn ends after reading this many bytes, so that responses get sent.
@@ -32,7 +35,10 @@ const CALL_WORK: u64 = 8 * 1024;
 
 pub struct Channels {
     all: HashMap<Token, Channel>,
-    scratch: Vec<u8>,
+    /// The last pass has read into the first buffer.
+    scratches: VecDeque<Arc<Vec<u8>>>,
+    /// The bytes and frames of this turn, if it was interrupted to run writes.
+    interrupted: Option<(usize, usize)>,
     /// The buffer for encrypted bytes.
     wire: Vec<u8>,
     budget: Budget,
@@ -60,7 +66,8 @@ impl Channels {
     pub fn new(receive_bytes_max: usize) -> Channels {
         Channels {
             all: HashMap::new(),
-            scratch: vec![0; SCRATCH_BYTES],
+            scratches: VecDeque::new(),
+            interrupted: None,
             wire: vec![0; SCRATCH_BYTES],
             budget: Budget::new(receive_bytes_max),
             over_budget: None,
@@ -164,7 +171,7 @@ impl Channels {
     /// Passes `pass` and further reads to the node, and releases the node lock while it reads. Returns the connections
     /// that have ended.
     pub fn hand_on(&mut self, node: &mut NodeLock, mut pass: Pass, metrics: &mut Metrics) -> Vec<(Token, ReadEnd)> {
-        let (mut over, mut bytes, mut frames) = (Vec::new(), 0, 0);
+        let (mut over, (mut bytes, mut frames)) = (Vec::new(), self.interrupted.take().unwrap_or_default());
         loop {
             for (token, received) in pass {
                 let Some(channel) = self.all.get_mut(&token) else { continue };
@@ -174,7 +181,7 @@ impl Channels {
                         bytes += received.len;
                         metrics.bytes_in += received.len as u64;
                         let mut at = HandOn { node, budget: &mut self.budget, metrics, frames: 0 };
-                        let end = channel.hand_on(received, &mut self.scratch[place], &mut at);
+                        let end = channel.hand_on(received, (&mut self.scratches[0], place), &mut at);
                         frames += at.frames;
                         end
                     }
@@ -187,7 +194,27 @@ impl Channels {
             if self.ready.is_empty() || bytes >= TURN_BYTES_MAX || frames >= TURN_FRAMES_MAX {
                 return over;
             }
+            if self.scratches.iter().filter(|scratch| Arc::strong_count(scratch) > 1).count() == SCRATCHES_MAX {
+                self.interrupted = Some((bytes, frames));
+                return over;
+            }
             pass = node.unlocked(|| self.receive());
+        }
+    }
+
+    /// Reads on if [`Channels::hand_on`] has stopped only to have its writes run.
+    pub fn continue_turn(&mut self, node: &mut NodeLock) -> Option<Pass> {
+        self.interrupted.is_some().then(|| node.unlocked(|| self.receive()))
+    }
+
+    /// Moves a buffer that no write uses to the front.
+    fn free_scratch(&mut self) {
+        match self.scratches.iter().position(|scratch| Arc::strong_count(scratch) == 1) {
+            Some(free) => self.scratches.swap(0, free),
+            None => {
+                self.scratches.truncate(SCRATCHES_MAX - 1);
+                self.scratches.push_front(Arc::new(vec![0; SCRATCH_BYTES]));
+            }
         }
     }
 
@@ -210,7 +237,12 @@ impl Channels {
     /// Reads once from each ready connection while the buffer has space, without the node lock. A thread that has the
     /// node to itself does one read per pass, so the bytes are still in the CPU cache when the node gets them.
     pub fn receive(&mut self) -> Pass {
-        let Channels { all, scratch, wire, budget, over_budget, starved, paused, ready, handshaking, .. } = self;
+        if self.ready.is_empty() {
+            return Pass::new();
+        }
+        self.free_scratch();
+        let Channels { all, scratches, wire, budget, over_budget, starved, paused, ready, handshaking, .. } = self;
+        let scratch = Arc::get_mut(&mut scratches[0]).expect("no write uses it");
         let has_company = self.has_company;
         let mut records = has_company.then_some(&mut self.records);
         let now_ms = clock::now().mono_ms;

@@ -2,9 +2,13 @@
 //!
 //! A connection owns no memory between frames: the loop reads into a shared buffer and delivers complete frames in
 //! place. The reader keeps only an incomplete frame, in a buffer that grows with the bytes received and never with the
-//! announced length.
+//! announced length. A queued write may keep either buffer after the delivery.
 
 use std::cmp::min;
+use std::ops::Range;
+use std::sync::Arc;
+
+use storage::Payload;
 
 /// The minimum size of a reader's own buffer once a frame needs a second read.
 const GROWTH_BYTES_MIN: usize = 4096;
@@ -42,7 +46,8 @@ impl std::fmt::Display for FrameError {
 pub struct Budget {
     limit: usize,
     used: usize,
-    spares: Vec<Vec<u8>>,
+    /// Queued writes may still use some of them.
+    spares: Vec<Arc<Vec<u8>>>,
 }
 
 impl Budget {
@@ -61,10 +66,12 @@ impl Budget {
     /// Replaces `old` with a new or reused buffer of at least `len` bytes that starts with `filled`.
     fn grow(&mut self, old: Vec<u8>, filled: usize, len: usize) -> Vec<u8> {
         self.used -= old.len();
-        let spare = (len >= SPARE_BYTES_MIN).then(|| self.spares.iter().position(|s| s.len() >= len)).flatten();
+        let spare = (len >= SPARE_BYTES_MIN)
+            .then(|| self.spares.iter().position(|s| s.len() >= len && Arc::strong_count(s) == 1))
+            .flatten();
         let new = match spare {
             Some(at) => {
-                let mut spare = self.spares.swap_remove(at);
+                let mut spare = Arc::unwrap_or_clone(self.spares.swap_remove(at));
                 spare[..filled].copy_from_slice(&old[..filled]);
                 spare
             }
@@ -88,7 +95,7 @@ impl Budget {
         self.used -= reader.own.len();
     }
 
-    fn release(&mut self, buffer: Vec<u8>) {
+    fn release(&mut self, buffer: Arc<Vec<u8>>) {
         self.used -= buffer.len();
         if (SPARE_BYTES_MIN..=SPARE_BYTES_MAX).contains(&buffer.len()) && self.spares.len() < SPARES_MAX {
             self.spares.push(buffer);
@@ -99,10 +106,8 @@ impl Budget {
 /// The result of passing a frame to its receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// It took the frame and wants the next.
-    Continue,
-    /// It took the frame, and the next has to wait.
-    Pause,
+    /// It took the frame. A frame that may hold a password is overwritten afterwards.
+    Taken { is_secret: bool, wants_more: bool },
     /// It did not take the frame, which is offered again.
     Retry,
 }
@@ -158,35 +163,38 @@ impl FrameReader {
     pub fn pump(
         &mut self,
         budget: &mut Budget,
-        take: &mut impl FnMut(&mut [u8]) -> Delivery,
+        take: &mut impl FnMut(Payload<'_>) -> Delivery,
     ) -> Result<(), FrameError> {
         if self.filled == self.start {
             return Ok(());
         }
-        self.start += deliver(&mut self.own[self.start..self.filled], self.limit, take)?;
-        if self.start == self.filled {
-            self.start = 0;
-            self.filled = 0;
-            budget.release(std::mem::take(&mut self.own));
+        let mut buffer = Arc::new(std::mem::take(&mut self.own));
+        let used = deliver(&mut buffer, self.start..self.filled, self.limit, take);
+        self.start += used.as_ref().unwrap_or(&0);
+        if self.start < self.filled && Arc::strong_count(&buffer) == 1 {
+            self.own = Arc::unwrap_or_clone(buffer);
+        } else {
+            self.keep(&buffer[self.start..self.filled], budget);
+            budget.release(buffer);
         }
-        Ok(())
+        used.map(drop)
     }
 
-    /// Delivers the frames in `input` and buffers the rest. The buffer must be empty.
+    fn keep(&mut self, rest: &[u8], budget: &mut Budget) {
+        (self.own, self.start, self.filled) = (rest.to_vec(), 0, rest.len());
+        budget.used += self.own.len();
+    }
+
+    /// Delivers the frames in a part of `input` and buffers the rest. The reader's own buffer must be empty.
     pub fn feed(
         &mut self,
-        input: &mut [u8],
+        (input, part): (&mut Arc<Vec<u8>>, Range<usize>),
         budget: &mut Budget,
-        take: &mut impl FnMut(&mut [u8]) -> Delivery,
+        take: &mut impl FnMut(Payload<'_>) -> Delivery,
     ) -> Result<(), FrameError> {
         debug_assert_eq!(self.kept(), 0);
-        let used = deliver(input, self.limit, take)?;
-        let rest = &input[used..];
-        if !rest.is_empty() {
-            self.own = rest.to_vec();
-            self.filled = rest.len();
-            budget.used += self.own.len();
-        }
+        let used = deliver(input, part.clone(), self.limit, take)?;
+        self.keep(&input[part][used..], budget);
         Ok(())
     }
 
@@ -237,7 +245,7 @@ impl FrameReader {
     pub fn discard(&mut self, budget: &mut Budget) {
         self.start = 0;
         self.filled = 0;
-        budget.release(std::mem::take(&mut self.own));
+        budget.release(Arc::new(std::mem::take(&mut self.own)));
     }
 }
 
@@ -255,27 +263,51 @@ pub fn frames(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Delivers the complete frames at the front of `bytes`, and returns their total size.
-fn deliver(bytes: &mut [u8], limit: Limit, take: &mut impl FnMut(&mut [u8]) -> Delivery) -> Result<usize, FrameError> {
-    let mut at = 0;
-    while let Some(announced) = length(&bytes[at..]) {
+/// Delivers the complete frames at the front of a part of `buffer`, and returns their total size.
+fn deliver(
+    buffer: &mut Arc<Vec<u8>>,
+    part: Range<usize>,
+    limit: Limit,
+    take: &mut impl FnMut(Payload<'_>) -> Delivery,
+) -> Result<usize, FrameError> {
+    let mut at = part.start;
+    while let Some(announced) = length(&buffer[at..part.end]) {
         let len = usize::try_from(announced).unwrap_or(0);
         if len == 0 || len > limit.0 {
             return Err(FrameError::BadLength { announced, limit });
         }
-        let Some(frame) = bytes.get_mut(at + 4..at + 4 + len) else { break };
-        match take(frame) {
-            Delivery::Continue => at += 4 + len,
-            Delivery::Pause => return Ok(at + 4 + len),
-            Delivery::Retry => break,
+        let frame = at + 4..at + 4 + len;
+        if frame.end > part.end {
+            break;
+        }
+        let Delivery::Taken { is_secret, wants_more } = take(Payload::shared(buffer).slice(frame.clone())) else {
+            break;
+        };
+        at = frame.end;
+        if is_secret && let Some(bytes) = Arc::get_mut(buffer) {
+            bytes[frame].fill(0);
+        }
+        if !wants_more {
+            break;
         }
     }
-    Ok(at)
+    Ok(at - part.start)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const CONTINUE: Delivery = Delivery::Taken { is_secret: false, wants_more: true };
+
+    fn feed(
+        reader: &mut FrameReader,
+        bytes: &[u8],
+        budget: &mut Budget,
+        take: &mut impl FnMut(Payload<'_>) -> Delivery,
+    ) -> Result<(), FrameError> {
+        reader.feed((&mut Arc::new(bytes.to_vec()), 0..bytes.len()), budget, take)
+    }
 
     /// Simulates a socket that delivers `step` bytes at a time into a shared buffer of 64 bytes.
     fn read_all(
@@ -285,9 +317,9 @@ mod tests {
         step: usize,
     ) -> Result<Vec<Vec<u8>>, FrameError> {
         let mut frames = Vec::new();
-        let mut take = |frame: &mut [u8]| {
+        let mut take = |frame: Payload<'_>| {
             frames.push(frame.to_vec());
-            Delivery::Continue
+            CONTINUE
         };
         while !bytes.is_empty() {
             let mut shared = [0; 64];
@@ -300,7 +332,7 @@ mod tests {
             room[..n].copy_from_slice(&bytes[..n]);
             bytes = &bytes[n..];
             if reader.kept() == 0 {
-                reader.feed(&mut shared[..n], budget, &mut take)?;
+                feed(reader, &shared[..n], budget, &mut take)?;
             } else {
                 reader.advance(n);
                 reader.pump(budget, &mut take)?;
@@ -356,11 +388,11 @@ mod tests {
         let mut budget = Budget::new(1 << 20);
         let mut reader = FrameReader::new(Limit(1000, "a.key"));
         let mut seen = 0;
-        let mut one = |_: &mut [u8]| {
+        let mut one = |_: Payload<'_>| {
             seen += 1;
-            Delivery::Pause
+            Delivery::Taken { is_secret: false, wants_more: false }
         };
-        reader.feed(&mut framed(&bodies), &mut budget, &mut one).expect("valid");
+        feed(&mut reader, &framed(&bodies), &mut budget, &mut one).expect("valid");
         assert_eq!(reader.kept(), 14);
         reader.pump(&mut budget, &mut |_| Delivery::Retry).expect("valid");
         assert_eq!(reader.kept(), 14);
@@ -375,7 +407,7 @@ mod tests {
         let mut reader = FrameReader::new(Limit(1 << 20, "a.key"));
         let mut bytes = 100_000_i32.to_be_bytes().to_vec();
         bytes.extend([1; 20]);
-        reader.feed(&mut bytes, &mut budget, &mut |_| Delivery::Continue).expect("valid");
+        feed(&mut reader, &bytes, &mut budget, &mut |_| CONTINUE).expect("valid");
         let exhausted = Room::Exhausted { missing: 99_980, growth: GROWTH_BYTES_MIN - 24 };
         assert_eq!(reader.make_room(&mut budget, false), exhausted);
         assert_eq!(reader.make_room(&mut budget, true), Room::Own);

@@ -35,7 +35,7 @@ pub struct Handoff {
     pub config: Arc<NodeConfig>,
 }
 
-pub type HandoffSink = Box<dyn Fn(Handoff)>;
+pub type HandoffSink = Box<dyn Fn(Handoff) + Send>;
 
 /// A route's answer to a request.
 pub enum Answer {

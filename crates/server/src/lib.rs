@@ -8,11 +8,13 @@
 mod args;
 mod channel;
 mod channels;
+mod client_sockets;
 mod clock;
 mod complaints;
 mod connection_limits;
 mod credential_providers;
 mod dial;
+mod disk_threads;
 mod encrypted_http;
 mod endpoints;
 mod frame;
@@ -37,6 +39,7 @@ mod shared;
 mod signals;
 mod sockets;
 mod supervisor;
+mod watchdog;
 mod workers;
 
 use std::io::{Read, Write};

@@ -1,11 +1,13 @@
 //! The listening sockets, which follow the configuration as it changes at run time.
 
 use std::io;
+use std::sync::Arc;
 
 use metadata::config::{Listener, NodeConfig};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
 
+use crate::client_sockets::{ClientSockets, Registration, SocketKind};
 use crate::connection_limits::AcceptRate;
 use crate::metrics::Growth;
 
@@ -18,6 +20,7 @@ const RETRY_MS: i64 = 10_000;
 pub struct OpenListener {
     pub token: Token,
     pub listener: Listener,
+    _registration: Option<Registration>,
     socket: TcpListener,
     /// Connections may be waiting (edge-triggered).
     pub waiting: bool,
@@ -38,6 +41,7 @@ pub struct ListenerSet {
     /// The tokens of removed listeners, and when their connections are closed.
     leaving: Vec<(Token, i64)>,
     retry_ms: Option<i64>,
+    sockets: Arc<ClientSockets>,
 }
 
 impl OpenListener {
@@ -67,6 +71,10 @@ impl OpenListener {
 }
 
 impl ListenerSet {
+    pub fn new(sockets: Arc<ClientSockets>) -> ListenerSet {
+        ListenerSet { sockets, ..ListenerSet::default() }
+    }
+
     /// The name of an open listener.
     pub fn name(&self, token: Token) -> Option<&str> {
         self.open.iter().find(|open| open.token == token).map(|open| open.listener.name.as_str())
@@ -83,6 +91,7 @@ impl ListenerSet {
         let (accept_rate, taken_growth) = (AcceptRate::new(i32::MAX, 0), Growth::default());
         self.open.push(OpenListener {
             token,
+            _registration: (!listener.kind_is_controller).then(|| self.sockets.register(&socket, SocketKind::Listener)),
             listener,
             socket,
             waiting: true,

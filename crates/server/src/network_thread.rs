@@ -1,21 +1,23 @@
 //! An additional network thread, which serves the connections that other threads hand to it.
 
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use broker::Effect;
+use broker::{Effect, Job, Work};
 use metadata::config::NodeConfig;
 use mio::{Events, Interest, Poll, Token, Waker};
 use protocol::time::Now;
 
 use crate::channel::{Purpose, ReadEnd};
-use crate::channels::Channels;
+use crate::channels::{Channels, Pass};
 use crate::clock;
 use crate::logging;
 use crate::metrics::{Idle, Metrics};
 use crate::platform::{self, ThreadTimes};
 use crate::reactor::receive_bytes_max;
 use crate::shared::{FIRST, NodeLock, ThreadMessage};
+use crate::watchdog::EventLoop;
 
 const WAKER: Token = Token(0);
 const EVENTS_MAX: usize = 1024;
@@ -24,6 +26,8 @@ const HOUSEKEEPING_MS: i64 = 500;
 pub struct NetworkThread {
     number: usize,
     poll: Poll,
+    /// This is `None` during a step.
+    events: Option<Events>,
     node: NodeLock,
     channels: Channels,
     metrics: Metrics,
@@ -127,8 +131,10 @@ impl NetworkThread {
         let number = node.shared_ref().threads();
         let mutex = node.mutex();
         let config = node.config().clone();
+        let watchdog = node.shared_ref().watchdog.clone();
         let work = move || {
-            let thread = NetworkThread {
+            let mut thread = NetworkThread {
+                events: Some(Events::with_capacity(EVENTS_MAX)),
                 number,
                 poll,
                 node: NodeLock::at(mutex),
@@ -139,44 +145,43 @@ impl NetworkThread {
                 is_balance_due: false,
                 config,
             };
-            thread.run()
+            thread.channels.has_company = true;
+            watchdog.run(format!("network-{number}"), Box::new(thread));
         };
         std::thread::Builder::new().name(format!("network-{number}")).spawn(work)?;
         node.shared().add_thread(waker);
         Ok(())
     }
 
-    fn run(mut self) {
-        self.channels.has_company = true;
-        let mut events = Events::with_capacity(EVENTS_MAX);
-        loop {
-            self.finish_turn();
-            let timeout = self.timeout();
-            let NetworkThread { poll, node, channels, metrics, load, .. } = &mut self;
-            let (broken, polled, pass) = node.unlocked(|| channels.wait((poll, &mut events), timeout, load, metrics));
-            if let Err(error) = polled
-                && error.kind() != std::io::ErrorKind::Interrupted
-            {
-                tracing::error!(%error, "waiting for events failed");
-            }
-            self.node.shared().woke(self.number);
-            for token in broken {
-                self.on_closed(token, None);
-            }
-            let over = self.channels.hand_on(&mut self.node, pass, &mut self.metrics);
-            for (token, end) in over {
-                self.on_over(token, end);
-            }
-            for event in events.iter().filter(|event| event.is_error()) {
-                self.on_closed(event.token(), None);
-            }
-            self.housekeeping();
+    fn handle_events(&mut self, events: &mut Events) {
+        let timeout = self.timeout();
+        let NetworkThread { poll, node, channels, metrics, load, .. } = self;
+        let (broken, polled, pass) = node.unlocked(|| channels.wait((poll, events), timeout, load, metrics));
+        if let Err(error) = polled
+            && error.kind() != std::io::ErrorKind::Interrupted
+        {
+            tracing::error!(%error, "waiting for events failed");
+        }
+        self.node.shared().woke(self.number);
+        for token in broken {
+            self.on_closed(token, None);
+        }
+        self.deliver(pass);
+        for event in events.iter().filter(|event| event.is_error()) {
+            self.on_closed(event.token(), None);
+        }
+        self.housekeeping();
+    }
+
+    fn deliver(&mut self, pass: Pass) {
+        for (token, end) in self.channels.hand_on(&mut self.node, pass, &mut self.metrics) {
+            self.on_over(token, end);
         }
     }
 
     fn timeout(&mut self) -> Duration {
         let held_back = self.channels.held_back();
-        if !self.node.shared().may_sleep(self.number, held_back) {
+        if !self.node.shared().may_sleep(self.number, held_back) || !self.node.writes.is_empty() {
             return Duration::ZERO;
         }
         let at = self.node.shared().back_at(self.number, self.housekeeping_ms);
@@ -247,6 +252,7 @@ impl NetworkThread {
                     false => return self.node.shared().post(token, ThreadMessage::Close(token, reason)),
                 }
             }
+            Effect::Run { id, work: Work::Job(Job::Write(work)) } => return self.node.writes.push((id, work)),
             Effect::Fatal { message } => logging::end(&message),
             other => ThreadMessage::Effect(other),
         };
@@ -308,5 +314,23 @@ impl NetworkThread {
         let counted = std::mem::take(&mut self.metrics);
         self.node.shared().metrics.add(&counted, now_ms);
         self.is_balance_due = true;
+    }
+}
+
+impl EventLoop for NetworkThread {
+    fn step(&mut self) -> Option<ExitCode> {
+        if let Some(pass) = self.channels.continue_turn(&mut self.node) {
+            self.deliver(pass);
+            return None;
+        }
+        self.finish_turn();
+        let mut events = self.events.take().expect("the last step has returned them");
+        self.handle_events(&mut events);
+        self.events = Some(events);
+        None
+    }
+
+    fn node(&mut self) -> &mut NodeLock {
+        &mut self.node
     }
 }

@@ -170,6 +170,12 @@ pub fn threads() -> Vec<ThreadInfo> {
     fs::read_dir("/proc/self/task").into_iter().flatten().flatten().filter_map(thread).collect()
 }
 
+/// Borrows a descriptor that the caller keeps open.
+pub fn with_descriptor<T>(fd: std::os::fd::RawFd, work: impl FnOnce(std::os::fd::BorrowedFd<'_>) -> T) -> T {
+    // SAFETY: `ClientSockets` calls this under the lock that each socket takes before it closes.
+    work(unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

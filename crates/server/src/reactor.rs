@@ -1,7 +1,7 @@
 //! The event loop. One thread waits for sockets, signals, workers and timers, passes the events to the node, and
 //! carries out the node's effects. When it gets busy, further threads take over some sockets (`network_thread.rs`).
 //!
-//! A turn delivers all events, lets the node finish its turn, carries out effects until none are left, and writes the
+//! A turn delivers all events, runs the appends that they have queued (`watchdog.rs`), lets the node finish its turn, carries out effects until none are left, and writes the
 //! output. A request is answered in the turn that read it, unless it waits for other nodes. Sockets are edge-triggered
 //! and registered for both interests from the start, which saves system calls.
 
@@ -10,6 +10,7 @@ use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use broker::{ConnId, Effect, Frame, LinkId, Node, Output, Work, WorkId};
@@ -19,7 +20,8 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use protocol::time::Now;
 
 use crate::channel::{Channel, Encryption, Purpose, ReadEnd, connect_result};
-use crate::channels::Channels;
+use crate::channels::{Channels, Pass};
+use crate::client_sockets::SocketKind;
 use crate::clock;
 use crate::complaints::Complaints;
 use crate::connection_limits::{AcceptRate, has_host_names, per_ip_max};
@@ -37,6 +39,7 @@ use crate::shared::{FIRST, NodeLock, Shared, ThreadMessage};
 use crate::signals::{self, SignalAction, Signals};
 use crate::sockets;
 use crate::supervisor::Supervisor;
+use crate::watchdog::{EventLoop, Watchdog};
 use crate::workers::{Job, JobResult, Workers};
 
 mod handshake;
@@ -62,6 +65,8 @@ const START_POLL_MS: i64 = 10;
 
 pub struct Reactor {
     poll: Poll,
+    /// This is `None` during a step.
+    events: Option<Events>,
     node: NodeLock,
     config: Arc<NodeConfig>,
     listening: ListenerSet,
@@ -91,6 +96,7 @@ pub struct Reactor {
     /// The node got an event after its turn and needs another turn.
     touched: bool,
     exit: Option<ExitCode>,
+    exited: Option<Receiver<ExitCode>>,
 }
 
 impl Reactor {
@@ -105,15 +111,12 @@ impl Reactor {
         let poll = Poll::new()?;
         let signals = Signals::open(poll.registry(), SIGNALS)?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
-        let mut workers = Workers::start(
-            waker.clone(),
-            config.log_cleaner_threads.max(0) as usize,
-            config.log_cleaner_io_max_bytes_per_second,
-        )?;
+        let mut workers = Workers::start(waker.clone(), &config)?;
+        let (watchdog, exited) = Watchdog::start(workers.disks.clone())?;
         if providers.are_needed() {
             workers.start_login_threads()?;
         }
-        let mut listening = ListenerSet::default();
+        let mut listening = ListenerSet::new(watchdog.sockets.clone());
         let mut token_next = TOKEN_FIRST;
         for (listener, socket) in config.listeners.iter().zip(listeners) {
             listening.add(listener.clone(), socket, Token(token_next), poll.registry())?;
@@ -125,7 +128,8 @@ impl Reactor {
         })?;
         Ok(Reactor {
             poll,
-            node: NodeLock::first(Shared::new(node, waker)),
+            events: Some(Events::with_capacity(EVENTS_MAX)),
+            node: NodeLock::first(Shared::new(node, waker, watchdog)),
             token_next,
             listening,
             http,
@@ -152,55 +156,63 @@ impl Reactor {
             shutting_down: false,
             touched: false,
             exit: None,
+            exited: Some(exited),
             config,
         })
     }
 
     pub fn run(mut self) -> ExitCode {
-        let mut events = Events::with_capacity(EVENTS_MAX);
-        loop {
-            self.finish_turn();
-            if let Some(code) = self.exit {
-                return code;
+        let (watchdog, exited) = (self.node.shared_ref().watchdog.clone(), self.exited.take().expect("it runs once"));
+        watchdog.run(format!("network-{FIRST}"), Box::new(self));
+        exited.recv().expect("the watchdog keeps the sender")
+    }
+
+    fn handle_events(&mut self, events: &mut Events) {
+        let timeout = self.timeout();
+        let Reactor { poll, node, channels, metrics, load, .. } = self;
+        let (broken, polled, pass) = node.unlocked(|| channels.wait((poll, events), timeout, load, metrics));
+        if let Err(error) = polled
+            && error.kind() != ErrorKind::Interrupted
+        {
+            tracing::error!(%error, "waiting for events failed");
+            self.exit = Some(ExitCode::FAILURE);
+            return;
+        }
+        self.node.shared().woke(FIRST);
+        for token in broken {
+            self.on_closed(token, clock::now());
+        }
+        for event in events.iter() {
+            self.on_event(event);
+        }
+        self.accept_all();
+        self.deliver(pass);
+        for token in self.channels.take_handshaking() {
+            if self.write_handshake(token) {
+                self.queue_handshake(token);
             }
-            let timeout = self.timeout();
-            let Reactor { poll, node, channels, metrics, load, .. } = &mut self;
-            let (broken, polled, pass) = node.unlocked(|| channels.wait((poll, &mut events), timeout, load, metrics));
-            if let Err(error) = polled
-                && error.kind() != ErrorKind::Interrupted
-            {
-                tracing::error!(%error, "waiting for events failed");
-                return ExitCode::FAILURE;
-            }
-            self.node.shared().woke(FIRST);
-            for token in broken {
-                self.on_closed(token, clock::now());
-            }
-            for event in &events {
-                self.on_event(event);
-            }
-            self.accept_all();
-            let over = self.channels.hand_on(&mut self.node, pass, &mut self.metrics);
-            for (token, end) in over {
-                self.on_over(token, end);
-            }
-            for token in self.channels.take_handshaking() {
-                if self.write_handshake(token) {
-                    self.queue_handshake(token);
-                }
-            }
-            // All readable bytes have been read by now. A paused connection must not hide that its peer has died.
-            for event in events.iter().filter(|event| event.is_error()) {
-                self.on_closed(event.token(), clock::now());
-            }
-            self.housekeeping();
+        }
+        // The readable bytes have been read by now. A paused connection must not hide that its peer has died.
+        for event in events.iter().filter(|event| event.is_error()) {
+            self.on_closed(event.token(), clock::now());
+        }
+        self.housekeeping();
+    }
+
+    fn deliver(&mut self, pass: Pass) {
+        for (token, end) in self.channels.hand_on(&mut self.node, pass, &mut self.metrics) {
+            self.on_over(token, end);
         }
     }
 
     fn timeout(&mut self) -> Duration {
         let held_back = self.channels.held_back();
         let has_messages = !self.node.shared().may_sleep(FIRST, held_back);
-        if has_messages || self.touched || self.listening.open.iter().any(|open| open.waiting) {
+        if has_messages
+            || self.touched
+            || !self.node.writes.is_empty()
+            || self.listening.open.iter().any(|open| open.waiting)
+        {
             return Duration::ZERO;
         }
         let mut at = self.node.shared().back_at(FIRST, self.housekeeping_ms);
@@ -351,6 +363,10 @@ impl Reactor {
         let frame_max = Limit(self.config.socket_request_max_bytes.max(0) as usize, "socket.request.max.bytes");
         let mut channel = Channel::new(stream, purpose, frame_max, clock::now().mono_ms);
         channel.encryption = encryption;
+        if !self.listening.open[at].listener.kind_is_controller {
+            let sockets = &self.node.shared_ref().watchdog.sockets;
+            channel.registration = Some(sockets.register(&channel.stream, SocketKind::Connection));
+        }
         self.channels.insert(token, channel);
         *self.per_ip.entry(peer).or_default() += 1;
         self.listening.open[at].connected();
@@ -552,6 +568,7 @@ impl Reactor {
 
     fn start_work(&mut self, id: WorkId, work: Work) {
         match work {
+            Work::Job(broker::Job::Write(work)) => self.node.writes.push((id, work)),
             Work::Job(job) => self.workers.submit(Job::Node { id, job }),
             Work::TryConfig(trial) => {
                 let backlog = self.config.socket_listen_backlog_size;
@@ -685,6 +702,26 @@ impl Reactor {
         let counted = std::mem::take(&mut self.node.shared().metrics);
         self.metrics.add(&counted, now.mono_ms);
         self.is_balance_due = true;
+    }
+}
+
+impl EventLoop for Reactor {
+    fn step(&mut self) -> Option<ExitCode> {
+        if let Some(pass) = self.channels.continue_turn(&mut self.node) {
+            self.deliver(pass);
+            return None;
+        }
+        self.finish_turn();
+        if self.exit.is_none() {
+            let mut events = self.events.take().expect("the last step has returned them");
+            self.handle_events(&mut events);
+            self.events = Some(events);
+        }
+        self.exit
+    }
+
+    fn node(&mut self) -> &mut NodeLock {
+        &mut self.node
     }
 }
 

@@ -1,20 +1,24 @@
 //! The state that network threads share: the node, the owner of each connection, and each thread's mailbox.
 //!
-//! A thread locks the node while it delivers requests and takes responses. It unlocks the node while it reads, writes,
-//! encrypts or waits. One thread does everything until it is busy. It then hands connections to further threads, up to
+//! A thread locks the node while it delivers requests and takes responses. It unlocks the node while it reads, writes
+//! to sockets and segments, encrypts or waits. One thread does everything until it is busy. It then hands connections to further threads, up to
 //! the sum of `num.network.threads` and `num.io.threads`, as long as a processor is free. A quiet node therefore wakes
 //! no second thread for a response, and a busy node uses the spare processors.
 
 use std::collections::HashMap;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
-use broker::{ConnId, Effect, Frame, LinkId, Node};
+use broker::{ConnId, Effect, Frame, LinkId, Node, WorkId};
 use mio::{Token, Waker};
+use parking_lot::{Mutex, MutexGuard};
+use storage::WriteWork;
 
 use crate::channel::{Channel, Purpose};
+use crate::clock;
 use crate::metrics::Metrics;
 use crate::network_thread::LoadSample;
+use crate::watchdog::Watchdog;
 
 /// The first thread also accepts and opens connections, and handles signals, workers and timers.
 pub const FIRST: usize = 0;
@@ -62,6 +66,7 @@ struct ThreadState {
 
 pub struct Shared {
     node: Node,
+    pub watchdog: Arc<Watchdog>,
     pub links: HashMap<LinkId, Token>,
     /// The owners of the connections that the first thread has handed over.
     owners: HashMap<Token, usize>,
@@ -79,9 +84,10 @@ pub struct Transfer {
 }
 
 impl Shared {
-    pub fn new(node: Node, waker: Arc<Waker>) -> Shared {
+    pub fn new(node: Node, waker: Arc<Waker>, watchdog: Arc<Watchdog>) -> Shared {
         let mut shared = Shared {
             node,
+            watchdog,
             links: HashMap::new(),
             owners: HashMap::new(),
             states: Vec::new(),
@@ -227,10 +233,12 @@ impl Shared {
     }
 }
 
-/// A thread's lock on the node. The thread holds it except during [`NodeLock::unlocked`].
+/// A thread's lock on the node. The thread holds it except during [`NodeLock::unlocked`] and its writes.
 pub struct NodeLock {
     mutex: &'static Mutex<Shared>,
     held: Option<MutexGuard<'static, Shared>>,
+    /// The writes that this thread's turns have emitted.
+    pub writes: Vec<(WorkId, WriteWork)>,
 }
 
 impl NodeLock {
@@ -240,7 +248,24 @@ impl NodeLock {
     }
 
     pub fn at(mutex: &'static Mutex<Shared>) -> NodeLock {
-        NodeLock { mutex, held: Some(lock(mutex)) }
+        NodeLock { mutex, held: Some(mutex.lock()), writes: Vec::new() }
+    }
+
+    pub fn lock(&mut self) {
+        self.held.get_or_insert_with(|| self.mutex.lock());
+    }
+
+    pub fn unlock(&mut self) {
+        self.held = None;
+    }
+
+    /// Takes the writes that this thread has to run.
+    pub fn take_writes(&mut self) -> impl Iterator<Item = (WorkId, WriteWork)> {
+        let now = clock::now();
+        while let Some(write) = self.next_write(now) {
+            self.writes.push(write);
+        }
+        self.writes.drain(..)
     }
 
     pub fn mutex(&self) -> &'static Mutex<Shared> {
@@ -249,9 +274,9 @@ impl NodeLock {
 
     /// Runs `work` with the node unlocked.
     pub fn unlocked<R>(&mut self, work: impl FnOnce() -> R) -> R {
-        self.held = None;
+        self.unlock();
         let done = work();
-        self.held = Some(lock(self.mutex));
+        self.lock();
         done
     }
 
@@ -264,12 +289,7 @@ impl NodeLock {
     }
 }
 
-const HELD: &str = "the lock is released only inside `unlocked`";
-
-/// A panicking thread may have left the node inconsistent, so the other threads must not continue.
-fn lock(mutex: &'static Mutex<Shared>) -> MutexGuard<'static, Shared> {
-    mutex.lock().expect("no thread has panicked")
-}
+const HELD: &str = "a loop uses the node only with the lock";
 
 impl Deref for NodeLock {
     type Target = Node;

@@ -1,4 +1,4 @@
-//! Worker threads for jobs that block or take long, such as fsync, cold reads, name lookups and compaction. Results
+//! Worker threads for jobs that block or take long, such as name lookups, handshakes and compaction. Results
 //! return through the loop's waker.
 
 use std::collections::{HashMap, VecDeque};
@@ -10,25 +10,21 @@ use std::{io, thread};
 
 use broker::{ConnId, LinkId, Output, WorkId};
 use credentials::{ClientExchange, ServerExchange};
-use metadata::config::Listener;
+use metadata::config::{Listener, NodeConfig};
 use mio::net::TcpListener;
 use mio::{Token, Waker};
 use security::external::Verdict;
-use storage::FlushWork;
 use tls::Session;
 
 use crate::connection_limits::per_ip_max;
 use crate::credential_providers::{ClientStep, ServerStep};
+use crate::disk_threads::DiskThreads;
 use crate::ip_family::IpPreference;
 use crate::metrics::{self, Facts, Names, Process};
 use crate::platform;
 use crate::secured::{KeyReload, NewKeys, ReloadedKeys};
 use crate::sockets::listen_at;
 
-/// Disks handle a few concurrent fsyncs well, and more threads would only wait for each other.
-const FLUSHERS: usize = 4;
-/// Reads have their own threads, so that a consumer of old records does not delay an fsync.
-const READERS: usize = 4;
 /// Lookups have their own threads, so that a silent name server does not delay an fsync.
 const RESOLVERS: usize = 2;
 /// Each slow lookup adds a thread up to this number, so that it does not delay the lookups of other names.
@@ -69,8 +65,7 @@ pub enum JobResult {
 
 /// Nothing joins the threads, so that a hanging flush cannot keep the node from stopping.
 pub struct Workers {
-    flushes: Arc<Queue>,
-    reads: Arc<Queue>,
+    pub disks: Arc<DiskThreads>,
     names: Arc<Queue>,
     handshakes: Arc<Queue>,
     pages: Arc<Queue>,
@@ -84,27 +79,26 @@ pub struct Workers {
     throttle: Arc<CleanerThrottle>,
 }
 
-/// The submitters bound the queues: one flush and one cleaning per log, one lookup per name, and a few reads.
+/// The submitters bound the queues: one cleaning per log, and one lookup per name.
 #[derive(Default)]
 struct Queue {
     jobs: Mutex<VecDeque<Job>>,
     wanted: Condvar,
 }
 
-struct Results {
+pub struct Results {
     done: Mutex<Vec<JobResult>>,
     waker: Arc<Waker>,
 }
 
 impl Workers {
-    /// `cleaners` is `log.cleaner.threads`. All cleaners share `cleaner_bytes_per_second`.
-    pub fn start(waker: Arc<Waker>, cleaners: usize, cleaner_bytes_per_second: f64) -> io::Result<Workers> {
+    pub fn start(waker: Arc<Waker>, config: &NodeConfig) -> io::Result<Workers> {
         let results = Arc::new(Results { done: Mutex::new(Vec::new()), waker });
         let queue = Arc::<Queue>::default;
-        let throttle = Arc::new(CleanerThrottle::new(cleaner_bytes_per_second));
+        let throttle = Arc::new(CleanerThrottle::new(config.log_cleaner_io_max_bytes_per_second));
+        let dirs = config.log_dirs.iter().chain([&config.metadata_log_dir]).cloned().collect();
         let mut workers = Workers {
-            flushes: queue(),
-            reads: queue(),
+            disks: DiskThreads::new(dirs, results.clone()),
             names: queue(),
             handshakes: queue(),
             pages: queue(),
@@ -117,18 +111,12 @@ impl Workers {
             cleaners: 0,
             throttle,
         };
-        for at in 0..FLUSHERS {
-            workers.spawn(&workers.flushes, format!("flusher-{at}"))?;
-        }
-        for at in 0..READERS {
-            workers.spawn(&workers.reads, format!("reader-{at}"))?;
-        }
         workers.want_resolvers(0)?;
         for at in 0..HANDSHAKERS {
             workers.spawn(&workers.handshakes, format!("handshakes-{at}"))?;
         }
         workers.spawn(&workers.pages, "metrics".to_owned())?;
-        workers.want_cleaners(cleaners)?;
+        workers.want_cleaners(config.log_cleaner_threads.max(0) as usize)?;
         Ok(workers)
     }
 
@@ -180,12 +168,9 @@ impl Workers {
 
     pub fn submit(&self, job: Job) {
         let queue = match job {
-            Job::Node { ref job, .. } => match job {
-                broker::Job::Flush(_) | broker::Job::CreateLogs(_) => &self.flushes,
-                broker::Job::Read(_) => &self.reads,
-                broker::Job::Clean(_) => &self.cleanings,
-                broker::Job::DeriveCredential(_) | broker::Job::ProveScram(_) => &self.handshakes,
-            },
+            Job::Node { job: broker::Job::Clean(_), .. } => &self.cleanings,
+            Job::Node { job: broker::Job::DeriveCredential(_) | broker::Job::ProveScram(_), .. } => &self.handshakes,
+            Job::Node { id, job } => return self.disks.submit(id, job),
             Job::Resolve { .. }
             | Job::ResolveLimits { .. }
             | Job::TryConfig { .. }
@@ -217,32 +202,12 @@ impl Queue {
     }
 }
 
-/// Waits for a file descriptor if clients hold all of them: a file that could not be opened has not failed its fsync.
-fn flush(work: &FlushWork) -> io::Result<()> {
-    const RETRY: Duration = Duration::from_millis(50);
-    const RETRIES_PER_MESSAGE: u64 = 200;
-    let mut retries = 0;
-    loop {
-        match work.run() {
-            Err(error) if storage::checkpoint::has_too_many_files(&error) => {
-                if retries % RETRIES_PER_MESSAGE == 0 {
-                    tracing::error!(%error, "too many files are open, and a flush waits: raise the limit (ulimit -n, LimitNOFILE of a service)");
-                }
-                retries += 1;
-                std::thread::sleep(RETRY);
-            }
-            result => return result,
-        }
-    }
-}
-
 impl Job {
     fn run(self, throttle: &CleanerThrottle) -> JobResult {
         match self {
             Job::Node { id, job } => {
                 let begun = Instant::now();
                 let output = match job {
-                    broker::Job::Flush(work) => Output::Flush(flush(&work)),
                     broker::Job::Clean(mut work) => {
                         let is_cancelled = work.cancelled();
                         let result = work.run(&mut |bytes| throttle.spend(bytes, &is_cancelled));
@@ -293,7 +258,7 @@ impl Job {
 
 impl Results {
     /// Returns whether the loop still takes results.
-    fn put(&self, done: JobResult) -> bool {
+    pub fn put(&self, done: JobResult) -> bool {
         let mut all = self.done.lock().expect("no worker panics with the lock");
         let is_first = all.is_empty();
         all.push(done);

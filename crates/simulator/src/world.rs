@@ -527,7 +527,7 @@ impl World {
                     Item::Up => node.link_up(link, now),
                     Item::Refused => node.link_down(link, true, now),
                     Item::Closed => node.link_down(link, false, now),
-                    Item::Frame(mut bytes) => node.link_frame(link, &mut bytes, now),
+                    Item::Frame(bytes) => node.link_frame(link, &bytes, now),
                 });
                 self.touched.insert(id);
             }
@@ -535,8 +535,8 @@ impl World {
                 match item {
                     Item::Up | Item::Refused => {}
                     Item::Closed => drop(self.notify(id, |node| node.closed(conn, now))),
-                    Item::Frame(mut bytes) => {
-                        let Some(taken) = self.notify(id, |node| node.frame(conn, &mut bytes, now)) else { return };
+                    Item::Frame(bytes) => {
+                        let Some(taken) = self.notify(id, |node| node.frame(conn, &bytes, now)) else { return };
                         if !taken {
                             if let Some(pipe) = self.net.pipes.get_mut(&at.0) {
                                 pipe.queues[at.1].push_front(Item::Frame(bytes));

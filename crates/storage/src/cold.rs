@@ -2,7 +2,7 @@
 //! first, and then finds the same bytes in the cache.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use protocol::records::{BatchHeader, HEADER_LEN};
@@ -36,6 +36,18 @@ pub enum ReadWork {
 }
 
 impl ReadWork {
+    /// A path on the disk that the work uses, if it is known.
+    pub fn path(&self) -> Option<&Path> {
+        match self {
+            ReadWork::Bytes(_) => None,
+            ReadWork::File { path, .. } => Some(path),
+            ReadWork::Warm(reads) => {
+                let read = reads.first()?;
+                read.files.first().or(read.records.first().map(|records| &records.path)).map(PathBuf::as_path)
+            }
+        }
+    }
+
     pub fn run(self) -> io::Result<Vec<u8>> {
         match self {
             ReadWork::Bytes(plan) => plan.bytes(),
@@ -151,12 +163,13 @@ impl Log {
     /// The uncached data that [`Log::read`] needs for an offset and, with `with_aborted`, that
     /// [`Log::aborted_transactions`] needs.
     pub fn cold_read(&self, offset: i64, bytes_max: u32, with_aborted: bool) -> Option<ColdRead> {
-        if offset < self.log_start || offset >= self.next_offset {
+        if offset < self.log_start || offset >= self.written_end() {
             return None;
         }
         let mut records = Vec::new();
         let first = self.segments.range(..=offset).next_back().map_or(i64::MIN, |(base, _)| *base);
-        let with_records = self.segments.range(first..).filter(|(_, segment)| segment.size > 0);
+        let with_records =
+            self.segments.range(first..).filter(|(base, segment)| segment.size > 0 && **base < self.written_end());
         for (base, segment) in with_records.take(2) {
             records.extend(segment.cold_records(offset.max(*base), bytes_max));
             if !segment.may_end_below(offset) {

@@ -129,8 +129,9 @@ impl Log {
     /// were any. A link whose target is missing is kept, because its volume may come back.
     pub fn forget_missing_segments(&mut self) -> bool {
         let is_gone = |path| !self.disk.exists(path) && !self.disk.is_link(path);
-        let missing: Vec<i64> = self.segments.values().filter(|s| is_gone(s.path())).map(|s| s.base_offset).collect();
-        if missing.is_empty() || missing.last() == self.segments.keys().next_back() {
+        let created = self.segments.range(..=self.first_unsealed()).map(|(_, segment)| segment);
+        let missing: Vec<i64> = created.filter(|s| is_gone(s.path())).map(|s| s.base_offset).collect();
+        if missing.is_empty() || missing.last() == Some(&self.first_unsealed()) {
             return false;
         }
         self.cancel_cleaning();

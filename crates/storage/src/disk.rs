@@ -1,8 +1,8 @@
 //! The file system interface. It has a real implementation (`real.rs`) and one in memory
 //! (`mem.rs`), which can lose unsynced data.
 //!
-//! Every call is synchronous. Slow operations, such as an fsync of log data or a cold read, are
-//! returned as values ([`crate::FlushWork`]) that the driver runs on a worker. Directory changes
+//! Every call is synchronous. Writes, fsyncs and cold reads are returned as values ([`crate::WriteWork`],
+//! [`crate::FlushWork`], [`crate::ReadWork`]) that the driver runs without the node. Directory changes
 //! that no caller waits for use the `*_later` methods, and [`crate::Backlog`] collects them into
 //! such a value.
 //!

@@ -5,13 +5,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use crate::checkpoint::replace_unless_full;
+use protocol::time::Now;
+
+use crate::backlog::Lane;
+use crate::checkpoint::{is_full, replace_unless_full};
 use crate::damage::DAMAGE_FILE;
 use crate::disk::{DiskRef, FileRef, OpenMode, unless_missing};
 use crate::disposal::{SideFiles, TailCut};
 use crate::recovery::PARTITION_METADATA;
 use crate::segment::{FILE_SUFFIXES, file_name};
-use crate::{Backlog, Log, StorageError};
+use crate::writes::Write;
+use crate::{Evidence, Log, OpenOptions, StorageError};
 
 /// With `flush.messages=1`, an empty file with this suffix marks a segment until the one before it is flushed. If recovery
 /// finds a gap before a marked segment, nothing behind the gap was acknowledged, and the log ends there.
@@ -19,6 +23,8 @@ pub(crate) const UNFLUSHED: &str = "unflushed";
 
 pub struct FlushWork {
     pub(crate) disk: DiskRef,
+    /// A path on the disk that the work uses.
+    pub(crate) path: PathBuf,
     pub(crate) files: Vec<FileRef>,
     /// Further files to sync, if they exist.
     pub(crate) names: Vec<PathBuf>,
@@ -30,7 +36,7 @@ pub struct FlushWork {
     pub(crate) cut: Option<Arc<TailCut>>,
     /// Small files to replace, each with its new content.
     pub(crate) replacements: Vec<(PathBuf, Vec<u8>)>,
-    pub(crate) backlog: Option<Arc<Backlog>>,
+    pub(crate) backlog: Option<Arc<Lane>>,
     /// Logs to close.
     pub(crate) closing: Mutex<Vec<Log>>,
     /// After the run, everything below this offset is on disk.
@@ -48,6 +54,7 @@ impl FlushWork {
     pub fn replace(disk: DiskRef, replacements: Vec<(PathBuf, Vec<u8>)>) -> Self {
         Self {
             disk,
+            path: replacements.first().map(|(path, _)| path.clone()).unwrap_or_default(),
             files: Vec::new(),
             names: Vec::new(),
             rename: None,
@@ -62,17 +69,22 @@ impl FlushWork {
 
     /// See [`Log::close`].
     pub fn close(disk: DiskRef, logs: Vec<Log>) -> Self {
-        Self { closing: Mutex::new(logs), ..Self::replace(disk, Vec::new()) }
+        let path = logs.first().map(|log| log.dir.clone()).unwrap_or_default();
+        Self { path, closing: Mutex::new(logs), ..Self::replace(disk, Vec::new()) }
     }
 
     /// Work that syncs a temporary file and durably renames it to its final name.
     pub fn publish(disk: DiskRef, file: FileRef, from: PathBuf, to: PathBuf) -> Self {
         let dirs = to.parent().map(Path::to_owned).into_iter().collect();
-        Self { files: vec![file], rename: Some((from, to)), dirs, ..Self::replace(disk, Vec::new()) }
+        Self { path: to.clone(), files: vec![file], rename: Some((from, to)), dirs, ..Self::replace(disk, Vec::new()) }
     }
 
-    pub(crate) fn of_backlog(disk: DiskRef, backlog: Arc<Backlog>) -> Self {
-        Self { backlog: Some(backlog), ..Self::replace(disk, Vec::new()) }
+    pub(crate) fn of_backlog(disk: DiskRef, lane: Arc<Lane>) -> Self {
+        Self { path: lane.root().to_owned(), backlog: Some(lane), ..Self::replace(disk, Vec::new()) }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
     }
 
     /// A run that failed for lack of file descriptors can be repeated.
@@ -116,7 +128,7 @@ impl Log {
         let sealed = self.active().base_offset;
         self.mark_unsynced(sealed);
         if self.config.flush_messages == 1 && self.needs_flush() && next_base == self.next_offset {
-            self.disk.create_side_file(&self.dir.join(file_name(next_base, UNFLUSHED)))?;
+            self.writes.submit(Write::CreateMark(self.dir.join(file_name(next_base, UNFLUSHED))))?;
             self.unflushed_marks.push(next_base);
         }
         Ok(())
@@ -127,10 +139,11 @@ impl Log {
         self.unflushed_bytes
     }
 
-    /// The work that makes everything appended so far durable; `None` if it is durable already.
+    /// The work that makes everything written so far durable. It is `None` if that is durable already, and while
+    /// [`Log::is_rolling`].
     pub fn begin_flush(&mut self) -> Option<FlushWork> {
-        let work = self.flush_work()?;
-        (self.unsynced_from, self.unflushed_bytes, self.flushing_upto) = (None, 0, self.next_offset);
+        let work = self.flush_work().filter(|_| !self.is_rolling())?;
+        (self.unsynced_from, self.unflushed_bytes, self.flushing_upto) = (None, 0, work.upto);
         (self.dir_is_dirty, self.is_parent_synced) = (false, true);
         self.epochs.on_flush_begun();
         self.unsynced_copies.clear();
@@ -138,11 +151,12 @@ impl Log {
     }
 
     pub(crate) fn flush_work(&self) -> Option<FlushWork> {
-        if self.recovery_point >= self.next_offset && !self.dir_is_dirty && self.unsynced_from.is_none() {
+        if self.recovery_point >= self.written_end() && !self.dir_is_dirty && self.unsynced_from.is_none() {
             return None;
         }
         let from = self.segments.range(..=self.recovery_point).next_back().map_or(i64::MIN, |(base, _)| *base);
-        let mut work = FlushWork { upto: self.next_offset, ..FlushWork::replace(self.disk.clone(), Vec::new()) };
+        let (path, upto) = (self.dir.clone(), self.written_end());
+        let mut work = FlushWork { path, upto, ..FlushWork::replace(self.disk.clone(), Vec::new()) };
         for (base, segment) in self.segments.range(from.min(self.unsynced_from.unwrap_or(i64::MAX))..) {
             match segment.opened() {
                 Some(file) => work.files.push(file.clone()),
@@ -176,18 +190,19 @@ impl Log {
     }
 
     /// The offset up to which records may be acknowledged. At most `flush.messages` − 1 records
-    /// below it are unflushed.
+    /// below it are unflushed, and none is unwritten.
     pub fn ackable_end(&self) -> i64 {
-        self.next_offset.min(self.recovery_point.saturating_add(self.config.flush_messages - 1))
+        self.written_end().min(self.recovery_point.saturating_add(self.config.flush_messages - 1))
     }
 
     /// Whether the log needs a flush before all its records can be acknowledged.
     pub fn needs_flush(&self) -> bool {
-        self.ackable_end() < self.next_offset
+        self.recovery_point.saturating_add(self.config.flush_messages - 1) < self.next_offset
     }
 
     /// Flushes on the calling thread.
     pub fn flush_now(&mut self) -> Result<(), StorageError> {
+        self.finish_writes()?;
         if let Some(work) = self.flush_work() {
             work.run().map_err(|e| self.failed(e))?;
             self.begin_flush();
@@ -202,6 +217,11 @@ impl Log {
     // is not synced.
     pub fn close(&mut self) -> Result<(), StorageError> {
         self.cancel_cleaning();
+        match self.finish_writes() {
+            Err(failure) if is_full(&failure.error) => self.reopen()?,
+            written => written?,
+        }
+        self.writes.set_deferred(false);
         if !self.is_blank {
             self.write_aborts().map_err(|e| self.failed(e))?;
             self.flush_now()?;
@@ -218,5 +238,19 @@ impl Log {
         let dirs = has_aborts.then(|| self.dir.clone()).into_iter().collect();
         let work = FlushWork { names, dirs, ..FlushWork::replace(self.disk.clone(), Vec::new()) };
         if self.was_written && self.size > 0 { work.run().map_err(|e| self.failed(e)) } else { Ok(()) }
+    }
+
+    /// Gives up the records that do not fit on the disk. None of them was acknowledged or read.
+    fn reopen(&mut self) -> Result<(), StorageError> {
+        self.cancel_writes();
+        let options = OpenOptions {
+            topic_id: self.topic_id,
+            evidence: Evidence::SameBoot,
+            recovery_point: self.recovery_point,
+            log_start_offset: self.log_start,
+            now: Now { mono_ms: 0, wall_ms: self.active().modified_ms },
+        };
+        *self = Log::open(self.disk.clone(), &self.dir, self.config.clone(), &options)?;
+        Ok(())
     }
 }

@@ -3,18 +3,20 @@
 use protocol::records::{BatchHeader, Batches, RecordError};
 use protocol::time::Now;
 
-use crate::{AppendError, AppendInfo, Log, StorageError};
+use crate::{AppendError, AppendInfo, Log, Payload, StorageError};
 
 impl Log {
     /// Appends a leader's batches unchanged, and returns their offsets, if any. They must continue
     /// at the log end. An incomplete batch ends the append, as does one with an epoch above
     /// `epoch_max` (KAFKA-18723).
-    pub fn append_as_follower(
+    pub fn append_as_follower<'a>(
         &mut self,
-        bytes: &[u8],
+        records: impl Into<Payload<'a>>,
         epoch_max: i32,
         now: Now,
     ) -> Result<Option<AppendInfo>, AppendError> {
+        let records: Payload<'_> = records.into();
+        let bytes = records.bytes();
         let mut run: Vec<BatchHeader> = Vec::new();
         let mut run_len = 0;
         let mut expected = self.begin_within(bytes, now).map_err(AppendError::Storage)?.unwrap_or(self.next_offset);
@@ -62,8 +64,7 @@ impl Log {
             }),
             _ => None,
         };
-        let whole = bytes.get(..run_len).unwrap_or_default();
-        self.append_run(whole, &run, now).map_err(AppendError::Storage)?;
+        self.append_run(&[], records.slice(0..run_len), &run, now).map_err(AppendError::Storage)?;
         match failure {
             Some(error) => Err(error),
             None => Ok(info),
@@ -83,7 +84,7 @@ impl Log {
             return Ok(None);
         }
         if self.active().base_offset != base {
-            self.begin_segments_at(base, now).map_err(|e| self.failed(e))?;
+            self.write_directly(|log| log.begin_segments_at(base, now).map_err(|e| log.failed(e)))?;
         }
         Ok(Some(base))
     }

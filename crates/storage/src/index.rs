@@ -5,12 +5,14 @@
 //! `segment.index.bytes`, and a sealed one holds only its entries. An index that fails a
 //! plausibility check is rebuilt from the segment.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use crate::checkpoint::is_full;
 use crate::disk::{Disk, OpenMode};
 use crate::disposal::SideFiles;
+use crate::writes::{Write, WriteQueue};
 
 /// The number of unwritten entries that triggers a write. After a crash, recovery scans the range
 /// that they cover.
@@ -91,9 +93,9 @@ pub struct Index<E> {
 }
 
 impl<E: IndexEntry> Index<E> {
-    pub fn create(disk: &dyn Disk, path: PathBuf, base_offset: i64, bytes_max: u64) -> io::Result<Self> {
+    pub fn create(writes: &Arc<WriteQueue>, path: PathBuf, base_offset: i64, bytes_max: u64) -> io::Result<Self> {
         let entries_max = (bytes_max as usize / E::SIZE).max(1);
-        disk.resize_side_file(&path, 0, (entries_max * E::SIZE) as u64)?;
+        writes.submit(Write::ResizeIndex { path: path.clone(), keep: 0, len: (entries_max * E::SIZE) as u64 })?;
         Ok(Self { path, base_offset, entries: Vec::new(), written: 0, entries_max, is_loaded: true })
     }
 
@@ -195,16 +197,16 @@ impl<E: IndexEntry> Index<E> {
     }
 
     /// Appends an entry unless the index is full or the entry does not advance it.
-    pub fn maybe_append(&mut self, disk: &dyn Disk, entry: E) -> io::Result<()> {
+    pub fn maybe_append(&mut self, writes: &Arc<WriteQueue>, entry: E) -> io::Result<()> {
         if !self.entries.last().is_none_or(|last| last.precedes(&entry)) || self.is_full() {
             return Ok(());
         }
         self.entries.push(entry);
-        if self.entries.len() - self.written >= PENDING_MAX { self.write(disk) } else { Ok(()) }
+        if self.entries.len() - self.written >= PENDING_MAX { self.write(writes) } else { Ok(()) }
     }
 
     /// Writes the pending entries.
-    pub fn write(&mut self, disk: &dyn Disk) -> io::Result<()> {
+    pub fn write(&mut self, writes: &Arc<WriteQueue>) -> io::Result<()> {
         if self.written == self.entries.len() {
             return Ok(());
         }
@@ -212,8 +214,8 @@ impl<E: IndexEntry> Index<E> {
         for entry in &self.entries[self.written..] {
             entry.encode(self.base_offset, &mut bytes);
         }
-        let file = disk.open(&self.path, OpenMode::Create);
-        match file.and_then(|file| file.write_at(&mut [IoSlice::new(&bytes)], (self.written * E::SIZE) as u64)) {
+        let at = (self.written * E::SIZE) as u64;
+        match writes.submit(Write::IndexEntries { path: self.path.clone(), at, bytes }) {
             // The entries stay pending. The batch is already in the segment, so its append must not
             // fail.
             Err(error) if is_full(&error) => return Ok(()),
@@ -224,19 +226,19 @@ impl<E: IndexEntry> Index<E> {
     }
 
     /// Writes the pending entries and trims the padding, at a roll or a clean shutdown.
-    pub fn seal(&mut self, disk: &dyn Disk) -> io::Result<()> {
+    pub fn seal(&mut self, writes: &Arc<WriteQueue>) -> io::Result<()> {
         if !self.is_loaded {
             return Ok(());
         }
-        self.write(disk)?;
+        self.write(writes)?;
         let len = (self.written * E::SIZE) as u64;
-        disk.resize_side_file(&self.path, len, len)
+        writes.submit(Write::ResizeIndex { path: self.path.clone(), keep: len, len })
     }
 
     /// Pads the file to its active length again.
-    pub fn unseal(&mut self, disk: &dyn Disk) -> io::Result<()> {
-        let len = self.entries_max.max(self.written) * E::SIZE;
-        disk.resize_side_file(&self.path, (self.written * E::SIZE) as u64, len as u64)
+    pub fn unseal(&mut self, writes: &Arc<WriteQueue>) -> io::Result<()> {
+        let (keep, len) = ((self.written * E::SIZE) as u64, (self.entries_max.max(self.written) * E::SIZE) as u64);
+        writes.submit(Write::ResizeIndex { path: self.path.clone(), keep, len })
     }
 
     /// Keeps the prefix of entries for which `keep` holds, in memory only.

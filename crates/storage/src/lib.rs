@@ -19,6 +19,7 @@ mod log;
 mod log_dir;
 pub mod mem;
 mod new_logs;
+mod payload;
 mod producers;
 pub mod quarantine;
 pub mod real;
@@ -32,6 +33,7 @@ mod truncation;
 mod txn_index;
 mod verification;
 mod witness;
+mod writes;
 
 #[cfg(test)]
 mod tests;
@@ -50,8 +52,10 @@ pub use log_dir::{
     partition_dir,
 };
 pub use new_logs::{NewLog, NewLogs};
+pub use payload::Payload;
 pub use producers::{ProducerEntry, ProducerStates};
 pub use recovery::{Evidence, OpenOptions};
 pub use txn_index::AbortedTxn;
 pub use verification::{Guard, Verification};
 pub use witness::{BootNote, LogEnd, LogKey};
+pub use writes::{DirectoryWrites, WriteOutput, WriteWork};

@@ -10,13 +10,12 @@ use std::sync::atomic::AtomicBool;
 
 use protocol::error::ErrorCode;
 use protocol::records::{
-    Batch, BatchHeader, ControlRecordType, RecordError, Scratch, TimestampType, set_base_offset, set_log_append_time,
-    set_partition_leader_epoch,
+    Batch, BatchHeader, ControlRecordType, HEADER_LEN, RecordError, Scratch, TimestampType, set_base_offset,
+    set_log_append_time, set_partition_leader_epoch,
 };
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use crate::LogConfig;
 use crate::checkpoint::is_full;
 use crate::damage::Damage;
 use crate::disk::{DiskRef, FileRef};
@@ -27,6 +26,8 @@ use crate::quarantine::Entry;
 use crate::segment::{Segment, file_name};
 use crate::txn_index::{self, AbortedTxn};
 use crate::verification::{Guard, Verification, Verifications};
+use crate::writes::{Unwritten, Write, WriteQueue};
+use crate::{LogConfig, Payload};
 
 /// An interim producer snapshot is written after this many appended bytes. That bounds the replay
 /// after a crash.
@@ -144,6 +145,8 @@ pub struct TimestampOffset {
 /// active; `log_start <= next_offset`; `recovery_point <= next_offset`.
 pub struct Log {
     pub(crate) disk: DiskRef,
+    pub(crate) writes: Arc<WriteQueue>,
+    pub(crate) unwritten: Unwritten,
     pub(crate) dir: PathBuf,
     pub(crate) config: LogConfig,
     pub(crate) segments: BTreeMap<i64, Segment>,
@@ -221,7 +224,7 @@ impl Log {
         self.log_start
     }
 
-    /// The offset of the next record.
+    /// The offset of the next record. See also [`Log::written_end`].
     pub fn end_offset(&self) -> i64 {
         self.next_offset
     }
@@ -282,22 +285,23 @@ impl Log {
         self.epochs.assign(epoch, next).map_err(|e| self.failed(e))
     }
 
-    /// Appends one validated batch. This checks the producer's sequence, sets the offset and epoch
-    /// in place, and writes the bytes without re-encoding them.
-    pub fn append_as_leader(
+    /// Appends one validated batch. This checks the producer's sequence, and writes the bytes behind a new offset and
+    /// epoch without re-encoding them.
+    pub fn append_as_leader<'a>(
         &mut self,
-        batch: &mut [u8],
+        batch: impl Into<Payload<'a>>,
         leader_epoch: i32,
         origin: AppendOrigin,
         now: Now,
     ) -> Result<AppendInfo, AppendError> {
-        let mut header = BatchHeader::parse(batch).map_err(AppendError::Corrupt)?;
+        let batch: Payload<'_> = batch.into();
+        let header = BatchHeader::parse(&batch).map_err(AppendError::Corrupt)?;
         assert_eq!(header.size(), batch.len(), "one whole batch is appended at a time");
         if matches!(origin, AppendOrigin::Client(_)) && batch.len() as u64 > self.config.segment_bytes {
             return Err(AppendError::Refused(ErrorCode::RecordListTooLarge));
         }
         if origin != AppendOrigin::Internal && header.has_producer_id() {
-            match self.check_producer(&header, batch, origin).map_err(AppendError::Refused)? {
+            match self.check_producer(&header, &batch, origin).map_err(AppendError::Refused)? {
                 SequenceCheck::Next => {}
                 SequenceCheck::Duplicate(original) => {
                     return Ok(AppendInfo {
@@ -312,15 +316,17 @@ impl Log {
                 }
             }
         }
-        set_base_offset(batch, self.next_offset);
-        set_partition_leader_epoch(batch, leader_epoch);
-        let mut log_append_time = -1;
+        let (mut batch, mut log_append_time, mut restamped) = (batch, -1, Vec::new());
         if self.config.timestamp_type == TimestampType::LogAppendTime && !header.is_control() {
-            set_log_append_time(batch, now.wall_ms);
-            log_append_time = now.wall_ms;
+            restamped.extend_from_slice(&batch);
+            set_log_append_time(&mut restamped, now.wall_ms);
+            (batch, log_append_time) = (Payload::from(&restamped), now.wall_ms);
         }
-        header = BatchHeader::parse(batch).map_err(AppendError::Corrupt)?;
-        self.append_run(batch, &[header], now).map_err(AppendError::Storage)?;
+        let mut head: [u8; HEADER_LEN] = *batch.first_chunk().ok_or(AppendError::Refused(ErrorCode::CorruptMessage))?;
+        set_base_offset(&mut head, self.next_offset);
+        set_partition_leader_epoch(&mut head, leader_epoch);
+        let header = BatchHeader::parse(&head).map_err(AppendError::Corrupt)?;
+        self.append_run(&head, batch, &[header], now).map_err(AppendError::Storage)?;
         Ok(AppendInfo {
             first_offset: header.base_offset,
             last_offset: header.last_offset(),
@@ -380,15 +386,22 @@ impl Log {
         Ok(Some(self.verifications.begin(producer, sequence, has_own_epoch, now.wall_ms)))
     }
 
-    /// Writes batches whose offsets and epochs are final, and rolls segments as needed.
-    pub(crate) fn append_run(&mut self, bytes: &[u8], batches: &[BatchHeader], now: Now) -> Result<(), StorageError> {
+    /// Writes batches whose offsets and epochs are final, and rolls segments as needed. `head` replaces the first bytes
+    /// of a single batch.
+    pub(crate) fn append_run(
+        &mut self,
+        head: &[u8],
+        bytes: Payload<'_>,
+        batches: &[BatchHeader],
+        now: Now,
+    ) -> Result<(), StorageError> {
         let mut first = 0;
         let mut from = 0;
         let mut at = 0;
         let mut pending = 0u64;
         for (i, header) in batches.iter().enumerate() {
             if self.needs_roll(header, pending, now) {
-                self.write_run(bytes.get(from..at).unwrap_or_default(), &batches[first..i], now)?;
+                self.write_run(head, bytes.slice(from..at), &batches[first..i], now)?;
                 (first, from, pending) = (i, at, 0);
                 // The leader's cleaner leaves gaps. The new segment begins at the log end and not
                 // after the gap, because after a power loss a gap between segments looks like lost
@@ -399,21 +412,27 @@ impl Log {
             at += header.size();
             pending += header.size() as u64;
         }
-        self.write_run(bytes.get(from..at).unwrap_or_default(), &batches[first..], now)
+        self.write_run(head, bytes.slice(from..at), &batches[first..], now)
     }
 
-    fn write_run(&mut self, bytes: &[u8], batches: &[BatchHeader], now: Now) -> Result<(), StorageError> {
+    fn write_run(
+        &mut self,
+        head: &[u8],
+        bytes: Payload<'_>,
+        batches: &[BatchHeader],
+        now: Now,
+    ) -> Result<(), StorageError> {
         let Some(last) = batches.last() else { return Ok(()) };
         let next_offset = last.next_offset();
         let config = self.config.clone();
         (self.is_blank, self.was_written) = (false, true);
         let segment = self.active();
         segment.modified_ms = now.wall_ms;
-        let written = segment.append(bytes, batches, &config);
+        let written = segment.append((head, bytes.slice(head.len()..bytes.len())), batches, &config);
         written.map_err(|e| self.failed(e))?;
         self.size += bytes.len() as u64;
         self.unflushed_bytes += bytes.len() as u64;
-        self.next_offset = next_offset;
+        let from = std::mem::replace(&mut self.next_offset, next_offset);
         let mut at = 0;
         for header in batches {
             let epoch = header.partition_leader_epoch;
@@ -429,6 +448,7 @@ impl Log {
             at += header.size();
         }
         self.producers.end_offset = next_offset;
+        self.on_appended(from);
         Ok(())
     }
 
@@ -452,7 +472,7 @@ impl Log {
     pub(crate) fn write_aborts(&mut self) -> io::Result<()> {
         while let Some(aborted) = self.unwritten_aborts.first() {
             let base = self.segments.range(..=aborted.last_offset).next_back().map_or(self.log_start, |(b, _)| *b);
-            txn_index::append(&*self.disk, &self.dir.join(file_name(base, "txnindex")), aborted)?;
+            self.writes.submit(Write::Abort { path: self.dir.join(file_name(base, "txnindex")), txn: *aborted })?;
             self.unwritten_aborts.remove(0);
         }
         Ok(())
@@ -491,18 +511,21 @@ impl Log {
         }
         self.write_aborts().and_then(|()| self.before_roll(base_offset)).map_err(|e| self.failed(e))?;
         self.producers.end_offset = self.next_offset.max(base_offset);
-        self.producers.write_snapshot(&*self.disk, &self.dir).map_err(|e| self.failed(e))?;
-        let sealed = self.active().seal();
-        sealed.map_err(|e| self.failed(e))?;
-        self.active().retire();
-        // The previous segment stays open for readers that lag a little.
-        self.segments.values_mut().rev().skip(1).for_each(Segment::close);
-        let segment = Segment::create(&self.disk, &self.dir, base_offset, &self.config, now.wall_ms);
+        self.write_snapshot(&self.producers)?;
+        let (sealed, result) = (self.active().base_offset, self.active().seal());
+        result.map_err(|e| self.failed(e))?;
+        let segment = Segment::create(&self.writes, &self.dir, base_offset, &self.config, now.wall_ms);
         let segment = segment.map_err(|e| self.failed(e))?;
         self.segments.insert(base_offset, segment);
         self.dir_is_dirty = true;
         self.snapshot_bytes = self.size;
+        self.on_rolled(sealed).map_err(|e| self.failed(e))?;
         self.remove_interim_snapshot()
+    }
+
+    pub(crate) fn write_snapshot(&self, producers: &ProducerStates) -> Result<(), StorageError> {
+        let (path, bytes) = producers.snapshot(&self.dir);
+        self.writes.submit(Write::Snapshot { path, bytes }).map_err(|e| self.failed(e))
     }
 
     /// If enough was appended, writes an interim producer snapshot and the pending index entries,
@@ -514,9 +537,9 @@ impl Log {
             return Ok(());
         }
         self.write_aborts().map_err(|e| self.failed(e))?;
-        let disk = self.disk.clone();
+        let writes = self.writes.clone();
         let segment = self.active();
-        let written = segment.time_index.write(&*disk).and_then(|()| segment.index.write(&*disk));
+        let written = segment.time_index.write(&writes).and_then(|()| segment.index.write(&writes));
         written.map_err(|e| self.failed(e))?;
         self.snapshot_bytes = self.size;
         self.producers.end_offset = self.next_offset;
@@ -524,7 +547,7 @@ impl Log {
         // the previous step makes recovery replay the batches that an active producer may still
         // retry.
         let Some(earlier) = self.earlier_producers.replace(self.producers.clone()) else { return Ok(()) };
-        earlier.write_snapshot(&*self.disk, &self.dir).map_err(|e| self.failed(e))?;
+        self.write_snapshot(&earlier)?;
         self.remove_interim_snapshot()?;
         self.interim_snapshot = Some(earlier.end_offset);
         Ok(())
@@ -551,11 +574,13 @@ impl Log {
         if offset < self.log_start || offset > self.next_offset {
             return Err(OutOfRange::OffsetOutOfRange);
         }
-        if offset < upto.unwrap_or(i64::MAX).min(self.next_offset) {
+        let written_end = self.written_end();
+        let upto = if written_end < self.next_offset { Some(upto.unwrap_or(i64::MAX).min(written_end)) } else { upto };
+        if offset < upto.unwrap_or(i64::MAX).min(written_end) {
             let mut from = self.segments.range(..=offset).next_back().map_or(i64::MIN, |(base, _)| *base);
             loop {
                 let mut rest = self.segments.range_mut(from..);
-                let Some((&base, segment)) = rest.next() else { break };
+                let Some((&base, segment)) = rest.next().filter(|(base, _)| **base < written_end) else { break };
                 let next = rest.next().map_or(i64::MAX, |(base, _)| *base);
                 // No bound needs to be located if the whole segment is readable. A damaged segment
                 // may overlap the next one, though.
@@ -630,6 +655,8 @@ impl Log {
 
     pub(crate) fn new(disk: DiskRef, dir: PathBuf, config: LogConfig, epochs: LeaderEpochs) -> Log {
         Log {
+            writes: WriteQueue::new(disk.clone()),
+            unwritten: Unwritten::default(),
             disk,
             dir,
             config,

@@ -1,7 +1,7 @@
 //! Creates logs on a worker. Each takes a dozen file system calls, and a topic may have thousands.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use protocol::time::Now;
 use protocol::wire::Uuid;
@@ -36,6 +36,11 @@ impl fmt::Debug for NewLogs {
 impl NewLogs {
     pub fn new(disk: DiskRef, wanted: Vec<NewLog>, now: Now) -> Self {
         Self { disk, now, wanted }
+    }
+
+    /// The log directory of the first log.
+    pub fn path(&self) -> Option<&Path> {
+        self.wanted.first().map(|new| new.parent.as_path())
     }
 
     pub fn run(self) -> Vec<(NewLog, Result<Log, StorageError>)> {

@@ -2,7 +2,6 @@
 //! last stable offset, and the `.snapshot` files that make both quick to load.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
 use std::path::{Path, PathBuf};
 
 use protocol::codec::{decode_all, encode_all};
@@ -257,13 +256,7 @@ impl ProducerStates {
         *self = ProducerStates { end_offset, ..ProducerStates::default() };
     }
 
-    /// Writes `<end offset>.snapshot`, which holds only the last batch of each producer.
-    pub fn write_snapshot(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let (path, bytes) = self.snapshot(dir);
-        disk.replace_later(&path, bytes)
-    }
-
-    /// The path and content of a snapshot of this state.
+    /// The path and content of `<end offset>.snapshot`, which holds only the last batch of each producer.
     pub fn snapshot(&self, dir: &Path) -> (PathBuf, Vec<u8>) {
         let producer_entries = self
             .entries

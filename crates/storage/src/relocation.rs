@@ -10,7 +10,7 @@ use crate::log::StorageError;
 impl Log {
     /// Takes over the state that a complete copy cannot derive from its batches: epochs without
     /// records, producers whose last batches were deleted or compacted, and transaction
-    /// verifications in progress.
+    /// verifications in progress. Neither log may have queued writes.
     pub fn take_over(&mut self, original: &mut Log) -> Result<(), StorageError> {
         assert_eq!(self.next_offset, original.next_offset, "{}: the copy has a different log end", self.dir.display());
         self.epochs.copy_from(&original.epochs).map_err(|e| self.failed(e))?;
@@ -18,7 +18,8 @@ impl Log {
         self.producers.end_offset = self.next_offset;
         self.verifications = std::mem::take(&mut original.verifications);
         self.earlier_producers = None;
-        self.producers.write_snapshot(&*self.disk, &self.dir).map_err(|e| self.failed(e))?;
+        let (path, bytes) = self.producers.snapshot(&self.dir);
+        self.disk.replace_later(&path, bytes).map_err(|e| self.failed(e))?;
         let offset = self.next_offset;
         if self.interim_snapshot != Some(offset) {
             self.remove_interim_snapshot()?;

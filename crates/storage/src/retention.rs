@@ -139,16 +139,27 @@ impl Log {
         // The epochs change first. Recovery takes segments that are missing above their start for a loss.
         self.epochs.truncate_from_start(offset).map_err(|e| self.failed(e))?;
         self.dir_is_dirty = true;
+        self.delete_hidden_segments(reason, now).map_err(|e| self.failed(e))
+    }
+
+    /// Deletes the segments below the log start offset. Those that are still being sealed follow later.
+    pub(crate) fn delete_hidden_segments(&mut self, reason: Deletion, now: Now) -> io::Result<()> {
         let oldest = self.first_segment_base();
-        while self.segments.len() > 1 && self.segment_end(self.first_segment_base()) <= offset {
-            let (base, segment) = self.segments.pop_first().expect("two segments");
+        while self.segment_end(self.first_segment_base()) <= self.log_start {
+            if self.first_segment_base() >= self.first_unsealed() {
+                self.unwritten.deletion = Some((reason, now));
+                break;
+            }
+            let (base, mut segment) = self.segments.pop_first().expect("two segments");
             self.size -= u64::from(segment.size);
-            let pending = disposal::delete_segment(&*self.disk, &self.dir, base, reason).map_err(|e| self.failed(e))?;
+            self.dir_is_dirty = true;
+            segment.close_later()?;
+            let pending = disposal::delete_segment(&*self.disk, &self.dir, base, reason)?;
             self.pending_deletions.extend(pending.map(|file| (now.mono_ms + self.config.file_delete_delay_ms, file)));
         }
         if self.first_segment_base() > oldest {
             self.cancel_cleaning();
-            self.remove_snapshots(self.first_segment_base()).map_err(|e| self.failed(e))?;
+            self.remove_snapshots(self.first_segment_base())?;
         }
         Ok(())
     }

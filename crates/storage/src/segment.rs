@@ -1,19 +1,19 @@
 //! One segment: its file of batches, its two indexes, and a cache of its latest batches' positions.
 
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use protocol::records::{BatchHeader, HEADER_LEN, MESSAGE_LEN_MIN, crc32c};
 
-use crate::checkpoint::is_full;
-use crate::disk::{DiskRef, FileRef, OpenMode};
-use crate::disposal::{self, Piece};
+use crate::disk::{Disk, FileRef};
+use crate::disposal::Piece;
 use crate::index::{Index, Position, Stamp};
 use crate::retention::AgeCheck;
 use crate::scan::Scanner;
-use crate::{LogConfig, ReadPlan};
+use crate::writes::{SegmentFile, Write, WriteQueue};
+use crate::{LogConfig, Payload, ReadPlan};
 
 /// The number of latest batches whose positions are cached, for followers and for consumers near
 /// the log end.
@@ -48,11 +48,10 @@ pub enum TimeSource {
 }
 
 pub struct Segment {
-    disk: DiskRef,
+    writes: Arc<WriteQueue>,
     pub base_offset: i64,
-    path: PathBuf,
-    /// The file is opened on demand.
-    file: Option<FileRef>,
+    file: Arc<SegmentFile>,
+    /// This includes queued writes.
     pub size: u32,
     pub index: Index<Position>,
     pub time_index: Index<Stamp>,
@@ -96,18 +95,18 @@ pub fn base_of(name: &str, suffix: &str) -> Option<i64> {
 
 impl Segment {
     pub fn create(
-        disk: &DiskRef,
+        writes: &Arc<WriteQueue>,
         dir: &Path,
         base_offset: i64,
         config: &LogConfig,
         now_ms: i64,
     ) -> io::Result<Segment> {
-        Segment::create_as(disk, dir, base_offset, "", config, now_ms)
+        Segment::create_as(writes, dir, base_offset, "", config, now_ms)
     }
 
     /// Creates a segment whose file names end with `extra_suffix`.
     pub fn create_as(
-        disk: &DiskRef,
+        writes: &Arc<WriteQueue>,
         dir: &Path,
         base_offset: i64,
         extra_suffix: &str,
@@ -115,21 +114,17 @@ impl Segment {
         now_ms: i64,
     ) -> io::Result<Segment> {
         let path = dir.join(file_name(base_offset, "log") + extra_suffix);
-        let file = disk.open(&path, OpenMode::Create)?;
-        if file.len()? > 0 {
-            let message = format!("{} has records that are not part of the open log", path.display());
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
-        }
+        let file = SegmentFile::new(path, None);
+        writes.submit(Write::CreateSegment(file.clone()))?;
         let index_path = dir.join(file_name(base_offset, "index") + extra_suffix);
         let time_path = dir.join(file_name(base_offset, "timeindex") + extra_suffix);
         Ok(Segment {
-            disk: disk.clone(),
+            writes: writes.clone(),
             base_offset,
-            path,
-            file: Some(file),
+            file,
             size: 0,
-            index: Index::create(&**disk, index_path, base_offset, config.index_bytes)?,
-            time_index: Index::create(&**disk, time_path, base_offset, config.index_bytes)?,
+            index: Index::create(writes, index_path, base_offset, config.index_bytes)?,
+            time_index: Index::create(writes, time_path, base_offset, config.index_bytes)?,
             bytes_since_index: 0,
             first_timestamp: None,
             max_timestamp: None,
@@ -144,7 +139,7 @@ impl Segment {
 
     /// Opens an existing segment. Its indexes are read on demand.
     pub fn open(
-        disk: &DiskRef,
+        writes: &Arc<WriteQueue>,
         dir: &Path,
         base_offset: i64,
         len: u64,
@@ -158,10 +153,9 @@ impl Segment {
         let time_path = dir.join(file_name(base_offset, "timeindex"));
         Ok(Segment {
             modified_ms: now_ms,
-            disk: disk.clone(),
+            writes: writes.clone(),
             base_offset,
-            path: dir.join(file_name(base_offset, "log")),
-            file: None,
+            file: SegmentFile::new(dir.join(file_name(base_offset, "log")), None),
             size,
             index: Index::unloaded(index_path, base_offset, config.index_bytes),
             time_index: Index::unloaded(time_path, base_offset, config.index_bytes),
@@ -177,12 +171,7 @@ impl Segment {
     }
 
     pub fn file(&mut self) -> io::Result<FileRef> {
-        if let Some(file) = &self.file {
-            return Ok(file.clone());
-        }
-        let file = self.disk.open(&self.path, OpenMode::ReadWrite)?;
-        self.file = Some(file.clone());
-        Ok(file)
+        self.file.open(self.disk()).cloned()
     }
 
     pub fn scanner(&mut self) -> io::Result<Scanner> {
@@ -190,36 +179,38 @@ impl Segment {
     }
 
     pub(crate) fn piece(&self, from: u32) -> Piece {
-        Piece { path: self.path.clone(), from: u64::from(from), end: u64::from(self.size) }
+        Piece { path: self.file.path.clone(), from: u64::from(from), end: u64::from(self.size) }
     }
 
     pub(crate) fn opened(&self) -> Option<&FileRef> {
-        self.file.as_ref()
+        self.file.opened()
     }
 
     pub(crate) fn path(&self) -> &Path {
-        &self.path
+        &self.file.path
     }
 
-    /// Writes a run of whole batches and indexes them.
-    pub fn append(&mut self, run: &[u8], batches: &[BatchHeader], config: &LogConfig) -> io::Result<()> {
-        let file = self.file()?;
-        let end = u64::from(self.size) + run.len() as u64;
-        if config.reserve && end > self.reserved && end > RESERVE_FROM {
+    pub(crate) fn shared_file(&self) -> &Arc<SegmentFile> {
+        &self.file
+    }
+
+    fn disk(&self) -> &dyn Disk {
+        &**self.writes.disk()
+    }
+
+    /// Writes and indexes a run of whole batches, which consists of `head` and `body`.
+    pub fn append(
+        &mut self,
+        (head, body): (&[u8], Payload<'_>),
+        batches: &[BatchHeader],
+        config: &LogConfig,
+    ) -> io::Result<()> {
+        let end = u64::from(self.size) + (head.len() + body.len()) as u64;
+        let reserve = (config.reserve && end > self.reserved && end > RESERVE_FROM).then(|| {
             self.reserved = (end + RESERVE_BYTES).min(config.segment_bytes.max(end));
-            match file.preallocate(self.reserved) {
-                // The disk may still have enough free space for this append.
-                Err(error) if is_full(&error) => {}
-                reserved => reserved?,
-            }
-        }
-        if let Err(error) = file.write_at(&mut [IoSlice::new(run)], u64::from(self.size)) {
-            // A partial write must be removed, or it could be mistaken for a batch after later
-            // appends.
-            let _ = disposal::trim_to_appended(&*file, self.size);
-            self.reserved = 0;
-            return Err(error);
-        }
+            self.reserved
+        });
+        self.writes.append((&self.file, self.size), (head, body), reserve).inspect_err(|_| self.reserved = 0)?;
         for header in batches {
             self.note(header, config)?;
         }
@@ -235,17 +226,17 @@ impl Segment {
         self.note_time(header);
         if self.bytes_since_index > config.index_interval_bytes {
             if let Some(max) = self.max_timestamp {
-                self.time_index.maybe_append(&*self.disk, max)?;
+                self.time_index.maybe_append(&self.writes, max)?;
             }
             // Recovery resumes at the last offset index entry on disk, so the time index must be
             // written up to there first.
             if self.index.is_due() {
-                self.time_index.write(&*self.disk)?;
+                self.time_index.write(&self.writes)?;
             }
-            self.index.maybe_append(&*self.disk, Position { offset: last, at: self.size })?;
+            self.index.maybe_append(&self.writes, Position { offset: last, at: self.size })?;
             self.bytes_since_index = 0;
         }
-        if self.tail.len() == TAIL_MAX {
+        if self.tail.len() >= TAIL_MAX && !self.writes.is_deferred() {
             self.tail.pop_front();
         }
         self.tail.push_back(TailBatch {
@@ -275,14 +266,13 @@ impl Segment {
     /// contents.
     pub fn seal(&mut self) -> io::Result<()> {
         if let Some(max) = self.max_timestamp {
-            self.time_index.maybe_append(&*self.disk, max)?;
+            self.time_index.maybe_append(&self.writes, max)?;
         }
-        self.index.seal(&*self.disk)?;
-        self.time_index.seal(&*self.disk)?;
+        self.index.seal(&self.writes)?;
+        self.time_index.seal(&self.writes)?;
         if self.reserved > u64::from(self.size) {
-            // Release the preallocated blocks, and keep the modification time.
-            disposal::trim_to_appended(&*self.file()?, self.size)?;
-            self.disk.set_modified(&self.path, self.modified_ms)?;
+            let (file, len, modified_ms) = (self.file.clone(), self.size, self.modified_ms);
+            self.writes.submit(Write::TrimSegment { file, len, modified_ms })?;
             self.reserved = 0;
         }
         Ok(())
@@ -293,21 +283,34 @@ impl Segment {
         self.tail = VecDeque::new();
     }
 
+    /// Limits the position cache. It keeps the batches that are not written yet, because no read could find them.
+    pub fn trim_tail(&mut self, written_end: i64) {
+        while self.tail.len() > TAIL_MAX && self.tail.pop_front_if(|first| first.next_offset <= written_end).is_some() {
+        }
+    }
+
     pub fn is_retired(&self) -> bool {
         self.tail.is_empty()
     }
 
     /// Prepares the index files for appends.
     pub fn activate(&mut self) -> io::Result<()> {
-        self.index.unseal(&*self.disk)?;
-        self.time_index.unseal(&*self.disk)?;
-        self.time_index.write(&*self.disk)?;
-        self.index.write(&*self.disk)
+        self.index.unseal(&self.writes)?;
+        self.time_index.unseal(&self.writes)?;
+        self.time_index.write(&self.writes)?;
+        self.index.write(&self.writes)
     }
 
     /// Closes the file until its next use. A node may have more segments than file descriptors.
     pub fn close(&mut self) {
-        self.file = None;
+        self.file = SegmentFile::new(self.file.path.clone(), None);
+    }
+
+    /// Has the write queue close the file.
+    pub fn close_later(&mut self) -> io::Result<()> {
+        let Some(_file) = self.opened().map(|_| self.file.clone()) else { return Ok(()) };
+        self.close();
+        self.writes.submit(Write::Close { _file })
     }
 
     /// The header of the batch at a position, or `None` if no whole batch is there.
@@ -394,26 +397,27 @@ impl Segment {
 
     /// See [`Index::read_last`].
     pub fn last_index_entries(&self) -> (Option<Option<Position>>, Option<Option<Stamp>>) {
-        (self.index.read_last(&*self.disk), self.time_index.read_last(&*self.disk))
+        (self.index.read_last(&**self.writes.disk()), self.time_index.read_last(&**self.writes.disk()))
     }
 
     /// Loads the offset index if necessary, and rebuilds it if it is unusable.
     pub fn load_index(&mut self) -> io::Result<()> {
-        let is_loaded = self.index.is_loaded() || self.index.load(&*self.disk);
+        let is_loaded = self.index.is_loaded() || self.index.load(&**self.writes.disk());
         let is_usable = is_loaded && self.index.last().is_none_or(|last| last.at < self.size.max(1));
         if is_usable { Ok(()) } else { self.rebuild_indexes() }
     }
 
     pub fn load_time_index(&mut self) -> io::Result<()> {
-        let is_loaded = self.time_index.is_loaded() || self.time_index.load(&*self.disk);
+        let is_loaded = self.time_index.is_loaded() || self.time_index.load(&**self.writes.disk());
         if is_loaded { Ok(()) } else { self.rebuild_indexes() }
     }
 
     /// Rebuilds both indexes from the batch headers.
     pub fn rebuild_indexes(&mut self) -> io::Result<()> {
-        tracing::warn!(segment = %self.path.display(), "the indexes are missing or do not match the segment, and are rebuilt");
+        tracing::warn!(segment = %self.path().display(), "the indexes are missing or do not match the segment, and are rebuilt");
         let (size, config, mut scanner) = (self.size, LogConfig::default(), self.scanner()?);
         let tail = std::mem::take(&mut self.tail);
+        let was_deferred = self.writes.set_deferred(false);
         let rebuilt = self.forget().and_then(|()| {
             while let Some(header) = scanner.header_at(u64::from(self.size))? {
                 self.note(&header, &config)?;
@@ -421,7 +425,9 @@ impl Segment {
             Ok(())
         });
         (self.size, self.tail) = (size, tail);
-        rebuilt.and_then(|()| self.seal())
+        let sealed = rebuilt.and_then(|()| self.seal());
+        self.writes.set_deferred(was_deferred);
+        sealed
     }
 
     /// Where a truncation to `offset` cuts the file. It takes the whole segment if damage hides the place.
@@ -522,7 +528,7 @@ impl Segment {
     pub fn largest_timestamp(&mut self) -> Option<Stamp> {
         if self.max_timestamp.is_none() && self.size > 0 {
             if let Err(error) = self.load_time_index() {
-                tracing::error!(segment = %self.path.display(), %error, "cannot read the time index");
+                tracing::error!(segment = %self.path().display(), %error, "cannot read the time index");
             }
             self.max_timestamp = self.last_stamp();
         }
@@ -550,7 +556,7 @@ impl Segment {
         if most <= 0 {
             return 0;
         }
-        let drawn = crc32c(self.path.as_os_str().as_encoded_bytes());
+        let drawn = crc32c(self.path().as_os_str().as_encoded_bytes());
         i64::from(drawn) % most
     }
 
@@ -578,7 +584,7 @@ impl Segment {
     /// Accepts the segment up to its last index entry below `offset`, from where the caller notes the batches again.
     /// Returns the base offset of that batch, or `None` if the indexes do not fit the file.
     pub fn resume_below(&mut self, offset: i64) -> io::Result<Option<i64>> {
-        if !self.index.load(&*self.disk) || !self.time_index.load(&*self.disk) {
+        if !self.index.load(&**self.writes.disk()) || !self.time_index.load(&**self.writes.disk()) {
             return Ok(None);
         }
         let (at, Some(header)) = self.search_start(offset.saturating_sub(1))? else { return Ok(None) };
@@ -599,15 +605,15 @@ impl Segment {
 
     /// The log's directory was renamed. Open files stay open.
     pub fn moved_to(&mut self, dir: &Path) {
-        self.path = dir.join(self.path.file_name().unwrap_or_default());
+        self.file = SegmentFile::new(dir.join(self.path().file_name().unwrap_or_default()), self.opened().cloned());
         self.index.moved_to(dir);
         self.time_index.moved_to(dir);
     }
 
     /// Clears the indexes and the position cache, so that the caller can add the batches again.
     pub fn forget(&mut self) -> io::Result<()> {
-        self.index.reset(&*self.disk)?;
-        self.time_index.reset(&*self.disk)?;
+        self.index.reset(&**self.writes.disk())?;
+        self.time_index.reset(&**self.writes.disk())?;
         self.time_source = TimeSource::Index;
         self.tail.clear();
         self.bytes_since_index = 0;

@@ -249,7 +249,7 @@ fn run_random_operations(seed: u64) {
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     let config = LogConfig { segment_bytes: 4000, index_interval_bytes: 200, index_bytes: 400, ..LogConfig::default() };
-    let mut backlog = Backlog::new(Arc::new(disk.clone()));
+    let mut backlog = Backlog::new(Arc::new(disk.clone()), &[]);
     let mut log = open_on(backlog.clone(), &config, Evidence::CleanShutdown, NOW);
     let mut model: Vec<Vec<u8>> = Vec::new();
     let mut epoch = 0;
@@ -261,7 +261,7 @@ fn run_random_operations(seed: u64) {
                     backlog.finish().expect("memory");
                 }
                 let evidence = [Evidence::CleanShutdown, Evidence::SameBoot, Evidence::Unknown][end as usize];
-                backlog = Backlog::new(Arc::new(disk.clone()));
+                backlog = Backlog::new(Arc::new(disk.clone()), &[]);
                 log = open_on(backlog.clone(), &config, evidence, NOW);
             }
             3 if !model.is_empty() => {

@@ -18,7 +18,7 @@ impl Log {
         let dir = self.dir.clone();
         let failed = |error| StorageError { path: dir.clone(), error };
         let start = self.log_start;
-        let bases: Vec<i64> = self.segments.keys().copied().collect();
+        let bases: Vec<i64> = self.segments.range(..self.written_end()).map(|(base, _)| *base).collect();
         for base in bases {
             let segment = self.segments.get_mut(&base).expect("listed above");
             if segment.largest_timestamp().is_none_or(|max| max.timestamp < timestamp) {
@@ -44,7 +44,8 @@ impl Log {
     pub fn offset_of_max_timestamp(&mut self, upto: i64) -> Result<Option<TimestampOffset>, StorageError> {
         let dir = self.dir.clone();
         let failed = |error| StorageError { path: dir.clone(), error };
-        let Some(stamp) = self.latest_stamp() else { return Ok(None) };
+        let written_end = self.written_end();
+        let Some(stamp) = self.latest_stamp().filter(|stamp| stamp.offset < written_end) else { return Ok(None) };
         let (base, segment) = self.segments.range_mut(..=stamp.offset).next_back().expect("it has the stamp");
         let base = *base;
         let at = segment.position_of(stamp.offset).map_err(failed)?;

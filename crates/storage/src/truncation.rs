@@ -34,11 +34,16 @@ impl Log {
         if offset >= self.next_offset {
             return Ok(None);
         }
+        self.finish_writes()?;
         let cut = self.cut_from(offset, reason, now).map_err(|e| self.failed(e))?.1;
         let bytes: u64 = cut.pieces.iter().map(|piece| piece.end - piece.from).sum();
         let is_ready = cut.is_prepared() || (offset >= self.recovery_point && bytes <= INLINE_BYTES_MAX);
         self.prepared_cut = Some(cut.clone());
-        Ok((!is_ready).then(|| FlushWork { cut: Some(cut), ..FlushWork::replace(self.disk.clone(), Vec::new()) }))
+        Ok((!is_ready).then(|| FlushWork {
+            path: self.dir.clone(),
+            cut: Some(cut),
+            ..FlushWork::replace(self.disk.clone(), Vec::new())
+        }))
     }
 
     /// Moves every batch with an offset at or beyond `offset` to the quarantine. The log then ends
@@ -48,6 +53,10 @@ impl Log {
             // A leader that wrote nothing left an epoch at the very end, which its successor does not know.
             return self.epochs.truncate_from_end(offset).map_err(|e| self.failed(e));
         }
+        self.write_directly(|log| log.cut_tail(offset, reason, now))
+    }
+
+    fn cut_tail(&mut self, offset: i64, reason: Reason, now: Now) -> Result<(), StorageError> {
         tracing::info!(dir = %self.dir.display(), from = self.next_offset, to = offset, "truncating the log");
         let ((base, at), cut) = self.cut_from(offset, reason, now).map_err(|e| self.failed(e))?;
         if !cut.is_prepared() {
@@ -140,7 +149,7 @@ impl Log {
         }
         self.cancel_cleaning();
         self.abandon_cut();
-        self.reset_to(offset, now).map_err(|e| self.failed_midway(&e))
+        self.write_directly(|log| log.reset_to(offset, now).map_err(|e| log.failed_midway(&e)))
     }
 
     fn reset_to(&mut self, offset: i64, now: Now) -> io::Result<()> {
@@ -160,7 +169,7 @@ impl Log {
         for base in self.segments.keys().rev() {
             disposal::delete_segment_now(&*self.disk, &self.dir, *base, Deletion::BelowLogStart)?;
         }
-        let segment = Segment::create(&self.disk, &self.dir, base_offset, &self.config, now.wall_ms)?;
+        let segment = Segment::create(&self.writes, &self.dir, base_offset, &self.config, now.wall_ms)?;
         self.segments = [(base_offset, segment)].into();
         self.size = 0;
         self.dir_is_dirty = true;

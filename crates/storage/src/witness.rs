@@ -38,7 +38,7 @@ pub struct LogEnd {
 
 impl LogEnd {
     pub fn of(log: &Log) -> LogEnd {
-        let end_offset = log.end_offset();
+        let end_offset = log.written_end();
         LogEnd { end_offset, epoch: log.epochs().epoch_at(end_offset - 1).unwrap_or(-1) }
     }
 

@@ -43,7 +43,7 @@ fn all_disks_behave_alike() {
     conforms(&RealDisk, &root.join("real"));
     conforms(&MemDisk::new(), Path::new("/data"));
     for (name, below) in [("real", Arc::new(RealDisk) as DiskRef), ("memory", Arc::new(MemDisk::new()) as DiskRef)] {
-        let backlog = Backlog::new(below);
+        let backlog = Backlog::new(below, &[]);
         conforms(&*backlog, &root.join("backlog").join(name));
         backlog.finish().expect("no change has failed");
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use broker::{ConnId, Effect, Job, LinkId, Node, Output, StartError, Work, WorkId};
 use metadata::config::NodeConfig;
 use protocol::time::Now;
+use storage::Payload;
 use storage::mem::MemDisk;
 
 use crate::assemble;
@@ -222,6 +223,10 @@ impl Cluster {
             for id in self.ids() {
                 let is_paused = self.paused.contains(&id);
                 let Some(node) = self.node(id).filter(|_| !is_paused) else { continue };
+                // Like the server, this writes the appends of the requests before the turn.
+                while let Some((work_id, work)) = node.next_write(now) {
+                    node.done(work_id, Output::Write(work.run()), now);
+                }
                 node.turn(now);
                 let effects = node.take_effects();
                 busy |= !effects.is_empty();
@@ -241,9 +246,9 @@ impl Cluster {
     fn read(&mut self, (id, conn): (i32, ConnId)) -> bool {
         let (now, mut any) = (self.now, false);
         let mut frames = self.unread.remove(&(id, conn)).unwrap_or_default();
-        while let Some(mut frame) = frames.pop_front() {
-            if !self.node(id).is_none_or(|n| n.frame(conn, &mut frame, now)) {
-                frames.push_front(frame);
+        while let Some(frame) = frames.pop_front().map(Arc::new) {
+            if !self.node(id).is_none_or(|n| n.frame(conn, Payload::shared(&frame), now)) {
+                frames.push_front(Arc::unwrap_or_clone(frame));
                 self.unread.insert((id, conn), frames);
                 return any;
             }
@@ -266,7 +271,7 @@ impl Cluster {
                 if let Some(tamper) = &mut self.tamper {
                     tamper(id, &mut frame);
                 }
-                self.node(id).map(|n| n.link_frame(link, &mut frame, now))
+                self.node(id).map(|n| n.link_frame(link, Payload::shared(&Arc::new(frame)), now))
             }
             Event::Done(id, work_id, output) => self.node(id).map(|n| n.done(work_id, output, now)),
             Event::Run(id, work_id, job) => self.node(id).map(|n| n.done(work_id, job.run(), now)),
@@ -314,7 +319,7 @@ impl Cluster {
         let now = self.now;
         let output = match work {
             Work::Job(job @ Job::Flush(_)) => return self.queue.push_back(Event::Done(id, work_id, job.run())),
-            Work::Job(job @ (Job::Read(_) | Job::Clean(_))) => {
+            Work::Job(job @ (Job::Read(_) | Job::Clean(_) | Job::Write(_))) => {
                 return self.queue.push_back(Event::Run(id, work_id, job));
             }
             Work::Job(job @ Job::CreateLogs(_)) if let Some(delayed) = &mut self.new_logs => {

@@ -144,7 +144,7 @@ impl Coordinators {
         } else {
             let missing = replicas.missing(key, false, world.image);
             let partition = replicas.get_mut(key).ok_or(missing)?;
-            let appended = partition.append_as_leader(&mut end.batch(world.now), end.origin(), true, world.now);
+            let appended = partition.append_as_leader(&end.batch(world.now), end.origin(), true, world.now);
             appended.map(|info| info.last_offset + 1)
         };
         match appended {

@@ -231,7 +231,7 @@ impl<S: Shard, W> Runtime<S, W> {
         let replica = replicas.get_mut(slot.key);
         let replica = replica.filter(|r| r.leader_epoch() == slot.leader_epoch);
         let Some(replica) = replica else { return Err(not_here) };
-        let info = replica.append_as_leader(&mut marker.batch(now), marker.origin(), true, now)?;
+        let info = replica.append_as_leader(&marker.batch(now), marker.origin(), true, now)?;
         let end = info.last_offset + 1;
         replicas.touch(slot.key);
         let before = slot.shard.next_ticket();
@@ -426,7 +426,7 @@ impl<S: Shard, W> Runtime<S, W> {
             }
             return is_settled;
         }
-        if slot.disk == LoadSource::Disk {
+        if slot.disk == LoadSource::Disk || from >= replica.log().written_end() {
             return false;
         }
         if std::mem::replace(&mut slot.disk, LoadSource::Unknown) == LoadSource::Unknown
@@ -478,14 +478,14 @@ impl<S: Shard, W> Runtime<S, W> {
         &mut self,
         partition: i32,
         ticket: Ticket,
-        mut batch: Vec<u8>,
+        batch: Vec<u8>,
         origin: AppendOrigin,
         replicas: &mut Replicas,
         now: Now,
     ) -> bool {
         let Some(slot) = self.shards.get_mut(&partition) else { return false };
         let Some(replica) = replicas.get_mut(slot.key) else { return false };
-        match replica.append_as_leader(&mut batch, origin, true, now) {
+        match replica.append_as_leader(&batch, origin, true, now) {
             Ok(info) => {
                 replicas.touch(slot.key);
                 slot.writes.push_back((info.last_offset + 1, Appended::Ticket(ticket)));

@@ -7,8 +7,8 @@ use protocol::api::ApiKey;
 use protocol::wire::Splice;
 use storage::FileRef;
 
-pub(crate) use work::Owner;
 pub use work::{Job, Output, Work, WorkId};
+pub(crate) use work::{Owner, WriteId};
 
 /// A connection that a client, broker or controller opened to us.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,13 +1,14 @@
 //! Work that may block or take long. The node hands it to its driver, which returns the output.
 
 use std::io;
+use std::path::Path;
 
 use metadata::config::Trial;
 use security::external::Verdict;
 use security::sasl::{Answered, Answering, Mechanism};
 use security::scram::Credential;
 use security::tokens::CredentialWork;
-use storage::{CleanStep, CleanWork, FlushWork, Log, NewLog, NewLogs, ReadWork, StorageError};
+use storage::{CleanStep, CleanWork, FlushWork, Log, NewLog, NewLogs, ReadWork, StorageError, WriteOutput, WriteWork};
 
 use super::{ConnId, Effect, LinkId};
 
@@ -19,10 +20,19 @@ pub struct WorkId(pub(crate) Owner);
 pub(crate) enum Owner {
     /// The node keeps the purpose under this number.
     Task(u64),
+    Write(WriteId),
     /// The work is a step of a client's login.
     Connection(ConnId),
     /// The work is a step of this node's login to another.
     Link(LinkId),
+}
+
+/// Identifies a running [`WriteWork`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct WriteId {
+    /// Index into the node's log directories.
+    pub dir: usize,
+    pub number: u64,
 }
 
 impl Owner {
@@ -56,6 +66,8 @@ pub enum Work {
 
 /// Work that needs nothing from the driver but a thread.
 pub enum Job {
+    /// Queued appends. They are usually quick, so the driver may run them on its own thread once it has released the node.
+    Write(WriteWork),
     Flush(FlushWork),
     Read(ReadWork),
     /// One step of a compaction. All such jobs together have to keep to `log.cleaner.io.max.bytes.per.second`.
@@ -68,6 +80,7 @@ pub enum Job {
 }
 
 pub enum Output {
+    Write(WriteOutput),
     Flush(io::Result<()>),
     Read(io::Result<Vec<u8>>),
     Clean(Box<CleanWork>, io::Result<CleanStep>),
@@ -82,9 +95,21 @@ pub enum Output {
 }
 
 impl Job {
+    /// A path on the disk that the job waits for, if there is one.
+    pub fn path(&self) -> Option<&Path> {
+        match self {
+            Job::Write(work) => Some(work.path()),
+            Job::Flush(work) => Some(work.path()),
+            Job::Read(work) => work.path(),
+            Job::CreateLogs(work) => work.path(),
+            _ => None,
+        }
+    }
+
     /// Runs the job on the calling thread, without a rate limit.
     pub fn run(self) -> Output {
         match self {
+            Job::Write(work) => Output::Write(work.run()),
             Job::Flush(work) => Output::Flush(work.run()),
             Job::Read(work) => Output::Read(work.run()),
             Job::Clean(mut work) => {

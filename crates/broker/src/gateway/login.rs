@@ -155,15 +155,19 @@ impl Gateway {
         world.config.sasl.listeners.get(listener).cloned()
     }
 
+    pub fn expects_bare_token(&self, conn: ConnId) -> bool {
+        self.session(conn).is_some_and(Session::takes_bare)
+    }
+
     /// Handles the frame if it is a bare SASL message, and returns whether it was one.
     pub fn take_bare_token(
         &mut self,
         conn: ConnId,
-        frame: &mut [u8],
+        frame: &[u8],
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        if !self.session(conn).is_some_and(Session::takes_bare) {
+        if !self.expects_bare_token(conn) {
             return false;
         }
         match self.ask_provider(conn, frame, None) {
@@ -173,8 +177,6 @@ impl Gateway {
                 Err(refusal) => self.fail_bare_login(conn, refusal.user.as_deref(), refusal.why, world),
             },
         }
-        // The frame may contain a password, and later readers must not parse it as a request.
-        frame.fill(0xff);
         true
     }
 

@@ -15,7 +15,7 @@ use protocol::records::{
 use protocol::wire::Uuid;
 use replication::{AppendRefused, PartitionKey};
 use security::acl::{Operation, ResourceType};
-use storage::{AppendInfo, AppendOrigin};
+use storage::{AppendInfo, AppendOrigin, Payload};
 
 use super::{Call, Handled};
 use crate::authorization::Rights;
@@ -139,12 +139,13 @@ pub(crate) struct Components<'a> {
 /// `verified` is the transaction coordinator's response, if the request has waited for one.
 pub(crate) fn handle(
     call: &Call<'_>,
-    frame: &mut [u8],
+    payload: Payload<'_>,
     body_at: usize,
     verified: Option<VerificationResults>,
     components: &mut Components<'_>,
 ) -> Handled {
     let Components { replicas, coordinators, gateway, holds, scratch } = components;
+    let frame = payload.bytes();
     let request: ProduceRequest<'_> = call.decode(frame.get(body_at..).unwrap_or_default())?;
     let (acks, timeout_ms) = (request.acks, request.timeout_ms);
     let (targets, pieces) = split(call, &request, frame, replicas);
@@ -152,7 +153,7 @@ pub(crate) fn handle(
     let is_unverified = verified.is_none() && refused.is_none();
     if is_unverified && !accepts_all(&targets, &pieces, replicas) {
         let partitions = pieces.iter().filter_map(|piece| piece.partition_ref(&targets));
-        let request = ((&*frame, body_at), (acks, timeout_ms));
+        let request = ((frame, body_at), (acks, timeout_ms));
         if holds.hold_for_leader(call.cx, request, partitions, replicas, &call.world) {
             gateway.hold_back(call.cx.reply.to.conn().expect("only a connection's request is held"), true);
             return Ok(Reply::Later);
@@ -175,7 +176,7 @@ pub(crate) fn handle(
     for piece in &pieces {
         let (target, topic) = (&targets[piece.topic], &mut response.responses[piece.topic]);
         let key = (target.id, piece.partition);
-        let batch = (frame.get_mut(piece.start..piece.start + piece.len).unwrap_or_default(), piece.inspected);
+        let batch = (payload.slice(piece.start..piece.start + piece.len), piece.inspected);
         let result = match refused.or(target.error) {
             Some(code) => Err(code.into()),
             None => append_produced(call, key, batch, acks, &verified, replicas, scratch),
@@ -194,7 +195,9 @@ pub(crate) fn handle(
         let close = |code: ErrorCode| Reply::Close(format!("a produce request with acks=0 failed: {}", code.name()));
         return Ok(failed.map_or(Reply::Nothing, close));
     }
-    let deadline_ms = call.world.now.mono_ms + i64::from(timeout_ms.max(0));
+    // The request's timeout limits only the wait for followers, so some clients leave it at 0.
+    let write_ms = if acks == 1 { call.world.config.request_timeout_ms } else { 1 };
+    let deadline_ms = call.world.now.mono_ms + i64::from(timeout_ms).max(write_ms);
     let wait = ProduceWait { reply: call.cx.reply, response, listener: call.cx.listener };
     let done = replicas.wait_for_produced(wait, acks == -1, waiting, deadline_ms);
     Ok(done.map_or(Reply::Later, |done| respond(done, &call.world, gateway)))
@@ -364,7 +367,7 @@ fn target(
 fn append_produced(
     call: &Call<'_>,
     key: PartitionKey,
-    (bytes, inspected): (&mut [u8], Option<BatchSummary>),
+    (bytes, inspected): (Payload<'_>, Option<BatchSummary>),
     acks: i16,
     verified: &VerificationResults,
     replicas: &mut Replicas,
@@ -378,18 +381,21 @@ fn append_produced(
     let (partition, config) = replicas.writable(key, by_id, bytes.len(), &call.world)?;
     let rules = settings::produce_rules(config, version, call.world.now);
     let refused = |error: ValidationError| AppendRejection { code: error.code, error: Some(error) };
-    let validated = validate(bytes, &rules, inspected, scratch).map_err(refused)?;
-    if let Some(max_timestamp) = validated.max_timestamp {
-        set_create_time(bytes, max_timestamp);
-    }
+    let validated = validate(&bytes, &rules, inspected, scratch).map_err(refused)?;
+    let corrected = validated.max_timestamp.map(|max_timestamp| {
+        let mut corrected = bytes.to_vec();
+        set_create_time(&mut corrected, max_timestamp);
+        corrected
+    });
+    let bytes = corrected.as_ref().map_or(bytes, Payload::from);
     let origin = AppendOrigin::Client(verified.for_partition(key));
     let appended = match validated.recompress {
         None => partition.append_as_leader(bytes, origin, acks == -1, call.world.now),
         Some(codec) => {
-            let batch = Batch::parse(bytes).map_err(|_| ErrorCode::CorruptMessage)?;
-            let mut other = recompress(&batch, codec, rules.level, scratch).map_err(|_| ErrorCode::CorruptMessage)?;
+            let batch = Batch::parse(&bytes).map_err(|_| ErrorCode::CorruptMessage)?;
+            let other = recompress(&batch, codec, rules.level, scratch).map_err(|_| ErrorCode::CorruptMessage)?;
             check_size(other.len(), &rules).map_err(refused)?;
-            partition.append_as_leader(&mut other, origin, acks == -1, call.world.now)
+            partition.append_as_leader(&other, origin, acks == -1, call.world.now)
         }
     };
     match appended {

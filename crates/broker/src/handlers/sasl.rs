@@ -14,7 +14,7 @@ pub(crate) fn handshake(call: &Call<'_>, body: &[u8], gateway: &mut Gateway) -> 
 
 pub(crate) fn authenticate(
     call: &Call<'_>,
-    frame: &mut [u8],
+    frame: &[u8],
     body_at: usize,
     gateway: &mut Gateway,
     effects: &mut Vec<Effect>,
@@ -26,7 +26,5 @@ pub(crate) fn authenticate(
         return Ok(Reply::Later);
     }
     let response = gateway.continue_login(call.cx, message, world, effects);
-    // The body may contain a password.
-    frame.get_mut(body_at..).unwrap_or_default().fill(0);
     Ok(response.map_or(Reply::Later, |response| call.respond(&response)))
 }

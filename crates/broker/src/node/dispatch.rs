@@ -6,6 +6,7 @@ use protocol::time::Now;
 use protocol::wire::DecodeError;
 use raft::Quorum;
 use storage::Guard;
+use storage::Payload;
 
 use super::Node;
 use super::outbound::ControllerRequest;
@@ -32,7 +33,8 @@ macro_rules! call {
 
 impl Node {
     /// `frame` is the request's header and body.
-    pub(super) fn dispatch(&mut self, cx: &Context, frame: &mut [u8], body_at: usize, now: Now) -> Handled {
+    pub(super) fn dispatch(&mut self, cx: &Context, payload: Payload<'_>, body_at: usize, now: Now) -> Handled {
+        let frame = payload.bytes();
         let api = apis::find(cx.reply.key).ok_or(DecodeError::UnknownApiKey(cx.reply.key as i16))?;
         if api.is_forwarded && cx.kind == ListenerKind::Broker {
             return self.forward(cx, frame, body_at, now);
@@ -44,7 +46,7 @@ impl Node {
             return cx.reply.refuse_raw(body, ErrorCode::ClusterAuthorizationFailed, Some(NOT_AUTHORIZED));
         }
         match cx.reply.key {
-            ApiKey::Produce => self.produce(cx, frame, body_at, None, now),
+            ApiKey::Produce => self.produce(cx, payload, body_at, None, now),
             ApiKey::Fetch if cx.kind == ListenerKind::Broker => fetch::handle(
                 call!(self, cx, now),
                 body,
@@ -58,7 +60,7 @@ impl Node {
             }
             ApiKey::Envelope => match envelope::open(call!(self, cx, now), body, &self.gateway)? {
                 Err(refusal) => Ok(refusal),
-                Ok(mut inner) => match self.dispatch(&inner.cx, &mut inner.frame, inner.body_at, now) {
+                Ok(inner) => match self.dispatch(&inner.cx, Payload::from(&inner.frame), inner.body_at, now) {
                     Ok(reply) => {
                         self.reply(inner.cx.reply, reply);
                         Ok(Reply::Later)
@@ -112,7 +114,7 @@ impl Node {
     pub(super) fn produce(
         &mut self,
         cx: &Context,
-        frame: &mut [u8],
+        frame: Payload<'_>,
         body_at: usize,
         verified: Option<VerificationResults>,
         now: Now,

@@ -36,6 +36,7 @@ use metadata::{MetadataDelta, MetadataImage};
 use protocol::records::Scratch;
 use protocol::time::Now;
 use security::Nonces;
+use storage::Payload;
 
 use crate::auto_topic_creation::AutoTopicCreation;
 use crate::can_stop::StopCheck;
@@ -131,6 +132,11 @@ impl Node {
         self.gateway.is_authenticated(conn)
     }
 
+    /// Whether the connection's next frame is a bare SASL message. It may hold a password, and is not a request.
+    pub fn expects_bare_token(&self, conn: ConnId) -> bool {
+        self.gateway.expects_bare_token(conn)
+    }
+
     /// Returns the connection's frame size limit and the configuration key that sets it.
     pub fn frame_bytes_max(&self, conn: ConnId) -> (i32, &'static str) {
         match self.is_authenticated(conn) {
@@ -186,9 +192,10 @@ impl Node {
     }
 
     /// Handles a response to one of this node's requests. `frame` excludes the length prefix.
-    pub fn link_frame(&mut self, link: LinkId, frame: &mut [u8], now: Now) {
-        let Some(answered) = self.links.frame(link, frame, now, &mut self.effects) else { return };
-        let body = frame.get(answered.body_at..).unwrap_or_default();
+    pub fn link_frame<'a>(&mut self, link: LinkId, frame: impl Into<Payload<'a>>, now: Now) {
+        let frame: Payload<'_> = frame.into();
+        let Some(answered) = self.links.frame(link, &frame, now, &mut self.effects) else { return };
+        let body = frame.slice(answered.body_at..frame.len());
         self.on_response(answered.pending, answered.version, body, now);
     }
 
@@ -221,6 +228,7 @@ impl Node {
         }
         self.drive_forwarder(now);
         self.poll_shutdown(now);
+        self.poll_writes(now);
         self.poll_backlog(now);
         self.poll_recorder(now);
         if cfg!(debug_assertions) {

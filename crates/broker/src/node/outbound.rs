@@ -12,6 +12,7 @@ use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader, Uuid};
 use raft::RequestToken;
 use replication::PartitionKey;
+use storage::Payload;
 
 use super::Node;
 use crate::apis::waits_for_brokers;
@@ -102,9 +103,9 @@ impl Node {
         let to = forward.reply;
         let purpose = if waits_for_brokers(to.key) { Purpose::Access } else { Purpose::Control };
         if self.controller.is_active() {
-            let (mut request, client) = (forward.request.clone(), forward.client.clone());
+            let (request, client) = (forward.request.clone(), forward.client.clone());
             let pending = Pending::Controller(ControllerRequest::Forward(forward));
-            if let Err(error) = self.dispatch_own(pending, Some(&client), &mut request, now) {
+            if let Err(error) = self.dispatch_own(pending, Some(&client), &request, now) {
                 self.finish(to, Err(error));
             }
         } else if let Some(peer) = self.controller_peer(purpose) {
@@ -139,8 +140,8 @@ impl Node {
 
     fn send_to_self(&mut self, pending: Pending, request: Outgoing, now: Now) {
         let key = request.key;
-        let (_, mut frame) = request.newest(&self.config.node_id.to_string());
-        let request = frame.get_mut(4..).expect("a frame begins with its length");
+        let (_, frame) = request.newest(&self.config.node_id.to_string());
+        let request = frame.get(4..).expect("a frame begins with its length");
         if let Err(error) = self.dispatch_own(pending, None, request, now) {
             unreachable!("this node cannot read its own {}: {error}", key.name());
         }
@@ -151,15 +152,16 @@ impl Node {
         &mut self,
         pending: Pending,
         client: Option<&Client>,
-        frame: &mut [u8],
+        frame: &[u8],
         now: Now,
     ) -> Result<(), DecodeError> {
         let (id, head) = (LocalId(self.loopback.next), Head::parse(frame)?);
         self.loopback.next += 1;
         self.loopback.pending.insert(id, (pending, head.key, head.version));
         let cx = self.gateway.for_controller(Destination::Local(id), client, &head, frame);
-        let reply =
-            self.dispatch(&cx, frame, head.body_at, now).inspect_err(|_| drop(self.loopback.pending.remove(&id)))?;
+        let reply = self
+            .dispatch(&cx, frame.into(), head.body_at, now)
+            .inspect_err(|_| drop(self.loopback.pending.remove(&id)))?;
         self.reply(cx.reply, reply);
         Ok(())
     }
@@ -180,20 +182,23 @@ impl Node {
                     self.forwarder.on_response(*forward, frame);
                     self.settle_forwarder(now);
                 }
-                Some((pending, key, version)) => self.on_response(pending, version, body_of(&frame, key, version), now),
+                Some((pending, key, version)) => {
+                    self.on_response(pending, version, body_of(&frame, key, version).into(), now)
+                }
             }
         }
         any
     }
 
-    pub(super) fn on_response(&mut self, pending: Pending, version: i16, body: &[u8], now: Now) {
+    pub(super) fn on_response(&mut self, pending: Pending, version: i16, payload: Payload<'_>, now: Now) {
+        let body = payload.bytes();
         match pending {
             Pending::Quorum { token, key } => self.quorum.on_answer(token, key, version, body, now),
             Pending::Controller(purpose) => self.on_controller_response(purpose, version, body, now),
             Pending::Coordinators(op) => {
                 self.coordinators.on_answer(op, version, body, &mut self.replicas, &world!(self, now));
             }
-            Pending::Fetch { leader } => self.replicas.on_fetch_answer(leader, version, body, &world!(self, now)),
+            Pending::Fetch { leader } => self.replicas.on_fetch_answer(leader, version, payload, &world!(self, now)),
             Pending::Offsets { leader, key, asks_latest } => {
                 self.replicas.on_offsets_answer(leader, key, asks_latest, version, body, &world!(self, now));
             }

@@ -144,9 +144,9 @@ impl Node {
                 Outcome::Event(what) => self.record(what, now),
                 Outcome::Produce(held) => {
                     self.gateway.hold_back(held.conn, false);
-                    let mut request = held.request;
+                    let request = held.request;
                     let handled =
-                        self.produce(&request.cx, &mut request.frame, request.body_at, Some(held.verified), now);
+                        self.produce(&request.cx, (&request.frame).into(), request.body_at, Some(held.verified), now);
                     self.finish(request.cx.reply, handled);
                 }
                 Outcome::CommitOffsets { cx, body, verified } => {

@@ -1,6 +1,9 @@
 //! Routes a request from its frame to its handler, and the reply back.
 
+use std::sync::Arc;
+
 use protocol::time::Now;
+use storage::Payload;
 
 use super::Node;
 use super::outbound::ControllerRequest;
@@ -15,11 +18,12 @@ impl Node {
     /// Submits a request from a client, broker or controller. `frame` excludes the length prefix. If this returns
     /// `false`, the driver must submit the same frame again, before any other, once [`Node::may_read`] allows it.
     #[must_use]
-    pub fn frame(&mut self, conn: ConnId, frame: &mut [u8], now: Now) -> bool {
-        if self.gateway.take_bare_token(conn, frame, &world!(self, now), &mut self.effects) {
+    pub fn frame<'a>(&mut self, conn: ConnId, frame: impl Into<Payload<'a>>, now: Now) -> bool {
+        let frame: Payload<'_> = frame.into();
+        if self.gateway.take_bare_token(conn, &frame, &world!(self, now), &mut self.effects) {
             return true;
         }
-        let head = Head::parse(frame);
+        let head = Head::parse(&frame);
         let mut is_taken = self.gateway.admits(conn, &head);
         if !is_taken && self.gateway.ends_fetches(conn, &head) {
             for wait in self.replicas.take_fetches_of(conn) {
@@ -38,15 +42,15 @@ impl Node {
 
     /// Like [`Node::frame`], for a frame whose record batches were already inspected.
     #[must_use]
-    pub fn inspected_frame(&mut self, conn: ConnId, frame: &mut [u8], inspection: Inspection, now: Now) -> bool {
+    pub fn inspected_frame(&mut self, conn: ConnId, frame: Payload<'_>, inspection: Inspection, now: Now) -> bool {
         self.inspection = inspection;
         let is_taken = self.frame(conn, frame, now);
         self.inspection = Inspection::default();
         is_taken
     }
 
-    fn take_frame(&mut self, conn: ConnId, head: Head, frame: &mut [u8], now: Now) {
-        let body_at = head.body_at;
+    fn take_frame(&mut self, conn: ConnId, head: Head, payload: Payload<'_>, now: Now) {
+        let (frame, body_at) = (payload.bytes(), head.body_at);
         if self.gateway.ends_login(conn, &head, frame.get(body_at..).unwrap_or_default(), &world!(self, now)) {
             return;
         }
@@ -64,12 +68,12 @@ impl Node {
         if !self.peers.hold_in_doubt(&cx, (frame, body_at), &world)
             && !self.coordinators.hold_too_early(&cx, (frame, body_at), &world)
         {
-            self.handle(&cx, frame, body_at, now);
+            self.handle(&cx, payload, body_at, now);
         }
     }
 
     /// Passes the request to its handler. A malformed request closes its connection.
-    pub(super) fn handle(&mut self, cx: &Context, frame: &mut [u8], body_at: usize, now: Now) {
+    pub(super) fn handle(&mut self, cx: &Context, frame: Payload<'_>, body_at: usize, now: Now) {
         let handled = self.dispatch(cx, frame, body_at, now);
         self.finish(cx.reply, handled);
     }
@@ -100,8 +104,8 @@ impl Node {
         if held.is_empty() {
             return false;
         }
-        for mut request in held {
-            self.handle(&request.cx, &mut request.frame, request.body_at, now);
+        for request in held {
+            self.handle(&request.cx, Payload::shared(&Arc::new(request.frame)), request.body_at, now);
         }
         true
     }

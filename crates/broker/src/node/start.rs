@@ -75,7 +75,8 @@ impl Node {
         now: Now,
     ) -> Result<Node, StartError> {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let backlog = Backlog::new(disk);
+        let backlog =
+            Backlog::new(disk, &[&config.log_dirs[..], std::slice::from_ref(&config.metadata_log_dir)].concat());
         let disk: DiskRef = backlog.clone();
         let OpenDirectories { log_dirs, missing, cluster_id } = open_dirs(&config, &disk, &mut rng)?;
         let is_metadata = |dir: &&LogDir| dir.path == config.metadata_log_dir;
@@ -90,7 +91,7 @@ impl Node {
         };
         let recorder = Recorder::open(disk.clone(), &metadata_dir.path, now);
         let incarnation = random_uuid(&mut rng);
-        let directories = Directories { disk, online: log_dirs, missing };
+        let directories = Directories { backlog: backlog.clone(), online: log_dirs, missing };
         let mut secret = [0; 32];
         rng.fill(&mut secret);
         let mut node = Node {
@@ -123,6 +124,7 @@ impl Node {
             tasks: Tasks::new(backlog),
             rng,
         };
+        node.quorum.defer_writes(node.replicas.writes_of(&node.config.metadata_log_dir).expect("it is open"));
         node.set_secret(secret);
         node.record(EventKind::Started { before: before.to_owned() }, now);
         if node.config.roles.broker {

@@ -104,8 +104,10 @@ impl Node {
                         || self.has_lost_quorum(now)
                 }
                 // The quorum keeps running during these stages.
-                Shutdown::Flushes | Shutdown::Logs { .. } | Shutdown::Checkpoints => !self.tasks.is_flushing_replicas(),
-                Shutdown::Metadata | Shutdown::Marks => self.tasks.is_disk_idle(),
+                Shutdown::Flushes | Shutdown::Logs { .. } | Shutdown::Checkpoints => {
+                    !self.tasks.is_flushing_replicas() && !self.replicas.is_writing()
+                }
+                Shutdown::Metadata | Shutdown::Marks => self.tasks.is_disk_idle() && !self.replicas.is_writing(),
             };
             if !is_over {
                 return;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use chronicle::EventKind;
 use metadata::config::Trial;
 use protocol::time::Now;
-use storage::{Backlog, FlushWork, StorageError};
+use storage::{Backlog, FlushWork, StorageError, WriteOutput, WriteWork};
 
 use super::Node;
-use crate::effect::{Job, Output, Owner, Work, WorkId};
+use crate::effect::{Job, Output, Owner, Work, WorkId, WriteId};
 use crate::gateway::Reply;
 use crate::handlers::Handled;
 use crate::handlers::alter_configs::CheckedRequest;
@@ -34,12 +34,11 @@ pub(super) struct Tasks {
     /// Each task with the time at which it began.
     running: BTreeMap<u64, (Task, i64)>,
     backlog: Arc<Backlog>,
-    is_backlog_running: bool,
 }
 
 impl Tasks {
     pub fn new(backlog: Arc<Backlog>) -> Tasks {
-        Tasks { next: 0, running: BTreeMap::new(), backlog, is_backlog_running: false }
+        Tasks { next: 0, running: BTreeMap::new(), backlog }
     }
 
     fn any(&self, is_wanted: impl Fn(&Task) -> bool) -> bool {
@@ -55,7 +54,7 @@ impl Tasks {
     pub fn is_disk_idle(&self) -> bool {
         let is_flushing =
             self.is_flushing_replicas() || self.any(|task| matches!(task, Task::Quorum(_) | Task::Recording));
-        !is_flushing && self.backlog.work().is_none()
+        !is_flushing && !self.backlog.has_work()
     }
 }
 
@@ -75,6 +74,7 @@ impl Node {
         let (world, effects) = (&world!(self, now), &mut self.effects);
         match (id.0, output) {
             (Owner::Task(number), output) => self.on_task_done(number, output, now),
+            (Owner::Write(id), Output::Write(output)) => self.on_written(id, output, now),
             (Owner::Connection(_), Output::Credential(derived)) => {
                 let held = self.gateway.credential_made(derived.0, derived.1, world);
                 self.handle_held(held, now);
@@ -87,6 +87,38 @@ impl Node {
             (Owner::Link(link), Output::ScramProof(proof)) => self.links.answered(link, *proof, now, effects),
             (Owner::Link(link), Output::LoginMessage(next)) => self.links.login_produced(link, next, now, effects),
             _ => unreachable!("the driver returns the output of the work that it was given"),
+        }
+    }
+
+    /// Takes queued writes before the turn would emit them as [`Effect::Run`](crate::Effect::Run). A driver that runs
+    /// them first needs only one turn for a produce request.
+    pub fn next_write(&mut self, now: Now) -> Option<(WorkId, WriteWork)> {
+        let (id, work) = self.replicas.next_write(now).filter(|_| !self.has_failed)?;
+        Some((WorkId(Owner::Write(id)), work))
+    }
+
+    pub(super) fn poll_writes(&mut self, now: Now) {
+        while let Some((id, work)) = self.next_write(now) {
+            self.effects.push(id.0.run(Work::Job(Job::Write(work))));
+        }
+    }
+
+    fn on_written(&mut self, id: WriteId, output: WriteOutput, now: Now) {
+        let began_ms = self.replicas.on_write_done(id, output.space, &world!(self, now));
+        if let Some(ms) = self.recorder.slowness(began_ms, now)
+            && let Some((key, _)) = output.logs.first()
+        {
+            let topic = self.replicas.get(*key).map(|partition| format!("{}-{}", partition.topic, key.1));
+            self.record(EventKind::SlowDisk { what: topic.unwrap_or("the metadata log".to_owned()), ms }, now);
+        }
+        for (key, result) in output.logs {
+            if result.is_err() {
+                self.replicas.retry_writes(id, now);
+            }
+            match key.0 == raft::METADATA_TOPIC_ID {
+                true => self.quorum.on_log_written(result),
+                false => self.replicas.on_log_written(id, key, result, &world!(self, now)),
+            }
         }
     }
 
@@ -118,18 +150,13 @@ impl Node {
         Ok(Reply::Later)
     }
 
-    /// Only one worker runs the backlog at a time, because its changes have an order.
     pub(super) fn poll_backlog(&mut self, now: Now) {
-        if !self.tasks.is_backlog_running
-            && let Some(work) = self.tasks.backlog.work()
-        {
-            self.tasks.is_backlog_running = true;
+        while let Some(work) = self.tasks.backlog.work() {
             self.flush(Task::Backlog, work, now);
         }
     }
 
     fn on_backlog_done(&mut self, result: io::Result<()>, now: Now) {
-        self.tasks.is_backlog_running = false;
         let Err(error) = result else { return };
         match error.downcast::<StorageError>() {
             Ok(error) => self.replicas.storage_failed(error, &world!(self, now)),

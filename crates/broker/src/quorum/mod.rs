@@ -118,6 +118,14 @@ impl MetadataQuorum {
         }
     }
 
+    pub fn defer_writes(&mut self, directory: &std::sync::Arc<storage::DirectoryWrites>) {
+        self.raft.defer_writes(directory);
+    }
+
+    pub fn on_log_written(&mut self, result: io::Result<()>) {
+        self.raft.on_log_written(result);
+    }
+
     // Leader operations.
 
     /// Appends the active controller's records, and returns the offset of the last one.

@@ -160,6 +160,7 @@ impl Replicas {
             log.adopt(key.0)?;
         }
         log.update_config(log_config);
+        log.defer_writes(&self.queues[dir].writes, key);
         log.check_against_metadata(state.leader_epoch);
         let settings = self.partition_settings(&topic_config, world);
         let partition = Partition::new(key, topic.to_owned(), world.config.node_id, log, high_watermark, settings);
@@ -210,7 +211,9 @@ impl Replicas {
 
     /// Stops serving the replica and leaves its log on disk.
     pub(super) fn detach_replica(&mut self, key: PartitionKey) -> Option<Replica> {
-        let replica = self.all.remove(&key)?;
+        let mut replica = self.all.remove(&key)?;
+        replica.partition.log_mut().cancel_writes();
+        replica.future.iter_mut().for_each(|future| future.log.cancel_writes());
         self.futures.forget(key);
         self.repairs.forget(key);
         for fetcher in self.fetchers.values_mut() {

@@ -84,7 +84,7 @@ impl Replicas {
     /// Builds the checkpoints that are valid once the directory's logs are closed.
     pub(super) fn last_checkpoints(&mut self, index: usize) -> FlushWork {
         let mut offsets = self.checkpoints(index);
-        offsets.recovery_points.extend(self.logs_in(index).map(|(name, log, _)| (name, log.end_offset())));
+        offsets.recovery_points.extend(self.logs_in(index).map(|(name, log, _)| (name, log.written_end())));
         FlushWork::replace(self.disk.clone(), self.changed_checkpoints(index, &offsets))
     }
 }

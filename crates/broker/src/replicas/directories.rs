@@ -100,7 +100,7 @@ impl Replicas {
                     ..Default::default()
                 });
             }
-            let (free, total) = self.disk.space(&dir.path).unwrap_or((0, 0));
+            let (free, total) = self.space.free_and_total(index);
             let topics = topics.into_iter().map(|(name, partitions)| DescribeLogDirsTopic {
                 name: name.to_owned().into(),
                 partitions,

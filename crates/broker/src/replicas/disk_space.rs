@@ -10,7 +10,7 @@ use metadata::config::TopicConfig;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 use replication::{Fetcher, Partition, PartitionKey};
-use storage::Disk;
+use storage::{Disk, LogDir};
 
 use super::{Outcome, Replica, Replicas, World};
 use crate::status::DirStatus;
@@ -20,9 +20,10 @@ const FULL_NOTICE_MS: i64 = 10_000;
 /// Client records leave this much free, or 1 % of a small disk. The reserve is for the metadata log, committed offsets
 /// and a restart, without which nothing could be deleted.
 const RESERVE_BYTES: u64 = 64 << 20;
-/// Free space is measured again after this many bytes or this much time, whichever comes first.
-const MEASURE_BYTES: u64 = 1 << 20;
+/// Free space is measured this often, and by the writes themselves after each megabyte.
 const MEASURE_MS: i64 = 1_000;
+/// A directory in which a write has failed counts as full until it has this much more free space.
+const FAILED_WRITE_BYTES: u64 = 1 << 20;
 /// The quarantine leaves this much free, or 4 % of a small disk, so that it yields before producers are refused.
 const QUARANTINE_HEADROOM_BYTES: u64 = 512 << 20;
 
@@ -31,7 +32,6 @@ const QUARANTINE_HEADROOM_BYTES: u64 = 512 << 20;
 struct DirSpace {
     /// The bytes that may be appended before the next measurement.
     budget: u64,
-    due_ms: i64,
     free: u64,
     total: u64,
     /// The size of the largest refused write, or 0 if the directory is not full.
@@ -48,10 +48,11 @@ impl DirSpace {
         (QUARANTINE_HEADROOM_BYTES.min(self.total / 25) + self.refused).saturating_sub(self.free)
     }
 
-    fn measure(&mut self, disk: &dyn Disk, path: &Path) {
-        // If the free space is unknown, writes are attempted.
-        (self.free, self.total) = disk.space(path).unwrap_or((u64::MAX, u64::MAX));
+    /// `queued` bytes have been accepted and are not written yet.
+    fn update(&mut self, space: (u64, u64), queued: u64) {
+        (self.free, self.total) = space;
         let reserve = reserve(self.total);
+        self.budget = self.free.saturating_sub(reserve + queued);
         if self.free <= reserve {
             self.refused = self.refused.max(1);
         } else if self.free - reserve > reserve + self.refused {
@@ -73,14 +74,23 @@ pub(crate) struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Returns whether a directory can take `len` more bytes of client records.
-    pub fn has_space(&mut self, disk: &dyn Disk, index: usize, path: &Path, len: usize, now: Now) -> bool {
-        let (space, len) = (self.dirs.entry(index).or_default(), len as u64);
-        if len > space.budget || now.mono_ms >= space.due_ms {
-            space.due_ms = now.mono_ms + MEASURE_MS;
-            space.measure(disk, path);
-            space.budget = space.free.saturating_sub(reserve(space.total)).min(MEASURE_BYTES.max(len));
+    pub fn new(disk: &dyn Disk, dirs: &[LogDir]) -> DiskSpace {
+        let mut space = DiskSpace::default();
+        for (index, dir) in dirs.iter().enumerate() {
+            // If the free space is unknown, writes are attempted.
+            space.dirs.entry(index).or_default().update(disk.space(&dir.path).unwrap_or((u64::MAX, u64::MAX)), 0);
         }
+        space
+    }
+
+    /// The last measurement of a directory, or zeros if it has failed.
+    pub fn free_and_total(&self, index: usize) -> (u64, u64) {
+        self.dirs.get(&index).filter(|space| space.total < u64::MAX).map_or((0, 0), |space| (space.free, space.total))
+    }
+
+    /// Returns whether a directory can take `len` more bytes of client records.
+    pub fn has_space(&mut self, index: usize, len: usize) -> bool {
+        let (space, len) = (self.dirs.entry(index).or_default(), len as u64);
         let fits = len <= space.budget;
         space.budget -= if fits { len } else { 0 };
         if !fits {
@@ -143,7 +153,7 @@ impl Replicas {
             return Err(ErrorCode::KafkaStorageError);
         }
         let path = &self.log_dirs[replica.dir].path;
-        if !self.space.has_space(&*self.disk, replica.dir, path, len, world.now) {
+        if !self.space.has_space(replica.dir, len) {
             let error = format!("{} has no free space", path.display());
             self.notice_full(&error, world);
             return Err(ErrorCode::KafkaStorageError);
@@ -168,11 +178,10 @@ impl Replicas {
         }
     }
 
-    /// Marks a directory as full after a write has failed despite the last measurement. The size of that write is
-    /// unknown, so the most that may be written between two measurements is assumed.
+    /// Marks a directory as full after a write has failed despite the last measurement.
     pub(super) fn found_full(&mut self, path: &Path) {
         if let Some(index) = self.directory_of_path(path) {
-            self.space.refused(index, MEASURE_BYTES);
+            self.space.refused(index, FAILED_WRITE_BYTES);
         }
     }
 
@@ -181,11 +190,21 @@ impl Replicas {
             return;
         }
         self.space.measure_ms = world.now.mono_ms + MEASURE_MS;
-        let online: BTreeSet<usize> = self.online_dirs(world.config).collect();
-        for index in &online {
-            self.space.dirs.entry(*index).or_default().measure(&*self.disk, &self.log_dirs[*index].path);
-            self.reclaim_quarantine_space(*index, self.space.dirs[index].shortfall(), world);
+        for index in self.online_dirs(world.config).collect::<Vec<_>>() {
+            self.queues[index].measure();
         }
+    }
+
+    pub(super) fn on_space_measured(&mut self, index: usize, space: (u64, u64), is_periodic: bool, world: &World<'_>) {
+        self.space.dirs.entry(index).or_default().update(space, self.queues[index].writes.queued_bytes());
+        if is_periodic && self.is_published && self.is_online(index) {
+            self.reclaim_quarantine_space(index, self.space.dirs[&index].shortfall(), world);
+            self.suspend_full_replicas(world);
+        }
+    }
+
+    fn suspend_full_replicas(&mut self, world: &World<'_>) {
+        let online: BTreeSet<usize> = self.online_dirs(world.config).collect();
         let full: BTreeSet<usize> = online.iter().copied().filter(|index| self.space.is_full(*index)).collect();
         for index in full.difference(&self.space.reported) {
             let dir = self.log_dirs[*index].path.display().to_string();

@@ -8,7 +8,7 @@ use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsets
 use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
 use protocol::wire::Records;
 use replication::{FetchPosition, FetchResult, FetcherOutcome, Limits, PartitionKey};
-use storage::{AppendError, EpochEnd};
+use storage::{AppendError, EpochEnd, Payload};
 
 use super::throttles::RECHECK_MS;
 use super::{Outcome, PeerRequest, Replicas, World};
@@ -18,6 +18,8 @@ use crate::links::{Failure, Peer, Purpose};
 const METADATA_BACKOFF_MS: i64 = 20;
 /// A leader that refuses connections is down or starting. A metadata update will show which.
 const REFUSED_BACKOFF_MS: i64 = 50;
+/// A follower whose disk is behind drops the fetched records and asks again after this time.
+const CONGESTION_BACKOFF_MS: i64 = 50;
 
 impl Replicas {
     pub(super) fn drive_fetchers(&mut self, world: &World<'_>) {
@@ -56,9 +58,13 @@ impl Replicas {
             let waits = |key: PartitionKey| replicas.get(&key).is_some_and(|replica| replica.throttled.waits);
             fetcher.extend_backoff(&waits, world.now, world.now.mono_ms + RECHECK_MS);
         }
+        let is_unwritten = |key| replicas.get(&key).is_some_and(|r| r.partition.log().has_unwritten_records());
+        if fetcher.waits_for_writes(&is_unwritten, world.now) {
+            return;
+        }
         let mut position = |key: PartitionKey| {
             let partition = &replicas.get(&key)?.partition;
-            if partition.log().needs_flush() {
+            if partition.log().ackable_end() < partition.log().end_offset() {
                 return None;
             }
             let (offset, log_start, last_epoch) = partition.fetch_position();
@@ -81,9 +87,9 @@ impl Replicas {
         fetcher.on_failure(world.now.mono_ms + wait_ms);
     }
 
-    pub fn on_fetch_answer(&mut self, leader: i32, version: i16, body: &[u8], world: &World<'_>) {
+    pub fn on_fetch_answer(&mut self, leader: i32, version: i16, body: Payload<'_>, world: &World<'_>) {
         let Some(mut fetcher) = self.fetchers.remove(&leader) else { return };
-        let response: FetchResponse<'_> = match decode_all(body, version) {
+        let response: FetchResponse<'_> = match decode_all(body.bytes(), version) {
             Ok(response) => response,
             Err(error) => {
                 tracing::warn!(leader, %error, "a fetch response cannot be read");
@@ -97,7 +103,7 @@ impl Replicas {
             is_denied |= part.data.error_code == ErrorCode::TopicAuthorizationFailed as i16;
             let bytes = part.data.records.as_ref().map_or(0, Records::len);
             self.outcomes.push(Outcome::BytesReplicated { topic: part.key.0, bytes });
-            self.on_fetched(part, &mut lost, world)
+            self.on_fetched(part, body, &mut lost, world)
         });
         if let Err(code) = outcome {
             tracing::debug!(leader, error = code.name(), "the fetch session is reset");
@@ -122,11 +128,18 @@ impl Replicas {
         self.fetch_from(leader, world);
     }
 
-    fn on_fetched(&mut self, part: FetchResult<'_>, lost: &mut Vec<PartitionKey>, world: &World<'_>) -> FetcherOutcome {
+    fn on_fetched(
+        &mut self,
+        part: FetchResult<'_>,
+        body: Payload<'_>,
+        lost: &mut Vec<PartitionKey>,
+        world: &World<'_>,
+    ) -> FetcherOutcome {
         let FetchResult { key, position: asked, data } = part;
         let later = |ms: i64| FetcherOutcome::Backoff { until_ms: world.now.mono_ms + ms };
         let backoff_ms = world.config.replica_fetch_backoff_ms;
         let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
+        let is_congested = replica.is_congested();
         let partition = &mut replica.partition;
         if asked.leader_epoch != partition.leader_epoch() || asked.offset != partition.log().end_offset() {
             // The role changed while the request was in flight, so the response is stale.
@@ -150,8 +163,11 @@ impl Replicas {
             let ends = EpochEnd { epoch: data.diverging_epoch.epoch, end_offset: data.diverging_epoch.end_offset };
             return self.on_divergence(key, asked, ends, world);
         }
-        let records = data.records.as_ref().map_or(&[][..], |r| r.bytes());
-        if !self.space.has_space(&*self.disk, replica.dir, &self.log_dirs[replica.dir].path, records.len(), world.now) {
+        let records = body.narrowed_to(data.records.as_ref().map_or(&[][..], |r| r.bytes()));
+        if is_congested && !records.is_empty() {
+            return later(CONGESTION_BACKOFF_MS);
+        }
+        if !self.space.has_space(replica.dir, records.len()) {
             self.notice_full(&"there is no free space for the leader's records", world);
             return later(backoff_ms);
         }

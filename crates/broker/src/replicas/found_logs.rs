@@ -258,6 +258,7 @@ impl Replicas {
         let mut log = copy.log;
         log.update_config(replica.partition.log().config().clone());
         log.set_cleaned_upto(replica.partition.log().cleaned_upto());
+        log.defer_writes(&self.queues[copy.dir].writes, key);
         let is_announced = assigned == Some(self.log_dirs[copy.dir].id);
         tracing::info!(topic = %replica.partition.topic, partition = key.1, copy = %log.dir().display(), "the move to another log directory has resumed");
         replica.future = Some(Box::new(FutureReplica::new(log, copy.dir, is_announced)));

@@ -1,8 +1,8 @@
 //! Moves replicas between this broker's log directories (KIP-113, KIP-858).
 //!
 //! A `-future` copy follows the replica's appends, truncations and deletions. Once it has caught up, it is flushed and
-//! its directory is reported to the controller. When the image shows the new directory and the copy is still caught up,
-//! it replaces the replica. Until then the move can be cancelled.
+//! its directory is reported to the controller. When the image shows the new directory, appends pause until the copy is
+//! complete, and it replaces the replica. Until then the move can be cancelled.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -19,10 +19,10 @@ use storage::{AppendError, Log, ReadPlan, ReadWork, StorageError};
 use super::{FlushOf, Outcome, Replicas, Task, World, random_uuid};
 use crate::effect::Job;
 
-/// Reads up to this size run on the node's own thread: the data was just written, or is too small to be worth a worker.
-const SHORT_BYTES: u64 = 128 << 10;
-/// The most inline reads for one copy in one turn.
-const SHORT_STEPS_MAX: usize = 4;
+/// Appends pause for at most this long while the copy takes the last records.
+const PAUSE_MS: i64 = 1_000;
+/// After a pause that was too short, appends continue for this long before the next one.
+const PAUSE_BACKOFF_MS: i64 = 10_000;
 /// The most moves that one turn advances.
 const MOVES_PER_TURN_MAX: usize = 32;
 /// A copy that has caught up is checked again after this time, unless its replica changes earlier.
@@ -46,6 +46,8 @@ pub(crate) struct FutureReplica {
     /// This directory has been reported to the controller, possibly before a restart.
     pub is_announced: bool,
     reading: Option<CopyId>,
+    /// The original's written end when the last read began. A copy that reaches it has caught up.
+    target: i64,
     stage: Stage,
 }
 
@@ -55,7 +57,13 @@ enum Stage {
     /// The copy has not caught up yet.
     Copying,
     Flushing,
-    Settled,
+    /// Appends may pause from this time on.
+    Settled {
+        pause_ms: i64,
+    },
+    Pausing {
+        until_ms: i64,
+    },
 }
 
 /// Invariants: `due` contains exactly the replicas with a `FutureReplica`. A move that waits for a read or for the disk
@@ -127,7 +135,11 @@ impl FutureReplicas {
 impl FutureReplica {
     /// `is_announced` is set if the controller has already assigned the replica to `dir`.
     pub fn new(log: Log, dir: usize, is_announced: bool) -> Self {
-        Self { log, dir, is_announced, reading: None, stage: Stage::Copying }
+        Self { log, dir, is_announced, reading: None, target: i64::MAX, stage: Stage::Copying }
+    }
+
+    pub fn pauses_appends(&self) -> bool {
+        matches!(self.stage, Stage::Pausing { .. })
     }
 }
 
@@ -197,7 +209,8 @@ impl Replicas {
             replica.partition.align_copy(&mut log, world.now).map(|_| log)
         });
         match begun {
-            Ok(log) => {
+            Ok(mut log) => {
+                log.defer_writes(&self.queues[dir].writes, key);
                 let (from, to) = (self.log_dirs[replica.dir].path.display(), self.log_dirs[dir].path.display());
                 tracing::info!(%topic, partition = key.1, %from, %to, bytes = original.size_bytes(), "replica is moving to another log directory");
                 // The copy could not catch up while the cleaner is swapping segments.
@@ -219,7 +232,8 @@ impl Replicas {
     /// Deletes the future replica. The replica stays in its current directory.
     pub(super) fn cancel_move(&mut self, key: PartitionKey, world: &World<'_>) {
         let Some(replica) = self.all.get_mut(&key) else { return };
-        let Some(future) = replica.future.take() else { return };
+        let Some(mut future) = replica.future.take() else { return };
+        future.log.cancel_writes();
         self.futures.forget(key);
         let delay_ms = replica.topic_config.file_delete_delay_ms;
         tracing::info!(topic = %replica.partition.topic, partition = key.1, copy = %future.log.dir().display(), "the move to another log directory is cancelled");
@@ -261,73 +275,62 @@ impl Replicas {
 
     /// Advances a move, and returns when it is due again.
     fn advance_move(&mut self, key: PartitionKey, world: &World<'_>) -> i64 {
-        for _ in 0..SHORT_STEPS_MAX {
-            let Some(replica) = self.all.get_mut(&key) else { return i64::MAX };
-            let Some(future) = &mut replica.future else { return i64::MAX };
-            if future.reading.is_some() {
-                return i64::MAX;
-            }
-            match replica.partition.align_copy(&mut future.log, world.now) {
-                Ok(true) => return self.settle_move(key, world),
-                Ok(false) => {}
-                Err(error) => {
-                    self.storage_failed(error, world);
-                    return world.now.mono_ms + BACKOFF_MS;
-                }
-            }
-            match self.copy_chunk(key, world) {
-                CopyStep::Appended => {}
-                CopyStep::RetryAt(at_ms) => return at_ms,
-            }
+        let Some(replica) = self.all.get_mut(&key) else { return i64::MAX };
+        let Some(future) = &mut replica.future else { return i64::MAX };
+        if matches!(future.stage, Stage::Pausing { until_ms } if until_ms <= world.now.mono_ms) {
+            future.stage = Stage::Settled { pause_ms: world.now.mono_ms + PAUSE_BACKOFF_MS };
         }
-        world.now.mono_ms
+        // The end of the read or write makes the move due again.
+        let idle_ms = if let Stage::Pausing { until_ms } = future.stage { until_ms } else { i64::MAX };
+        if future.reading.is_some() || future.log.has_queued_writes() {
+            return idle_ms;
+        }
+        let is_complete = match replica.partition.align_copy(&mut future.log, world.now) {
+            Ok(is_complete) => is_complete,
+            Err(error) => {
+                self.storage_failed(error, world);
+                return world.now.mono_ms + BACKOFF_MS;
+            }
+        };
+        if is_complete || future.log.end_offset() >= future.target {
+            self.settle_move(key, is_complete, world);
+        }
+        match is_complete {
+            true => world.now.mono_ms + RECHECK_MS,
+            false => self.copy_chunk(key, world).min(world.now.mono_ms + PAUSE_MS),
+        }
     }
 
-    /// Copies the next chunk: inline if it is small, and otherwise through a worker.
-    fn copy_chunk(&mut self, key: PartitionKey, world: &World<'_>) -> CopyStep {
-        let wait_ms = self.throttles.copy_wait_ms(world.now);
-        if wait_ms > 0 {
-            return CopyStep::RetryAt(world.now.mono_ms + wait_ms);
-        }
+    /// Has a worker read the next chunk, and returns when the move is due again.
+    fn copy_chunk(&mut self, key: PartitionKey, world: &World<'_>) -> i64 {
         let piece_bytes = u32::try_from(world.config.replica_fetch_max_bytes).unwrap_or(1).max(1);
-        let Some(replica) = self.all.get_mut(&key) else { return CopyStep::RetryAt(i64::MAX) };
-        let Some(future) = &mut replica.future else { return CopyStep::RetryAt(i64::MAX) };
+        let Some(replica) = self.all.get_mut(&key) else { return i64::MAX };
+        let Some(future) = &mut replica.future else { return i64::MAX };
+        let wait_ms = self.throttles.copy_wait_ms(world.now);
+        if wait_ms > 0 && !future.pauses_appends() {
+            return world.now.mono_ms + wait_ms;
+        }
         let (from, log) = (future.log.end_offset(), replica.partition.log_mut());
+        future.target = log.written_end();
         let plan = match log.read(from, piece_bytes, true, None) {
             Ok(plan) if plan.len > 0 => plan,
-            Ok(_) | Err(storage::OutOfRange::OffsetOutOfRange) => {
-                return CopyStep::RetryAt(world.now.mono_ms + BACKOFF_MS);
-            }
+            Ok(_) | Err(storage::OutOfRange::OffsetOutOfRange) => return world.now.mono_ms + BACKOFF_MS,
             Err(storage::OutOfRange::Damaged) => {
                 let topic = &replica.partition.topic;
                 tracing::error!(%topic, partition = key.1, offset = from, "a damaged batch blocks the move to another log directory");
-                return CopyStep::RetryAt(world.now.mono_ms + BACKOFF_MS);
+                return world.now.mono_ms + BACKOFF_MS;
             }
             Err(storage::OutOfRange::Storage(error)) => {
                 self.storage_failed(error, world);
-                return CopyStep::RetryAt(world.now.mono_ms + BACKOFF_MS);
+                return world.now.mono_ms + BACKOFF_MS;
             }
         };
-        let (dir, len) = (future.dir, plan.len as usize);
-        if !self.space.has_space(&*self.disk, dir, &self.log_dirs[dir].path, len, world.now) {
+        if !self.space.has_space(future.dir, plan.len as usize) {
             self.notice_full(&"the target directory of a replica move has no free space", world);
-            return CopyStep::RetryAt(world.now.mono_ms + BACKOFF_MS);
+            return world.now.mono_ms + BACKOFF_MS;
         }
-        if u64::from(plan.len) > SHORT_BYTES {
-            self.read_for_move(key, plan);
-            return CopyStep::RetryAt(i64::MAX);
-        }
-        let path = log.dir().to_owned();
-        match plan.bytes() {
-            Ok(bytes) => match self.append_to_copy(key, &bytes, world) {
-                true => CopyStep::Appended,
-                false => CopyStep::RetryAt(world.now.mono_ms + BACKOFF_MS),
-            },
-            Err(error) => {
-                self.storage_failed(StorageError { path, error }, world);
-                CopyStep::RetryAt(world.now.mono_ms + BACKOFF_MS)
-            }
-        }
+        self.read_for_move(key, plan);
+        i64::MAX
     }
 
     fn read_for_move(&mut self, key: PartitionKey, plan: ReadPlan) {
@@ -394,35 +397,34 @@ impl Replicas {
         }
     }
 
-    /// Runs the remaining steps for a copy that has caught up: announce it, flush it and swap it in.
-    fn settle_move(&mut self, key: PartitionKey, world: &World<'_>) -> i64 {
-        let Some(replica) = self.all.get_mut(&key) else { return i64::MAX };
-        let Some(future) = &mut replica.future else { return i64::MAX };
-        if !future.is_announced && world.image.metadata_version().has_directories() {
+    /// Runs the remaining steps for a copy that has caught up: announce it, flush it, pause appends and swap it in.
+    fn settle_move(&mut self, key: PartitionKey, is_complete: bool, world: &World<'_>) {
+        let Some(replica) = self.all.get_mut(&key) else { return };
+        let Some(future) = &mut replica.future else { return };
+        let has_directories = world.image.metadata_version().has_directories();
+        if !future.is_announced && has_directories {
             future.is_announced = true;
             self.assignments.want(key, self.log_dirs[future.dir].id);
         }
+        let assigned = world.image.partition(key.0, key.1).and_then(|p| p.directory_of(world.config.node_id));
+        let is_agreed = assigned == Some(self.log_dirs[future.dir].id) || !has_directories;
+        // A flush of the original that completes after the swap must not count as a flush of the copy.
+        let is_ready = is_complete && !replica.is_flushing && !replica.partition.log().has_queued_writes();
         match future.stage {
             Stage::Copying => match future.log.begin_flush() {
                 Some(work) => {
                     future.stage = Stage::Flushing;
                     self.flush(FlushOf::FutureReplica { key, upto: work.upto }, work);
                 }
-                None => future.stage = Stage::Settled,
+                None => future.stage = Stage::Settled { pause_ms: i64::MIN },
             },
             Stage::Flushing => {}
-            Stage::Settled => {
-                let local = world.config.node_id;
-                let assigned = world.image.partition(key.0, key.1).and_then(|p| p.directory_of(local));
-                let is_agreed = assigned == Some(self.log_dirs[future.dir].id);
-                // A flush of the original that completes after the swap must not count as a flush of the copy.
-                let may = is_agreed || !world.image.metadata_version().has_directories();
-                if may && !replica.is_flushing() {
-                    self.finish_move(key, world);
-                }
+            _ if is_agreed && is_ready && !future.log.has_queued_writes() => self.finish_move(key, world),
+            Stage::Settled { pause_ms } if is_agreed && pause_ms <= world.now.mono_ms => {
+                future.stage = Stage::Pausing { until_ms: world.now.mono_ms + PAUSE_MS };
             }
+            Stage::Settled { .. } | Stage::Pausing { .. } => {}
         }
-        world.now.mono_ms + RECHECK_MS
     }
 
     pub(super) fn on_copy_flushed(&mut self, key: PartitionKey, upto: i64, result: io::Result<()>, world: &World<'_>) {
@@ -435,7 +437,7 @@ impl Replicas {
             return self.directory_failed(dir, &why, world);
         }
         future.log.on_flushed(upto);
-        future.stage = Stage::Settled;
+        future.stage = Stage::Settled { pause_ms: i64::MIN };
         self.futures.hurry(key, world.now);
     }
 
@@ -450,7 +452,7 @@ impl Replicas {
         let FutureReplica { log, dir, .. } = *future;
         let to = self.log_dirs[dir].path.join(storage::partition_dir(&replica.partition.topic, key.1));
         let mut failed = Vec::new();
-        let old = match replica.partition.replace_log(log) {
+        let mut old = match replica.partition.replace_log(log) {
             Ok(old) => old,
             Err(error) => {
                 // The copy is lost with its directory, and the replica stays where it was.
@@ -459,6 +461,9 @@ impl Replicas {
             }
         };
         let from = old.dir().to_owned();
+        old.cancel_writes();
+        // The copy is synced before the original is retired.
+        self.backlog.order(&to, &from);
         match disposal::delete_log(&*self.disk, &from, Deletion::Duplicate, id) {
             Ok(path) => {
                 self.pending_deletions.push((world.now.mono_ms + replica.topic_config.file_delete_delay_ms, path))
@@ -466,6 +471,7 @@ impl Replicas {
             // The replica is already safe in its new directory.
             Err(error) => failed.push(StorageError { path: from.clone(), error }),
         }
+        self.backlog.order(&from, &to);
         failed.extend(replica.partition.log_mut().rename_to(&to).err());
         replica.dir = dir;
         let (topic, end) = (&replica.partition.topic, replica.partition.log().end_offset());
@@ -494,9 +500,4 @@ impl Replicas {
             None => Some(self.log_dirs[replica.dir].id),
         }
     }
-}
-
-enum CopyStep {
-    Appended,
-    RetryAt(i64),
 }

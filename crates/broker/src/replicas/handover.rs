@@ -21,7 +21,7 @@ use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::time::Now;
 use replication::{Partition, PartitionKey};
 
-use super::{Outcome, PeerRequest, Replicas, World};
+use super::{Outcome, PeerRequest, Replica, Replicas, World};
 use crate::links::{Peer, Purpose};
 
 /// A leader check ends after this time. It covers a JVM follower that backs off for a second before it fetches again.
@@ -78,6 +78,8 @@ pub(crate) enum HoldReason {
     Takeover,
     /// The metadata show no such partition or no leader, but the client may have newer metadata.
     StaleMetadata,
+    /// The log's directory has too much to write, or the log is about to move to another one.
+    Congestion,
 }
 
 impl LeaderCheck {
@@ -130,7 +132,8 @@ impl Replicas {
 
     /// This is the fast path of [`Replicas::hold_reason`].
     pub fn accepts_appends(&self, key: PartitionKey) -> bool {
-        self.handovers.pause_until_ms.is_none() && self.get(key).is_some_and(Partition::is_leader)
+        let accepts = |replica: &Replica| replica.partition.is_leader() && !replica.is_congested();
+        self.handovers.pause_until_ms.is_none() && self.all.get(&key).is_some_and(accepts)
     }
 
     pub fn hold_reason(&self, key: PartitionKey, world: &World<'_>) -> Option<HoldReason> {
@@ -139,6 +142,9 @@ impl Replicas {
         }
         let pause_until_ms = self.handovers.pause_until_ms;
         if let Some(partition) = self.get(key).filter(|p| p.is_leader()) {
+            if self.all.get(&key).is_some_and(Replica::is_congested) {
+                return Some(HoldReason::Congestion);
+            }
             let is_paused = pause_until_ms.is_some_and(|until_ms| world.now.mono_ms < until_ms);
             return (is_paused && partition.state().isr.len() > 1).then_some(HoldReason::Handover);
         }

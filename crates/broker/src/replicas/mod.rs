@@ -31,10 +31,12 @@ mod repair;
 mod retention;
 mod throttles;
 mod upkeep;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use metadata::MetadataImage;
 use metadata::config::{NodeConfig, TopicConfig};
@@ -42,7 +44,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 use replication::{FetchSessions, Fetcher, Partition, PartitionKey};
 use storage::disposal::PendingDeletion;
-use storage::{DiskRef, FlushWork, Log, LogDir, StorageError};
+use storage::{Backlog, DirectoryWrites, DiskRef, FlushWork, Log, LogDir, StorageError};
 
 use crate::effect::{ConnId, Job, Output};
 use crate::planted::PlantedFaults;
@@ -62,6 +64,7 @@ use purgatory::{FetchWaits, Waits};
 use repair::Repairs;
 use throttles::{ThrottleState, Throttles};
 use upkeep::Periodic;
+use writes::DirectoryQueue;
 
 pub(crate) use cold_reads::Reader;
 pub(crate) use fetch_plan::ReadyFetch;
@@ -157,11 +160,6 @@ impl Replica {
         }
     }
 
-    /// Returns whether a flush of its log is in progress.
-    pub fn is_flushing(&self) -> bool {
-        self.is_flushing
-    }
-
     /// Returns its current or future log in a directory.
     fn log_in(&self, dir: usize) -> Option<&Log> {
         match &self.future {
@@ -175,6 +173,8 @@ impl Replica {
 /// Invariant: a follower is in exactly one fetcher, that of its leader, unless `may_fetch` excludes it.
 pub(crate) struct Replicas {
     disk: DiskRef,
+    /// This is `disk`, with the methods that order changes between directories.
+    backlog: Arc<Backlog>,
     rng: fastrand::Rng,
     planted: PlantedFaults,
     /// The pending actions for [`Replicas::take_outcomes`].
@@ -182,6 +182,8 @@ pub(crate) struct Replicas {
     /// The node is stopping because of a failure.
     has_failed: bool,
     log_dirs: Vec<LogDir>,
+    /// The queued writes of each log directory.
+    queues: Vec<DirectoryQueue>,
     offline: Offline,
     repairs: Repairs,
     space: DiskSpace,
@@ -198,7 +200,7 @@ pub(crate) struct Replicas {
     fetchers: BTreeMap<i32, Fetcher>,
     sessions: FetchSessions,
     produces: Waits<ProduceWait>,
-    /// Produce requests with acks=1 that wait for a flush because of `flush.messages`.
+    /// Produce requests with acks=1 that wait for their write, or for a flush because of `flush.messages`.
     flushed_produces: Waits<ProduceWait>,
     /// Transaction markers that wait for replication.
     markers: Waits<MarkerWait>,
@@ -234,7 +236,7 @@ pub(crate) struct Replicas {
 
 /// A node's log directories at startup.
 pub(crate) struct Directories {
-    pub disk: DiskRef,
+    pub backlog: Arc<Backlog>,
     pub online: Vec<LogDir>,
     /// Configured directories that could not be opened.
     pub missing: Vec<PathBuf>,
@@ -253,8 +255,12 @@ impl Replicas {
             .min(config.log_flush_start_offset_checkpoint_interval_ms)
             .max(100);
         let expiration_ms = config.producer_id_expiration_check_interval_ms;
+        let queue = |dir: &LogDir| DirectoryQueue::new(DirectoryWrites::new(&dirs.backlog, &dir.path));
         Self {
-            disk: dirs.disk,
+            queues: dirs.online.iter().map(queue).collect(),
+            space: DiskSpace::new(&*dirs.backlog, &dirs.online),
+            disk: dirs.backlog.clone(),
+            backlog: dirs.backlog,
             rng,
             planted,
             outcomes: Vec::new(),
@@ -262,7 +268,6 @@ impl Replicas {
             log_dirs: dirs.online,
             offline: Offline { missing: dirs.missing, ..Offline::default() },
             repairs: Repairs::default(),
-            space: DiskSpace::default(),
             futures: FutureReplicas::new(config),
             assignments: Assignments::default(),
             cleaner: Cleaner::new(config, now),
@@ -438,7 +443,7 @@ impl Replicas {
     }
 
     pub fn next_deadline(&self) -> i64 {
-        let mut at = self.next_wait_deadline();
+        let mut at = self.queues.iter().map(DirectoryQueue::next_deadline).fold(self.next_wait_deadline(), i64::min);
         at = at.min(self.flushes.first().map_or(i64::MAX, |(at_ms, _)| *at_ms));
         if self.is_published {
             let periodic = [&self.isr_check, &self.checkpoint, &self.retention, &self.expiration];
@@ -516,7 +521,7 @@ impl Replicas {
                 under_min_isr: p.is_under_min_isr(),
                 at_min_isr: p.state().isr.len() == p.effective_min_isr(),
                 high_watermark: p.high_watermark(),
-                log_end: p.log().end_offset(),
+                log_end: p.log().written_end(),
                 log_start: p.log().log_start_offset(),
                 size_bytes: p.log().size_bytes(),
                 segments: p.log().segment_count(),

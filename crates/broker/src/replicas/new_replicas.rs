@@ -103,9 +103,10 @@ impl Replicas {
 
     /// Hands the queued logs to workers.
     pub(super) fn make_logs(&mut self, world: &World<'_>) {
+        self.new.wanted.sort_by(|a, b| a.parent.cmp(&b.parent));
         let mut wanted = std::mem::take(&mut self.new.wanted).into_iter().peekable();
-        while wanted.peek().is_some() {
-            let logs = wanted.by_ref().take(LOGS_PER_WORKER).collect();
+        while let Some(dir) = wanted.peek().map(|new| new.parent.clone()) {
+            let logs = std::iter::from_fn(|| wanted.next_if(|new| new.parent == dir)).take(LOGS_PER_WORKER).collect();
             let work = Box::new(NewLogs::new(self.disk.clone(), logs, world.now));
             self.outcomes.push(Outcome::Run(Task::CreateLogs, Job::CreateLogs(work)));
         }

@@ -61,7 +61,7 @@ impl Replicas {
         }
         for key in std::mem::take(&mut self.to_flush) {
             let Some(replica) = self.all.get_mut(&key) else { continue };
-            if replica.is_flushing {
+            if replica.is_flushing || replica.partition.log().is_rolling() {
                 self.to_flush.insert(key);
                 continue;
             }
@@ -122,9 +122,7 @@ impl Replicas {
             return;
         }
         self.touched.insert(key);
-        if let Some(leader) = replica.partition.followed_leader() {
-            self.resume_fetching(leader, key);
-        }
+        self.resume_if_ackable(key);
     }
 
     /// Runs the periodic tasks that are due.

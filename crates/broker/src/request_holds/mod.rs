@@ -1,5 +1,5 @@
 //! Rule 20: a request waits if this broker will be able to serve its partitions in a moment. Produce requests wait while a
-//! leadership moves to or from this broker. All requests wait for a topic or partition that was just created.
+//! leadership moves to or from this broker, and while their disk is behind. All requests wait for a topic or partition that was just created.
 //!
 //! A handler calls in here only after a look-up has failed, and it runs again when the wait is over.
 //!
@@ -231,7 +231,7 @@ impl RequestHolds {
         let Some(key) = known_key(partition, world) else { return self.barrier_limit_ms(hold, world) };
         match hold.need {
             Need::Leader { acks } => match replicas.hold_reason(key, world) {
-                Some(HoldReason::Takeover) => HOLD_MS,
+                Some(HoldReason::Takeover | HoldReason::Congestion) => HOLD_MS,
                 // A producer with acks=0 does not retry, so every request that queues up before a refusal would be lost.
                 Some(HoldReason::Handover) if acks != 0 => HOLD_MS,
                 Some(HoldReason::StaleMetadata) if !world.is_active_controller => STALE_METADATA_HOLD_MS,

@@ -52,7 +52,7 @@ impl Log {
         let known = self.cleaned_upto.filter(|offset| (self.log_start..=end).contains(offset));
         let first_dirty = known.unwrap_or(self.log_start);
         let active = *self.segments.keys().next_back().expect("a log has a segment");
-        let mut limit = last_stable_offset.min(active);
+        let mut limit = last_stable_offset.min(self.first_unsealed());
         if self.config.min_compaction_lag_ms > 0 {
             limit = limit.min(self.first_too_young(first_dirty, active, now));
         }
@@ -189,7 +189,8 @@ impl Log {
                 self.disk.remove_side_file_later(&snapshot).map_err(failed)?;
             }
         }
-        let mut segment = Segment::open(&self.disk, &dir, base, new.size, &self.config, created_ms).map_err(failed)?;
+        let mut segment =
+            Segment::open(&self.writes, &dir, base, new.size, &self.config, created_ms).map_err(failed)?;
         // The cleaned segment keeps the modification time of the originals.
         segment.modified_ms = modified_ms;
         (segment.max_timestamp, segment.time_source) = (new.max_timestamp, TimeSource::Batches);

@@ -20,6 +20,7 @@ use crate::disposal::SideFiles;
 use crate::index::Stamp;
 use crate::segment::{CLEANED, FILE_SUFFIXES, Segment, file_name};
 use crate::txn_index::{self, AbortedTxn};
+use crate::writes::WriteQueue;
 
 /// The cleaner's memory limits from the broker's configuration.
 #[derive(Clone, Copy, Debug)]
@@ -326,7 +327,7 @@ impl Output {
         // A full time index would lose its last entry, which holds the segment's largest timestamp.
         let index_bytes = work.config.index_bytes.saturating_mul(2).saturating_add(64);
         let config = LogConfig { reserve: false, index_bytes, ..work.config.clone() };
-        let segment = Segment::create_as(&work.disk, &work.dir, base, CLEANED, &config, 0)?;
+        let segment = Segment::create_as(&WriteQueue::new(work.disk.clone()), &work.dir, base, CLEANED, &config, 0)?;
         Ok(Output {
             disk: work.disk.clone(),
             dir: work.dir.clone(),
@@ -357,7 +358,7 @@ impl Output {
         if self.headers.iter().any(|h| h.last_offset() - self.segment.base_offset > i64::from(i32::MAX)) {
             return Err(io::Error::other("the segment's offsets exceed the range of its index"));
         }
-        self.segment.append(&self.bytes, &self.headers, &self.config)?;
+        self.segment.append((&[], (&self.bytes).into()), &self.headers, &self.config)?;
         self.unthrottled_bytes += self.bytes.len() as u64;
         self.bytes.clear();
         self.headers.clear();

@@ -126,7 +126,7 @@ impl Log {
                 let message = format!("{} is neither a readable file nor a link to one", path.display());
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
-            let mut segment = Segment::open(&self.disk, &self.dir, base, file.len, &self.config, now_ms)?;
+            let mut segment = Segment::open(&self.writes, &self.dir, base, file.len, &self.config, now_ms)?;
             segment.modified_ms = file.modified_ms;
             self.segments.insert(base, segment);
         }
@@ -143,7 +143,7 @@ impl Log {
             }
         }
         if self.segments.is_empty() {
-            self.segments.insert(0, Segment::create(&self.disk, &self.dir, 0, &self.config, now_ms)?);
+            self.segments.insert(0, Segment::create(&self.writes, &self.dir, 0, &self.config, now_ms)?);
         }
         Ok(())
     }

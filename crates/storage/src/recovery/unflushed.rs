@@ -205,7 +205,7 @@ impl Log {
         let mut segment = self.segments.remove(&base).expect("listed by the caller");
         self.cut(vec![segment.piece(at as u32)], reason, now)?;
         match at {
-            0 => segment = Segment::create(&self.disk, &self.dir, base, &self.config, now.wall_ms)?,
+            0 => segment = Segment::create(&self.writes, &self.dir, base, &self.config, now.wall_ms)?,
             at => segment.size = at as u32,
         }
         self.mark_unsynced(base);

@@ -1,5 +1,5 @@
 //! Delayed writes. Produce requests with acks=all and transaction markers wait for the high watermark. Produce requests
-//! with acks=1 may wait for the leader's flush.
+//! with acks=1 wait for the leader's write, or its flush.
 
 use protocol::error::ErrorCode;
 use protocol::messages::{ProduceResponse, WriteTxnMarkersResponse};
@@ -64,8 +64,8 @@ impl Delayed for MarkerWait {
 type Waiting = Vec<(PartitionKey, (usize, usize), i64)>;
 
 impl Replicas {
-    /// Delays a produce request until it is replicated or flushed. Returns the request if it is already complete, which
-    /// is usual with acks=1, a single replica or a duplicate batch.
+    /// Delays a produce request until it is replicated or written. Returns the request if it is already complete, as it
+    /// is with a duplicate batch.
     pub fn wait_for_produced(
         &mut self,
         wait: ProduceWait,

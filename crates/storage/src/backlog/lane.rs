@@ -1,0 +1,333 @@
+//! The pending changes of one log directory, in order.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+
+use crate::checkpoint::is_full;
+use crate::disk::{Disk, DiskRef, NameFilter, unless_missing};
+use crate::disposal::Permit;
+use crate::log::StorageError;
+use crate::writes::{SegmentFile, WriteQueue};
+
+/// The limit of changes for one run of a worker, because other work waits for that worker.
+const CHANGES_PER_RUN: usize = 256;
+
+pub(super) enum Change {
+    Rename {
+        from: PathBuf,
+        to: PathBuf,
+        permit: Permit,
+    },
+    Replace {
+        path: PathBuf,
+        bytes: Vec<u8>,
+    },
+    RemoveFile(PathBuf, Permit),
+    RemoveDir(PathBuf, Permit),
+    RemoveFiles {
+        dir: PathBuf,
+        which: NameFilter,
+        permit: Permit,
+    },
+    SyncFile(PathBuf),
+    SyncDir(PathBuf),
+    SetModified(PathBuf, i64),
+    /// Waits for the running write of a log that was given up, and closes its files.
+    AwaitWrites {
+        dir: PathBuf,
+        queue: Arc<WriteQueue>,
+        _files: Vec<Arc<SegmentFile>>,
+    },
+    /// A place in this lane that another lane waits for.
+    Mark(Arc<PathBuf>),
+    AwaitMark {
+        dir: PathBuf,
+        lane: Arc<Lane>,
+        mark: Arc<PathBuf>,
+    },
+}
+
+impl Change {
+    /// Whether the change affects what a path refers to.
+    fn affects(&self, path: &Path) -> bool {
+        let is_related = |changed: &Path| path.starts_with(changed) || changed.starts_with(path);
+        match self {
+            Change::Rename { from, to, .. } => is_related(from) || is_related(to),
+            Change::RemoveFile(changed, _) | Change::RemoveDir(changed, _) | Change::Replace { path: changed, .. } => {
+                is_related(changed)
+            }
+            Change::RemoveFiles { dir, which, .. } => {
+                path == dir || path.strip_prefix(dir).is_ok_and(|rest| which(&rest.to_string_lossy()))
+            }
+            Change::AwaitWrites { dir, .. } => is_related(dir),
+            _ => false,
+        }
+    }
+
+    /// Whether a sync of `dir` must cover the change.
+    pub fn is_within(&self, dir: &Path) -> bool {
+        match self {
+            Change::Rename { from, to, .. } => from.parent() == Some(dir) || to.parent() == Some(dir),
+            Change::RemoveFile(path, _) | Change::RemoveDir(path, _) | Change::Replace { path, .. } => {
+                path.parent() == Some(dir)
+            }
+            Change::RemoveFiles { dir: changed, .. } => changed == dir,
+            _ => false,
+        }
+    }
+
+    pub fn path(&self) -> &Path {
+        match self {
+            Change::Rename { from: path, .. }
+            | Change::Replace { path, .. }
+            | Change::RemoveFile(path, _)
+            | Change::RemoveDir(path, _)
+            | Change::RemoveFiles { dir: path, .. }
+            | Change::SyncFile(path)
+            | Change::SyncDir(path)
+            | Change::SetModified(path, _)
+            | Change::AwaitWrites { dir: path, .. }
+            | Change::AwaitMark { dir: path, .. } => path,
+            Change::Mark(path) => path,
+        }
+    }
+
+    fn execute(&self, disk: &dyn Disk) -> io::Result<()> {
+        match self {
+            // The log already uses the new name, so even a full disk is a failure here.
+            Change::Rename { from, to, permit } => {
+                disk.rename_later(from, to, *permit).map_err(|error| match is_full(&error) {
+                    true => io::Error::new(io::ErrorKind::InvalidData, format!("the rename failed: {error}")),
+                    false => error,
+                })
+            }
+            Change::Replace { path, bytes } => disk.replace_later(path, bytes.clone()),
+            Change::RemoveFile(path, permit) => disk.remove_file_later(path, *permit),
+            Change::RemoveDir(path, permit) => disk.remove_dir_later(path, *permit),
+            Change::RemoveFiles { dir, which, permit } => {
+                for entry in disk.read_dir(dir)?.iter().filter(|entry| which(&entry.name)) {
+                    disk.remove_file_later(&dir.join(&entry.name), *permit)?;
+                }
+                Ok(())
+            }
+            Change::SyncFile(path) => disk.sync_file_later(path),
+            Change::SyncDir(path) => disk.sync_dir(path),
+            Change::SetModified(path, modified_ms) => unless_missing(disk.set_modified(path, *modified_ms)),
+            Change::AwaitWrites { queue, .. } => {
+                queue.await_cancellation();
+                Ok(())
+            }
+            Change::Mark(_) => Ok(()),
+            Change::AwaitMark { lane, mark, .. } => {
+                lane.settle_all(&|change| matches!(change, Change::Mark(other) if Arc::ptr_eq(mark, other)))
+            }
+        }
+    }
+
+    /// Whether this change must be dropped after `failed`. The original segments of a compaction
+    /// must stay if their replacement could not be renamed.
+    fn depends_on(&self, failed: &Change) -> bool {
+        matches!(failed, Change::Rename { .. })
+            && matches!(self, Change::Rename { .. } | Change::RemoveFile(..))
+            && self.path().parent() == failed.path().parent()
+    }
+}
+
+#[derive(Default)]
+struct State {
+    waiting: VecDeque<Change>,
+    /// The change that is being executed. It is no longer in `waiting`.
+    running: Option<Arc<Change>>,
+    /// The number of changes that have begun.
+    started: u64,
+    /// The first unreported failure. It happened in a caller that was running the queue for an
+    /// unrelated path.
+    failure: Option<io::Error>,
+}
+
+impl State {
+    fn is_busy(&self) -> bool {
+        !self.waiting.is_empty() || self.running.is_some() || self.failure.is_some()
+    }
+}
+
+/// Invariant: `has_changes` is false only while there is neither a waiting nor a running change, nor a failure.
+pub(crate) struct Lane {
+    disk: DiskRef,
+    root: PathBuf,
+    /// This lock is never held during I/O.
+    state: Mutex<State>,
+    done: Condvar,
+    has_changes: AtomicBool,
+    /// A worker has been asked to run the lane.
+    is_claimed: AtomicBool,
+}
+
+impl Lane {
+    pub fn new(disk: DiskRef, root: PathBuf) -> Lane {
+        let (state, done, has_changes, is_claimed) = Default::default();
+        Lane { disk, root, state, done, has_changes, is_claimed }
+    }
+
+    /// The disk without the backlog.
+    pub fn disk(&self) -> &dyn Disk {
+        &*self.disk
+    }
+
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("not poisoned")
+    }
+
+    pub fn has_work(&self) -> bool {
+        self.has_changes.load(Ordering::Acquire) && {
+            let state = self.state();
+            !state.waiting.is_empty() || state.failure.is_some()
+        }
+    }
+
+    /// Returns whether the caller is the one that has to start a worker.
+    pub fn claim(&self) -> bool {
+        !self.is_claimed.swap(true, Ordering::AcqRel)
+    }
+
+    pub fn finish(&self) -> io::Result<()> {
+        let mut result = Ok(());
+        while self.has_changes.load(Ordering::Acquire) {
+            result = result.and(self.run());
+        }
+        result
+    }
+
+    pub fn await_writes(&self, dir: &Path, queue: Arc<WriteQueue>, _files: Vec<Arc<SegmentFile>>) {
+        self.put(Change::AwaitWrites { dir: dir.to_owned(), queue, _files });
+    }
+
+    pub fn run(&self) -> io::Result<()> {
+        for _ in 0..CHANGES_PER_RUN {
+            match self.run_next(self.state()) {
+                None => break,
+                Some((_, done)) => self.note_failure(done),
+            }
+        }
+        let mut state = self.state();
+        let failure = state.failure.take();
+        self.is_claimed.store(false, Ordering::Release);
+        self.has_changes.store(state.is_busy(), Ordering::Release);
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Stores a failure for the next run to report.
+    fn note_failure(&self, done: io::Result<()>) {
+        let Err(error) = done else { return };
+        let mut state = self.state();
+        state.failure.get_or_insert(error);
+        self.has_changes.store(true, Ordering::Release);
+    }
+
+    /// Waits for the running change if there is one, and otherwise executes the next.
+    fn run_next(&self, mut state: MutexGuard<'_, State>) -> Option<(Arc<Change>, io::Result<()>)> {
+        if let Some(running) = state.running.clone() {
+            drop(self.done.wait(state).expect("not poisoned"));
+            return Some((running, Ok(())));
+        }
+        let change = Arc::new(next_change(&mut state.waiting)?);
+        state.running = Some(change.clone());
+        state.started += 1;
+        drop(state);
+        let result = change.execute(&*self.disk);
+        let mut state = self.state();
+        state.running = None;
+        if result.is_err() {
+            state.waiting.retain(|later| !later.depends_on(&change));
+        }
+        self.has_changes.store(state.is_busy(), Ordering::Release);
+        drop(state);
+        self.done.notify_all();
+        let result = result.map_err(|error| StorageError { path: change.path().to_owned(), error }.into());
+        Some((change, result))
+    }
+
+    pub(super) fn put(&self, change: Change) {
+        let mut state = self.state();
+        state.waiting.push_back(change);
+        self.has_changes.store(true, Ordering::Release);
+    }
+
+    /// Uses an existing file under its current name, so that the reader of a newly compacted
+    /// segment does not wait for its renames.
+    pub fn with_current_name<T>(&self, path: &Path, operation: impl Fn(&Path) -> io::Result<T>) -> io::Result<T> {
+        if self.has_changes.load(Ordering::Acquire) {
+            let state = self.state();
+            let (name, started) = (current_name(&state, path), state.started);
+            drop(state);
+            // A change that has begun meanwhile may have given the name to another file.
+            if let Some(Ok(used)) = name.map(|name| operation(&name))
+                && self.state().started == started
+            {
+                return Ok(used);
+            }
+        }
+        self.settle(path)?;
+        operation(path)
+    }
+
+    /// Runs the queue until no pending change affects a path.
+    pub fn settle(&self, path: &Path) -> io::Result<()> {
+        self.settle_all(&|change| change.affects(path))
+    }
+
+    pub(super) fn settle_all(&self, is_due: &dyn Fn(&Change) -> bool) -> io::Result<()> {
+        while self.has_changes.load(Ordering::Acquire) {
+            let state = self.state();
+            let mut all = state.waiting.iter().chain(state.running.as_deref());
+            if !all.any(is_due) {
+                break;
+            }
+            match self.run_next(state) {
+                Some((change, done)) if is_due(&change) => done?,
+                // The failed change may be on another disk, so it must not fail this caller.
+                Some((_, done)) => self.note_failure(done),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Pops the next change. A directory sync is skipped if only renames in that directory separate it
+/// from another one.
+fn next_change(waiting: &mut VecDeque<Change>) -> Option<Change> {
+    loop {
+        let change = waiting.pop_front()?;
+        let Change::SyncDir(dir) = &change else { return Some(change) };
+        let is_of_dir = |next: &&Change| matches!(next, Change::Rename { from, .. } if from.parent() == Some(dir));
+        let next = waiting.iter().find(|next| !is_of_dir(next));
+        if !matches!(next, Some(Change::SyncDir(again)) if again == dir) {
+            return Some(change);
+        }
+    }
+}
+
+/// The current name of the file that will be at `path` after all changes, or `None` if anything but
+/// renames affects it.
+fn current_name(state: &State, path: &Path) -> Option<PathBuf> {
+    let mut name = path.to_owned();
+    for change in state.waiting.iter().rev() {
+        match change {
+            Change::Rename { from, to, .. } if name.starts_with(to) => {
+                let inner = name.strip_prefix(to).ok()?;
+                name = if inner.as_os_str().is_empty() { from.clone() } else { from.join(inner) };
+            }
+            change if change.affects(&name) => return None,
+            _ => {}
+        }
+    }
+    state.running.as_ref().is_none_or(|change| !change.affects(&name)).then_some(name)
+}

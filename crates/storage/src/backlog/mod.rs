@@ -1,0 +1,318 @@
+//! Directory changes that no caller waits for. [`Backlog`] is a [`Disk`] that queues them for a
+//! worker.
+//!
+//! A rename, a listing and above all the fsync of a directory can take arbitrarily long. Code that
+//! retires a log or deletes segments therefore uses the `*_later` methods of [`Disk`]. Each log
+//! directory has its own queue, whose changes run in order, so a slow disk delays no other. A caller that uses a path with a pending change
+//! first runs the queue up to that change.
+
+mod lane;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::FlushWork;
+use crate::disk::{DirEntry, Disk, DiskRef, FileRef, NameFilter, OpenMode};
+use crate::disposal::Permit;
+use lane::Change;
+pub(crate) use lane::Lane;
+
+pub struct Backlog {
+    disk: DiskRef,
+    /// The longest root comes first. The last lane takes all other paths.
+    lanes: Vec<Arc<Lane>>,
+}
+
+impl Backlog {
+    /// `roots` are the log directories.
+    pub fn new(disk: DiskRef, roots: &[PathBuf]) -> Arc<Backlog> {
+        let mut roots: Vec<PathBuf> = roots.iter().cloned().chain([PathBuf::new()]).collect();
+        roots.sort_by_key(|root| std::cmp::Reverse(root.as_os_str().len()));
+        let lanes = roots.into_iter().map(|root| Arc::new(Lane::new(disk.clone(), root))).collect();
+        Arc::new(Backlog { disk, lanes })
+    }
+
+    pub(crate) fn lane(&self, path: &Path) -> &Arc<Lane> {
+        self.lanes.iter().find(|lane| path.starts_with(lane.root())).expect("every path begins with the empty one")
+    }
+
+    fn put(&self, change: Change) {
+        self.lane(change.path()).put(change);
+    }
+
+    /// Whether any change waits for a worker.
+    pub fn has_work(&self) -> bool {
+        self.lanes.iter().any(|lane| lane.has_work())
+    }
+
+    /// Returns work that runs the next changes of a directory for which no such work is running.
+    pub fn work(&self) -> Option<FlushWork> {
+        let lane = self.lanes.iter().find(|lane| lane.has_work() && lane.claim())?;
+        Some(FlushWork::of_backlog(self.disk.clone(), lane.clone()))
+    }
+
+    /// Attempts every remaining change. Otherwise the next start would find files under their old
+    /// names.
+    pub fn finish(&self) -> io::Result<()> {
+        self.lanes.iter().map(|lane| lane.finish()).fold(Ok(()), Result::and)
+    }
+
+    /// Later changes on the disk of `then` wait for the changes so far on the disk of `first`.
+    pub fn order(&self, first: &Path, then: &Path) {
+        let (lane, mark) = (self.lane(first).clone(), Arc::new(first.to_owned()));
+        if !Arc::ptr_eq(&lane, self.lane(then)) {
+            lane.put(Change::Mark(mark.clone()));
+            self.put(Change::AwaitMark { dir: then.to_owned(), lane, mark });
+        }
+    }
+}
+
+impl Disk for Backlog {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<FileRef> {
+        match mode {
+            OpenMode::Read | OpenMode::ReadWrite => {
+                self.lane(path).with_current_name(path, |name| self.disk.open(name, mode))
+            }
+            OpenMode::Create | OpenMode::Truncate(_) => {
+                self.lane(path).settle(path)?;
+                self.disk.open(path, mode)
+            }
+        }
+    }
+
+    fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
+        self.lane(path).settle(path)?;
+        self.disk.read_dir(path)
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.lane(path).settle(path)?;
+        self.disk.create_dir_all(path)
+    }
+
+    fn exists(&self, path: &Path) -> bool {
+        // A failed change has left the path as it was.
+        let _ = self.lane(path).settle(path);
+        self.disk.exists(path)
+    }
+
+    fn is_link(&self, path: &Path) -> bool {
+        self.disk.is_link(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path, permit: Permit) -> io::Result<()> {
+        self.lane(from).settle(from)?;
+        self.lane(to).settle(to)?;
+        self.disk.rename(from, to, permit)
+    }
+
+    fn remove_file(&self, path: &Path, permit: Permit) -> io::Result<()> {
+        self.lane(path).settle(path)?;
+        self.disk.remove_file(path, permit)
+    }
+
+    fn remove_dir_all(&self, path: &Path, permit: Permit) -> io::Result<()> {
+        self.lane(path).settle(path)?;
+        self.disk.remove_dir_all(path, permit)
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        // The directory itself may still have a pending rename.
+        let names = |change: &Change| matches!(change, Change::Rename { to, .. } if path.starts_with(to));
+        self.lane(path).settle_all(&|change| change.is_within(path) || names(change))?;
+        self.disk.sync_dir(path)
+    }
+
+    fn set_read_only(&self, path: &Path) -> io::Result<()> {
+        self.lane(path).settle(path)?;
+        self.disk.set_read_only(path)
+    }
+
+    fn set_modified(&self, path: &Path, modified_ms: i64) -> io::Result<()> {
+        self.put(Change::SetModified(path.to_owned(), modified_ms));
+        Ok(())
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        self.disk.lock(path)
+    }
+
+    fn space(&self, path: &Path) -> io::Result<(u64, u64)> {
+        self.disk.space(path)
+    }
+
+    fn witness_path(&self, dir: &Path) -> Option<PathBuf> {
+        self.disk.witness_path(dir)
+    }
+
+    fn location(&self, dir: &Path) -> Option<String> {
+        self.disk.location(dir)
+    }
+
+    fn is_gone(&self, memory: &Path, location: &str) -> bool {
+        self.disk.is_gone(memory, location)
+    }
+
+    fn rename_later(&self, from: &Path, to: &Path, permit: Permit) -> io::Result<()> {
+        self.put(Change::Rename { from: from.to_owned(), to: to.to_owned(), permit });
+        Ok(())
+    }
+
+    fn replace_later(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
+        self.put(Change::Replace { path: path.to_owned(), bytes });
+        Ok(())
+    }
+
+    fn remove_file_later(&self, path: &Path, permit: Permit) -> io::Result<()> {
+        self.put(Change::RemoveFile(path.to_owned(), permit));
+        Ok(())
+    }
+
+    fn remove_dir_later(&self, path: &Path, permit: Permit) -> io::Result<()> {
+        self.put(Change::RemoveDir(path.to_owned(), permit));
+        Ok(())
+    }
+
+    fn remove_files_later(&self, dir: &Path, which: NameFilter, permit: Permit) -> io::Result<()> {
+        self.put(Change::RemoveFiles { dir: dir.to_owned(), which, permit });
+        Ok(())
+    }
+
+    fn sync_file_later(&self, path: &Path) -> io::Result<()> {
+        self.put(Change::SyncFile(path.to_owned()));
+        Ok(())
+    }
+
+    fn sync_dir_later(&self, path: &Path) -> io::Result<()> {
+        self.put(Change::SyncDir(path.to_owned()));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::StorageError;
+    use crate::disposal::TEST_PERMIT;
+    use crate::mem::{MemDisk, Op};
+
+    fn file(disk: &dyn Disk, path: &str, content: &[u8]) {
+        disk.create_dir_all(Path::new(path).parent().expect("a directory")).expect("free space");
+        disk.write_atomically(Path::new(path), content).expect("free space");
+    }
+
+    #[test]
+    fn changes_wait_for_a_worker_and_keep_their_order() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()), &[]);
+        file(&*backlog, "/d/t-0/a", b"old");
+        backlog.rename_later(Path::new("/d/t-0"), Path::new("/d/t-0-delete"), TEST_PERMIT).expect("queued");
+        backlog.sync_dir_later(Path::new("/d")).expect("queued");
+        backlog.remove_dir_later(Path::new("/d/t-0-delete"), TEST_PERMIT).expect("queued");
+        assert_eq!(inner.paths(), [PathBuf::from("/d/t-0/a")]);
+        backlog.work().expect("changes").run().expect("a healthy disk");
+        assert!(inner.paths().is_empty() && backlog.work().is_none());
+    }
+
+    #[test]
+    fn a_modification_time_can_be_set_before_a_pending_rename() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()), &[]);
+        file(&*backlog, "/d/a.swap", b"compacted");
+        backlog.rename_later(Path::new("/d/a.swap"), Path::new("/d/a"), TEST_PERMIT).expect("queued");
+        backlog.set_modified(Path::new("/d/a"), 1_234).expect("it exists");
+        backlog.work().expect("changes").run().expect("a healthy disk");
+        let found = inner.read_dir(Path::new("/d")).expect("it exists");
+        assert_eq!(found.iter().map(|f| (f.name.as_str(), f.modified_ms)).collect::<Vec<_>>(), [("a", 1_234)]);
+    }
+
+    #[test]
+    fn syncing_a_directory_runs_its_pending_rename() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()), &[]);
+        file(&*backlog, "/d/t-0.future/a", b"copied");
+        backlog.rename_later(Path::new("/d/t-0.future"), Path::new("/d/t-0"), TEST_PERMIT).expect("queued");
+        backlog.sync_dir(Path::new("/d/t-0")).expect("it exists");
+        assert_eq!(inner.paths(), [PathBuf::from("/d/t-0/a")]);
+    }
+
+    #[test]
+    fn reusing_a_name_runs_its_pending_changes_first() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()), &[]);
+        file(&*backlog, "/d/t-0/a", b"old");
+        file(&*backlog, "/d/u-0/a", b"another");
+        backlog.rename_later(Path::new("/d/t-0"), Path::new("/d/t-0-delete"), TEST_PERMIT).expect("queued");
+        backlog.remove_dir_later(Path::new("/d/u-0"), TEST_PERMIT).expect("queued");
+        file(&*backlog, "/d/t-0/a", b"new");
+        assert_eq!(inner.read(Path::new("/d/t-0/a")).expect("it exists"), b"new");
+        assert_eq!(inner.read(Path::new("/d/t-0-delete/a")).expect("it exists"), b"old");
+        assert!(inner.exists(Path::new("/d/u-0/a")), "the unrelated change is still pending");
+        backlog.finish().expect("a healthy disk");
+        assert!(!inner.exists(Path::new("/d/u-0/a")));
+    }
+
+    #[test]
+    fn opening_a_file_does_not_wait_for_its_renames() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()), &[]);
+        file(&*backlog, "/d/a", b"old");
+        file(&*backlog, "/d/a.new", b"new");
+        for (from, to) in [("/d/a.new", "/d/a.swap"), ("/d/a", "/d/a.old"), ("/d/a.swap", "/d/a"), ("/d", "/e")] {
+            backlog.rename_later(Path::new(from), Path::new(to), TEST_PERMIT).expect("queued");
+        }
+        let read = |path: &str| backlog.read(Path::new(path)).map_err(|error| error.kind());
+        assert_eq!((read("/e/a"), read("/e/a.old")), (Ok(b"new".to_vec()), Ok(b"old".to_vec())));
+        assert_eq!(inner.paths(), [PathBuf::from("/d/a"), PathBuf::from("/d/a.new")], "nothing was renamed for that");
+        assert_eq!(read("/d/a"), Err(io::ErrorKind::NotFound));
+        assert_eq!((read("/e/a"), backlog.work().is_none()), (Ok(b"new".to_vec()), true));
+    }
+
+    #[test]
+    fn a_directory_waits_for_another_only_if_it_is_told_to() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()), &["/d".into(), "/e".into()]);
+        let rename = |from: &str, to: &str| backlog.rename_later(Path::new(from), Path::new(to), TEST_PERMIT).unwrap();
+        file(&*backlog, "/d/a", b"");
+        file(&*backlog, "/e/a", b"");
+        rename("/d/a", "/d/b");
+        rename("/e/a", "/e/b");
+        assert!(backlog.exists(Path::new("/e/b")) && inner.exists(Path::new("/d/a")));
+        backlog.order(Path::new("/d"), Path::new("/e"));
+        rename("/e/b", "/e/c");
+        assert!(backlog.exists(Path::new("/e/c")) && inner.exists(Path::new("/d/b")));
+    }
+
+    #[test]
+    fn a_failure_names_its_path_and_does_not_block_later_changes() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()), &[]);
+        file(&*backlog, "/d/a", b"");
+        file(&*backlog, "/e/a", b"");
+        inner.plant("/d", Op::Write, io::ErrorKind::Other);
+        backlog.remove_file_later(Path::new("/d/a"), TEST_PERMIT).expect("queued");
+        backlog.remove_file_later(Path::new("/e/a"), TEST_PERMIT).expect("queued");
+        let error = backlog.work().expect("changes").run().expect_err("a disk that fails");
+        assert_eq!(error.downcast::<StorageError>().expect("a path").path, Path::new("/d/a"));
+        assert_eq!(inner.paths(), [PathBuf::from("/d/a")]);
+    }
+
+    #[test]
+    fn a_failure_on_one_disk_does_not_fail_a_caller_on_another() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()), &[]);
+        file(&*backlog, "/d/a", b"");
+        file(&*backlog, "/e/a", b"");
+        inner.plant("/d", Op::Write, io::ErrorKind::Other);
+        backlog.remove_file_later(Path::new("/d/a"), TEST_PERMIT).expect("queued");
+        backlog.rename_later(Path::new("/e/a"), Path::new("/e/b"), TEST_PERMIT).expect("queued");
+        assert!(backlog.open(Path::new("/e/b"), OpenMode::Read).is_ok());
+        let error = backlog.work().expect("a failure to report").run().expect_err("a disk that fails");
+        assert_eq!(error.downcast::<StorageError>().expect("a path").path, Path::new("/d/a"));
+        assert!(backlog.work().is_none());
+        backlog.remove_file_later(Path::new("/d/a"), TEST_PERMIT).expect("queued");
+        backlog.remove_file_later(Path::new("/e/b"), TEST_PERMIT).expect("queued");
+        assert!(backlog.finish().is_err() && !inner.exists(Path::new("/e/b")), "the rest is done");
+    }
+}

@@ -1,0 +1,199 @@
+//! The kinds of queued writes. Each can be repeated after a failure.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use crate::Payload;
+use crate::checkpoint::is_full;
+use crate::disk::{Disk, FileRef, OpenMode};
+use crate::disposal::{self, SideFiles};
+use crate::txn_index::{self, AbortedTxn};
+
+/// Bytes are copied if they are a smaller share of their buffer than this, because a write keeps the whole buffer.
+const SHARE_DIVISOR: usize = 64;
+/// Once a directory has this much queued, its writes keep only buffers that they fill by half.
+const PROMPT_BYTES_MAX: u64 = 2 << 20;
+
+/// The file of a segment. The first reader or writer opens it.
+pub(crate) struct SegmentFile {
+    pub path: PathBuf,
+    file: OnceLock<FileRef>,
+}
+
+impl SegmentFile {
+    pub fn new(path: PathBuf, file: Option<FileRef>) -> Arc<SegmentFile> {
+        Arc::new(SegmentFile { path, file: file.map_or_else(OnceLock::new, OnceLock::from) })
+    }
+
+    pub fn opened(&self) -> Option<&FileRef> {
+        self.file.get()
+    }
+
+    pub fn open(&self, disk: &dyn Disk) -> io::Result<&FileRef> {
+        match self.file.get() {
+            Some(file) => Ok(file),
+            None => disk.open(&self.path, OpenMode::ReadWrite).map(|file| self.file.get_or_init(|| file)),
+        }
+    }
+
+    fn create(&self, disk: &dyn Disk) -> io::Result<()> {
+        let file = disk.open(&self.path, OpenMode::Create)?;
+        if file.len()? > 0 {
+            let message = format!("{} has records that are not part of the open log", self.path.display());
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
+        }
+        self.file.get_or_init(|| file);
+        Ok(())
+    }
+}
+
+enum Part {
+    Copied(Vec<u8>),
+    Shared(Arc<Vec<u8>>, Range<usize>),
+}
+
+/// Whole batches for the end of a segment.
+pub(crate) struct Records {
+    pub file: Arc<SegmentFile>,
+    at: u32,
+    parts: Vec<Part>,
+    len: u64,
+    /// Blocks are preallocated up to this position first.
+    reserve: Option<u64>,
+    /// The log end that these batches complete.
+    pub end_offset: Option<i64>,
+}
+
+impl Records {
+    pub fn new(file: &Arc<SegmentFile>, at: u32) -> Records {
+        Records { file: file.clone(), at, parts: Vec::new(), len: 0, reserve: None, end_offset: None }
+    }
+
+    /// `queued_bytes` is the length of the directory's queue.
+    pub fn add(&mut self, head: &[u8], body: Payload<'_>, reserve: Option<u64>, queued_bytes: u64) {
+        self.len += (head.len() + body.len()) as u64;
+        self.reserve = self.reserve.max(reserve);
+        self.copy(head);
+        let divisor = if queued_bytes < PROMPT_BYTES_MAX { SHARE_DIVISOR } else { 2 };
+        match body.place().filter(|(buffer, _)| body.len() >= buffer.len() / divisor) {
+            Some((buffer, range)) => self.parts.push(Part::Shared(buffer.clone(), range)),
+            None => self.copy(&body),
+        }
+    }
+
+    fn copy(&mut self, bytes: &[u8]) {
+        match self.parts.last_mut() {
+            _ if bytes.is_empty() => {}
+            Some(Part::Copied(last)) => last.extend_from_slice(bytes),
+            _ => self.parts.push(Part::Copied(bytes.to_vec())),
+        }
+    }
+
+    fn write(&self, disk: &dyn Disk) -> io::Result<()> {
+        let file = self.file.open(disk)?;
+        match self.reserve.map_or(Ok(()), |end| file.preallocate(end)) {
+            // The disk may still have enough free space for these batches.
+            Err(error) if is_full(&error) => {}
+            reserved => reserved?,
+        }
+        let slices = self.parts.iter().map(|part| match part {
+            Part::Copied(bytes) => IoSlice::new(bytes),
+            Part::Shared(buffer, range) => IoSlice::new(&buffer[range.clone()]),
+        });
+        // A partial write must be removed, or it could be mistaken for a batch after later appends.
+        let written = file.write_at(&mut slices.collect::<Vec<_>>(), u64::from(self.at));
+        written.inspect_err(|_| drop(disposal::trim_to_appended(&**file, self.at)))
+    }
+}
+
+pub(crate) enum Write {
+    Records(Records),
+    /// The earlier writes complete the log up to this offset.
+    End(i64),
+    CreateSegment(Arc<SegmentFile>),
+    /// Releases the preallocated blocks of a sealed segment, and keeps its modification time.
+    TrimSegment {
+        file: Arc<SegmentFile>,
+        len: u32,
+        modified_ms: i64,
+    },
+    /// Closing a file can wait for the disk too.
+    Close {
+        _file: Arc<SegmentFile>,
+    },
+    IndexEntries {
+        path: PathBuf,
+        at: u64,
+        bytes: Vec<u8>,
+    },
+    /// See [`SideFiles::resize_side_file`].
+    ResizeIndex {
+        path: PathBuf,
+        keep: u64,
+        len: u64,
+    },
+    Abort {
+        path: PathBuf,
+        txn: AbortedTxn,
+    },
+    CreateMark(PathBuf),
+    /// A producer snapshot goes to the backlog only after the aborted transactions that it covers are written.
+    Snapshot {
+        path: PathBuf,
+        bytes: Vec<u8>,
+    },
+    /// The earlier writes have sealed the segments below the active one and created that.
+    RollDone(Arc<OnceLock<()>>),
+}
+
+impl Write {
+    pub fn execute(&self, disk: &dyn Disk, backlog: &dyn Disk) -> io::Result<()> {
+        match self {
+            Write::Records(records) => records.write(disk),
+            Write::End(_) | Write::Close { .. } => Ok(()),
+            Write::CreateSegment(file) => file.create(disk),
+            Write::TrimSegment { file, len, modified_ms } => {
+                disposal::trim_to_appended(&**file.open(disk)?, *len)?;
+                disk.set_modified(&file.path, *modified_ms)
+            }
+            Write::IndexEntries { path, at, bytes } => {
+                disk.open(path, OpenMode::Create)?.write_at(&mut [IoSlice::new(bytes)], *at)
+            }
+            Write::ResizeIndex { path, keep, len } => disk.resize_side_file(path, *keep, *len),
+            Write::Abort { path, txn } => txn_index::append(disk, path, txn),
+            Write::CreateMark(path) => disk.create_side_file(path).map(drop),
+            Write::Snapshot { path, bytes } => backlog.replace_later(path, bytes.clone()),
+            Write::RollDone(done) => {
+                done.get_or_init(|| ());
+                Ok(())
+            }
+        }
+    }
+
+    /// The name that this write looks up. Pending renames and removals of that name have to run first.
+    pub fn unopened_path(&self) -> Option<&Path> {
+        match self {
+            Write::Records(Records { file, .. }) => file.opened().is_none().then_some(&file.path),
+            Write::CreateSegment(file) | Write::TrimSegment { file, .. } => Some(&file.path),
+            Write::IndexEntries { path, .. }
+            | Write::ResizeIndex { path, .. }
+            | Write::Abort { path, .. }
+            | Write::CreateMark(path) => Some(path),
+            Write::End(_) | Write::Close { .. } | Write::Snapshot { .. } | Write::RollDone(_) => None,
+        }
+    }
+
+    pub fn record_bytes(&self) -> u64 {
+        if let Write::Records(records) = self { records.len } else { 0 }
+    }
+
+    pub fn end_offset(&self) -> Option<i64> {
+        match self {
+            Write::Records(records) => records.end_offset,
+            Write::End(offset) => Some(*offset),
+            _ => None,
+        }
+    }
+}
