@@ -870,6 +870,7 @@ fn a_full_directory_refuses_appends_until_space_is_freed() {
         assert_eq!(cluster.produce_to(1, (large, large_part), &value).0, ErrorCode::None);
     }
     cluster.members[&1].disk.limit_free_space("/more", 5_000);
+    cluster.run(1_500);
     assert_eq!(cluster.produce_to(1, (topic, part), &value).0, ErrorCode::KafkaStorageError);
     assert_eq!(cluster.produce_to(1, (topic, 1 - part), &value), (ErrorCode::None, 0));
     assert_eq!(cluster.produce_to(1, (topic, part), "short"), (ErrorCode::None, 0));

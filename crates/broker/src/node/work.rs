@@ -157,6 +157,7 @@ impl Node {
     }
 
     fn on_backlog_done(&mut self, result: io::Result<()>, now: Now) {
+        self.replicas.on_backlog_done();
         let Err(error) = result else { return };
         match error.downcast::<StorageError>() {
             Ok(error) => self.replicas.storage_failed(error, &world!(self, now)),

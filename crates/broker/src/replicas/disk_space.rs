@@ -195,6 +195,13 @@ impl Replicas {
         }
     }
 
+    /// Measures the directories that are short of space again, because the backlog may have deleted files.
+    pub fn on_backlog_done(&mut self) {
+        for (index, _) in self.space.dirs.iter().filter(|(_, space)| self.is_published && space.shortfall() > 0) {
+            self.queues[*index].measure();
+        }
+    }
+
     pub(super) fn on_space_measured(&mut self, index: usize, space: (u64, u64), is_periodic: bool, world: &World<'_>) {
         self.space.dirs.entry(index).or_default().update(space, self.queues[index].writes.queued_bytes());
         if is_periodic && self.is_published && self.is_online(index) {

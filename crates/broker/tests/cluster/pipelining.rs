@@ -106,9 +106,9 @@ fn no_commit_stays_without_an_answer_when_the_coordinator_moves() {
         ..Default::default()
     };
     let move_away = AlterPartitionReassignmentsRequest { topics: vec![topic], ..Default::default() };
-    cluster.send(id, ApiKey::AlterPartitionReassignments, 1, &move_away);
-    cluster.change_connection(id);
     let mut conn = cluster.send(id, ApiKey::OffsetCommit, 8, &commit(0));
+    cluster.settle();
+    cluster.send(replicas[0], ApiKey::AlterPartitionReassignments, 1, &move_away);
     for offset in 1..500 {
         conn = cluster.send(id, ApiKey::OffsetCommit, 8, &commit(offset));
     }
