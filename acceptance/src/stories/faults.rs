@@ -11,6 +11,8 @@ use super::{Env, expect, kafka_tools, wait_until, wire};
 
 const TOPIC: &str = "acknowledged";
 const BAD_MINUTE_PARTITIONS: u32 = 4;
+/// A node that was frozen several times stays out of the ISR for up to 30 s.
+const RETURN: Duration = Duration::from_secs(70);
 
 fn client(cluster: &Cluster, partitions: u32) -> Result<Client, String> {
     Client::new(cluster, TOPIC, partitions, "")
@@ -113,11 +115,11 @@ pub fn bad_minute(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         }
         // Half of the faults come before the ISR is complete again. min.insync.replicas=2 protects the records then.
         if random(2) == 0 {
-            cluster.wait_for_isr(TOPIC, 3, Duration::from_secs(40))?;
+            cluster.wait_for_isr(TOPIC, 3, RETURN)?;
         }
     }
     notes.push(deeds.join(", "));
-    cluster.wait_for_isr(TOPIC, 3, Duration::from_secs(40))?;
+    cluster.wait_for_isr(TOPIC, 3, RETURN)?;
     let acknowledged = producer.finish()?;
     notes.push(format!("longest silence of the producer: {} ms", acknowledged.silence().as_millis()));
     notes.push(acknowledged.check(env)?);

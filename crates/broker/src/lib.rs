@@ -10,6 +10,7 @@ mod effect;
 mod forwarding;
 mod gateway;
 mod handlers;
+mod health;
 mod links;
 mod loggers;
 mod node;
@@ -35,6 +36,6 @@ pub use node::{Node, StartError};
 pub use planted::PlantedFaults;
 pub use registration::lifecycle;
 pub use status::{
-    BrokerStatus, CleanerStatus, ClusterStatus, DirStatus, GroupStatus, LatencySample, NodeStatus, PartitionStatus,
-    QuarantineStatus, QuorumStatus, TopicOffsets, Waiting,
+    BrokerStatus, CleanerStatus, ClusterStatus, DirStatus, GroupStatus, HealthStatus, LatencySample, NodeStatus,
+    PartitionStatus, QuarantineStatus, QuorumStatus, TopicOffsets, Waiting,
 };

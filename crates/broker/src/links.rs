@@ -50,6 +50,8 @@ pub enum Purpose {
     Handover,
     /// Checks of whether a broker's process still listens.
     Watch,
+    /// Probes that measure how promptly a node answers.
+    Health,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,6 +9,8 @@ pub struct PlantedFaults {
     pub transactions: coordinator::transactions::PlantedTransactionFaults,
     pub groups: coordinator::PlantedGroupFaults,
     pub runtime: PlantedRuntimeFaults,
+    pub evacuation: metadata::controller::PlantedEvacuationFaults,
+    pub health: PlantedHealthFaults,
     /// Records are acknowledged before `flush.messages` has them flushed.
     pub ignore_flush_messages: bool,
 }
@@ -18,4 +20,15 @@ pub struct PlantedFaults {
 pub struct PlantedRuntimeFaults {
     /// A shard loads only up to the new leader's high watermark, and so misses records that may be committed.
     pub load_to_high_watermark: bool,
+}
+
+/// Bugs in the observation of other nodes. All are off in a real node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PlantedHealthFaults {
+    /// A node counts its own stall as the silence of its peers.
+    pub ignore_own_stall: bool,
+    /// A broker accuses a peer's disk although its own is as slow.
+    pub ignore_own_disk: bool,
+    /// A broker that is cut off lets its clients wait.
+    pub keep_clients_waiting: bool,
 }

@@ -18,6 +18,23 @@ pub struct NodeStatus {
     /// Last offset of the metadata log that this node has applied and published; −1 before the first.
     pub metadata_offset: i64,
     pub connections: usize,
+    pub health: HealthStatus,
+}
+
+/// The state of self-healing. The counters start with the process.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HealthStatus {
+    /// Other brokers that this broker finds silent or slow.
+    pub suspected_brokers: usize,
+    /// Brokers that an evacuation keeps out of ISRs.
+    pub evacuated_brokers: usize,
+    /// These four count the decisions of this node as the active controller.
+    pub evacuations: u64,
+    pub evacuations_withheld: u64,
+    pub leaders_moved: u64,
+    pub isr_evictions: u64,
+    /// Connections of clients that waited in vain.
+    pub connections_closed: u64,
 }
 
 #[derive(Clone, Debug)]

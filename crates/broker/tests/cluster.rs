@@ -29,6 +29,8 @@ use testing::PORT_TAKEN;
 mod copies;
 #[path = "cluster/damage.rs"]
 mod damage;
+#[path = "cluster/evacuation.rs"]
+mod evacuation;
 #[path = "cluster/fencing.rs"]
 mod fencing;
 #[path = "cluster/full_disks.rs"]

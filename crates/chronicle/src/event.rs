@@ -139,4 +139,24 @@ events! {
     ReplicaDamaged = 27 { topic: String, partition: i32, problem: String }
     /// The broker's replica is offline until the operator fixes the file that `error` names.
     ReplicaOffline = 28 { topic: String, partition: i32, error: String }
+
+    /// The active controller moved leaderships and ISR memberships away from a sick broker. `symptom` is `unreachable`,
+    /// `disk`, or `link` for a broken link to the broker `peer`.
+    Evacuated = 40 {
+        broker: i32,
+        symptom: String,
+        peer: i32,
+        /// The time for which the witnesses have seen the symptom.
+        ms: i64,
+        witnesses: Vec<i32>,
+        /// The time for which the broker has to be well before it returns; −1 if the evacuation began earlier.
+        hold_ms: i64,
+        leaderships: i64,
+        evictions: i64,
+    }
+    /// The active controller left a broker with symptoms alone. `restraint` is `report`, `no-better` or `budget`.
+    EvacuationWithheld = 41 { broker: i32, symptom: String, peer: i32, ms: i64, witnesses: Vec<i32>, restraint: String }
+    EvacuationEnded = 42 { broker: i32, well_ms: i64 }
+    /// The broker closed the connections of waiting clients, because it was cut off, replaced or evacuated.
+    ClientsReleased = 43 { connections: i64 }
 }

@@ -6,6 +6,7 @@
 
 mod codec;
 mod durability;
+pub mod evacuation;
 mod event;
 mod merge;
 pub mod quarantine;

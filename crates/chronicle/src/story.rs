@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::durability;
+use crate::evacuation;
 use crate::event::EventKind;
 use crate::merge::MergedEvent;
 use crate::reasons::{Departure, Reasons};
@@ -143,7 +144,7 @@ fn is_about_broker(entry: &MergedEvent, id: i32) -> bool {
         | EventKind::Stopping { .. } => entry.node == id,
         EventKind::OutOfReach { node, .. } => entry.node == id || *node == id,
         EventKind::IdTaken { broker, .. } => *broker == id,
-        _ => false,
+        other => evacuation::is_about(entry.node, other, id),
     }
 }
 
@@ -318,6 +319,10 @@ impl Explainer<'_> {
 
     /// Describes why a broker went out of service. The cause of a fencing is omitted if it has a sentence of its own.
     fn departure(&self, broker: i32, entry: &MergedEvent) -> Option<(String, Vec<usize>)> {
+        let decision = self.reasons.decision(entry.event.offset);
+        if let Some(explanation) = decision.and_then(|(at, _)| evacuation::explain_decision(self.all, at)) {
+            return Some(explanation);
+        }
         let (at, departure) = self.reasons.departure(broker, entry.event.offset, entry.at_ms)?;
         Some(match departure {
             Departure::Leaving => ("was shutting down".to_owned(), vec![at]),
@@ -444,6 +449,6 @@ fn describe_node_event(node: i32, what: &EventKind) -> Option<String> {
              node its own node.id.",
             sanitize(address)
         ),
-        _ => return None,
+        other => return evacuation::sentence(node, other),
     })
 }

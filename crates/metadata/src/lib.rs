@@ -4,6 +4,7 @@ mod acls;
 pub mod config;
 pub mod controller;
 pub mod features;
+pub mod health;
 pub mod image;
 pub mod quotas;
 mod scram;

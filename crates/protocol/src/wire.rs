@@ -218,6 +218,12 @@ impl UnknownTags {
         tags
     }
 
+    /// Adds a further Zwirn-specific field. Its tag must be greater than all earlier ones.
+    pub fn and(mut self, tag: u32, bytes: &[u8]) -> Self {
+        self.push(tag, bytes);
+        self
+    }
+
     /// Tags must be pushed in increasing order and must be unknown to the struct. [`Writer::tag_count`] relies on both.
     pub(crate) fn push(&mut self, tag: u32, bytes: &[u8]) {
         self.0.get_or_insert_default().push((tag, bytes.to_vec()));

@@ -179,7 +179,7 @@ impl Quorum {
                 candidate.tally.record(from, granted);
                 if candidate.tally.is_granted() {
                     self.become_leader(now);
-                } else if candidate.tally.is_rejected() {
+                } else if candidate.tally.is_rejected() || self.depends_on_silent_voter(now) {
                     self.on_vote_lost(now);
                 }
             }
@@ -311,6 +311,7 @@ impl Quorum {
             follower.fetch_due_ms = now.mono_ms + timeout_ms;
             follower.has_fetched = true;
             follower.evidence = crate::role::Evidence::None;
+            follower.silent_until_ms = i64::MIN;
         }
     }
 

@@ -21,6 +21,7 @@ mod records;
 mod requests;
 mod role;
 mod server;
+mod silence;
 mod snapshot;
 pub mod state_file;
 mod state_machine;

@@ -137,14 +137,25 @@ impl Peers {
         self.connections.clear();
     }
 
+    /// Lets the request in flight to this peer time out now.
+    pub fn abandon(&mut self, id: i32, now_ms: i64) {
+        if let Some(Connection::Awaiting { until_ms, .. }) = self.connections.get_mut(&id) {
+            *until_ms = now_ms;
+        }
+    }
+
+    pub fn has_bootstrap_besides(&self, endpoint: &Endpoint) -> bool {
+        self.bootstrap.iter().any(|peer| peer.endpoint != *endpoint)
+    }
+
     /// Picks a bootstrap server to ask for the leader, unless a request is in flight.
-    pub fn ready_bootstrap(&self, rng: &mut fastrand::Rng) -> Option<Peer> {
+    pub fn ready_bootstrap(&self, avoided: Option<&Endpoint>, rng: &mut fastrand::Rng) -> Option<Peer> {
         if self.bootstrap.is_empty() || self.has_any_in_flight() {
             return None;
         }
         let start = rng.usize(..self.bootstrap.len());
         let (before, from) = self.bootstrap.split_at(start);
-        from.iter().chain(before).find(|peer| self.is_ready(peer.id)).cloned()
+        from.iter().chain(before).find(|peer| self.is_ready(peer.id) && Some(&peer.endpoint) != avoided).cloned()
     }
 
     /// When [`Peers::expire`] has something to do next.

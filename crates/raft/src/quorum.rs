@@ -66,6 +66,8 @@ pub struct Quorum {
     /// A leader that shuts down keeps leading until this time, so that a successor can fetch its last records.
     pub(crate) hand_over_due_ms: i64,
     pub(crate) is_stopped: bool,
+    /// The leader that this voter last found silent, and the time until which it expects no vote from it.
+    pub(crate) silent_voter: Option<(i32, i64)>,
     clean_due_ms: i64,
     state_file: StateFile,
     persisted: Option<ElectionState>,
@@ -118,6 +120,7 @@ impl Quorum {
             shutdown_due_ms: None,
             hand_over_due_ms: i64::MAX,
             is_stopped: false,
+            silent_voter: None,
             clean_due_ms: now.mono_ms + CLEAN_PERIOD_MS,
             persisted: election.clone(),
             unwritten: None,
@@ -195,6 +198,7 @@ impl Quorum {
             has_updated_leader: false,
             download: None,
             evidence: Evidence::None,
+            silent_until_ms: i64::MIN,
         }
     }
 

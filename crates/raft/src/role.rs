@@ -80,6 +80,8 @@ pub struct Follower {
     pub has_updated_leader: bool,
     pub download: Option<SnapshotPart>,
     pub evidence: Evidence,
+    /// Until this time the owner's probes show the leader as silent, see [`crate::Quorum::on_leader_silent`].
+    pub silent_until_ms: i64,
 }
 
 /// The leader's state, as far as connection failures indicate it.
@@ -88,7 +90,7 @@ pub enum Evidence {
     None,
     /// The connection broke. The next fetch goes to the leader at once, to test whether it is refused.
     Broken,
-    /// The connection was refused, so the leader's process is down. This voter starts an election at `stand_due_ms`.
+    /// The connection was refused or the leader is silent. This voter starts an election at `stand_due_ms`.
     Refused {
         stand_due_ms: i64,
     },

@@ -16,7 +16,7 @@ use crate::types::{Endpoints, ReplicaKey};
 
 /// Voters that lose the leader at the same moment start their elections this far apart, in id order, to avoid a split
 /// vote. The delay exceeds one round trip and two small fsyncs.
-const STAND_STAGGER_MS: i64 = 50;
+pub(crate) const STAND_STAGGER_MS: i64 = 50;
 /// After granting a PreVote, a voter gives the candidate this long to win before it starts its own election.
 const PROMISE_HOLD_MS: i64 = 200;
 /// The delay before a PreVote is repeated to voters that had not yet noticed the leader's failure. It ends before they
@@ -140,7 +140,8 @@ impl Quorum {
             if refused || (may_ask && now.mono_ms >= follower.fetch_due_ms) {
                 tracing::info!(leader = follower.leader, epoch = self.epoch, refused, "lost contact with the leader");
                 let (leader, epoch) = (follower.leader, self.epoch);
-                self.effects.push(Effect::LeaderLost { leader, epoch, is_refused: refused });
+                let is_refused = refused && follower.silent_until_ms == i64::MIN;
+                self.effects.push(Effect::LeaderLost { leader, epoch, is_refused });
                 self.become_prospective(refused, now);
                 return true;
             }
@@ -187,7 +188,7 @@ impl Quorum {
     /// Fetches from the leader. While the leader is in backoff, asks a bootstrap server who leads.
     fn fetch_as_follower(&mut self, now: Now) {
         let Some(leader) = self.leader_peer() else { return };
-        if self.peers.is_backing_off(leader.id) {
+        if self.avoided_endpoint(now).is_some() || self.peers.is_backing_off(leader.id) {
             self.fetch_from_any(now);
         } else if !self.peers.has_any_in_flight() {
             let Role::Follower(follower) = &self.role else { return };
@@ -204,7 +205,8 @@ impl Quorum {
         if !self.may_acknowledge_log() {
             return;
         }
-        if let Some(peer) = self.peers.ready_bootstrap(&mut self.rng) {
+        let avoided = self.avoided_endpoint(now);
+        if let Some(peer) = self.peers.ready_bootstrap(avoided.as_ref(), &mut self.rng) {
             let request = Request::Fetch(requests::fetch(self));
             self.send(peer, request, now);
         }

@@ -10,8 +10,8 @@ const ORDER: &[&str] = &[
     // Shared types and facts.
     "effect", "planted", "random", "rate", "settings", "topics", "world", "loggers", "apis",
     // Components.
-    "links", "status", "gateway", "authorization", "recorder", "quorum", "peers", "replicas", "registration", "coordinators",
-    "auto_topic_creation", "request_holds", "can_stop", "forwarding", "controller",
+    "links", "status", "gateway", "authorization", "recorder", "quorum", "peers", "health", "replicas", "registration",
+    "coordinators", "auto_topic_creation", "request_holds", "can_stop", "forwarding", "controller",
     // Handlers use components, and the node connects both.
     "handlers", "node", "lib",
 ];

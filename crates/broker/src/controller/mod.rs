@@ -1,6 +1,7 @@
 //! This node as the active controller. The decisions are those of `metadata::controller`; this component activates it when the
 //! node leads the quorum, runs requests against it, and fences brokers whose process has ended.
 
+mod evacuation;
 mod propagation;
 mod term;
 
@@ -9,11 +10,11 @@ use std::sync::Arc;
 
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
-use metadata::controller::{Controller, ControllerResult};
+use metadata::controller::{Controller, ControllerResult, PlantedEvacuationFaults};
 use protocol::api::ApiKey;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
-use protocol::messages::EnvelopeResponse;
+use protocol::messages::{BrokerHeartbeatRequest, EnvelopeResponse};
 use protocol::time::Now;
 
 use crate::gateway::{Context, Destination, Gateway, Reply, ReplyTo};
@@ -53,10 +54,15 @@ pub(crate) struct ActiveController {
     contacted_by: BTreeSet<i32>,
     /// Brokers may not have found the new controller before this time.
     discovery_end_ms: Option<i64>,
+    planted: PlantedEvacuationFaults,
     outcomes: Vec<Outcome>,
 }
 
 impl ActiveController {
+    pub fn new(planted: PlantedEvacuationFaults) -> Self {
+        Self { planted, ..Self::default() }
+    }
+
     /// The quorum's epoch, if this node is the active controller.
     pub fn epoch(&self) -> Option<i32> {
         self.term.as_ref().map(|term| term.epoch)
@@ -87,7 +93,7 @@ impl ActiveController {
         liveness: Liveness<'_>,
         world: &World<'_>,
     ) {
-        match Term::begin(epoch, quorum, (world.image, config), seed, world.now) {
+        match Term::begin(epoch, quorum, (world.image, config), (seed, self.planted), world.now) {
             Ok(term) => self.term = Some(Box::new(term)),
             Err(why) => return self.outcomes.push(Outcome::Fail(why)),
         }
@@ -138,6 +144,12 @@ impl ActiveController {
         self.outcomes.push(Outcome::BrokerConnected { to, broker });
     }
 
+    /// Acts on the health report in a heartbeat. Its records get their own cause, apart from the heartbeat's.
+    pub fn on_health_report(&mut self, request: &BrokerHeartbeatRequest, quorum: &mut MetadataQuorum, now: Now) {
+        self.term.iter_mut().for_each(|term| term.on_health_report(request, quorum, now));
+        self.after_append();
+    }
+
     pub fn on_duplicate_registration(&mut self, broker: i32, address: String) {
         self.outcomes.push(Outcome::Event(EventKind::IdTaken { broker, address }));
     }
@@ -172,7 +184,7 @@ impl ActiveController {
     }
 
     /// Fences a broker whose process has ended: it has no connection to this node, the connection to its address broke, and a new
-    /// one was refused. Each of the three alone can happen to a healthy broker. Silence is left to the session timeout.
+    /// one was refused. Each of the three alone can happen to a healthy broker. Silence is left to evacuations and the session timeout.
     ///
     /// DIFFERS: Kafka fences a dead broker only after `broker.session.timeout.ms`. Zwirn fences it as soon as its connections
     /// are closed and its port refuses new ones.

@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
-use metadata::controller::{Bootstrap, Controller, ControllerResult, ControllerSettings};
+use metadata::controller::{
+    Bootstrap, Controller, ControllerResult, ControllerSettings, EvacuationStep, PlantedEvacuationFaults,
+};
 use metadata::{MetadataImage, ReplayError};
 use protocol::api::ApiKey;
 use protocol::codec::Message;
-use protocol::messages::MetadataRecord;
+use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord};
 use protocol::time::Now;
 
 use super::propagation::Propagation;
@@ -61,7 +63,7 @@ impl Term {
         epoch: i32,
         quorum: &mut MetadataQuorum,
         (image, config): (&MetadataImage, &Arc<NodeConfig>),
-        seed: u64,
+        (seed, planted): (u64, PlantedEvacuationFaults),
         now: Now,
     ) -> Result<Term, String> {
         if let Some(why) = image.unsupported_cluster_reason() {
@@ -82,7 +84,8 @@ impl Term {
             voters: quorum.raft().voters().ids().collect(),
             bootstrap,
         };
-        let (controller, records) = Controller::activate(image.clone(), settings, seed, now);
+        let (mut controller, records) = Controller::activate(image.clone(), settings, seed, now);
+        controller.plant(planted);
         tracing::info!(node = config.node_id, epoch, records = records.len(), "this node is the active controller");
         let mut term = Term {
             controller,
@@ -182,6 +185,26 @@ impl Term {
         let before = self.last_offset;
         self.append(&records, quorum, now);
         self.note_cause(before, "gone", (broker, 0), String::new());
+    }
+
+    pub fn on_health_report(&mut self, request: &BrokerHeartbeatRequest, quorum: &mut MetadataQuorum, now: Now) {
+        for step in self.controller.on_health_report(request, now) {
+            let before = self.last_offset;
+            match &step {
+                EvacuationStep::Move { finding, records, .. } => {
+                    self.append(records, quorum, now);
+                    self.note_cause(before, chronicle::evacuation::CAUSE, (finding.broker, 0), String::new());
+                }
+                EvacuationStep::Restore { records } => {
+                    self.append(records, quorum, now);
+                    self.note_cause(before, "time", (-1, 0), String::new());
+                }
+                EvacuationStep::Withhold { .. } | EvacuationStep::Release { .. } => {}
+            }
+            if !self.has_resigned {
+                self.causes.extend(super::evacuation::event(&step));
+            }
+        }
     }
 
     /// Returns the next response whose records this node has applied and that does not wait for the other brokers.

@@ -128,6 +128,10 @@ impl Gateway {
         }
     }
 
+    pub fn is_open(&self, conn: ConnId) -> bool {
+        self.connections.get(conn).is_some()
+    }
+
     pub fn log_ins(&self) -> &LogIns {
         &self.log_ins
     }

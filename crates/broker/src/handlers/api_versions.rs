@@ -7,11 +7,27 @@ use protocol::enums::kraft_version;
 use protocol::error::ErrorCode;
 use protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
+use protocol::wire::Uuid;
+use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::{Call, Handled};
 use crate::apis::{self, ControllerVersions};
-use crate::gateway::{Gateway, ReplyTo};
+use crate::gateway::{Gateway, Reply, ReplyTo};
+use crate::health::{Health, Probe};
 use crate::quorum::MetadataQuorum;
+
+/// Answers a health probe of another node. Returns `None` for any other request, and for a sender that is not a node.
+pub(crate) fn answer_probe(
+    call: &Call<'_>,
+    body: &[u8],
+    health: &Health,
+    disk_delays: impl FnOnce() -> Vec<(Uuid, i64)>,
+) -> Option<Reply> {
+    let is_known = ApiKey::ApiVersions.versions().contains(&call.version());
+    let probe = Probe::of(&call.decode(body).ok().filter(|_| is_known)?)?;
+    call.rights().may_quietly(Operation::ClusterAction, ResourceType::Cluster, CLUSTER_NAME).then_some(())?;
+    Some(call.respond(&health.answer(probe, &disk_delays(), &call.world)?.response()))
+}
 
 pub(crate) fn handle(
     call: &Call<'_>,

@@ -87,6 +87,7 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], access: &mut ControllerAccess
 
 fn broker_heartbeat(call: &Call<'_>, body: &[u8], access: &mut ControllerAccess<'_>) -> Handled {
     let request: BrokerHeartbeatRequest = call.decode(body)?;
+    access.active.on_health_report(&request, access.quorum, call.world.now);
     let mut is_registered = false;
     let reply = access.active.decide(call.cx, access.quorum, call.world.now, |controller, quorum| {
         let result = controller.heartbeat(&request, quorum.raft().log_end().offset, call.world.now);

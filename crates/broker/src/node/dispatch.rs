@@ -55,6 +55,7 @@ impl Node {
                 &mut self.effects,
                 &mut self.holds,
             ),
+            ApiKey::ApiVersions if let Some(reply) = self.answer_probe(cx, body, now) => Ok(reply),
             ApiKey::SaslAuthenticate => {
                 sasl::authenticate(call!(self, cx, now), frame, body_at, &mut self.gateway, &mut self.effects)
             }
@@ -78,6 +79,14 @@ impl Node {
                 handled
             }
         }
+    }
+
+    fn answer_probe(&mut self, cx: &Context, body: &[u8], now: Now) -> Option<Reply> {
+        cx.reply.to.conn().filter(|conn| self.gateway.is_authenticated(*conn))?;
+        let reply = api_versions::answer_probe(call!(self, cx, now), body, &self.health, || self.disk_delays(now))?;
+        // A request quota must not delay the probes.
+        self.gateway.note_follower(cx.reply.to);
+        Some(reply)
     }
 
     /// The ACLs that a node remembers from before its start may have been revoked since. A broker waits until it has published the

@@ -19,6 +19,7 @@ macro_rules! world {
 }
 
 mod dispatch;
+mod health;
 mod observation;
 mod outbound;
 mod outcomes;
@@ -45,6 +46,7 @@ use crate::coordinators::Coordinators;
 use crate::effect::{ConnId, Effect, LinkId, ListenerKind};
 use crate::forwarding::Forwarder;
 use crate::gateway::{Gateway, Inspection};
+use crate::health::Health;
 use crate::links::{Contact, Links, Purpose};
 use crate::loggers::Loggers;
 use crate::peers::Peers;
@@ -79,6 +81,7 @@ pub struct Node {
     quorum: MetadataQuorum,
     controller: ActiveController,
     peers: Peers,
+    health: Health,
     registration: Registration,
     replicas: Replicas,
     coordinators: Coordinators,
@@ -212,6 +215,9 @@ impl Node {
         self.gateway.free_stuck_producers(now, &mut self.effects);
         self.replicas.refresh_throttles(now);
         self.quorum.tick(now);
+        if self.health.next_deadline() <= now.mono_ms {
+            self.drive_health(now);
+        }
         // Each step may give the others work: a commit publishes a partition, which asks for an ISR change, which this
         // node as controller appends.
         for _ in 0..ROUNDS_MAX {
@@ -272,6 +278,7 @@ impl Node {
         at = at.min(self.replicas.next_deadline()).min(self.coordinators.next_deadline());
         at = at.min(self.gateway.next_deadline()).min(self.holds.next_deadline());
         at = at.min(self.peers.next_deadline()).min(self.recorder.next_deadline());
+        at = at.min(self.health.next_deadline());
         at.min(self.shutdown_deadline())
     }
 

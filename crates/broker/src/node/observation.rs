@@ -25,6 +25,7 @@ impl Node {
             active_controller: self.controller.is_active(),
             metadata_offset: self.quorum.applied(),
             connections: self.gateway.connection_count(),
+            health: self.health.status(),
         }
     }
 
@@ -142,6 +143,7 @@ impl Node {
     }
 
     pub(super) fn record(&mut self, what: EventKind, now: Now) {
+        self.health.on_event(&what);
         self.recorder.record(what, self.quorum.applied(), now);
     }
 

@@ -20,7 +20,7 @@ use crate::coordinators::CoordinatorOp;
 use crate::forwarding::Forward;
 use crate::gateway::{Client, Destination, Head, LocalId};
 use crate::links::{Failure, Outgoing, Peer, Purpose};
-use crate::{peers, registration, replicas};
+use crate::{health, peers, registration, replicas};
 
 /// A shorter heartbeat interval does not make a busy controller faster.
 const HEARTBEAT_TIMEOUT_MIN_MS: i64 = 1_000;
@@ -47,6 +47,7 @@ pub(super) enum Pending {
     },
     Probe(Box<replicas::Probe>),
     Peer(peers::Question),
+    Health(health::Target),
 }
 
 /// The purpose of a request to the active controller.
@@ -204,6 +205,7 @@ impl Node {
             }
             Pending::Ignored => {}
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, Some((version, body)), now),
+            Pending::Health(target) => self.health.on_answer(target, (version, body), now),
             Pending::Peer(question) => self.peers.on_answer(question, (version, body), now),
         }
     }
@@ -217,6 +219,7 @@ impl Node {
             Pending::Offsets { key, .. } => self.replicas.on_offsets_failure(key),
             Pending::Ignored => {}
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, None, now),
+            Pending::Health(target) => self.health.on_failure(target, failure, now),
             Pending::Peer(question) => self.peers.on_failure(question, failure, now),
         }
     }

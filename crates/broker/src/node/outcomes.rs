@@ -275,7 +275,10 @@ impl Node {
             Outcome::LeaderLost { leader, epoch, is_refused } => {
                 self.record(EventKind::QuorumLeaderLost { leader, epoch, is_refused }, now);
             }
-            Outcome::Event(quorum::Note { what, offset, at_ms }) => self.recorder.committed(what, offset, at_ms),
+            Outcome::Event(quorum::Note { what, offset, at_ms }) => {
+                self.health.on_committed(&what, offset, &self.image);
+                self.recorder.committed(what, offset, at_ms);
+            }
             Outcome::ShutDown => self.on_quorum_shut_down(),
             Outcome::Fail(message) => self.fail(message),
         }
@@ -308,7 +311,7 @@ impl Node {
             self.follow_settings();
         }
         if let Some(due) = due {
-            self.registration.ask_as_broker(due, &self.replicas, &world!(self, now));
+            self.registration.ask_as_broker(due, &self.replicas, &self.health, &world!(self, now));
         }
         let outcomes = self.registration.take_outcomes();
         if outcomes.is_empty() {
@@ -320,6 +323,7 @@ impl Node {
                     self.send_to_controller(ControllerRequest::Registration(kind), request, now)
                 }
                 registration::Outcome::Registered => self.on_image_changed(now),
+                registration::Outcome::Evacuations(all) => self.health.on_evacuations(all),
                 registration::Outcome::Fail(message) => self.fail(message),
             }
         }

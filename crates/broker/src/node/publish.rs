@@ -18,6 +18,7 @@ impl Node {
         }
         if self.delta.everything || !self.delta.brokers.is_empty() {
             self.peers.watch_brokers(&world!(self, now));
+            self.health.hurry(now);
         }
         if !self.quorum.in_transaction() && self.keeps_replicas() {
             self.publish(now);

@@ -15,9 +15,11 @@ use storage::{Backlog, DirError, DiskRef, LogDir, META_PROPERTIES, MetaPropertie
 use super::Node;
 use super::stop::Shutdown;
 use super::work::Tasks;
+use crate::controller::ActiveController;
 use crate::coordinators::Coordinators;
 use crate::effect::ListenerKind;
 use crate::gateway::{Gateway, Inspection};
+use crate::health::Health;
 use crate::links::Links;
 use crate::peers::Peers;
 use crate::planted::PlantedFaults;
@@ -103,9 +105,10 @@ impl Node {
             quorum: MetadataQuorum::new(quorum, bootstrap),
             image: MetadataImage::default(),
             delta: MetadataDelta::default(),
-            controller: Default::default(),
+            controller: ActiveController::new(planted.evacuation),
             registration: Registration::new(&config, cluster_id.clone(), incarnation),
             peers: Peers::new(cluster_id.clone()),
+            health: Health::new(planted.health),
             replicas: Replicas::new(&config, directories, rng.fork(), planted, now),
             coordinators: Coordinators::new(&config, rng.fork(), planted, now),
             topic_creation: Default::default(),

@@ -26,6 +26,8 @@ pub(super) enum Task {
     /// It carries out the changes of directories in the [`Backlog`].
     Backlog,
     Recording,
+    /// It measures the speed of the log directories for the health component.
+    DiskTest,
     ConfigTrial(Box<CheckedRequest>),
 }
 
@@ -50,10 +52,18 @@ impl Tasks {
         self.any(|task| matches!(task, Task::Replicas(replicas::Task::Flush(_)) | Task::Backlog))
     }
 
+    /// The partitions whose logs are being flushed, each with the time at which that began.
+    pub fn partition_flushes(&self) -> impl Iterator<Item = (replication::PartitionKey, i64)> {
+        self.running.values().filter_map(|(task, began_ms)| match task {
+            Task::Replicas(replicas::Task::Flush(replicas::FlushOf::Partition { key, .. })) => Some((*key, *began_ms)),
+            _ => None,
+        })
+    }
+
     /// Whether nothing is being flushed or waits to be.
     pub fn is_disk_idle(&self) -> bool {
-        let is_flushing =
-            self.is_flushing_replicas() || self.any(|task| matches!(task, Task::Quorum(_) | Task::Recording));
+        let is_flushing = self.is_flushing_replicas()
+            || self.any(|task| matches!(task, Task::Quorum(_) | Task::Recording | Task::DiskTest));
         !is_flushing && !self.backlog.has_work()
     }
 }
@@ -130,6 +140,7 @@ impl Node {
             (Task::Quorum(of), Output::Flush(result)) => self.quorum.flushed(of, result, now),
             (Task::Backlog, Output::Flush(result)) => self.on_backlog_done(result, now),
             (Task::Recording, Output::Flush(result)) => self.recorder.written(&result, now),
+            (Task::DiskTest, Output::Flush(result)) => self.health.on_disk_tested(result.is_ok(), now),
             (Task::ConfigTrial(request), Output::Trial(result)) => {
                 let to = request.request.cx.reply;
                 let handled = request.forward(result, &mut self.forwarder, now);

@@ -6,7 +6,7 @@
 //! counts only after such a connection has broken.
 //!
 //! Other modules act on the result: the `controller` component fences the broker, and other nodes briefly hold
-//! metadata requests about its partitions (`doubts.rs`). Silence is never evidence.
+//! metadata requests about its partitions (`doubts.rs`). Silence is left to the `health` component.
 
 use std::collections::{BTreeMap, BTreeSet};
 

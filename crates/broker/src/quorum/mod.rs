@@ -126,6 +126,10 @@ impl MetadataQuorum {
         self.raft.on_log_written(result);
     }
 
+    pub fn on_leader_silent(&mut self, leader: i32, now: Now) {
+        self.raft.on_leader_silent(leader, now);
+    }
+
     // Leader operations.
 
     /// Appends the active controller's records, and returns the offset of the last one.

@@ -68,6 +68,8 @@ pub(crate) struct Recorder {
     /// The quorum leader that was lost, until there is a new one.
     lost_leader: Option<i32>,
     conflict: Option<IdConflict>,
+    /// The time at which this broker last closed the connections of waiting clients.
+    released_ms: Option<i64>,
 }
 
 impl Recorder {
@@ -87,6 +89,7 @@ impl Recorder {
             slow_disk: None,
             lost_leader: None,
             conflict: None,
+            released_ms: None,
             disk,
         };
         for event in read(&*recorder.disk, &recorder.path) {
@@ -148,6 +151,10 @@ impl Recorder {
                 conflict.is_recorded |= is_news;
                 self.conflict = Some(conflict);
                 !is_news
+            }
+            EventKind::ClientsReleased { .. } => {
+                let before_ms = self.released_ms.replace(now.mono_ms);
+                before_ms.is_some_and(|before_ms| now.mono_ms - before_ms < SLOW_AGAIN_MS)
             }
             EventKind::QuorumLeaderLost { leader, .. } => self.lost_leader.replace(*leader) == Some(*leader),
             EventKind::QuorumLeader { leader: 0.., .. } => {

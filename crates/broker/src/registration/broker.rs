@@ -1,6 +1,7 @@
 //! Builds the broker requests that [`super::lifecycle::Lifecycle`] schedules, and handles the controller's responses.
 
 use metadata::controller::LogEndReport;
+use metadata::health::{Evacuation, HEALTH_TAG};
 use protocol::error::ErrorCode;
 use protocol::messages::{BrokerHeartbeatResponse, BrokerRegistrationRequest, BrokerRegistrationResponse};
 use protocol::time::Now;
@@ -8,13 +9,14 @@ use protocol::wire::UnknownTags;
 
 use super::lifecycle::{Due, State};
 use super::{Outcome, Registration, Request, listeners_and_features};
+use crate::health::Health;
 use crate::links::Outgoing;
 use crate::replicas::Replicas;
 use crate::world::World;
 
 impl Registration {
     /// Sends the request that [`super::lifecycle::Lifecycle::poll`] has returned.
-    pub fn ask_as_broker(&mut self, due: Due, replicas: &Replicas, world: &World<'_>) {
+    pub fn ask_as_broker(&mut self, due: Due, replicas: &Replicas, health: &Health, world: &World<'_>) {
         let Some(lifecycle) = &self.broker else { return };
         let (op, request) = match due {
             Due::Register => (Request::RegisterBroker, Outgoing::new(self.registration_request(replicas, world))),
@@ -23,6 +25,9 @@ impl Registration {
                 let applied = if replicas.is_published() { world.offset } else { -1 };
                 let mut request = lifecycle.heartbeat(applied, replicas.cordoned_dirs(world));
                 request.unknown_tags = LogEndReport::encode_all(replicas.leaderless_log_ends());
+                if let Some(report) = health.report(world) {
+                    request.unknown_tags = request.unknown_tags.and(HEALTH_TAG, &report.encode(world.now));
+                }
                 (Request::Heartbeat, Outgoing::new(request))
             }
         };
@@ -132,6 +137,9 @@ impl Registration {
         let Some(lifecycle) = &mut self.broker else { return };
         let before = lifecycle.state;
         lifecycle.on_heartbeat(response, now);
+        if response.error_code == 0 {
+            self.outcomes.push(Outcome::Evacuations(Evacuation::decode_all(&response.unknown_tags, now)));
+        }
         if before != State::Running && lifecycle.state == State::Running {
             // Scripts written for Kafka wait for this exact text.
             tracing::info!(broker = lifecycle.node_id, "Transitioning from RECOVERY to RUNNING");

@@ -53,6 +53,8 @@ pub(crate) enum Outcome {
     Send(Request, Outgoing),
     /// This broker has received its epoch. Its registration record may already have been replayed.
     Registered,
+    /// The controller has sent its list of evacuations.
+    Evacuations(Vec<metadata::health::Evacuation>),
     /// The node must stop.
     Fail(String),
 }

@@ -98,6 +98,11 @@ impl Handovers {
         self.due_ms.unwrap_or(i64::MAX)
     }
 
+    /// Looks at all checks in the next turn.
+    pub fn hurry(&mut self) {
+        self.due_ms = self.due_ms.map(|_| i64::MIN);
+    }
+
     /// Returns whether another broker's answer decides the partition's waiting produce requests.
     pub fn is_checking(&self, key: PartitionKey) -> bool {
         self.checks.contains_key(&key)
@@ -221,7 +226,9 @@ impl Replicas {
         let mut probes: BTreeMap<ProbeTarget, BTreeMap<PartitionKey, (i32, i32)>> = BTreeMap::new();
         let (mut expired, mut due_ms) = (Vec::new(), i64::MAX);
         for (key, check) in &self.handovers.checks {
-            let deadline_ms = check.since_ms + LEADER_CHECK_MS;
+            // A leader that does not answer this broker cannot confirm anything.
+            let deadline_ms =
+                check.since_ms + if self.peers.silent.contains(&check.leader) { 0 } else { LEADER_CHECK_MS };
             let Some(state) = world.image.partition(key.0, key.1).filter(|_| now_ms < deadline_ms) else {
                 expired.push(*key);
                 continue;

@@ -6,8 +6,9 @@ use chronicle::EventKind;
 use metadata::image::BrokerRegistration;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AlterPartitionResponse, alter_partition_request};
-use replication::{AlterOutcome, LaggingFollower, Partition, PartitionKey};
+use replication::{AlterOutcome, IsrChange, LaggingFollower, Partition, PartitionKey};
 
+use super::health::is_kept_out;
 use super::{Outcome, PeerRequest, Replicas, World};
 
 fn fell_behind(partition: &Partition, partition_epoch: i32, lagging: &LaggingFollower) -> EventKind {
@@ -19,6 +20,21 @@ fn fell_behind(partition: &Partition, partition_epoch: i32, lagging: &LaggingFol
         missing_records: lagging.log_end.map_or(-1, |log_end| lagging.leader_end - log_end),
         behind_ms: lagging.behind_ms,
         last_fetch_ms: lagging.last_fetch_ms.unwrap_or(-1),
+    }
+}
+
+fn proposal(partition_index: i32, change: &IsrChange) -> alter_partition_request::PartitionData {
+    let isr = change.isr.iter().map(|(broker_id, broker_epoch)| alter_partition_request::BrokerState {
+        broker_id: *broker_id,
+        broker_epoch: *broker_epoch,
+        ..Default::default()
+    });
+    alter_partition_request::PartitionData {
+        partition_index,
+        leader_epoch: change.leader_epoch,
+        new_isr_with_epochs: isr.collect(),
+        partition_epoch: change.partition_epoch,
+        ..Default::default()
     }
 }
 
@@ -41,7 +57,10 @@ impl Replicas {
             // A replica in a failed directory looks in sync as of its last fetch, but it will not fetch again.
             let serves =
                 |b: &&BrokerRegistration| b.is_active() && b.has_online(state.and_then(|p| p.directory_of(b.id)));
-            let broker_epoch = |id: i32| image.brokers.get(&id).filter(serves).map(|b| b.epoch);
+            let min_isr = replica.partition.effective_min_isr();
+            let is_welcome =
+                |b: &&BrokerRegistration| !state.is_some_and(|p| is_kept_out(&self.peers, b.id, p, min_isr));
+            let broker_epoch = |id: i32| image.brokers.get(&id).filter(serves).filter(is_welcome).map(|b| b.epoch);
             let is_offline =
                 |id: i32| image.brokers.get(&id).is_some_and(|b| !b.has_online(state.and_then(|p| p.directory_of(id))));
             if replica.partition.discard_stale_positions(is_offline, world.now) {
@@ -59,18 +78,7 @@ impl Replicas {
                 let what = fell_behind(&replica.partition, change.partition_epoch, lagging);
                 self.outcomes.push(Outcome::Event(what));
             }
-            let isr = change.isr.iter().map(|(broker_id, broker_epoch)| alter_partition_request::BrokerState {
-                broker_id: *broker_id,
-                broker_epoch: *broker_epoch,
-                ..Default::default()
-            });
-            let partition = alter_partition_request::PartitionData {
-                partition_index: key.1,
-                leader_epoch: change.leader_epoch,
-                new_isr_with_epochs: isr.collect(),
-                partition_epoch: change.partition_epoch,
-                ..Default::default()
-            };
+            let partition = proposal(key.1, &change);
             match topics.last_mut().filter(|t| t.topic_id == key.0) {
                 Some(topic) => topic.partitions.push(partition),
                 None => topics.push(alter_partition_request::TopicData {

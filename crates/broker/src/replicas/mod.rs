@@ -18,6 +18,7 @@ mod following;
 mod found_logs;
 mod future_replicas;
 mod handover;
+mod health;
 mod invariants;
 mod isr;
 mod new_replicas;
@@ -47,6 +48,7 @@ use storage::disposal::PendingDeletion;
 use storage::{Backlog, DirectoryWrites, DiskRef, FlushWork, Log, LogDir, StorageError};
 
 use crate::effect::{ConnId, Job, Output};
+use crate::health::PeerHealth;
 use crate::planted::PlantedFaults;
 use crate::random::random_uuid;
 use crate::status::{BrokerStatus, IsrChanges, PartitionStatus, Waiting};
@@ -213,6 +215,7 @@ pub(crate) struct Replicas {
     /// Led partitions whose ISR may need to change.
     isr_candidates: BTreeSet<PartitionKey>,
     isr_changes: IsrChanges,
+    peers: PeerHealth,
     /// Log directories of deleted partitions, and when to remove them.
     pending_deletions: Vec<(i64, PendingDeletion)>,
     /// Partitions to flush, for example because they have rolled a segment.
@@ -288,6 +291,7 @@ impl Replicas {
             touched: BTreeSet::new(),
             isr_candidates: BTreeSet::new(),
             isr_changes: IsrChanges::default(),
+            peers: PeerHealth::default(),
             pending_deletions: Vec::new(),
             to_flush: BTreeSet::new(),
             flushes: BTreeSet::new(),

@@ -103,6 +103,13 @@ impl RequestHolds {
         self.held.is_empty()
     }
 
+    /// The connections whose held produce request waits for one of these partitions.
+    pub fn producers_of(&self, keys: &BTreeSet<PartitionKey>, world: &World<'_>) -> Vec<ConnId> {
+        let is_wanted = |partition: &PartitionRef| known_key(partition, world).is_some_and(|key| keys.contains(&key));
+        let held = self.held.iter().filter(|(hold, _)| hold.partitions.iter().any(is_wanted));
+        held.filter_map(|(_, request)| producer_conn(request)).collect()
+    }
+
     /// Holds a produce request if one of `partitions` is worth waiting for. Returns whether it did.
     #[cold]
     pub fn hold_for_leader(

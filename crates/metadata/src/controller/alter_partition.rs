@@ -16,8 +16,9 @@ impl Controller {
         &mut self,
         request: &AlterPartitionRequest,
         version: i16,
-        _now: Now,
+        now: Now,
     ) -> ControllerResult<AlterPartitionResponse> {
+        self.note_time(now);
         if let Err(error) = self.check_broker_epoch(request.broker_id, request.broker_epoch) {
             return refused(AlterPartitionResponse { error_code: error.code(), ..Default::default() });
         }
@@ -60,6 +61,10 @@ impl Controller {
         };
         if let Err(error) = self.check_alteration(broker, partition, proposal, isr) {
             return refusal(error);
+        }
+        if isr.iter().any(|r| !partition.isr.contains(&r.broker_id) && self.is_kept_out(r.broker_id, topic, partition))
+        {
+            return refusal(ErrorCode::IneligibleReplica);
         }
         let mut change = self.change(topic, number, partition);
         change.isr = isr.iter().map(|r| r.broker_id).collect();

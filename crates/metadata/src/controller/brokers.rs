@@ -191,6 +191,7 @@ impl Controller {
             is_caught_up,
             is_fenced: next.is_fenced(),
             should_shut_down: next == ControlState::ShutdownNow,
+            unknown_tags: self.evacuation_tags(now),
             ..Default::default()
         };
         ControllerResult { records: encoded, response }

@@ -23,6 +23,7 @@ impl Controller {
     pub(super) fn change<'a>(&'a self, topic: Uuid, number: i32, partition: &'a Partition) -> PartitionChange<'a> {
         let mut change = PartitionChange::new(&self.image, topic, number, partition, self.effective_min_isr(topic));
         change.recovery = Some(&self.recovery);
+        change.unfit = self.evacuations.unfit_leaders(partition, false);
         let name = self.image.topics.get(&topic).map_or("", |t| t.name.as_str());
         if self.unclean_election_is_enabled(name) {
             change.election = Election::Unclean;
@@ -105,16 +106,24 @@ impl Controller {
 
     /// Elects the preferred replica of each partition that another replica leads.
     pub(super) fn preferred_elections(&self, elections_max: usize) -> Vec<Record> {
-        let imbalanced = self.partitions(|p| p.replicas.first() != Some(&p.leader));
-        let changes = imbalanced.filter_map(|(topic, number, partition)| {
-            let mut change = self.change(topic, number, partition);
-            change.election = Election::Preferred;
-            change.build().map(MetadataRecord::PartitionChange)
-        });
-        changes.take(elections_max).collect()
+        self.preferred_elections_of(|_| true).take(elections_max).collect()
     }
 
-    /// Elects leaders for leaderless partitions whose topic allows unclean elections (KIP-7Election::Preferred => X4).
+    /// Does the same for the partitions whose preferred replica is on a wanted broker.
+    pub(super) fn preferred_elections_of<'a>(
+        &'a self,
+        is_wanted: impl Fn(i32) -> bool + 'a,
+    ) -> impl Iterator<Item = Record> {
+        let imbalanced = self.partitions(move |p| p.replicas.first().is_some_and(|r| *r != p.leader && is_wanted(*r)));
+        imbalanced.filter_map(|(topic, number, partition)| {
+            let mut change = self.change(topic, number, partition);
+            change.election = Election::Preferred;
+            change.unfit = self.evacuations.unfit_leaders(partition, true);
+            change.build().map(MetadataRecord::PartitionChange)
+        })
+    }
+
+    /// Elects leaders for leaderless partitions whose topic allows unclean elections.
     pub(super) fn unclean_elections(&self, elections_max: usize) -> Vec<Record> {
         let changes = self.partitions(|p| !p.has_leader()).filter_map(|(topic, number, partition)| {
             let change = self.change(topic, number, partition);

@@ -14,8 +14,10 @@ mod alter_partition;
 mod brokers;
 mod configs;
 mod create_topics;
+mod diagnosis;
 mod directories;
 mod elections;
+mod evacuation;
 mod feature_updates;
 mod partition_change;
 mod partitions;
@@ -53,6 +55,9 @@ use protocol::wire::{Str, Uuid};
 
 pub use activation::Bootstrap;
 pub use brokers::INTACT_INCARNATIONS_TAG;
+pub use diagnosis::Finding;
+use evacuation::Evacuations;
+pub use evacuation::{EvacuationStep, PlantedEvacuationFaults, Restraint};
 pub use placement::{Placer, UsableBroker};
 pub use preprocess::Preprocessed;
 pub use quotas::{Bucket, MutationQuota};
@@ -113,6 +118,7 @@ pub struct Controller {
     image: MetadataImage,
     sessions: Sessions,
     recovery: UncleanRecovery,
+    evacuations: Evacuations,
     rng: fastrand::Rng,
     no_op_at_ms: i64,
     rebalance_at_ms: i64,
@@ -135,6 +141,7 @@ impl Controller {
         let mut controller = Controller {
             sessions: Sessions::activate(&image, settings.node.broker_session_timeout_ms, now),
             recovery: UncleanRecovery::default(),
+            evacuations: Evacuations::default(),
             image,
             rng: fastrand::Rng::with_seed(seed),
             no_op_at_ms: now.mono_ms + settings.node.metadata_max_idle_interval_ms,
@@ -172,6 +179,7 @@ impl Controller {
     /// Runs the periodic work that is due: session expiry, elections, token expiry, and the NoOp record that shows
     /// observers a live leader.
     pub fn tick(&mut self, now: Now) -> Vec<Vec<u8>> {
+        self.note_time(now);
         let mut encoded = self.fence_expired(now);
         if self.settings.node.auto_leader_rebalance_enable && now.mono_ms >= self.rebalance_at_ms {
             let records = self.preferred_elections(ELECTIONS_MAX_PER_ROUND);

@@ -43,6 +43,8 @@ pub(super) struct PartitionChange<'a> {
     pub fenced: Option<i32>,
     /// This broker shut down uncleanly, so its log may lack acknowledged records.
     pub unclean: Option<i32>,
+    /// These replicas are evacuated. They become the leader only if no other can.
+    pub unfit: Vec<i32>,
     /// See [`PartitionChange::replace_log`].
     replaced: Option<i32>,
     /// Without it the change elects only from the ISR and the ELR.
@@ -76,6 +78,7 @@ impl<'a> PartitionChange<'a> {
             unfenced: None,
             fenced: None,
             unclean: None,
+            unfit: Vec::new(),
             replaced: None,
             recovery: None,
         }
@@ -235,13 +238,15 @@ impl<'a> PartitionChange<'a> {
     /// Returns the new leader and whether electing it may lose records.
     fn candidate(&self) -> (i32, bool) {
         let preferred = self.replicas.first().filter(|r| self.election == Election::Preferred && self.is_eligible(**r));
-        if let Some(preferred) = preferred {
+        if let Some(preferred) = preferred.filter(|r| !self.unfit.contains(r)) {
             return (*preferred, false);
         }
         if self.is_eligible(self.partition.leader) {
             return (self.partition.leader, false);
         }
-        if let Some(online) = self.replicas.iter().find(|r| self.is_eligible(**r)) {
+        if let Some(online) =
+            self.replicas.iter().filter(|r| self.is_eligible(**r)).min_by_key(|r| self.unfit.contains(r))
+        {
             return (*online, false);
         }
         self.unclean_candidate().map_or((NO_LEADER, false), |replica| (replica, !self.isr.contains(&replica)))

@@ -5,6 +5,7 @@
 
 mod beans;
 mod exporter;
+mod health;
 mod measures;
 mod naming;
 mod own;

@@ -17,6 +17,7 @@ pub fn write(page: &mut Page, facts: &Facts) {
     if let Some(broker) = &status.broker {
         self::broker(page, broker);
     }
+    super::health::write(page, &status.health);
     network(page, facts);
     requests(page, facts);
     process(page, facts);

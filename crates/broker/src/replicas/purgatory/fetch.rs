@@ -79,6 +79,10 @@ impl FetchWaits {
         self.waits.len()
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = &FetchWait> {
+        self.waits.values()
+    }
+
     pub fn next_deadline(&self) -> i64 {
         self.deadlines.first().map_or(i64::MAX, |(at, _)| *at)
     }

@@ -67,6 +67,11 @@ impl<A: Delayed> Waits<A> {
         self.by_partition.contains_key(&key)
     }
 
+    /// The requests that wait for this partition.
+    pub fn of(&self, key: PartitionKey) -> impl Iterator<Item = &A> {
+        self.by_partition.get(&key).into_iter().flatten().map(|part| &self.waits[&part.wait].answer)
+    }
+
     pub fn keys(&self) -> Vec<PartitionKey> {
         self.by_partition.keys().copied().collect()
     }

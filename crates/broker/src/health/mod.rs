@@ -1,0 +1,325 @@
+//! Finds silent and slow peers (docs/self-healing.md). Each broker probes the other brokers, and each node probes the
+//! quorum's leader. The cost does not depend on the number of partitions.
+//!
+//! [`Health`] only observes. The active controller compares the brokers' reports and evacuates, and the voters replace a
+//! silent quorum leader.
+
+mod disk_test;
+mod lost_leaderships;
+mod monitors;
+mod probe;
+mod recent_max;
+
+use std::collections::BTreeSet;
+
+use chronicle::EventKind;
+use metadata::MetadataImage;
+use metadata::config::NodeConfig;
+use metadata::health::{
+    Evacuation, EvacuationMode, HealthReport, Observation, Scope, Symptom, explicit_session_ms, has_explicit_lag_time,
+};
+use protocol::time::Now;
+use protocol::wire::Uuid;
+use raft::Quorum;
+use replication::PartitionKey;
+
+use crate::links::{Failure, Outgoing, Peer, Purpose};
+use crate::planted::PlantedHealthFaults;
+use crate::status::HealthStatus;
+use crate::world::{State, World};
+use disk_test::{Comparison, DiskTest, NOTABLE_MS};
+use lost_leaderships::LostLeaderships;
+use monitors::Monitors;
+use probe::Answer;
+
+pub(crate) use monitors::Target;
+pub(crate) use probe::Probe;
+
+/// The interval of the probes. In a large cluster it grows, so that a node sends at most one in [`PROBE_GAP_MS`].
+const PROBE_MS: i64 = 250;
+const PROBE_GAP_MS: i64 = 20;
+/// The interval at which a node without peers looks for some.
+const IDLE_MS: i64 = 2_000;
+/// A broker with observations has lost the controller if its heartbeats get no response for this long.
+const UNHEARD_MS: i64 = 500;
+/// A node gives up early on at most one quorum leader in this time. A successor that is slow to start gets the full fetch
+/// timeout.
+const FAILOVER_PAUSE_MS: i64 = 10_000;
+/// After this much silence of the quorum's leader, the quorum's own timeouts take over.
+const FAILOVER_MS: i64 = 6_000;
+const QUORUM_TIMEOUTS: [&str; 3] = [
+    "controller.quorum.fetch.timeout.ms",
+    "controller.quorum.election.timeout.ms",
+    "controller.quorum.request.timeout.ms",
+];
+
+pub(crate) enum Outcome {
+    Probe(Target, Peer, Outgoing),
+    /// The controller needs this broker's report now.
+    Report,
+    /// The result goes to [`Health::on_disk_tested`].
+    TestDisks,
+    QuorumLeaderSilent(i32),
+    /// The replicas' view of the other brokers has changed.
+    Peers(PeerHealth),
+    /// Clients may be waiting in vain. This broker has been replaced as the leader of the partitions in `lost`.
+    ReleaseClients {
+        lost: BTreeSet<PartitionKey>,
+    },
+}
+
+/// The state of the brokers, as far as the replicas act on it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PeerHealth {
+    /// These replicas are to stay out of the ISRs. They may be this broker's own.
+    pub evacuated: Vec<(i32, Scope)>,
+    /// The brokers that do not answer this one.
+    pub silent: BTreeSet<i32>,
+    /// Those of them that may have taken over from this broker, which does not reach the controller either.
+    pub out_of_touch: BTreeSet<i32>,
+}
+
+#[derive(Default)]
+pub(crate) struct Health {
+    planted: PlantedHealthFaults,
+    /// It is `None` before the first tick.
+    due_ms: Option<i64>,
+    monitors: Monitors,
+    disk_test: DiskTest,
+    leaderships: LostLeaderships,
+    observations: Vec<Observation>,
+    /// The time since which `observations` has not been empty.
+    observing_since_ms: Option<i64>,
+    /// The controller's list.
+    evacuations: Vec<Evacuation>,
+    peers: PeerHealth,
+    /// The quorum leader that this node last gave up on, and the time.
+    failover: Option<(i32, i64)>,
+    status: HealthStatus,
+}
+
+impl Health {
+    pub fn new(planted: PlantedHealthFaults) -> Self {
+        Self { planted, ..Self::default() }
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        self.due_ms.unwrap_or(0)
+    }
+
+    /// Looks for new peers at once.
+    pub fn hurry(&mut self, now: Now) {
+        self.due_ms = self.due_ms.map(|due_ms| due_ms.min(now.mono_ms));
+    }
+
+    /// Call this at [`Health::next_deadline`]. `disk_delays` has the wait of the oldest write in each log directory.
+    pub fn tick(&mut self, disk_delays: &[(Uuid, i64)], raft: &Quorum, world: &World<'_>) -> Vec<Outcome> {
+        let (now, mode) = (world.now, EvacuationMode::of(world.image, world.config));
+        let late_ms = self.due_ms.filter(|_| !self.planted.ignore_own_stall).map_or(0, |due_ms| now.mono_ms - due_ms);
+        self.monitors.on_tick(late_ms, now);
+        self.follow_targets(mode, raft, world);
+        let interval_ms = PROBE_MS.max(PROBE_GAP_MS * self.monitors.len() as i64);
+        self.due_ms = Some(now.mono_ms + if self.monitors.len() == 0 { IDLE_MS } else { interval_ms });
+        self.disk_test.on_own_delay(self.own_delays(disk_delays, now).map(|(_, ms)| ms).max().unwrap_or(0), now);
+        self.leaderships.on_applied(world.offset);
+
+        let probe = Probe { sender: world.config.node_id, offset: world.offset };
+        let due = self.monitors.take_due(now);
+        let mut outcomes: Vec<Outcome> =
+            due.map(|(target, peer)| Outcome::Probe(target, peer, probe.request())).collect();
+        let is_peer_slow = |(target, answer): (Target, &Answer)| {
+            matches!(target, Target::Broker(..)) && !answer.disk_delays.is_empty()
+        };
+        if self.monitors.answers().any(is_peer_slow) && self.disk_test.start(now) {
+            outcomes.push(Outcome::TestDisks);
+        }
+        let observations = self.observe(world);
+        if !observations.is_empty() || !self.observations.is_empty() {
+            outcomes.push(Outcome::Report);
+        }
+        self.observing_since_ms = (!observations.is_empty()).then(|| self.observing_since_ms.unwrap_or(now.mono_ms));
+        self.observations = observations;
+        outcomes.extend(self.poll_peers(mode, world));
+        if mode == EvacuationMode::Act {
+            outcomes.extend(self.poll_quorum_leader(raft, now));
+            outcomes.extend(self.poll_clients(world));
+        }
+        outcomes
+    }
+
+    fn follow_targets(&mut self, mode: EvacuationMode, raft: &Quorum, world: &World<'_>) {
+        let (config, mut targets) = (world.config, Vec::new());
+        if mode != EvacuationMode::Off && world.broker.is_some_and(|broker| broker.state == State::Running) {
+            let others = world.image.brokers.values().filter(|b| b.is_active() && b.id != config.node_id);
+            targets.extend(others.map(|broker| Target::Broker(broker.id, broker.epoch)));
+        }
+        let leader = raft.leader_endpoint().filter(|(id, _)| *id != config.node_id);
+        // Fewer than three voters cannot replace their leader.
+        if mode == EvacuationMode::Act && raft.voters().len() >= 3 && !has_explicit_quorum_timeout(config) {
+            targets.extend(leader.iter().map(|(id, _)| Target::Controller(*id)));
+        }
+        self.monitors.set_targets(&targets, |target| {
+            let (listener, host, port) = match target {
+                Target::Broker(id, _) => {
+                    let endpoint = world.image.brokers.get(&id)?.endpoint(&config.inter_broker_listener_name)?;
+                    (&endpoint.name, &endpoint.host, endpoint.port)
+                }
+                Target::Controller(_) => {
+                    leader.as_ref().map(|(_, at)| (&raft.config().listener_name, &at.host, at.port))?
+                }
+            };
+            Some(Peer { purpose: Purpose::Health, listener: listener.clone(), host: host.clone(), port })
+        });
+    }
+
+    /// A write that waited while this whole node was stalled says nothing about the disk.
+    fn own_delays(&self, disk_delays: &[(Uuid, i64)], now: Now) -> impl Iterator<Item = (Uuid, i64)> {
+        let is_late = now.mono_ms - self.due_ms.unwrap_or(now.mono_ms) >= NOTABLE_MS;
+        let awake_ms = if is_late { 0 } else { self.monitors.awake_ms(now) };
+        disk_delays.iter().map(move |(directory, ms)| (*directory, awake_ms.min(*ms)))
+    }
+
+    /// The silence of a broker, if it is longer than both this node and the operator allow.
+    fn broker_silent_ms(&self, target: Target, world: &World<'_>) -> Option<i64> {
+        self.monitors.silent_ms(target, world.now).filter(|ms| *ms >= explicit_session_ms(world.config))
+    }
+
+    fn observe(&self, world: &World<'_>) -> Vec<Observation> {
+        let mut observations = Vec::new();
+        for (target, answer) in self.monitors.answers() {
+            let Target::Broker(broker, epoch) = target else { continue };
+            let mut observe = |symptom, for_ms| observations.push(Observation { broker, epoch, symptom, for_ms });
+            if let Some(ms) = self.broker_silent_ms(target, world) {
+                observe(Symptom::Silent, ms);
+                continue;
+            }
+            if let Some(ms) = self.monitors.complaint_ms(target, world.now) {
+                observe(Symptom::CannotReachReporter, ms);
+            }
+            for (directory, ms) in &answer.disk_delays {
+                match self.disk_test.compare(*ms, world.now) {
+                    Comparison::Inconclusive => {}
+                    Comparison::BothAreSlow if !self.planted.ignore_own_disk => observe(Symptom::SlowDiskLikeOwn, *ms),
+                    _ => observe(Symptom::SlowDisk(*directory), *ms),
+                }
+            }
+        }
+        observations
+    }
+
+    fn poll_peers(&mut self, mode: EvacuationMode, world: &World<'_>) -> Option<Outcome> {
+        let now = world.now;
+        let is_registered = |e: &Evacuation| world.image.brokers.get(&e.broker).is_some_and(|b| b.epoch == e.epoch);
+        self.evacuations.retain(|evacuation| is_registered(evacuation) && !evacuation.is_over(now));
+        let heard_ms = world.broker?.heard_ms;
+        let is_unheard = self.observing_since_ms.is_some_and(|ms| now.mono_ms - ms.max(heard_ms) >= UNHEARD_MS);
+        let silent =
+            || self.observations.iter().filter(|o| mode == EvacuationMode::Act && o.symptom == Symptom::Silent);
+        // A broker whose port refuses connections has stopped, so it cannot have taken over.
+        let may_run = |o: &&Observation| !self.monitors.is_refused(Target::Broker(o.broker, o.epoch));
+        let peers = PeerHealth {
+            evacuated: self.evacuations.iter().filter(|e| e.is_held(now)).map(|e| (e.broker, e.scope)).collect(),
+            silent: silent().map(|o| o.broker).collect(),
+            out_of_touch: silent().filter(|_| is_unheard).filter(may_run).map(|o| o.broker).collect(),
+        };
+        (peers != self.peers).then(|| {
+            self.peers.clone_from(&peers);
+            Outcome::Peers(peers)
+        })
+    }
+
+    fn poll_quorum_leader(&mut self, raft: &Quorum, now: Now) -> Option<Outcome> {
+        let leader = raft.leader_and_epoch().leader?;
+        self.monitors.silent_ms(Target::Controller(leader), now).filter(|ms| *ms < FAILOVER_MS)?;
+        let recent = self.failover.filter(|(_, at_ms)| now.mono_ms - at_ms < FAILOVER_PAUSE_MS);
+        let (given_up, _) = *self.failover.insert(recent.unwrap_or((leader, now.mono_ms)));
+        (given_up == leader).then_some(Outcome::QuorumLeaderSilent(leader))
+    }
+
+    fn poll_clients(&self, world: &World<'_>) -> Option<Outcome> {
+        let lost: BTreeSet<PartitionKey> = self.leaderships.own(world.now).collect();
+        let is_evacuated = self.peers.evacuated.iter().any(|(broker, _)| *broker == world.config.node_id);
+        let is_needed = is_evacuated || !lost.is_empty() || !self.peers.out_of_touch.is_empty();
+        (is_needed && !self.planted.keep_clients_waiting).then_some(Outcome::ReleaseClients { lost })
+    }
+
+    /// Returns `None` if this node does not take part.
+    pub fn answer(&self, probe: Probe, disk_delays: &[(Uuid, i64)], world: &World<'_>) -> Option<Answer> {
+        let complaint = self.observations.iter().find(|o| o.broker == probe.sender && o.symptom == Symptom::Silent);
+        (EvacuationMode::of(world.image, world.config) != EvacuationMode::Off).then(|| Answer {
+            node: world.config.node_id,
+            silent_ms: complaint.map_or(0, |observation| observation.for_ms),
+            disk_delays: self.own_delays(disk_delays, world.now).filter(|(_, ms)| *ms >= NOTABLE_MS).collect(),
+            lost: self.leaderships.of_sender(probe),
+        })
+    }
+
+    pub fn on_answer(&mut self, target: Target, (version, body): (i16, &[u8]), now: Now) {
+        let mut answer = Answer::decode(version, body);
+        if let Some(answer) = answer.as_mut().filter(|answer| answer.node == target.node()) {
+            self.leaderships.on_answer(std::mem::take(&mut answer.lost), now);
+        }
+        self.monitors.on_answer(target, answer, now);
+    }
+
+    pub fn on_failure(&mut self, target: Target, failure: Failure, now: Now) {
+        self.monitors.on_failure(target, failure, now);
+    }
+
+    pub fn on_disk_tested(&mut self, has_succeeded: bool, now: Now) {
+        self.disk_test.on_done(has_succeeded, now);
+    }
+
+    /// Returns the report for a heartbeat, or `None` if this node does not take part.
+    pub fn report(&self, world: &World<'_>) -> Option<HealthReport> {
+        (EvacuationMode::of(world.image, world.config) != EvacuationMode::Off).then(|| HealthReport {
+            min_isr: world.config.min_insync_replicas,
+            has_explicit_lag_time: has_explicit_lag_time(world.config),
+            observations: self.observations.clone(),
+            evacuations: self.evacuations.clone(),
+        })
+    }
+
+    /// Takes the list of a heartbeat response. The next tick passes it on to the replicas.
+    pub fn on_evacuations(&mut self, evacuations: Vec<Evacuation>) {
+        self.evacuations = evacuations;
+    }
+
+    /// Notes a committed metadata change.
+    pub fn on_committed(&mut self, what: &EventKind, offset: i64, image: &MetadataImage) {
+        if let EventKind::PartitionChanged { topic, partition, leader_before, leader, .. } = what
+            && leader != leader_before
+            && let Some(id) = image.topic_ids.get(topic)
+        {
+            self.leaderships.on_leader_replaced((*id, *partition), *leader_before, offset);
+        }
+    }
+
+    /// Counts the actions that this node records.
+    pub fn on_event(&mut self, what: &EventKind) {
+        let status = &mut self.status;
+        match what {
+            EventKind::Evacuated { hold_ms, leaderships, evictions, .. } => {
+                status.evacuations += u64::from(*hold_ms >= 0);
+                status.leaders_moved += *leaderships as u64;
+                status.isr_evictions += *evictions as u64;
+            }
+            EventKind::ClientsReleased { connections } => status.connections_closed += *connections as u64,
+            EventKind::EvacuationWithheld { .. } => status.evacuations_withheld += 1,
+            _ => {}
+        }
+    }
+
+    pub fn status(&self) -> HealthStatus {
+        let distinct = |brokers: &mut dyn Iterator<Item = i32>| brokers.collect::<BTreeSet<i32>>().len();
+        HealthStatus {
+            suspected_brokers: distinct(&mut self.observations.iter().map(|observation| observation.broker)),
+            evacuated_brokers: distinct(&mut self.peers.evacuated.iter().map(|(broker, _)| *broker)),
+            ..self.status
+        }
+    }
+}
+
+fn has_explicit_quorum_timeout(config: &NodeConfig) -> bool {
+    QUORUM_TIMEOUTS.iter().any(|key| config.properties.contains_key(*key))
+}

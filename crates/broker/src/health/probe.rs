@@ -1,0 +1,79 @@
+//! The probe and its answer. A probe is an ApiVersions request with a tagged field, so Apache Kafka answers it too, but
+//! without the field.
+
+use metadata::health::{HEALTH_TAG, finish, health_field, read_duration, read_list, write_duration, write_list};
+use protocol::codec::decode_all;
+use protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
+use protocol::wire::{UnknownTags, Uuid, Writer};
+use replication::PartitionKey;
+
+use crate::links::Outgoing;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Probe {
+    pub sender: i32,
+    /// The last metadata offset that the sender has applied.
+    pub offset: i64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Answer {
+    pub node: i32,
+    /// The time for which the answering node has found the sender silent, or 0.
+    pub silent_ms: i64,
+    /// The log directories in which a write has waited noticeably, each with the time.
+    pub disk_delays: Vec<(Uuid, i64)>,
+    /// The partitions that the sender has stopped leading after its offset, each with the offset of that change.
+    pub lost: Vec<(PartitionKey, i64)>,
+}
+
+impl Probe {
+    pub fn request(self) -> Outgoing {
+        let mut w = Writer::new();
+        w.i32(self.sender);
+        w.i64(self.offset);
+        let request = ApiVersionsRequest {
+            client_software_name: "zwirn".into(),
+            client_software_version: env!("CARGO_PKG_VERSION").into(),
+            unknown_tags: UnknownTags::one(HEALTH_TAG, &finish(w)),
+        };
+        Outgoing::within((3, 3), request)
+    }
+
+    /// Returns `None` for an ordinary request.
+    pub fn of(request: &ApiVersionsRequest<'_>) -> Option<Probe> {
+        let mut r = health_field(&request.unknown_tags)?;
+        Some(Probe { sender: r.i32().ok()?, offset: r.i64().ok()? })
+    }
+}
+
+impl Answer {
+    /// The response lists no APIs, because the link has negotiated them already.
+    pub fn response(&self) -> ApiVersionsResponse<'static> {
+        let mut w = Writer::new();
+        w.i32(self.node);
+        write_duration(&mut w, self.silent_ms);
+        write_list(&mut w, &self.disk_delays, |w, (directory, ms)| {
+            w.uuid(*directory);
+            write_duration(w, *ms);
+        });
+        write_list(&mut w, &self.lost, |w, ((topic, partition), offset)| {
+            w.uuid(*topic);
+            w.i32(*partition);
+            w.i64(*offset);
+        });
+        ApiVersionsResponse { unknown_tags: UnknownTags::one(HEALTH_TAG, &finish(w)), ..Default::default() }
+    }
+
+    /// Returns `None` if the peer does not take part, such as a node of Apache Kafka.
+    pub fn decode(version: i16, body: &[u8]) -> Option<Answer> {
+        let response: ApiVersionsResponse<'_> = decode_all(body, version).ok()?;
+        let r = &mut health_field(&response.unknown_tags)?;
+        Some(Answer {
+            node: r.i32().ok()?,
+            silent_ms: read_duration(r).ok()?,
+            disk_delays: read_list(r, |r| Ok(Some((r.uuid()?, read_duration(r)?)))).ok()?,
+            lost: read_list(r, |r| Ok(Some(((r.uuid()?, r.i32()?), r.i64()?)))).ok()?,
+        })
+    }
+}

@@ -1,0 +1,61 @@
+//! Connects the health component to the links, the disks, the quorum and the clients.
+
+use std::collections::BTreeSet;
+
+use chronicle::EventKind;
+use protocol::time::Now;
+use protocol::wire::Uuid;
+use replication::PartitionKey;
+
+use super::Node;
+use super::outbound::Pending;
+use super::work::Task;
+use crate::health::Outcome;
+
+/// A probe without an answer closes its link after this time, so that the next probe tries a new connection.
+const PROBE_TIMEOUT_MS: i64 = 5_000;
+
+impl Node {
+    /// This runs before a turn can send a heartbeat, so that a node that has stalled withdraws its observations first.
+    #[cold]
+    pub(super) fn drive_health(&mut self, now: Now) {
+        let delays = self.disk_delays(now);
+        for outcome in self.health.tick(&delays, self.quorum.raft(), &world!(self, now)) {
+            match outcome {
+                Outcome::Probe(target, peer, request) => {
+                    let pending = (Pending::Health(target), PROBE_TIMEOUT_MS);
+                    self.links.request(&peer, request, pending, now, &mut self.effects);
+                }
+                Outcome::Report => self.registration.hurry(),
+                Outcome::TestDisks => self.flush(Task::DiskTest, self.replicas.disk_test(&self.config), now),
+                Outcome::QuorumLeaderSilent(leader) => self.quorum.on_leader_silent(leader, now),
+                Outcome::Peers(peers) => self.replicas.set_peer_health(peers),
+                Outcome::ReleaseClients { lost } => self.release_clients(&lost, now),
+            }
+        }
+    }
+
+    /// The wait of the oldest write in each log directory that an acknowledgement depends on.
+    pub(super) fn disk_delays(&self, now: Now) -> Vec<(Uuid, i64)> {
+        self.replicas.disk_delays(self.tasks.partition_flushes(), &self.config, now)
+    }
+
+    /// DIFFERS: a Kafka leader that is cut off or cannot read the metadata log lets its clients wait until they time out.
+    /// Zwirn closes their connections. An error would not do, because a client then asks the same broker for metadata.
+    fn release_clients(&mut self, lost: &BTreeSet<PartitionKey>, now: Now) {
+        let mut keys = self.replicas.stranded_partitions(lost, &world!(self, now));
+        let mut stranded = self.replicas.waiting_clients(&keys);
+        keys.retain(|key| self.replicas.get(*key).is_some_and(|partition| partition.is_leader()));
+        stranded.extend(self.holds.producers_of(&keys, &world!(self, now)));
+        stranded.retain(|conn| self.gateway.is_open(*conn));
+        if stranded.is_empty() {
+            return;
+        }
+        let reason = "the client waits for a partition that this broker cannot serve, so it has to ask another one";
+        for conn in &stranded {
+            self.gateway.close(*conn, reason.to_owned(), &mut self.effects);
+            self.forget_waiting(*conn);
+        }
+        self.record(EventKind::ClientsReleased { connections: stranded.len() as i64 }, now);
+    }
+}
