@@ -15,6 +15,8 @@ use crate::world::World;
 const SEED: u64 = 41;
 const SEED_FLUSHED: u64 = 73;
 const SEED_MOVES: u64 = 42;
+/// This run leaves the timeouts at their defaults, so the controller evacuates brokers.
+const SEED_EVACUATIONS: u64 = 37;
 const STEADY_MS: i64 = 3_000;
 
 /// The nodes that a case acts on: the partition's leader, one of its followers, and the active
@@ -296,6 +298,39 @@ const CASES: &[Case] = &[
         },
         about: |roles| Subject::Broker(roles.leader),
         expected: &["node {leader}'s disk took 2.5 s"],
+    },
+    Case {
+        name: "a frozen leader is evacuated and returns",
+        seed: SEED_EVACUATIONS,
+        fault: |world, roles| {
+            world.pause(roles.leader, true);
+            run_for(world, 4_000);
+            world.pause(roles.leader, false);
+            run_for(world, 3_000);
+        },
+        about: topic,
+        expected: &[
+            "instead of broker {leader}, which was evacuated: brokers",
+            "had lost contact with it for",
+            "broker {leader} has been well for",
+        ],
+    },
+    Case {
+        name: "a follower with a slow disk is evacuated",
+        seed: SEED_EVACUATIONS,
+        fault: |world, roles| set_disk_latency(world, roles.follower, Some(2_000)),
+        about: topic,
+        expected: &["broker {follower} left the ISR of journal-0 because it was evacuated", "saw a write wait"],
+    },
+    Case {
+        name: "all disks are slow",
+        seed: SEED_EVACUATIONS,
+        fault: |world, _| {
+            (1..=NODES).for_each(|id| set_disk_latency(world, id, Some(2_000)));
+            run_for(world, 10_000);
+        },
+        about: topic,
+        expected: &["the controller did not evacuate broker", "The disks of those brokers are slow too"],
     },
     Case {
         name: "partitions are moved",

@@ -6,7 +6,7 @@ use broker::{Node, NodeStatus, PartitionStatus};
 
 use crate::client::{PARTITIONS, TOPIC};
 use crate::durability::damage::{Damage, damages_of, is_segment};
-use crate::network::CLIENTS;
+use crate::network::{CLIENTS, Impairment};
 use crate::plan::Plan;
 use crate::simulation::NODES;
 use crate::world::World;
@@ -46,7 +46,7 @@ impl Faults {
         }
         let id = world.rng.i32(1..=NODES);
         let other = world.rng.i32(0..=NODES);
-        match world.rng.u32(0..20) {
+        match world.rng.u32(0..23) {
             0..=1 => world.kill(id),
             2 => self.kill_leader(world),
             3 => self.cut_power(world, id),
@@ -77,7 +77,7 @@ impl Faults {
             8..=10 => world.break_connection(),
             11 => self.kill_all(world),
             16 => {
-                let ms = [3, 50, 5_000][world.rng.usize(0..3)];
+                let ms = [3, 50, 2_000, 5_000][world.rng.usize(0..4)];
                 world.hosts.get_mut(&id).expect("a known host").slow_disk_ms = Some(ms);
                 world.note(&format!("the disk of {id} takes {ms} ms"));
             }
@@ -85,6 +85,12 @@ impl Faults {
             17 => self.stop(world, id),
             18 => damage_cache(world, id),
             19 => self.delete_segment(world, id),
+            20..=21 => impair_network(world, id),
+            22 => {
+                let ms = world.rng.i64(500..2_500);
+                world.hosts.values_mut().for_each(|host| host.slow_disk_ms = Some(ms));
+                world.note(&format!("all disks take {ms} ms"));
+            }
             _ => {}
         }
     }
@@ -101,7 +107,7 @@ impl Faults {
         }
         for id in 1..=NODES {
             if world.rng.u32(0..3) > 0 {
-                self.restore(world, id);
+                world.restore(id);
             }
         }
     }
@@ -164,7 +170,7 @@ impl Faults {
                 let wait = world.rng.i64(0..20);
                 world.run_until(world.now.mono_ms + wait);
                 world.kill(second);
-                self.restore(world, first);
+                world.restore(first);
                 return;
             }
         }
@@ -176,7 +182,7 @@ impl Faults {
         for _ in 0..8 {
             let id = world.rng.i32(1..=NODES);
             world.kill(id);
-            self.restore(world, id);
+            world.restore(id);
             let wait = world.rng.i64(0..60);
             world.run_until(world.now.mono_ms + wait);
         }
@@ -189,7 +195,7 @@ impl Faults {
         let wait = world.rng.i64(50..1_500);
         world.run_until(world.now.mono_ms + wait);
         world.kill(id);
-        self.restore(world, id);
+        world.restore(id);
     }
 
     fn kill_leader(&self, world: &mut World) {
@@ -204,23 +210,33 @@ impl Faults {
         }
     }
 
-    fn restore(&self, world: &mut World, id: i32) {
-        let host = world.hosts.get_mut(&id).expect("a known host");
-        host.is_powered = true;
-        host.slow_disk_ms = None;
-        if host.is_paused {
-            world.pause(id, false);
-        }
-        world.start(id);
-    }
-
     pub fn heal(&mut self, world: &mut World) {
         world.net.heal();
         world.note("all faults end");
         for id in 1..=NODES {
-            self.restore(world, id);
+            world.restore(id);
         }
     }
+}
+
+/// Gives a node a network fault that leaves some of its traffic intact.
+fn impair_network(world: &mut World, id: i32) {
+    let (kind, since_ms) = (world.rng.u32(0..6), world.now.mono_ms);
+    let spared = world.rng.i32(0..=2 * NODES);
+    let peers = (1..=NODES).filter(|peer| *peer != id && *peer != spared);
+    let impairments: Vec<Impairment> = match kind {
+        0 => peers.map(|peer| Impairment::OneWay { from: id, to: peer }).collect(),
+        1 => peers.map(|peer| Impairment::OneWay { from: peer, to: id }).collect(),
+        2 => peers.map(|peer| Impairment::BrokerPort { from: id, to: peer }).collect(),
+        3 => peers.map(|peer| Impairment::BrokerPort { from: peer, to: id }).collect(),
+        4 => {
+            let (cut_ms, up_ms) = (world.rng.i64(100..2_000), world.rng.i64(100..1_000));
+            vec![Impairment::Flapping { machine: id, since_ms, cut_ms, up_ms }]
+        }
+        _ => vec![Impairment::Loss { machine: id, percent: world.rng.u32(5..50) }],
+    };
+    world.note(&format!("{impairments:?}"));
+    world.net.impairments.extend(impairments);
 }
 
 /// Kills a node and damages one of its indexes, snapshots or checkpoints. That may happen to any

@@ -12,6 +12,7 @@ mod client;
 mod consumer;
 mod coordinators;
 mod creator;
+mod drills;
 mod durability;
 mod faults;
 mod forbidden;

@@ -3,6 +3,7 @@
 
 use broker::PlantedFaults;
 
+use crate::drills::Drill;
 use crate::plan::{Extra, Plan};
 
 pub struct Mutation {
@@ -59,6 +60,60 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::of(LOOP, "lose-transactional-offsets", 20, |m| m.groups.lose_transactional_offsets = true),
     Mutation::of(LOOP, "tell-unstable-offsets", 40, |m| m.groups.return_unstable_offsets = true),
     Mutation::of(Plan::has_authorizer, "written-is-heard", 200, |m| m.raft.written_counts_as_known = true),
+    Mutation::of(
+        |plan| plan.drill() == Some(Drill::Freeze),
+        "keep-sick-leaders",
+        5,
+        |m| {
+            m.evacuation.keep_sick_leaders = true;
+        },
+    ),
+    Mutation::of(
+        |plan| plan.drill() == Some(Drill::TwoFreeze),
+        "trust-any-witness",
+        20,
+        |m| {
+            m.evacuation.trust_any_witness = true;
+        },
+    ),
+    Mutation::of(
+        |plan| plan.drill() == Some(Drill::SecondFreeze),
+        "evict-below-minimum",
+        5,
+        |m| {
+            m.evacuation.ignore_isr_minimum = true;
+        },
+    ),
+    Mutation::of(
+        |plan| plan.drill() == Some(Drill::FlappingCut),
+        "return-at-once",
+        5,
+        |m| m.evacuation.skip_hold = true,
+    ),
+    Mutation::of(
+        |plan| plan.drill() == Some(Drill::AllFreeze),
+        "accuse-after-own-stall",
+        20,
+        |m| {
+            m.health.ignore_own_stall = true;
+        },
+    ),
+    Mutation::of(
+        |plan| plan.drill() == Some(Drill::AllDisksSlow),
+        "accuse-equally-slow-disk",
+        10,
+        |m| {
+            m.health.ignore_own_disk = true;
+        },
+    ),
+    Mutation::of(
+        |plan| plan.drill() == Some(Drill::Isolate),
+        "keep-clients-waiting",
+        10,
+        |m| {
+            m.health.keep_clients_waiting = true;
+        },
+    ),
 ];
 
 pub fn find(name: &str) -> Option<&'static Mutation> {

@@ -20,6 +20,8 @@ pub const CLIENT_PORT: u16 = 9092;
 pub const CONTROLLER_PORT: u16 = 9093;
 /// The inter-broker listener in runs with SASL.
 pub const INTERNAL_PORT: u16 = 9094;
+/// TCP's retransmission timeout. It doubles with each further loss.
+const RETRANSMIT_MS: i64 = 200;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
@@ -60,6 +62,29 @@ pub enum Item {
     Closed,
 }
 
+/// A network fault other than a complete cut between two hosts.
+#[derive(Clone, Copy, Debug)]
+pub enum Impairment {
+    /// Packets in one direction are dropped.
+    OneWay { from: Machine, to: Machine },
+    /// A firewall drops the connections that `from` opens to the broker listeners of `to`.
+    BrokerPort { from: Machine, to: Machine },
+    /// The host is cut off from the other nodes again and again.
+    Flapping { machine: Machine, since_ms: i64, cut_ms: i64, up_ms: i64 },
+    /// Some of the host's packets are lost, and its connections wait for the retransmission.
+    Loss { machine: Machine, percent: u32 },
+}
+
+impl Impairment {
+    fn concerns(self, id: Machine) -> bool {
+        match self {
+            Impairment::OneWay { from, to } | Impairment::BrokerPort { from, to } => id == from || id == to,
+            // Every other node loses its connections to this host.
+            Impairment::Flapping { .. } | Impairment::Loss { .. } => true,
+        }
+    }
+}
+
 pub struct Pipe {
     /// The end that connected, and the end that accepted once it has done so.
     pub ends: [Option<End>; 2],
@@ -68,6 +93,8 @@ pub struct Pipe {
     /// The hosts of both ends. They remain known after an end has closed.
     pub machines: [Machine; 2],
     pub port: u16,
+    /// For each end: the packets lost in a row, and the time of the next retransmission.
+    losses: [(u32, i64); 2],
 }
 
 #[derive(Default)]
@@ -75,6 +102,7 @@ pub struct Network {
     pub pipes: BTreeMap<PipeId, Pipe>,
     pub delay_ms: (i64, i64),
     cut: BTreeSet<(Machine, Machine)>,
+    pub impairments: Vec<Impairment>,
     pipe_next: u64,
 }
 
@@ -85,13 +113,50 @@ impl Network {
 
     pub fn heal(&mut self) {
         self.cut.clear();
+        self.impairments.clear();
     }
 
     pub fn is_fully_connected(&self) -> bool {
-        self.cut.is_empty()
+        self.cut.is_empty() && self.impairments.is_empty()
     }
 
-    pub fn is_cut(&self, a: Machine, b: Machine) -> bool {
+    /// Whether a fault affects the traffic between this node and another one.
+    pub fn is_impaired(&self, id: Machine) -> bool {
+        self.cut.iter().any(|(a, b)| *a != CLIENTS && (*a == id || *b == id))
+            || self.impairments.iter().any(|impairment| impairment.concerns(id))
+    }
+
+    /// Whether the next item for this end of the connection has to wait.
+    pub fn delays(&mut self, id: PipeId, side: usize, now_ms: i64, rng: &mut fastrand::Rng) -> bool {
+        let Some(machines) = self.pipes.get(&id).map(|pipe| pipe.machines) else { return false };
+        if self.is_cut(machines[0], machines[1]) {
+            return true;
+        }
+        let pipe = self.pipes.get_mut(&id).expect("looked up above");
+        let (losses, resend_ms) = &mut pipe.losses[side];
+        let is_dropped = now_ms < *resend_ms
+            || self.impairments.iter().any(|impairment| match *impairment {
+                Impairment::OneWay { from, to } => (machines[1 - side], machines[side]) == (from, to),
+                Impairment::BrokerPort { from, to } => machines == [from, to] && pipe.port != CONTROLLER_PORT,
+                Impairment::Flapping { machine, since_ms, cut_ms, up_ms } => {
+                    let is_down = (now_ms - since_ms) % (cut_ms + up_ms) < cut_ms;
+                    is_down && machines.contains(&machine) && !machines.contains(&CLIENTS)
+                }
+                Impairment::Loss { machine, percent } => {
+                    let is_lost = machines.contains(&machine) && rng.u32(0..100) < percent;
+                    if is_lost {
+                        (*resend_ms, *losses) = (now_ms + (RETRANSMIT_MS << (*losses).min(4)), *losses + 1);
+                    }
+                    is_lost
+                }
+            });
+        if !is_dropped {
+            *losses = 0;
+        }
+        is_dropped
+    }
+
+    fn is_cut(&self, a: Machine, b: Machine) -> bool {
         self.cut.contains(&(a.min(b), a.max(b)))
     }
 
@@ -103,6 +168,7 @@ impl Network {
             queues: [VecDeque::new(), VecDeque::new()],
             machines: [from.machine(), target],
             port,
+            losses: [(0, 0); 2],
         };
         self.pipes.insert(id, pipe);
         id

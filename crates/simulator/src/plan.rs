@@ -5,6 +5,7 @@ use crate::acl_probe::AclProbe;
 use crate::client::{Client, LEDGER, OUTPUT, PARTITIONS, Role, TOPIC};
 use crate::consumer::Consumer;
 use crate::creator::Creator;
+use crate::drills::{DRILLS, Drill};
 use crate::membership::{Membership, Protocol};
 use crate::producer::Producer;
 use crate::reader::{Isolation, Reader};
@@ -71,6 +72,19 @@ impl Plan {
     /// they have timed out.
     pub fn has_short_timeouts(&self) -> bool {
         self.seed / 16 % 2 == 1
+    }
+
+    /// The file sets neither the session timeout nor the lag time, so the controller evacuates brokers early.
+    pub fn has_default_timeouts(&self) -> bool {
+        matches!(self.seed % 7, 1 | 2 | 4)
+    }
+
+    /// The drill that runs before the random faults. The runs with a drill take turns.
+    pub fn drill(&self) -> Option<Drill> {
+        let has_drill = self.has_default_timeouts() && self.has_records && !self.reassignments;
+        // Three of every 14 seeds have one.
+        let number = self.seed / 14 * 3 + self.seed % 7 / 2;
+        has_drill.then(|| DRILLS[number as usize % DRILLS.len()])
     }
 
     /// Nodes authenticate to each other.

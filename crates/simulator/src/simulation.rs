@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use broker::PlantedFaults;
+use broker::{Node, PlantedFaults};
 
 use crate::client::{Client, PARTITIONS, Role, TOPIC};
+use crate::drills;
 use crate::faults::Faults;
 use crate::plan::{LOOP_GROUP, Plan};
 use crate::world::World;
@@ -51,6 +52,11 @@ pub fn run(seed: u64, planted: PlantedFaults, is_printed: bool) -> Outcome {
     if plan.latency_ms().is_some() {
         check_latency_is_tolerated(&mut world);
     }
+    if let Some(drill) = plan.drill() {
+        drills::run(&mut world, drill);
+    }
+    // A transactional loop is slower than the producers, so a longer run leaves it more to catch up with.
+    let recovery_ms = if plan.drill().is_some() { 2 * RECOVERY_MS } else { RECOVERY_MS };
     let mut faults = Faults::new(&plan);
     let until = world.now.mono_ms + FAULTS_MS;
     while world.now.mono_ms < until && world.checkers.violations.is_empty() {
@@ -66,8 +72,10 @@ pub fn run(seed: u64, planted: PlantedFaults, is_printed: bool) -> Outcome {
     }
     if world.checkers.violations.is_empty() {
         faults.heal(&mut world);
-        recover(&mut world);
+        recover(&mut world, recovery_ms);
     }
+    let recordings: Vec<_> = world.hosts.values().filter_map(|host| host.node.as_ref()).map(Node::recording).collect();
+    world.checkers.evacuations.check_evictions(&recordings, &mut world.checkers.violations);
     if !world.checkers.violations.is_empty() {
         world.print_statuses();
     }
@@ -118,8 +126,8 @@ fn check_latency_is_tolerated(world: &mut World) {
 
 /// Runs without faults until all writes are acknowledged, all records are read and all replicas are
 /// in sync.
-fn recover(world: &mut World) {
-    let until = world.now.mono_ms + RECOVERY_MS;
+fn recover(world: &mut World, recovery_ms: i64) {
+    let until = world.now.mono_ms + recovery_ms;
     for client in &mut world.clients {
         match &mut client.role {
             Role::Producer(producer) => producer.is_draining = true,
@@ -134,7 +142,7 @@ fn recover(world: &mut World) {
     world.wake_clients();
     while let Some(missing) = find_unfinished(world) {
         if world.now.mono_ms >= until {
-            world.checkers.violation(format!("{RECOVERY_MS} ms after the last fault: {missing}"));
+            world.checkers.violation(format!("{recovery_ms} ms after the last fault: {missing}"));
             return;
         }
         world.run_until(world.now.mono_ms + CHECK_INTERVAL_MS);

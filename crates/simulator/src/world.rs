@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use broker::{ConnId, Effect, Job, Node, NodeStatus, Output, PlantedFaults, Work, WorkId};
 use metadata::config::NodeConfig;
+use metadata::health::explicit_session_ms;
 use protocol::time::Now;
 use storage::mem::{FSYNC, MemDisk};
 
@@ -134,6 +135,9 @@ fn sasl_settings(id: i32) -> String {
 const AUTHORIZER_SETTINGS: &str =
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:n\n";
 
+const SHORT_TIMEOUTS: &str =
+    "replica.lag.time.max.ms=1500\nbroker.session.timeout.ms=3000\nbroker.heartbeat.interval.ms=500\n";
+
 /// Small indexes make segments roll often, and short timeouts make much happen in a minute.
 fn properties(id: i32, nodes: i32, plan: &Plan) -> String {
     let timeout_ms = if plan.has_short_timeouts() { 1_500 } else { 30_000 };
@@ -145,15 +149,15 @@ fn properties(id: i32, nodes: i32, plan: &Plan) -> String {
          controller.listener.names=CONTROLLER\ncontroller.quorum.voters={}\nlog.dirs={DATA_DIR}\n\
          min.insync.replicas=2\ndefault.replication.factor={nodes}\n\
          log.index.size.max.bytes=400\nlog.index.interval.bytes=100\n\
-         replica.lag.time.max.ms=1500\nbroker.session.timeout.ms=3000\nbroker.heartbeat.interval.ms=500\n\
          metadata.log.max.record.bytes.between.snapshots=4000\nlog.cleaner.backoff.ms=300\nrequest.timeout.ms={timeout_ms}\n\
          log.cleaner.min.cleanable.ratio=0.1\nlog.flush.interval.messages={flush_messages}\n\
          offsets.topic.num.partitions={COORDINATORS}\ntransaction.state.log.num.partitions={COORDINATORS}\n\
          transaction.abort.timed.out.transaction.cleanup.interval.ms=700\n\
          group.initial.rebalance.delay.ms=100\ngroup.min.session.timeout.ms=1000\n\
          group.consumer.session.timeout.ms={SESSION_MS}\ngroup.consumer.min.session.timeout.ms=1000\n\
-         group.consumer.heartbeat.interval.ms={HEARTBEAT_MS}\ngroup.consumer.min.heartbeat.interval.ms=100\n{}{}",
+         group.consumer.heartbeat.interval.ms={HEARTBEAT_MS}\ngroup.consumer.min.heartbeat.interval.ms=100\n{}{}{}",
         voters.join(","),
+        if plan.has_default_timeouts() { "" } else { SHORT_TIMEOUTS },
         if plan.has_sasl() { sasl_settings(id) } else { String::new() },
         if plan.has_authorizer() { AUTHORIZER_SETTINGS } else { "" }
     )
@@ -182,6 +186,7 @@ impl World {
             testing::format(&disk, CLUSTER_ID, id, &[DATA_DIR]);
             let text = properties(id, nodes, &Plan::of(seed));
             let (config, _) = NodeConfig::from_text(&text, "server.properties", &[]).expect("a valid configuration");
+            world.checkers.evacuations.explicit_session_ms = Some(explicit_session_ms(&config)).filter(|ms| *ms > 0);
             let host = Host {
                 config: Arc::new(config),
                 disk,
@@ -269,15 +274,12 @@ impl World {
         true
     }
 
-    /// Tells the ACL checker which nodes cannot receive metadata changes at the moment.
+    /// Tells the checkers which nodes have a fault at the moment.
     fn report_impaired_nodes(&mut self) {
-        if !self.checkers.acls.is_enabled() {
-            return;
-        }
         for (id, host) in &self.hosts {
-            let is_cut = self.hosts.keys().any(|other| other != id && self.net.is_cut(*id, *other));
             let hangs = host.is_paused || self.now.mono_ms < host.disk_hangs_until_ms;
-            if is_cut || hangs || host.node.is_none() {
+            if self.net.is_impaired(*id) || hangs || host.node.is_none() {
+                self.checkers.evacuations.on_impaired(*id, self.now.mono_ms);
                 self.checkers.acls.on_impaired(*id, self.now.mono_ms);
             }
         }
@@ -334,6 +336,7 @@ impl World {
         if let Some(node) = &host.node {
             let status = node.status();
             self.checkers.leaders.check(&status, &mut self.checkers.violations);
+            self.checkers.evacuations.check(node, &status, now.mono_ms, &mut self.checkers.violations);
             self.checkers.acls.check(&status, host.incarnation, now.mono_ms);
             if self.trace.is_printed {
                 let view = view(node, &status);
@@ -439,7 +442,7 @@ impl World {
     fn on_dial(&mut self, id: PipeId) {
         let Some(pipe) = self.net.pipes.get(&id) else { return };
         let ([from, target], port) = (pipe.machines, pipe.port);
-        let is_cut = self.net.is_cut(from, target);
+        let is_cut = self.net.delays(id, 1, self.now.mono_ms, &mut self.rng);
         let host = self.hosts.get_mut(&target).expect("a known host");
         if is_cut || !host.is_powered {
             return self.post(RETRY_MS, Event::Dial(id));
@@ -472,11 +475,11 @@ impl World {
     }
 
     fn on_deliver(&mut self, id: PipeId, side: usize) {
-        let Some(pipe) = self.net.pipes.get(&id) else { return };
-        let Some(end) = pipe.ends[side] else { return };
-        if self.net.is_cut(pipe.machines[0], pipe.machines[1]) {
+        let Some(end) = self.net.pipes.get(&id).and_then(|pipe| pipe.ends[side]) else { return };
+        if self.net.delays(id, side, self.now.mono_ms, &mut self.rng) {
             return self.post(RETRY_MS, Event::Deliver(id, side));
         }
+        let pipe = &self.net.pipes[&id];
         if let End::Link { node, incarnation, .. } | End::Conn { node, incarnation, .. } = end {
             let host = &self.hosts[&node];
             if !host.is_powered || host.is_paused {
@@ -687,6 +690,17 @@ impl World {
         host.is_paused = is_paused && host.node.is_some();
         self.touched.insert(id);
         self.note(&format!("{} {id}", if is_paused { "pause" } else { "resume" }));
+    }
+
+    /// Ends the faults of a host, and starts its node if that is down.
+    pub fn restore(&mut self, id: i32) {
+        let host = self.hosts.get_mut(&id).expect("a known host");
+        host.is_powered = true;
+        host.slow_disk_ms = None;
+        if host.is_paused {
+            self.pause(id, false);
+        }
+        self.start(id);
     }
 
     /// Breaks a random connection and notifies both ends.

@@ -4,6 +4,7 @@
 pub mod acknowledged;
 pub mod acls;
 pub mod compacted;
+pub mod evacuations;
 pub mod groups;
 pub mod high_watermark;
 pub mod leaders;
@@ -15,6 +16,7 @@ pub mod transactions;
 #[derive(Default)]
 pub struct Checkers {
     pub acknowledged: acknowledged::Acknowledged,
+    pub evacuations: evacuations::Evacuations,
     pub groups: groups::Groups,
     pub high_watermark: high_watermark::HighWatermark,
     pub leaders: leaders::Leaders,
