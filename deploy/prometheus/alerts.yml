@@ -57,6 +57,21 @@ groups:
           summary: A partition is led by a replica that was not in sync; records may be lost
           action: The controller's log names the partition. See unclean.leader.election.enable.
 
+      - alert: KafkaDamageNotRepaired
+        expr: zwirn_scrub_damaged_ranges > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged records that no other replica can supply"
+          action: The broker's log names the file and each replica's answer. See docs/scrub.md.
+
+      - alert: KafkaSegmentUnreadable
+        expr: increase(zwirn_scrub_read_errors_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The scrub of {{ $labels.instance }} cannot read a segment"
+          action: The broker's log names the file. Check the disk, and move its replicas away.
+
       - alert: KafkaRecordsQuarantined
         expr: zwirn_quarantine_entries{reason!~"diverged|torn-write"} > 0
         labels: {severity: warning}

@@ -17,6 +17,10 @@ tests:
         values: 1x20
       - series: zwirn_tls_certificate_not_after_seconds{instance="a"}
         values: 1210000x20
+      - series: zwirn_scrub_damaged_ranges{instance="a"}
+        values: 0x10 1x10
+      - series: zwirn_scrub_read_errors_total{instance="a"}
+        values: 0x10 1x10
       - series: zwirn_quarantine_entries{instance="a",reason="diverged"}
         values: 1+1x20
       - series: zwirn_quarantine_entries{instance="a",reason="damaged"}
@@ -37,5 +41,7 @@ tests:
           - {labels: '{alertname="KafkaNodeBusy"}', value: 1}
           - {labels: '{alertname="KafkaInternalTopicMissing"}', value: 1}
           - {labels: '{alertname="KafkaCertificateEnds"}', value: 1}
+          - {labels: '{alertname="KafkaDamageNotRepaired"}', value: 1}
+          - {labels: '{alertname="KafkaSegmentUnreadable"}', value: 1}
           - {labels: '{alertname="KafkaRecordsQuarantined"}', value: 1}
           - {labels: '{alertname="KafkaQuarantineEvicted"}', value: 1}

@@ -37,5 +37,5 @@ pub use planted::PlantedFaults;
 pub use registration::lifecycle;
 pub use status::{
     BrokerStatus, CleanerStatus, ClusterStatus, DirStatus, GroupStatus, HealthStatus, LatencySample, NodeStatus,
-    PartitionStatus, QuarantineStatus, QuorumStatus, TopicOffsets, Waiting,
+    PartitionStatus, QuarantineStatus, QuorumStatus, ScrubStatus, TopicOffsets, Waiting,
 };

@@ -48,6 +48,8 @@ pub enum Purpose {
     Transactions,
     /// Probes of a partition leader, which must not queue behind a fetch.
     Handover,
+    /// Fetches of the batches that replace a damaged range.
+    Repair,
     /// Checks of whether a broker's process still listens.
     Watch,
     /// Probes that measure how promptly a node answers.

@@ -13,6 +13,10 @@ pub struct PlantedFaults {
     pub health: PlantedHealthFaults,
     /// Records are acknowledged before `flush.messages` has them flushed.
     pub ignore_flush_messages: bool,
+    /// The scrub does not look at leader epochs.
+    pub scrub_ignores_epochs: bool,
+    /// Readers get a range that is known to be damaged.
+    pub serve_damaged_ranges: bool,
 }
 
 /// Test-only: each breaks one rule on purpose, to prove that a checker notices. All off in any real node.

@@ -44,6 +44,7 @@ pub struct BrokerStatus {
     pub partitions: Vec<PartitionStatus>,
     pub cleaner: CleanerStatus,
     pub quarantine: Vec<QuarantineStatus>,
+    pub scrub: ScrubStatus,
     pub isr_changes: IsrChanges,
     /// Directories of `log.dirs` that failed or could not be opened.
     pub offline_dirs: usize,
@@ -102,6 +103,21 @@ pub struct QuarantineStatus {
     pub bytes: u64,
     /// Entries that were deleted to free space since the start.
     pub evictions: u64,
+}
+
+/// The scrub's statistics since startup.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ScrubStatus {
+    pub bytes: u64,
+    /// Finished passes, each over one log directory.
+    pub passes: u64,
+    /// The duration of the slowest directory's last pass, or of its current one if that is longer already.
+    pub pass_ms_max: i64,
+    pub read_errors: u64,
+    pub ranges_found: u64,
+    pub ranges_repaired: u64,
+    /// Ranges that wait for a repair.
+    pub damaged_ranges: usize,
 }
 
 /// The log cleaner's statistics since startup.

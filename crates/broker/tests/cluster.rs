@@ -55,6 +55,8 @@ mod racks;
 mod recorder;
 #[path = "cluster/rights.rs"]
 mod rights;
+#[path = "cluster/scrub.rs"]
+mod scrub;
 #[path = "cluster/sessions.rs"]
 mod sessions;
 #[path = "cluster/settings.rs"]

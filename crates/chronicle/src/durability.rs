@@ -10,6 +10,10 @@ impl EventKind {
             EventKind::Truncated { topic, partition, .. }
             | EventKind::Quarantined { topic, partition, .. }
             | EventKind::QuarantineEvicted { topic, partition, .. }
+            | EventKind::RangeDamaged { topic, partition, .. }
+            | EventKind::RangeRepaired { topic, partition, .. }
+            | EventKind::RangeUnrepaired { topic, partition, .. }
+            | EventKind::SegmentUnreadable { topic, partition, .. }
             | EventKind::ReplicaDamaged { topic, partition, .. }
             | EventKind::ReplicaOffline { topic, partition, .. } => Some((topic, *partition)),
             _ => None,
@@ -59,11 +63,11 @@ pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> 
                 sanitize(error.trim_end_matches('.'))
             ),
         ),
-        _ => return None,
+        _ => return crate::scrub::sentence(node, what),
     })
 }
 
-fn extent(first_offset: i64, last_offset: i64, bytes: i64) -> String {
+pub(crate) fn extent(first_offset: i64, last_offset: i64, bytes: i64) -> String {
     match last_offset {
         ..0 => format!("{bytes} unreadable bytes"),
         _ if first_offset == last_offset => format!("offset {last_offset}"),

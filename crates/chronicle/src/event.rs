@@ -159,4 +159,13 @@ events! {
     EvacuationEnded = 42 { broker: i32, well_ms: i64 }
     /// The broker closed the connections of waiting clients, because it was cut off, replaced or evacuated.
     ClientsReleased = 43 { connections: i64 }
+
+    /// The broker found a damaged range in a segment.
+    RangeDamaged = 50 { topic: String, partition: i32, first_offset: i64, last_offset: i64, file: String, position: i64, problem: String }
+    /// The broker overwrote a damaged range with the batches of the broker `source`.
+    RangeRepaired = 51 { topic: String, partition: i32, first_offset: i64, last_offset: i64, source: i32 }
+    /// No other replica could supply a damaged range.
+    RangeUnrepaired = 52 { topic: String, partition: i32, first_offset: i64, last_offset: i64, reasons: String }
+    /// The scrub got an I/O error.
+    SegmentUnreadable = 53 { topic: String, partition: i32, file: String, error: String }
 }

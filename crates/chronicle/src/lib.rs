@@ -11,6 +11,7 @@ mod event;
 mod merge;
 pub mod quarantine;
 mod reasons;
+mod scrub;
 pub mod stop;
 mod story;
 mod text;

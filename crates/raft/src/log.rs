@@ -54,7 +54,8 @@ impl MetadataLog {
             OpenOptions { topic_id: Some(METADATA_TOPIC_ID), evidence, recovery_point: 0, log_start_offset: 0, now };
         disk.create_dir_all(dir)?;
         let quarantined = quarantine::list(&*disk, dir.parent().unwrap_or(dir))?;
-        let log = Log::open(disk.clone(), dir, config, &options)?;
+        let mut log = Log::open(disk.clone(), dir, config, &options)?;
+        log.exempt_from_scrub();
         if log.topic_id() != Some(METADATA_TOPIC_ID) {
             let reason = format!("{}: partition.metadata names the topic id of another topic", dir.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));

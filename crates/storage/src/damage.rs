@@ -1,7 +1,8 @@
 //! A log's record of its own damage.
 //!
 //! Evidence of damage never deletes anything. It tells the broker that this replica should not lead, and from which offset
-//! it should copy the records again. A false suspicion therefore costs time only.
+//! it should copy the records again. A false suspicion therefore costs time only. Damage that leaves a segment's layout
+//! intact is repaired in place instead; see [`crate::scrub`].
 
 use std::io;
 
@@ -48,9 +49,9 @@ impl Log {
     }
 
     /// Notes damage in the segment that holds an offset. `what` completes a sentence about its file.
-    pub(crate) fn note_damage(&mut self, offset: i64, what: &str) {
-        let from = self.segments.range(..=offset).next_back().map_or(self.first_segment_base(), |(base, _)| *base);
-        let problem = format!("{} {what}", self.dir.join(file_name(from, "log")).display());
+    pub(crate) fn note_damaged_segment(&mut self, offset: i64, what: &str) {
+        let from = self.base_of_segment(offset);
+        let problem = format!("{} {what}", self.segment_path(from).display());
         self.add_damage(Damage { from, until: self.segment_end(from), problem });
     }
 
@@ -99,14 +100,17 @@ impl Log {
         if !self.config.compact && self.cleaned_upto.is_none() {
             let start = self.log_start;
             for (base, gap) in gaps.into_iter().filter(|(_, gap)| gap.end > start) {
-                self.note_damage(base, &format!("is not followed by offsets {} to {}", gap.start, gap.end - 1));
+                self.note_damaged_segment(
+                    base,
+                    &format!("is not followed by offsets {} to {}", gap.start, gap.end - 1),
+                );
             }
         }
         let from_the_future = self.epochs.entries().iter().find(|entry| entry.epoch > leader_epoch).copied();
         if let Some(entry) = from_the_future {
             self.epochs.forget_from(entry.start_offset);
             let what = format!("has leader epoch {}, but the partition is at epoch {leader_epoch}", entry.epoch);
-            self.note_damage(entry.start_offset, &what);
+            self.note_damaged_segment(entry.start_offset, &what);
         }
     }
 

@@ -159,6 +159,10 @@ pub(crate) fn unless_missing(result: io::Result<()>) -> io::Result<()> {
 pub trait DiskFile: Send + Sync {
     /// Reads until `buf` is full or the file ends, and returns the number of bytes read.
     fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize>;
+    /// Like `read_at`, but past the page cache if the file system allows that. No other thread may use this handle.
+    fn read_direct_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
+        self.read_at(buf, at)
+    }
     /// Writes all of `bufs` in order, and leaves the slices advanced.
     fn write_at(&self, bufs: &mut [IoSlice<'_>], at: u64) -> io::Result<()>;
     fn len(&self) -> io::Result<u64>;

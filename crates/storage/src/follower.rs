@@ -104,9 +104,8 @@ impl Log {
             Some(next_base) => next_base >= header.next_offset(),
             None if !is_first => return Ok(false),
             None => {
-                let was_compacted = self.config.compact || self.cleaned_upto.is_some() || self.has_copied_gap;
                 let has_lost_records = header.records_count <= header.last_offset_delta;
-                was_compacted || has_lost_records || (header.base_offset ^ expected).count_ones() > 1
+                self.may_be_compacted() || has_lost_records || (header.base_offset ^ expected).count_ones() > 1
             }
         };
         self.has_copied_gap |= is_explained;

@@ -27,6 +27,7 @@ mod recovery;
 mod relocation;
 mod retention;
 pub mod scan;
+pub mod scrub;
 mod segment;
 mod times;
 mod truncation;

@@ -23,6 +23,7 @@ use crate::disposal::{PendingDeletion, SideFiles, TailCut};
 use crate::epochs::LeaderEpochs;
 use crate::producers::{ProducerStates, SequenceCheck};
 use crate::quarantine::Entry;
+use crate::scrub::ScrubState;
 use crate::segment::{Segment, file_name};
 use crate::txn_index::{self, AbortedTxn};
 use crate::verification::{Guard, Verification, Verifications};
@@ -178,6 +179,7 @@ pub struct Log {
     /// Aborted transactions that a full disk has kept out of their index so far.
     pub(crate) unwritten_aborts: Vec<AbortedTxn>,
     pub(crate) damage: Option<Damage>,
+    pub(crate) scrub: ScrubState,
     pub(crate) has_lost_records: bool,
     /// Missing offsets that recovery found, each with its segment, until the topic's cleanup policy is known.
     pub(crate) gaps: Vec<(i64, Range<i64>)>,
@@ -586,7 +588,7 @@ impl Log {
                 // may overlap the next one, though.
                 let upto = upto.filter(|upto| *upto < next).or(self.has_lost_records.then_some(next));
                 match segment.read(offset, bytes_max, whole_first, upto, next) {
-                    Ok(Some(plan)) => return Ok(plan),
+                    Ok(Some(plan)) => return self.withhold_damage(base, offset, plan),
                     Ok(None) => from = next,
                     Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                         self.note_damage(base, &format!("is damaged near offset {offset}"));
@@ -678,6 +680,7 @@ impl Log {
             was_written: false,
             unwritten_aborts: Vec::new(),
             damage: None,
+            scrub: ScrubState::default(),
             has_lost_records: false,
             gaps: Vec::new(),
             has_copied_gap: false,

@@ -180,6 +180,11 @@ impl MemDisk {
         tree.files.insert(path, file);
     }
 
+    /// Flips bits of one byte of a file, in the page cache and on the disk. Open handles see the change.
+    pub fn flip_bits(&self, path: &Path, at: usize, mask: u8) {
+        self.tree().files[path].lock().expect("not poisoned").flip_bits(at, mask);
+    }
+
     /// Replaces the disk with an empty one.
     pub fn wipe(&self) {
         *self.tree() = Tree::default();
@@ -493,6 +498,12 @@ impl DiskFile for MemFile {
         if std::mem::take(&mut self.contents().is_cold) {
             self.disk.tree().record_blocking("read of", Path::new("a file"));
         }
+        Ok(self.contents().read(buf, at))
+    }
+
+    fn read_direct_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
+        self.disk.check(&self.path, Op::Read)?;
+        self.disk.tree().record_blocking("direct read of", Path::new("a file"));
         Ok(self.contents().read(buf, at))
     }
 

@@ -145,6 +145,10 @@ impl DiskFile for RealFile {
         Ok(read)
     }
 
+    fn read_direct_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
+        platform::read_direct(&self.0, buf, at)?.map_or_else(|| self.read_at(buf, at), Ok)
+    }
+
     fn write_at(&self, bufs: &mut [IoSlice<'_>], at: u64) -> io::Result<()> {
         if let [one] = bufs {
             return self.0.write_all_at(one, at);

@@ -35,6 +35,7 @@ impl Log {
     /// Durably renames the log's directory within its parent.
     pub fn rename_to(&mut self, to: &Path) -> Result<(), StorageError> {
         self.cancel_cleaning();
+        self.invalidate_checks();
         disposal::rename_log(&*self.disk, &self.dir, to).map_err(|e| self.failed(e))?;
         self.dir = to.to_owned();
         self.epochs.moved_to(to);

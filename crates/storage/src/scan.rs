@@ -13,9 +13,20 @@ const READ_BYTES: Range<usize> = 8 << 10..256 << 10;
 /// a file full of false headers would take quadratic time.
 const WASTED_PASSES_MAX: u64 = 8;
 
+/// Where a scan takes its bytes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadMode {
+    /// The scan reads through the page cache and fills it.
+    Cache,
+    /// The scan uses what the page cache has, and adds nothing to it.
+    CacheOrDisk,
+    Disk,
+}
+
 /// A buffered view of the bytes of a file below `end`.
 pub struct Scanner {
     file: FileRef,
+    mode: ReadMode,
     end: u64,
     buffer: Vec<u8>,
     buffer_at: u64,
@@ -57,7 +68,13 @@ pub(crate) struct Walk {
 
 impl Scanner {
     pub fn new(file: FileRef, end: u64) -> Scanner {
-        Scanner { file, end, buffer: Vec::new(), buffer_at: 0, read_bytes: READ_BYTES.start, wasted_bytes: 0 }
+        let (mode, read_bytes) = (ReadMode::Cache, READ_BYTES.start);
+        Scanner { file, mode, end, buffer: Vec::new(), buffer_at: 0, read_bytes, wasted_bytes: 0 }
+    }
+
+    /// A scanner for a caller that reads every byte, and that shares `file` with no other thread.
+    pub(crate) fn with_mode(file: FileRef, end: u64, mode: ReadMode) -> Scanner {
+        Scanner { mode, read_bytes: READ_BYTES.end, ..Scanner::new(file, end) }
     }
 
     /// Returns fewer than `len` bytes at the end of the file.
@@ -66,12 +83,18 @@ impl Scanner {
         let len = len.min(left);
         if at < self.buffer_at || at + len as u64 > self.buffer_at + self.buffer.len() as u64 {
             // Reading ahead is wasted on a caller that skips from header to header of large batches.
-            if at > self.buffer_at + (self.buffer.len() + READ_BYTES.start) as u64 {
+            if self.mode == ReadMode::Cache && at > self.buffer_at + (self.buffer.len() + READ_BYTES.start) as u64 {
                 self.read_bytes = READ_BYTES.start;
             }
             self.buffer.resize(len.max(self.read_bytes).min(left), 0);
             self.read_bytes = (self.read_bytes * 2).min(READ_BYTES.end);
-            let read = self.file.read_at(&mut self.buffer, at);
+            let read = match self.mode {
+                ReadMode::Cache => self.file.read_at(&mut self.buffer, at),
+                ReadMode::CacheOrDisk if self.file.is_in_memory(at, self.buffer.len() as u64) => {
+                    self.file.read_at(&mut self.buffer, at)
+                }
+                ReadMode::CacheOrDisk | ReadMode::Disk => self.file.read_direct_at(&mut self.buffer, at),
+            };
             self.buffer.truncate(*read.as_ref().unwrap_or(&0));
             self.buffer_at = at;
             read?;

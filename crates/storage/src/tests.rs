@@ -39,7 +39,7 @@ fn put(disk: &MemDisk, name: &str, bytes: &[u8]) {
     file.write_at(&mut [IoSlice::new(bytes)], 0).expect("memory");
 }
 
-fn golden(name: &str) -> (MemDisk, Vec<(String, Vec<u8>)>) {
+pub(crate) fn golden(name: &str) -> (MemDisk, Vec<(String, Vec<u8>)>) {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("memory");

@@ -95,10 +95,15 @@ impl Log {
     }
 
     pub(crate) fn tail_cut(&self, pieces: Vec<Piece>, reason: Reason, now: Now) -> TailCut {
+        TailCut::new(self.disk.clone(), self.quarantine_template(reason, now), pieces)
+    }
+
+    /// The fields that all of this log's quarantine entries share.
+    pub(crate) fn quarantine_template(&self, reason: Reason, now: Now) -> Entry {
         let name = self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let (topic, partition) =
             parse_partition_dir(&name).map_or((name, 0), |(topic, partition, _)| (topic, partition));
-        let template = Entry {
+        Entry {
             log_dir: self.dir.parent().unwrap_or(Path::new("/")).to_owned(),
             topic,
             partition,
@@ -107,12 +112,12 @@ impl Log {
             summary: Summary::EMPTY,
             time_ms: now.wall_ms,
             bytes: 0,
-        };
-        TailCut::new(self.disk.clone(), template, pieces)
+        }
     }
 
     fn commit_truncation(&mut self, cut: &TailCut, (base, at): (i64, u32), offset: i64, now: Now) -> io::Result<()> {
         self.cancel_cleaning();
+        self.on_segments_rewritten((base, u64::from(at)), i64::MAX);
         self.quarantined.extend(cut.commit()?);
         if at == 0 && base == self.first_segment_base() {
             return self.reset_to(offset.min(self.log_start), now);
@@ -166,6 +171,7 @@ impl Log {
 
     /// Replaces the segments, which hold nothing at or above the log start, with an empty one.
     pub(crate) fn begin_segments_at(&mut self, base_offset: i64, now: Now) -> io::Result<()> {
+        self.on_segments_rewritten((i64::MIN, 0), i64::MAX);
         for base in self.segments.keys().rev() {
             disposal::delete_segment_now(&*self.disk, &self.dir, *base, Deletion::BelowLogStart)?;
         }

@@ -436,9 +436,14 @@ impl<S: Shard, W> Runtime<S, W> {
             replicas.read_for(vec![read], Reader::Shard(slot.key));
             return false;
         }
+        let read = replica.log_mut().read(from, LOAD_BYTES_PER_TURN, true, None);
+        if matches!(read, Err(storage::OutOfRange::Damaged)) && replicas.awaits_repair(slot.key) {
+            return false;
+        }
+        let Some(replica) = replicas.get(slot.key) else { return false };
         self.touched.insert(partition);
-        let Ok(plan) = replica.log_mut().read(from, LOAD_BYTES_PER_TURN, true, None) else {
-            // Retention has advanced the log start offset.
+        let Ok(plan) = read else {
+            // Retention has advanced the log start offset, or no replica can repair this batch.
             slot.loading = Some(replica.log().log_start_offset().max(from + 1));
             return true;
         };

@@ -8,6 +8,7 @@ use security::external::Verdict;
 use security::sasl::{Answered, Answering, Mechanism};
 use security::scram::Credential;
 use security::tokens::CredentialWork;
+use storage::scrub::{CheckResult, Patch, PatchResult, SegmentCheck};
 use storage::{CleanStep, CleanWork, FlushWork, Log, NewLog, NewLogs, ReadWork, StorageError, WriteOutput, WriteWork};
 
 use super::{ConnId, Effect, LinkId};
@@ -73,6 +74,9 @@ pub enum Job {
     /// One step of a compaction. All such jobs together have to keep to `log.cleaner.io.max.bytes.per.second`.
     Clean(Box<CleanWork>),
     CreateLogs(Box<NewLogs>),
+    /// One step of the scrub. Each log directory has at most one at a time.
+    Scrub(Vec<SegmentCheck>),
+    Patch(Box<Patch>),
     /// Derives the SCRAM credential of a delegation token.
     DeriveCredential(Box<CredentialWork>),
     /// Computes this node's proof in a SCRAM login.
@@ -85,6 +89,8 @@ pub enum Output {
     Read(io::Result<Vec<u8>>),
     Clean(Box<CleanWork>, io::Result<CleanStep>),
     Logs(Vec<(NewLog, Result<Log, StorageError>)>),
+    Scrub(Vec<CheckResult>),
+    Patch(Box<PatchResult>),
     Credential(Box<(CredentialWork, Credential)>),
     ScramProof(Box<Answered>),
     /// The error is shown to the client that asked for the change.
@@ -102,6 +108,8 @@ impl Job {
             Job::Flush(work) => Some(work.path()),
             Job::Read(work) => work.path(),
             Job::CreateLogs(work) => work.path(),
+            Job::Scrub(checks) => checks.first().map(SegmentCheck::path),
+            Job::Patch(patch) => Some(patch.path()),
             _ => None,
         }
     }
@@ -117,6 +125,8 @@ impl Job {
                 Output::Clean(work, result)
             }
             Job::CreateLogs(work) => Output::Logs(work.run()),
+            Job::Scrub(checks) => Output::Scrub(checks.into_iter().map(SegmentCheck::run).collect()),
+            Job::Patch(patch) => Output::Patch(Box::new(patch.run())),
             Job::DeriveCredential(work) => {
                 let credential = work.run();
                 Output::Credential(Box::new((*work, credential)))

@@ -7,13 +7,13 @@ use protocol::messages::fetch_request::FetchTopic;
 use protocol::messages::fetch_response::FetchableTopicResponse;
 use protocol::messages::{FetchRequest, FetchResponse};
 use replication::{Isolation, Reader, SessionId};
-use security::acl::{Operation, ResourceType};
+use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::fetch_response::{failed, respond};
 use super::{Call, Handled};
 use crate::effect::Effect;
 use crate::gateway::{Gateway, Reply};
-use crate::replicas::{FetchWait, Replicas};
+use crate::replicas::{FetchWait, REPAIR_REPLICA_ID, Replicas};
 use crate::request_holds::{PartitionRef, RequestHolds};
 
 pub(crate) fn handle(
@@ -75,7 +75,7 @@ pub(crate) fn handle(
         max_bytes: max_bytes.unsigned_abs(),
         listener: call.cx.listener,
         deadline_ms: call.world.now.mono_ms + i64::from(request.max_wait_ms.max(0)),
-        requester: call.cx.requester().filter(|_| !is_follower),
+        requester: call.cx.requester().filter(|_| !is_follower && !is_repair(call, &request)),
         client: call.cx.client.clone(),
     };
     let ready = replicas.begin_fetch(wait, &call.world);
@@ -91,6 +91,14 @@ fn reader_of(request: &FetchRequest<'_>, version: i16) -> Reader {
         id if id >= 0 => Reader::Follower { id, broker_epoch },
         _ => Reader::Consumer { from_any_replica: version >= FetchRequest::FOLLOWER_FETCHING_SINCE },
     }
+}
+
+/// A broker that repairs its replica reads as a consumer, because followers answer only those.
+// DIFFERS: Kafka requires Read on the topic for replica id −2. Zwirn also accepts ClusterAction, which lets a follower read
+// every topic anyway.
+fn is_repair(call: &Call<'_>, request: &FetchRequest<'_>) -> bool {
+    request.replica_state.replica_id == REPAIR_REPLICA_ID
+        && call.rights().may_quietly(Operation::ClusterAction, ResourceType::Cluster, CLUSTER_NAME)
 }
 
 fn has_all_replicas(call: &Call<'_>, request: &FetchRequest<'_>, replicas: &Replicas) -> bool {

@@ -46,6 +46,7 @@ pub(super) enum Pending {
         asks_latest: bool,
     },
     Probe(Box<replicas::Probe>),
+    RepairFetch,
     Peer(peers::Question),
     Health(health::Target),
 }
@@ -206,6 +207,7 @@ impl Node {
             Pending::Ignored => {}
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, Some((version, body)), now),
             Pending::Health(target) => self.health.on_answer(target, (version, body), now),
+            Pending::RepairFetch => self.replicas.on_repair_fetched(Some((version, body)), &world!(self, now)),
             Pending::Peer(question) => self.peers.on_answer(question, (version, body), now),
         }
     }
@@ -220,6 +222,7 @@ impl Node {
             Pending::Ignored => {}
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, None, now),
             Pending::Health(target) => self.health.on_failure(target, failure, now),
+            Pending::RepairFetch => self.replicas.on_repair_fetched(None, &world!(self, now)),
             Pending::Peer(question) => self.peers.on_failure(question, failure, now),
         }
     }

@@ -106,6 +106,10 @@ impl Node {
                 let pending = (Pending::Probe(probe), replicas::LEADER_CHECK_MS);
                 self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
             }
+            PeerRequest::RepairFetch { peer, request } => {
+                let pending = (Pending::RepairFetch, replicas::REPAIR_FETCH_TIMEOUT_MS);
+                self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
+            }
             PeerRequest::ListOffsets { leader, key, asks_latest, peer, request } => {
                 let pending = (Pending::Offsets { leader, key, asks_latest }, timeout_ms);
                 self.links.request(&peer, Outgoing::within((4, 7), request), pending, now, effects);

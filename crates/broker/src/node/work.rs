@@ -49,7 +49,9 @@ impl Tasks {
 
     /// Whether a worker is writing to a log directory for the replicas.
     pub fn is_flushing_replicas(&self) -> bool {
-        self.any(|task| matches!(task, Task::Replicas(replicas::Task::Flush(_)) | Task::Backlog))
+        self.any(|task| {
+            matches!(task, Task::Replicas(replicas::Task::Flush(_) | replicas::Task::Patch) | Task::Backlog)
+        })
     }
 
     /// The partitions whose logs are being flushed, each with the time at which that began.

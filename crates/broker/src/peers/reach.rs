@@ -75,7 +75,7 @@ impl Reach {
 impl Peers {
     pub fn on_contact(&mut self, peer: &Peer, contact: Contact, raft: &Quorum, world: &World<'_>) {
         // A broker's listeners need not be reachable from every node that watches it.
-        if matches!(peer.purpose, Purpose::Watch | Purpose::Handover | Purpose::Health) {
+        if matches!(peer.purpose, Purpose::Watch | Purpose::Handover | Purpose::Health | Purpose::Repair) {
             return;
         }
         let address = (peer.host.clone(), peer.port);
@@ -165,7 +165,7 @@ fn report_failure(
                 "the leader of partitions that this broker follows cannot be reached at its advertised address: {why}"
             );
         }
-        Purpose::Transactions | Purpose::Handover | Purpose::Watch | Purpose::Health => {
+        Purpose::Transactions | Purpose::Handover | Purpose::Watch | Purpose::Health | Purpose::Repair => {
             tracing::warn!(broker, address, for_ms, "a broker cannot be reached at its advertised address: {why}");
         }
     }

@@ -20,6 +20,7 @@ impl Replicas {
     /// Hands all logs to workers. Returns the checkpoints to write once the logs are closed.
     pub fn close_logs(&mut self, world: &World<'_>) -> Vec<(usize, FlushWork)> {
         let dirs: Vec<usize> = self.online_dirs(world.config).collect();
+        dirs.iter().for_each(|dir| self.save_scrub_position(*dir));
         let checkpoints = dirs.iter().map(|dir| (*dir, self.last_checkpoints(*dir))).collect();
         let mut logs: Vec<Vec<Log>> = Vec::new();
         logs.resize_with(self.log_dirs.len(), Vec::new);

@@ -54,6 +54,7 @@ impl Replicas {
         let bytes: u64 = found().map(|u| u.log.size_bytes()).sum();
         tracing::info!(logs = found().count(), bytes, "logs are loaded");
         self.load_quarantine(world);
+        self.load_scrub();
         Ok(())
     }
 

@@ -27,9 +27,11 @@ mod offline_logs;
 mod outcome;
 mod purgatory;
 mod quarantine;
+mod range_repair;
 mod reading;
 mod repair;
 mod retention;
+mod scrub;
 mod throttles;
 mod upkeep;
 mod writes;
@@ -63,7 +65,9 @@ use handover::Handovers;
 use new_replicas::NewReplicas;
 use offline::Offline;
 use purgatory::{FetchWaits, Waits};
+use range_repair::RangeRepairs;
 use repair::Repairs;
+use scrub::{Scrub, ScrubStep};
 use throttles::{ThrottleState, Throttles};
 use upkeep::Periodic;
 use writes::DirectoryQueue;
@@ -73,6 +77,7 @@ pub(crate) use fetch_plan::ReadyFetch;
 pub(crate) use handover::{HoldReason, LEADER_CHECK_MS, Probe};
 pub(crate) use outcome::{Outcome, PeerRequest};
 pub(crate) use purgatory::{DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait};
+pub(crate) use range_repair::{REPAIR_FETCH_TIMEOUT_MS, REPAIR_REPLICA_ID};
 pub(crate) use reading::PartitionRead;
 
 /// The purpose of a job that a worker runs for the replicas.
@@ -83,6 +88,9 @@ pub(crate) enum Task {
     Copy(CopyId),
     Clean(CleanId),
     CreateLogs,
+    Scrub(ScrubStep),
+    /// It overwrites a damaged range.
+    Patch,
 }
 
 /// The subject of a flush.
@@ -188,6 +196,8 @@ pub(crate) struct Replicas {
     queues: Vec<DirectoryQueue>,
     offline: Offline,
     repairs: Repairs,
+    range_repairs: RangeRepairs,
+    scrub: Scrub,
     space: DiskSpace,
     futures: FutureReplicas,
     assignments: Assignments,
@@ -268,9 +278,11 @@ impl Replicas {
             planted,
             outcomes: Vec::new(),
             has_failed: false,
+            scrub: Scrub::new(dirs.online.len()),
             log_dirs: dirs.online,
             offline: Offline { missing: dirs.missing, ..Offline::default() },
             repairs: Repairs::default(),
+            range_repairs: RangeRepairs::default(),
             futures: FutureReplicas::new(config),
             assignments: Assignments::default(),
             cleaner: Cleaner::new(config, now),
@@ -355,6 +367,7 @@ impl Replicas {
         if !self.is_published {
             (self.is_published, self.was_published) = (true, true);
             self.set_strays_aside(world);
+            self.start_scrub(world);
         }
     }
 
@@ -385,6 +398,8 @@ impl Replicas {
             (Task::Copy(id), Output::Read(result)) => self.on_copy_read(id, result, world),
             (Task::Clean(id), Output::Clean(work, result)) => self.cleaned(id, work, result, world),
             (Task::CreateLogs, Output::Logs(logs)) => self.logs_made(logs, world),
+            (Task::Scrub(step), Output::Scrub(results)) => self.on_scrubbed(step, results, world),
+            (Task::Patch, Output::Patch(result)) => self.on_patched(*result, world),
             _ => unreachable!("the driver returns the output of the job that it was given"),
         }
     }
@@ -410,6 +425,8 @@ impl Replicas {
             let failures = std::mem::take(&mut self.failures);
             self.handle_failures(failures, world);
         }
+        self.poll_scrub(world);
+        self.poll_range_repairs(world);
         self.poll_repairs(world);
         let mut busy = self.settle_touched(world);
         self.drive_fetchers(world);
@@ -455,6 +472,7 @@ impl Replicas {
             at = at.min(self.cleaner.next_deadline()).min(self.space.next_deadline()).min(self.repairs.next_deadline());
             at = at.min(self.futures.next_deadline()).min(self.assignments.next_deadline());
             at = at.min(self.handovers.next_deadline());
+            at = at.min(self.scrub.next_deadline()).min(self.range_repairs.next_deadline());
             at = at.min(self.fetchers.values().map(Fetcher::next_deadline).min().unwrap_or(i64::MAX));
         }
         for key in &self.isr_candidates {
@@ -479,7 +497,8 @@ impl Replicas {
             quarantine: self.quarantine_status(),
             isr_changes: self.isr_changes,
             offline_dirs: self.offline.failed.len() + self.offline.missing.len(),
-            damaged_replicas: self.repairs.len(),
+            damaged_replicas: self.damaged_replicas(),
+            scrub: self.scrub_status(),
             offline_replicas: self.offline.replicas.len(),
             topics_waited_for: Vec::new(),
             cordoned_dirs: config.log_dirs.iter().filter(|dir| config.is_cordoned(dir)).count(),

@@ -34,6 +34,11 @@ pub(crate) enum PeerRequest {
         peer: Peer,
         request: FetchRequest<'static>,
     },
+    /// A fetch of the batches that replace a damaged range.
+    RepairFetch {
+        peer: Peer,
+        request: FetchRequest<'static>,
+    },
     ListOffsets {
         leader: i32,
         key: PartitionKey,

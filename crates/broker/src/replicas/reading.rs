@@ -114,8 +114,9 @@ impl Replicas {
         match failure {
             ReadFailure::Code(ErrorCode::CorruptMessage) => {
                 self.check_damage(key, world);
-                // A retriable error makes the reader get the records from another replica.
-                if self.repairs.is_withdrawn(key) { ErrorCode::KafkaStorageError } else { ErrorCode::CorruptMessage }
+                // A retriable error makes the reader get the records after the repair, or from another replica.
+                let is_retriable = self.repairs.is_withdrawn(key) || self.awaits_repair(key);
+                if is_retriable { ErrorCode::KafkaStorageError } else { ErrorCode::CorruptMessage }
             }
             ReadFailure::Code(code) => code,
             ReadFailure::Storage(error) => {

@@ -3,8 +3,10 @@
 //! DIFFERS: Kafka keeps a damaged replica in the ISR and lets it lead. In Zwirn it withdraws if another replica is in
 //! sync, moves its log to the quarantine from the damaged segment on, and copies those records again. Otherwise it
 //! serves what it has.
+//!
+//! This repairs missing and shortened files, and the damaged ranges that `range_repair.rs` cannot patch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use chronicle::EventKind;
@@ -14,7 +16,7 @@ use storage::StorageError;
 use storage::quarantine::Reason;
 
 use super::disk_space::is_served_elsewhere;
-use super::{FlushOf, Outcome, Replicas, World};
+use super::{FlushOf, Outcome, Replica, Replicas, World};
 
 const POLL_MS: i64 = 1_000;
 
@@ -38,10 +40,6 @@ pub(super) struct Repairs {
 }
 
 impl Repairs {
-    pub fn len(&self) -> usize {
-        self.stages.len()
-    }
-
     pub fn next_deadline(&self) -> i64 {
         if self.stages.is_empty() { i64::MAX } else { self.due_ms }
     }
@@ -60,9 +58,18 @@ impl Repairs {
 }
 
 impl Replicas {
+    /// The number of replicas that wait for either kind of repair.
+    pub(super) fn damaged_replicas(&self) -> usize {
+        let with_ranges = self.damaged_segments().map(|(key, _)| key);
+        with_ranges.chain(self.repairs.stages.keys().copied()).collect::<BTreeSet<_>>().len()
+    }
+
     /// Begins or advances the repair of a replica, if its log knows of damage.
     pub(super) fn check_damage(&mut self, key: PartitionKey, world: &World<'_>) {
         let Some(replica) = self.all.get_mut(&key) else { return };
+        if replica.partition.log().has_suspects() {
+            self.scrub.add_suspect(key);
+        }
         let Some(damage) = replica.partition.log().damage() else { return };
         if replica.reported_damage.replace(damage.from) != Some(damage.from) {
             let (topic, partition, problem) = (replica.partition.topic.clone(), key.1, damage.problem.clone());
@@ -185,7 +192,8 @@ impl Replicas {
     /// Truncates a follower's log, and returns whether that is done. If a worker has to fill the quarantine first, the
     /// follower asks its leader again afterwards, and the answer leads here once more.
     pub(super) fn truncate(&mut self, key: PartitionKey, offset: i64, reason: Reason, world: &World<'_>) -> bool {
-        let Some(replica) = self.all.get_mut(&key).filter(|replica| !replica.is_quarantining) else { return false };
+        let is_free = |replica: &&mut Replica| !replica.is_quarantining && !self.range_repairs.is_patching(key);
+        let Some(replica) = self.all.get_mut(&key).filter(is_free) else { return false };
         let was_flushed = offset < replica.partition.log().recovery_point();
         let result = match replica.partition.log_mut().prepare_truncation(offset, reason, world.now) {
             Ok(Some(work)) => {

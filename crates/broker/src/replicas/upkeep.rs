@@ -130,6 +130,7 @@ impl Replicas {
         if self.checkpoint.is_due(world.now) {
             self.write_checkpoints();
             self.maintain_quarantine(world);
+            self.collect_suspects();
             self.flush_largest_tails(world.now);
             self.finish_deletions(world);
             self.reopen_replicas(world);

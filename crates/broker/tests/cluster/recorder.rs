@@ -14,7 +14,7 @@ impl Cluster {
         explain(&merge(recordings.collect()), about).into_iter().map(|sentence| sentence.text).collect()
     }
 
-    fn expect_told(&self, about: &Subject, wanted: &[&str]) {
+    pub(super) fn expect_told(&self, about: &Subject, wanted: &[&str]) {
         let told = self.told(about);
         for wanted in wanted {
             assert!(told.iter().any(|text| text.contains(wanted)), "nobody says {wanted:?}:\n{}", told.join("\n"));
@@ -22,7 +22,7 @@ impl Cluster {
     }
 }
 
-fn topic(name: &str) -> Subject {
+pub(super) fn topic(name: &str) -> Subject {
     Subject::Topic { topic: name.to_owned(), partition: None, replicas: Vec::new() }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use broker::{BrokerStatus, CleanerStatus, ClientSeries, DirStatus, QuarantineStatus};
+use broker::{BrokerStatus, CleanerStatus, ClientSeries, DirStatus, QuarantineStatus, ScrubStatus};
 
 use super::Facts;
 use super::measures::SECONDS;
@@ -60,6 +60,7 @@ fn broker(page: &mut Page, broker: &BrokerStatus) {
     directories(page, &broker.dirs);
     cleaner(page, &broker.cleaner);
     quarantine(page, &broker.quarantine);
+    scrub(page, &broker.scrub);
     topics(page, broker);
 }
 
@@ -96,6 +97,18 @@ fn quarantine(page: &mut Page, reasons: &[QuarantineStatus]) {
             page.value(name, &format!("reason=\"{}\"", status.reason.name()), read(status));
         }
     }
+}
+
+fn scrub(page: &mut Page, scrub: &ScrubStatus) {
+    page.counter("zwirn_scrub_bytes_total", "Bytes of segments that the scrub has verified.", scrub.bytes);
+    page.counter("zwirn_scrub_passes_total", "Passes of the scrub, each over one log directory.", scrub.passes);
+    let help = "Duration of the slowest log directory's last pass, or of its current one if that is longer.";
+    page.gauge("zwirn_scrub_pass_seconds", help, scrub.pass_ms_max as f64 / 1000.0);
+    page.counter("zwirn_scrub_read_errors_total", "Segments that the scrub could not read.", scrub.read_errors);
+    page.counter("zwirn_scrub_ranges_found_total", "Damaged ranges that were found.", scrub.ranges_found);
+    let help = "Damaged ranges that were repaired in place.";
+    page.counter("zwirn_scrub_ranges_repaired_total", help, scrub.ranges_repaired);
+    page.gauge("zwirn_scrub_damaged_ranges", "Damaged ranges that wait for a repair.", scrub.damaged_ranges);
 }
 
 /// These are sums per topic, because large clusters cannot afford a series per partition.

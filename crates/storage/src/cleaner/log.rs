@@ -44,7 +44,7 @@ impl Log {
     /// everything from the last stable offset on, and whatever `min.compaction.lag.ms` protects.
     pub fn cleanable(&mut self, last_stable_offset: i64, now: Now) -> Result<Option<Cleanable>, StorageError> {
         // Compaction would erase the signs of the damage, and may rely on records that are wrong.
-        if self.damage.is_some() {
+        if self.damage.is_some() || self.withholds_ranges() {
             return Ok(None);
         }
         let end = self.next_offset;
@@ -174,6 +174,7 @@ impl Log {
         };
         let dir = self.dir.clone();
         let failed = |error| StorageError { path: dir.clone(), error };
+        self.on_segments_rewritten((base, 0), new.old[new.old.len() - 1]);
         let pending = disposal::replace_segments(&*self.disk, &dir, &new.old).map_err(failed)?;
         let due_ms = now.mono_ms + self.config.file_delete_delay_ms;
         self.pending_deletions.extend(pending.into_iter().map(|file| (due_ms, file)));

@@ -1,13 +1,15 @@
-//! The only module that removes or shortens record data.
+//! The only module that removes, shortens or overwrites record data.
 //!
 //! Every method of [`Disk`] that can destroy bytes takes a [`Permit`], and only this module can make one. Other modules have
-//! three ways in:
+//! four ways in:
 //!
 //! - They delete what a user asked to have deleted, and state a [`Deletion`].
 //! - They take anything else out of a log with a [`TailCut`], which keeps the bytes in the quarantine.
+//! - They overwrite damaged bytes with a [`Patch`], which keeps the old ones in the quarantine too.
 //! - They change indexes, checkpoints and snapshots through [`SideFiles`], which refuses the paths of record data.
 
 mod leftovers;
+mod patch;
 mod side_files;
 mod tail;
 
@@ -22,6 +24,7 @@ use crate::quarantine::Entry;
 use crate::segment::{CLEANED, DELETED, FILE_SUFFIXES, SWAP, file_name};
 
 pub(crate) use leftovers::finish_interrupted_work;
+pub use patch::{Patch, PatchResult};
 pub use side_files::SideFiles;
 pub(crate) use tail::{Piece, TailCut};
 

@@ -41,6 +41,13 @@ impl Contents {
         self.len = self.len.max(end as u64);
     }
 
+    pub fn flip_bits(&mut self, at: usize, mask: u8) {
+        if self.synced.get(at) == Some(&self.data[at]) {
+            self.synced[at] ^= mask;
+        }
+        self.data[at] ^= mask;
+    }
+
     pub fn set_len(&mut self, len: u64) {
         self.touch(usize::try_from(len.min(self.len)).unwrap_or(usize::MAX));
         self.data.truncate(usize::try_from(len).unwrap_or(usize::MAX));

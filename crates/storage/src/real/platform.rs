@@ -53,3 +53,38 @@ pub fn read_would_block(file: &File, at: u64) -> bool {
     }
     false
 }
+
+/// Reads with `O_DIRECT`, which sees the disk and leaves the page cache as it is. Returns `None` if the system or the file
+/// system does not support that.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub fn read_direct(file: &File, buf: &mut [u8], at: u64) -> io::Result<Option<usize>> {
+    #[cfg(target_os = "linux")]
+    if uses_linux_calls() {
+        use rustix::fs::{OFlags, fcntl_setfl};
+        use rustix::io::{Errno, pread, retry_on_intr};
+
+        /// The address, position and length of a direct read must be multiples of the disk's block size.
+        const BLOCK_BYTES: usize = 4096;
+
+        if fcntl_setfl(file, OFlags::DIRECT).is_err() {
+            return Ok(None);
+        }
+        let skip = (at % BLOCK_BYTES as u64) as usize;
+        let len = (skip + buf.len()).next_multiple_of(BLOCK_BYTES);
+        let mut memory = vec![0; len + BLOCK_BYTES];
+        let start = memory.as_ptr().align_offset(BLOCK_BYTES);
+        let blocks = &mut memory[start..start + len];
+        let read = retry_on_intr(|| pread(file, &mut *blocks, at - skip as u64));
+        fcntl_setfl(file, OFlags::empty())?;
+        return match read {
+            Ok(read) if read >= skip + buf.len() => {
+                buf.copy_from_slice(&blocks[skip..skip + buf.len()]);
+                Ok(Some(buf.len()))
+            }
+            // An ordinary read finds out whether the file really ends here.
+            Ok(_) | Err(Errno::INVAL) => Ok(None),
+            Err(error) => Err(error.into()),
+        };
+    }
+    Ok(None)
+}

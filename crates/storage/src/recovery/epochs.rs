@@ -103,7 +103,7 @@ impl Log {
         }
         if let Some(base) = out_of_order {
             self.has_lost_records = true;
-            self.note_damage(base, "has batches whose leader epochs are out of order");
+            self.note_damaged_segment(base, "has batches whose leader epochs are out of order");
         }
         Ok(())
     }

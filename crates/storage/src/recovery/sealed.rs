@@ -37,11 +37,11 @@ impl Log {
         }
         self.segments.get_mut(&base).expect("listed by the caller").close();
         if !walk.is_complete {
-            self.note_damage(base, &format!("is damaged at position {}", walk.position));
+            self.note_damaged_segment(base, &format!("is damaged at position {}", walk.position));
         } else if walk.next_offset > next_base {
-            self.note_damage(base, "has offsets that belong to a later segment");
+            self.note_damaged_segment(base, "has offsets that belong to a later segment");
         } else if suggests_loss {
-            self.note_damage(base, "lacks batches that its indexes name");
+            self.note_damaged_segment(base, "lacks batches that its indexes name");
         } else {
             self.note_gap(base, walk.next_offset..next_base);
         }

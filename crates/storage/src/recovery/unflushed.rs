@@ -45,7 +45,10 @@ impl Log {
             Some(gap) if last.last.is_some_and(|last| last.base_offset == gap.end) => {
                 self.has_lost_records |=
                     options.evidence == Evidence::CleanShutdown || (gap.start ^ gap.end).count_ones() == 1;
-                self.note_damage(active, &format!("ends with a jump from offset {} to {}", gap.start, gap.end));
+                self.note_damaged_segment(
+                    active,
+                    &format!("ends with a jump from offset {} to {}", gap.start, gap.end),
+                );
             }
             Some(gap) if gap.end > options.recovery_point => self.note_gap(active, gap),
             _ => {}
@@ -120,7 +123,7 @@ impl Log {
         let is_verified = size == 0 || (from == 0 && !is_as_closed);
         segment.time_source = if is_verified { TimeSource::Batches } else { TimeSource::Index };
         if suggests_loss && walk.is_complete && !self.unflushed_marks.contains(&next_base) {
-            self.note_damage(base, "lacks batches that its indexes name");
+            self.note_damaged_segment(base, "lacks batches that its indexes name");
         }
         Ok(walk)
     }
@@ -140,7 +143,7 @@ impl Log {
         }
         if later.first().is_some_and(|next| *next != walk.next_offset) {
             match was_flushed || options.recovery_point < 0 {
-                true => self.note_damage(base, &format!("was damaged at position {}", walk.position)),
+                true => self.note_damaged_segment(base, &format!("was damaged at position {}", walk.position)),
                 false => self.cut_segments(&later, Reason::Damaged, options.now)?,
             }
         }
@@ -158,7 +161,7 @@ impl Log {
             let is_older = first.is_some_and(|first| first.partition_leader_epoch < last.partition_leader_epoch);
             // The checksum does not cover an epoch, so a segment that continues the offsets is only suspected.
             if is_older && (next == walk.next_offset || walk.last_gap.is_some()) {
-                self.note_damage(base, "is followed by a segment of an earlier leader epoch");
+                self.note_damaged_segment(base, "is followed by a segment of an earlier leader epoch");
             } else if is_older {
                 self.cut_segments(&[next], Reason::Diverged, options.now)?;
                 continue;
@@ -168,7 +171,7 @@ impl Log {
             }
             let at = self.segments.get_mut(&base).expect("listed by the caller").cut_position(next)?;
             if walk.last_gap.is_some() {
-                self.note_damage(base, "had offsets that belong to a later segment");
+                self.note_damaged_segment(base, "had offsets that belong to a later segment");
             }
             return self.cut_segment(base, u64::from(at), Reason::Damaged, options.now).map(|_| true);
         }
@@ -182,11 +185,11 @@ impl Log {
         };
         let was_unflushed = options.evidence == Evidence::Unknown && walk.next_offset >= options.recovery_point;
         if next < walk.next_offset {
-            self.note_damage(base, "has offsets that belong to a later segment");
+            self.note_damaged_segment(base, "has offsets that belong to a later segment");
         } else if was_unflushed && self.unflushed_marks.contains(&next) {
             self.cut_segments(&self.later_segments(base).collect::<Vec<_>>(), Reason::TornWrite, options.now)?;
         } else if was_unflushed {
-            self.note_damage(base, &format!("may have lost offsets {} to {}", walk.next_offset, next - 1));
+            self.note_damaged_segment(base, &format!("may have lost offsets {} to {}", walk.next_offset, next - 1));
         } else {
             self.note_gap(base, walk.next_offset..next);
         }

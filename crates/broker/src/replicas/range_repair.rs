@@ -1,0 +1,376 @@
+//! Repairs a damaged range of a segment in place, with the batches of another replica (docs/scrub.md).
+//!
+//! The replica keeps its role and its place in the ISR, and readers wait at the range. The broker asks the other replicas in
+//! turn, as a consumer would, so leaders and followers of Zwirn and Apache Kafka can all answer. If an in-sync replica has
+//! the records but they cannot be patched in, `repair.rs` fetches the log again from the damaged segment on.
+
+use std::collections::BTreeMap;
+
+use chronicle::EventKind;
+use protocol::codec::decode_all;
+use protocol::error::ErrorCode;
+use protocol::messages::fetch_request::{FetchPartition, FetchTopic, ReplicaState};
+use protocol::messages::{FetchRequest, FetchResponse};
+use replication::PartitionKey;
+use storage::scrub::{CopyProgress, DamagedRange, Defect, PatchResult, RANGE_BYTES_MAX, RangeCopy, RangeId};
+use storage::{Log, StorageError};
+
+use super::{Outcome, PeerRequest, Replicas, Task, World};
+use crate::effect::Job;
+use crate::links::{Peer, Purpose};
+
+/// The replica id of a repair's fetch. Kafka calls it the debugging consumer, and treats it like any other.
+pub(crate) const REPAIR_REPLICA_ID: i32 = -2;
+pub(crate) const REPAIR_FETCH_TIMEOUT_MS: i64 = 5_000;
+const FETCH_BYTES: u64 = 1 << 20;
+/// The pause after a failed round doubles between these bounds.
+const BACKOFF_MIN_MS: i64 = 500;
+const BACKOFF_MAX_MS: i64 = 30_000;
+/// After this many failed rounds the operator is told, and readers get an error that they do not retry.
+const QUIET_ROUNDS: u32 = 4;
+
+/// One range is repaired at a time, which bounds the memory and the traffic.
+#[derive(Default)]
+pub(super) struct RangeRepairs {
+    pending: BTreeMap<(PartitionKey, RangeId), Retry>,
+    round: Option<Round>,
+    /// The earliest retry, unless a round is running.
+    due_ms: Option<i64>,
+}
+
+#[derive(Clone, Copy)]
+struct Retry {
+    due_ms: i64,
+    failed_rounds: u32,
+}
+
+/// One attempt to get a range from any of the other replicas. It always waits for one response or for one patch.
+struct Round {
+    key: PartitionKey,
+    range: DamagedRange,
+    /// The batches may come from several replicas, each of which lacks some of them.
+    copy: RangeCopy,
+    source: i32,
+    /// The replicas that have not been asked yet. The last one is next.
+    remaining: Vec<i32>,
+    is_patching: bool,
+    /// Why each replica so far could not help.
+    failures: Vec<String>,
+    /// An in-sync replica could send the records to a follower.
+    can_refetch: bool,
+    /// Another replica has the very same bytes.
+    is_confirmed: bool,
+}
+
+impl RangeRepairs {
+    pub fn next_deadline(&self) -> i64 {
+        self.due_ms.unwrap_or(i64::MAX)
+    }
+
+    /// Whether a worker may be writing to the log, which must not be truncated meanwhile.
+    pub fn is_patching(&self, key: PartitionKey) -> bool {
+        self.round.as_ref().is_some_and(|round| round.key == key && round.is_patching)
+    }
+
+    fn reschedule(&mut self) {
+        self.due_ms = self.pending.values().map(|retry| retry.due_ms).min().filter(|_| self.round.is_none());
+    }
+}
+
+impl Replicas {
+    /// The partition and segment of each damaged range, in order.
+    pub(super) fn damaged_segments(&self) -> impl Iterator<Item = (PartitionKey, i64)> {
+        let find =
+            |(key, id): &(PartitionKey, RangeId)| Some((*key, self.get(*key)?.log().damaged_range(*id)?.segment));
+        self.range_repairs.pending.keys().filter_map(find)
+    }
+
+    pub(super) fn on_ranges_found(&mut self, key: PartitionKey, ranges: &[DamagedRange], world: &World<'_>) {
+        let Some(replica) = self.all.get_mut(&key) else { return };
+        for range in ranges {
+            let (topic, partition) = (replica.partition.topic.clone(), key.1);
+            let file = replica.partition.log().segment_path(range.segment).display().to_string();
+            let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);
+            let (position, bytes, problem) = (range.from.at as i64, range.bytes() as i64, range.defect.describe());
+            tracing::warn!(
+                topic,
+                partition,
+                first_offset,
+                last_offset,
+                file,
+                position,
+                bytes,
+                problem,
+                "a range of the segment is damaged; the broker asks the other replicas for it"
+            );
+            let problem = problem.to_owned();
+            let found =
+                EventKind::RangeDamaged { topic, partition, first_offset, last_offset, file, position, problem };
+            self.outcomes.push(Outcome::Event(found));
+            self.range_repairs.pending.insert((key, range.id()), Retry { due_ms: world.now.mono_ms, failed_rounds: 0 });
+            if self.planted.serve_damaged_ranges {
+                replica.partition.log_mut().release_range(range.id());
+            }
+        }
+        self.scrub.status.ranges_found += ranges.len() as u64;
+        let dir = replica.dir;
+        self.range_repairs.reschedule();
+        self.save_scrub(dir);
+    }
+
+    /// Called after a read has met damage. Returns whether a repair is likely to succeed soon, so that the reader should
+    /// try again. The partition is touched when that changes.
+    pub fn awaits_repair(&mut self, key: PartitionKey) -> bool {
+        let Some(partition) = self.get(key) else { return false };
+        let has_suspects = partition.log().has_suspects();
+        let can_copy = partition.state().replicas.len() > 1 && partition.log().damage().is_none();
+        if has_suspects {
+            self.scrub.add_suspect(key);
+        }
+        let mut retries = self.range_repairs.pending.range((key, (i64::MIN, 0))..=(key, (i64::MAX, u64::MAX)));
+        can_copy && (has_suspects || retries.any(|(_, retry)| retry.failed_rounds < QUIET_ROUNDS))
+    }
+
+    #[inline]
+    pub(super) fn poll_range_repairs(&mut self, world: &World<'_>) {
+        if self.range_repairs.due_ms.is_some_and(|due_ms| due_ms <= world.now.mono_ms) {
+            self.begin_round(world);
+        }
+    }
+
+    #[cold]
+    fn begin_round(&mut self, world: &World<'_>) {
+        let first = self.range_repairs.pending.iter().min_by_key(|(_, retry)| retry.due_ms);
+        let Some((&(key, id), _)) = first else { return };
+        let found = self.get(key).and_then(|partition| Some((partition, partition.log().damaged_range(id)?.clone())));
+        let Some((partition, range)) = found else { return self.remove_range(key, id) };
+        let state = partition.state();
+        let mut remaining: Vec<i32> = state.replicas.iter().copied().filter(|id| *id != world.config.node_id).collect();
+        remaining.sort_by_key(|id| state.isr.contains(id));
+        let mut round = Round {
+            key,
+            copy: RangeCopy::new(&range, partition.log().log_start_offset()),
+            range,
+            source: -1,
+            remaining,
+            is_patching: false,
+            failures: Vec::new(),
+            can_refetch: false,
+            is_confirmed: false,
+        };
+        if round.range.bytes() > RANGE_BYTES_MAX {
+            round.can_refetch = !std::mem::take(&mut round.remaining).is_empty();
+            round.failures.push(format!("the range is larger than {} MiB", RANGE_BYTES_MAX >> 20));
+        }
+        self.ask_next_source(round, world);
+    }
+
+    fn ask_next_source(&mut self, mut round: Round, world: &World<'_>) {
+        match round.remaining.pop() {
+            Some(source) => self.fetch_range(Round { source, ..round }, world),
+            None => self.on_round_failed(&round, world),
+        }
+    }
+
+    fn on_source_failed(&mut self, mut round: Round, why: &str, world: &World<'_>) {
+        round.failures.push(format!("broker {} {why}", round.source));
+        self.ask_next_source(round, world);
+    }
+
+    fn fetch_range(&mut self, round: Round, world: &World<'_>) {
+        let is_alive = world.image.brokers.get(&round.source).is_some_and(|broker| !broker.fenced);
+        let Some(peer) = self.leader_peer(round.source, world).filter(|_| is_alive) else {
+            return self.on_source_failed(round, "is down", world);
+        };
+        let max_bytes = round.range.bytes().min(FETCH_BYTES) as i32;
+        let partition = FetchPartition {
+            partition: round.key.1,
+            fetch_offset: round.copy.fetch_offset(),
+            partition_max_bytes: max_bytes,
+            ..Default::default()
+        };
+        let request = FetchRequest {
+            replica_state: ReplicaState { replica_id: REPAIR_REPLICA_ID, ..Default::default() },
+            session_epoch: -1,
+            max_bytes,
+            topics: vec![FetchTopic { topic_id: round.key.0, partitions: vec![partition], ..Default::default() }],
+            ..Default::default()
+        };
+        let peer = Peer { purpose: Purpose::Repair, ..peer };
+        self.outcomes.push(Outcome::Send(PeerRequest::RepairFetch { peer, request }));
+        self.range_repairs.round = Some(round);
+        self.range_repairs.reschedule();
+    }
+
+    /// Returns the log of the round's range, unless the range has gone or changed meanwhile.
+    fn log_of_round(&self, round: &Round) -> Option<&Log> {
+        let log = self.get(round.key).filter(|_| self.is_published)?.log();
+        log.damaged_range(round.range.id()).is_some_and(|range| range.is_same(&round.range)).then_some(log)
+    }
+
+    /// `answer` is the version and body of the response, or `None` if the request failed.
+    pub fn on_repair_fetched(&mut self, answer: Option<(i16, &[u8])>, world: &World<'_>) {
+        let Some(mut round) = self.range_repairs.round.take() else { return };
+        let Some(log) = self.log_of_round(&round) else { return self.range_repairs.reschedule() };
+        let response: Option<FetchResponse<'_>> = answer.and_then(|(version, body)| decode_all(body, version).ok());
+        let Some(part) = response.as_ref().and_then(|response| response.responses.first()?.partitions.first()) else {
+            return self.on_source_failed(round, "did not answer", world);
+        };
+        let records = part.records.as_ref().map_or(&[][..], |records| records.bytes());
+        let why = match ErrorCode::from_i16(part.error_code) {
+            ErrorCode::None => match round.copy.extend(&round.range, records) {
+                CopyProgress::Complete => {
+                    let patch = log.plan_patch(&round.range, round.copy.clone(), world.now);
+                    self.outcomes.push(Outcome::Run(Task::Patch, Job::Patch(Box::new(patch))));
+                    self.range_repairs.round = Some(Round { is_patching: true, ..round });
+                    return;
+                }
+                CopyProgress::Partial => return self.fetch_range(round, world),
+                CopyProgress::Absent => "does not have these offsets",
+                CopyProgress::Damaged => "is damaged there too",
+            },
+            ErrorCode::CorruptMessage | ErrorCode::KafkaStorageError => "is damaged there too",
+            ErrorCode::OffsetOutOfRange | ErrorCode::OffsetNotAvailable | ErrorCode::NotLeaderOrFollower => {
+                "does not have these offsets"
+            }
+            ErrorCode::TopicAuthorizationFailed => {
+                round.can_refetch |= is_in_sync(&round, world);
+                "does not let this broker read the topic"
+            }
+            error => &format!("answered {}", error.name()),
+        };
+        self.on_source_failed(round, why, world);
+    }
+
+    pub(super) fn on_patched(&mut self, result: PatchResult, world: &World<'_>) {
+        let Some(mut round) = self.range_repairs.round.take() else { return };
+        round.is_patching = false;
+        self.range_repairs.reschedule();
+        if let PatchResult::Repaired(entry) | PatchResult::Failed(_, Some(entry)) = &result {
+            self.on_quarantined(vec![entry.clone()], world);
+        }
+        if matches!(result, PatchResult::Repaired(_)) {
+            return self.on_range_repaired(&round);
+        }
+        let Some(log) = self.log_of_round(&round) else { return };
+        let (key, range) = (round.key, &round.range);
+        let (path, is_gap_explained) =
+            (log.segment_path(range.segment), log.may_be_compacted() || !round.copy.has_gap());
+        round.copy = RangeCopy::new(range, log.log_start_offset());
+        match result {
+            PatchResult::Identical if range.defect == Defect::LeaderEpoch => {
+                round.is_confirmed = true;
+                self.on_source_failed(round, "has the same bytes", world);
+            }
+            PatchResult::Identical => self.on_source_failed(round, "is damaged there too", world),
+            PatchResult::Mismatch => {
+                round.can_refetch |= is_gap_explained && is_in_sync(&round, world);
+                self.on_source_failed(round, "has other batches at these offsets", world);
+            }
+            PatchResult::Failed(error, _) => {
+                round.failures.push(format!("the repair cannot be written: {error}"));
+                self.failures.push(StorageError { path, error });
+                self.on_round_failed(&Round { can_refetch: false, ..round }, world);
+            }
+            PatchResult::Outdated | PatchResult::Repaired(_) => self.check_again(key, range),
+        }
+    }
+
+    /// Forgets a range whose bytes have changed, and has its segment checked again.
+    fn check_again(&mut self, key: PartitionKey, range: &DamagedRange) {
+        self.remove_range(key, range.id());
+        if let Some(partition) = self.get_mut(key) {
+            partition.log_mut().note_damage(range.segment, "has changed since it was checked");
+            self.scrub.add_suspect(key);
+        }
+    }
+
+    fn on_range_repaired(&mut self, round: &Round) {
+        let Round { key, range, source, .. } = round;
+        if let Some(replica) = self.get(*key) {
+            let (topic, partition, source) = (replica.topic.clone(), key.1, *source);
+            let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);
+            tracing::warn!(
+                topic,
+                partition,
+                first_offset,
+                last_offset,
+                source,
+                "the damaged range is repaired from another replica, and the old bytes are in the quarantine; check the disk"
+            );
+            let repaired = EventKind::RangeRepaired { topic, partition, first_offset, last_offset, source };
+            self.outcomes.push(Outcome::Event(repaired));
+        }
+        self.scrub.status.ranges_repaired += 1;
+        self.remove_range(*key, range.id());
+    }
+
+    fn remove_range(&mut self, key: PartitionKey, id: RangeId) {
+        self.range_repairs.pending.remove(&(key, id));
+        self.range_repairs.reschedule();
+        if let Some(replica) = self.all.get_mut(&key).filter(|_| self.is_published) {
+            replica.partition.log_mut().forget_range(id);
+            self.touched.insert(key);
+            let dir = replica.dir;
+            self.save_scrub(dir);
+        }
+    }
+
+    fn on_round_failed(&mut self, round: &Round, world: &World<'_>) {
+        let (key, range) = (round.key, &round.range);
+        let (Some(replica), Some(retry)) =
+            (self.all.get_mut(&key), self.range_repairs.pending.get_mut(&(key, range.id())))
+        else {
+            return self.range_repairs.reschedule();
+        };
+        let is_sole = replica.partition.state().replicas.len() == 1;
+        let was_reported = retry.failed_rounds >= QUIET_ROUNDS;
+        retry.due_ms = world.now.mono_ms + (BACKOFF_MIN_MS << retry.failed_rounds.min(16)).min(BACKOFF_MAX_MS);
+        retry.failed_rounds = retry.failed_rounds.saturating_add(if is_sole { QUIET_ROUNDS } else { 1 });
+        let is_hopeless = retry.failed_rounds >= QUIET_ROUNDS;
+        self.range_repairs.reschedule();
+        self.touched.insert(key);
+        let (topic, partition, log) = (replica.partition.topic.clone(), key.1, replica.partition.log_mut());
+        let file = log.segment_path(range.segment).display().to_string();
+        let reasons = if is_sole { "the partition has no other replica".to_owned() } else { round.failures.join(", ") };
+        let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);
+        if range.defect == Defect::LeaderEpoch && (round.is_confirmed || is_sole) {
+            tracing::warn!(
+                topic,
+                partition,
+                first_offset,
+                reasons,
+                "the batch is served as it is, because leader-epoch-checkpoint may be wrong instead; the scrub ignores this log's leader epochs until the next start"
+            );
+            log.ignore_epochs();
+            return self.remove_range(key, range.id());
+        }
+        if range.defect == Defect::LeaderEpoch && is_hopeless {
+            // The records are intact, and the only evidence against the batch is a side file.
+            log.release_range(range.id());
+        } else if range.defect != Defect::LeaderEpoch && round.can_refetch {
+            if log.damage().is_none() {
+                tracing::warn!(topic, partition, file, reasons, "the damaged range cannot be repaired in place");
+            }
+            log.give_up_range(range);
+            return self.check_damage(key, world);
+        }
+        if is_hopeless && !was_reported {
+            tracing::error!(
+                topic,
+                partition,
+                first_offset,
+                last_offset,
+                file,
+                reasons,
+                "no replica can repair the damaged range; the broker keeps its bytes and keeps trying. Bring another replica back or restore the file; see docs/scrub.md"
+            );
+            let event = EventKind::RangeUnrepaired { topic, partition, first_offset, last_offset, reasons };
+            self.outcomes.push(Outcome::Event(event));
+        }
+    }
+}
+
+fn is_in_sync(round: &Round, world: &World<'_>) -> bool {
+    world.image.partition(round.key.0, round.key.1).is_some_and(|state| state.isr.contains(&round.source))
+}

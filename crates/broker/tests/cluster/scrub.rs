@@ -1,0 +1,196 @@
+//! The scrub and the repair of single ranges. The simulator flips bits at random; these are the cases that it rarely makes.
+
+use std::path::PathBuf;
+
+use broker::{BrokerStatus, ScrubStatus};
+use security::acl::{Operation, Permission, ResourceType};
+
+use super::recorder::topic as about;
+use super::*;
+
+/// Each batch has one record of this size, and a segment has four batches.
+const BATCH_BYTES: usize = 70;
+const LAST_BYTE: usize = BATCH_BYTES - 2;
+const EPOCH_BYTE: usize = 15;
+const MINUTE_MS: i64 = 60_000;
+
+impl Cluster {
+    /// Creates topic `t` with twelve records.
+    fn fill(&mut self, replicas: i16, configs: &[(&'static str, &'static str)]) -> Uuid {
+        let topic =
+            self.create_topic_with(1, "t", 1, replicas, &[&[("internal.segment.bytes", "300")], configs].concat());
+        self.run(500);
+        for number in 0..12 {
+            let (leader, value) = (self.leader(topic), format!("{number:x}"));
+            assert_eq!(self.produce_with(leader, topic, Some(&value), &value).0, ErrorCode::None);
+        }
+        self.run(1_000);
+        topic
+    }
+
+    fn flip(&self, id: i32, offset: usize, at: usize) {
+        let path = PathBuf::from(format!("/data/t-0/{:020}.log", offset / 4 * 4));
+        self.members[&id].disk.flip_bits(&path, offset % 4 * BATCH_BYTES + at, 1);
+    }
+
+    fn log_bytes(&self, id: i32) -> Vec<u8> {
+        self.members[&id].disk.files_with(Path::new("/data/t-0"), ".log").concat()
+    }
+
+    fn quarantined_bytes(&self, id: i32) -> usize {
+        self.members[&id].disk.files_with(Path::new("/data"), ".records").concat().len()
+    }
+
+    fn broker_status(&self, id: i32) -> BrokerStatus {
+        self.members[&id].node.as_ref().expect("alive").status().broker.expect("a broker")
+    }
+
+    fn scrub(&self, id: i32) -> ScrubStatus {
+        self.broker_status(id).scrub
+    }
+}
+
+fn start(size: i32, settings: &str) -> (Cluster, Uuid) {
+    let mut cluster = Cluster::configured(size, &["/data"], &|_| {}, settings);
+    cluster.run_until_ready();
+    let topic = cluster.fill(size as i16, &[]);
+    (cluster, topic)
+}
+
+#[test]
+fn damage_on_all_replicas_after_an_earlier_pass_is_repaired_within_a_minute_and_moves_no_leader() {
+    let (mut cluster, topic) = start(3, "");
+    cluster.run(11_000);
+    assert_eq!((cluster.scrub(1).passes, cluster.scrub(1).bytes), (1, 12 * BATCH_BYTES as u64));
+    let (intact, before) = (cluster.log_bytes(1), cluster.partition(topic, 0));
+    // No replica has both of another's damaged batches.
+    for (id, offsets) in [(1, [4, 5]), (2, [5, 6]), (3, [4, 11])] {
+        offsets.into_iter().for_each(|offset| cluster.flip(id, offset, LAST_BYTE));
+    }
+    cluster.run(MINUTE_MS);
+    for id in 1..=3 {
+        assert_eq!((cluster.log_bytes(id), cluster.quarantined_bytes(id)), (intact.clone(), 2 * BATCH_BYTES), "{id}");
+    }
+    assert_eq!(cluster.partition(topic, 0).partition_epoch, before.partition_epoch);
+    cluster
+        .expect_told(&about("t"), &["broker 3 found damage at offset 11 of t-0", "broker 3 repaired offset 11 of t-0"]);
+}
+
+#[test]
+fn damage_that_all_replicas_share_is_kept_and_withheld_across_a_restart_until_one_file_is_restored() {
+    let (mut cluster, topic) = start(3, "");
+    let (intact, leader) = (cluster.log_bytes(1), cluster.leader(topic));
+    (1..=3).for_each(|id| cluster.flip(id, 1, LAST_BYTE));
+    let damaged = cluster.log_bytes(1);
+    cluster.run(MINUTE_MS);
+    assert!((1..=3).all(|id| cluster.log_bytes(id) == damaged && cluster.quarantined_bytes(id) == 0));
+    assert_eq!(cluster.fetch(leader, topic, 0).1, ["0"]);
+    assert_eq!(cluster.fetch(leader, topic, 1).0, ErrorCode::CorruptMessage);
+    assert_eq!(cluster.fetch(leader, topic, 2).1, ["2", "3"]);
+    assert_eq!(cluster.produce(leader, topic, "more").0, ErrorCode::None);
+    cluster.expect_told(&about("t"), &["broker 1 cannot repair offset 1 of t-0: broker", "is damaged there too"]);
+
+    let follower = leader % 3 + 1;
+    cluster.kill(follower);
+    cluster.start(follower);
+    cluster.run_until_ready();
+    cluster.run(100);
+    assert_eq!((cluster.broker_status(follower).damaged_replicas, cluster.scrub(follower).passes), (1, 0));
+
+    cluster.flip(follower, 1, LAST_BYTE);
+    cluster.run(MINUTE_MS);
+    assert!((1..=3).all(|id| cluster.log_bytes(id).starts_with(&intact) && cluster.scrub(id).damaged_ranges == 0));
+}
+
+#[test]
+fn damage_that_a_reader_meets_is_repaired_without_the_scrub() {
+    let (mut cluster, topic) = start(3, "zwirn.scrub.enable=false\n");
+    let leader = cluster.leader(topic);
+    cluster.flip(leader, 5, 9);
+    cluster.run(MINUTE_MS);
+    assert_eq!(cluster.fetch(leader, topic, 5).0, ErrorCode::KafkaStorageError);
+    assert_eq!(cluster.fetch(leader, topic, 5).1, ["5", "6", "7"]);
+    assert_eq!((cluster.leader(topic), cluster.quarantined_bytes(leader)), (leader, BATCH_BYTES));
+}
+
+#[test]
+fn a_sole_replica_keeps_serving_a_batch_whose_leader_epoch_is_in_doubt() {
+    let (mut cluster, topic) = start(1, "");
+    cluster.flip(1, 1, EPOCH_BYTE);
+    cluster.flip(1, 3, LAST_BYTE);
+    cluster.run(11_000);
+    assert_eq!(cluster.fetch(1, topic, 0).1, ["0", "1", "2"]);
+    assert_eq!(cluster.fetch(1, topic, 3).0, ErrorCode::CorruptMessage);
+    cluster.expect_told(&about("t"), &["cannot repair offset 3 of t-0: the partition has no other replica"]);
+}
+
+#[test]
+fn a_range_that_the_others_have_compacted_away_is_fetched_again_with_the_rest_of_the_log() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let topic = cluster.fill(3, &[("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01")]);
+    let leader = cluster.leader(topic);
+    let follower = leader % 3 + 1;
+    // The cleaner of the damaged replica fails at this batch, and the others remove it.
+    cluster.flip(follower, 9, LAST_BYTE);
+    for _ in 0..8 {
+        cluster.produce_with(leader, topic, Some("9"), "x");
+    }
+    cluster.run(MINUTE_MS);
+    let log = cluster.log_bytes(follower);
+    assert!(Batches::new(&log).all(|batch| batch.is_ok_and(|batch| batch.verify_crc().is_ok())));
+    assert_eq!((cluster.scrub(follower).ranges_found, cluster.scrub(follower).ranges_repaired), (1, 0));
+    assert_eq!((cluster.partition(topic, 0).isr.len(), cluster.broker_status(follower).damaged_replicas), (3, 0));
+}
+
+#[test]
+fn a_restart_continues_the_pass_and_a_shorter_period_hurries_it() {
+    let (mut cluster, _) = start(1, "zwirn.scrub.bytes.per.second=40000\n");
+    let big = cluster.create_topic_with(1, "big", 1, 1, &[("internal.segment.bytes", "100")]);
+    // Each segment counts as 32 KiB, so a pass has two steps of 105 s and a shorter one.
+    (0..300).for_each(|_| assert_eq!(cluster.produce(1, big, "xy").0, ErrorCode::None));
+    cluster.run(2 * MINUTE_MS);
+    assert_eq!(cluster.scrub(1).passes, 0);
+    cluster.kill(1);
+    cluster.start(1);
+    cluster.run_until_ready();
+    cluster.run(3 * MINUTE_MS);
+    assert_eq!(cluster.scrub(1).passes, 1);
+    assert_eq!(cluster.alter_broker(1, "", "zwirn.scrub.period.ms", Some("10000")).0, ErrorCode::None);
+    cluster.run(12_000);
+    assert!(cluster.scrub(1).passes > 1);
+}
+
+#[test]
+fn a_broker_needs_only_cluster_action_to_read_another_replica() {
+    let settings = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+                    allow.everyone.if.no.acl.found=true\nsuper.users=User:c\nsasl.mechanism.controller.protocol=PLAIN\n\
+                    listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT\n\
+                    sasl.enabled.mechanisms=PLAIN\nlistener.name.controller.plain.sasl.jaas.config=\
+                    org.apache.kafka.common.security.plain.PlainLoginModule required username=c password=p user_c=p;\n";
+    let (mut cluster, topic) = start(3, settings);
+    let deny = |resource: ResourceType, name: &'static str, operation: Operation| {
+        let creation = create_acls_request::AclCreation {
+            resource_type: resource as i8,
+            resource_name: name.into(),
+            principal: "User:*".into(),
+            host: "*".into(),
+            operation: operation as i8,
+            permission_type: Permission::Deny as i8,
+            ..Default::default()
+        };
+        CreateAclsRequest { creations: vec![creation], ..Default::default() }
+    };
+    cluster.ask(1, ApiKey::CreateAcls, 3, &deny(ResourceType::Topic, "t", Operation::Read));
+    cluster.flip(1, 1, LAST_BYTE);
+    cluster.run(11_000);
+    assert_eq!(cluster.scrub(1).ranges_repaired, 1);
+    assert_eq!(cluster.fetch(1, topic, 0).0, ErrorCode::TopicAuthorizationFailed);
+
+    cluster.ask(1, ApiKey::CreateAcls, 3, &deny(ResourceType::Cluster, "kafka-cluster", Operation::ClusterAction));
+    let mut request = fetch_request(topic, 0);
+    request.replica_state.replica_id = -2;
+    let bytes = cluster.ask(1, ApiKey::Fetch, 17, &request);
+    let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+    assert_eq!(response.responses[0].partitions[0].error_code, ErrorCode::TopicAuthorizationFailed as i16);
+}

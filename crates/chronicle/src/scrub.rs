@@ -1,0 +1,32 @@
+//! Sentences about the damaged ranges that the scrub finds and repairs.
+
+use crate::durability::extent;
+use crate::event::EventKind;
+use crate::text::sanitize;
+
+/// Returns the text before and after the partition's name.
+pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> {
+    Some(match what {
+        EventKind::RangeDamaged { first_offset, last_offset, file, position, problem, .. } => (
+            format!("broker {node} found damage at {} of ", extent(*first_offset, *last_offset, 0)),
+            format!(": {} at position {position} of {}.", sanitize(problem), sanitize(file)),
+        ),
+        EventKind::RangeRepaired { first_offset, last_offset, source, .. } => (
+            format!("broker {node} repaired {} of ", extent(*first_offset, *last_offset, 0)),
+            format!(" with the copy on broker {source}. No record was lost. Check the disk of broker {node}."),
+        ),
+        EventKind::RangeUnrepaired { first_offset, last_offset, reasons, .. } => (
+            format!("broker {node} cannot repair {} of ", extent(*first_offset, *last_offset, 0)),
+            format!(
+                ": {}. It keeps the damaged bytes and keeps trying. Bring another replica back or restore the file. See \
+                 docs/scrub.md.",
+                sanitize(reasons)
+            ),
+        ),
+        EventKind::SegmentUnreadable { file, error, .. } => (
+            format!("broker {node} cannot verify its replica of "),
+            format!(": reading {} failed with {}. Check the disk.", sanitize(file), sanitize(error)),
+        ),
+        _ => return None,
+    })
+}

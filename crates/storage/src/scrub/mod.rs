@@ -1,0 +1,331 @@
+//! A log's part of the scrub (docs/scrub.md): how far the current pass has come, which segments readers have failed on,
+//! and the damaged ranges that wait for a repair.
+//!
+//! Nothing here reads a file. The log plans [`SegmentCheck`]s and [`Patch`]es, a worker runs them, and the log takes the
+//! results. A result is dropped if the log's segments were rewritten in between.
+
+mod check;
+mod copy;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use protocol::time::Now;
+
+pub use check::{Boundary, CheckResult, DamagedRange, Defect, RANGE_BYTES_MAX, RangeId, SegmentCheck};
+pub use copy::{CopyProgress, RangeCopy};
+
+pub use crate::disposal::{Patch, PatchResult};
+use crate::quarantine::Reason;
+use crate::scan::ReadMode;
+use crate::segment::{Segment, file_name};
+use crate::{EpochEntry, Log, OutOfRange, ReadPlan};
+
+/// Opening a file and seeking counts as reading this many bytes, so that many small files are paced too.
+pub const FILE_COST_BYTES: u64 = 32 << 10;
+/// The kernel has written a segment back this long after its last append.
+const WRITEBACK_MS: i64 = 60_000;
+/// Further damage is ignored until some of these ranges are repaired.
+const RANGES_MAX: usize = 1024;
+/// A segment that passes this many checks in a row while readers fail on it is fetched again as a whole.
+const FRUITLESS_CHECKS_MAX: u32 = 3;
+
+/// Invariant: each range lies below the high watermark, in a segment that has not been rewritten since it was found.
+#[derive(Default)]
+pub(crate) struct ScrubState {
+    /// Checks carry this token, and each rewrite of a segment replaces it.
+    generation: Arc<()>,
+    pass: Option<Pass>,
+    /// The segments that are checked ahead of the pass, by base offset.
+    suspects: BTreeMap<i64, Boundary>,
+    /// The last suspect in which nothing was found, and how often in a row.
+    fruitless: (i64, u32),
+    ranges: BTreeMap<RangeId, KnownRange>,
+    ignores_epochs: bool,
+    /// Nothing runs this log's checks.
+    is_exempt: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Pass {
+    segment: i64,
+    next: Boundary,
+    /// The high watermark at the start of the pass. Without this bound a pass could chase a growing log for ever.
+    until: i64,
+}
+
+struct KnownRange {
+    range: DamagedRange,
+    is_withheld: bool,
+}
+
+impl Log {
+    /// Declares that the log has no scrub. A failed read then marks it as damaged, which its next start sees.
+    pub fn exempt_from_scrub(&mut self) {
+        self.scrub.is_exempt = true;
+    }
+
+    /// Starts a pass over the segment that holds `from` and all later ones.
+    pub fn begin_scrub(&mut self, from: i64, high_watermark: i64) {
+        let segment = self.base_of_segment(from);
+        self.scrub.pass = Some(Pass { segment, next: Boundary::start_of(segment), until: high_watermark });
+    }
+
+    /// The base offset of the segment that the pass has reached, or `None` after the pass.
+    pub fn scrub_position(&self) -> Option<i64> {
+        self.scrub.pass.map(|pass| pass.segment)
+    }
+
+    /// Plans the next checks of the pass and subtracts their cost from `budget`, which must be positive. The pass has ended
+    /// if there are none.
+    pub fn plan_scrub(&mut self, high_watermark: i64, budget: &mut u64, now: Now) -> Vec<SegmentCheck> {
+        let Some(pass) = self.scrub.pass else { return Vec::new() };
+        let (until, mut checks) = (pass.until.min(high_watermark), Vec::new());
+        for (base, segment) in self.segments.range(pass.segment..).take_while(|(base, _)| **base < until) {
+            let from = if *base == pass.segment { pass.next } else { Boundary::start_of(*base) };
+            // A direct read of recent appends would force their writeback and delay the next append.
+            let is_recent = (now.wall_ms - segment.modified_ms).abs() < WRITEBACK_MS;
+            let mode = if is_recent { ReadMode::CacheOrDisk } else { ReadMode::Disk };
+            let check = self.plan_check(segment, from, high_watermark, budget, mode);
+            checks.extend(check.map(|check| SegmentCheck { stop_offset: until, ..check }));
+            if *budget == 0 {
+                break;
+            }
+        }
+        if checks.is_empty() {
+            self.scrub.pass = None;
+        }
+        checks
+    }
+
+    /// Notes that a read has failed in the segment that holds an offset. The broker checks that segment at once.
+    pub fn note_damage(&mut self, offset: i64, what: &str) {
+        if self.scrub.is_exempt {
+            return self.note_damaged_segment(offset, what);
+        }
+        let base = self.base_of_segment(offset);
+        if self.damaged_ranges().all(|range| range.segment != base) && !self.scrub.suspects.contains_key(&base) {
+            tracing::debug!(file = %self.segment_path(base).display(), what, "the segment is checked ahead of the scrub");
+            self.scrub.suspects.insert(base, Boundary::start_of(base));
+        }
+    }
+
+    pub fn has_suspects(&self) -> bool {
+        !self.scrub.suspects.is_empty()
+    }
+
+    /// Plans the next check of a suspect segment. It sees the bytes that readers see.
+    pub fn plan_suspect_check(&mut self, high_watermark: i64, mut budget: u64) -> Option<SegmentCheck> {
+        while let Some((&base, &from)) = self.scrub.suspects.first_key_value() {
+            let plan = |segment| self.plan_check(segment, from, high_watermark, &mut budget, ReadMode::CacheOrDisk);
+            match self.segments.get(&base).and_then(plan) {
+                Some(check) => return Some(SegmentCheck { is_suspect: true, ..check }),
+                None => self.end_suspicion(base),
+            }
+        }
+        None
+    }
+
+    fn plan_check(
+        &self,
+        segment: &Segment,
+        from: Boundary,
+        high_watermark: i64,
+        budget: &mut u64,
+        mode: ReadMode,
+    ) -> Option<SegmentCheck> {
+        let (base, high_watermark) = (segment.base_offset, high_watermark.min(self.written_end()));
+        let whole = Boundary { at: u64::from(segment.size), offset: self.segment_end(base).min(self.next_offset) };
+        let committed = segment.known_position(high_watermark).filter(|_| high_watermark < whole.offset);
+        let end = committed.map_or(whole, |at| Boundary { at: u64::from(at), offset: high_watermark });
+        if from.at >= end.at || from.offset >= high_watermark {
+            return None;
+        }
+        let bytes = (end.at - from.at).min(*budget);
+        *budget = budget.saturating_sub(bytes + FILE_COST_BYTES);
+        Some(SegmentCheck {
+            disk: self.disk.clone(),
+            path: segment.path().to_owned(),
+            generation: self.scrub.generation.clone(),
+            segment: base,
+            from,
+            end,
+            stop_at: from.at + bytes,
+            stop_offset: high_watermark,
+            high_watermark,
+            epochs: if self.scrub.ignores_epochs { Vec::new() } else { self.epochs_between(from.offset, end.offset) },
+            mode,
+            is_suspect: false,
+        })
+    }
+
+    fn epochs_between(&self, from: i64, to: i64) -> Vec<EpochEntry> {
+        let entries = self.epochs.entries();
+        let first = entries.partition_point(|entry| entry.start_offset <= from).saturating_sub(1);
+        entries[first..].iter().take_while(|entry| entry.start_offset < to).copied().collect()
+    }
+
+    /// Takes a worker's result, and returns the damaged ranges that are new. After an error the segment is skipped.
+    pub fn on_checked(&mut self, result: CheckResult) -> io::Result<Vec<DamagedRange>> {
+        let CheckResult { check, reached, ranges, error } = result;
+        let base = check.segment;
+        if !Arc::ptr_eq(&check.generation, &self.scrub.generation) || !self.segments.contains_key(&base) {
+            return Ok(Vec::new());
+        }
+        let is_done = error.is_some() || reached.at >= check.end.at || reached.offset >= check.stop_offset;
+        let found = self.replace_ranges(&check, reached, ranges);
+        match (check.is_suspect, &mut self.scrub.pass) {
+            (true, _) if error.is_some() => drop(self.scrub.suspects.remove(&base)),
+            (true, _) if is_done => self.end_suspicion(base),
+            (true, _) => drop(self.scrub.suspects.insert(base, reached)),
+            (false, Some(pass)) if is_done => (pass.segment, pass.next) = (base + 1, Boundary::start_of(base + 1)),
+            (false, Some(pass)) => (pass.segment, pass.next) = (base, reached),
+            (false, None) => {}
+        }
+        error.filter(|_| found.is_empty()).map_or(Ok(found), Err)
+    }
+
+    /// A known range that the check has not found again was restored by hand, or its damage has changed.
+    fn replace_ranges(
+        &mut self,
+        check: &SegmentCheck,
+        reached: Boundary,
+        mut new: Vec<DamagedRange>,
+    ) -> Vec<DamagedRange> {
+        let checked = (check.segment, check.from.at)..(check.segment, reached.at);
+        let (known, start) = (&mut self.scrub.ranges, self.log_start);
+        known.retain(|_, known| known.range.to.offset > start);
+        known.retain(|id, known| !checked.contains(id) || new.iter().any(|range| range.is_same(&known.range)));
+        let is_ignored = |range: &DamagedRange| range.defect == Defect::LeaderEpoch && self.scrub.ignores_epochs;
+        new.retain(|range| range.to.offset > start && !known.contains_key(&range.id()) && !is_ignored(range));
+        new.truncate(RANGES_MAX.saturating_sub(known.len()));
+        known.extend(new.iter().map(|range| (range.id(), KnownRange { range: range.clone(), is_withheld: true })));
+        if !new.is_empty() {
+            self.cancel_cleaning();
+        }
+        new
+    }
+
+    fn end_suspicion(&mut self, base: i64) {
+        self.scrub.suspects.remove(&base);
+        let is_explained = !self.segments.contains_key(&base) || self.damaged_ranges().any(|r| r.segment == base);
+        let (last, count) = self.scrub.fruitless;
+        self.scrub.fruitless = match (is_explained, last == base) {
+            (true, _) => (base, 0),
+            (false, true) => (base, count + 1),
+            (false, false) => (base, 1),
+        };
+        if self.scrub.fruitless.1 >= FRUITLESS_CHECKS_MAX {
+            self.scrub.fruitless.1 = 0;
+            self.note_damaged_segment(base, "cannot be read by offset");
+        }
+    }
+
+    /// The segments from `first` to `last` were cut or replaced. A pass continues behind them, because the cleaner
+    /// and a follower verify what they write.
+    pub(crate) fn on_segments_rewritten(&mut self, first: RangeId, last: i64) {
+        let state = &mut self.scrub;
+        state.generation = Arc::default();
+        state
+            .ranges
+            .retain(|_, known| !(first < (known.range.segment, known.range.to.at) && known.range.segment <= last));
+        state.suspects.retain(|base, _| !(first.0..=last).contains(base));
+        if let Some(pass) = state.pass.as_mut().filter(|p| first < (p.segment, p.next.at) && p.segment <= last) {
+            pass.segment += 1;
+            pass.next = Boundary::start_of(pass.segment);
+        }
+    }
+
+    /// Checks that are running no longer describe the files.
+    pub(crate) fn invalidate_checks(&mut self) {
+        self.scrub.generation = Arc::default();
+    }
+
+    /// The ranges that are damaged and still part of the log.
+    pub fn damaged_ranges(&self) -> impl Iterator<Item = &DamagedRange> {
+        self.scrub.ranges.values().map(|known| &known.range).filter(|range| self.is_in_log(range))
+    }
+
+    pub fn damaged_range(&self, id: RangeId) -> Option<&DamagedRange> {
+        self.scrub.ranges.get(&id).map(|known| &known.range).filter(|range| self.is_in_log(range))
+    }
+
+    fn is_in_log(&self, range: &DamagedRange) -> bool {
+        range.to.offset > self.log_start && self.segments.contains_key(&range.segment)
+    }
+
+    pub(crate) fn withholds_ranges(&self) -> bool {
+        self.scrub.ranges.values().any(|known| known.is_withheld && self.is_in_log(&known.range))
+    }
+
+    /// Ends a read of a segment before the next damaged range, and refuses one that begins in such a range.
+    pub(crate) fn withhold_damage(&self, base: i64, offset: i64, mut plan: ReadPlan) -> Result<ReadPlan, OutOfRange> {
+        if self.scrub.ranges.is_empty() {
+            return Ok(plan);
+        }
+        let withheld = self.scrub.ranges.values().filter(|known| known.is_withheld);
+        for DamagedRange { segment, from, to, .. } in withheld.map(|known| &known.range) {
+            // A damaged header can send the search for an offset into the next segment.
+            if (from.offset..to.offset).contains(&offset) || (*segment == base && (from.at..to.at).contains(&plan.at)) {
+                return Err(OutOfRange::Damaged);
+            }
+            if *segment == base && plan.at < from.at {
+                plan.len = u64::from(plan.len).min(from.at - plan.at) as u32;
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Lets readers have a range although it is not repaired.
+    pub fn release_range(&mut self, id: RangeId) {
+        self.scrub.ranges.entry(id).and_modify(|known| known.is_withheld = false);
+    }
+
+    /// Stops comparing the batches with `leader-epoch-checkpoint`, which is only a cache and may be the wrong one of the two.
+    pub fn ignore_epochs(&mut self) {
+        self.scrub.ignores_epochs = true;
+        self.scrub.ranges.retain(|_, known| known.range.defect != Defect::LeaderEpoch);
+    }
+
+    pub fn forget_range(&mut self, id: RangeId) {
+        self.scrub.ranges.remove(&id);
+        self.scrub.fruitless.1 = 0;
+        self.invalidate_checks();
+    }
+
+    /// Marks the log as damaged from the range's segment on, because the range alone cannot be repaired.
+    pub fn give_up_range(&mut self, range: &DamagedRange) {
+        self.note_damaged_segment(range.segment, &format!("is damaged at position {}", range.from.at));
+    }
+
+    /// Whether the cleaner may have removed batches, so that replicas need not have the same ones.
+    pub fn may_be_compacted(&self) -> bool {
+        self.config.compact || self.cleaned_upto.is_some() || self.has_copied_gap
+    }
+
+    /// The log must not be truncated while the patch runs.
+    pub fn plan_patch(&self, range: &DamagedRange, copy: RangeCopy, now: Now) -> Patch {
+        let sealed = self.segments.get(&range.segment).filter(|_| self.segment_end(range.segment) < i64::MAX);
+        Patch {
+            disk: self.disk.clone(),
+            path: self.segment_path(range.segment),
+            range: range.clone(),
+            copy,
+            epochs: self.epochs_between(range.from.offset, range.to.offset),
+            template: self.quarantine_template(Reason::Damaged, now),
+            modified_ms: sealed.map(|segment| segment.modified_ms),
+        }
+    }
+
+    pub fn segment_path(&self, base: i64) -> PathBuf {
+        self.dir.join(file_name(base, "log"))
+    }
+
+    pub(crate) fn base_of_segment(&self, offset: i64) -> i64 {
+        self.segments.range(..=offset).next_back().map_or(self.first_segment_base(), |(base, _)| *base)
+    }
+}

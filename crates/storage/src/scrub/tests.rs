@@ -1,0 +1,181 @@
+//! Flips every bit of a small log, and checks what the scrub finds and what a patch changes.
+
+use std::path::Path;
+
+use protocol::records::{BatchBuilder, BatchSpec, Batches};
+
+use super::*;
+use crate::mem::MemDisk;
+use crate::{AppendOrigin, CleanLimits, CleanStep, Disk, Evidence, LogConfig, OpenOptions, quarantine};
+
+const DIR: &str = "/logs/t-0";
+const NOW: Now = Now { mono_ms: 0, wall_ms: 1_700_000_000_000 };
+
+fn open(disk: &MemDisk, compact: bool) -> Log {
+    let config = LogConfig { segment_bytes: 300, compact, min_cleanable_ratio: 0.0, ..LogConfig::default() };
+    let evidence = Evidence::CleanShutdown;
+    let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: 0, now: NOW };
+    disk.create_dir_all(Path::new(DIR)).expect("memory");
+    Log::open(Arc::new(disk.clone()), Path::new(DIR), config, &options).expect("opens")
+}
+
+/// Nine batches of two records, three to a segment, in three leader epochs. Compaction removes every third batch.
+fn filled(compact: bool) -> (MemDisk, Log) {
+    let disk = MemDisk::new();
+    let mut log = open(&disk, compact);
+    for number in 0..9u8 {
+        let mut batch = BatchBuilder::new(BatchSpec::default());
+        for key in if number % 3 == 1 { [0, 1] } else { [10 + number, 20 + number] } {
+            batch.append(NOW.wall_ms, Some(&[key]), Some(&[number; 6]), &[]);
+        }
+        log.append_as_leader(&mut batch.build(), i32::from(number / 4), AppendOrigin::Internal, NOW).expect("accepted");
+    }
+    log.flush_now().expect("memory");
+    (disk, log)
+}
+
+fn compact(log: &mut Log) {
+    let range = log.cleanable(log.end_offset(), NOW).expect("memory").expect("dirty");
+    let mut work = log.begin_cleaning(&range, CleanLimits { map_bytes: 1 << 20, load_factor: 0.9, io_bytes: 300 }, NOW);
+    while let CleanStep::Rewritten(group) = work.run(&mut |_| {}).expect("memory") {
+        assert!(log.swap_in(&mut work, &group, NOW).expect("memory"));
+    }
+}
+
+/// Runs a pass in steps of this many bytes, and returns its findings.
+fn scrub(log: &mut Log, step_bytes: u64) -> Vec<DamagedRange> {
+    let (end, mut found) = (log.end_offset(), Vec::new());
+    log.begin_scrub(0, end);
+    while log.scrub_position().is_some() {
+        for check in log.plan_scrub(end, &mut step_bytes.clone(), NOW) {
+            found.extend(log.on_checked(check.run()).expect("memory"));
+        }
+    }
+    found
+}
+
+fn patch(log: &Log, range: &DamagedRange, source: &mut Log) -> Patch {
+    let mut copy = RangeCopy::new(range, 0);
+    loop {
+        let records = source.read(copy.fetch_offset(), 100, true, None).expect("intact").bytes().expect("memory");
+        match copy.extend(range, &records) {
+            CopyProgress::Partial => {}
+            CopyProgress::Complete => return log.plan_patch(range, copy, NOW),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+fn segments(disk: &MemDisk) -> Vec<Vec<u8>> {
+    disk.files_with(Path::new(DIR), ".log")
+}
+
+#[test]
+fn every_flipped_bit_is_found_and_only_its_batch_is_withheld_and_replaced() {
+    let ((disk, mut log), (_, mut source)) = (filled(false), filled(false));
+    let (intact, bases) = (segments(&disk), log.segments.keys().copied().collect::<Vec<_>>());
+    assert_eq!(bases, [0, 6, 12]);
+    let size = intact[0].len() / 3;
+    for (segment, at, bit) in (0..3).flat_map(|s| (0..3 * size * 8).map(move |bit| (s, bit / 8, bit % 8))) {
+        let (path, place) = (log.segment_path(bases[segment]), format!("bit {bit} at {at} of segment {segment}"));
+        disk.flip_bits(&path, at, 1 << bit);
+        let damaged = segments(&disk)[segment][at / size * size..][..size].to_vec();
+        let found = scrub(&mut log, if bit % 2 == 0 { 1 } else { 1 << 20 });
+        let ([range], offset) = (&found[..], bases[segment] + (at / size * 2) as i64) else {
+            panic!("{place}: {found:?}")
+        };
+        assert_eq!((range.from.offset, range.to.offset), (offset, offset + 2), "{place}");
+        assert!(matches!(log.read(offset + 1, 1 << 20, true, None), Err(OutOfRange::Damaged)), "{place}");
+        if range.from.at > 0 {
+            let before = log.read(range.segment, 1 << 20, true, None).expect("intact");
+            assert_eq!(u64::from(before.len), range.from.at, "{place}");
+        }
+        let PatchResult::Repaired(entry) = patch(&log, range, &mut source).run() else { panic!("{place}") };
+        log.forget_range(range.id());
+        assert_eq!((segments(&disk), disk.read(&entry.path()).ok()), (intact.clone(), Some(damaged)), "{place}");
+        disk.remove_file(&entry.path()).expect("it exists");
+    }
+}
+
+#[test]
+fn a_compacted_log_takes_only_its_own_batches_from_a_replica_that_has_more() {
+    let ((disk, mut log), (_, mut source)) = (filled(true), filled(true));
+    compact(&mut log);
+    assert!(scrub(&mut log, 1).is_empty(), "gaps are no damage");
+    let intact = segments(&disk);
+    let behind_gap = Batches::new(&intact[0]).flatten().next().expect("a batch").bytes.len();
+    // These hit the base offset, the length, the checksum and the records of the batch behind the first gap.
+    for at in [6, 11, 18, 70] {
+        disk.flip_bits(&log.segment_path(0), behind_gap + at, 1);
+        let range = scrub(&mut log, 1).pop().expect("a finding");
+        assert_eq!(log.cleanable(log.end_offset(), NOW).expect("memory"), None);
+        assert!(matches!(patch(&log, &range, &mut source).run(), PatchResult::Repaired(_)), "byte {at}");
+        log.forget_range(range.id());
+        assert_eq!(segments(&disk), intact);
+    }
+}
+
+#[test]
+fn a_replica_that_has_compacted_a_batch_away_cannot_repair_it() {
+    let ((disk, mut log), (_, mut source)) = (filled(true), filled(true));
+    compact(&mut source);
+    disk.flip_bits(&log.segment_path(0), 160, 1);
+    let (range, damaged) = (scrub(&mut log, 1).pop().expect("a finding"), segments(&disk));
+    assert!(matches!(patch(&log, &range, &mut source).run(), PatchResult::Mismatch));
+    assert_eq!(segments(&disk), damaged);
+}
+
+#[test]
+fn a_check_of_a_segment_that_was_rewritten_meanwhile_finds_nothing() {
+    let rewrites: [fn(&mut Log); 4] = [
+        compact,
+        |log| log.truncate_to(2, Reason::Diverged, NOW).expect("memory"),
+        |log| log.set_log_start(12, NOW).expect("memory"),
+        |log| log.rename_to(Path::new("/logs/t-1")).expect("memory"),
+    ];
+    for rewrite in rewrites {
+        let (_, mut log) = filled(true);
+        log.begin_scrub(0, 18);
+        let checks = log.plan_scrub(18, &mut (1 << 20), NOW);
+        rewrite(&mut log);
+        assert!(checks.into_iter().all(|check| log.on_checked(check.run()).expect("no error").is_empty()));
+    }
+}
+
+#[test]
+fn a_power_loss_during_a_patch_leaves_the_old_bytes_in_the_segment_or_in_the_quarantine() {
+    for (operations, seed) in (0..8).flat_map(|operations| (0..8).map(move |seed| (operations, seed))) {
+        let ((disk, mut log), (healthy, mut source)) = (filled(false), filled(false));
+        disk.flip_bits(&log.segment_path(0), 70, 1);
+        let (range, damaged) = (scrub(&mut log, 1).pop().expect("a finding"), segments(&disk));
+        disk.fail_after(operations, io::ErrorKind::Other);
+        let is_repaired = matches!(patch(&log, &range, &mut source).run(), PatchResult::Repaired(_));
+        disk.lose_power(&mut fastrand::Rng::with_seed(seed));
+        disk.heal();
+        assert_eq!(is_repaired, operations == 7);
+        if is_repaired || segments(&disk) != damaged {
+            let entry = quarantine::list(&disk, Path::new("/logs")).expect("memory").pop().expect("an entry");
+            assert_eq!(disk.read(&entry.path()).expect("memory"), damaged[0][..range.bytes() as usize]);
+            assert_eq!(segments(&disk), segments(&healthy));
+        }
+    }
+}
+
+#[test]
+fn a_zeroed_stretch_and_a_shortened_file_are_repaired() {
+    let ((disk, mut log), (healthy, mut source)) = (filled(false), filled(false));
+    let file = |base| disk.open(&log.segment_path(base), crate::OpenMode::ReadWrite).expect("it exists");
+    file(0).write_at(&mut [io::IoSlice::new(&[0; 100])], 50).expect("memory");
+    file(6).set_len(100, crate::disposal::TEST_PERMIT).expect("memory");
+    for range in scrub(&mut log, 1 << 20) {
+        assert!(matches!(patch(&log, &range, &mut source).run(), PatchResult::Repaired(_)));
+    }
+    assert_eq!(segments(&disk), segments(&healthy));
+}
+
+#[test]
+fn logs_that_kafka_wrote_have_no_findings() {
+    for name in ["segments", "transactions", "idempotent", "epochs"] {
+        assert!(scrub(&mut open(&crate::tests::golden(name).0, false), 1_000).is_empty(), "{name}");
+    }
+}
