@@ -13,6 +13,7 @@ mod compaction;
 mod consumer_groups;
 mod dev;
 mod disks;
+mod drain;
 mod faults;
 mod hanging_transactions;
 mod kafka_tools;
@@ -67,6 +68,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story all-killed", true, faults::all_killed),
     ("story bad-minute", true, faults::bad_minute),
     ("story reassign", true, reassign::story),
+    ("story drain", false, drain::story),
     ("story move-dirs", true, move_dirs::story),
     ("story move-dirs-swap", true, move_dirs::swapped),
     ("story compaction", true, compaction::story),

@@ -6,6 +6,7 @@ pub mod controller;
 pub mod features;
 pub mod health;
 pub mod image;
+pub mod planner;
 pub mod quotas;
 mod scram;
 mod snapshot;

@@ -35,7 +35,10 @@ pub fn connect(parsed: &Parsed) -> Result<Client, String> {
     let mut client = Client::new(settings);
     match client.reach(patience) {
         Ok(()) => Ok(client),
-        Err(ClientError::Network(why)) => Err(format!("Nothing listens at {addresses} ({why}). {advice}")),
+        Err(ClientError::Network(why)) => {
+            let why = why.rsplit(": ").next().unwrap_or_default();
+            Err(format!("Nothing listens at {addresses}: {why}. {advice}"))
+        }
         Err(error) => Err(error.exception()),
     }
 }

@@ -35,6 +35,7 @@ mod leader_election;
 mod links;
 mod log_dirs;
 mod metadata_shell;
+mod moves;
 mod producer_perf;
 mod progress;
 pub mod props;
@@ -257,6 +258,20 @@ pub const TOOLS: &[Tool] = &[
         quarantine::main,
     ),
     tool("can-stop", "", "check whether a node can be restarted now", Argparse(&can_stop::PROGRAM), can_stop::main),
+    tool(
+        "drain",
+        "",
+        "move all replicas off a broker, alive or dead",
+        Argparse(&moves::drain::PROGRAM),
+        moves::drain::main,
+    ),
+    tool(
+        "rebalance",
+        "",
+        "spread replicas and leaders over the brokers",
+        Argparse(&moves::rebalance::PROGRAM),
+        moves::rebalance::main,
+    ),
     tool("config", "", "explain configuration keys and their effective values", Text(config::USAGE), config::main),
     tool(
         "takeover",

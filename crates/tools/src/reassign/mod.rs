@@ -66,7 +66,7 @@ fn act(parsed: &Parsed, action: &str, terminal: &mut Terminal<'_>) -> Result<(),
     let mut client = connect(parsed)?;
     let number = |name: &str, default: i64| parsed.number(name).map_err(text).map(|n| n.unwrap_or(default));
     let run = &mut run::Run { client: &mut client, terminal, timeout_ms: number("timeout", 10_000)? };
-    match action {
+    let result = match action {
         "list" => run.list(),
         "generate" => {
             let brokers = parsed.get("broker-list").map_err(text)?.unwrap_or_default();
@@ -83,7 +83,11 @@ fn act(parsed: &Parsed, action: &str, terminal: &mut Terminal<'_>) -> Result<(),
             };
             run.execute(&file(parsed, "reassignment-json-file")?, &wish)
         }
+    };
+    if result.is_ok() && ["list", "verify"].contains(&action) {
+        crate::moves::show_reassignment_progress(&mut client, terminal);
     }
+    result
 }
 
 fn connect(parsed: &Parsed) -> Result<Client, Failure> {

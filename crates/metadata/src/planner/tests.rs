@@ -1,0 +1,116 @@
+//! Tests of plans on small and on random layouts.
+
+use super::*;
+
+const GB: u64 = 1 << 30;
+
+/// Broker `n` is in the rack that the `n`th letter names.
+fn layout(racks: &str, partitions: &[(&[i32], u64)]) -> Layout {
+    let broker = |rack: char| BrokerState { rack: Some(rack.to_string()), is_alive: true, room: Some(Room::UNKNOWN) };
+    let partition = |(number, (replicas, bytes)): (i32, &(&[i32], u64))| PartitionState {
+        topic: format!("t{}", number % 3),
+        number,
+        replicas: replicas.to_vec(),
+        isr: replicas.to_vec(),
+        leader: Some(replicas[0]),
+        bytes: *bytes,
+        ..PartitionState::default()
+    };
+    Layout {
+        brokers: (1..).zip(racks.chars().map(broker)).collect(),
+        partitions: (0..).zip(partitions).map(partition).collect(),
+    }
+}
+
+fn set_room(layout: &mut Layout, broker: i32, bytes: Option<u64>) {
+    layout.brokers.get_mut(&broker).unwrap().room = bytes.map(|total| Room { total, per_replica: total });
+}
+
+/// Carries out a plan and returns the number of copies.
+fn apply(layout: &mut Layout, plan: Plan) -> usize {
+    let mut copies = 0;
+    for (index, replicas) in plan.moves {
+        let partition = &mut layout.partitions[index];
+        assert_eq!(replicas.iter().collect::<BTreeSet<_>>().len(), partition.replicas.len(), "{replicas:?}");
+        copies += replicas.iter().filter(|id| !partition.replicas.contains(id)).count();
+        (partition.isr, partition.replicas) = (replicas.clone(), replicas);
+    }
+    copies
+}
+
+fn drain(layout: &Layout, leaving: &[i32]) -> Result<Vec<i32>, Obstacle> {
+    let plan = layout.drain(&leaving.iter().copied().collect(), true);
+    plan.moves.get(&0).cloned().ok_or_else(|| plan.obstacles[&0])
+}
+
+#[test]
+fn a_drain_keeps_the_racks_or_names_the_obstacle() {
+    let mut layout = layout("abcac", &[(&[3, 1, 2], GB), (&[5], 9 * GB)]);
+    assert_eq!(drain(&layout, &[3]), Ok(vec![5, 1, 2]), "broker 4 is emptier, but shares a rack with broker 1");
+    assert_eq!(drain(&layout, &[1, 3]), Ok(vec![4, 5, 2]));
+    assert_eq!(drain(&layout, &[1, 2, 3]), Err(Obstacle::NoBroker));
+    assert_eq!(drain(&layout, &[2]), Err(Obstacle::NoRack));
+    assert_eq!(layout.drain(&[2].into(), false).moves[&0], [3, 1, 4]);
+    set_room(&mut layout, 5, Some(GB / 2));
+    assert_eq!(drain(&layout, &[3]), Err(Obstacle::NoRoom));
+    set_room(&mut layout, 5, None);
+    assert_eq!(drain(&layout, &[3]), Err(Obstacle::NoRack));
+    layout.brokers.remove(&2);
+    assert_eq!(drain(&layout, &[1]), Err(Obstacle::Unregistered(2)));
+    layout.partitions[0].leader = None;
+    assert_eq!(drain(&layout, &[1]), Err(Obstacle::NoLeader));
+}
+
+#[test]
+fn running_reassignments_use_room_and_stay_unless_their_target_is_dead() {
+    let mut layout = layout("aaaa", &[(&[1, 2], 2 * GB), (&[1, 3], 2 * GB)]);
+    (layout.partitions[1].adding, layout.partitions[1].removing) = (vec![3], vec![2]);
+    set_room(&mut layout, 3, Some(3 * GB));
+    set_room(&mut layout, 4, Some(GB));
+    assert_eq!(layout.drain(&[1].into(), true).obstacles, [(0, Obstacle::NoRoom), (1, Obstacle::Reassigning)].into());
+    layout.brokers.get_mut(&3).unwrap().is_alive = false;
+    assert_eq!(layout.drain(&[3].into(), true).moves, [(1, vec![1, 2])].into());
+}
+
+#[test]
+fn the_fullest_directory_limits_the_room() {
+    assert_eq!(Room::of_dirs(&[(500, 1_000), (300, 1_000)], 10), Room { total: 400, per_replica: 200 });
+    assert_eq!(Room::of_dirs(&[(500, 1_000), (500, 1_000)], 10).total, 400);
+    assert!(!Room::of_dirs(&[(50, 1_000)], 10).fits(0));
+}
+
+#[test]
+fn a_new_broker_gets_its_share_with_the_fewest_copies() {
+    let mut layout = layout("aaaa", &[(&[1, 2, 3][..], 0); 12]);
+    let plan = layout.rebalance();
+    assert_eq!(apply(&mut layout, plan), 9);
+    for id in 1..=4 {
+        assert_eq!(layout.partitions.iter().filter(|p| p.replicas.contains(&id)).count(), 9);
+        assert_eq!(layout.partitions.iter().filter(|p| p.replicas[0] == id).count(), 3);
+    }
+    assert_eq!(layout.rebalance(), Plan::default());
+}
+
+#[test]
+fn random_layouts_end_even_and_on_all_racks() {
+    for seed in 0..40 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut old = [1, 2, 3, 4];
+        let replicas: Vec<Vec<i32>> = (0..120).map(|_| (rng.shuffle(&mut old), old[..3].to_vec()).1).collect();
+        let partitions: Vec<(&[i32], u64)> = replicas.iter().map(|r| (&r[..], rng.u64(0..30).pow(2) * GB)).collect();
+        let mut layout = layout("abcabca", &partitions);
+        set_room(&mut layout, 7, None);
+        let plan = layout.rebalance();
+        // Brokers 5 and 6 need a third of the 360 replicas, and half of the partitions lack a rack.
+        assert!(apply(&mut layout, plan) <= 140, "seed {seed}");
+        let planner = Planner::new(&layout);
+        assert!(layout.partitions.iter().all(|p| planner.racks(p.replicas.iter().copied()) == 3), "seed {seed}");
+        let loads: Vec<u64> = (1..=6).map(|id| planner.load(id)).collect();
+        assert!(loads.iter().max().unwrap() * 100 <= loads.iter().min().unwrap() * 112, "seed {seed}: {loads:?}");
+        assert!(
+            (1..=6).all(|id| layout.partitions.iter().filter(|p| p.replicas[0] == id).count() == 20),
+            "seed {seed}"
+        );
+        assert_eq!((planner.load(7), layout.rebalance()), (0, Plan::default()), "seed {seed}");
+    }
+}

@@ -1,0 +1,243 @@
+//! Carries out a plan. Each broker receives a few replicas at a time, so that every copy ends soon after it begins.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use metadata::planner::{PartitionState, Plan};
+
+use super::Mover;
+use super::report::{counted, ids};
+use super::survey::{Survey, explain};
+use crate::client::ClientError;
+use crate::client::consumer::TopicPartition;
+use crate::progress::{Progress, size};
+
+const POLL_MIN: Duration = Duration::from_millis(250);
+/// The tool says what it waits for after this time without progress.
+const STALL: Duration = Duration::from_secs(15);
+/// A broker's metadata may lag behind the controller's, so an unexpected assignment must last this long to count.
+const METADATA_LAG: Duration = Duration::from_secs(2);
+/// The controller refuses a request with more than 10,000 changes.
+const STARTS_MAX: usize = 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Waiting,
+    Running,
+    /// The partition has had another assignment than the expected one since this time.
+    Diverged(Instant),
+    Done,
+}
+
+struct Move {
+    key: TopicPartition,
+    from: Vec<i32>,
+    to: Vec<i32>,
+    /// The brokers that receive a copy.
+    targets: Vec<i32>,
+    /// The size of the partition at the last survey.
+    bytes: u64,
+    state: State,
+}
+
+impl Move {
+    fn new(partition: &PartitionState, to: &[i32], state: State) -> Move {
+        let is_new = |id: &i32| !partition.replicas.contains(id) || partition.adding.contains(id);
+        let (key, targets) = ((partition.topic.clone(), partition.number), to.iter().copied().filter(is_new).collect());
+        Move { key, from: partition.replicas.clone(), to: to.to_vec(), targets, bytes: partition.bytes, state }
+    }
+
+    /// Updates the state. An error means that somebody else has cancelled or changed the reassignment.
+    fn observe(&mut self, partition: Option<&PartitionState>, now: Instant) -> Result<(), String> {
+        // A deleted topic needs no move.
+        let Some(partition) = partition.filter(|_| self.state != State::Done) else {
+            self.state = State::Done;
+            return Ok(());
+        };
+        self.bytes = partition.bytes;
+        self.state = match self.state {
+            _ if partition.replicas == self.to && partition.is_reassigning() => State::Running,
+            _ if partition.replicas == self.to => State::Done,
+            State::Waiting if partition.replicas == self.from => State::Waiting,
+            State::Diverged(since) if now - since >= METADATA_LAG => {
+                return Err(format!(
+                    "Somebody else has cancelled or changed the move of {}, so no further moves start.",
+                    partition.name()
+                ));
+            }
+            State::Diverged(since) => State::Diverged(since),
+            _ => State::Diverged(now),
+        };
+        Ok(())
+    }
+
+    /// Returns the copied and the total bytes.
+    fn progress(&self, survey: &Survey) -> (u64, u64) {
+        let total = self.bytes * self.targets.len() as u64;
+        match (self.state, survey.partition(&self.key)) {
+            (State::Done, _) => (total, total),
+            (State::Running, Some(p)) => (self.targets.iter().map(|id| survey.copied(p, *id)).sum(), total),
+            _ => (0, total),
+        }
+    }
+
+    /// Explains why the move does not advance.
+    fn hindrance(&self, survey: &Survey) -> Option<String> {
+        let partition = survey.partition(&self.key)?;
+        let (name, layout) = (partition.name(), &survey.layout);
+        let lagging: Vec<i32> = self.to.iter().copied().filter(|id| !partition.isr.contains(id)).collect();
+        let lacks_room =
+            |id: &&i32| layout.brokers.get(id).and_then(|b| b.room).is_none_or(|room| !room.fits(self.bytes));
+        Some(if partition.leader.is_none() {
+            format!("{name} has no leader to copy from. Start one of the brokers {}.", ids(&partition.replicas, ", "))
+        } else if let Some(id) = self.targets.iter().chain(&lagging).find(|id| !layout.is_alive(**id)) {
+            format!("{name} waits for broker {id}, which is down. Start it, or run `zwirn drain {id}`.")
+        } else if let Some(id) = self.targets.iter().find(lacks_room) {
+            format!("{name} waits for broker {id}, which is full, cordoned or unreachable.")
+        } else if self.state == State::Waiting {
+            format!("{name} waits for other reassignments, which `zwirn reassign-partitions --list` shows.")
+        } else {
+            format!("{name} makes no progress. Check the replication throttles and `zwirn why {name}`.")
+        })
+    }
+}
+
+/// Returns the indexes of the waiting moves that can start now.
+fn startable(moves: &[Move], survey: &Survey, parallel: usize) -> Vec<usize> {
+    if moves.iter().any(|one| matches!(one.state, State::Diverged(_))) {
+        return Vec::new();
+    }
+    let brokers = survey.layout.brokers.iter();
+    let mut slots: BTreeMap<i32, _> =
+        brokers.filter_map(|(id, broker)| Some((*id, (parallel, broker.room?)))).collect();
+    for partition in &survey.layout.partitions {
+        for id in partition.adding.iter().filter(|id| !partition.isr.contains(id)) {
+            let Some((free, room)) = slots.get_mut(id) else { continue };
+            *free = free.saturating_sub(1);
+            room.take(partition.bytes - survey.copied(partition, *id));
+        }
+    }
+    let mut chosen = Vec::new();
+    for (index, one) in moves.iter().enumerate().filter(|(_, one)| one.state == State::Waiting) {
+        let can_take = |id: &i32| slots.get(id).is_some_and(|(free, room)| *free > 0 && room.fits(one.bytes));
+        let has_leader = survey.partition(&one.key).is_some_and(|partition| partition.leader.is_some());
+        if has_leader && one.targets.iter().all(can_take) && chosen.len() < STARTS_MAX {
+            for (_, (free, room)) in slots.iter_mut().filter(|(id, _)| one.targets.contains(id)) {
+                *free -= 1;
+                room.take(one.bytes);
+            }
+            chosen.push(index);
+        }
+    }
+    chosen
+}
+
+impl Mover<'_, '_> {
+    /// Runs the plan's moves and waits for them, and for the running reassignments that `is_awaited`. Returns the final
+    /// survey.
+    pub(super) fn execute(
+        &mut self,
+        mut survey: Survey,
+        plan: &Plan,
+        is_awaited: impl Fn(&PartitionState) -> bool,
+    ) -> Result<Survey, String> {
+        let mut moves: Vec<(usize, Move)> = Vec::new();
+        for (index, p) in survey.layout.partitions.iter().enumerate() {
+            let awaited = || (p.is_reassigning() && is_awaited(p)).then(|| Move::new(p, &p.replicas, State::Running));
+            let planned = plan.moves.get(&index).map(|to| Move::new(p, to, State::Waiting));
+            moves.extend(planned.or_else(awaited).map(|one| (p.isr.len(), one)));
+        }
+        // The partitions with the fewest in-sync replicas are at the greatest risk.
+        moves.sort_by_key(|(in_sync, _)| *in_sync);
+        let mut moves: Vec<Move> = moves.into_iter().map(|(_, one)| one).collect();
+        let (mut progress, mut reported) = (Progress::new(), BTreeSet::new());
+        let (mut last, mut advanced, mut pause) = ((0, 0), Instant::now(), POLL_MIN);
+        loop {
+            let finished = moves.iter().filter(|one| one.state == State::Done).count();
+            if finished == moves.len() {
+                return Ok(survey);
+            }
+            let sums = moves.iter().map(|one| one.progress(&survey));
+            let (done, total) = sums.fold((0, 0), |sum, (done, total)| (sum.0 + done, sum.1 + total));
+            // Each move counts a byte, so that empty partitions advance too.
+            progress.update(done + finished as u64, total + moves.len() as u64, || {
+                format!("{finished} of {}, {} of {}", counted(moves.len(), "move"), size(done), size(total))
+            });
+            if std::mem::replace(&mut last, (finished, done)) != (finished, done) {
+                advanced = Instant::now();
+            } else if advanced.elapsed() >= STALL {
+                let running = moves.iter().find(|one| one.state == State::Running);
+                let stuck = running.or_else(|| moves.iter().find(|one| one.state != State::Done));
+                let why = stuck.and_then(|one| one.hindrance(&survey)).unwrap_or_default();
+                if !survey.layout.partitions.iter().any(PartitionState::is_reassigning) {
+                    return Err(format!("{why} Run the command again to plan anew."));
+                } else if reported.insert(why.clone()) {
+                    progress.clear();
+                    self.terminal.error(why);
+                }
+            }
+            self.start(&mut moves, &survey)?;
+            survey = self.next_survey(&mut pause, &mut progress)?;
+            moves.iter_mut().try_for_each(|one| one.observe(survey.partition(&one.key), Instant::now()))?;
+        }
+    }
+
+    fn start(&mut self, moves: &mut [Move], survey: &Survey) -> Result<(), String> {
+        let chosen = startable(moves, survey, self.parallel);
+        if chosen.is_empty() {
+            return Ok(());
+        }
+        let wanted = chosen.iter().map(|index| (moves[*index].key.clone(), Some(moves[*index].to.clone()))).collect();
+        let results = match self.client.alter_reassignments(&wanted, false) {
+            // The next survey shows whether the request took effect.
+            Err(error) if is_outage(&error) => return Ok(()),
+            results => results.map_err(explain)?,
+        };
+        chosen.into_iter().for_each(|index| moves[index].state = State::Running);
+        let mut errors = results.into_iter().filter_map(|(key, result)| Some((key, result.err()?)));
+        match errors.find(|(_, error)| error.code() != Some(protocol::error::ErrorCode::UnknownTopicOrPartition)) {
+            Some(((topic, number), error)) => {
+                Err(format!("The move of {topic}-{number} was refused: {}", explain(error)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Waits, and surveys the cluster as soon as it answers. A slow survey lengthens the next pause.
+    fn next_survey(&mut self, pause: &mut Duration, progress: &mut Progress) -> Result<Survey, String> {
+        loop {
+            std::thread::sleep(*pause);
+            let start = Instant::now();
+            let result = self.surveyor.survey(&mut self.client);
+            *pause = (start.elapsed() * 3).clamp(POLL_MIN, STALL / 5);
+            match result {
+                Err(error) if is_outage(&error) => {
+                    progress.clear();
+                    self.terminal
+                        .error(format_args!("The cluster does not answer, and the tool keeps trying: {error}"));
+                }
+                result => return result.map_err(explain),
+            }
+        }
+    }
+}
+
+fn is_outage(error: &ClientError) -> bool {
+    error.is_transient() || matches!(error, ClientError::Timeout(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stale_metadata_are_tolerated_and_a_cancellation_is_not() {
+        let before = PartitionState { replicas: vec![1, 2], ..PartitionState::default() };
+        let during = PartitionState { replicas: vec![1, 3], adding: vec![3], removing: vec![2], ..before.clone() };
+        let (mut one, start) = (Move::new(&before, &[1, 3], State::Running), Instant::now());
+        assert_eq!(one.observe(Some(&before), start), Ok(()));
+        assert_eq!((one.observe(Some(&during), start + METADATA_LAG), one.state), (Ok(()), State::Running));
+        assert_eq!(one.observe(Some(&before), start + METADATA_LAG), Ok(()));
+        assert!(one.observe(Some(&before), start + 2 * METADATA_LAG).is_err());
+    }
+}

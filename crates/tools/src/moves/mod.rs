@@ -1,0 +1,155 @@
+//! `zwirn drain` and `zwirn rebalance`: they plan with [`metadata::planner`] and start ordinary reassignments.
+//!
+//! The tools keep no state and use only Kafka's APIs. A second run takes the running reassignments as given and plans the
+//! rest.
+
+pub mod drain;
+mod execution;
+pub mod rebalance;
+mod report;
+mod survey;
+
+use std::collections::BTreeMap;
+use std::io::{IsTerminal, stdin};
+use std::time::{Duration, Instant};
+
+use metadata::planner::{FREE_PERCENT_MIN, PartitionState};
+
+use crate::argparse::{Option_, Parsed, flag, value};
+use crate::bootstrap;
+use crate::client::{Client, Election};
+use crate::progress::{Speed, is_watched, size};
+use crate::terminal::Terminal;
+use report::counted;
+use survey::{Survey, Surveyor};
+
+const CONFIG: Option_ = value("command-config", "", "Properties file for the client.");
+const DRY_RUN: Option_ = flag("dry-run", "", "Print the whole plan and change nothing.");
+const YES: Option_ = flag("yes", "-y", "Do not ask for confirmation. The tool asks only on a terminal.");
+const PARALLEL: Option_ =
+    value("parallel", "", "The number of replicas that a broker receives at a time (default 20).");
+const MIN_FREE: Option_ = value("min-free", "", "The percentage of each disk that must stay free (default 10).");
+
+/// The connection and the options that both tools share.
+struct Mover<'a, 't> {
+    client: Client,
+    surveyor: Surveyor,
+    terminal: &'a mut Terminal<'t>,
+    parallel: usize,
+    is_dry_run: bool,
+    asks: bool,
+}
+
+impl<'a, 't> Mover<'a, 't> {
+    /// Runs a tool and returns its exit code.
+    fn run(
+        parsed: &Parsed,
+        terminal: &'a mut Terminal<'t>,
+        action: impl FnOnce(&mut Mover<'_, 't>) -> Result<(), String>,
+    ) -> u8 {
+        let result = Mover::new(parsed, terminal).and_then(|mut mover| action(&mut mover));
+        u8::from(result.map_err(|message| terminal.error(message)).is_err())
+    }
+
+    fn new(parsed: &Parsed, terminal: &'a mut Terminal<'t>) -> Result<Self, String> {
+        let parallel = parsed.number("parallel")?.unwrap_or(20);
+        let free_percent_min = parsed.number("min-free")?.unwrap_or(FREE_PERCENT_MIN);
+        if parallel == 0 || free_percent_min >= 100 {
+            return Err("--parallel must be at least 1, and --min-free must be below 100.".to_owned());
+        }
+        let mut client = bootstrap::connect(parsed)?;
+        // Brokers are expected to come and go, and the tools report that in their own words.
+        client.settings.warn_as = None;
+        let surveyor = Surveyor::new(&client, free_percent_min);
+        let asks = !parsed.has("yes") && stdin().is_terminal();
+        Ok(Mover { client, surveyor, terminal, parallel, is_dry_run: parsed.has("dry-run"), asks })
+    }
+
+    /// Returns whether the tool may change the cluster. It asks at most once.
+    fn confirm(&mut self, question: &str) -> Result<bool, String> {
+        if self.is_dry_run || !std::mem::take(&mut self.asks) {
+            return Ok(!self.is_dry_run);
+        }
+        let _ = write!(self.terminal.err, "{question} [y/N] ");
+        let mut answer = String::new();
+        let is_yes = stdin().read_line(&mut answer).is_ok() && ["y", "yes"].contains(&&*answer.trim().to_lowercase());
+        if is_yes { Ok(true) } else { Err("Nothing was changed.".to_owned()) }
+    }
+
+    /// Cancels the running reassignments that `is_selected`. Their partitions return to their original replicas.
+    fn cancel(&mut self, survey: &Survey, is_selected: impl Fn(&PartitionState) -> bool) -> Result<(), String> {
+        let selected: Vec<&PartitionState> =
+            survey.layout.partitions.iter().filter(|p| p.is_reassigning() && is_selected(p)).collect();
+        if selected.is_empty() {
+            self.terminal.line("No such move is running.");
+            return Ok(());
+        }
+        let (names, moves) = (report::names(selected.iter().copied()), counted(selected.len(), "move"));
+        self.terminal.line(format_args!("Running: {names}."));
+        if !self.confirm(&format!("Cancel {moves}?"))? {
+            return Ok(());
+        }
+        let wanted = selected.iter().map(|p| ((p.topic.clone(), p.number), None)).collect();
+        let mut cancelled = 0;
+        let mut refusals = Vec::new();
+        for ((topic, number), result) in self.client.alter_reassignments(&wanted, true).map_err(survey::explain)? {
+            match result {
+                Ok(()) => cancelled += 1,
+                Err(error) if error.code() == Some(protocol::error::ErrorCode::NoReassignmentInProgress) => {}
+                Err(error) => refusals.push(format!("The move of {topic}-{number} goes on: {error}")),
+            }
+        }
+        self.terminal.line(format_args!("Cancelled {}. Completed moves stay.", counted(cancelled, "move")));
+        if refusals.is_empty() { Ok(()) } else { Err(refusals.join("\n")) }
+    }
+
+    /// Hands each selected partition to its preferred leader, if that one is in sync.
+    fn elect_preferred(
+        &mut self,
+        survey: &Survey,
+        is_selected: impl Fn(&PartitionState) -> bool,
+    ) -> Result<(), String> {
+        let misled = survey.layout.partitions.iter().filter(|p| is_selected(p) && is_misled(p));
+        let partitions: Vec<(String, i32)> = misled.map(|p| (p.topic.clone(), p.number)).collect();
+        for partitions in partitions.chunks(1_000) {
+            let results = self.client.elect_leaders(Election::Preferred, Some(partitions)).map_err(survey::explain)?;
+            for ((topic, number), error) in results.into_iter().filter_map(|(key, result)| Some((key, result.err()?))) {
+                if error.code() != Some(protocol::error::ErrorCode::ElectionNotNeeded) {
+                    self.terminal.error(format_args!("{topic}-{number} keeps its leader for now: {error}"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether the preferred leader could lead the partition and does not.
+fn is_misled(partition: &PartitionState) -> bool {
+    let preferred = partition.replicas.first().filter(|id| partition.isr.contains(id));
+    !partition.is_reassigning() && preferred.is_some_and(|id| partition.leader != Some(*id))
+}
+
+/// Tells a person at a terminal how far the running reassignments are. It measures their speed for a second.
+pub fn show_reassignment_progress(client: &mut Client, terminal: &mut Terminal<'_>) {
+    if !is_watched() || client.settings.controllers {
+        return;
+    }
+    let (mut surveyor, mut speed) = (Surveyor::new(client, 0), Speed::default());
+    for is_last in [false, true] {
+        let Ok(survey) = surveyor.survey(client) else { return };
+        let copies = survey.layout.partitions.iter().flat_map(|p| p.adding.iter().map(move |id| (p, *id)));
+        let sizes: BTreeMap<_, _> = copies.map(|(p, id)| ((p.name(), id), (survey.copied(p, id), p.bytes))).collect();
+        let (done, total) = sizes.values().fold((0, 0), |sum, (done, total)| (sum.0 + done, sum.1 + total));
+        speed.record(done, Instant::now());
+        match (total, is_last) {
+            (0, _) => return,
+            (_, false) => std::thread::sleep(Duration::from_secs(1)),
+            (_, true) => terminal.error(format_args!(
+                "Copied {} of {}: {}",
+                size(done),
+                size(total),
+                speed.describe(done, total)
+            )),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! `zwirn rebalance` spreads replicas and leaders over the brokers.
+
+use metadata::planner::{Layout, PartitionState};
+
+use super::report::{counted, names, print_plan};
+use super::survey::Survey;
+use super::{CONFIG, DRY_RUN, MIN_FREE, Mover, PARALLEL, YES, is_misled};
+use crate::argparse::{Program, flag};
+use crate::bootstrap;
+use crate::terminal::Terminal;
+
+pub const PROGRAM: Program = Program {
+    name: "rebalance",
+    about: "Spreads replicas by rack and size, and leaders by number, over the brokers that are not cordoned. It prints its \
+            plan first. If it is interrupted, the running moves finish, and a second run does the rest.",
+    examples: &["zwirn rebalance --dry-run", "zwirn rebalance", "zwirn rebalance --cancel"],
+    options: &[
+        bootstrap::SERVER,
+        CONFIG,
+        DRY_RUN,
+        YES,
+        flag("cancel", "", "Cancel all running reassignments, except those off a broker that is down or cordoned."),
+        PARALLEL,
+        MIN_FREE,
+    ],
+    commands: &[],
+};
+
+pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
+    let parsed = match PROGRAM.parse(args, terminal) {
+        Ok(parsed) => parsed,
+        Err(code) => return code,
+    };
+    Mover::run(&parsed, terminal, |mover| {
+        let survey = mover.surveyor.complete_survey(&mut mover.client)?;
+        if !parsed.has("cancel") {
+            return rebalance(mover, survey);
+        }
+        let takes_replicas = |id: &i32| survey.layout.brokers.get(id).is_some_and(|broker| broker.room.is_some());
+        mover.cancel(&survey, |partition| partition.removing.iter().all(takes_replicas))
+    })
+}
+
+fn rebalance(mover: &mut Mover<'_, '_>, mut survey: Survey) -> Result<(), String> {
+    refuse_outage(&survey.layout)?;
+    // A partition cannot change its leader while it moves, so a second round may follow the running reassignments.
+    let running = survey.layout.partitions.iter().filter(|p| p.is_reassigning()).count();
+    for round in 0..if running > 0 { 2 } else { 1 } {
+        let layout = &survey.layout;
+        let plan = layout.rebalance();
+        print_plan(layout, &plan, mover.is_dry_run, mover.terminal);
+        let awaited = if round == 0 { running } else { 0 };
+        if awaited > 0 {
+            mover.terminal.line(format_args!("The rebalance also waits for {}.", counted(awaited, "running move")));
+        }
+        print_exceptions(layout, mover.terminal);
+        let misled = layout.partitions.iter().filter(|partition| is_misled(partition)).count();
+        if misled > 0 {
+            mover.terminal.line(format_args!("{} will return to the preferred leader.", counted(misled, "partition")));
+        }
+        if plan.moves.is_empty() && awaited == 0 && misled == 0 {
+            mover.terminal.line("No move would improve the balance.");
+            return Ok(());
+        }
+        if !mover.confirm("Start the rebalance?")? {
+            return Ok(());
+        }
+        mover.terminal.line("The moves are starting. `zwirn rebalance --cancel` cancels them.");
+        let last = mover.execute(survey, &plan, |_| true)?;
+        mover.elect_preferred(&last, |_| true)?;
+        survey = mover.surveyor.complete_survey(&mut mover.client)?;
+    }
+    mover.terminal.line("The rebalance is complete.");
+    Ok(())
+}
+
+/// A plan that ignores a broker would be undone when it returns, and its copies would burden a weakened cluster.
+fn refuse_outage(layout: &Layout) -> Result<(), String> {
+    match layout.partitions.iter().flat_map(|partition| &partition.replicas).find(|id| !layout.is_alive(**id)) {
+        Some(id) => Err(format!("Broker {id} is down and has replicas. Start it, or run `zwirn drain {id}` first.")),
+        None => Ok(()),
+    }
+}
+
+fn print_exceptions(layout: &Layout, terminal: &mut Terminal<'_>) {
+    let lags = |p: &&PartitionState| !p.is_reassigning() && p.replicas.iter().any(|id| !p.isr.contains(id));
+    let lagging = names(layout.partitions.iter().filter(lags));
+    if !lagging.is_empty() {
+        terminal.line(format_args!("The plan leaves out partitions with a replica out of sync: {lagging}."));
+    }
+    for (id, broker) in layout.brokers.iter().filter(|(_, broker)| broker.is_alive) {
+        match broker.room {
+            None => terminal.line(format_args!("Broker {id} is cordoned and gets no replicas.")),
+            Some(room) if !room.fits(0) => {
+                terminal.line(format_args!("Broker {id} is below --min-free and gets no replicas."))
+            }
+            Some(_) => {}
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Reads the brokers, partitions, sizes and running reassignments of a cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use metadata::planner::{BrokerState, Layout, PartitionState, Room};
+use protocol::error::ErrorCode;
+use protocol::messages::DescribeLogDirsRequest;
+
+use crate::client::consumer::TopicPartition;
+use crate::client::{Client, ClientError, Target, Topics};
+
+/// A broker that has just died is fenced within this time, with the default session timeout.
+const SETTLE_MAX: Duration = Duration::from_secs(20);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A broker may report any size. The bound keeps sums from overflowing.
+const REPLICA_BYTES_MAX: i64 = 1 << 46;
+
+#[derive(Default)]
+pub struct Survey {
+    pub layout: Layout,
+    /// The index of each partition in the layout.
+    indexes: BTreeMap<TopicPartition, usize>,
+    /// The size of each replica on the brokers that answered.
+    sizes: BTreeMap<(TopicPartition, i32), u64>,
+    /// The brokers that are not fenced and did not answer.
+    silent: BTreeSet<i32>,
+}
+
+impl Survey {
+    pub fn partition(&self, key: &TopicPartition) -> Option<&PartitionState> {
+        self.indexes.get(key).map(|index| &self.layout.partitions[*index])
+    }
+
+    /// Returns the bytes of the partition that a broker has.
+    pub fn copied(&self, partition: &PartitionState, broker: i32) -> u64 {
+        let size = self.sizes.get(&((partition.topic.clone(), partition.number), broker));
+        size.map_or(0, |size| partition.bytes.min(*size))
+    }
+
+    /// Returns the reason why no plan can rest on this survey.
+    fn gap(&self) -> Option<String> {
+        if let Some(id) = self.silent.first() {
+            return Some(format!("Broker {id} is not fenced and does not answer. Check its advertised listener."));
+        }
+        let (((topic, _), id), _) = self.sizes.iter().find(|((key, _), _)| !self.indexes.contains_key(key))?;
+        let topic = topic.escape_debug();
+        Some(format!(
+            "Broker {id} has the topic {topic}, which this user cannot see. The tool needs DESCRIBE on all topics."
+        ))
+    }
+}
+
+pub struct Surveyor {
+    /// This client does not retry, so that a frozen broker hides the progress of the others only until it is fenced.
+    probe: Client,
+    free_percent_min: u64,
+}
+
+impl Surveyor {
+    pub fn new(client: &Client, free_percent_min: u64) -> Surveyor {
+        let mut settings = client.settings.clone();
+        (settings.request_timeout, settings.warn_as) = (settings.request_timeout.min(PROBE_TIMEOUT), None);
+        Surveyor { probe: Client::new(settings), free_percent_min }
+    }
+
+    /// Repeats the survey until every live broker has answered and all topics are visible.
+    pub fn complete_survey(&mut self, client: &mut Client) -> Result<Survey, String> {
+        let deadline = Instant::now() + SETTLE_MAX;
+        loop {
+            let gap = match self.survey(client) {
+                Ok(survey) => match survey.gap() {
+                    None => return Ok(survey),
+                    Some(gap) => gap,
+                },
+                Err(error) if error.is_transient() => explain(error),
+                Err(error) => return Err(explain(error)),
+            };
+            if Instant::now() >= deadline {
+                return Err(gap);
+            }
+            std::thread::sleep(Duration::from_millis(500));
+        }
+    }
+
+    pub fn survey(&mut self, client: &mut Client) -> Result<Survey, ClientError> {
+        let mut survey = Survey::default();
+        let nodes = client.describe_cluster(true)?.nodes;
+        self.probe.learn(&nodes);
+        for node in nodes {
+            let room = match (!node.fenced).then(|| self.read_dirs(node.id, &mut survey)) {
+                None => None,
+                Some(Ok(room)) => room,
+                Some(Err(error)) if error.is_transient() => {
+                    survey.silent.insert(node.id);
+                    None
+                }
+                Some(Err(error)) => return Err(error),
+            };
+            survey.layout.brokers.insert(node.id, BrokerState { rack: node.rack, is_alive: !node.fenced, room });
+        }
+        let mut running = client.reassignments()?;
+        // The cache would keep deleted topics.
+        client.metadata.topics.clear();
+        client.refresh("listTopics", Topics::All, false)?;
+        for (name, topic) in &client.metadata.topics {
+            for (number, partition) in &topic.partitions {
+                let key = (name.clone(), *number);
+                let moves = running.remove(&key);
+                let mut replicas = moves.as_ref().map_or(&partition.replicas, |moves| &moves.replicas).clone();
+                let size = |id: &i32| survey.sizes.get(&(key.clone(), *id)).copied();
+                let bytes = size(&partition.leader).or_else(|| replicas.iter().filter_map(size).max()).unwrap_or(0);
+                let (adding, removing) = moves.map(|moves| (moves.adding, moves.removing)).unwrap_or_default();
+                replicas.retain(|id| !removing.contains(id));
+                let (isr, leader) = (partition.isr.clone(), Some(partition.leader).filter(|id| *id >= 0));
+                let (topic, number) = key.clone();
+                survey.indexes.insert(key, survey.layout.partitions.len());
+                survey.layout.partitions.push(PartitionState {
+                    topic,
+                    number,
+                    replicas,
+                    adding,
+                    removing,
+                    isr,
+                    leader,
+                    bytes,
+                });
+            }
+        }
+        Ok(survey)
+    }
+
+    /// Adds a broker's replicas to the survey, and returns its room if it has an online directory without a cordon.
+    fn read_dirs(&mut self, broker: i32, survey: &mut Survey) -> Result<Option<Room>, ClientError> {
+        let request = |_: i16| DescribeLogDirsRequest { topics: None, ..Default::default() };
+        let answer = self.probe.once(Target::Broker(broker), request)?;
+        let response = answer.get()?;
+        if response.error_code != 0 {
+            return Err(ClientError::server(ErrorCode::from_i16(response.error_code), None));
+        }
+        let mut spaces = Vec::new();
+        for dir in response.results.iter().filter(|dir| dir.error_code == 0) {
+            for topic in &dir.topics {
+                for replica in topic.partitions.iter().filter(|replica| !replica.is_future_key) {
+                    let key = ((topic.name.to_string(), replica.partition_index), broker);
+                    survey.sizes.insert(key, replica.partition_size.clamp(0, REPLICA_BYTES_MAX) as u64);
+                }
+            }
+            // Kafka before 3.3 reports −1 for the free space.
+            let free = u64::try_from(dir.usable_bytes).unwrap_or(u64::MAX);
+            spaces.extend((!dir.is_cordoned).then_some((free, dir.total_bytes.max(0) as u64)));
+        }
+        Ok((!spaces.is_empty()).then(|| Room::of_dirs(&spaces, self.free_percent_min)))
+    }
+}
+
+pub fn explain(error: ClientError) -> String {
+    match error.code() {
+        Some(ErrorCode::ClusterAuthorizationFailed) => {
+            "Cluster authorization failed: this command needs DESCRIBE and ALTER on the cluster.".to_owned()
+        }
+        _ => error.exception(),
+    }
+}
