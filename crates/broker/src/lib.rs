@@ -36,6 +36,6 @@ pub use node::{Node, StartError};
 pub use planted::PlantedFaults;
 pub use registration::lifecycle;
 pub use status::{
-    BrokerStatus, CleanerStatus, ClusterStatus, DirStatus, GroupStatus, HealthStatus, LatencySample, NodeStatus,
-    PartitionStatus, QuarantineStatus, QuorumStatus, ScrubStatus, TopicOffsets, Waiting,
+    BrokerStatus, CleanerStatus, ClusterStatus, CopyStatus, DirStatus, GroupStatus, HealthStatus, LatencySample,
+    NodeStatus, PartitionStatus, QuarantineStatus, QuorumStatus, ScrubStatus, TopicOffsets, Waiting,
 };

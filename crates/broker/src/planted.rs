@@ -11,6 +11,7 @@ pub struct PlantedFaults {
     pub runtime: PlantedRuntimeFaults,
     pub evacuation: metadata::controller::PlantedEvacuationFaults,
     pub health: PlantedHealthFaults,
+    pub replacement: metadata::controller::PlantedReplacementFaults,
     /// Records are acknowledged before `flush.messages` has them flushed.
     pub ignore_flush_messages: bool,
     /// The scrub does not look at leader epochs.

@@ -15,6 +15,7 @@ pub struct NodeStatus {
     pub quorum: QuorumStatus,
     /// Whether this node is the active controller. Winning the election is not enough: it must have activated.
     pub active_controller: bool,
+    pub replacement: metadata::controller::ReplacementStatus,
     /// Last offset of the metadata log that this node has applied and published; −1 before the first.
     pub metadata_offset: i64,
     pub connections: usize,
@@ -43,6 +44,7 @@ pub struct BrokerStatus {
     pub epoch: i64,
     pub partitions: Vec<PartitionStatus>,
     pub cleaner: CleanerStatus,
+    pub copies: CopyStatus,
     pub quarantine: Vec<QuarantineStatus>,
     pub scrub: ScrubStatus,
     pub isr_changes: IsrChanges,
@@ -120,6 +122,16 @@ pub struct ScrubStatus {
     pub damaged_ranges: usize,
 }
 
+/// The paced copies that this broker has sent and received since startup.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CopyStatus {
+    pub bytes: u64,
+    /// The current limit in bytes per second, if there is one.
+    pub limit: Option<u64>,
+    /// How often delayed producers have lowered the limit or kept it at the minimum.
+    pub slowdowns: u64,
+}
+
 /// The log cleaner's statistics since startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CleanerStatus {
@@ -186,6 +198,7 @@ pub struct ClusterStatus {
     pub offline_partitions: usize,
     /// Partitions whose leader is not the preferred replica.
     pub imbalanced_partitions: usize,
+    pub reassigning_partitions: usize,
     pub active_brokers: usize,
     pub fenced_brokers: usize,
     /// Unclean elections, as far back as the metadata log goes.

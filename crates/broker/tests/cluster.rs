@@ -45,6 +45,8 @@ mod logins;
 mod moves;
 #[path = "cluster/new_topics.rs"]
 mod new_topics;
+#[path = "cluster/pacing.rs"]
+mod pacing;
 #[path = "cluster/pipelining.rs"]
 mod pipelining;
 #[path = "cluster/quarantine.rs"]

@@ -168,4 +168,15 @@ events! {
     RangeUnrepaired = 52 { topic: String, partition: i32, first_offset: i64, last_offset: i64, reasons: String }
     /// The scrub got an I/O error.
     SegmentUnreadable = 53 { topic: String, partition: i32, file: String, error: String }
+
+    /// The controller began to recreate the replicas of a broker that is gone.
+    ReplacementStarted = 60 { broker: i32, gone_ms: i64, replicas: i64 }
+    /// `obstacle` is `no-leader`, `reassigning`, `unregistered`, `no-broker`, `no-rack` or `no-room`.
+    ReplacementBlocked = 61 { broker: i32, obstacle: String, partitions: i64, example: String }
+    /// Too many brokers are gone for a replacement.
+    ReplacementSuspended = 62 { gone: Vec<i32>, brokers_max: i64 }
+    /// The broker has returned, or has no replicas left.
+    ReplacementEnded = 63 { broker: i32, has_returned: bool }
+    /// The broker's producers are delayed although its copies run at the minimum rate.
+    CopiesSlowed = 64 { bytes_per_second: i64, latency_ms: i64, baseline_ms: i64 }
 }

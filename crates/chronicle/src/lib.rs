@@ -9,6 +9,7 @@ mod durability;
 pub mod evacuation;
 mod event;
 mod merge;
+pub mod moves;
 pub mod quarantine;
 mod reasons;
 mod scrub;

@@ -144,7 +144,7 @@ fn is_about_broker(entry: &MergedEvent, id: i32) -> bool {
         | EventKind::Stopping { .. } => entry.node == id,
         EventKind::OutOfReach { node, .. } => entry.node == id || *node == id,
         EventKind::IdTaken { broker, .. } => *broker == id,
-        other => evacuation::is_about(entry.node, other, id),
+        other => evacuation::is_about(entry.node, other, id) || crate::moves::concerns_broker(entry.node, other, id),
     }
 }
 
@@ -449,6 +449,6 @@ fn describe_node_event(node: i32, what: &EventKind) -> Option<String> {
              node its own node.id.",
             sanitize(address)
         ),
-        other => return evacuation::sentence(node, other),
+        other => return evacuation::sentence(node, other).or_else(|| crate::moves::sentence(node, other)),
     })
 }

@@ -24,6 +24,7 @@ mod plan;
 mod producer;
 mod reader;
 mod reassigner;
+mod replacement;
 mod simulation;
 mod trace;
 mod transaction;

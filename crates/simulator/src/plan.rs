@@ -10,6 +10,7 @@ use crate::membership::{Membership, Protocol};
 use crate::producer::Producer;
 use crate::reader::{Isolation, Reader};
 use crate::reassigner::Reassigner;
+use crate::replacement;
 use crate::simulation::{self, NODES, RECOVERY_MS};
 use crate::transactor::Transactor;
 use crate::worker::Worker;
@@ -52,6 +53,10 @@ pub struct Plan {
 
 impl Plan {
     pub fn of(seed: u64) -> Self {
+        if replacement::SEEDS.contains(&seed) {
+            // These runs have the plain workload of seed 17.
+            return Plan { seed, ..Plan::of(17) };
+        }
         let has_records = !seed.is_multiple_of(4);
         let extra = match seed / 4 % 4 {
             _ if !has_records => Extra::None,
@@ -76,7 +81,7 @@ impl Plan {
 
     /// The file sets neither the session timeout nor the lag time, so the controller evacuates brokers early.
     pub fn has_default_timeouts(&self) -> bool {
-        matches!(self.seed % 7, 1 | 2 | 4)
+        matches!(self.seed % 7, 1 | 2 | 4) && !self.replaces_brokers()
     }
 
     /// The drill that runs before the random faults. The runs with a drill take turns.
@@ -94,7 +99,12 @@ impl Plan {
 
     /// Nodes use an authorizer, and the ACLs change constantly.
     pub fn has_authorizer(&self) -> bool {
-        self.has_sasl() && self.seed.is_multiple_of(9)
+        self.has_sasl() && self.seed.is_multiple_of(9) && !self.replaces_brokers()
+    }
+
+    /// The controller replaces absent brokers, and [`replacement`] injects the faults.
+    pub fn replaces_brokers(&self) -> bool {
+        replacement::SEEDS.contains(&self.seed)
     }
 
     /// The range of the one-way latency, in runs whose nodes are in different regions.

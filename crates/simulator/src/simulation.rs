@@ -9,6 +9,7 @@ use crate::client::{Client, PARTITIONS, Role, TOPIC};
 use crate::drills;
 use crate::faults::Faults;
 use crate::plan::{LOOP_GROUP, Plan};
+use crate::replacement;
 use crate::world::World;
 
 pub const NODES: i32 = 3;
@@ -31,14 +32,15 @@ pub struct Outcome {
 }
 
 pub fn run(seed: u64, planted: PlantedFaults, is_printed: bool) -> Outcome {
-    let mut world = World::new(seed, NODES, planted);
+    let plan = Plan::of(seed);
+    let nodes = if plan.replaces_brokers() { replacement::NODES } else { NODES };
+    let mut world = World::new(seed, nodes, planted);
     world.trace.is_printed = is_printed;
     world.net.delay_ms = (0, 1 + world.rng.i64(0..15));
     world.flush_ms = (0, 1 + world.rng.i64(0..15));
-    for id in 1..=NODES {
+    for id in 1..=nodes {
         world.start(id);
     }
-    let plan = Plan::of(seed);
     world.net.delay_ms = plan.latency_ms().unwrap_or(world.net.delay_ms);
     world.checkers.acknowledged.is_compacted = plan.is_compacted;
     world.checkers.replicas.is_compacted = plan.is_compacted;
@@ -52,27 +54,10 @@ pub fn run(seed: u64, planted: PlantedFaults, is_printed: bool) -> Outcome {
     if plan.latency_ms().is_some() {
         check_latency_is_tolerated(&mut world);
     }
-    if let Some(drill) = plan.drill() {
-        drills::run(&mut world, drill);
-    }
-    // A transactional loop is slower than the producers, so a longer run leaves it more to catch up with.
-    let recovery_ms = if plan.drill().is_some() { 2 * RECOVERY_MS } else { RECOVERY_MS };
-    let mut faults = Faults::new(&plan);
-    let until = world.now.mono_ms + FAULTS_MS;
-    while world.now.mono_ms < until && world.checkers.violations.is_empty() {
-        let pause = world.rng.i64(20..CHECK_INTERVAL_MS * 2);
-        world.run_until((world.now.mono_ms + pause).min(until));
-        world.check_disks();
-        // Faults overlap now and then, but mostly one ends before the next begins.
-        if faults.count(&world) > 0 && world.rng.u32(0..5) < 2 {
-            faults.heal_some(&mut world);
-        } else {
-            faults.inject(&mut world);
-        }
-    }
-    if world.checkers.violations.is_empty() {
-        faults.heal(&mut world);
-        recover(&mut world, recovery_ms);
+    if plan.replaces_brokers() {
+        replacement::run(&mut world, seed)
+    } else {
+        inject_and_recover(&mut world, &plan)
     }
     let recordings: Vec<_> = world.hosts.values().filter_map(|host| host.node.as_ref()).map(Node::recording).collect();
     world.checkers.evacuations.check_evictions(&recordings, &mut world.checkers.violations);
@@ -88,6 +73,31 @@ pub fn run(seed: u64, planted: PlantedFaults, is_printed: bool) -> Outcome {
         commits: world.checkers.groups.commits,
         sim_ms: world.now.mono_ms - start,
         violations: world.checkers.violations,
+    }
+}
+
+fn inject_and_recover(world: &mut World, plan: &Plan) {
+    if let Some(drill) = plan.drill() {
+        drills::run(world, drill);
+    }
+    // A transactional loop is slower than the producers, so a longer run leaves it more to catch up with.
+    let recovery_ms = if plan.drill().is_some() { 2 * RECOVERY_MS } else { RECOVERY_MS };
+    let mut faults = Faults::new(plan);
+    let until = world.now.mono_ms + FAULTS_MS;
+    while world.now.mono_ms < until && world.checkers.violations.is_empty() {
+        let pause = world.rng.i64(20..CHECK_INTERVAL_MS * 2);
+        world.run_until((world.now.mono_ms + pause).min(until));
+        world.check_disks();
+        // Faults overlap now and then, but mostly one ends before the next begins.
+        if faults.count(world) > 0 && world.rng.u32(0..5) < 2 {
+            faults.heal_some(world);
+        } else {
+            faults.inject(world);
+        }
+    }
+    if world.checkers.violations.is_empty() {
+        faults.heal(world);
+        recover(world, recovery_ms);
     }
 }
 

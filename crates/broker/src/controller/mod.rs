@@ -3,6 +3,7 @@
 
 mod evacuation;
 mod propagation;
+mod replacement;
 mod term;
 
 use std::collections::BTreeSet;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
-use metadata::controller::{Controller, ControllerResult, PlantedEvacuationFaults};
+use metadata::controller::{Controller, ControllerResult, ReplacementStatus};
 use protocol::api::ApiKey;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
@@ -19,6 +20,7 @@ use protocol::time::Now;
 
 use crate::gateway::{Context, Destination, Gateway, Reply, ReplyTo};
 use crate::peers::Peers;
+use crate::planted::PlantedFaults;
 use crate::quorum::MetadataQuorum;
 use crate::world::World;
 use term::Term;
@@ -54,13 +56,18 @@ pub(crate) struct ActiveController {
     contacted_by: BTreeSet<i32>,
     /// Brokers may not have found the new controller before this time.
     discovery_end_ms: Option<i64>,
-    planted: PlantedEvacuationFaults,
+    planted: PlantedFaults,
     outcomes: Vec<Outcome>,
 }
 
 impl ActiveController {
-    pub fn new(planted: PlantedEvacuationFaults) -> Self {
+    pub fn new(planted: PlantedFaults) -> Self {
         Self { planted, ..Self::default() }
+    }
+
+    /// All counts are zero unless this node is the active controller.
+    pub fn replacement_status(&self) -> ReplacementStatus {
+        self.term.as_ref().map(|term| term.replacement_status()).unwrap_or_default()
     }
 
     /// The quorum's epoch, if this node is the active controller.

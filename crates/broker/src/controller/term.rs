@@ -7,7 +7,7 @@ use std::sync::Arc;
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
 use metadata::controller::{
-    Bootstrap, Controller, ControllerResult, ControllerSettings, EvacuationStep, PlantedEvacuationFaults,
+    Bootstrap, Controller, ControllerResult, ControllerSettings, EvacuationStep, ReplacementStatus,
 };
 use metadata::{MetadataImage, ReplayError};
 use protocol::api::ApiKey;
@@ -18,6 +18,7 @@ use protocol::time::Now;
 use super::propagation::Propagation;
 use crate::apis::waits_for_brokers;
 use crate::gateway::{Reply, ReplyTo};
+use crate::planted::PlantedFaults;
 use crate::quorum::MetadataQuorum;
 
 /// Invariants: `uncommitted` is in log order and ends at or before `last_offset`. Unless the controller has resigned, the
@@ -63,7 +64,7 @@ impl Term {
         epoch: i32,
         quorum: &mut MetadataQuorum,
         (image, config): (&MetadataImage, &Arc<NodeConfig>),
-        (seed, planted): (u64, PlantedEvacuationFaults),
+        (seed, planted): (u64, PlantedFaults),
         now: Now,
     ) -> Result<Term, String> {
         if let Some(why) = image.unsupported_cluster_reason() {
@@ -85,7 +86,8 @@ impl Term {
             bootstrap,
         };
         let (mut controller, records) = Controller::activate(image.clone(), settings, seed, now);
-        controller.plant(planted);
+        controller.plant(planted.evacuation);
+        controller.plant_replacement_faults(planted.replacement);
         tracing::info!(node = config.node_id, epoch, records = records.len(), "this node is the active controller");
         let mut term = Term {
             controller,
@@ -177,7 +179,19 @@ impl Term {
             None if records.len() > 1 || !is_no_op(&records) => self.note_cause(before, "time", (-1, 0), String::new()),
             None => {}
         }
+        self.replace_absent_brokers(quorum, now) || !records.is_empty()
+    }
+
+    fn replace_absent_brokers(&mut self, quorum: &mut MetadataQuorum, now: Now) -> bool {
+        let (records, before) = (self.controller.replace_absent_brokers(now), self.last_offset);
+        self.causes.extend(self.controller.take_replacement_notices().into_iter().map(super::replacement::report));
+        self.append(&records, quorum, now);
+        self.note_cause(before, "replacement", (-1, 0), "the automatic replacement".to_owned());
         !records.is_empty()
+    }
+
+    pub fn replacement_status(&self) -> ReplacementStatus {
+        self.controller.replacement_status()
     }
 
     pub fn fence_dead_broker(&mut self, broker: i32, quorum: &mut MetadataQuorum, now: Now) {

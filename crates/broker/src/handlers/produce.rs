@@ -198,7 +198,8 @@ pub(crate) fn handle(
     // The request's timeout limits only the wait for followers, so some clients leave it at 0.
     let write_ms = if acks == 1 { call.world.config.request_timeout_ms } else { 1 };
     let deadline_ms = call.world.now.mono_ms + i64::from(timeout_ms).max(write_ms);
-    let wait = ProduceWait { reply: call.cx.reply, response, listener: call.cx.listener };
+    let wait =
+        ProduceWait { reply: call.cx.reply, response, listener: call.cx.listener, appended_ms: call.world.now.mono_ms };
     let done = replicas.wait_for_produced(wait, acks == -1, waiting, deadline_ms);
     Ok(done.map_or(Reply::Later, |done| respond(done, &call.world, gateway)))
 }
@@ -414,7 +415,7 @@ fn append_produced(
 
 /// Builds the response, with the new leaders' addresses where the producer asked the wrong broker.
 pub(crate) fn respond(wait: ProduceWait, world: &World<'_>, gateway: &Gateway) -> Reply {
-    let ProduceWait { reply, listener, mut response } = wait;
+    let ProduceWait { reply, listener, mut response, .. } = wait;
     if reply.version >= ProduceResponse::NODE_ENDPOINTS_SINCE {
         let mut endpoints: Vec<NodeEndpoint<'static>> = Vec::new();
         for topic in &mut response.responses {

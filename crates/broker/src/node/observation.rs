@@ -23,6 +23,7 @@ impl Node {
             broker,
             quorum: self.quorum_status(),
             active_controller: self.controller.is_active(),
+            replacement: self.controller.replacement_status(),
             metadata_offset: self.quorum.applied(),
             connections: self.gateway.connection_count(),
             health: self.health.status(),
@@ -107,6 +108,7 @@ impl Node {
         };
         for partition in self.image.topics.values().flat_map(|topic| topic.partitions.values()) {
             status.partitions += 1;
+            status.reassigning_partitions += usize::from(partition.is_reassigning());
             status.offline_partitions += usize::from(!partition.has_leader());
             status.imbalanced_partitions += usize::from(partition.replicas.first() != Some(&partition.leader));
         }

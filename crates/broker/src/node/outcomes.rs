@@ -48,6 +48,7 @@ impl Node {
             replicas::Outcome::Run(task, job) => self.run(Task::Replicas(task), Work::Job(job), now),
             replicas::Outcome::Fail(message) => self.fail(message),
             replicas::Outcome::ProduceDone(wait) => {
+                self.replicas.note_produce_latency(now.mono_ms - wait.appended_ms);
                 let to = wait.reply;
                 self.reply(to, produce::respond(wait, &world!(self, now), &self.gateway));
             }

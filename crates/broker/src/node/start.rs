@@ -105,7 +105,7 @@ impl Node {
             quorum: MetadataQuorum::new(quorum, bootstrap),
             image: MetadataImage::default(),
             delta: MetadataDelta::default(),
-            controller: ActiveController::new(planted.evacuation),
+            controller: ActiveController::new(planted),
             registration: Registration::new(&config, cluster_id.clone(), incarnation),
             peers: Peers::new(cluster_id.clone()),
             health: Health::new(planted.health),

@@ -28,6 +28,7 @@ impl Registration {
                 if let Some(report) = health.report(world) {
                     request.unknown_tags = request.unknown_tags.and(HEALTH_TAG, &report.encode(world.now));
                 }
+                request.unknown_tags = replicas.capacity_report(world).add_to(request.unknown_tags);
                 (Request::Heartbeat, Outgoing::new(request))
             }
         };

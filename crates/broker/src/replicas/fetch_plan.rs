@@ -13,7 +13,8 @@ use super::{Outcome, Replica, Replicas, World};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     Read,
-    /// The follower is out of sync and the replication throttle is exceeded, so it gets no records (KIP-73).
+    /// The follower is out of sync and the replication throttle is exceeded, or its copy is paced. It gets no
+    /// records (KIP-73).
     Throttle,
     /// The consumer should read from this replica in its own rack (KIP-392).
     Redirect(i32),
@@ -106,6 +107,9 @@ impl Replicas {
                 _ if !rights.are_all() && !world.image.topics.get(&key.0).is_none_or(may_read) => Action::Deny,
                 None => Action::Absent,
                 Some(replica) if self.is_throttled(replica, wait.reader) => Action::Throttle,
+                Some(replica) if self.pacer.holds_fetch(&replica.partition, (wait.reader, entry.offset), world) => {
+                    Action::Throttle
+                }
                 Some(replica) => {
                     nearer_replica(&replica.partition, &entry, wait, world).map_or(Action::Read, Action::Redirect)
                 }

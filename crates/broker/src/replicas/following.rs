@@ -7,9 +7,10 @@ use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
 use protocol::wire::Records;
-use replication::{FetchPosition, FetchResult, FetcherOutcome, Limits, PartitionKey};
+use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend, Limits, PartitionKey};
 use storage::{AppendError, EpochEnd, Payload};
 
+use super::pacing::Chunk;
 use super::throttles::RECHECK_MS;
 use super::{Outcome, PeerRequest, Replicas, World};
 use crate::links::{Failure, Peer, Purpose};
@@ -57,6 +58,9 @@ impl Replicas {
         if self.throttles.follower_is_exceeded(world.now) {
             let waits = |key: PartitionKey| replicas.get(&key).is_some_and(|replica| replica.throttled.waits);
             fetcher.extend_backoff(&waits, world.now, world.now.mono_ms + RECHECK_MS);
+        }
+        if self.pacer.holds(leader, world.now.mono_ms) {
+            fetcher.extend_backoff(&|key| self.pacer.is_paused(key), world.now, world.now.mono_ms + RECHECK_MS);
         }
         let is_unwritten = |key| replicas.get(&key).is_some_and(|r| r.partition.log().has_unwritten_records());
         if fetcher.waits_for_writes(&is_unwritten, world.now) {
@@ -181,25 +185,8 @@ impl Replicas {
         );
         match fed {
             Ok(fed) => {
-                if fed.appended || fed.high_watermark_moved {
-                    self.touched.insert(key);
-                }
-                let wait_ms =
-                    if replica.throttled.following { self.throttles.received(records.len(), world.now) } else { 0 };
-                replica.behind = data.high_watermark.saturating_sub(partition.log().end_offset()).max(0);
-                replica.throttled.waits = wait_ms > 0 && partition.log().end_offset() < data.high_watermark;
-                if replica.throttled.waits {
-                    return later(wait_ms);
-                }
-                if partition.log().needs_flush() {
-                    // The next fetch offset acknowledges these records, so fetching resumes only after the flush.
-                    return FetcherOutcome::Backoff { until_ms: i64::MAX };
-                }
-                if replica.behind == 0 {
-                    self.report_found(key);
-                }
-                // The leader learns of a new log start from our next fetch.
-                if fed.appended || fed.log_start_moved { FetcherOutcome::Moved } else { FetcherOutcome::Unchanged }
+                let chunk = Chunk { offset: asked.offset, end: data.high_watermark, bytes: records.len() };
+                self.on_appended(key, chunk, &fed, world)
             }
             Err(AppendError::Storage(error)) => self.fail_fetch(error, world),
             Err(error) => {
@@ -207,6 +194,37 @@ impl Replicas {
                 later(backoff_ms)
             }
         }
+    }
+
+    /// Decides when a partition whose fetched records were appended is fetched again.
+    fn on_appended(
+        &mut self,
+        key: PartitionKey,
+        chunk: Chunk,
+        fed: &FollowerAppend,
+        world: &World<'_>,
+    ) -> FetcherOutcome {
+        let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
+        let partition = &replica.partition;
+        if fed.appended || fed.high_watermark_moved {
+            self.touched.insert(key);
+        }
+        let throttle_ms = if replica.throttled.following { self.throttles.received(chunk.bytes, world.now) } else { 0 };
+        replica.behind = chunk.end.saturating_sub(partition.log().end_offset()).max(0);
+        replica.throttled.waits = throttle_ms > 0 && replica.behind > 0;
+        let wait_ms = self.pacer.on_received(partition, chunk, world).max(throttle_ms);
+        if wait_ms > 0 && replica.behind > 0 {
+            return FetcherOutcome::Backoff { until_ms: world.now.mono_ms + wait_ms };
+        }
+        if partition.log().needs_flush() {
+            // The next fetch offset acknowledges these records, so fetching resumes only after the flush.
+            return FetcherOutcome::Backoff { until_ms: i64::MAX };
+        }
+        if replica.behind == 0 {
+            self.report_found(key);
+        }
+        // The leader learns of a new log start from our next fetch.
+        if fed.appended || fed.log_start_moved { FetcherOutcome::Moved } else { FetcherOutcome::Unchanged }
     }
 
     fn on_divergence(

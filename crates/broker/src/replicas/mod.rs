@@ -6,6 +6,7 @@
 
 mod apply;
 mod assignments;
+mod capacity;
 mod checkpoints;
 mod cleaner;
 mod closing;
@@ -25,6 +26,7 @@ mod new_replicas;
 mod offline;
 mod offline_logs;
 mod outcome;
+mod pacing;
 mod purgatory;
 mod quarantine;
 mod range_repair;
@@ -64,6 +66,7 @@ use future_replicas::{CopyId, FutureReplica, FutureReplicas};
 use handover::Handovers;
 use new_replicas::NewReplicas;
 use offline::Offline;
+use pacing::Pacer;
 use purgatory::{FetchWaits, Waits};
 use range_repair::RangeRepairs;
 use repair::Repairs;
@@ -203,6 +206,7 @@ pub(crate) struct Replicas {
     assignments: Assignments,
     cleaner: Cleaner,
     throttles: Throttles,
+    pacer: Pacer,
     all: BTreeMap<PartitionKey, Replica>,
     /// I/O errors that could not be handled where they occurred.
     failures: Vec<StorageError>,
@@ -287,6 +291,7 @@ impl Replicas {
             assignments: Assignments::default(),
             cleaner: Cleaner::new(config, now),
             throttles: Throttles::new(config),
+            pacer: Pacer::default(),
             all: BTreeMap::new(),
             failures: Vec::new(),
             unclaimed: BTreeMap::new(),
@@ -428,6 +433,7 @@ impl Replicas {
         self.poll_scrub(world);
         self.poll_range_repairs(world);
         self.poll_repairs(world);
+        self.poll_pacer(world);
         let mut busy = self.settle_touched(world);
         self.drive_fetchers(world);
         self.poll_handovers(world);
@@ -473,6 +479,7 @@ impl Replicas {
             at = at.min(self.futures.next_deadline()).min(self.assignments.next_deadline());
             at = at.min(self.handovers.next_deadline());
             at = at.min(self.scrub.next_deadline()).min(self.range_repairs.next_deadline());
+            at = at.min(self.pacer.next_deadline());
             at = at.min(self.fetchers.values().map(Fetcher::next_deadline).min().unwrap_or(i64::MAX));
         }
         for key in &self.isr_candidates {
@@ -494,6 +501,7 @@ impl Replicas {
             epoch: broker.epoch,
             partitions: self.partition_status(),
             cleaner: self.cleaner.status,
+            copies: self.pacer.status(),
             quarantine: self.quarantine_status(),
             isr_changes: self.isr_changes,
             offline_dirs: self.offline.failed.len() + self.offline.missing.len(),

@@ -83,7 +83,9 @@ impl Replicas {
             Some(_) if self.repairs.is_withdrawn(key) => return Err(ErrorCode::NotLeaderOrFollower),
             Some(replica) => replica,
         };
-        let is_withheld = matches!(action, Action::Throttle | Action::Redirect(_));
+        let is_withheld = matches!(action, Action::Throttle | Action::Redirect(_))
+            // An earlier partition of this response may have used up the budget for copies.
+            || self.pacer.holds_fetch(&replica.partition, (wait.reader, entry.offset), world);
         let left = u64::from(wait.max_bytes).saturating_sub(result.bytes) as u32;
         let bytes_max = if is_withheld { 0 } else { entry.bytes_max.min(left) };
         let request = read_request(entry, wait.isolation, bytes_max, result.bytes == 0 && !is_withheld);
@@ -105,6 +107,7 @@ impl Replicas {
         if !records.is_empty() && replica.throttled.leading && self.throttles.limits_leader() {
             self.throttles.sent(records.len() as u64, world.now);
         }
+        self.pacer.on_sent(&replica.partition, (wait.reader, entry.offset), records.len(), world);
         let preferred_replica = if let Action::Redirect(id) = action { Some(id) } else { None };
         Ok(PartitionRead { state, records, preferred_replica, has_more })
     }

@@ -156,6 +156,7 @@ impl Controller {
             return refused(BrokerHeartbeatResponse { error_code: error.code(), ..Default::default() });
         }
         self.sessions.record_heartbeat(broker, now);
+        self.replacement.on_heartbeat(request);
         let is_first = self.store_log_ends(request, now);
         let current = self.control_state(broker);
         let next = self.next_control_state(current, request);

@@ -12,6 +12,7 @@ mod acls;
 mod activation;
 mod alter_partition;
 mod brokers;
+mod capacity;
 mod configs;
 mod create_topics;
 mod diagnosis;
@@ -25,6 +26,7 @@ mod placement;
 mod preprocess;
 mod quotas;
 mod reassign;
+mod replacement;
 mod scram;
 mod sessions;
 mod tokens;
@@ -44,6 +46,8 @@ mod tests_reassign;
 #[cfg(test)]
 mod tests_recovery;
 #[cfg(test)]
+mod tests_replacement;
+#[cfg(test)]
 mod tests_tokens;
 
 use std::sync::Arc;
@@ -55,12 +59,15 @@ use protocol::wire::{Str, Uuid};
 
 pub use activation::Bootstrap;
 pub use brokers::INTACT_INCARNATIONS_TAG;
+pub use capacity::CapacityReport;
 pub use diagnosis::Finding;
 use evacuation::Evacuations;
 pub use evacuation::{EvacuationStep, PlantedEvacuationFaults, Restraint};
 pub use placement::{Placer, UsableBroker};
 pub use preprocess::Preprocessed;
 pub use quotas::{Bucket, MutationQuota};
+use replacement::Replacement;
+pub use replacement::{PlantedReplacementFaults, ReplacementNotice, ReplacementStatus};
 use sessions::Sessions;
 use tokens::{TOKENS_MAX_PER_SWEEP, TokenIndex};
 pub use topics::topic_name_error;
@@ -119,6 +126,7 @@ pub struct Controller {
     sessions: Sessions,
     recovery: UncleanRecovery,
     evacuations: Evacuations,
+    replacement: Replacement,
     rng: fastrand::Rng,
     no_op_at_ms: i64,
     rebalance_at_ms: i64,
@@ -142,6 +150,7 @@ impl Controller {
             sessions: Sessions::activate(&image, settings.node.broker_session_timeout_ms, now),
             recovery: UncleanRecovery::default(),
             evacuations: Evacuations::default(),
+            replacement: Replacement::default(),
             image,
             rng: fastrand::Rng::with_seed(seed),
             no_op_at_ms: now.mono_ms + settings.node.metadata_max_idle_interval_ms,
@@ -152,6 +161,7 @@ impl Controller {
             settings,
             expired: Vec::new(),
         };
+        controller.read_replacement_policy();
         let records = controller.activation_records();
         (controller, records)
     }
@@ -209,7 +219,7 @@ impl Controller {
 
     /// The monotonic time at which [`Controller::tick`] must run next.
     pub fn next_deadline(&self) -> i64 {
-        let mut deadline = self.unclean_election_at_ms.min(self.tokens_at_ms);
+        let mut deadline = self.unclean_election_at_ms.min(self.tokens_at_ms).min(self.replacement.next_deadline());
         if self.settings.node.metadata_max_idle_interval_ms > 0 {
             deadline = deadline.min(self.no_op_at_ms);
         }
@@ -255,6 +265,9 @@ impl Controller {
             let version = record_version(&record, self.image.metadata_version());
             encoded.push(record.encode(version).expect("the record was built for this metadata.version"));
             self.image.apply(&record, &mut delta).expect("the record was built from this image");
+        }
+        if !delta.configs.is_empty() {
+            self.read_replacement_policy();
         }
         encoded
     }

@@ -77,7 +77,7 @@ impl Controller {
         }
     }
 
-    fn start_reassignment(
+    pub(super) fn start_reassignment(
         &self,
         topic: Uuid,
         number: i32,

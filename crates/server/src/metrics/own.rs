@@ -18,6 +18,7 @@ pub fn write(page: &mut Page, facts: &Facts) {
         self::broker(page, broker);
     }
     super::health::write(page, &status.health);
+    moves(page, facts);
     network(page, facts);
     requests(page, facts);
     process(page, facts);
@@ -62,6 +63,25 @@ fn broker(page: &mut Page, broker: &BrokerStatus) {
     quarantine(page, &broker.quarantine);
     scrub(page, &broker.scrub);
     topics(page, broker);
+}
+
+fn moves(page: &mut Page, facts: &Facts) {
+    let help = "Partitions of the cluster with a running reassignment; 0 except on the active controller.";
+    let cluster = facts.cluster.filter(|_| facts.node.active_controller).unwrap_or_default();
+    page.gauge("zwirn_reassigning_partitions", help, cluster.reassigning_partitions);
+    let help = "Partitions on a lost broker that the active controller cannot replace; zwirn why has the reason.";
+    page.gauge("zwirn_replacement_blocked_partitions", help, facts.node.replacement.blocked);
+    let help = "Reassignments off lost brokers that this node has started since it became the active controller.";
+    page.counter("zwirn_replacements_total", help, facts.node.replacement.started);
+    let Some(copies) = facts.node.broker.as_ref().map(|broker| broker.copies) else { return };
+    page.counter("zwirn_copy_bytes_total", "Bytes of paced copies that this broker sent and received.", copies.bytes);
+    let help = "The rate to which this broker paces copies, or 0 without a limit.";
+    page.gauge("zwirn_copy_limit_bytes_per_second", help, copies.limit.unwrap_or(0));
+    page.counter(
+        "zwirn_copy_slowdowns_total",
+        "Times that delayed producers slowed this broker's copies.",
+        copies.slowdowns,
+    );
 }
 
 fn directories(page: &mut Page, dirs: &[DirStatus]) {

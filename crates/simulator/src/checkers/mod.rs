@@ -10,6 +10,7 @@ pub mod high_watermark;
 pub mod leaders;
 pub mod pipeline;
 pub mod quorum;
+pub mod replacements;
 pub mod replicas;
 pub mod transactions;
 

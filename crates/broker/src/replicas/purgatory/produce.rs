@@ -14,6 +14,8 @@ pub(crate) struct ProduceWait {
     pub reply: ReplyTo,
     pub response: ProduceResponse<'static>,
     pub listener: Option<usize>,
+    /// The time of the append.
+    pub appended_ms: i64,
 }
 
 impl Delayed for ProduceWait {

@@ -1,0 +1,49 @@
+//! Copies of reassignments that give way to producers.
+
+use protocol::messages::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
+
+use super::*;
+
+impl Cluster {
+    /// Produces a record whose acknowledgement `follower` delays by 300 ms.
+    fn produce_slowly(&mut self, (leader, follower): (i32, i32), topic: Uuid) {
+        let mut builder = BatchBuilder::new(BatchSpec::default());
+        builder.append(self.now.wall_ms, None, Some(b"v"), &[]);
+        let data =
+            PartitionProduceData { records: Some(Records::Inline(builder.build().into())), ..Default::default() };
+        let topic = TopicProduceData { topic_id: topic, partition_data: vec![data], ..Default::default() };
+        let request = ProduceRequest { acks: -1, timeout_ms: 5_000, topic_data: vec![topic], ..Default::default() };
+        self.paused.insert(follower);
+        let conn = self.send(leader, ApiKey::Produce, 13, &request);
+        self.run(300);
+        self.resume(follower);
+        self.settle();
+        assert!(
+            self.answers.get_mut(&conn).and_then(VecDeque::pop_front).is_some(),
+            "an in-sync replica is never paced"
+        );
+    }
+}
+
+#[test]
+fn a_copy_slows_down_for_delayed_producers_and_still_ends() {
+    let more = "zwirn.copy.pacing.min.bytes.per.second=20000\nreplica.fetch.max.bytes=20000\n";
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, more);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 2);
+    cluster.run(100);
+    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    let target = 6 - leader - follower;
+    for _ in 0..20 {
+        assert_eq!(cluster.produce(leader, topic, &"x".repeat(19_000)).0, ErrorCode::None);
+    }
+    let partition = ReassignablePartition { replicas: Some(vec![leader, follower, target]), ..Default::default() };
+    let moved = ReassignableTopic { name: "t".into(), partitions: vec![partition], ..Default::default() };
+    let request = AlterPartitionReassignmentsRequest { topics: vec![moved], timeout_ms: 5_000, ..Default::default() };
+    cluster.ask(leader, ApiKey::AlterPartitionReassignments, 1, &request);
+    (0..10).for_each(|_| cluster.produce_slowly((leader, follower), topic));
+    let copies = cluster.node(leader).and_then(|node| node.status().broker).expect("a broker").copies;
+    assert!(cluster.partition(topic, 0).is_reassigning() && copies.slowdowns > 0, "{copies:?}");
+    assert!((40_000..300_000).contains(&copies.bytes), "{copies:?}");
+    cluster.run_until("the copy ends", |cluster| !cluster.partition(topic, 0).is_reassigning());
+}
