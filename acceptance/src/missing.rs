@@ -7,7 +7,7 @@ use crate::process::has_program;
 const APT_INSTALL: &str = "sudo apt-get install ";
 
 /// The Debian package of each program whose package has another name.
-const PACKAGES: [(&str, &str); 17] = [
+const PACKAGES: [(&str, &str); 18] = [
     ("cc", "gcc libc6-dev"),
     ("chromedriver", "chromium-driver"),
     ("dpkg-deb", "dpkg"),
@@ -22,6 +22,7 @@ const PACKAGES: [(&str, &str); 17] = [
     ("promtool", "prometheus"),
     ("python3", "python3 python3-venv"),
     ("setpriv", "util-linux"),
+    ("setsid", "util-linux"),
     ("systemd-analyze", "systemd"),
     ("tc", "iproute2"),
     ("unshare", "util-linux"),

@@ -97,6 +97,13 @@ impl Disk {
         }
     }
 
+    /// Makes all writes so far durable.
+    pub(super) fn sync(&self) {
+        if let Some(server) = &self.server {
+            lock(&server.state).files.synced_lengths.clear();
+        }
+    }
+
     /// Drops what was appended to each file since its last fsync: all of it, its end, or its content, which leaves zeros.
     /// Overwrites and changes of directories survive. The node must be down. Returns the number of lost bytes.
     pub(crate) fn lose_unsynced_writes(&self, random: &mut Random) -> io::Result<u64> {

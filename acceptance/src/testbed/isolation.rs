@@ -20,7 +20,7 @@ pub fn check_prerequisites() -> Result<(), Missing> {
     if !rustix::process::geteuid().is_root() {
         return Err(Missing::new("it needs root, to create network namespaces and to mount FUSE file systems"));
     }
-    require(&["cc", "ip", "nsenter", "setpriv", "tc", "unshare"])?;
+    require(&["cc", "ip", "nsenter", "setpriv", "setsid", "tc", "unshare"])?;
     if !Path::new("/dev/fuse").exists() {
         return Err(Missing::new("it needs /dev/fuse"));
     }
@@ -34,7 +34,9 @@ pub fn run_isolated(env: &Env, args: &[&str]) -> Result<(), String> {
     let xtask = std::env::current_exe().map_err(|e| e.to_string())?;
     // `unshare` ignores SIGINT and SIGTERM while it waits, so it has to die with this process.
     let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL"]).args(UNSHARE).arg(xtask).args(args);
+    command.args(["--pdeathsig", "KILL"]).args(UNSHARE);
+    // Without its own session, a frozen node gets SIGHUP when the shell that started the command exits.
+    command.arg("setsid").arg(xtask).args(args);
     let status = command.env(MARKER, "1").env("ZWIRN_BINARY", &env.binary).status();
     expect(status.map_err(|e| format!("setpriv: {e}"))?.success(), || format!("`{}` failed", args.join(" ")))
 }

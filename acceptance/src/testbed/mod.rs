@@ -106,7 +106,11 @@ impl<'a> Testbed<'a> {
 
     pub fn wait_until_healthy(&self) -> Result<(), String> {
         let (started, what) = (Instant::now(), format!("a healthy cluster in {}", self.dir.display()));
-        wait_until(PATIENCE, &what, || self.monitor.healthy_view(started).map(drop)).map(drop)
+        let exited = || NODES.into_iter().find(|id| self.has_exited(*id));
+        wait_until(PATIENCE, &what, || {
+            exited().map_or_else(|| self.monitor.healthy_view(started).map(drop), |_| Ok(()))
+        })?;
+        exited().map_or(Ok(()), |id| Err(format!("node {id} in {} has exited", self.dir.display())))
     }
 
     fn configure(&self) -> std::io::Result<()> {
@@ -163,6 +167,10 @@ impl<'a> Testbed<'a> {
             Side::Zwirn => self.env.zwirn(&args),
             Side::Kafka => self.env.kafka("kafka.tools.StorageTool", &args[1..], ""),
         };
+        // Apache Kafka does not sync bootstrap.checkpoint, and cannot start with a part of it.
+        if self.side == Side::Kafka {
+            self.disks(id).iter().for_each(Disk::sync);
+        }
         result?.good().map(drop)
     }
 

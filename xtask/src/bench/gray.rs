@@ -100,7 +100,7 @@ struct Trial<'a> {
     controller: i32,
 }
 
-/// The times count from the start of the fault.
+/// The times count from the start of the fault, and are those of the slowest partition.
 struct Observation {
     duration: Duration,
     /// The first acknowledgement of a batch that was created during the fault.
@@ -139,56 +139,55 @@ impl Trial<'_> {
     }
 
     /// Starts a producer on one partition, whose followers are the standby controllers.
-    fn produce_at(&self, leader: i32, configs: &[(&str, u32)]) -> Result<Workload, String> {
+    fn produce_at(&self, leader: i32, configs: &[(&str, u32)]) -> Result<Vec<Workload>, String> {
         let [first, second] = self.standbys();
-        Ok(self.produce(&[[leader, first, second]], configs)?.remove(0))
+        self.produce(&[[leader, first, second]], configs)
     }
 
-    /// Returns the producers of two partitions that [`BROKER`] leads: one on its data disk, and one on its other disk.
-    fn produce_on_both_disks(&self) -> Result<[Workload; 2], String> {
-        let [first, second] = self.standbys();
-        // A broker puts each new replica on the disk that has the fewest, so three replicas reach both.
-        let mut workloads = self.produce(&[[BROKER, first, second]; 3], &[])?;
-        let mut take = |disk: usize| {
-            let dir = &self.testbed.disks(BROKER)[disk].backing;
-            let index = workloads.iter().position(|workload| dir.join(workload.name()).exists());
-            index.map(|index| workloads.remove(index)).ok_or("all replicas are on one disk")
-        };
-        Ok([take(DATA_DISK)?, take(1 - DATA_DISK)?])
+    /// Starts producers on ten partitions that [`BROKER`] leads. Returns those on its data disk, and the others.
+    fn produce_on_both_disks(&self) -> Result<(Vec<Workload>, Vec<Workload>), String> {
+        let ([first, second], dir) = (self.standbys(), &self.testbed.disks(BROKER)[DATA_DISK].backing);
+        let workloads = self.produce(&[[BROKER, first, second]; 10], &[])?;
+        let (on_disk, others): (Vec<_>, Vec<_>) = workloads.into_iter().partition(|w| dir.join(w.name()).exists());
+        expect(!on_disk.is_empty() && !others.is_empty(), || "all replicas are on one disk".to_owned())?;
+        Ok((on_disk, others))
     }
 
     fn set_data_disk(&self, mode: DiskMode) {
         self.testbed.disks(BROKER)[DATA_DISK].set_mode(mode);
     }
 
-    /// Watches a partition from the start of a node's fault until the limit, or until `is_done` holds.
+    /// Watches partitions from the start of a node's fault until the limit, or until `is_done` holds.
     fn observe(
         &self,
-        workload: &Workload,
+        workloads: &[Workload],
         node: i32,
         limit: Duration,
         is_done: fn(&Observation) -> bool,
     ) -> Result<Observation, String> {
         let (started, mut was_in_sync) = (Instant::now(), true);
         let mut seen = Observation { duration: Duration::ZERO, first_write: None, new_leader: None, rejoins: 0 };
+        // A write in the first moment of a fault may still succeed, so that moment does not count.
+        let first_write = |workload: &Workload| {
+            let acknowledgements = &workload.ledger().acknowledgements;
+            let before = acknowledgements.partition_point(|ack| ack.batch_created < started + INTERVAL / 2);
+            acknowledgements.get(before).map(|ack| ack.received - started)
+        };
         while !is_done(&seen) && seen.duration < limit {
-            sleep(INTERVAL / 5);
+            sleep(INTERVAL / 2);
             seen.duration = started.elapsed();
-            if let Some(state) = self.testbed.monitor.partition(workload.name()) {
-                if state.leader > 0 && state.leader != node {
+            let states = workloads.iter().map(|workload| self.testbed.monitor.partition(workload.name()));
+            if let Some(states) = states.collect::<Option<Vec<_>>>() {
+                if states.iter().all(|state| state.leader > 0 && state.leader != node) {
                     seen.new_leader.get_or_insert(seen.duration);
                 }
-                let is_in_sync = state.isr.contains(&node);
+                let is_in_sync = states.iter().any(|state| state.isr.contains(&node));
                 seen.rejoins += usize::from(is_in_sync && !was_in_sync);
                 was_in_sync = is_in_sync;
             }
-            let ledger = workload.ledger();
-            ledger.violation.clone().map_or(Ok(()), Err)?;
-            // A write in the first moment of a fault may still succeed, so that moment does not count.
-            let first = ledger.acknowledgements.iter().find(|ack| ack.batch_created > started + INTERVAL / 2);
-            seen.first_write = first.map(|ack| ack.received - started);
+            seen.first_write = workloads.iter().try_fold(Duration::ZERO, |last, w| Some(last.max(first_write(w)?)));
         }
-        Ok(seen)
+        workloads.iter().find_map(|workload| workload.ledger().violation.clone()).map_or(Ok(seen), Err)
     }
 }
 
@@ -222,29 +221,29 @@ impl Observation {
 
 fn frozen_follower(trial: &Trial<'_>) -> Result<String, String> {
     let [leader, follower] = trial.standbys();
-    let workload = trial.produce(&[[leader, follower, BROKER]], &[])?.remove(0);
+    let workloads = trial.produce(&[[leader, follower, BROKER]], &[])?;
     trial.testbed.freeze(BROKER, true);
-    let observation = trial.observe(&workload, BROKER, OBSERVATION, Observation::has_resumed)?;
+    let observation = trial.observe(&workloads, BROKER, OBSERVATION, Observation::has_resumed)?;
     trial.testbed.freeze(BROKER, false);
     Ok(observation.writes())
 }
 
 fn frozen_leader(trial: &Trial<'_>) -> Result<String, String> {
-    let workload = trial.produce_at(BROKER, &[])?;
+    let workloads = trial.produce_at(BROKER, &[])?;
     trial.testbed.freeze(BROKER, true);
-    let observation = trial.observe(&workload, BROKER, OBSERVATION, Observation::has_failed_over)?;
+    let observation = trial.observe(&workloads, BROKER, OBSERVATION, Observation::has_failed_over)?;
     trial.testbed.freeze(BROKER, false);
     Ok(observation.failover())
 }
 
 fn vanished_host(trial: &Trial<'_>) -> Result<String, String> {
-    let (workload, host) = (trial.produce_at(trial.controller, &[])?, trial.controller);
+    let (workloads, host) = (trial.produce_at(trial.controller, &[])?, trial.controller);
     expect(trial.admin.active_controller()? == host, || "the controller has changed before the fault".to_owned())?;
     // The filters are installed one after another. The freeze gives the fault one starting point.
     trial.testbed.freeze(host, true);
     let (cut, observation) = std::thread::scope(|scope| {
         let cut = scope.spawn(|| trial.testbed.network.isolate(host));
-        let observation = trial.observe(&workload, host, OBSERVATION, Observation::has_failed_over);
+        let observation = trial.observe(&workloads, host, OBSERVATION, Observation::has_failed_over);
         (cut.join().expect("the cut does not panic"), observation)
     });
     cut?.end()?;
@@ -253,14 +252,14 @@ fn vanished_host(trial: &Trial<'_>) -> Result<String, String> {
 }
 
 fn cut_leader(trial: &Trial<'_>) -> Result<String, String> {
-    let workload = trial.produce_at(BROKER, &[])?;
+    let workloads = trial.produce_at(BROKER, &[])?;
     // The leader's own filter stops all replication, so the fault starts with it.
     let (inbound, outbound): (Vec<_>, Vec<_>) =
         both_ways(BROKER, &trial.standbys()).iter().partition(|(_, to)| *to == BROKER);
     let inbound = trial.testbed.network.drop_packets(&inbound, 100)?;
     let (outbound, observation) = std::thread::scope(|scope| {
         let cut = scope.spawn(|| trial.testbed.network.drop_packets(&outbound, 100));
-        let observation = trial.observe(&workload, BROKER, OBSERVATION, Observation::has_failed_over);
+        let observation = trial.observe(&workloads, BROKER, OBSERVATION, Observation::has_failed_over);
         (cut.join().expect("the cut does not panic"), observation)
     });
     inbound.end()?;
@@ -270,22 +269,23 @@ fn cut_leader(trial: &Trial<'_>) -> Result<String, String> {
 
 fn slow_write(trial: &Trial<'_>) -> Result<String, String> {
     const DELAY: Duration = Duration::from_secs(8);
-    let ([_slow, other], started) = (trial.produce_on_both_disks()?, Instant::now());
+    let ((_slow, others), started) = (trial.produce_on_both_disks()?, Instant::now());
     trial.set_data_disk(DiskMode::OneSlowWrite(DELAY));
     sleep(DELAY + WARM_UP / 2);
     let mode = trial.testbed.disks(BROKER)[DATA_DISK].set_mode(DiskMode::Healthy);
     expect(mode == DiskMode::Healthy, || "the node has written no segment".to_owned())?;
-    trial.observe(&other, BROKER, OBSERVATION, Observation::has_resumed)?;
-    let ledger = other.ledger();
-    let affected = ledger.acknowledgements.iter().filter(|ack| ack.received > started);
-    let longest = affected.map(|ack| ack.received - ack.batch_created).max().ok_or("the other disk takes no writes")?;
+    let resumed = trial.observe(&others, BROKER, OBSERVATION, Observation::has_resumed)?.has_resumed();
+    expect(resumed, || "the other disk takes no writes".to_owned())?;
+    let acknowledgements = others.iter().flat_map(|workload| workload.ledger().acknowledgements.clone());
+    let affected = acknowledgements.filter(|ack| ack.received > started);
+    let longest = affected.map(|ack| ack.received - ack.batch_created).max().unwrap_or_default();
     Ok(format!("writes to the other disk wait up to {:.2} s", longest.as_secs_f64()))
 }
 
 fn slow_disk(trial: &Trial<'_>) -> Result<String, String> {
-    let [workload, _other] = trial.produce_on_both_disks()?;
+    let (workloads, _others) = trial.produce_on_both_disks()?;
     trial.set_data_disk(DiskMode::Slow(Duration::from_secs(2)));
-    let observation = trial.observe(&workload, BROKER, DISK_OBSERVATION, |_| false)?;
+    let observation = trial.observe(&workloads, BROKER, DISK_OBSERVATION, |_| false)?;
     trial.set_data_disk(DiskMode::Healthy);
     let (leader, seconds) = (observation.leader(), observation.duration.as_secs());
     Ok(match (observation.new_leader, observation.rejoins) {
@@ -296,9 +296,9 @@ fn slow_disk(trial: &Trial<'_>) -> Result<String, String> {
 }
 
 fn hung_disk(trial: &Trial<'_>) -> Result<String, String> {
-    let [workload, _other] = trial.produce_on_both_disks()?;
+    let (workloads, _others) = trial.produce_on_both_disks()?;
     trial.set_data_disk(DiskMode::Hung);
-    let observation = trial.observe(&workload, BROKER, DISK_OBSERVATION, Observation::has_failed_over)?;
+    let observation = trial.observe(&workloads, BROKER, DISK_OBSERVATION, Observation::has_failed_over)?;
     trial.set_data_disk(DiskMode::Healthy);
     Ok(observation.failover())
 }
@@ -308,7 +308,7 @@ fn bit_flip(trial: &Trial<'_>) -> Result<String, String> {
     /// This byte belongs to the value of the segment's first record.
     const POSITION: u64 = 70;
     let leader = trial.controller;
-    let workload = trial.produce_at(leader, &[("internal.segment.bytes", 4_096)])?;
+    let workload = trial.produce_at(leader, &[("internal.segment.bytes", 4_096)])?.remove(0);
     let (disk, dir) = trial.testbed.replica(leader, workload.name()).ok_or("the leader has no replica")?;
     wait_until(PATIENCE, "sealed segments", || expect(files_under(&dir, ".log").len() > 2, String::new))?;
     let (end, started) = (workload.ledger().acknowledged(), Instant::now());
