@@ -20,7 +20,7 @@ const LEADER: i32 = 4;
 const INTERVAL: Duration = Duration::from_millis(50);
 /// This is longer than librdkafka's `socket.timeout.ms` of 60 s.
 const OBSERVATION: Duration = Duration::from_secs(90);
-const JAVA: &str = "request.timeout.ms=2000,metadata.max.age.ms=2000,\
+const JAVA: &str = "request.timeout.ms=2000,metadata.max.age.ms=2000,reconnect.backoff.ms=1000,retry.backoff.max.ms=250,\
                     socket.connection.setup.timeout.ms=1000,socket.connection.setup.timeout.max.ms=2000";
 const LIBRDKAFKA: &str =
     "socket.timeout.ms=2000,topic.metadata.refresh.interval.ms=2000,socket.connection.setup.timeout.ms=1000";
