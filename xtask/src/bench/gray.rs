@@ -25,7 +25,8 @@ const WARM_UP: Duration = Duration::from_secs(2);
 /// This is longer than `replica.lag.time.max.ms` (30 s), which Apache Kafka checks every 15 s.
 const OBSERVATION: Duration = Duration::from_secs(50);
 /// This is more than twice the session timeout of 9 s.
-const DISK_OBSERVATION: Duration = Duration::from_secs(25);
+const DISK_OBSERVATION: Duration = Duration::from_secs(20);
+const REPAIR_OBSERVATION: Duration = Duration::from_secs(30);
 
 struct Row {
     name: &'static str,
@@ -313,7 +314,7 @@ fn bit_flip(trial: &Trial<'_>) -> Result<String, String> {
     wait_until(PATIENCE, "sealed segments", || expect(files_under(&dir, ".log").len() > 2, String::new))?;
     let (end, started) = (workload.ledger().acknowledged(), Instant::now());
     disk.flip_bit(&files_under(&dir, ".log")[0], POSITION, 0).map_err(|e| e.to_string())?;
-    let repair = wait_until(OBSERVATION, "a repair", || {
+    let repair = wait_until(REPAIR_OBSERVATION, "a repair", || {
         sleep(5 * INTERVAL);
         let next = workload.fetch(0)?;
         let (_, dir) = trial.testbed.replica(leader, workload.name()).ok_or("the replica is gone")?;
@@ -323,6 +324,6 @@ fn bit_flip(trial: &Trial<'_>) -> Result<String, String> {
     let readers = if workload.ledger().corrupt_responses > 0 { "readers get it" } else { "no reader gets it" };
     Ok(match repair {
         Ok(_) => format!("{readers}; repaired after {:.1} s", started.elapsed().as_secs_f64()),
-        Err(_) => format!("{readers}; not repaired in {} s", OBSERVATION.as_secs()),
+        Err(_) => format!("{readers}; not repaired in {} s", REPAIR_OBSERVATION.as_secs()),
     })
 }
