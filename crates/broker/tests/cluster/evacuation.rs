@@ -93,7 +93,7 @@ fn report_mode_only_records() {
 #[test]
 fn a_broker_that_does_not_take_part_is_not_accused() {
     let (mut cluster, key, sick) = cluster_with_leader("", &[]);
-    assert_eq!(cluster.alter_broker(1, &sick.to_string(), "zwirn.evacuation.mode", Some("off")).0, ErrorCode::None);
+    assert_eq!(cluster.alter_broker(sick, &sick.to_string(), "zwirn.evacuation.mode", Some("off")).0, ErrorCode::None);
     cluster.run(500);
     assert_eq!(cluster.pause_for(sick, 2_000, key).leader, sick);
 }
