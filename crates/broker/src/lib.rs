@@ -12,6 +12,7 @@ mod gateway;
 mod handlers;
 mod health;
 mod links;
+mod load;
 mod loggers;
 mod node;
 mod peers;

@@ -8,6 +8,7 @@ mod codec;
 mod durability;
 pub mod evacuation;
 mod event;
+pub mod load;
 mod merge;
 pub mod moves;
 pub mod quarantine;

@@ -163,6 +163,7 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
     let mut node = Node::start(config.clone(), Arc::new(RealDisk), seed(), now).map_err(|error| error.to_string())?;
     node.set_secret(random().map_err(|error| format!("/dev/urandom: {error}"))?);
     node.set_log_levels(log_levels);
+    node.set_http_addresses(http.local_addresses());
     reload::listen(&args.file, &text, &args.overrides).map_err(|error| format!("cannot start: {error}"))?;
     let mut reactor = Reactor::new(node, config, listeners, (http, names), secured, now)
         .map_err(|error| format!("cannot start: {error}"))?;

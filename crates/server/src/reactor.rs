@@ -687,6 +687,7 @@ impl Reactor {
         }
         self.http.close_idle(now.mono_ms);
         self.note_growth(now.mono_ms);
+        self.node.sample_load(now);
         self.close_endless_handshakes(now.mono_ms);
         self.secured.keep(&self.config, &self.workers, now.mono_ms, false);
         self.secured.warn_of_expiries(now.wall_ms);

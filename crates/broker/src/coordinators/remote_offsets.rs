@@ -1,5 +1,6 @@
 //! The end offsets of partitions that have no replica on this broker. The lag metrics of the groups that it coordinates
-//! need them. The broker polls the leaders only while the metrics are being scraped.
+//! need them. The broker polls the leaders only while the metrics are being scraped or the web page's lag
+//! history is being sampled.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +39,7 @@ impl RemoteOffsets {
 }
 
 impl Coordinators {
-    /// Called when the metrics are scraped.
+    /// Called when the metrics are scraped or the lag is sampled.
     pub fn watch_lag(&mut self, now: Now) {
         self.remote_offsets.watched_until_ms = now.mono_ms + WATCHED_MS;
     }

@@ -16,6 +16,7 @@ pub(crate) mod fetch_response;
 pub(crate) mod groups;
 pub(crate) mod init_producer_id;
 pub(crate) mod list_offsets;
+pub(crate) mod load;
 pub(crate) mod metadata;
 pub(crate) mod offset_fetch;
 pub(crate) mod offset_for_leader_epoch;

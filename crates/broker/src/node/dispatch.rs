@@ -203,6 +203,9 @@ impl Node {
             ApiKey::Metadata => {
                 metadata::handle(call, body, gateway, &mut self.peers, &mut self.topic_creation, rng, holds)
             }
+            ApiKey::DescribeCluster if load::requested(call, body).is_some() => {
+                load::handle(call, body, &mut self.load, gateway, replicas)
+            }
             ApiKey::DescribeTopicPartitions => topic_partitions::handle(call, body, gateway, holds),
             ApiKey::DescribeCluster => match quarantine::handle(call, body, replicas)? {
                 Some(reply) => Ok(reply),

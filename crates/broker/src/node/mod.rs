@@ -48,6 +48,7 @@ use crate::forwarding::Forwarder;
 use crate::gateway::{Gateway, Inspection};
 use crate::health::Health;
 use crate::links::{Contact, Links, Purpose};
+use crate::load::LoadHistory;
 use crate::loggers::Loggers;
 use crate::peers::Peers;
 use crate::quorum::MetadataQuorum;
@@ -88,6 +89,7 @@ pub struct Node {
     topic_creation: AutoTopicCreation,
     holds: RequestHolds,
     recorder: Recorder,
+    load: LoadHistory,
     loggers: Loggers,
     stop_check: StopCheck,
 

@@ -56,6 +56,20 @@ impl Node {
         self.coordinators.watch_lag(now);
     }
 
+    /// Reports where the HTTP endpoint listens, so that the other nodes' pages can link to this node's.
+    pub fn set_http_addresses(&mut self, addresses: impl Iterator<Item = std::net::SocketAddr>) {
+        self.load.set_http_addresses(addresses);
+    }
+
+    /// Samples traffic, disk space and consumer lag for the web page. The driver calls this about once a second.
+    pub fn sample_load(&mut self, now: Now) {
+        if self.load.poll(now.mono_ms) {
+            self.coordinators.watch_lag(now);
+            let (dirs, groups) = (self.replicas.measured_dirs(&self.config), self.group_status());
+            self.load.add_sample(self.gateway.traffic(), dirs, groups, now.mono_ms);
+        }
+    }
+
     /// The groups that this broker coordinates, except those in partitions that are still loading.
     pub fn group_status(&self) -> Vec<GroupStatus> {
         let mut groups = Vec::new();

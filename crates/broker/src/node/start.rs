@@ -114,6 +114,7 @@ impl Node {
             topic_creation: Default::default(),
             holds: Default::default(),
             loggers: Default::default(),
+            load: Default::default(),
             stop_check: Default::default(),
             unclean_elections: 0,
             recorder,
@@ -133,8 +134,7 @@ impl Node {
         if node.config.roles.broker {
             node.replicas.load_all_logs(&world!(node, now)).map_err(StartError::Log)?;
         }
-        // The start is recorded only after recovery, so that a crash during the damage scan makes the next start scan
-        // again.
+        // The start is recorded after recovery, so a crash during the damage scan makes the next start scan again.
         node.replicas.note_start(incarnation);
         node.settle_outcomes(now);
         Ok(node)

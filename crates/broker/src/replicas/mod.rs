@@ -36,6 +36,7 @@ mod retention;
 mod scrub;
 mod throttles;
 mod upkeep;
+mod usage;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};

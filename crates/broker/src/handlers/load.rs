@@ -1,0 +1,63 @@
+//! Requests of the web page for this broker's load, which arrive in a tagged field of DescribeCluster.
+
+use chronicle::load::{DirLoad, LagHistory, LoadReport, TAG, TopicLoad, WITH_LAGS, WITH_TOPICS};
+use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use protocol::wire::UnknownTags;
+use security::acl::{CLUSTER_NAME, Operation, ResourceType};
+
+use super::{Call, Handled};
+use crate::effect::ListenerKind;
+use crate::gateway::Gateway;
+use crate::load::LoadHistory;
+use crate::replicas::Replicas;
+
+/// Returns the request's flags if it asks for a report.
+pub(crate) fn requested(call: &Call<'_>, body: &[u8]) -> Option<u8> {
+    let tags = call.decode::<DescribeClusterRequest>(body).ok()?.unknown_tags;
+    let (_, field) = tags.iter().find(|(tag, _)| *tag == TAG && call.cx.kind == ListenerKind::Broker)?;
+    field.first().copied()
+}
+
+/// Traffic and sizes need DESCRIBE on the cluster, as DescribeLogDirs does. A topic or group appears only with DESCRIBE on it.
+pub(crate) fn handle(
+    call: &Call<'_>,
+    body: &[u8],
+    history: &mut LoadHistory,
+    gateway: &Gateway,
+    replicas: &Replicas,
+) -> Handled {
+    let (flags, rights, now_ms) = (requested(call, body).unwrap_or(0), call.rights(), call.world.now.mono_ms);
+    let may_describe = |kind, name: &str| rights.may_quietly(Operation::Describe, kind, name);
+    history.watch(now_ms);
+    let (page, is_page_local) = history.page(call.world.config).unwrap_or_default();
+    let mut report = LoadReport { page, is_page_local, ..Default::default() };
+    if may_describe(ResourceType::Cluster, CLUSTER_NAME) {
+        report.traffic = Some(history.rates(gateway.traffic(), None, now_ms));
+        let sizes = replicas.sizes();
+        for dir in replicas.measured_dirs(call.world.config) {
+            let (growth, growth_window_ms) = history.disk_growth(&dir.path);
+            report.dirs.push(DirLoad {
+                path: dir.path.display().to_string(),
+                total_bytes: dir.total_bytes as i64,
+                free_bytes: dir.free_bytes as i64,
+                log_bytes: sizes.by_dir.get(&*dir.path).map_or(0, |bytes| *bytes as i64),
+                is_full: dir.is_full,
+                growth,
+                growth_window_ms,
+            });
+        }
+        for (id, bytes) in sizes.by_topic.into_iter().filter(|_| flags & WITH_TOPICS != 0) {
+            let topic = call.world.image.topics.get(&id).filter(|topic| may_describe(ResourceType::Topic, &topic.name));
+            let traffic = history.rates(gateway.traffic(), Some(id), now_ms);
+            report.topics.extend(topic.map(|t| TopicLoad { topic: t.name.clone(), bytes: bytes as i64, traffic }));
+        }
+    }
+    for ((group, topic), samples) in history.lags().take_while(|_| flags & WITH_LAGS != 0) {
+        if may_describe(ResourceType::Group, group) && may_describe(ResourceType::Topic, topic) {
+            let samples = samples.iter().copied().collect();
+            report.lags.push(LagHistory { group: group.clone(), topic: topic.clone(), samples });
+        }
+    }
+    let unknown_tags = UnknownTags::one(TAG, &report.encode());
+    Ok(call.respond(&DescribeClusterResponse { unknown_tags, ..Default::default() }))
+}

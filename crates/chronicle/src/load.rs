@@ -1,0 +1,163 @@
+//! A broker's traffic, disk usage and recent consumer lag. The web page requests them in a tagged field of DescribeCluster.
+
+use protocol::wire::{DecodeError, Reader, Writer};
+
+/// The request's field is one byte of [`WITH_TOPICS`] and [`WITH_LAGS`]. The response's field is a [`LoadReport`].
+pub const TAG: u32 = crate::TAG + 8;
+pub const WITH_TOPICS: u8 = 1;
+pub const WITH_LAGS: u8 = 2;
+/// The time between two samples of a [`LagHistory`].
+pub const LAG_PERIOD_MS: i64 = 10_000;
+
+/// A report has only what the requester may describe. Fields may be appended, and an older reader ignores them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct LoadReport {
+    /// The URL of the node's page, or empty if it has none.
+    pub page: String,
+    /// Whether only the node's own machine can open that URL.
+    pub is_page_local: bool,
+    pub traffic: Option<Rates>,
+    pub dirs: Vec<DirLoad>,
+    pub topics: Vec<TopicLoad>,
+    pub lags: Vec<LagHistory>,
+}
+
+/// Client traffic per second. Replication does not count.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Rates {
+    pub bytes_in: f64,
+    pub bytes_out: f64,
+    pub records_in: f64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct DirLoad {
+    pub path: String,
+    pub total_bytes: i64,
+    pub free_bytes: i64,
+    /// The size of the replicas in this directory.
+    pub log_bytes: i64,
+    pub is_full: bool,
+    /// The decrease of the free space per second, measured over `growth_window_ms`. Both are 0 until there are enough samples.
+    pub growth: f64,
+    pub growth_window_ms: i64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TopicLoad {
+    pub topic: String,
+    /// The size of this broker's replicas.
+    pub bytes: i64,
+    pub traffic: Rates,
+}
+
+/// A group's lag on one topic, in records, oldest sample first.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct LagHistory {
+    pub group: String,
+    pub topic: String,
+    pub samples: Vec<i64>,
+}
+
+impl Rates {
+    pub fn add(&mut self, other: &Rates) {
+        self.bytes_in += other.bytes_in;
+        self.bytes_out += other.bytes_out;
+        self.records_in += other.records_in;
+    }
+
+    fn write(&self, w: &mut Writer) {
+        [self.bytes_in, self.bytes_out, self.records_in].into_iter().for_each(|rate| w.f64(rate));
+    }
+
+    fn read(r: &mut Reader<'_>) -> Result<Rates, DecodeError> {
+        Ok(Rates { bytes_in: r.f64()?, bytes_out: r.f64()?, records_in: r.f64()? })
+    }
+}
+
+impl LoadReport {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut w = Writer::new();
+        w.string(true, &self.page);
+        w.bool(self.is_page_local);
+        write_list(&mut w, self.traffic.as_slice(), |w, rates| rates.write(w));
+        write_list(&mut w, &self.dirs, |w, dir| {
+            w.string(true, &dir.path);
+            [dir.total_bytes, dir.free_bytes, dir.log_bytes].into_iter().for_each(|bytes| w.varlong(bytes));
+            w.bool(dir.is_full);
+            w.f64(dir.growth);
+            w.varlong(dir.growth_window_ms);
+        });
+        write_list(&mut w, &self.topics, |w, topic| {
+            w.string(true, &topic.topic);
+            w.varlong(topic.bytes);
+            topic.traffic.write(w);
+        });
+        write_list(&mut w, &self.lags, |w, lag| {
+            w.string(true, &lag.group);
+            w.string(true, &lag.topic);
+            write_list(w, &lag.samples, |w, sample| w.varlong(*sample));
+        });
+        w.finish_inline().unwrap_or_default()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<LoadReport, DecodeError> {
+        let r = &mut Reader::new(bytes);
+        let text = |r: &mut Reader<'_>| r.string(true).map(|text| text.to_string());
+        Ok(LoadReport {
+            page: text(r)?,
+            is_page_local: r.bool()?,
+            traffic: read_list(r, Rates::read)?.pop(),
+            dirs: read_list(r, |r| {
+                Ok(DirLoad {
+                    path: text(r)?,
+                    total_bytes: r.varlong()?,
+                    free_bytes: r.varlong()?,
+                    log_bytes: r.varlong()?,
+                    is_full: r.bool()?,
+                    growth: r.f64()?,
+                    growth_window_ms: r.varlong()?,
+                })
+            })?,
+            topics: read_list(r, |r| Ok(TopicLoad { topic: text(r)?, bytes: r.varlong()?, traffic: Rates::read(r)? }))?,
+            lags: read_list(r, |r| {
+                Ok(LagHistory { group: text(r)?, topic: text(r)?, samples: read_list(r, |r| r.varlong())? })
+            })?,
+        })
+    }
+}
+
+fn write_list<T>(w: &mut Writer, items: &[T], write: impl Fn(&mut Writer, &T)) {
+    w.uvarint(items.len() as u32);
+    items.iter().for_each(|item| write(w, item));
+}
+
+/// The list grows with the items that are read, so a false count allocates nothing.
+fn read_list<T>(
+    r: &mut Reader<'_>,
+    read: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    (0..r.uvarint()?).map(|_| read(r)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_round_trips_and_a_truncated_one_is_refused() {
+        let traffic = Rates { bytes_in: 1.5, bytes_out: 2.0, records_in: 0.1 };
+        let dir = DirLoad { path: "/d".into(), total_bytes: 9, free_bytes: 4, growth: -1.0, ..Default::default() };
+        let report = LoadReport {
+            page: "http://a:1/".into(),
+            is_page_local: true,
+            traffic: Some(traffic),
+            dirs: vec![dir],
+            topics: vec![TopicLoad { topic: "t".into(), bytes: 1 << 40, traffic }],
+            lags: vec![LagHistory { group: "g".into(), topic: "t".into(), samples: vec![0, 7] }],
+        };
+        let bytes = report.encode();
+        assert_eq!(LoadReport::decode(&[&bytes[..], b"a later field"].concat()).ok(), Some(report));
+        assert!((0..bytes.len()).all(|len| LoadReport::decode(&bytes[..len]).is_err()));
+    }
+}
