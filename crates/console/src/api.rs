@@ -1,36 +1,104 @@
 //! The routes of `/api/v1`. Every response is bounded in size and time.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
-use chronicle::Subject;
 use chronicle::stop::{judge, to_json};
+use protocol::error::ErrorCode;
 use serde_json::{Value, json};
 use tools::client::{Client, ClientError};
-use tools::why::{self, Why};
 
 use crate::request::{Request, decode};
-use crate::{Response, actions, cluster, groups, records, topics};
+use crate::search::in_background;
+use crate::{Response, Shared, actions, cluster, events, groups, lag, load, records, search, topics};
 
-const SENTENCES_MAX: usize = 200;
+pub type Result<T> = std::result::Result<T, ApiError>;
 
-pub type Result<T> = std::result::Result<T, String>;
+pub struct ApiError {
+    pub status: &'static str,
+    pub message: String,
+}
+
+impl ApiError {
+    pub fn invalid(message: impl Into<String>) -> ApiError {
+        ApiError { status: "400 Bad Request", message: message.into() }
+    }
+
+    pub fn forbidden(message: String) -> ApiError {
+        ApiError { status: "403 Forbidden", message }
+    }
+
+    pub fn not_found(message: String) -> ApiError {
+        ApiError { status: "404 Not Found", message }
+    }
+}
+
+/// Any other failure is the cluster's.
+impl From<String> for ApiError {
+    fn from(message: String) -> ApiError {
+        ApiError { status: "502 Bad Gateway", message }
+    }
+}
+
+impl From<ClientError> for ApiError {
+    fn from(error: ClientError) -> ApiError {
+        use ErrorCode::{ClusterAuthorizationFailed, GroupAuthorizationFailed, TopicAuthorizationFailed};
+        match error.code() {
+            Some(TopicAuthorizationFailed | GroupAuthorizationFailed | ClusterAuthorizationFailed) => {
+                ApiError::forbidden(error.to_string())
+            }
+            _ => error.to_string().into(),
+        }
+    }
+}
 
 /// One request's connections to the cluster. A live view reuses them for every query.
 pub struct Session {
     pub client: Client,
     /// Clients for queries that only one particular node can answer.
     pub node_clients: BTreeMap<i32, Client>,
+    pub timestamps: lag::TimestampCache,
+    pub shared: Arc<Shared>,
+    /// The node that serves the page.
+    pub node: i32,
     /// The visitor's user name, if the listener needs a login.
     pub user: Option<String>,
     pub may_write: bool,
 }
 
-pub fn text(error: ClientError) -> String {
-    error.to_string()
+impl Session {
+    /// Returns a session of the same visitor, with connections of its own.
+    pub fn fork(&self) -> Session {
+        let (node_clients, timestamps) = Default::default();
+        let client = Client::new(self.client.settings.clone());
+        Session { client, node_clients, timestamps, shared: self.shared.clone(), user: self.user.clone(), ..*self }
+    }
+
+    /// Queries brokers in parallel, so that a stalled one delays the result by one `timeout` at most.
+    pub fn ask_each<T: Send>(
+        &mut self,
+        nodes: &[i32],
+        timeout: Duration,
+        ask: impl Fn(&mut Client, i32) -> Option<T> + Sync,
+    ) -> BTreeMap<i32, T> {
+        for node in nodes {
+            let client = self.node_clients.entry(*node).or_insert_with(|| Client::new(self.client.settings.clone()));
+            (client.settings.connect_timeout, client.settings.request_timeout) = (timeout, timeout);
+            client.metadata.brokers.clone_from(&self.client.metadata.brokers);
+        }
+        std::thread::scope(|scope| {
+            let (clients, ask) = (self.node_clients.iter_mut().filter(|(node, _)| nodes.contains(node)), &ask);
+            let threads = clients.filter_map(|(node, client)| {
+                std::thread::Builder::new().spawn_scoped(scope, move || Some((*node, ask(client, *node)?))).ok()
+            });
+            threads.collect::<Vec<_>>().into_iter().filter_map(|thread| thread.join().ok()?).collect()
+        })
+    }
 }
 
 /// Splits and decodes the path after `/api/v1/`.
-pub fn parts(path: &str) -> Result<Vec<String>> {
+pub fn parts(path: &str) -> std::result::Result<Vec<String>, String> {
     let parts: Option<Vec<String>> = path.split('/').map(decode).collect();
     parts.ok_or_else(|| "the path is not percent-encoded UTF-8".to_owned())
 }
@@ -42,47 +110,38 @@ pub fn respond(session: &mut Session, path: &str, request: &Request) -> Response
     match query(session, path, request) {
         Ok(Some(value)) => Response::json(value),
         Ok(None) => Response::error("404 Not Found", "this route does not exist; docs/page.md lists the routes"),
-        Err(why) => Response::error("502 Bad Gateway", &why),
+        Err(error) => Response::error(error.status, &error.message),
     }
 }
 
 /// Returns `None` for an unknown route.
 pub fn query(session: &mut Session, path: &str, request: &Request) -> Result<Option<Value>> {
-    let parts = parts(path)?;
+    let parts = parts(path).map_err(ApiError::invalid)?;
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     let client = &mut session.client;
     Ok(Some(match parts[..] {
-        ["visitor"] => json!({ "user": session.user, "may_write": session.may_write }),
-        ["cluster"] => cluster::overview(client)?,
+        ["visitor"] => json!({ "user": session.user, "may_write": session.may_write, "node": session.node }),
+        ["cluster"] => cluster::overview(session)?,
+        ["load"] => load::describe(session, request)?,
+        ["pages"] => load::pages(session)?,
         ["topics"] => topics::list(client, request)?,
         ["topics", topic] => topics::replicas(session, topic, request)?,
-        ["topics", topic, "records"] => records::read(client, topic, request)?,
+        ["topics", topic, "search"] => in_background(|| search::respond(session, topic, request))?,
+        ["topics", topic, "records"] => in_background(|| records::read(session, topic, request))?,
+        ["topics", topic, "records", partition, offset] => {
+            in_background(|| records::read_one(session, topic, partition, offset))?
+        }
+        ["topics", topic, "groups"] => groups::readers(session, topic, request)?,
         ["topics", topic, "configs"] => topics::configs(client, topic)?,
         ["nodes", node, "configs"] => cluster::configs(client, node)?,
         ["nodes", node, "can-stop"] => {
-            let node = node.parse().map_err(|_| format!("{node} is not a node id"))?;
-            let verdict = judge(&client.facts_of(node).map_err(text)?);
+            let node = node.parse().map_err(|_| ApiError::invalid(format!("{node} is not a node id")))?;
+            let verdict = judge(&client.facts_of(node)?);
             serde_json::from_str(&to_json(&verdict)).map_err(|error| error.to_string())?
         }
-        ["groups"] => groups::list(client)?,
-        ["groups", group] => groups::describe(client, group)?,
-        ["why"] => sentences(&explain(client, request)?),
+        ["groups"] => groups::list(session, request)?,
+        ["groups", group] => groups::describe(session, group)?,
+        ["why"] => events::describe(client, request)?,
         _ => return Ok(None),
     }))
-}
-
-fn explain(client: &mut Client, request: &Request) -> Result<Why> {
-    match (request.text("topic"), request.number("node"), request.text("group")) {
-        (Some(topic), ..) => why::of_topic(client, topic),
-        (_, Some(node), _) => why::ask(client, None, Subject::Broker(node), Vec::new()),
-        (.., Some(group)) => why::of_group(client, group),
-        _ => why::ask(client, None, Subject::Everything, Vec::new()),
-    }
-}
-
-fn sentences(why: &Why) -> Value {
-    let from = why.sentences.len().saturating_sub(SENTENCES_MAX);
-    let told = why.sentences[from..].iter();
-    let told: Vec<Value> = told.map(|sentence| json!({ "at_ms": sentence.at_ms, "text": sentence.text })).collect();
-    json!({ "now": why.now, "sentences": told, "missing": why.missing })
 }

@@ -1,24 +1,38 @@
 //! The cluster overview: the nodes, the active controller and current problems.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use metadata::config::broker_key;
 use protocol::error::ErrorCode;
+use protocol::messages::DescribeClusterRequest;
 use serde_json::{Value, json};
-use tools::client::{Client, ConfigDescription, Resource, Topics};
+use tools::client::{Client, Cluster, ConfigDescription, Quorum, Resource, Target};
 
-use crate::api::{Result, text};
+use crate::api::{Result, Session};
+use crate::offsets::with_timeout;
+use crate::situation::ClusterState;
+use crate::topics::refresh_all;
 
 /// The overview names at most this many unhealthy partitions, and counts the rest.
 const NAMED_MAX: usize = 50;
+/// An election takes less than this, so it raises no alarm.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Voters fetch twice a second. One that is this far behind the others counts as down.
+const VOTER_SILENCE_MS: i64 = 10_000;
 
-pub fn overview(client: &mut Client) -> Result<Value> {
-    let cluster = client.describe_cluster(true).map_err(text)?;
-    client.refresh("listTopics", Topics::All, false).map_err(text)?;
-    let quorum = client.describe_quorum();
+pub fn overview(session: &mut Session) -> Result<Value> {
+    let quorum = with_timeout(&mut session.client, QUORUM_TIMEOUT, Client::describe_quorum);
     // A visitor who may not describe the cluster learns nothing about the controller, good or bad.
     let is_controller_down =
         quorum.as_ref().is_err_and(|error| error.code() != Some(ErrorCode::ClusterAuthorizationFailed));
     let quorum = quorum.ok();
-    let mut leads = std::collections::BTreeMap::<i32, usize>::new();
+    let cluster = session.client.describe_cluster(true)?;
+    refresh_all(&mut session.client)?;
+    let situation = situation(session, &cluster, quorum.as_ref(), is_controller_down);
+    let client = &session.client;
+    let mut leads = BTreeMap::<i32, usize>::new();
     let (mut count, mut offline, mut late) = (0, Vec::new(), Vec::new());
     for (topic, described) in &client.metadata.topics {
         for (number, partition) in &described.partitions {
@@ -45,6 +59,53 @@ pub fn overview(client: &mut Client) -> Result<Value> {
         })
     });
     let nodes: Vec<Value> = nodes.collect();
+    let wrong = problems(&cluster, &offline, &late, is_controller_down);
+    offline.extend(late);
+    offline.truncate(NAMED_MAX);
+    Ok(json!({
+        "id": cluster.id,
+        "nodes": nodes,
+        "controller": controller,
+        "voters": voters,
+        "topics": client.metadata.topics.len(),
+        "partitions": count,
+        "wrong": wrong,
+        "partitions_in_trouble": offline,
+        "situation": situation,
+    }))
+}
+
+fn situation(
+    session: &mut Session,
+    cluster: &Cluster,
+    quorum: Option<&Quorum>,
+    is_controller_down: bool,
+) -> Option<Value> {
+    let mut up: Vec<i32> = cluster.nodes.iter().filter(|node| !node.fenced).map(|node| node.id).collect();
+    // Only a controller fences dead brokers. Without one, the metadata still list them.
+    if is_controller_down {
+        let probe = |client: &mut Client, id| {
+            client.once(Target::Broker(id), |_| DescribeClusterRequest::default()).ok().map(drop)
+        };
+        up = session.ask_each(&up, PROBE_TIMEOUT, probe).into_keys().collect();
+    }
+    let down = cluster.nodes.iter().filter(|node| !up.contains(&node.id)).map(|node| (node.id, node.host.clone()));
+    let mut voters = BTreeMap::new();
+    if let Some(quorum) = quorum {
+        let latest_ms = quorum.voters.iter().map(|voter| voter.last_fetch_ms).max().unwrap_or(0);
+        let is_up = |id, fetch_ms: i64| id == quorum.leader || latest_ms.saturating_sub(fetch_ms) <= VOTER_SILENCE_MS;
+        voters.extend(quorum.voters.iter().map(|voter| (voter.id, is_up(voter.id, voter.last_fetch_ms))));
+    }
+    let metadata = &session.client.metadata;
+    let state = ClusterState { metadata, down: down.collect(), min_isr: BTreeMap::new(), is_controller_down, voters };
+    // A healthy cluster is spared the request for every topic's configuration.
+    state.statement()?;
+    let (ClusterState { down, voters, .. }, names) = (state, metadata.topics.keys().cloned().collect::<Vec<_>>());
+    let min_isr = session.client.min_isr(&names).unwrap_or_default();
+    ClusterState { metadata: &session.client.metadata, down, min_isr, is_controller_down, voters }.statement()
+}
+
+fn problems(cluster: &Cluster, offline: &[String], late: &[String], is_controller_down: bool) -> Vec<String> {
     let mut wrong = Vec::new();
     for node in cluster.nodes.iter().filter(|node| node.fenced) {
         wrong.push(format!("Broker {} is away: the controller has fenced it.", node.id));
@@ -64,23 +125,12 @@ pub fn overview(client: &mut Client) -> Result<Value> {
     if is_controller_down {
         wrong.push("No controller answers: nothing can be changed, and no leader can be elected.".to_owned());
     }
-    offline.extend(late);
-    offline.truncate(NAMED_MAX);
-    Ok(json!({
-        "id": cluster.id,
-        "nodes": nodes,
-        "controller": controller,
-        "voters": voters,
-        "topics": client.metadata.topics.len(),
-        "partitions": count,
-        "wrong": wrong,
-        "partitions_in_trouble": offline,
-    }))
+    wrong
 }
 
 pub fn configs(client: &mut Client, node: &str) -> Result<Value> {
     let resource = Resource { kind: Resource::BROKER, name: node.to_owned() };
-    let configs = client.describe_configs(&resource).map_err(text)?;
+    let configs = client.describe_configs(&resource)?;
     Ok(explained(&configs, &|name| broker_key(name).map(|key| key.meaning())))
 }
 

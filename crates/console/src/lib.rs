@@ -13,16 +13,23 @@ mod access;
 mod actions;
 mod api;
 mod cluster;
+mod events;
 mod groups;
+mod lag;
 mod live;
+mod load;
+mod offsets;
 mod records;
 mod request;
+mod schema;
+mod search;
+mod situation;
 mod topics;
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpStream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use access::{AccessError, ClusterAccess};
@@ -32,7 +39,7 @@ pub use request::RequestHead;
 use request::{CSRF_HEADER, Request};
 
 /// Each connection has a thread. A browser keeps one open for live updates and a few more briefly.
-const CONNECTIONS_MAX: usize = 24;
+const CONNECTIONS_MAX: usize = 48;
 /// A client that neither reads nor finishes its request for this long is disconnected.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -84,11 +91,25 @@ pub struct Connection {
 #[derive(Default)]
 pub struct Console {
     open: Arc<AtomicUsize>,
+    shared: Arc<OnceLock<Arc<Shared>>>,
+}
+
+/// The state that all visitors share. It holds nothing that depends on a visitor's rights.
+pub(crate) struct Shared {
+    budget: search::Budget,
+    registry: Option<schema::Registry>,
+}
+
+impl Shared {
+    fn new(config: &NodeConfig) -> Shared {
+        let budget = search::Budget::new(config.zwirn_console_search_max_bytes_per_second);
+        Shared { budget, registry: schema::Registry::of(config) }
+    }
 }
 
 impl Console {
     pub fn serve(&self, connection: Connection, head: RequestHead) {
-        let open = self.open.clone();
+        let (open, shared) = (self.open.clone(), self.shared.clone());
         if open.fetch_add(1, Ordering::Relaxed) >= CONNECTIONS_MAX {
             open.fetch_sub(1, Ordering::Relaxed);
             let busy = Response::error("503 Service Unavailable", "the page has too many open connections");
@@ -96,7 +117,9 @@ impl Console {
             return;
         }
         let serve = move || {
-            let _ = connection.respond(head);
+            // This may read a trust store, so it does not run on the node's thread.
+            let shared = shared.get_or_init(|| Arc::new(Shared::new(&connection.config)));
+            let _ = connection.respond(head, shared);
             open.fetch_sub(1, Ordering::Relaxed);
         };
         // If the thread cannot start, the connection closes.
@@ -107,7 +130,7 @@ impl Console {
 }
 
 impl Connection {
-    fn respond(&self, head: RequestHead) -> std::io::Result<()> {
+    fn respond(&self, head: RequestHead, shared: &Arc<Shared>) -> std::io::Result<()> {
         let (stream, with_body) = (&self.stream, head.method != "HEAD");
         stream.set_nonblocking(false)?;
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
@@ -120,7 +143,7 @@ impl Connection {
             return send(stream, &Response::error("403 Forbidden", &why), with_body);
         }
         let response = match (request.is_read_only(), request.path.as_str()) {
-            (is_read_only, path) if path.starts_with(API) => match self.open_session(&request) {
+            (is_read_only, path) if path.starts_with(API) => match self.open_session(&request, shared) {
                 Ok(mut session) => match path.strip_prefix("/api/v1/live/").filter(|_| is_read_only) {
                     Some(route) => return live::stream(stream, &mut session, route, &request),
                     None => api::respond(&mut session, &path[API.len()..], &request),
@@ -128,7 +151,7 @@ impl Connection {
                 Err(refusal) => refusal,
             },
             // A browser prompts for credentials when the page itself answers 401.
-            (true, "/") => match self.open_session(&request) {
+            (true, "/") => match self.open_session(&request, shared) {
                 Err(refusal) if refusal.status == UNAUTHORIZED => refusal,
                 _ => Response::file("text/html; charset=utf-8", PAGE),
             },
@@ -167,7 +190,7 @@ impl Connection {
         Some(why.to_owned())
     }
 
-    fn open_session(&self, request: &Request) -> Result<Session, Response> {
+    fn open_session(&self, request: &Request, shared: &Arc<Shared>) -> Result<Session, Response> {
         let forbidden = |why: &str| Response::error("403 Forbidden", why);
         let access = ClusterAccess::of(&self.config).ok_or_else(|| {
             forbidden(
@@ -184,6 +207,9 @@ impl Connection {
             Ok(client) => Ok(Session {
                 client,
                 node_clients: Default::default(),
+                timestamps: Default::default(),
+                shared: shared.clone(),
+                node: self.config.node_id,
                 user: request.credentials().map(|(name, _)| name).filter(|_| access.needs_login()),
                 may_write: self.config.zwirn_console_write_enable,
             }),
@@ -240,6 +266,14 @@ mod tests {
     fn event_streams_ask_proxies_not_to_buffer() {
         let head = exchange("HEAD /api/v1/live/visitor", "host: localhost");
         assert!(head.contains("\r\nX-Accel-Buffering: no\r\n") && head.ends_with("\r\n\r\n"), "{head}");
+    }
+
+    #[test]
+    fn a_combined_stream_takes_few_queries_with_plain_names() {
+        let status =
+            |query: &str| exchange(&format!("HEAD /api/v1/live/?{query}"), "host: localhost")[9..12].to_owned();
+        assert_eq!(status("a=visitor&b=visitor"), "200");
+        assert_eq!(["", "a%0Adata=visitor", "a=1&b=1&c=1&d=1&e=1"].map(status), ["400"; 3]);
     }
 
     #[test]

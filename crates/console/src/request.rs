@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-/// The largest bodies are reassignments, and a thousand partitions take about 30 KB.
+/// The largest bodies are reassignments and search cursors. A thousand partitions take about 30 KB in either.
 const BODY_BYTES_MAX: usize = 256 << 10;
 /// A browser lets another origin send this header only after a CORS preflight, which the console never approves.
 pub const CSRF_HEADER: &str = "zwirn-request";
@@ -48,17 +48,25 @@ impl Request {
         if body.len() < length {
             return Err("the body is shorter than its Content-Length");
         }
-        // A plus sign stands for a space in a query, but not in a path.
-        let parameter = |part: &str| {
-            let part = part.replace('+', " ");
-            let (name, value) = part.split_once('=')?;
-            Some((decode(name)?, decode(value)?))
-        };
-        Ok(Request { method, path, parameters: query.split('&').filter_map(parameter).collect(), headers, body })
+        Ok(Request { method, path, parameters: parse_query(&query), headers, body })
     }
 
+    /// Returns the request for one query of a combined stream, such as `why?topic=orders`.
+    pub fn get(target: &str) -> Request {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let (headers, body) = Default::default();
+        Request { method: "GET".to_owned(), path: path.to_owned(), parameters: parse_query(query), headers, body }
+    }
+
+    /// A search may use POST for a long cursor, and still changes nothing.
     pub fn is_read_only(&self) -> bool {
+        let topic = self.path.strip_prefix("/api/v1/topics/").and_then(|rest| rest.strip_suffix("/search"));
         matches!(self.method.as_str(), "GET" | "HEAD")
+            || self.method == "POST" && topic.is_some_and(|name| !name.contains('/'))
+    }
+
+    pub fn parameters(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     pub fn text(&self, name: &str) -> Option<&str> {
@@ -122,6 +130,16 @@ impl Request {
         };
         self.header("origin").is_some_and(|origin| !origin.split_once("://").is_some_and(is_own))
     }
+}
+
+/// A plus sign stands for a space in a query, but not in a path.
+fn parse_query(query: &str) -> BTreeMap<String, String> {
+    let parameter = |part: &str| {
+        let part = part.replace('+', " ");
+        let (name, value) = part.split_once('=')?;
+        Some((decode(name)?, decode(value)?))
+    };
+    query.split('&').filter_map(parameter).collect()
 }
 
 /// Removes the port, and the brackets of an IPv6 address.

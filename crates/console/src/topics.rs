@@ -6,25 +6,66 @@ use std::time::Duration;
 use metadata::config::topic_key;
 use protocol::enums::list_offsets_timestamp::LATEST;
 use protocol::enums::replica_id;
+use protocol::error::ErrorCode;
 use protocol::messages::ListOffsetsRequest;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use serde_json::{Value, json};
-use tools::client::{Client, PartitionDescription, Resource, Settings, Target, Topics};
+use tools::client::{Client, ClientError, PartitionDescription, Resource, Target, Topic, Topics};
 
-use crate::api::{Result, Session, text};
+use crate::api::{ApiError, Result, Session};
 use crate::cluster::explained;
+use crate::offsets::with_timeout;
 use crate::request::Request;
 
-const TOPICS_MAX: usize = 1_000;
+pub const TOPICS_MAX: usize = 1_000;
 /// One response has at most this many partitions.
 const PARTITIONS_MAX: usize = 200;
 /// A stalled node must not delay the other nodes' offsets for long.
 const NODE_TIMEOUT: Duration = Duration::from_millis(800);
+/// The request for reassignments needs a controller, which may be down.
+const MOVES_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns a topic's current metadata, or the reason why the visitor cannot see it.
+pub fn require_topic<'a>(client: &'a mut Client, name: &str) -> Result<&'a Topic> {
+    client.refresh("describeTopics", Topics::Named(&[name]), false)?;
+    match client.metadata.topics.get(name).filter(|_| !client.metadata.is_missing(name)) {
+        None => Err(ApiError::not_found(format!("the topic {name} does not exist"))),
+        Some(topic) if topic.error == ErrorCode::TopicAuthorizationFailed => {
+            Err(ApiError::forbidden(format!("this user may not describe the topic {name}")))
+        }
+        Some(topic) if topic.error != ErrorCode::None => Err(ClientError::server(topic.error, None).into()),
+        Some(topic) => Ok(topic),
+    }
+}
+
+/// Replaces the client's metadata, because a live view would otherwise keep deleted topics. A replica that a reassignment
+/// is still copying is left out, so that a move does not look like a failure.
+pub fn refresh_all(client: &mut Client) -> Result<()> {
+    client.metadata.topics.clear();
+    client.refresh("listTopics", Topics::All, false)?;
+    if !client.metadata.topics.values().any(is_degraded) {
+        return Ok(());
+    }
+    for ((topic, number), moves) in with_timeout(client, MOVES_TIMEOUT, Client::reassignments).unwrap_or_default() {
+        if let Some(p) = client.metadata.topics.get_mut(&topic).and_then(|topic| topic.partitions.get_mut(&number)) {
+            p.replicas.retain(|id| p.isr.contains(id) || !moves.adding.contains(id));
+        }
+    }
+    Ok(())
+}
+
+fn is_degraded(topic: &Topic) -> bool {
+    topic.partitions.values().any(|p| p.leader < 0 || p.isr.len() < p.replicas.len())
+}
 
 pub fn list(client: &mut Client, request: &Request) -> Result<Value> {
-    client.refresh("listTopics", Topics::All, false).map_err(text)?;
-    let wanted = request.text("q").unwrap_or_default();
-    let fitting = client.metadata.topics.iter().filter(|(name, _)| name.contains(wanted));
+    refresh_all(client)?;
+    let (wanted, only_degraded) = (request.text("q").unwrap_or_default(), request.text("degraded").is_some());
+    let fitting = client
+        .metadata
+        .topics
+        .iter()
+        .filter(|(name, topic)| name.contains(wanted) && (!only_degraded || is_degraded(topic)));
     let count = fitting.clone().count();
     let topics = fitting.take(TOPICS_MAX).map(|(name, topic)| {
         let partitions = topic.partitions.values();
@@ -42,7 +83,8 @@ pub fn list(client: &mut Client, request: &Request) -> Result<Value> {
 }
 
 pub fn replicas(session: &mut Session, topic: &str, request: &Request) -> Result<Value> {
-    let described = session.client.describe_by_metadata(&[topic.to_owned()]).map_err(text)?.pop();
+    require_topic(&mut session.client, topic)?;
+    let described = session.client.describe_by_metadata(&[topic.to_owned()])?.pop();
     let described = described.ok_or_else(|| format!("there is no topic {topic}"))?;
     let from = request.number("from").unwrap_or(0usize);
     let count = described.partitions.len();
@@ -74,22 +116,9 @@ fn ends(session: &mut Session, topic: &str, partitions: &[PartitionDescription])
             by_node.entry(*id).or_default().push(partition.partition);
         }
     }
-    for id in by_node.keys() {
-        let client = session.node_clients.entry(*id).or_insert_with(|| {
-            let settings =
-                Settings { connect_timeout: NODE_TIMEOUT, request_timeout: NODE_TIMEOUT, ..known.settings.clone() };
-            Client::new(settings)
-        });
-        client.metadata.brokers.clone_from(&known.metadata.brokers);
-    }
-    std::thread::scope(|scope| {
-        let asked = session.node_clients.iter_mut().filter_map(|(node, client)| {
-            let numbers = by_node.get(node)?;
-            Some(scope.spawn(|| ends_of(client, *node, topic, numbers)))
-        });
-        let asked: Vec<_> = asked.collect();
-        asked.into_iter().filter_map(|told| told.join().ok().flatten()).flatten().collect()
-    })
+    let nodes: Vec<i32> = by_node.keys().copied().collect();
+    let ends = session.ask_each(&nodes, NODE_TIMEOUT, |client, node| ends_of(client, node, topic, &by_node[&node]));
+    ends.into_values().flatten().collect()
 }
 
 fn ends_of(client: &mut Client, node: i32, topic: &str, numbers: &[i32]) -> Option<Vec<((i32, i32), i64)>> {
@@ -108,7 +137,8 @@ fn ends_of(client: &mut Client, node: i32, topic: &str, numbers: &[i32]) -> Opti
 }
 
 pub fn configs(client: &mut Client, topic: &str) -> Result<Value> {
+    require_topic(client, topic)?;
     let resource = Resource { kind: Resource::TOPIC, name: topic.to_owned() };
-    let configs = client.describe_configs(&resource).map_err(text)?;
+    let configs = client.describe_configs(&resource)?;
     Ok(explained(&configs, &|name| topic_key(name).map(|key| key.meaning())))
 }

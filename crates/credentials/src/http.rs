@@ -1,4 +1,4 @@
-//! HTTP requests to an OAuth server. Each is bounded in time and size, and follows no redirect.
+//! HTTP requests to an OAuth server or a schema registry. Each is bounded in time and size, and follows no redirect.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -7,8 +7,9 @@ use std::time::Duration;
 use security::Secret;
 use security::external::Settings;
 use tls::{Client, Session, WIRE_BYTES};
-use ureq::config::Config;
+use ureq::config::{Config, ConfigBuilder};
 use ureq::http::Uri;
+use ureq::typestate::AgentScope;
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{
     Buffers, ConnectProxyConnector, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, TcpConnector,
@@ -22,13 +23,14 @@ use crate::proxy;
 /// server without limit. Zwirn waits 10 s for each.
 const CONNECT_TIMEOUT_MS: u64 = 10_000;
 const READ_TIMEOUT_MS: u64 = 10_000;
-/// Key sets and tokens have a few kilobytes.
+/// Key sets, tokens and schemas have a few kilobytes.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 pub struct Http {
     agent: Agent,
     /// Its `host:port`, for error messages.
     proxy: Option<String>,
+    timeout_message: &'static str,
 }
 
 pub struct Answer {
@@ -42,16 +44,7 @@ impl Http {
         let ms = |key, default: u64| settings.number(key, default).map(|ms| Duration::from_millis(ms.max(1)));
         let connect = ms("sasl.login.connect.timeout.ms", CONNECT_TIMEOUT_MS)?;
         let read = ms("sasl.login.read.timeout.ms", READ_TIMEOUT_MS)?;
-        let config = Agent::config_builder()
-            .timeout_connect(Some(connect))
-            .timeout_global(Some(connect + read))
-            .http_status_as_error(false)
-            // DIFFERS: Apache Kafka follows an OAuth server's redirects, even to URLs that are not allowed. Zwirn follows none.
-            .max_redirects(0)
-            .max_redirects_will_error(false)
-            .proxy(None)
-            .max_idle_connections(0)
-            .user_agent("zwirn");
+        let config = agent_config(connect, read);
         let uri: Uri = url.parse().map_err(|error| format!("{url} is not a valid URL: {error}"))?;
         let is_https = uri.scheme_str() == Some("https");
         let ssl_key = |key: &str| {
@@ -78,11 +71,24 @@ impl Http {
                 )
             }
         };
-        Ok(Http { agent, proxy })
+        Ok(Http { agent, proxy, timeout_message: "the request timed out (sasl.login.read.timeout.ms)" })
     }
 
-    pub fn get(&self, url: &str) -> Result<Answer, String> {
-        self.read(self.agent.get(url).header("Accept", "application/json").call())
+    /// Returns a client that uses no proxy. `timeout` bounds the connection, and twice that the whole request.
+    pub fn direct(url: &str, timeout: Duration, ssl_key: &dyn Fn(&str) -> Option<String>) -> Result<Http, String> {
+        let tls = url.starts_with("https:").then(|| Client::load(ssl_key)).transpose()?;
+        let connector = ().chain(TcpConnector::default()).chain(Encrypt(tls));
+        let agent = Agent::with_parts(agent_config(timeout, timeout).build(), connector, DefaultResolver::default());
+        Ok(Http { agent, proxy: None, timeout_message: "the request timed out" })
+    }
+
+    pub fn get(&self, url: &str, authorization: Option<&Secret>) -> Result<Answer, String> {
+        let request = self.agent.get(url).header("Accept", "application/json");
+        let request = match authorization {
+            Some(value) => request.header("Authorization", value.reveal()),
+            None => request,
+        };
+        self.read(request.call())
     }
 
     /// `form` must be encoded already.
@@ -105,12 +111,25 @@ impl Http {
 
     fn describe(&self, error: Error) -> String {
         let why = match error {
-            Error::Timeout(_) => "the request timed out (sasl.login.read.timeout.ms)".to_owned(),
+            Error::Timeout(_) => self.timeout_message.to_owned(),
             Error::Io(error) => error.to_string(),
             error => error.to_string(),
         };
         self.proxy.iter().fold(why, |why, proxy| format!("{why} (through the proxy {proxy})"))
     }
+}
+
+fn agent_config(connect: Duration, read: Duration) -> ConfigBuilder<AgentScope> {
+    Agent::config_builder()
+        .timeout_connect(Some(connect))
+        .timeout_global(Some(connect + read))
+        .http_status_as_error(false)
+        // DIFFERS: Apache Kafka follows an OAuth server's redirects, even to URLs that are not allowed. Zwirn follows none.
+        .max_redirects(0)
+        .max_redirects_will_error(false)
+        .proxy(None)
+        .max_idle_connections(0)
+        .user_agent("zwirn")
 }
 
 /// Sends `http:` requests to a proxy with the whole URL in the request line, as Java does. ureq would open a tunnel, and

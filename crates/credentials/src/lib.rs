@@ -1,7 +1,7 @@
 //! SASL mechanisms that rely on an external service: OAUTHBEARER and GSSAPI. This crate has both sides and handles one
 //! message at a time. A step may block on the OAuth server or the KDC, so a node runs it on a worker thread.
 
-mod http;
+pub mod http;
 pub mod kerberos;
 pub mod oauth;
 mod proxy;

@@ -1,23 +1,88 @@
-// What /api/v1 answers; docs/page.md has the words.
+// The responses of /api/v1, as docs/page.md describes them.
+
+export interface Visitor {
+  user: string | null;
+  may_write: boolean;
+  node: number | null;
+}
+
+export interface Pages {
+  pages: { node: number; url: string }[];
+}
+
+export interface ClusterNode {
+  id: number;
+  address: string;
+  rack: string | null;
+  is_away: boolean;
+  is_controller: boolean;
+  leads: number;
+}
+
+export interface Situation {
+  is_outage: boolean;
+  headline: string;
+  works: string;
+  next_failure: string | null;
+  next_step: string;
+  down: number[];
+  topics: number;
+}
 
 export interface Cluster {
   id: string;
-  nodes: { id: number; address: string; rack: string | null; is_away: boolean; is_voter: boolean; is_controller: boolean; leads: number }[];
+  nodes: ClusterNode[];
+  voters: number[];
   topics: number;
   partitions: number;
-  wrong: string[];
-  partitions_in_trouble: string[];
+  situation: Situation | null;
+}
+
+export interface Traffic {
+  bytes_in: number;
+  bytes_out: number;
+  records_in: number;
+}
+
+export interface Disk {
+  path: string;
+  total: number;
+  free: number;
+  logs: number;
+  is_full: boolean;
+  full_in_ms: number | null;
+  measured_ms: number;
+}
+
+export interface TopicLoad {
+  name: string;
+  bytes: number;
+  traffic: Traffic;
+}
+
+export interface Load {
+  nodes: { id: number; traffic: Traffic; disks: Disk[] }[];
+  topics: TopicLoad[];
+  missing: number[];
+}
+
+export interface TopicSummary {
+  name: string;
+  partitions: number;
+  replicas: number;
+  offline: number;
+  late: number;
+  is_internal: boolean;
 }
 
 export interface Topics {
   count: number;
-  topics: { name: string; partitions: number; replicas: number; offline: number; late: number; is_internal: boolean }[];
+  topics: TopicSummary[];
 }
 
-export interface Strand {
+export interface Partition {
   partition: number;
   leader: number;
-  epoch: number;
   replicas: { node: number; end: number | null; is_in_sync: boolean; is_leader: boolean }[];
 }
 
@@ -25,38 +90,101 @@ export interface Topic {
   name: string;
   count: number;
   from: number;
-  partitions: Strand[];
+  partitions: Partition[];
 }
 
-export type Bytes = { text?: string; hex?: string; size: number } | null;
+export interface Bytes {
+  text?: string;
+  hex?: string;
+  size: number;
+  is_cut: boolean;
+  schema_id?: number;
+  format?: string;
+  decoded?: Bytes;
+  decode_error?: string;
+}
 
-export interface Records {
+export interface KafkaRecord {
   partition: number;
-  start: number;
-  end: number;
-  from: number;
-  next: number;
-  records: { offset: number; timestamp: number; key: Bytes; value: Bytes; headers: { name: string; value: Bytes }[] }[];
+  offset: number;
+  timestamp: number;
+  key: Bytes | null;
+  value: Bytes | null;
+  headers: { name: string; value: Bytes | null }[];
+  header_count: number;
 }
 
-export type Configs = { name: string; value: string | null; source: string; is_secret: boolean; meaning: string | null }[];
+export interface SearchSlice {
+  records: KafkaRecord[];
+  cursor: string | null;
+  mark: string;
+  partitions: number;
+  searched: number;
+  remaining: number;
+  remaining_late: number;
+  reached_ms: number | null;
+  bytes: number;
+  unsearched: { partition: number; error: string }[];
+  unsearched_count: number;
+  undecoded: { count: number; error: string } | null;
+}
+
+export interface Readers {
+  count: number;
+  groups: { name: string; committed: number | null }[];
+  missing: number[];
+}
+
+export interface Config {
+  name: string;
+  value: string | null;
+  source: string;
+  is_secret: boolean;
+  meaning: string | null;
+}
+
+export interface GroupLag {
+  name: string;
+  state: string;
+  lag: number | null;
+  lag_ms: number | null;
+  is_partial: boolean;
+  trend: number[] | null;
+}
 
 export interface Groups {
   count: number;
-  groups: { name: string; state: string; kind: string }[];
+  groups: (GroupLag & { topics: string[] })[];
+  trend_period_ms: number;
+  missing: number[];
 }
 
-export interface Group {
-  name: string;
-  state: string;
+export interface Group extends GroupLag {
   coordinator: number;
+  trend_period_ms: number;
   members: { id: string; instance: string | null; client: string; host: string; partitions: number }[];
-  partitions: { topic: string; partition: number; committed: number | null; end: number | null; lag: number | null; owner: string | null }[];
+  partitions: { topic: string; partition: number; committed: number | null; end: number | null; lag: number | null; lag_ms: number | null; owner: string | null }[];
+}
+
+export interface Sentence {
+  at_ms: number;
+  text: string;
+}
+
+export interface Fold extends Sentence {
+  count: number;
+  first_ms: number;
+  earlier: Sentence[];
+  topics: string[];
+  groups: string[];
+  is_failure: boolean;
 }
 
 export interface Why {
   now: string[];
-  sentences: { at_ms: number; text: string }[];
+  folded: Fold[];
+  folded_count: number;
+  fencings: Record<string, Sentence | undefined>;
   missing: string[];
 }
 

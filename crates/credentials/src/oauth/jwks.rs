@@ -175,7 +175,7 @@ impl Fetcher {
     }
 
     fn fetch(&self) -> Result<KeySet, String> {
-        let answer = self.http.get(&self.url)?;
+        let answer = self.http.get(&self.url, None)?;
         match answer.status {
             200 => KeySet::read(answer.body.reveal()).map_err(|why| format!("the response {why}")),
             status => Err(format!("the response has status {status}")),

@@ -129,7 +129,8 @@ impl Client {
         Ok(ClusterState { node, is_known: is_broker || voters.contains(&node), partitions, voters, voters_caught_up })
     }
 
-    fn min_isr(&mut self, topics: &[String]) -> Result<BTreeMap<String, usize>, ClientError> {
+    /// Returns `min.insync.replicas` of those topics whose configuration the user may describe.
+    pub fn min_isr(&mut self, topics: &[String]) -> Result<BTreeMap<String, usize>, ClientError> {
         let mut out = BTreeMap::new();
         for topics in topics.chunks(TOPICS_AT_ONCE) {
             let resource = |topic: &String| DescribeConfigsResource {

@@ -1,0 +1,98 @@
+//! Traffic, sizes and disk space by node and topic, and the addresses of the nodes' pages. Each broker reports its own.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use chronicle::load::{DirLoad, LoadReport, Rates, TAG, WITH_TOPICS};
+use protocol::messages::DescribeClusterRequest;
+use protocol::wire::UnknownTags;
+use serde_json::{Value, json};
+use tools::client::{Target, Topics};
+
+use crate::api::{Result, Session};
+use crate::request::Request;
+use crate::topics::TOPICS_MAX;
+
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A disk that lasts longer than this has no forecast.
+const FORECAST_SECONDS_MAX: f64 = 365.0 * 86_400.0;
+
+/// Returns the reports by node. Apache Kafka, older releases and brokers that do not answer have none.
+pub fn reports(session: &mut Session, flags: u8) -> Result<BTreeMap<i32, LoadReport>> {
+    session.client.refresh("describeCluster", Topics::None, false)?;
+    let nodes: Vec<i32> = session.client.metadata.brokers.keys().copied().collect();
+    Ok(session.ask_each(&nodes, NODE_TIMEOUT, |client, node| {
+        let build =
+            |_: i16| DescribeClusterRequest { unknown_tags: UnknownTags::one(TAG, &[flags]), ..Default::default() };
+        let answer = client.once(Target::Broker(node), build).ok()?;
+        let response = answer.get().ok()?;
+        LoadReport::decode(response.unknown_tags.iter().find(|(tag, _)| *tag == TAG)?.1).ok()
+    }))
+}
+
+pub fn describe(session: &mut Session, request: &Request) -> Result<Value> {
+    let mut reports = reports(session, WITH_TOPICS)?;
+    reports.retain(|_, report| report.traffic.is_some());
+    let missing: Vec<&i32> = session.client.metadata.brokers.keys().filter(|id| !reports.contains_key(id)).collect();
+    let (node, part, name) =
+        (request.number::<i32>("node"), request.text("q").unwrap_or_default(), request.text("topic"));
+    let mut topics: BTreeMap<&str, (i64, Rates)> = BTreeMap::new();
+    for (_, report) in reports.iter().filter(|(id, _)| node.is_none_or(|node| node == **id)) {
+        for load in
+            report.topics.iter().filter(|load| load.topic.contains(part) && name.is_none_or(|name| name == load.topic))
+        {
+            let (bytes, traffic) = topics.entry(&load.topic).or_default();
+            *bytes = bytes.saturating_add(load.bytes);
+            traffic.add(&load.traffic);
+        }
+    }
+    let mut topics: Vec<(&str, (i64, Rates))> = topics.into_iter().collect();
+    let top = request.number::<usize>("top");
+    if top.is_some() {
+        topics.sort_by_key(|(_, (bytes, traffic))| {
+            std::cmp::Reverse(((traffic.bytes_in + traffic.bytes_out) as u64, *bytes))
+        });
+    }
+    topics.truncate(top.unwrap_or(TOPICS_MAX).min(TOPICS_MAX));
+    let topic = |(name, (bytes, traffic)): &(&str, (i64, Rates))| json!({ "name": name, "bytes": bytes, "traffic": rates_json(traffic) });
+    let node = |(id, report): (&i32, &LoadReport)| {
+        let disks: Vec<Value> = report.dirs.iter().map(disk_json).collect();
+        json!({ "id": id, "traffic": report.traffic.as_ref().map(rates_json), "disks": disks })
+    };
+    Ok(json!({
+        "nodes": reports.iter().map(node).collect::<Vec<_>>(),
+        "topics": topics.iter().map(topic).collect::<Vec<_>>(),
+        "missing": missing,
+    }))
+}
+
+fn rates_json(rates: &Rates) -> Value {
+    let records_in = (rates.records_in * 10.0).round() / 10.0;
+    json!({ "bytes_in": rates.bytes_in.round(), "bytes_out": rates.bytes_out.round(), "records_in": records_in })
+}
+
+fn disk_json(dir: &DirLoad) -> Value {
+    let seconds = Some(dir.free_bytes as f64 / dir.growth).filter(|s| dir.growth > 0.0 && *s < FORECAST_SECONDS_MAX);
+    json!({
+        "path": dir.path,
+        "total": dir.total_bytes,
+        "free": dir.free_bytes,
+        "logs": dir.log_bytes,
+        "is_full": dir.is_full,
+        "full_in_ms": seconds.map(|seconds| seconds as i64 * 1_000),
+        "measured_ms": dir.growth_window_ms,
+    })
+}
+
+/// Lists the nodes' pages. A page that serves only its own machine is listed if that is this node's machine.
+pub fn pages(session: &mut Session) -> Result<Value> {
+    let reports = reports(session, 0)?;
+    let host = |id: i32| session.client.metadata.brokers.get(&id).map(|broker| broker.address.host.as_str());
+    let is_loopback = |host: &str| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    let is_here = |id: i32| host(id) == host(session.node) || host(id).is_some_and(is_loopback);
+    let is_web = |url: &str| url.starts_with("http://") || url.starts_with("https://");
+    let pages = reports.iter().filter(|(id, report)| is_web(&report.page) && (!report.is_page_local || is_here(**id)));
+    let pages: Vec<Value> = pages.map(|(id, report)| json!({ "node": id, "url": report.page })).collect();
+    Ok(json!({ "pages": pages }))
+}

@@ -1,0 +1,108 @@
+//! The node's budget for reading records. All visitors share one byte rate, and take turns in the order of their arrival.
+
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// This many fetches are read and scanned at once. With two, a stalled broker does not stop the other searches.
+const CONCURRENT_MAX: usize = 2;
+/// A fetch costs at least this much, which bounds the number of requests per second.
+const FETCH_BYTES_MIN: usize = 32 << 10;
+/// The scheduler gives a thread with this value a tenth of a normal thread's weight.
+const NICE: i32 = 10;
+
+pub struct Budget {
+    bytes_per_second: f64,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+struct State {
+    tickets: u64,
+    /// The ticket whose turn is next.
+    next: u64,
+    running: usize,
+    /// The rate has covered all earlier turns at this time.
+    free_at: Instant,
+}
+
+/// The permission for one fetch and its scan. Dropping it charges `bytes` to the budget.
+pub struct Turn<'a> {
+    budget: &'a Budget,
+    began: Instant,
+    pub bytes: usize,
+}
+
+impl Budget {
+    pub fn new(bytes_per_second: i64) -> Budget {
+        let state = Mutex::new(State { tickets: 0, next: 0, running: 0, free_at: Instant::now() });
+        Budget { bytes_per_second: bytes_per_second.max(1) as f64, state, changed: Condvar::new() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn take_turn(&self) -> Turn<'_> {
+        let mut state = self.state();
+        let ticket = state.tickets;
+        state.tickets += 1;
+        loop {
+            let must_wait = |state: &mut State| state.next != ticket || state.running >= CONCURRENT_MAX;
+            state = self.changed.wait_while(state, must_wait).unwrap_or_else(PoisonError::into_inner);
+            let Some(debt) = state.free_at.checked_duration_since(Instant::now()) else { break };
+            state = self.changed.wait_timeout(state, debt).unwrap_or_else(PoisonError::into_inner).0;
+        }
+        state.next += 1;
+        state.running += 1;
+        self.changed.notify_all();
+        Turn { budget: self, began: Instant::now(), bytes: 0 }
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let cost = Duration::from_secs_f64(self.bytes.max(FETCH_BYTES_MIN) as f64 / self.budget.bytes_per_second);
+        let mut state = self.budget.state();
+        state.free_at = state.free_at.max(self.began) + cost;
+        state.running -= 1;
+        self.budget.changed.notify_all();
+    }
+}
+
+/// Runs `work` on a new thread that yields the CPU to the node's threads.
+pub fn in_background<T: Send>(work: impl FnOnce() -> T + Send) -> Option<T> {
+    let run = || {
+        // Other systems would lower the priority of the whole process.
+        if cfg!(target_os = "linux") {
+            let _ = rustix::process::nice(NICE);
+        }
+        work()
+    };
+    std::thread::scope(|scope| {
+        std::thread::Builder::new().name("search".to_owned()).spawn_scoped(scope, run).ok()?.join().ok()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn all_searches_share_the_rate_and_two_run_at_once() {
+        let (start, budget, running) = (Instant::now(), Budget::new(1 << 30), AtomicUsize::new(0));
+        let search = || {
+            for _ in 0..8 {
+                let mut turn = budget.take_turn();
+                assert!(running.fetch_add(1, Ordering::SeqCst) < CONCURRENT_MAX);
+                std::thread::yield_now();
+                turn.bytes = 1 << 20;
+                running.fetch_sub(1, Ordering::SeqCst);
+            }
+        };
+        std::thread::scope(|scope| (0..8).for_each(|_| drop(scope.spawn(search))));
+        // The turns have read 64 MiB, a sixteenth of the bytes per second.
+        assert!(budget.state().free_at >= start + Duration::from_millis(62));
+    }
+}

@@ -1,0 +1,173 @@
+//! The record search. Each request searches for about a second on a low-priority thread, and returns a cursor for the rest.
+
+mod budget;
+mod cursor;
+mod filter;
+mod log_reader;
+mod scan;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use protocol::enums::list_offsets_timestamp::{EARLIEST, LATEST};
+use serde_json::{Value, json};
+use tools::client::Client;
+
+use crate::api::{ApiError, Result, Session};
+use crate::offsets;
+use crate::request::Request;
+use crate::schema::Decoder;
+use crate::topics::require_topic;
+pub use budget::Budget;
+use cursor::Range;
+pub use filter::Filter;
+pub use log_reader::{LogReader, ReadError, TopicSource};
+pub use scan::FETCH_BYTES;
+use scan::{Scan, ScanResult};
+
+pub const RECORDS_MAX: usize = 200;
+const SLICE: Duration = Duration::from_secs(1);
+/// A request that follows a topic waits this long for new records, and looks for them at this interval.
+const FOLLOW_WAIT: Duration = Duration::from_secs(4);
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(400);
+/// A response names at most this many partitions that could not be searched.
+const PROBLEMS_MAX: usize = 20;
+
+/// The offsets that a search covers.
+#[derive(Default)]
+struct Plan {
+    ranges: Vec<Range>,
+    /// The end offsets when the search began, by partition.
+    ends: BTreeMap<i32, i64>,
+    /// The partitions whose offsets are unknown.
+    unavailable: Vec<i32>,
+}
+
+/// Runs a query that reads records on a thread with low priority.
+pub fn in_background(query: impl FnOnce() -> Result<Value> + Send) -> Result<Value> {
+    budget::in_background(query).unwrap_or_else(|| Err("the node cannot start a thread".to_owned().into()))
+}
+
+pub fn respond(session: &mut Session, topic: &str, request: &Request) -> Result<Value> {
+    let filter = Filter::of(request).map_err(ApiError::invalid)?;
+    let described = require_topic(&mut session.client, topic)?;
+    let (id, count) = (described.id, described.partitions.len());
+    let partitions: Vec<i32> = match request.text("partition").map(str::parse) {
+        None => described.partitions.keys().copied().collect(),
+        Some(Ok(partition)) if described.partitions.contains_key(&partition) => vec![partition],
+        Some(_) => return Err(ApiError::not_found(format!("the topic {topic} has no such partition"))),
+    };
+    // A topic with thousands of partitions has positions that are too long for a URL.
+    let body = request.json().map_err(ApiError::invalid)?;
+    let position = |name: &str| {
+        let text = request.text(name).or(body[name].as_str());
+        text.map(|text| cursor::decode(text, id)).transpose().map_err(ApiError::invalid)
+    };
+    let client = &mut session.client;
+    let plan = match (position("cursor")?, position("after")?) {
+        (Some(ranges), _) if ranges.len() > 2 * count => return Err(ApiError::invalid("the cursor is not valid")),
+        (Some(ranges), _) => Plan { ranges, ..Plan::default() },
+        (None, Some(mark)) => plan_new_records(client, topic, &partitions, &mark),
+        (None, None) => plan(client, topic, &partitions, &filter, request.number("offset")),
+    };
+    let total = sum(&plan.ranges);
+    let limit = request.number("limit").unwrap_or(50).clamp(1, RECORDS_MAX);
+    let (result, bytes) = scan(session, topic, plan.ranges, filter, (limit, SLICE))?;
+    let unavailable = plan.unavailable.iter().map(|partition| (*partition, "no leader answers"));
+    let failed = result.failures.iter().map(|(range, why)| (range.partition, why.as_str()));
+    let problems: BTreeMap<i32, &str> = unavailable.chain(failed).collect();
+    let mark: Vec<Range> = plan.ends.iter().map(|(partition, end)| Range::new(*partition, *end, *end)).collect();
+    let frontiers = result.ranges.iter().filter(|range| !range.is_late).map(|range| range.frontier_ms);
+    let named =
+        problems.iter().take(PROBLEMS_MAX).map(|(partition, why)| json!({ "partition": partition, "error": why }));
+    Ok(json!({
+        "records": result.records,
+        "cursor": (!result.ranges.is_empty()).then(|| cursor::encode(id, &result.ranges)),
+        "mark": cursor::encode(id, &mark),
+        "partitions": count,
+        "searched": total - sum(&result.ranges) - sum(result.failures.iter().map(|(range, _)| range)),
+        "remaining": sum(result.ranges.iter().filter(|range| !range.is_late)),
+        "remaining_late": sum(result.ranges.iter().filter(|range| range.is_late)),
+        "reached_ms": frontiers.collect::<Option<Vec<i64>>>().and_then(|all| all.into_iter().max()),
+        "bytes": bytes,
+        "unsearched": named.collect::<Vec<_>>(),
+        "unsearched_count": problems.len(),
+        "undecoded": result.undecoded.map(|(count, why)| json!({ "count": count, "error": why })),
+    }))
+}
+
+/// Searches all partitions for up to `time`. Returns the matches, newest first, and whether there can be no others.
+pub fn everywhere(
+    session: &mut Session,
+    topic: &str,
+    filter: Filter,
+    limits: (usize, Duration),
+) -> Result<(Vec<Value>, bool)> {
+    let partitions: Vec<i32> = require_topic(&mut session.client, topic)?.partitions.keys().copied().collect();
+    let plan = plan(&mut session.client, topic, &partitions, &filter, None);
+    let (result, _) = scan(session, topic, plan.ranges, filter, limits)?;
+    Ok((result.records, result.ranges.is_empty() && result.failures.is_empty() && plan.unavailable.is_empty()))
+}
+
+/// Returns the result and the bytes that were fetched.
+fn scan(
+    session: &mut Session,
+    topic: &str,
+    ranges: Vec<Range>,
+    filter: Filter,
+    (limit, time): (usize, Duration),
+) -> Result<(ScanResult, usize)> {
+    let reader = LogReader::new(TopicSource { client: &mut session.client, topic }, &session.shared.budget);
+    let mut scan = Scan { reader, filter, decoder: Decoder::new(session.shared.registry.as_ref()), limit };
+    let deadline = Instant::now() + time;
+    Ok((scan.run(ranges, || Instant::now() >= deadline)?, scan.reader.bytes))
+}
+
+fn sum<'a>(ranges: impl IntoIterator<Item = &'a Range>) -> i64 {
+    ranges.into_iter().map(Range::offsets).fold(0, i64::saturating_add)
+}
+
+/// Narrows each partition to the filter's time range, and to the offsets up to `last`.
+fn plan(client: &mut Client, topic: &str, partitions: &[i32], filter: &Filter, last: Option<i64>) -> Plan {
+    let ends = offsets::of_topic(client, topic, partitions.iter().copied(), LATEST);
+    let mut look_up = |time: i64| offsets::of_topic(client, topic, ends.keys().copied(), time);
+    let starts = look_up(filter.from_ms.unwrap_or(EARLIEST));
+    let splits = filter.to_ms.map(look_up).unwrap_or_default();
+    let mut plan = Plan::default();
+    for &partition in partitions {
+        let (Some(&start), Some(&end)) = (starts.get(&partition), ends.get(&partition)) else {
+            plan.unavailable.push(partition);
+            continue;
+        };
+        let end = last.map_or(end, |last| last.saturating_add(1).clamp(0, end.max(0)));
+        // A lookup by time returns −1 if no record is that new.
+        let start = if start < 0 { end } else { start.min(end) };
+        let split = splits.get(&partition).filter(|split| **split >= 0).map_or(end, |split| (*split).clamp(start, end));
+        plan.ranges.push(Range::new(partition, start, split));
+        plan.ranges.push(Range { is_late: true, ..Range::new(partition, split, end) });
+    }
+    Plan { ends, ..plan }
+}
+
+/// Waits for records after `mark`, the end offsets of an earlier response.
+fn plan_new_records(client: &mut Client, topic: &str, partitions: &[i32], mark: &[Range]) -> Plan {
+    let deadline = Instant::now() + FOLLOW_WAIT;
+    loop {
+        let mut plan =
+            Plan { ends: mark.iter().map(|range| (range.partition, range.end)).collect(), ..Plan::default() };
+        let ends = offsets::of_topic(client, topic, partitions.iter().copied(), LATEST);
+        for &partition in partitions {
+            let Some(&end) = ends.get(&partition) else {
+                plan.unavailable.push(partition);
+                continue;
+            };
+            // A partition that the mark lacks has been added since.
+            let start = plan.ends.insert(partition, end).unwrap_or(0);
+            plan.ranges.extend((start < end).then(|| Range::new(partition, start, end)));
+        }
+        if !plan.ranges.is_empty() || Instant::now() >= deadline {
+            return plan;
+        }
+        std::thread::sleep(FOLLOW_INTERVAL);
+    }
+}

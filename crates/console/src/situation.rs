@@ -1,0 +1,246 @@
+//! The overview's statement about a degraded cluster: what has failed, what still works, what the next failure would cost,
+//! and what to do.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use tools::client::Metadata;
+
+/// A sentence names at most this many nodes.
+const NAMED_MAX: usize = 5;
+
+pub struct ClusterState<'a> {
+    pub metadata: &'a Metadata,
+    /// The hosts of the brokers that are fenced or do not answer, by id.
+    pub down: BTreeMap<i32, String>,
+    /// `min.insync.replicas` of the topics whose configuration the visitor may describe.
+    pub min_isr: BTreeMap<String, usize>,
+    pub is_controller_down: bool,
+    /// The voters of the metadata quorum, and whether each is in touch with its leader.
+    pub voters: BTreeMap<i32, bool>,
+}
+
+/// Counts of partitions.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Impact {
+    offline: usize,
+    /// These refuse writes with acks=all.
+    unwritable: usize,
+}
+
+#[derive(Default)]
+struct Survey {
+    partitions: usize,
+    now: Impact,
+    /// The additional impact if a broker stops.
+    without: BTreeMap<i32, Impact>,
+    under_replicated: usize,
+    topics: BTreeSet<String>,
+    /// The running brokers with replicas outside the ISR.
+    lagging: BTreeSet<i32>,
+    is_min_isr_unknown: bool,
+}
+
+impl ClusterState<'_> {
+    fn survey(&self) -> Survey {
+        let mut survey = Survey::default();
+        let is_up = |id: &&i32| !self.down.contains_key(id);
+        for (name, topic) in &self.metadata.topics {
+            for partition in topic.partitions.values() {
+                let in_sync: Vec<i32> = partition.isr.iter().filter(is_up).copied().collect();
+                let needed = self.min_isr.get(name).map_or(1, |min| partition.replicas.len().min(*min));
+                let is_offline = partition.leader < 0 || self.down.contains_key(&partition.leader);
+                // Without a controller, the leader cannot remove a dead follower from the ISR.
+                let is_unwritable =
+                    in_sync.len() < needed || self.is_controller_down && in_sync.len() < partition.isr.len();
+                survey.partitions += 1;
+                survey.now.offline += usize::from(is_offline);
+                survey.now.unwritable += usize::from(!is_offline && is_unwritable);
+                if is_offline || in_sync.len() < partition.replicas.len() {
+                    survey.under_replicated += usize::from(!is_offline);
+                    survey.topics.insert(name.clone());
+                    survey.is_min_isr_unknown |= !self.min_isr.contains_key(name);
+                    survey.lagging.extend(partition.replicas.iter().filter(is_up).filter(|id| !in_sync.contains(id)));
+                }
+                for id in in_sync.iter().filter(|_| !is_offline) {
+                    let impact = survey.without.entry(*id).or_default();
+                    impact.offline += usize::from(in_sync.len() == 1);
+                    impact.unwritable += usize::from(in_sync.len() > 1 && in_sync.len() == needed);
+                }
+            }
+        }
+        survey
+    }
+
+    /// Returns `None` for a healthy cluster.
+    pub fn statement(&self) -> Option<Value> {
+        let survey = self.survey();
+        let silent = self.voters.iter().filter(|(id, is_up)| !**is_up && !self.metadata.brokers.contains_key(id));
+        let silent: Vec<i32> = silent.map(|(id, _)| *id).filter(|id| !self.down.contains_key(id)).collect();
+        let down: Vec<i32> = self.down.keys().copied().collect();
+        let lagging: Vec<i32> = survey.lagging.iter().copied().collect();
+        let it = |ids: &[i32]| if ids.len() == 1 { "it" } else { "them" };
+        let is = |ids: &[i32]| if ids.len() == 1 { "is" } else { "are" };
+        let (headline, next_step) = if let Some((first, host)) = self.down.first_key_value() {
+            let place = if down.len() == 1 { format!(" on {host}") } else { String::new() };
+            let step = format!(
+                "Start {}{place} again. If the process is running, check its network and disks: zwirn why --broker {first}",
+                nodes("broker", &down)
+            );
+            (format!("{} {} down.", nodes("Broker", &down), is(&down)), step)
+        } else if self.is_controller_down {
+            let step =
+                "Start the stopped controllers, or restore the network between them. The quorum needs a majority.";
+            ("No controller answers.".to_owned(), step.to_owned())
+        } else if let Some(first) = lagging.first() {
+            let step =
+                format!("Wait while the replicas catch up. If the count does not fall, run zwirn why --broker {first}");
+            (format!("{} {} out of sync.", nodes("Broker", &lagging), is(&lagging)), step)
+        } else if !silent.is_empty() {
+            (format!("{} {} down.", nodes("Controller", &silent), is(&silent)), format!("Start {} again.", it(&silent)))
+        } else if survey.now.offline > 0 {
+            ("Some partitions have no leader.".to_owned(), "Find the cause with zwirn why".to_owned())
+        } else {
+            return None;
+        };
+        Some(json!({
+            "is_outage": self.is_controller_down || survey.now != Impact::default(),
+            "headline": headline,
+            "works": self.what_works(&survey),
+            "next_failure": self.next_failure(&survey),
+            "next_step": next_step,
+            "down": down,
+            "topics": survey.topics.len(),
+            "under_replicated": survey.under_replicated,
+        }))
+    }
+
+    fn what_works(&self, survey: &Survey) -> String {
+        let Impact { offline, unwritable } = survey.now;
+        let mut sentences = Vec::new();
+        if offline > 0 {
+            sentences.push(format!("Clients cannot read or write {}.", partitions(offline)));
+        }
+        if unwritable > 0 {
+            sentences.push(format!("Writes with acks=all fail on {}.", partitions(unwritable)));
+        }
+        let verb = if survey.is_min_isr_unknown { "read" } else { "read and write" };
+        match survey.partitions - offline - unwritable {
+            0 => {}
+            _ if sentences.is_empty() => sentences.push(format!("Clients can still {verb} every partition.")),
+            rest => sentences.push(format!("Clients can still {verb} the other {}.", partitions(rest))),
+        }
+        if self.is_controller_down {
+            sentences
+                .push("Without an active controller, no leader can be elected and nothing can be changed.".to_owned());
+        }
+        sentences.join(" ")
+    }
+
+    /// Describes the worst failure of one more node.
+    fn next_failure(&self, survey: &Survey) -> Option<String> {
+        if self.is_controller_down {
+            return Some("If another broker stops, the partitions that it leads go offline.".to_owned());
+        }
+        let voters_up = self.voters.iter().filter(|(id, is_up)| **is_up && !self.down.contains_key(id)).count();
+        let is_quorum_at_risk = self.voters.len() > 1 && voters_up <= self.voters.len() / 2 + 1;
+        let worst = survey.without.values().max().copied().unwrap_or_default();
+        let mut sentences = Vec::new();
+        if worst != Impact::default() {
+            let who: Vec<i32> =
+                survey.without.iter().filter(|(_, impact)| **impact == worst).map(|(id, _)| *id).collect();
+            let offline = (worst.offline > 0).then(|| format!("clients lose access to {}", partitions(worst.offline)));
+            let unwritable = (worst.unwritable > 0)
+                .then(|| format!("writes with acks=all fail on {}", partitions(worst.unwritable)));
+            let effects: Vec<String> = offline.into_iter().chain(unwritable).collect();
+            sentences.push(format!("If broker {} stops too, {}.", list(&who, "or"), effects.join(", and ")));
+        }
+        if is_quorum_at_risk {
+            sentences.push(
+                "If one more controller stops, the quorum loses its majority, and no leader can be elected.".to_owned(),
+            );
+        }
+        if sentences.is_empty() && !survey.is_min_isr_unknown && !self.voters.is_empty() {
+            sentences.push("The partitions would survive the loss of one more broker.".to_owned());
+        }
+        Some(sentences.join(" ")).filter(|text| !text.is_empty())
+    }
+}
+
+fn partitions(count: usize) -> String {
+    let digits = count.to_string();
+    let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();
+    format!("{} partition{}", groups.join(","), if count == 1 { "" } else { "s" })
+}
+
+fn nodes(noun: &str, ids: &[i32]) -> String {
+    format!("{noun}{} {}", if ids.len() == 1 { "" } else { "s" }, list(ids, "and"))
+}
+
+fn list(ids: &[i32], conjunction: &str) -> String {
+    let mut names: Vec<String> = ids.iter().take(NAMED_MAX).map(i32::to_string).collect();
+    names.extend((ids.len() > NAMED_MAX).then(|| format!("{} more", ids.len() - NAMED_MAX)));
+    match names.split_last() {
+        Some((last, others @ [_, ..])) => format!("{} {conjunction} {last}", others.join(", ")),
+        _ => names.concat(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::error::ErrorCode;
+    use protocol::wire::Uuid;
+    use tools::client::{Partition, Topic};
+
+    use super::*;
+
+    /// Each partition is given by its replicas and its ISR, whose first member leads. The topic needs two in-sync replicas.
+    fn statement(partitions: &[(&[i32], &[i32])], down: &[i32], is_controller_down: bool) -> Option<String> {
+        let partition = |(replicas, isr): &(&[i32], &[i32])| {
+            let leader = isr.first().copied().unwrap_or(-1);
+            Partition {
+                error: ErrorCode::None,
+                leader,
+                leader_epoch: 0,
+                replicas: replicas.to_vec(),
+                isr: isr.to_vec(),
+            }
+        };
+        let partitions = (0..).zip(partitions.iter().map(partition)).collect();
+        let topic = Topic { error: ErrorCode::None, id: Uuid::ZERO, internal: false, partitions };
+        let state = ClusterState {
+            metadata: &Metadata { topics: [("t".to_owned(), topic)].into(), ..Default::default() },
+            down: down.iter().map(|id| (*id, format!("kafka-{id}"))).collect(),
+            min_isr: [("t".to_owned(), 2)].into(),
+            is_controller_down,
+            voters: [1, 2, 3].map(|id| (id, !down.contains(&id))).into(),
+        };
+        let statement = state.statement()?;
+        Some(
+            ["headline", "works", "next_failure", "next_step"]
+                .map(|name| statement[name].as_str().unwrap_or(""))
+                .join(" "),
+        )
+    }
+
+    #[test]
+    fn the_statement_counts_what_fails_now_and_after_the_next_failure() {
+        const ALL: &[i32] = &[1, 2, 3];
+        assert_eq!(statement(&[(ALL, ALL), (&[1], &[1])], &[], false), None);
+        let text = statement(&[(ALL, &[1, 3]), (ALL, &[3, 1])], &[2], false).unwrap();
+        let expected = "Broker 2 is down. Clients can still read and write every partition. If broker 1 or 3 stops too, \
+                        writes with acks=all fail on 2 partitions. If one more controller stops, the quorum loses";
+        assert!(text.starts_with(expected) && text.contains("Start broker 2 on kafka-2 again."), "{text}");
+        let text = statement(&[(ALL, &[1, 3]), (&[2], &[]), (&[2, 3], &[3])], &[2], false).unwrap();
+        let expected = "Clients cannot read or write 1 partition. Writes with acks=all fail on 1 partition. Clients can still \
+                        read and write the other 1 partition. If broker 3 stops too, clients lose access to 1 partition, and";
+        assert!(text.contains(expected), "{text}");
+        // No controller has fenced the dead brokers, so the metadata still look healthy.
+        let text = statement(&[(ALL, ALL), (ALL, &[2, 1, 3])], &[2, 3], true).unwrap();
+        assert!(
+            text.starts_with("Brokers 2 and 3 are down. Clients cannot read or write 1 partition. Writes with"),
+            "{text}"
+        );
+        assert!(statement(&[(ALL, &[1, 3])], &[], false).unwrap().starts_with("Broker 2 is out of sync."));
+    }
+}
