@@ -80,6 +80,8 @@ usage: cargo xtask <command>
                           measures one node's throughput with one CPU, with two, and so on
   bench scale [--partitions N] [--connections N] [--groups N] [--only kafka|zwirn] [--write]
                           measures idle cost, starts, a killed node and a rolling restart at that scale
+  bench search [--megabytes N] [--people N] [--seconds N] [--rounds N]
+                          measures a producer's latency while ten people search 10 GB on the web page
   bench sustained [--minutes N] [--only kafka|zwirn] [--write]
                           runs a constant load for 30 minutes, with retention, compaction and a reader of old records";
 

@@ -1,0 +1,168 @@
+//! `cargo xtask bench search`: a producer's latency without searches, and while ten people search a large topic on the web
+//! page. They use the pages of all three nodes and start at different offsets, so that no search profits from another's reads.
+
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant, SystemTime};
+
+use acceptance::batch::{Batch, record};
+use acceptance::cluster::Cluster;
+use acceptance::env::{Env, Side};
+use acceptance::ports::free_ports;
+use acceptance::{process, wire};
+use serde_json::Value;
+
+const USAGE: &str = "usage: cargo xtask bench search [--megabytes N] [--people N] [--seconds N] [--rounds N]";
+const SEARCHED: &str = "searched";
+const PRODUCED: &str = "produced";
+const PARTITIONS: u64 = 6;
+const RECORD_BYTES: usize = 1_000;
+const BATCH_RECORDS: u64 = 64;
+/// The producer sends one record at this interval, with acks=all to three replicas.
+const INTERVAL: Duration = Duration::from_millis(2);
+
+pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+    let (mut megabytes, mut people, mut seconds, mut rounds) = (10_000, 10, 10, 2);
+    let mut flags = [
+        ("--megabytes", &mut megabytes),
+        ("--people", &mut people),
+        ("--seconds", &mut seconds),
+        ("--rounds", &mut rounds),
+    ];
+    super::parse_numbers(args, USAGE, &mut flags)?;
+    let (env, pages) = (Env::new(root)?, free_ports(3)?);
+    let listen = |id: usize| format!("zwirn.http.listen=127.0.0.1:{}\n", pages[id - 1]);
+    let cluster = Cluster::serving(&env, Side::Zwirn, "bench-search", 3, &|plan| listen(plan.id))?;
+    let batches = (megabytes * 1_000_000).div_ceil(PARTITIONS * BATCH_RECORDS * RECORD_BYTES as u64);
+    let began = Instant::now();
+    fill(&env, &cluster, batches)?;
+    println!("wrote {megabytes} MB in {:.0} s", began.elapsed().as_secs_f64());
+    cluster.create_topic(&env, PRODUCED, 1, &[])?;
+    let (leader, time) = (cluster.node(cluster.leader(PRODUCED)?).port, Duration::from_secs(seconds));
+    produce(leader, Duration::from_secs(1))?;
+    let (mut quiet, mut busy, mut bytes, mut search_time) = (Vec::new(), Vec::new(), 0, Duration::ZERO);
+    for _ in 0..rounds {
+        super::forget(&cluster, SEARCHED)?;
+        quiet.extend(produce(leader, time)?);
+        let (stop, began) = (&AtomicBool::new(false), Instant::now());
+        std::thread::scope(|scope| {
+            let start = |person: u64| {
+                let (page, offset) =
+                    (pages[person as usize % pages.len()], batches * BATCH_RECORDS * (people - person) / people);
+                scope.spawn(move || search(page, offset, stop))
+            };
+            let searches: Vec<_> = (0..people).map(start).collect();
+            let latencies = produce(leader, time);
+            stop.store(true, Ordering::Relaxed);
+            busy.extend(latencies?);
+            searches
+                .into_iter()
+                .try_for_each(|search| search.join().expect("a search does not panic").map(|read| bytes += read))
+        })?;
+        search_time += began.elapsed();
+    }
+    print_latencies("without searches", quiet);
+    print_latencies(&format!("while {people} people search"), busy);
+    println!(
+        "the searches read {} MB, at {:.0} MB/s",
+        bytes / 1_000_000,
+        bytes as f64 / 1e6 / search_time.as_secs_f64()
+    );
+    super::end(cluster)
+}
+
+fn batch(records: u64) -> Vec<u8> {
+    let value = r#"{"order":1234567,"state":"Shipped","cents":4999},"#.repeat(RECORD_BYTES);
+    let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64);
+    Batch::with(|batch| {
+        (batch.count, batch.last_offset_delta) = (records as i32, records as i32 - 1);
+        (batch.base_timestamp, batch.max_timestamp) = (now_ms, now_ms);
+        batch.records =
+            (0..records as i32).flat_map(|at| record(at, 0, None, Some(&value.as_bytes()[..RECORD_BYTES]))).collect();
+    })
+}
+
+fn connect(port: u16) -> Result<TcpStream, String> {
+    let stream = wire::connect(port)?;
+    let limit = Some(Duration::from_secs(60));
+    let configured = stream.set_nodelay(true).and(stream.set_read_timeout(limit)).and(stream.set_write_timeout(limit));
+    configured.map(|()| stream).map_err(|error| error.to_string())
+}
+
+fn send(stream: &mut TcpStream, request: &[u8]) -> Result<(), String> {
+    wire::send(stream, 0, 8, request)?;
+    match wire::produced(&wire::receive(stream)?)? {
+        (0, _) => Ok(()),
+        (code, _) => Err(format!("a produce request failed with error {code}")),
+    }
+}
+
+/// Writes the searched topic with one replica, and waits until it is on the disk.
+fn fill(env: &Env, cluster: &Cluster, batches: u64) -> Result<(), String> {
+    let create = format!("--create --topic {SEARCHED} --partitions {PARTITIONS} --replication-factor 1");
+    env.line(&format!("topics --bootstrap-server {} {create}", cluster.bootstrap()))?.good()?;
+    cluster.wait_for_isr(SEARCHED, 1, Duration::from_secs(20))?;
+    let partitions = cluster.metadata(SEARCHED)?.partitions;
+    std::thread::scope(|scope| {
+        let write = |partition: &wire::Partition| {
+            let port = cluster.node(partition.leader).port;
+            let request = wire::produce_request(SEARCHED, partition.index, &batch(BATCH_RECORDS));
+            scope.spawn(move || {
+                connect(port).and_then(|mut stream| (0..batches).try_for_each(|_| send(&mut stream, &request)))
+            })
+        };
+        let writers: Vec<_> = partitions.iter().map(write).collect();
+        writers.into_iter().try_for_each(|writer| writer.join().expect("a writer does not panic"))
+    })?;
+    process::run(Command::new("sync"))
+}
+
+/// Each latency counts from the time at which its request was due, so a stall also counts for the requests that it delays.
+fn produce(port: u16, time: Duration) -> Result<Vec<Duration>, String> {
+    let (mut stream, request) = (connect(port)?, wire::produce_request(PRODUCED, 0, &batch(1)));
+    let (start, mut latencies) = (Instant::now(), Vec::new());
+    while start.elapsed() < time {
+        let due = start + INTERVAL * latencies.len() as u32;
+        std::thread::sleep(due.saturating_duration_since(Instant::now()));
+        send(&mut stream, &request)?;
+        latencies.push(due.elapsed());
+    }
+    Ok(latencies)
+}
+
+/// Searches for a text that no record has, and starts again at the end. Returns the bytes that the search has read.
+fn search(page: u16, offset: u64, stop: &AtomicBool) -> Result<u64, String> {
+    let (mut cursor, mut bytes) = (String::new(), 0);
+    while !stop.load(Ordering::Relaxed) {
+        let path = format!("/api/v1/topics/{SEARCHED}/search?q=cancelled&offset={offset}&cursor={cursor}");
+        let slice = get(page, &path).map_err(|why| format!("{path}: {why}"))?;
+        bytes += slice["bytes"]
+            .as_u64()
+            .filter(|_| slice["unsearched_count"] == 0)
+            .ok_or_else(|| format!("{path}: {slice}"))?;
+        cursor = slice["cursor"].as_str().unwrap_or_default().to_owned();
+    }
+    Ok(bytes)
+}
+
+fn get(port: u16, path: &str) -> Result<Value, String> {
+    use std::io::{Read, Write};
+    let (mut stream, mut response) = (connect(port)?, String::new());
+    let sent = stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
+    sent.and_then(|()| stream.read_to_string(&mut response)).map_err(|error| error.to_string())?;
+    serde_json::from_str(response.split_once("\r\n\r\n").unwrap_or_default().1).map_err(|error| error.to_string())
+}
+
+fn print_latencies(name: &str, mut latencies: Vec<Duration>) {
+    latencies.sort_unstable();
+    let ms = |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize].as_secs_f64() * 1e3;
+    let count = latencies.len();
+    println!(
+        "{name:<26} p50 {:>6.2} ms   p99 {:>6.2} ms   max {:>7.2} ms   ({count} requests)",
+        ms(0.5),
+        ms(0.99),
+        ms(1.0)
+    );
+}
