@@ -28,6 +28,7 @@ mod older;
 mod producer;
 mod quarantine;
 mod reassign;
+mod scrub;
 mod secured;
 mod shapes;
 mod slow_disk;
@@ -103,11 +104,14 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story dev", false, dev::story),
     ("story dev-secure", false, dev::secure),
     ("story quarantine", false, quarantine::story),
+    ("story scrub", false, scrub::story),
+    ("story scrub-kafka", true, scrub::among_jvms),
     ("story why", false, why::story),
 ];
 
 /// These run only with `--long`, because shorter stories, `takeover` or the simulator cover the same ground.
-const LONG: [&str; 12] = [
+const LONG: [&str; 13] = [
+    "story scrub-kafka",
     "story monitoring",
     "story kubernetes",
     "story producer-perf",

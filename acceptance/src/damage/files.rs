@@ -74,8 +74,9 @@ impl Damage {
 
     /// A working link or a wrong cache gives a broker no reason to withhold a record.
     pub fn is_harmless(&self) -> bool {
-        let is_cache =
-            ["index", "snapshot", "checkpoint", "zwirn-events"].iter().any(|end| file_kind(&self.path).ends_with(end));
+        let is_cache = ["index", "snapshot", "checkpoint", "zwirn-events", "zwirn-scrub"]
+            .iter()
+            .any(|end| file_kind(&self.path).ends_with(end));
         self.kind == Kind::Link || (is_cache && self.kind != Kind::DanglingLink)
     }
 }

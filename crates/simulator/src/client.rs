@@ -14,6 +14,7 @@ use protocol::wire::Uuid;
 
 use crate::acl_admin::AclAdmin;
 use crate::acl_probe::AclProbe;
+use crate::bit_flips::FlipReader;
 use crate::checkers::Checkers;
 use crate::consumer::Consumer;
 use crate::creator::Creator;
@@ -95,6 +96,7 @@ pub enum Role {
     Worker(Box<Worker>),
     AclAdmin(Box<AclAdmin>),
     AclProbe(AclProbe),
+    FlipReader(FlipReader),
 }
 
 impl Role {
@@ -102,7 +104,7 @@ impl Role {
     fn topics(&self) -> Vec<&'static str> {
         match self {
             Role::Creator(_) | Role::Reassigner(_) | Role::AclAdmin(_) | Role::AclProbe(_) => Vec::new(),
-            Role::Producer(_) | Role::Consumer(_) => vec![TOPIC],
+            Role::Producer(_) | Role::Consumer(_) | Role::FlipReader(_) => vec![TOPIC],
             Role::Transactor(_) => vec![LEDGER],
             Role::Reader(reader) => vec![reader.topic],
             Role::Worker(_) => vec![TOPIC, OUTPUT],
@@ -130,6 +132,7 @@ impl Role {
             }
             Role::Producer(producer) => producer.next_request(metadata_cache, now),
             Role::Consumer(consumer) => Ok(consumer.next_request(metadata_cache)),
+            Role::FlipReader(reader) => reader.next_request(metadata_cache, now, checkers),
             Role::Reader(reader) => Ok(reader.next_request(metadata_cache)),
             Role::Transactor(transactor) => transactor.next_request(metadata_cache, now, checkers),
             Role::Worker(worker) => worker.next_request(metadata_cache, now, checkers),
@@ -148,6 +151,10 @@ impl Role {
             Role::Worker(worker) => worker.on_response(reply, checkers),
             Role::AclAdmin(acl_admin) => acl_admin.on_response(reply.key, frame, now, checkers),
             Role::AclProbe(acl_probe) => acl_probe.on_response(reply, checkers),
+            Role::FlipReader(_) => {
+                checkers.scrub.on_fetched(reply.node, reply.sent_ms, frame, &mut checkers.violations);
+                Ok(())
+            }
         }
     }
 

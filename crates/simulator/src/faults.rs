@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use broker::{Node, NodeStatus, PartitionStatus};
 
+use crate::bit_flips;
 use crate::client::{PARTITIONS, TOPIC};
 use crate::durability::damage::{Damage, damages_of, is_segment};
 use crate::network::{CLIENTS, Impairment};
@@ -25,6 +26,7 @@ const STOP_MS: i64 = 5_000;
 /// Runs with reassignments have no power loss. A removed replica deletes its copy, and the
 /// controller may not know yet that a remaining replica has lost its own.
 pub struct Faults {
+    plan: Plan,
     protects_records: bool,
     never_loses_power: bool,
     /// A node that lost unsynced writes and may not have replicated them again yet.
@@ -34,6 +36,7 @@ pub struct Faults {
 impl Faults {
     pub fn new(plan: &Plan) -> Self {
         Self {
+            plan: *plan,
             protects_records: plan.has_records && !plan.is_flushed,
             never_loses_power: plan.reassignments,
             damaged: None,
@@ -46,6 +49,9 @@ impl Faults {
         }
         let id = world.rng.i32(1..=NODES);
         let other = world.rng.i32(0..=NODES);
+        if world.rng.u32(0..4) == 0 {
+            self.flip_bits(world, id);
+        }
         match world.rng.u32(0..23) {
             0..=1 => world.kill(id),
             2 => self.kill_leader(world),
@@ -137,6 +143,18 @@ impl Faults {
             world.note(&format!("delete {} of {id}", path.display()));
             Damage::Missing.apply(&disk, &path);
             self.damaged = Some(id);
+        }
+    }
+
+    /// A start cuts a log at unflushed damage, so a flipped bit counts as a power loss if further faults follow it.
+    fn flip_bits(&mut self, world: &mut World, id: i32) {
+        if !self.plan.has_records || self.damaged.is_some() || !(1..=NODES).all(|id| has_recovered(world, id)) {
+            return;
+        }
+        if self.protects_records && !self.never_loses_power && world.rng.u32(0..3) > 0 {
+            self.damaged = bit_flips::flip_one(world, &self.plan, id).then_some(id);
+        } else if self.count(world) == 0 {
+            bit_flips::flip_and_wait(world, &self.plan);
         }
     }
 
@@ -264,7 +282,8 @@ fn has_recovered(world: &World, id: i32) -> bool {
     let Some(own) = statuses.iter().find(|status| status.node_id == id && status.is_ready()).map(partitions) else {
         return false;
     };
-    if statuses.iter().any(|status| status.broker.as_ref().is_some_and(|broker| broker.damaged_replicas > 0)) {
+    let is_damaged = |status: &NodeStatus| status.broker.as_ref().is_some_and(|broker| broker.damaged_replicas > 0);
+    if statuses.iter().any(is_damaged) || !world.checkers.scrub.flips.is_empty() {
         return false;
     }
     let mut led = BTreeSet::new();

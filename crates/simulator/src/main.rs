@@ -6,6 +6,7 @@
 
 mod acl_admin;
 mod acl_probe;
+mod bit_flips;
 mod causes;
 mod checkers;
 mod client;

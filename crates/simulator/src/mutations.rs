@@ -31,6 +31,7 @@ impl Mutation {
     }
 }
 
+const PLAIN_LOGS: fn(&Plan) -> bool = |plan| plan.has_records && !plan.reassignments && plan.extra == Extra::None;
 const TRANSACTIONS: fn(&Plan) -> bool = |plan| plan.extra == Extra::Transactions;
 const GROUPS: fn(&Plan) -> bool = |plan| plan.extra == Extra::Groups;
 const LOOP: fn(&Plan) -> bool = |plan| plan.extra == Extra::Loop;
@@ -43,6 +44,8 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::new("ignore-divergence", 40, |m| m.replication.ignore_divergence = true),
     Mutation::new("accept-duplicates", 20, |m| m.replication.accept_duplicates = true),
     Mutation::new("ignore-flush-messages", 60, |m| m.ignore_flush_messages = true),
+    Mutation::of(PLAIN_LOGS, "scrub-ignores-epochs", 30, |m| m.scrub_ignores_epochs = true),
+    Mutation::of(PLAIN_LOGS, "serve-damaged-ranges", 30, |m| m.serve_damaged_ranges = true),
     Mutation::new("vote-not-persisted", 200, |m| m.raft.vote_not_persisted = true),
     Mutation::new("vote-ignores-log", 40, |m| m.raft.vote_ignores_log = true),
     Mutation::new("ack-before-flush", 400, |m| m.raft.ack_before_flush = true),

@@ -2,6 +2,7 @@
 
 use crate::acl_admin::AclAdmin;
 use crate::acl_probe::AclProbe;
+use crate::bit_flips::FlipReader;
 use crate::client::{Client, LEDGER, OUTPUT, PARTITIONS, Role, TOPIC};
 use crate::consumer::Consumer;
 use crate::creator::Creator;
@@ -171,6 +172,7 @@ impl Plan {
             let consumer = Role::Consumer(Consumer::new(partition));
             world.add_client(Client::new(consumer, NODES, seed + 20 + partition as u64));
         }
+        world.add_client(Client::new(Role::FlipReader(FlipReader::default()), NODES, seed + 25));
         if self.reassignments {
             // The right to reassign partitions includes that to change ACLs, so this client is a
             // super user.

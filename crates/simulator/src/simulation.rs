@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use broker::{Node, PlantedFaults};
 
+use crate::bit_flips;
 use crate::client::{Client, PARTITIONS, Role, TOPIC};
 use crate::drills;
 use crate::faults::Faults;
@@ -58,6 +59,10 @@ pub fn run(seed: u64, planted: PlantedFaults, is_printed: bool) -> Outcome {
         replacement::run(&mut world, seed)
     } else {
         inject_and_recover(&mut world, &plan)
+    }
+    if world.checkers.violations.is_empty() && plan.has_records && !plan.replaces_brokers() {
+        bit_flips::flip_and_wait(&mut world, &plan);
+        world.check_disks();
     }
     let recordings: Vec<_> = world.hosts.values().filter_map(|host| host.node.as_ref()).map(Node::recording).collect();
     world.checkers.evacuations.check_evictions(&recordings, &mut world.checkers.violations);
@@ -146,7 +151,7 @@ fn recover(world: &mut World, recovery_ms: i64) {
             Role::Transactor(transactor) => transactor.is_draining = true,
             Role::Worker(worker) => worker.is_draining = true,
             Role::AclAdmin(acl_admin) => acl_admin.is_draining = true,
-            Role::Consumer(_) | Role::Reader(_) | Role::AclProbe(_) => {}
+            Role::Consumer(_) | Role::Reader(_) | Role::AclProbe(_) | Role::FlipReader(_) => {}
         }
     }
     world.wake_clients();
@@ -156,6 +161,7 @@ fn recover(world: &mut World, recovery_ms: i64) {
             return;
         }
         world.run_until(world.now.mono_ms + CHECK_INTERVAL_MS);
+        world.forget_repaired_flips();
         if !world.checkers.violations.is_empty() {
             return;
         }
@@ -171,6 +177,12 @@ fn recover(world: &mut World, recovery_ms: i64) {
 }
 
 fn find_unfinished(world: &World) -> Option<String> {
+    if let Some(flip) = world.checkers.scrub.flips.first() {
+        return Some(format!(
+            "offset {} of partition {} on node {} is not repaired",
+            flip.offset, flip.partition, flip.node
+        ));
+    }
     for (i, client) in world.clients.iter().enumerate() {
         match &client.role {
             Role::Creator(creator) => {

@@ -150,6 +150,7 @@ fn properties(id: i32, nodes: i32, plan: &Plan) -> String {
          min.insync.replicas=2\ndefault.replication.factor={nodes}\n\
          log.index.size.max.bytes=400\nlog.index.interval.bytes=100\n\
          metadata.log.max.record.bytes.between.snapshots=4000\nlog.cleaner.backoff.ms=300\nrequest.timeout.ms={timeout_ms}\n\
+         zwirn.scrub.interval.ms=1000\nzwirn.scrub.bytes.per.second=100000000\n\
          log.cleaner.min.cleanable.ratio=0.1\nlog.flush.interval.messages={flush_messages}\n\
          offsets.topic.num.partitions={COORDINATORS}\ntransaction.state.log.num.partitions={COORDINATORS}\n\
          transaction.abort.timed.out.transaction.cleanup.interval.ms=700\n\
@@ -337,6 +338,7 @@ impl World {
             let status = node.status();
             self.checkers.leaders.check(&status, &mut self.checkers.violations);
             self.checkers.evacuations.check(node, &status, now.mono_ms, &mut self.checkers.violations);
+            self.checkers.scrub.check(&status, now.mono_ms, &mut self.checkers.violations);
             self.checkers.acls.check(&status, host.incarnation, now.mono_ms);
             if self.trace.is_printed {
                 let view = view(node, &status);
@@ -350,15 +352,22 @@ impl World {
 
     /// Checks the contents of all disks. This is too slow to do after every event.
     pub fn check_disks(&mut self) {
+        self.forget_repaired_flips();
         for host in self.hosts.values() {
             let Some(node) = &host.node else { continue };
             let status = node.status();
             self.checkers.quorum.check(&status, &host.disk, &mut self.checkers.violations);
-            self.checkers.replicas.check(&status, &host.disk, &mut self.checkers.violations);
+            if !self.checkers.scrub.has_flip(status.node_id) {
+                self.checkers.replicas.check(&status, &host.disk, &mut self.checkers.violations);
+            }
             if self.checkers.acls.is_enabled() {
                 forbidden::check(node, &mut self.checkers.violations);
             }
         }
+    }
+
+    pub fn forget_repaired_flips(&mut self) {
+        self.hosts.iter().for_each(|(id, host)| self.checkers.scrub.forget_repaired(*id, &host.disk));
     }
 
     /// Checks the result of compaction, once the cluster is idle.

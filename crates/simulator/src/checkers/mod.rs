@@ -12,6 +12,7 @@ pub mod pipeline;
 pub mod quorum;
 pub mod replacements;
 pub mod replicas;
+pub mod scrub;
 pub mod transactions;
 
 #[derive(Default)]
@@ -24,6 +25,7 @@ pub struct Checkers {
     pub pipeline: pipeline::Pipeline,
     pub quorum: quorum::QuorumRecords,
     pub replicas: replicas::Replicas,
+    pub scrub: scrub::Scrub,
     pub acls: acls::Acls,
     pub transactions: transactions::Transactions,
     pub violations: Vec<String>,
