@@ -93,6 +93,8 @@ pub(crate) struct Health {
     /// The controller's list.
     evacuations: Vec<Evacuation>,
     peers: PeerHealth,
+    /// The target whose silence makes this node give up on the quorum's leader.
+    quorum_leader: Option<Target>,
     /// The quorum leader that this node last gave up on, and the time.
     failover: Option<(i32, i64)>,
     status: HealthStatus,
@@ -141,7 +143,7 @@ impl Health {
         self.observations = observations;
         outcomes.extend(self.poll_peers(mode, world));
         if mode == EvacuationMode::Act {
-            outcomes.extend(self.poll_quorum_leader(raft, now));
+            outcomes.extend(self.poll_quorum_leader(now));
             outcomes.extend(self.poll_clients(world));
         }
         outcomes
@@ -155,9 +157,13 @@ impl Health {
         }
         let leader = raft.leader_endpoint().filter(|(id, _)| *id != config.node_id);
         // Fewer than three voters cannot replace their leader.
-        if mode == EvacuationMode::Act && raft.voters().len() >= 3 && !has_explicit_quorum_timeout(config) {
-            targets.extend(leader.iter().map(|(id, _)| Target::Controller(*id)));
-        }
+        let may_fail_over =
+            mode == EvacuationMode::Act && raft.voters().len() >= 3 && !has_explicit_quorum_timeout(config);
+        // One probe serves for a node that is a broker too.
+        let as_broker = |id: i32| targets.iter().copied().find(|target| target.node() == id);
+        self.quorum_leader =
+            leader.as_ref().filter(|_| may_fail_over).map(|(id, _)| as_broker(*id).unwrap_or(Target::Controller(*id)));
+        targets.extend(self.quorum_leader.filter(|target| matches!(target, Target::Controller(_))));
         self.monitors.set_targets(&targets, |target| {
             let (listener, host, port) = match target {
                 Target::Broker(id, _) => {
@@ -228,9 +234,9 @@ impl Health {
         })
     }
 
-    fn poll_quorum_leader(&mut self, raft: &Quorum, now: Now) -> Option<Outcome> {
-        let leader = raft.leader_and_epoch().leader?;
-        self.monitors.silent_ms(Target::Controller(leader), now).filter(|ms| *ms < FAILOVER_MS)?;
+    fn poll_quorum_leader(&mut self, now: Now) -> Option<Outcome> {
+        let (target, leader) = self.quorum_leader.map(|target| (target, target.node()))?;
+        self.monitors.silent_ms(target, now).filter(|ms| *ms < FAILOVER_MS)?;
         let recent = self.failover.filter(|(_, at_ms)| now.mono_ms - at_ms < FAILOVER_PAUSE_MS);
         let (given_up, _) = *self.failover.insert(recent.unwrap_or((leader, now.mono_ms)));
         (given_up == leader).then_some(Outcome::QuorumLeaderSilent(leader))

@@ -93,8 +93,8 @@ pub(super) struct Evacuations {
     /// Each broker's last report and its time. The report is `None` if the broker's heartbeats carry none.
     reports: BTreeMap<i32, (Option<HealthReport>, i64)>,
     all: Vec<Evacuation>,
-    /// The entries of `all` whose hold time was running at the last heartbeat.
-    held: BTreeSet<(i32, Scope)>,
+    /// The brokers with a hold time that was running at the last heartbeat.
+    held: BTreeSet<i32>,
     /// The time at which each broken link was first seen.
     links: BTreeMap<(i32, Scope), i64>,
     starts: VecDeque<i64>,
@@ -385,11 +385,13 @@ impl Controller {
 
     fn end_evacuations(&mut self, now: Now) -> Vec<EvacuationStep> {
         let state = &mut self.evacuations;
-        let held = state.all.iter().filter(|e| e.is_held(now)).map(|e| (e.broker, e.scope)).collect();
+        let held = state.all.iter().filter(|e| e.is_held(now)).map(|e| e.broker).collect();
         let was_held = std::mem::replace(&mut state.held, held);
-        let released = state.all.iter().filter(|e| !e.is_held(now) && was_held.contains(&(e.broker, e.scope)));
-        let mut steps: Vec<EvacuationStep> =
-            released.map(|e| EvacuationStep::Release { broker: e.broker, well_ms: now.mono_ms - e.sick_ms }).collect();
+        let released = was_held.difference(&state.held).filter_map(|broker| {
+            let sick_ms = state.all.iter().filter(|e| e.broker == *broker).map(|e| e.sick_ms).max()?;
+            Some(EvacuationStep::Release { broker: *broker, well_ms: now.mono_ms - sick_ms })
+        });
+        let mut steps: Vec<EvacuationStep> = released.collect();
         let over: Vec<Evacuation> = state.all.extract_if(.., |evacuation| evacuation.is_over(now)).collect();
         let has_led = |e: &&Evacuation| !matches!(e.scope, Scope::Leader(_));
         let brokers: BTreeSet<i32> = over.iter().filter(has_led).map(|evacuation| evacuation.broker).collect();
