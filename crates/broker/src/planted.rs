@@ -18,6 +18,8 @@ pub struct PlantedFaults {
     pub scrub_ignores_epochs: bool,
     /// Readers get a range that is known to be damaged.
     pub serve_damaged_ranges: bool,
+    /// Appends are written at once, under the node lock.
+    pub write_under_lock: bool,
 }
 
 /// Test-only: each breaks one rule on purpose, to prove that a checker notices. All off in any real node.

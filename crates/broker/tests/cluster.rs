@@ -37,6 +37,8 @@ mod fencing;
 mod full_disks;
 #[path = "cluster/handover.rs"]
 mod handover;
+#[path = "cluster/hung_disks.rs"]
+mod hung_disks;
 #[path = "cluster/levels.rs"]
 mod levels;
 #[path = "cluster/logins.rs"]

@@ -100,9 +100,9 @@ fn open_and_use(disk: &MemDisk, options: &OpenOptions) -> Option<i64> {
     let mut log = Log::open(Arc::new(disk.clone()), Path::new(DIR), config(), options).ok()?;
     log.check();
     read_through(&mut log);
-    let _ = log.offset_for_timestamp(1, i64::MAX);
-    let _ = log.offset_for_timestamp(i64::MAX, i64::MAX);
-    let _ = log.offset_of_max_timestamp(i64::MAX);
+    let _ = log.search_now(Some(1));
+    let _ = log.search_now(Some(i64::MAX));
+    let _ = log.search_now(None);
     let _ = log.aborted_transactions(log.log_start_offset(), log.end_offset());
     let _ = log.epochs().end_offset_for(log.latest_epoch().unwrap_or(0), log.end_offset());
     log.last_stable_offset(log.end_offset());

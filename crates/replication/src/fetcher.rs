@@ -122,6 +122,16 @@ impl Fetcher {
         }
     }
 
+    /// Leaves the partition out until this time. Its position is sent again afterwards even if it is unchanged, because the
+    /// leader may not have recorded it.
+    pub fn back_off(&mut self, key: PartitionKey, until_ms: i64) {
+        if self.wanted.contains(&key) {
+            self.delayed.insert(key, until_ms);
+            self.leave(key);
+            self.changed.remove(&key);
+        }
+    }
+
     /// Extends the backoff of each partition whose backoff has ended and for which `waits` returns
     /// true.
     pub fn extend_backoff(&mut self, waits: &dyn Fn(PartitionKey) -> bool, now: Now, until_ms: i64) {
@@ -227,8 +237,7 @@ impl Fetcher {
         let mut topics: Vec<FetchTopic<'static>> = Vec::new();
         for key in std::mem::take(&mut self.changed) {
             let Some(at) = position(key) else {
-                self.delayed.insert(key, i64::MAX);
-                self.leave(key);
+                self.back_off(key, i64::MAX);
                 continue;
             };
             if self.delayed.contains_key(&key) || self.sent.get(&key) == Some(&at) {
@@ -311,13 +320,7 @@ impl Fetcher {
                     FetcherOutcome::Moved => {
                         self.changed.insert(key);
                     }
-                    FetcherOutcome::Backoff { until_ms } => {
-                        self.delayed.insert(key, until_ms);
-                        // The leader has not recorded this fetch, so the position must be sent
-                        // again after the backoff, even if it is unchanged.
-                        self.leave(key);
-                        self.changed.remove(&key);
-                    }
+                    FetcherOutcome::Backoff { until_ms } => self.back_off(key, until_ms),
                 }
             }
         }

@@ -20,7 +20,7 @@ pub use fetcher::{FetchPosition, FetchResult, Fetcher, FetcherOutcome, Limits};
 pub use isr::{AlterOutcome, IsrChange, LaggingFollower};
 pub use leader::Follower;
 pub use partition::{AppendRefused, FollowerAppend, Partition, PartitionState, PlantedFaults, Role, Settings};
-pub use read::{Isolation, ReadFailure, ReadRequest, ReadResult, Reader, TimestampQuery};
+pub use read::{Isolation, ReadFailure, ReadRequest, ReadResult, Reader, RecordSource, TimestampQuery};
 pub use session::{FetchSession, FetchSessions, SessionEntry, SessionId};
 
 use protocol::wire::Uuid;

@@ -414,27 +414,24 @@ impl Partition {
     }
 
     pub fn truncate_to(&mut self, offset: i64, reason: Reason, now: Now) -> Result<(), StorageError> {
-        let from = self.log.end_offset();
-        if reason == Reason::LostByLeader {
-            tracing::warn!(topic = %self.topic, partition = self.key.1, from, to = offset, high_watermark = self.high_watermark, "truncating below the high watermark");
-        }
         self.log.truncate_to(offset, reason, now)?;
-        (self.high_watermark, self.leader_high_watermark) = (self.high_watermark.min(self.log.end_offset()), -1);
+        self.on_truncated(reason == Reason::LostByLeader);
         Ok(())
+    }
+
+    /// The log was truncated or has started over. `is_loss` says that the leader lacks committed records.
+    pub fn on_truncated(&mut self, is_loss: bool) {
+        let (start, end) = (self.log.log_start_offset(), self.log.end_offset());
+        if is_loss {
+            tracing::warn!(topic = %self.topic, partition = self.key.1, to = end, high_watermark = self.high_watermark, "the log was truncated below the high watermark");
+        }
+        (self.high_watermark, self.leader_high_watermark) = (self.high_watermark.clamp(start, end), -1);
     }
 
     /// See [`Log::clear_damage`].
     pub fn clear_damage(&mut self) -> Result<(), StorageError> {
         self.log.clear_damage()?;
         self.high_watermark = self.high_watermark.max(self.log.log_start_offset());
-        Ok(())
-    }
-
-    /// Rule 15: empties the log and restarts it at `offset`, because it has nothing in common with
-    /// the leader's.
-    pub fn start_over_at(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
-        self.log.truncate_fully_and_start_at(offset, now)?;
-        self.high_watermark = offset;
         Ok(())
     }
 

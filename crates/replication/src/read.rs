@@ -3,7 +3,9 @@
 
 use protocol::error::ErrorCode;
 use protocol::time::Now;
-use storage::{AbortedTxn, EpochEnd, OutOfRange, ReadPlan, StorageError, TimestampOffset};
+use storage::{
+    AbortedTxn, ColdRead, EpochEnd, LoadedRecords, OutOfRange, ReadPlan, RecordQuery, StorageError, TimestampOffset,
+};
 
 use crate::partition::{Partition, Role};
 
@@ -74,16 +76,27 @@ impl From<OutOfRange> for ReadFailure {
     }
 }
 
-/// A ListOffsets timestamp, with variants for its special negative values.
+/// Where a fetch gets a partition's records.
+pub enum RecordSource {
+    /// They are at the end of the log, in memory.
+    Log,
+    /// A worker has read them.
+    Loaded(LoadedRecords),
+    /// The fetch gets only the partition's offsets.
+    Withheld,
+}
+
+/// A ListOffsets timestamp, with variants for its special negative values. A search carries the result of
+/// [`storage::Log::cold_search`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimestampQuery {
     Latest,
     Earliest,
     /// The record with the largest timestamp (KIP-734).
-    MaxTimestamp,
+    MaxTimestamp(Option<TimestampOffset>),
     /// KIP-405. Without tiered storage this equals `Earliest`.
     EarliestLocal,
-    At(i64),
+    At(Option<TimestampOffset>),
 }
 
 impl Partition {
@@ -111,7 +124,12 @@ impl Partition {
 
     /// Plans the read for a fetch. This does not update a follower's position;
     /// [`Partition::on_follower_fetch`] does.
-    pub fn read(&mut self, request: &ReadRequest, reader: Reader) -> Result<ReadResult, ReadFailure> {
+    pub fn read(
+        &mut self,
+        request: &ReadRequest,
+        reader: Reader,
+        source: RecordSource,
+    ) -> Result<ReadResult, ReadFailure> {
         self.check_reader(reader, request.leader_epoch)?;
         let in_log = (self.log.log_start_offset()..=self.log.end_offset()).contains(&request.offset);
         if !in_log && !self.is_leader() {
@@ -133,6 +151,13 @@ impl Partition {
             result.diverging = Some(ends.ok_or(ErrorCode::OffsetOutOfRange)?);
             return Ok(result);
         }
+        match source {
+            RecordSource::Log => {}
+            RecordSource::Loaded(loaded) if in_log && (request.whole_first || loaded.plan.len <= request.bytes_max) => {
+                return Ok(ReadResult { plan: Some(loaded.plan), aborted: loaded.aborted, ..result });
+            }
+            _ => return if in_log { Ok(result) } else { Err(ErrorCode::OffsetOutOfRange.into()) },
+        }
         let upto = self.readable_end(request.isolation);
         let plan = self.log.read(request.offset, request.bytes_max, request.whole_first, Some(upto))?;
         if request.isolation == Isolation::Committed && plan.len > 0 {
@@ -142,6 +167,24 @@ impl Partition {
         }
         result.plan = (plan.len > 0).then_some(plan);
         Ok(result)
+    }
+
+    /// Whether a worker has to read the records for this request first.
+    pub fn is_cold(&self, request: &ReadRequest, reader: Reader, now: Now) -> bool {
+        (self.log.log_start_offset()..self.readable_end(request.isolation)).contains(&request.offset)
+            && !self.log.is_hot(request.offset, request.bytes_max, now)
+            && self.check_reader(reader, request.leader_epoch).is_ok()
+            && !self.diverges(request)
+    }
+
+    pub fn cold_read(&self, request: &ReadRequest) -> Option<ColdRead> {
+        self.log.cold_read(RecordQuery {
+            offset: request.offset,
+            upto: self.readable_end(request.isolation),
+            bytes_max: request.bytes_max,
+            with_aborted: request.isolation == Isolation::Committed,
+            with_bytes: false,
+        })
     }
 
     /// Whether the reader's log diverges from this one in its last fetched epoch.
@@ -155,7 +198,13 @@ impl Partition {
 
     /// The bytes that a delayed fetch would return, counted up to `enough`. An error counts as
     /// enough, so that the fetch completes and reports it.
-    pub fn readable_bytes(&mut self, request: &ReadRequest, reader: Reader, enough: u64) -> u64 {
+    pub fn readable_bytes(
+        &self,
+        request: &ReadRequest,
+        reader: Reader,
+        loaded: Option<&LoadedRecords>,
+        enough: u64,
+    ) -> u64 {
         if self.check_reader(reader, request.leader_epoch).is_err() {
             return u64::MAX;
         }
@@ -164,18 +213,18 @@ impl Partition {
             return u64::MAX;
         }
         let upto = self.readable_end(request.isolation);
-        if request.offset >= upto { 0 } else { self.log.bytes_from(request.offset, upto, enough) }
+        if request.offset >= upto { 0 } else { self.log.bytes_from(request.offset, upto, loaded, enough) }
     }
 
     /// Rule 4 and KIP-79, 207, 734: looks up an offset by timestamp. A follower answers only with
     /// `from_any_replica`.
     pub fn offset_for(
-        &mut self,
+        &self,
         query: TimestampQuery,
         isolation: Isolation,
         leader_epoch: i32,
         from_any_replica: bool,
-    ) -> Result<Option<TimestampOffset>, ReadFailure> {
+    ) -> Result<Option<TimestampOffset>, ErrorCode> {
         self.check_epoch(leader_epoch)?;
         let upto = self.readable_end(isolation);
         let is_high_watermark_stale = match &self.role {
@@ -183,7 +232,7 @@ impl Partition {
             // returning it could move a consumer's position backwards.
             Role::Leader(leader) => isolation != Isolation::LogEnd && self.high_watermark < leader.epoch_start,
             Role::Follower { .. } if from_any_replica => false,
-            _ => return Err(ErrorCode::NotLeaderOrFollower.into()),
+            _ => return Err(ErrorCode::NotLeaderOrFollower),
         };
         let epoch_at = |offset: i64| self.log.epochs().epoch_at(offset).filter(|e| *e >= 0);
         match query {
@@ -191,16 +240,16 @@ impl Partition {
                 let offset = self.log.log_start_offset();
                 Ok(Some(TimestampOffset { timestamp: -1, offset, leader_epoch: epoch_at(offset) }))
             }
-            TimestampQuery::Latest if is_high_watermark_stale => Err(ErrorCode::OffsetNotAvailable.into()),
+            TimestampQuery::Latest if is_high_watermark_stale => Err(ErrorCode::OffsetNotAvailable),
             TimestampQuery::Latest => {
                 let leader_epoch = Some(self.state.leader_epoch).filter(|e| *e >= 0);
                 Ok(Some(TimestampOffset { timestamp: -1, offset: upto, leader_epoch }))
             }
-            TimestampQuery::MaxTimestamp => self.log.offset_of_max_timestamp(upto).map_err(ReadFailure::Storage),
-            TimestampQuery::At(timestamp) => {
-                let found = self.log.offset_for_timestamp(timestamp, upto).map_err(ReadFailure::Storage)?;
+            TimestampQuery::MaxTimestamp(found) => Ok(found.filter(|found| found.offset < upto)),
+            TimestampQuery::At(found) => {
+                let found = found.filter(|found| found.offset < upto);
                 if found.is_none() && is_high_watermark_stale {
-                    return Err(ErrorCode::OffsetNotAvailable.into());
+                    return Err(ErrorCode::OffsetNotAvailable);
                 }
                 Ok(found)
             }

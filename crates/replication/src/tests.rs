@@ -62,7 +62,7 @@ fn request(follower: &Partition) -> ReadRequest {
 fn fetch(leader: &mut Partition, follower: &mut Partition, id: i32, broker_epoch: i64, now: Now) -> Option<EpochEnd> {
     let ask = request(follower);
     leader.on_follower_fetch(&ask, id, 0, broker_epoch, now);
-    let read = leader.read(&ask, Reader::Follower { id, broker_epoch }).expect("the leader answers");
+    let read = leader.read(&ask, Reader::Follower { id, broker_epoch }, RecordSource::Log).expect("the leader answers");
     if let Some(ends) = read.diverging {
         follower.truncate_to(follower.divergence_point(ends), Reason::Diverged, now).expect("a memory disk");
         return Some(ends);
@@ -111,12 +111,12 @@ fn nothing_is_committed_under_min_isr() {
 fn a_follower_lists_offsets_only_if_any_replica_may_answer() {
     let mut two = replica(2, 1);
     two.apply(state(1, 0, 0, &[1, 2]), at(0)).expect("a memory disk");
-    let mut ask = |from_any_replica| {
+    let ask = |from_any_replica| {
         let found = two.offset_for(TimestampQuery::Latest, Isolation::LogEnd, 0, from_any_replica);
         found.map(|found| found.map(|at| at.offset))
     };
     assert!(matches!(ask(true), Ok(Some(0))));
-    assert!(matches!(ask(false), Err(ReadFailure::Code(ErrorCode::NotLeaderOrFollower))));
+    assert!(matches!(ask(false), Err(ErrorCode::NotLeaderOrFollower)));
 }
 
 /// The new leader has seen only one fetch from the follower, from below the log end, when another
@@ -377,7 +377,10 @@ fn a_future_log_converges_with_its_original_through_truncations_and_deletions() 
                     .truncate_to(rng.i64(p.log().log_start_offset()..=end), Reason::Diverged, at(0))
                     .expect("a memory disk"),
                 6 => p.log_mut().set_log_start(rng.i64(0..=end), at(0)).expect("a memory disk"),
-                7 if rng.u32(0..8) == 0 => p.start_over_at(rng.i64(0..=end + 5), at(0)).expect("a memory disk"),
+                7 if rng.u32(0..8) == 0 => {
+                    p.log_mut().truncate_fully_and_start_at(rng.i64(0..=end + 5), at(0)).expect("a memory disk");
+                    p.on_truncated(false);
+                }
                 _ => drop(copy_more(&mut p, &mut copy, rng.u32(1..400))),
             }
             // A leader never rewrites an offset within one epoch.

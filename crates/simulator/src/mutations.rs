@@ -46,6 +46,7 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::new("ignore-flush-messages", 60, |m| m.ignore_flush_messages = true),
     Mutation::of(PLAIN_LOGS, "scrub-ignores-epochs", 30, |m| m.scrub_ignores_epochs = true),
     Mutation::of(PLAIN_LOGS, "serve-damaged-ranges", 30, |m| m.serve_damaged_ranges = true),
+    Mutation::new("write-under-lock", 1, |m| m.write_under_lock = true),
     Mutation::new("vote-not-persisted", 200, |m| m.raft.vote_not_persisted = true),
     Mutation::new("vote-ignores-log", 40, |m| m.raft.vote_ignores_log = true),
     Mutation::new("ack-before-flush", 400, |m| m.raft.ack_before_flush = true),

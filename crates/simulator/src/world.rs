@@ -21,6 +21,7 @@ use crate::plan::Plan;
 use crate::trace::Trace;
 
 const DATA_DIR: &str = "/data";
+const METADATA_LOG: &str = "__cluster_metadata-0";
 const CLUSTER_ID: &str = "c2ltdWxhdGVkY2x1c3RlcQ";
 /// The ports in the order of the nodes' listeners.
 const PORTS: [u16; 3] = [CLIENT_PORT, CONTROLLER_PORT, INTERNAL_PORT];
@@ -286,23 +287,14 @@ impl World {
         }
     }
 
-    /// Passes an event to a node. Only an fsync is a violation here, because a truncation lists its
-    /// directory synchronously and first waits for pending changes to it.
+    /// Runs `what` as the node's request thread, which must not touch a disk. The exception is the metadata log, whose
+    /// snapshots, truncations and older records do, though never with an fsync.
     fn notify<T>(&mut self, id: i32, what: impl FnOnce(&mut Node) -> T) -> Option<T> {
-        self.on_request_thread(id, what, |waited| waited.starts_with(FSYNC))
-    }
-
-    /// Runs `what` as the node's request thread, where disk waits that match `is_fault` are bugs.
-    fn on_request_thread<T>(
-        &mut self,
-        id: i32,
-        what: impl FnOnce(&mut Node) -> T,
-        is_fault: impl Fn(&String) -> bool,
-    ) -> Option<T> {
         let host = self.hosts.get_mut(&id).expect("a known host");
         let node = host.node.as_mut()?;
         let (done, waited) = host.disk.serve(|| what(node));
-        if let Some(waited) = waited.into_iter().find(is_fault) {
+        let is_metadata = waited.iter().any(|waited| waited.contains(METADATA_LOG));
+        if let Some(waited) = waited.into_iter().find(|waited| !is_metadata || waited.starts_with(FSYNC)) {
             self.checkers.violation(format!("node {id} blocks its request thread on {waited}"));
         }
         Some(done)
@@ -320,7 +312,7 @@ impl World {
                 node.check(now);
                 node.take_effects()
             };
-            let Some(effects) = self.on_request_thread(id, turn, |_| true) else { return };
+            let Some(effects) = self.notify(id, turn) else { return };
             self.hosts.get_mut(&id).expect("a known host").not_before_ms = now.mono_ms + 1;
             if effects.is_empty() {
                 break;

@@ -1,207 +1,246 @@
-//! Reads of data that is not in the page cache. A thread that must not block has a worker run them
-//! first, and then finds the same bytes in the cache.
+//! Reads that may wait for the disk. A worker runs them on detached copies of the segments, which share the open files but
+//! no state with the log. [`Log::finish_read`] takes the result, and keeps the indexes that the worker has loaded.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use protocol::records::{BatchHeader, HEADER_LEN};
+use protocol::time::Now;
 
-use crate::Log;
 use crate::disk::{DiskRef, OpenMode};
-use crate::index::{Index, Position};
-use crate::log::ReadPlan;
+use crate::log::{OutOfRange, ReadPlan, TimestampOffset};
 use crate::retention::AgeCheck;
 use crate::segment::{Segment, file_name};
+use crate::txn_index::{self, AbortedTxn};
+use crate::{Log, times};
 
-/// Data this close to the end of a segment is assumed to be cached if its first byte is.
-const RECENT_BYTES: u32 = 4 << 20;
-const STEP_BYTES: usize = 256 << 10;
-/// The distance that a read may have to scan from an index entry to its batch.
-const SEARCH_BYTES: u32 = 64 << 10;
+/// A range up to this size is copied into the response, which is cheaper than a system call of its own.
+pub const COPY_BYTES_MAX: u32 = 16 << 10;
+/// One work returns about this many bytes in memory, where the page cache cannot be relied on to keep them.
+const KEPT_BYTES_MAX: usize = 8 << 20;
 
-/// A read for a thread that may block.
-pub enum ReadWork {
-    Bytes(ReadPlan),
-    /// A range of a file that is not open yet.
-    File {
-        disk: DiskRef,
-        path: PathBuf,
-        at: u64,
-        len: usize,
-    },
-    /// Loads data into the page cache and returns no bytes. Errors are ignored, because the real
-    /// read meets them again.
-    Warm(Vec<ColdRead>),
+/// A read of a file that belongs to no log, for a thread that may block.
+pub struct ReadWork {
+    pub disk: DiskRef,
+    pub path: PathBuf,
+    pub at: u64,
+    pub len: usize,
 }
 
 impl ReadWork {
-    /// A path on the disk that the work uses, if it is known.
-    pub fn path(&self) -> Option<&Path> {
-        match self {
-            ReadWork::Bytes(_) => None,
-            ReadWork::File { path, .. } => Some(path),
-            ReadWork::Warm(reads) => {
-                let read = reads.first()?;
-                read.files.first().or(read.records.first().map(|records| &records.path)).map(PathBuf::as_path)
-            }
-        }
-    }
-
     pub fn run(self) -> io::Result<Vec<u8>> {
-        match self {
-            ReadWork::Bytes(plan) => plan.bytes(),
-            ReadWork::File { disk, path, at, len } => {
-                let mut bytes = vec![0; len];
-                let read = disk.open(&path, OpenMode::Read)?.read_at(&mut bytes, at)?;
-                bytes.truncate(read);
-                Ok(bytes)
-            }
-            ReadWork::Warm(reads) => {
-                for read in reads {
-                    let _ = read.run();
-                }
-                Ok(Vec::new())
-            }
-        }
+        let mut bytes = vec![0; self.len];
+        let read = self.disk.open(&self.path, OpenMode::Read)?.read_at(&mut bytes, self.at)?;
+        bytes.truncate(read);
+        Ok(bytes)
     }
 }
 
-/// The data that one read needs and that may not be cached.
+/// The records that a reader wants.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordQuery {
+    pub offset: i64,
+    /// Batches that begin at or beyond this offset are excluded.
+    pub upto: i64,
+    /// The first batch may exceed this.
+    pub bytes_max: u32,
+    /// The reader needs the aborted transactions of the range.
+    pub with_aborted: bool,
+    /// The reader needs the bytes, and not only their place in the file.
+    pub with_bytes: bool,
+}
+
+/// Whole batches whose checksums and offsets a worker has verified.
+pub struct LoadedRecords {
+    pub offset: i64,
+    /// The base offset of their segment.
+    pub segment: i64,
+    pub plan: ReadPlan,
+    pub aborted: Vec<AbortedTxn>,
+    generation: Arc<()>,
+}
+
+pub enum ReadAnswer {
+    Records(LoadedRecords),
+    Offset(Option<TimestampOffset>),
+    /// The read has only loaded indexes, or the log has changed meanwhile.
+    Nothing,
+}
+
+enum Query {
+    Records {
+        query: RecordQuery,
+        /// The base offsets of the segments from the first detached one on.
+        bases: Vec<i64>,
+        unwritten_aborts: Vec<AbortedTxn>,
+    },
+    /// A timestamp of `None` selects the record with the largest one.
+    Timestamp {
+        timestamp: Option<i64>,
+        log_start: i64,
+    },
+    Age(Arc<AgeCheck>),
+}
+
 pub struct ColdRead {
     disk: DiskRef,
-    /// Small files that are read completely.
-    files: Vec<PathBuf>,
-    records: Vec<ColdRecords>,
-    age: Option<Arc<AgeCheck>>,
-}
-
-struct ColdRecords {
-    path: PathBuf,
-    /// The start position, or the index in which to look it up.
-    from: Result<u32, Index<Position>>,
-    offset: i64,
-    len: u32,
+    dir: PathBuf,
+    /// See [`Log::generation`].
+    generation: Arc<()>,
+    segments: BTreeMap<i64, Segment>,
+    query: Query,
+    /// The base offset of a segment in which the read has found damage, and an offset near it.
+    damage: Option<(i64, i64)>,
+    answer: io::Result<ReadAnswer>,
 }
 
 impl ColdRead {
-    pub(crate) fn of_age(disk: DiskRef, time_index: PathBuf, check: Arc<AgeCheck>) -> ColdRead {
-        ColdRead { disk, files: vec![time_index], records: Vec::new(), age: Some(check) }
+    pub fn path(&self) -> &Path {
+        &self.dir
     }
 
-    fn run(self) -> io::Result<()> {
-        if let Some(check) = &self.age {
-            check.run(&*self.disk)?;
-        }
-        for path in self.files.iter().filter(|path| self.disk.exists(path)) {
-            self.disk.read(path)?;
-        }
-        self.records.into_iter().try_for_each(|records| records.run(&self.disk))
-    }
-}
-
-impl ColdRecords {
-    fn run(self, disk: &DiskRef) -> io::Result<()> {
-        let file = disk.open(&self.path, OpenMode::Read)?;
-        let from = self.from.unwrap_or_else(|mut index| if index.load(&**disk) { index.floor(self.offset) } else { 0 });
-        let mut at = u64::from(from);
-        let mut len = u64::from(self.len);
-        let mut header = [0; HEADER_LEN];
-        while file.read_at(&mut header, at)? == HEADER_LEN {
-            let Ok(batch) = BatchHeader::parse(&header) else { return Ok(()) };
-            if batch.last_offset() >= self.offset {
-                len = len.max(batch.size() as u64);
-                break;
+    /// Runs the reads in order. Those beyond the limit of memory get no answer.
+    pub fn run_all(reads: &mut [ColdRead]) {
+        let mut kept_bytes = 0;
+        for read in reads {
+            if kept_bytes < KEPT_BYTES_MAX {
+                read.answer = read.run();
             }
-            at += batch.size() as u64;
-        }
-        let mut chunk = vec![0; STEP_BYTES];
-        while len > 0 {
-            let wanted = usize::try_from(len).map_or(STEP_BYTES, |len| len.min(STEP_BYTES));
-            match file.read_at(&mut chunk[..wanted], at)? {
-                0 => break,
-                n => (at, len) = (at + n as u64, len.saturating_sub(n as u64)),
+            if let Ok(ReadAnswer::Records(records)) = &read.answer {
+                kept_bytes += records.plan.loaded.as_ref().map_or(0, Vec::len);
             }
         }
-        Ok(())
     }
-}
 
-impl Segment {
-    fn cold_records(&self, offset: i64, bytes_max: u32) -> Option<ColdRecords> {
-        let from = match self.known_position(offset) {
-            // After a reboot even the end of the log may be uncached.
-            Some(at) if self.size.saturating_sub(at) <= RECENT_BYTES && self.has_in_memory(at) => return None,
-            Some(at) => Ok(at),
-            None if self.index.is_loaded() => Ok(self.index.floor(offset)),
-            None => Err(self.index.unread()),
-        };
-        let len = bytes_max.min(self.size);
-        if let (Ok(from), Some(file)) = (&from, self.opened()) {
-            let upto = from.saturating_add(len.saturating_add(SEARCH_BYTES)).min(self.size);
-            if file.is_in_memory(u64::from(*from), u64::from(upto.saturating_sub(*from))) {
-                return None;
+    fn run(&mut self) -> io::Result<ReadAnswer> {
+        match &self.query {
+            Query::Records { query, bases, unwritten_aborts } => {
+                let next_base = |base: i64| bases.iter().copied().find(|next| *next > base).unwrap_or(i64::MAX);
+                for (&base, segment) in &mut self.segments {
+                    let (plan, damaged_at) = segment.load(query, next_base(base), KEPT_BYTES_MAX)?;
+                    self.damage = damaged_at.map(|offset| (base, offset));
+                    let Some(plan) = plan else { if damaged_at.is_some() { break } else { continue } };
+                    let mut aborted = Vec::new();
+                    if query.with_aborted {
+                        let files = bases.iter().filter(|of| **of >= base);
+                        let files = files.map(|base| self.dir.join(file_name(*base, "txnindex")));
+                        let range = query.offset..query.upto.min(next_base(base));
+                        aborted = txn_index::collect(&*self.disk, files, unwritten_aborts, range)?;
+                    }
+                    let (offset, generation) = (query.offset, self.generation.clone());
+                    return Ok(ReadAnswer::Records(LoadedRecords { offset, segment: base, plan, aborted, generation }));
+                }
+                Ok(ReadAnswer::Nothing)
             }
-        }
-        Some(ColdRecords { path: self.path().to_owned(), from, offset, len })
-    }
-
-    fn has_in_memory(&self, at: u32) -> bool {
-        self.opened().is_some_and(|file| file.is_in_memory(u64::from(at), 1))
-    }
-
-    /// Whether the search for an offset may have to continue in the next segment.
-    fn may_end_below(&self, offset: i64) -> bool {
-        match self.known_position(offset) {
-            Some(at) => at == self.size,
-            None => !self.index.is_loaded() || self.index.last().is_none_or(|last| last.offset < offset),
+            Query::Timestamp { timestamp: Some(timestamp), log_start } => {
+                times::find_timestamp(&mut self.segments, *timestamp, *log_start).map(ReadAnswer::Offset)
+            }
+            Query::Timestamp { timestamp: None, .. } => times::find_latest(&mut self.segments).map(ReadAnswer::Offset),
+            Query::Age(check) => {
+                self.segments.values_mut().for_each(|segment| _ = segment.largest_timestamp());
+                check.run(&*self.disk).map(|_| ReadAnswer::Nothing)
+            }
         }
     }
 }
 
 impl Log {
-    /// The uncached data that [`Log::read`] needs for an offset and, with `with_aborted`, that
-    /// [`Log::aborted_transactions`] needs.
-    pub fn cold_read(&self, offset: i64, bytes_max: u32, with_aborted: bool) -> Option<ColdRead> {
-        if offset < self.log_start || offset >= self.written_end() {
+    fn cold(&self, query: Query, segments: impl Iterator<Item = Segment>) -> ColdRead {
+        ColdRead {
+            disk: self.disk.clone(),
+            dir: self.dir.clone(),
+            generation: self.generation().clone(),
+            segments: segments.map(|segment| (segment.base_offset, segment)).collect(),
+            query,
+            damage: None,
+            answer: Ok(ReadAnswer::Nothing),
+        }
+    }
+
+    /// Whether [`Log::read`] and [`Log::aborted_transactions`] can serve an offset from memory. That holds for the latest
+    /// batches of the active segment, which this process has checked when it appended or recovered them.
+    pub fn is_hot(&self, offset: i64, bytes_max: u32, now: Now) -> bool {
+        self.segments.last_key_value().is_some_and(|(_, active)| active.is_hot(offset, bytes_max, now))
+    }
+
+    /// Returns `None` if the log has nothing to read there.
+    pub fn cold_read(&self, query: RecordQuery) -> Option<ColdRead> {
+        let query = RecordQuery { upto: query.upto.min(self.written_end()), ..query };
+        if !(self.log_start..query.upto).contains(&query.offset) {
             return None;
         }
-        let mut records = Vec::new();
-        let first = self.segments.range(..=offset).next_back().map_or(i64::MIN, |(base, _)| *base);
-        let with_records =
-            self.segments.range(first..).filter(|(base, segment)| segment.size > 0 && **base < self.written_end());
-        for (base, segment) in with_records.take(2) {
-            records.extend(segment.cold_records(offset.max(*base), bytes_max));
-            if !segment.may_end_below(offset) {
-                break;
+        let first = self.segments.range(..=query.offset).next_back().map_or(i64::MIN, |(base, _)| *base);
+        // The first segment may end below the offset. The next one with records then has it.
+        let with_records = self.segments.range(first..query.upto).filter(|(_, segment)| segment.size > 0).take(2);
+        let segments: Vec<Segment> = with_records.map(|(_, segment)| segment.detach(query.offset, None)).collect();
+        let until =
+            segments.last().filter(|_| !query.with_aborted).map_or(i64::MAX, |last| self.segment_end(last.base_offset));
+        let bases = self.segments.range(first..=until).map(|(base, _)| *base).collect();
+        let unwritten_aborts = self.unwritten_aborts.clone();
+        Some(self.cold(Query::Records { query, bases, unwritten_aborts }, segments.into_iter()))
+    }
+
+    /// The search for the first record at or after a timestamp or, with `None`, for the one with the largest timestamp.
+    pub fn cold_search(&self, timestamp: Option<i64>) -> ColdRead {
+        let written = || self.segments.range(..self.written_end()).map(|(_, segment)| segment);
+        let largest = || written().filter_map(|segment| Some(segment.max_timestamp?.timestamp)).max();
+        let wanted = timestamp.or_else(largest).unwrap_or(i64::MAX);
+        let may_have = |segment: &&Segment| {
+            !segment.knows_largest_timestamp() || segment.max_timestamp.is_some_and(|max| max.timestamp >= wanted)
+        };
+        let segments = written().filter(may_have).map(|segment| match timestamp {
+            Some(timestamp) => segment.detach(segment.time_index.floor(timestamp).unwrap_or(0), Some(timestamp)),
+            None => segment.detach(segment.max_timestamp.map_or(0, |max| max.offset), None),
+        });
+        self.cold(Query::Timestamp { timestamp, log_start: self.log_start }, segments)
+    }
+
+    pub(crate) fn cold_age(&self, base: i64, check: Arc<AgeCheck>) -> ColdRead {
+        self.cold(Query::Age(check), self.segments.get(&base).map(|segment| segment.detach(base, None)).into_iter())
+    }
+
+    /// Whether the records are still where the worker has found them.
+    pub fn still_has(&self, records: &LoadedRecords) -> bool {
+        Arc::ptr_eq(&records.generation, self.generation())
+    }
+
+    /// Takes the result of a read. Damage behind the returned records is noted too.
+    pub fn finish_read(&mut self, read: ColdRead) -> Result<ReadAnswer, OutOfRange> {
+        let is_current = Arc::ptr_eq(&read.generation, self.generation())
+            && read.segments.keys().all(|base| self.segments.contains_key(base));
+        if !is_current {
+            // A search that a compaction has overtaken is as good as one that came a moment earlier.
+            return Ok(read
+                .answer
+                .ok()
+                .filter(|answer| matches!(answer, ReadAnswer::Offset(_)))
+                .unwrap_or(ReadAnswer::Nothing));
+        }
+        for (base, detached) in read.segments {
+            let segment = self.segments.get_mut(&base).expect("checked above");
+            if segment.adopt_indexes(detached) {
+                segment.seal().and_then(|()| self.on_rolled(base)).map_err(|e| OutOfRange::Storage(self.failed(e)))?;
             }
         }
-        let files = if with_aborted { vec![self.dir.join(file_name(first, "txnindex"))] } else { Vec::new() };
-        (!records.is_empty()).then(|| ColdRead { disk: self.disk.clone(), files, records, age: None })
+        if let Some((base, offset)) = read.damage {
+            self.note_damage(base, &format!("is damaged near offset {offset}"));
+        }
+        match read.answer {
+            Ok(ReadAnswer::Nothing) if read.damage.is_some() => Err(OutOfRange::Damaged),
+            Ok(ReadAnswer::Records(mut records)) => {
+                records.plan = self.withhold_damage(records.segment, records.offset, records.plan)?;
+                records.plan.loaded.iter_mut().for_each(|bytes| bytes.truncate(records.plan.len as usize));
+                Ok(ReadAnswer::Records(records))
+            }
+            answer => answer.map_err(|e| OutOfRange::Storage(self.failed(e))),
+        }
     }
 
-    /// The time indexes that a search for this timestamp may need and that are not loaded yet.
-    pub fn cold_times(&self, timestamp: Option<i64>) -> Option<ColdRead> {
-        let reaches_timestamp =
-            |s: &&Segment| s.max_timestamp.zip(timestamp).is_some_and(|(max, at)| max.timestamp >= at);
-        let target = self.segments.values().find(reaches_timestamp).filter(|segment| !segment.time_index.is_loaded());
-        let unread = self.segments.values().filter(|segment| !segment.knows_largest_timestamp()).chain(target);
-        let files: Vec<PathBuf> = unread.map(|s| self.dir.join(file_name(s.base_offset, "timeindex"))).collect();
-        (!files.is_empty()).then(|| ColdRead { disk: self.disk.clone(), files, records: Vec::new(), age: None })
-    }
-
-    /// The uncached data that [`Log::offset_for_timestamp`] needs once the time indexes are loaded
-    /// or, without a timestamp, that [`Log::offset_of_max_timestamp`] needs.
-    pub fn cold_at_timestamp(&mut self, timestamp: Option<i64>) -> Option<ColdRead> {
-        let Some(timestamp) = timestamp else {
-            let latest = self.latest_stamp()?;
-            return self.cold_read(latest.offset, 0, false);
-        };
-        let reaches_timestamp =
-            |segment: &mut Segment| segment.largest_timestamp().is_some_and(|max| max.timestamp >= timestamp);
-        let segment = self.segments.values_mut().find_map(|segment| reaches_timestamp(segment).then_some(segment))?;
-        segment.load_time_index().ok()?;
-        let from = segment.time_index.floor(timestamp).unwrap_or(segment.base_offset);
-        self.cold_read(from, SEARCH_BYTES, false)
+    /// Runs [`Log::cold_search`] on the calling thread.
+    pub fn search_now(&mut self, timestamp: Option<i64>) -> Result<Option<TimestampOffset>, OutOfRange> {
+        let mut read = self.cold_search(timestamp);
+        read.answer = read.run();
+        self.finish_read(read).map(|answer| if let ReadAnswer::Offset(found) = answer { found } else { None })
     }
 }

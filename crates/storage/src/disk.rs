@@ -113,6 +113,10 @@ pub trait Disk: Send + Sync {
         Ok(())
     }
 
+    fn set_modified_later(&self, path: &Path, modified_ms: i64) -> io::Result<()> {
+        unless_missing(self.set_modified(path, modified_ms))
+    }
+
     fn sync_dir_later(&self, path: &Path) -> io::Result<()> {
         self.sync_dir(path)
     }
@@ -171,7 +175,15 @@ pub trait DiskFile: Send + Sync {
     fn sync(&self) -> io::Result<()>;
     /// Reserves blocks up to `end` without changing the length. This is a hint and may do nothing.
     fn preallocate(&self, end: u64) -> io::Result<()>;
-    /// A cheap estimate of whether a range is in the page cache.
+    /// Whether reading what was just written cannot wait for a device or a server.
+    fn is_local(&self) -> bool {
+        true
+    }
+    /// Whether the file system can tell what is in the page cache.
+    fn knows_memory(&self) -> bool {
+        true
+    }
+    /// A cheap estimate of whether a range is in the page cache. It is false if that is unknown.
     fn is_in_memory(&self, _at: u64, _len: u64) -> bool {
         true
     }

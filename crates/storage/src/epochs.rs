@@ -25,6 +25,7 @@ pub struct EpochEnd {
 }
 
 /// Invariant: epochs and start offsets both increase strictly.
+#[derive(Clone)]
 pub struct LeaderEpochs {
     disk: DiskRef,
     path: PathBuf,

@@ -84,7 +84,7 @@ impl Log {
             return Ok(None);
         }
         if self.active().base_offset != base {
-            self.write_directly(|log| log.begin_segments_at(base, now).map_err(|e| log.failed(e)))?;
+            self.begin_segments_at(base, now).map_err(|e| self.failed(e))?;
         }
         Ok(Some(base))
     }

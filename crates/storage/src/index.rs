@@ -21,6 +21,9 @@ const PENDING_MAX: usize = 256;
 /// The number of entries per read. Most files fit into the first read.
 const ENTRIES_PER_READ: usize = 512;
 
+/// A search goes back this many entries if the batches contradict one, and then starts at the beginning of the segment.
+const EXCERPT_ENTRIES: usize = 4;
+
 /// An index entry and its format on disk.
 pub trait IndexEntry: Copy {
     const SIZE: usize;
@@ -105,9 +108,15 @@ impl<E: IndexEntry> Index<E> {
         Self { path, base_offset, entries: Vec::new(), written: 0, entries_max, is_loaded: false }
     }
 
-    /// An unloaded index of the same file, for another thread.
-    pub fn unread(&self) -> Self {
-        Self { path: self.path.clone(), entries: Vec::new(), written: 0, is_loaded: false, ..*self }
+    /// A copy with the last few entries for which `is_before` holds. The copy of an unloaded index reads the whole file.
+    pub fn excerpt(&self, is_before: impl Fn(&E) -> bool) -> Self {
+        let before = &self.entries[..self.entries.partition_point(is_before)];
+        let entries = before[before.len().saturating_sub(EXCERPT_ENTRIES)..].to_vec();
+        Self { path: self.path.clone(), written: entries.len(), entries, ..*self }
+    }
+
+    pub fn mark_unwritten(&mut self) {
+        self.written = 0;
     }
 
     pub fn is_loaded(&self) -> bool {

@@ -41,7 +41,7 @@ mod tests;
 
 pub use backlog::Backlog;
 pub use cleaner::{CleanLimits, CleanStats, CleanStep, CleanWork, Cleanable, RewrittenGroup};
-pub use cold::{ColdRead, ReadWork};
+pub use cold::{COPY_BYTES_MAX, ColdRead, LoadedRecords, ReadAnswer, ReadWork, RecordQuery};
 pub use config::{LogConfig, TimestampType};
 pub use damage::{Damage, concerns_one_file};
 pub use disk::{DirEntry, Disk, DiskFile, DiskRef, FileRef, NameFilter, OpenMode};
@@ -56,6 +56,7 @@ pub use new_logs::{NewLog, NewLogs};
 pub use payload::Payload;
 pub use producers::{ProducerEntry, ProducerStates};
 pub use recovery::{Evidence, OpenOptions};
+pub use truncation::{Truncation, TruncationWork};
 pub use txn_index::AbortedTxn;
 pub use verification::{Guard, Verification};
 pub use witness::{BootNote, LogEnd, LogKey};

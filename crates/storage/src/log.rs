@@ -17,6 +17,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use crate::checkpoint::is_full;
+use crate::cold::LoadedRecords;
 use crate::damage::Damage;
 use crate::disk::{DiskRef, FileRef};
 use crate::disposal::{PendingDeletion, SideFiles, TailCut};
@@ -113,10 +114,15 @@ pub struct ReadPlan {
     pub len: u32,
     /// The base offset of the first batch.
     pub base_offset: i64,
+    /// The bytes, if a worker has kept them.
+    pub loaded: Option<Vec<u8>>,
 }
 
 impl ReadPlan {
-    pub fn bytes(&self) -> io::Result<Vec<u8>> {
+    pub fn bytes(self) -> io::Result<Vec<u8>> {
+        if let Some(bytes) = self.loaded {
+            return Ok(bytes);
+        }
         let Some(file) = &self.file else { return Ok(Vec::new()) };
         let mut out = vec![0; self.len as usize];
         let n = file.read_at(&mut out, self.at)?;
@@ -178,6 +184,8 @@ pub struct Log {
     pub(crate) was_written: bool,
     /// Aborted transactions that a full disk has kept out of their index so far.
     pub(crate) unwritten_aborts: Vec<AbortedTxn>,
+    /// The aborted transactions whose markers are in the active segment, in order.
+    pub(crate) active_aborts: Vec<AbortedTxn>,
     pub(crate) damage: Option<Damage>,
     pub(crate) scrub: ScrubState,
     pub(crate) has_lost_records: bool,
@@ -465,6 +473,7 @@ impl Log {
         let marker = if header.is_control() { self.marker_of(batch) } else { None };
         let Some(aborted) = self.producers.update(header, marker) else { return Ok(()) };
         self.unwritten_aborts.push(aborted);
+        self.active_aborts.push(aborted);
         // The marker is in the segment already, so a full disk must not fail its append.
         self.write_aborts().or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) })
     }
@@ -519,6 +528,7 @@ impl Log {
         let segment = Segment::create(&self.writes, &self.dir, base_offset, &self.config, now.wall_ms);
         let segment = segment.map_err(|e| self.failed(e))?;
         self.segments.insert(base_offset, segment);
+        self.active_aborts = Vec::new();
         self.dir_is_dirty = true;
         self.snapshot_bytes = self.size;
         self.on_rolled(sealed).map_err(|e| self.failed(e))?;
@@ -564,8 +574,8 @@ impl Log {
         self.disk.remove_side_file_later(&path).map_err(|e| self.failed(e))
     }
 
-    /// Plans a read from one segment. A read at the end of a sealed segment continues in the next
-    /// one.
+    /// Plans a read from one segment. A read at the end of a sealed segment continues in the next one. This reads headers
+    /// from the disk unless [`Log::is_hot`].
     pub fn read(
         &mut self,
         offset: i64,
@@ -599,25 +609,20 @@ impl Log {
             }
         }
         let at = u64::from(self.active().size);
-        Ok(ReadPlan { file: None, at, len: 0, base_offset: self.next_offset })
+        Ok(ReadPlan { file: None, at, len: 0, base_offset: self.next_offset, loaded: None })
     }
 
-    /// Counts the bytes between `offset` and `upto` for a delayed fetch, until there are `enough`.
-    /// This is cheap near the log end. An error counts as `enough`.
-    pub fn bytes_from(&mut self, offset: i64, upto: i64, enough: u64) -> u64 {
+    /// Counts the bytes between `offset` and `upto` for a delayed fetch, until there are `enough`. It reads nothing, so it
+    /// may count too many for an old offset, unless a worker has `loaded` the records there.
+    pub fn bytes_from(&self, offset: i64, upto: i64, loaded: Option<&LoadedRecords>, enough: u64) -> u64 {
+        let holding = || self.segments.range(..=offset).next_back().map_or(i64::MIN, |(base, _)| *base);
+        let (first, mut at) = loaded.map_or_else(|| (holding(), None), |l| (l.segment, Some(l.plan.at as u32)));
         let mut total = 0;
-        let mut from = offset;
-        while from < upto && total < enough {
-            match self.read(from, i32::MAX as u32, false, Some(upto)) {
-                Ok(plan) if plan.len > 0 => {
-                    total += u64::from(plan.len);
-                    match self.segments.range(from + 1..).next() {
-                        Some((next, _)) if *next < upto => from = *next,
-                        _ => break,
-                    }
-                }
-                Ok(_) => break,
-                Err(_) => return enough,
+        for (base, segment) in self.segments.range(first..upto.max(first)) {
+            let from_at = at.take().or((*base >= offset).then_some(0));
+            total += u64::from(segment.bytes_between((offset, from_at), upto));
+            if total >= enough {
+                break;
             }
         }
         total
@@ -628,20 +633,15 @@ impl Log {
         self.segments.range(offset.saturating_add(1)..).next().map_or(i64::MAX, |(base, _)| *base)
     }
 
-    /// The aborted transactions that overlap a range, for a read_committed fetch.
-    pub fn aborted_transactions(&mut self, from: i64, upto: i64) -> Result<Vec<AbortedTxn>, StorageError> {
+    /// The aborted transactions that overlap a range, for a read_committed fetch. Those of the active segment are in memory.
+    pub fn aborted_transactions(&self, from: i64, upto: i64) -> Result<Vec<AbortedTxn>, StorageError> {
         let first = self.segments.range(..=from).next_back().map_or(from, |(base, _)| *base);
-        let mut found = Vec::new();
-        for base in self.segments.range(first..).map(|(base, _)| *base) {
-            let path = self.dir.join(file_name(base, "txnindex"));
-            let entries = txn_index::read(&*self.disk, &path).map_err(|e| self.failed(e))?;
-            found.extend(entries.iter().filter(|t| t.last_offset >= from && t.first_offset < upto));
-            if entries.iter().any(|t| t.last_stable_offset >= upto) {
-                break;
-            }
+        if self.segments.keys().next_back() == Some(&first) {
+            let later = &self.active_aborts[self.active_aborts.partition_point(|txn| txn.last_offset < from)..];
+            return Ok(later.iter().filter(|txn| txn.first_offset < upto).copied().collect());
         }
-        found.extend(self.unwritten_aborts.iter().filter(|t| t.last_offset >= from && t.first_offset < upto));
-        Ok(found)
+        let files = self.segments.range(first..).map(|(base, _)| self.dir.join(file_name(*base, "txnindex")));
+        txn_index::collect(&*self.disk, files, &self.unwritten_aborts, from..upto).map_err(|e| self.failed(e))
     }
 
     pub fn check(&self) {
@@ -659,6 +659,7 @@ impl Log {
         Log {
             writes: WriteQueue::new(disk.clone()),
             unwritten: Unwritten::default(),
+            active_aborts: Vec::new(),
             disk,
             dir,
             config,

@@ -216,6 +216,11 @@ impl MemDisk {
         }
     }
 
+    /// The next read of each file has to wait for the disk.
+    pub fn drop_page_cache(&self) {
+        self.tree().files.values().for_each(|file| file.lock().expect("not poisoned").is_cold = true);
+    }
+
     /// The contents of the files in `dir` whose names have this ending, sorted by name.
     pub fn files_with(&self, dir: &Path, ending: &str) -> Vec<Vec<u8>> {
         let tree = self.tree();
@@ -327,6 +332,9 @@ impl MemDisk {
 
     fn check(&self, path: &Path, op: Op) -> io::Result<()> {
         let mut tree = self.tree();
+        if matches!(op, Op::Write | Op::Open) && !path.starts_with(MEMORY) {
+            tree.record_blocking("access to", path);
+        }
         if let (Op::Write | Op::Sync, Some((left, error))) = (op, &mut tree.writes_left) {
             match left.checked_sub(1) {
                 Some(fewer) => *left = fewer,
@@ -496,7 +504,7 @@ impl DiskFile for MemFile {
     fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
         self.disk.check(&self.path, Op::Read)?;
         if std::mem::take(&mut self.contents().is_cold) {
-            self.disk.tree().record_blocking("read of", Path::new("a file"));
+            self.disk.tree().record_blocking("read of", &self.path);
         }
         Ok(self.contents().read(buf, at))
     }

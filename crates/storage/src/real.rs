@@ -23,7 +23,11 @@ const PROBE_BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
-struct RealFile(File);
+struct RealFile {
+    file: File,
+    is_local: bool,
+    knows_memory: bool,
+}
 
 impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<FileRef> {
@@ -39,7 +43,10 @@ impl Disk for RealDisk {
             true => io::Error::new(error.kind(), format!("{}: {error}", path.display())),
             false => error,
         })?;
-        Ok(Arc::new(RealFile(file)))
+        // Only segments are read under the node lock, and these two questions may themselves wait for the file system.
+        let is_local = path.extension().is_some_and(|suffix| suffix == "log") && platform::is_local(&file);
+        let knows_memory = is_local && platform::is_cached(&file, 0).is_some();
+        Ok(Arc::new(RealFile { file, is_local, knows_memory }))
     }
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
@@ -135,7 +142,7 @@ impl DiskFile for RealFile {
     fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
         let mut read = 0;
         while read < buf.len() {
-            match self.0.read_at(&mut buf[read..], at + read as u64) {
+            match self.file.read_at(&mut buf[read..], at + read as u64) {
                 Ok(0) => break,
                 Ok(n) => read += n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -146,18 +153,18 @@ impl DiskFile for RealFile {
     }
 
     fn read_direct_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
-        platform::read_direct(&self.0, buf, at)?.map_or_else(|| self.read_at(buf, at), Ok)
+        platform::read_direct(&self.file, buf, at)?.map_or_else(|| self.read_at(buf, at), Ok)
     }
 
     fn write_at(&self, bufs: &mut [IoSlice<'_>], at: u64) -> io::Result<()> {
         if let [one] = bufs {
-            return self.0.write_all_at(one, at);
+            return self.file.write_all_at(one, at);
         }
         let mut bufs = bufs;
         let mut at = at;
         IoSlice::advance_slices(&mut bufs, 0);
         while !bufs.is_empty() {
-            match rustix::io::pwritev(&self.0, bufs, at) {
+            match rustix::io::pwritev(&self.file, bufs, at) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(n) => {
                     at += n as u64;
@@ -171,33 +178,41 @@ impl DiskFile for RealFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn set_len(&self, len: u64, _: Permit) -> io::Result<()> {
-        self.0.set_len(len)
+        self.file.set_len(len)
     }
 
     fn sync(&self) -> io::Result<()> {
-        (&self.0).flush()?;
-        platform::sync_data(&self.0)
+        (&self.file).flush()?;
+        platform::sync_data(&self.file)
     }
 
     fn preallocate(&self, end: u64) -> io::Result<()> {
         let len = self.len()?;
         if end > len {
-            platform::reserve(&self.0, len, end - len);
+            platform::reserve(&self.file, len, end - len);
         }
         Ok(())
     }
 
+    fn is_local(&self) -> bool {
+        self.is_local
+    }
+
+    fn knows_memory(&self) -> bool {
+        self.knows_memory
+    }
+
     fn is_in_memory(&self, at: u64, len: u64) -> bool {
-        let is_cached = |at: u64| !platform::read_would_block(&self.0, at);
+        let is_cached = |at: u64| self.knows_memory && platform::is_cached(&self.file, at) == Some(true);
         let last = at.saturating_add(len.saturating_sub(1));
         (at..last).step_by(PROBE_BYTES).all(is_cached) && is_cached(last)
     }
 
     fn raw_fd(&self) -> Option<i32> {
-        Some(self.0.as_raw_fd())
+        Some(self.file.as_raw_fd())
     }
 }

@@ -90,7 +90,7 @@ impl Log {
             return None;
         }
         let check = oldest.needed_age_check(cutoff_ms).filter(|check| check.max_timestamp.get().is_none())?;
-        Some(ColdRead::of_age(self.disk.clone(), oldest.path().with_extension("timeindex"), check))
+        Some(self.cold_age(self.first_segment_base(), check))
     }
 
     /// Applies time and size retention below the high watermark, and returns whether a segment was deleted. Only the oldest

@@ -126,7 +126,7 @@ fn a_clean_directory_of_kafka_is_opened_as_it_is() {
     assert_eq!(log.read(98, 1, true, None).expect("in range").base_offset, 98);
     assert_eq!(log.read(99, 1, true, None).expect("the next segment").base_offset, 99);
     let (disk, _) = golden("transactions");
-    let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
+    let log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
     assert_eq!(log.end_offset(), 16);
     let aborted = log.aborted_transactions(0, 16).expect("memory");
     assert_eq!(aborted.len(), 2);
@@ -194,7 +194,7 @@ fn a_damaged_batch_is_not_skipped() {
     }
     put(&disk, "00000000000000000000.log", &[0; 100]);
     assert!(matches!(log.read(0, 1 << 20, true, None), Err(OutOfRange::Damaged)));
-    assert_eq!(log.bytes_from(0, 2, 1), 1, "a delayed fetch completes at once");
+    assert!(log.bytes_from(0, 2, None, 1) > 0, "a delayed fetch completes at once");
     assert_eq!(log.read(1, 1 << 20, true, None).expect("in range").base_offset, 1);
 }
 
@@ -278,8 +278,9 @@ fn run_random_operations(seed: u64) {
             _ => {
                 let (count, size) = (rng.i32(1..5), rng.usize(0..300));
                 let mut bytes = batch(-1, -1, count, size);
-                let info = log.append_as_leader(&mut bytes, epoch, CLIENT, NOW).expect("memory");
-                assert_eq!(info.first_offset, Batch::parse(&bytes).expect("valid").header.base_offset);
+                let info = log.append_as_leader(&bytes, epoch, CLIENT, NOW).expect("memory");
+                protocol::records::set_base_offset(&mut bytes, info.first_offset);
+                protocol::records::set_partition_leader_epoch(&mut bytes, epoch);
                 model.push(bytes);
             }
         }
@@ -459,7 +460,7 @@ fn a_transaction_index_that_a_power_loss_emptied_is_rebuilt() {
     log.roll(2, NOW).expect("memory");
     begin(&mut log, 1);
     put(&disk, "00000000000000000000.txnindex", b"");
-    let mut log = open(&disk, &LogConfig::default(), Evidence::Unknown);
+    let log = open(&disk, &LogConfig::default(), Evidence::Unknown);
     assert_eq!(log.aborted_transactions(0, 3).expect("memory"), aborted);
 }
 

@@ -7,17 +7,63 @@ use std::sync::Arc;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use crate::disposal::{self, Deletion, Piece, TailCut};
+use crate::disposal::{Piece, TailCut};
 use crate::log::StorageError;
 use crate::quarantine::{Entry, Reason};
 use crate::scan::Summary;
 use crate::segment::{Segment, file_name};
+use crate::writes::Write;
 use crate::{FlushWork, Log, parse_partition_dir, txn_index};
 
-/// An unflushed tail up to this size is copied without a worker, so that an ordinary failover waits for no fsync.
+/// An unflushed tail up to this size is copied without an fsync, so that an ordinary failover waits for none.
 const INLINE_BYTES_MAX: u64 = 8 << 20;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Truncation {
+    /// See [`Log::truncate_to`].
+    To(i64, Reason),
+    /// See [`Log::truncate_fully_and_start_at`].
+    StartOver(i64),
+}
+
+/// A log that a worker truncates. Its owner has an empty stand-in meanwhile, which it must not use.
+pub struct TruncationWork {
+    log: Log,
+    truncation: Truncation,
+    now: Now,
+    result: Result<Option<FlushWork>, StorageError>,
+}
+
+impl TruncationWork {
+    pub fn path(&self) -> &Path {
+        &self.log.dir
+    }
+
+    pub fn run(&mut self) {
+        let (log, now) = (&mut self.log, self.now);
+        self.result = match self.truncation {
+            Truncation::To(offset, reason) => match log.prepare_truncation(offset, reason, now) {
+                Ok(None) => log.truncate_to(offset, reason, now).map(|()| None),
+                other => other,
+            },
+            Truncation::StartOver(offset) => log.truncate_fully_and_start_at(offset, now).map(|()| None),
+        };
+    }
+}
+
 impl Log {
+    pub fn begin_truncation(&mut self, truncation: Truncation, now: Now) -> Box<TruncationWork> {
+        self.cancel_cleaning();
+        let stand_in = Log::new(self.disk.clone(), self.dir.clone(), self.config.clone(), self.epochs.clone());
+        Box::new(TruncationWork { log: std::mem::replace(self, stand_in), truncation, now, result: Ok(None) })
+    }
+
+    /// Takes the log back. If this returns work, the log is unchanged: see [`Log::prepare_truncation`].
+    pub fn end_truncation(&mut self, work: TruncationWork) -> Result<Option<FlushWork>, StorageError> {
+        *self = work.log;
+        work.result
+    }
+
     /// The quarantine entries that this log has made since the last call.
     pub fn take_quarantined(&mut self) -> Vec<Entry> {
         std::mem::take(&mut self.quarantined)
@@ -172,14 +218,15 @@ impl Log {
     /// Replaces the segments, which hold nothing at or above the log start, with an empty one.
     pub(crate) fn begin_segments_at(&mut self, base_offset: i64, now: Now) -> io::Result<()> {
         self.on_segments_rewritten((i64::MIN, 0), i64::MAX);
-        for base in self.segments.keys().rev() {
-            disposal::delete_segment_now(&*self.disk, &self.dir, *base, Deletion::BelowLogStart)?;
+        self.active_aborts.clear();
+        for segment in self.segments.values().rev() {
+            self.writes.submit(Write::DeleteSegment(segment.shared_file().clone()))?;
         }
         let segment = Segment::create(&self.writes, &self.dir, base_offset, &self.config, now.wall_ms)?;
         self.segments = [(base_offset, segment)].into();
         self.size = 0;
         self.dir_is_dirty = true;
         self.is_blank = false;
-        Ok(())
+        self.on_rolled(base_offset)
     }
 }

@@ -2,7 +2,8 @@
 //! skip.
 
 use std::io::{self, IoSlice};
-use std::path::Path;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 
 use crate::disk::{Disk, OpenMode};
 use crate::disposal::SideFiles;
@@ -18,6 +19,10 @@ pub struct AbortedTxn {
 }
 
 impl AbortedTxn {
+    pub(crate) fn overlaps(&self, range: &Range<i64>) -> bool {
+        self.last_offset >= range.start && self.first_offset < range.end
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(ENTRY_LEN);
         out.extend_from_slice(&0i16.to_be_bytes());
@@ -48,6 +53,25 @@ pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<AbortedTxn>> {
         .filter_map(AbortedTxn::decode)
         .filter(|txn| txn.first_offset < txn.last_offset)
         .collect())
+}
+
+/// The aborted transactions that overlap a range. `files` begins with that of the range's segment.
+pub fn collect(
+    disk: &dyn Disk,
+    files: impl Iterator<Item = PathBuf>,
+    unwritten: &[AbortedTxn],
+    range: Range<i64>,
+) -> io::Result<Vec<AbortedTxn>> {
+    let mut found = Vec::new();
+    for path in files {
+        let entries = read(disk, &path)?;
+        found.extend(entries.iter().filter(|txn| txn.overlaps(&range)));
+        if entries.iter().any(|txn| txn.last_stable_offset >= range.end) {
+            break;
+        }
+    }
+    found.extend(unwritten.iter().filter(|txn| txn.overlaps(&range)));
+    Ok(found)
 }
 
 /// The first aborted transaction creates the file.

@@ -228,7 +228,7 @@ fn missing_or_corrupt_side_files_are_rebuilt() {
                 let epochs: Vec<_> = log.epochs().entries().iter().map(|e| (e.epoch, e.start_offset)).collect();
                 assert_eq!(epochs, [(1, 0), (2, 20)], "{what}");
                 assert!(append(&mut log, 39, 2).expect("known").is_duplicate, "{what}");
-                let found = log.offset_for_timestamp(NOW.wall_ms + 33, i64::MAX).expect("memory").expect("it is there");
+                let found = log.search_now(Some(NOW.wall_ms + 33)).expect("memory").expect("it is there");
                 assert_eq!(found.offset, 33, "{what}");
             }
         }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use broker::{ConnId, Effect, Job, LinkId, Node, Output, StartError, Work, WorkId};
@@ -52,6 +53,9 @@ pub struct Cluster {
     deferred: Vec<Event>,
     /// If this is `Some`, the creation of logs waits here for [`Cluster::finish_new_logs`].
     pub new_logs: Option<Vec<(i32, WorkId, Job)>>,
+    /// Work on these directories waits in `hung_jobs` for [`Cluster::release_disks`].
+    hung_dirs: Vec<(i32, PathBuf)>,
+    hung_jobs: Vec<(i32, WorkId, Job)>,
     /// Nodes that stopped with a fatal error, and the error. If this is `None`, a fatal error
     /// panics.
     pub fatal: Option<Vec<(i32, String)>>,
@@ -97,6 +101,8 @@ impl Cluster {
             paused: BTreeSet::new(),
             deferred: Vec::new(),
             new_logs: None,
+            hung_dirs: Vec::new(),
+            hung_jobs: Vec::new(),
             fatal: None,
             close_reasons: None,
             tamper: None,
@@ -140,6 +146,21 @@ impl Cluster {
         self.paused.remove(&id);
         let missed = self.deferred.extract_if(.., |event| event.member() == id);
         self.queue.extend(missed);
+    }
+
+    pub fn hang_disk(&mut self, id: i32, dir: &str) {
+        self.hung_dirs.push((id, dir.into()));
+    }
+
+    pub fn release_disks(&mut self) {
+        self.hung_dirs.clear();
+        for (id, work_id, job) in std::mem::take(&mut self.hung_jobs) {
+            self.start_work(id, work_id, Work::Job(job));
+        }
+    }
+
+    fn hangs(&self, id: i32, job: &Job) -> bool {
+        self.hung_dirs.iter().any(|(of, dir)| *of == id && job.path().is_some_and(|path| path.starts_with(dir)))
     }
 
     pub fn finish_new_logs(&mut self) {
@@ -222,9 +243,10 @@ impl Cluster {
             }
             for id in self.ids() {
                 let is_paused = self.paused.contains(&id);
+                let is_prompt = self.hung_dirs.is_empty();
                 let Some(node) = self.node(id).filter(|_| !is_paused) else { continue };
                 // Like the server, this writes the appends of the requests before the turn.
-                while let Some((work_id, work)) = node.next_write(now) {
+                while is_prompt && let Some((work_id, work)) = node.next_write(now) {
                     node.done(work_id, Output::Write(work.run()), now);
                 }
                 node.turn(now);
@@ -318,8 +340,9 @@ impl Cluster {
     fn start_work(&mut self, id: i32, work_id: WorkId, work: Work) {
         let now = self.now;
         let output = match work {
+            Work::Job(job) if self.hangs(id, &job) => return self.hung_jobs.push((id, work_id, job)),
             Work::Job(job @ Job::Flush(_)) => return self.queue.push_back(Event::Done(id, work_id, job.run())),
-            Work::Job(job @ (Job::Read(_) | Job::Clean(_) | Job::Write(_))) => {
+            Work::Job(job @ (Job::Read(_) | Job::ColdReads(_) | Job::Truncate(_) | Job::Clean(_) | Job::Write(_))) => {
                 return self.queue.push_back(Event::Run(id, work_id, job));
             }
             Work::Job(job @ Job::CreateLogs(_)) if let Some(delayed) = &mut self.new_logs => {

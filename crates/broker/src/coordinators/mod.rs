@@ -111,9 +111,9 @@ impl Coordinators {
     }
 
     /// Called when the log data that a loading shard waits for is in memory.
-    pub fn on_warm(&mut self, key: PartitionKey) {
-        self.groups.runtime.on_warm(key);
-        self.transactions.runtime.on_warm(key);
+    pub fn on_read(&mut self, key: PartitionKey, mut results: crate::replicas::ReadResults) {
+        self.groups.runtime.on_read(key, &mut results);
+        self.transactions.runtime.on_read(key, &mut results);
     }
 
     pub fn forget_connection(&mut self, conn: ConnId) {

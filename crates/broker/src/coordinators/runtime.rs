@@ -12,10 +12,10 @@ use protocol::records::{
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::{AppendRefused, PartitionKey};
-use storage::{AppendOrigin, Guard, StorageError, Verification};
+use storage::{AppendOrigin, Guard, ReadAnswer, RecordQuery, Verification};
 
 use crate::planted::PlantedRuntimeFaults;
-use crate::replicas::{Reader, Replicas};
+use crate::replicas::{ReadResults, Reader, Replicas};
 
 /// The maximum number of bytes that a shard replays per turn, so that a large log does not stall the node.
 const LOAD_BYTES_PER_TURN: u32 = 1 << 20;
@@ -52,22 +52,16 @@ impl EndMarker {
     }
 }
 
-/// Where the next records to replay are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LoadSource {
-    Unknown,
-    /// A disk read is in progress.
-    Disk,
-    Memory,
-}
-
 struct ShardSlot<S> {
     shard: S,
     key: PartitionKey,
     leader_epoch: i32,
     /// The next offset to replay, or `None` once the shard serves requests.
     loading: Option<i64>,
-    disk: LoadSource,
+    /// A worker reads the records at `loading`.
+    is_reading: bool,
+    /// The records at `loading`, once they are read.
+    loaded: Option<Vec<u8>>,
     /// The uncommitted batches, each with the high watermark that commits it.
     writes: VecDeque<(i64, Appended)>,
     /// The shard's next deadline, as stored in `due`.
@@ -275,13 +269,21 @@ impl<S: Shard, W> Runtime<S, W> {
         std::mem::take(&mut self.completions)
     }
 
-    /// Called when the log data that a loading shard waits for is in memory.
-    pub fn on_warm(&mut self, key: PartitionKey) {
-        let waits = |slot: &&mut ShardSlot<S>| slot.key == key && slot.disk == LoadSource::Disk;
-        if let Some(slot) = self.shards.get_mut(&key.1).filter(waits) {
-            slot.disk = LoadSource::Memory;
-            self.touched.insert(key.1);
+    /// Called when a worker has read for a loading shard. Without records, the shard reads again.
+    pub fn on_read(&mut self, key: PartitionKey, results: &mut ReadResults) {
+        let Some(slot) = self.shards.get_mut(&key.1).filter(|slot| slot.key == key && slot.is_reading) else { return };
+        slot.is_reading = false;
+        match results.remove(&key) {
+            Some(Ok(ReadAnswer::Records(records))) if Some(records.offset) == slot.loading => {
+                slot.loaded = records.plan.loaded
+            }
+            // No other replica has the damaged batch, so the load continues behind it.
+            Some(Err(ErrorCode::CorruptMessage)) => slot.loading = slot.loading.map(|from| from + 1),
+            // The partition is touched once it is repaired.
+            Some(Err(_)) => return,
+            _ => {}
         }
+        self.touched.insert(key.1);
     }
 
     pub fn drop_all(&mut self) {
@@ -312,7 +314,8 @@ impl<S: Shard, W> Runtime<S, W> {
                     key,
                     leader_epoch,
                     loading: Some(start),
-                    disk: LoadSource::Unknown,
+                    is_reading: false,
+                    loaded: None,
                     writes: VecDeque::new(),
                     due_ms: i64::MAX,
                 };
@@ -426,35 +429,28 @@ impl<S: Shard, W> Runtime<S, W> {
             }
             return is_settled;
         }
-        if slot.disk == LoadSource::Disk || from >= replica.log().written_end() {
+        if slot.is_reading || from >= replica.log().written_end() {
             return false;
         }
-        if std::mem::replace(&mut slot.disk, LoadSource::Unknown) == LoadSource::Unknown
-            && let Some(read) = replica.log().cold_read(from, LOAD_BYTES_PER_TURN, false)
-        {
-            slot.disk = LoadSource::Disk;
-            replicas.read_for(vec![read], Reader::Shard(slot.key));
-            return false;
-        }
-        let read = replica.log_mut().read(from, LOAD_BYTES_PER_TURN, true, None);
-        if matches!(read, Err(storage::OutOfRange::Damaged)) && replicas.awaits_repair(slot.key) {
-            return false;
-        }
-        let Some(replica) = replicas.get(slot.key) else { return false };
-        self.touched.insert(partition);
-        let Ok(plan) = read else {
-            // Retention has advanced the log start offset, or no replica can repair this batch.
-            slot.loading = Some(replica.log().log_start_offset().max(from + 1));
+        let Some(bytes) = slot.loaded.take() else {
+            let query = RecordQuery {
+                offset: from,
+                upto: end,
+                bytes_max: LOAD_BYTES_PER_TURN,
+                with_aborted: false,
+                with_bytes: true,
+            };
+            let Some(read) = replica.log().cold_read(query) else {
+                // Retention has advanced the log start offset.
+                slot.loading = Some(replica.log().log_start_offset().max(from + 1));
+                self.touched.insert(partition);
+                return true;
+            };
+            slot.is_reading = true;
+            replicas.read_for(vec![(slot.key, read)], Reader::Shard(slot.key), now);
             return true;
         };
-        let bytes = match plan.bytes() {
-            Ok(bytes) => bytes,
-            Err(error) => {
-                let path = replica.log().dir().to_owned();
-                replicas.note_failure(StorageError { path, error });
-                return false;
-            }
-        };
+        self.touched.insert(partition);
         let next = replay(&mut slot.shard, partition, from, &bytes, now);
         // A batch larger than the limit is still read in full, so no progress means that the data is not a valid batch.
         slot.loading = Some(if next == from { end } else { next });

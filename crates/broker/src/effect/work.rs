@@ -9,7 +9,10 @@ use security::sasl::{Answered, Answering, Mechanism};
 use security::scram::Credential;
 use security::tokens::CredentialWork;
 use storage::scrub::{CheckResult, Patch, PatchResult, SegmentCheck};
-use storage::{CleanStep, CleanWork, FlushWork, Log, NewLog, NewLogs, ReadWork, StorageError, WriteOutput, WriteWork};
+use storage::{
+    CleanStep, CleanWork, ColdRead, FlushWork, Log, NewLog, NewLogs, ReadWork, StorageError, TruncationWork,
+    WriteOutput, WriteWork,
+};
 
 use super::{ConnId, Effect, LinkId};
 
@@ -71,6 +74,9 @@ pub enum Job {
     Write(WriteWork),
     Flush(FlushWork),
     Read(ReadWork),
+    /// Reads from the logs of one directory.
+    ColdReads(Vec<ColdRead>),
+    Truncate(Box<TruncationWork>),
     /// One step of a compaction. All such jobs together have to keep to `log.cleaner.io.max.bytes.per.second`.
     Clean(Box<CleanWork>),
     CreateLogs(Box<NewLogs>),
@@ -87,6 +93,8 @@ pub enum Output {
     Write(WriteOutput),
     Flush(io::Result<()>),
     Read(io::Result<Vec<u8>>),
+    ColdReads(Vec<ColdRead>),
+    Truncate(Box<TruncationWork>),
     Clean(Box<CleanWork>, io::Result<CleanStep>),
     Logs(Vec<(NewLog, Result<Log, StorageError>)>),
     Scrub(Vec<CheckResult>),
@@ -106,7 +114,9 @@ impl Job {
         match self {
             Job::Write(work) => Some(work.path()),
             Job::Flush(work) => Some(work.path()),
-            Job::Read(work) => work.path(),
+            Job::Read(work) => Some(&work.path),
+            Job::ColdReads(reads) => reads.first().map(ColdRead::path),
+            Job::Truncate(work) => Some(work.path()),
             Job::CreateLogs(work) => work.path(),
             Job::Scrub(checks) => checks.first().map(SegmentCheck::path),
             Job::Patch(patch) => Some(patch.path()),
@@ -120,6 +130,14 @@ impl Job {
             Job::Write(work) => Output::Write(work.run()),
             Job::Flush(work) => Output::Flush(work.run()),
             Job::Read(work) => Output::Read(work.run()),
+            Job::ColdReads(mut reads) => {
+                ColdRead::run_all(&mut reads);
+                Output::ColdReads(reads)
+            }
+            Job::Truncate(mut work) => {
+                work.run();
+                Output::Truncate(work)
+            }
             Job::Clean(mut work) => {
                 let result = work.run(&mut |_| {});
                 Output::Clean(work, result)

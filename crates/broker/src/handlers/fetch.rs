@@ -77,6 +77,7 @@ pub(crate) fn handle(
         deadline_ms: call.world.now.mono_ms + i64::from(request.max_wait_ms.max(0)),
         requester: call.cx.requester().filter(|_| !is_follower && !is_repair(call, &request)),
         client: call.cx.client.clone(),
+        loaded: Default::default(),
     };
     let ready = replicas.begin_fetch(wait, &call.world);
     Ok(ready.map_or(Reply::Later, |fetch| respond(fetch, &call.world, replicas, gateway)))

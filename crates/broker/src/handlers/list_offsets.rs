@@ -1,26 +1,25 @@
 //! ListOffsets: offsets by timestamp, and the start and end of a log.
 
+use std::collections::BTreeMap;
+
 use protocol::enums::{isolation_level, list_offsets_timestamp, replica_id};
 use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
 use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
-use replication::{Isolation, ReadFailure, TimestampQuery};
+use replication::{Isolation, TimestampQuery};
 use security::acl::{Operation, ResourceType};
-use storage::TimestampOffset;
+use storage::{ReadAnswer, TimestampOffset};
 
 use super::{Call, Handled};
 use crate::gateway::Reply;
-use crate::replicas::{Reader, Replicas};
+use crate::replicas::{ReadResults, Reader, Replicas};
 use crate::request_holds::RequestHolds;
 
-/// After this many disk waits the request is answered, even if its data has left the page cache again.
-const STEPS_MAX: u8 = 2;
-
-/// `step` counts how often the request has waited for the disk.
+/// `searched` has the results of the searches by timestamp, once workers have run them.
 pub(crate) fn handle(
     call: &Call<'_>,
     body: &[u8],
-    step: u8,
+    searched: Option<ReadResults>,
     replicas: &mut Replicas,
     holds: &mut RequestHolds,
 ) -> Handled {
@@ -30,9 +29,10 @@ pub(crate) fn handle(
     if holds.hold_for_logs((call.cx, body), call.absent_replicas(named, replicas), replicas, &call.world) {
         return Ok(Reply::Later);
     }
-    if reads_times_first(call, body, &request, step, replicas) {
+    if searched.is_none() && begin_searches(call, body, &request, replicas) {
         return Ok(Reply::Later);
     }
+    let searched = searched.unwrap_or_default();
     let isolation = match (request.replica_id, request.isolation_level) {
         (0.. | replica_id::DEBUGGING, _) => Isolation::LogEnd,
         (_, isolation_level::READ_COMMITTED) => Isolation::Committed,
@@ -54,7 +54,7 @@ pub(crate) fn handle(
                     p.timestamp,
                     (isolation, epoch),
                     request.replica_id == replica_id::DEBUGGING,
-                    replicas,
+                    (replicas, &searched),
                 ),
             };
             partitions.push(part(id, call.version(), outcome));
@@ -77,31 +77,23 @@ pub(crate) fn handle(
     Ok(call.respond(&ListOffsetsResponse { topics, ..Default::default() }))
 }
 
-/// Whether a lookup by timestamp must wait for the disk. If so, the request is handled again after the read.
-fn reads_times_first(
-    call: &Call<'_>,
-    body: &[u8],
-    request: &ListOffsetsRequest<'_>,
-    step: u8,
-    replicas: &mut Replicas,
-) -> bool {
-    for step in step..STEPS_MAX {
-        let mut reads = Vec::new();
-        for topic in &request.topics {
-            let needs_search = |timestamp| timestamp >= 0 || timestamp == list_offsets_timestamp::MAX_TIMESTAMP;
-            for p in topic.partitions.iter().filter(|p| needs_search(p.timestamp)) {
-                let timestamp = (p.timestamp >= 0).then_some(p.timestamp);
-                let key = call.world.image.partition_key(&topic.name, p.partition_index);
-                reads.extend(key.and_then(|key| replicas.cold_times(key, timestamp, step)));
-            }
-        }
-        if !reads.is_empty() {
-            let reader = Reader::Offsets { cx: call.cx.clone(), body: body.to_vec(), step: step + 1 };
-            replicas.read_for(reads, reader);
-            return true;
+/// Whether the request has lookups by timestamp. If so, it is handled again after them.
+fn begin_searches(call: &Call<'_>, body: &[u8], request: &ListOffsetsRequest<'_>, replicas: &mut Replicas) -> bool {
+    let mut reads = BTreeMap::new();
+    for topic in &request.topics {
+        let needs_search = |timestamp| timestamp >= 0 || timestamp == list_offsets_timestamp::MAX_TIMESTAMP;
+        for p in topic.partitions.iter().filter(|p| needs_search(p.timestamp)) {
+            let Some(key) = call.world.image.partition_key(&topic.name, p.partition_index) else { continue };
+            let Some(partition) = replicas.get(key) else { continue };
+            reads.entry(key).or_insert_with(|| partition.log().cold_search((p.timestamp >= 0).then_some(p.timestamp)));
         }
     }
-    false
+    let has_any = !reads.is_empty();
+    if has_any {
+        let reader = Reader::Offsets { cx: call.cx.clone(), body: body.to_vec() };
+        replicas.read_for(reads.into_iter().collect(), reader, call.world.now);
+    }
+    has_any
 }
 
 fn offset_for(
@@ -111,28 +103,30 @@ fn offset_for(
     timestamp: i64,
     (isolation, leader_epoch): (Isolation, i32),
     from_any_replica: bool,
-    replicas: &mut Replicas,
+    (replicas, searched): (&Replicas, &ReadResults),
 ) -> Result<Option<TimestampOffset>, ErrorCode> {
+    match timestamp {
+        // KIP-1005 and KIP-1023: these offsets do not exist without tiered storage.
+        -5 | -6 => return Ok(None),
+        ..-6 => return Err(ErrorCode::UnsupportedVersion),
+        _ => {}
+    }
+    let key = call.world.image.partition_key(topic, partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let partition = replicas.get(key).ok_or_else(|| replicas.missing(key, false, call.world.image))?;
+    let found = || match searched.get(&key) {
+        Some(Ok(ReadAnswer::Offset(found))) => Ok(*found),
+        Some(Err(code)) => Err(*code),
+        // The replica has appeared, or its files have changed, during the search. The client asks again.
+        _ => Err(ErrorCode::OffsetNotAvailable),
+    };
     let query = match timestamp {
         -1 => TimestampQuery::Latest,
         -2 => TimestampQuery::Earliest,
-        list_offsets_timestamp::MAX_TIMESTAMP => TimestampQuery::MaxTimestamp,
+        list_offsets_timestamp::MAX_TIMESTAMP => TimestampQuery::MaxTimestamp(found()?),
         -4 => TimestampQuery::EarliestLocal,
-        // KIP-1005 and KIP-1023: these offsets do not exist without tiered storage.
-        -5 | -6 => return Ok(None),
-        ..0 => return Err(ErrorCode::UnsupportedVersion),
-        at => TimestampQuery::At(at),
+        _ => TimestampQuery::At(found()?),
     };
-    let key = call.world.image.partition_key(topic, partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    let missing = replicas.missing(key, false, call.world.image);
-    let partition = replicas.get_mut(key).ok_or(missing)?;
-    partition.offset_for(query, isolation, leader_epoch, from_any_replica).map_err(|error| match error {
-        ReadFailure::Code(code) => code,
-        ReadFailure::Storage(error) => {
-            replicas.note_failure(error);
-            ErrorCode::KafkaStorageError
-        }
-    })
+    partition.offset_for(query, isolation, leader_epoch, from_any_replica)
 }
 
 /// Returns the first version that defines this negative timestamp.

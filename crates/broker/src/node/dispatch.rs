@@ -139,8 +139,15 @@ impl Node {
         produce::handle(call, frame, body_at, verified, &mut parts)
     }
 
-    pub(super) fn resume_list_offsets(&mut self, cx: &Context, body: &[u8], step: u8, now: Now) {
-        let handled = list_offsets::handle(call!(self, cx, now), body, step, &mut self.replicas, &mut self.holds);
+    pub(super) fn resume_list_offsets(
+        &mut self,
+        cx: &Context,
+        body: &[u8],
+        results: crate::replicas::ReadResults,
+        now: Now,
+    ) {
+        let handled =
+            list_offsets::handle(call!(self, cx, now), body, Some(results), &mut self.replicas, &mut self.holds);
         self.finish(cx.reply, handled);
     }
 
@@ -211,7 +218,7 @@ impl Node {
                 Some(reply) => Ok(reply),
                 None => describe_cluster::handle(call, body, gateway, &self.quorum, &self.recorder, rng),
             },
-            ApiKey::ListOffsets => list_offsets::handle(call, body, 0, replicas, holds),
+            ApiKey::ListOffsets => list_offsets::handle(call, body, None, replicas, holds),
             ApiKey::OffsetForLeaderEpoch => offset_for_leader_epoch::handle(call, body, replicas, holds),
             ApiKey::DeleteRecords => delete_records::handle(call, body, replicas, holds),
             ApiKey::DescribeProducers => transactions::describe_producers(call, body, replicas, holds),

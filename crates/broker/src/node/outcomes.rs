@@ -62,10 +62,10 @@ impl Node {
                     wait.reply.respond(&FetchResponse { error_code, session_id, ..Default::default() }),
                 );
             }
-            replicas::Outcome::Read(Reader::Offsets { cx, body, step }) => {
-                self.resume_list_offsets(&cx, &body, step, now)
+            replicas::Outcome::Read(Reader::Offsets { cx, body }, results) => {
+                self.resume_list_offsets(&cx, &body, results, now)
             }
-            replicas::Outcome::Read(Reader::Shard(key)) => self.coordinators.on_warm(key),
+            replicas::Outcome::Read(Reader::Shard(key), results) => self.coordinators.on_read(key, results),
             replicas::Outcome::QuarantineRead(to, result) => self.reply(to, quarantine::on_read(to, result)),
             replicas::Outcome::FetchDenied(peer) => {
                 self.peers.on_contact(&peer, Contact::Unauthorized, self.quorum.raft(), &world!(self, now));

@@ -50,7 +50,11 @@ impl Tasks {
     /// Whether a worker is writing to a log directory for the replicas.
     pub fn is_flushing_replicas(&self) -> bool {
         self.any(|task| {
-            matches!(task, Task::Replicas(replicas::Task::Flush(_) | replicas::Task::Patch) | Task::Backlog)
+            matches!(
+                task,
+                Task::Replicas(replicas::Task::Flush(_) | replicas::Task::Patch | replicas::Task::Truncate(_))
+                    | Task::Backlog
+            )
         })
     }
 

@@ -22,6 +22,9 @@ impl Replicas {
             let Some(state) = topic.partitions.get(&key.1) else { continue };
             let (name, state) = (topic.name.clone(), state.clone());
             self.track_leader_change(key, &state, world);
+            if self.truncating.contains_key(&key) {
+                continue;
+            }
             if !state.replicas.contains(&world.config.node_id) {
                 self.remove_replica(key, Deletion::Reassigned, world);
             } else if let Err(error) = self.apply_partition(key, &name, &state, world) {
@@ -160,7 +163,9 @@ impl Replicas {
             log.adopt(key.0)?;
         }
         log.update_config(log_config);
-        log.defer_writes(&self.queues[dir].writes, key);
+        if !self.planted.write_under_lock {
+            log.defer_writes(&self.queues[dir].writes, key);
+        }
         log.check_against_metadata(state.leader_epoch);
         let settings = self.partition_settings(&topic_config, world);
         let partition = Partition::new(key, topic.to_owned(), world.config.node_id, log, high_watermark, settings);
@@ -198,7 +203,7 @@ impl Replicas {
         }
     }
 
-    fn remove_replica(&mut self, key: PartitionKey, reason: Deletion, world: &World<'_>) {
+    pub(super) fn remove_replica(&mut self, key: PartitionKey, reason: Deletion, world: &World<'_>) {
         self.offline.replicas.remove(&key);
         let Some(replica) = self.detach_replica(key) else { return };
         let delay_ms = replica.topic_config.file_delete_delay_ms;
@@ -272,22 +277,24 @@ impl Replicas {
             .filter(|(_, r)| all || named.contains(r.partition.topic.as_str()))
             .map(|(key, _)| *key)
             .collect();
-        for key in keys {
-            let Some(topic) = self.get(key).map(|p| p.topic.clone()) else { continue };
-            let config = settings::topic_config(world.image, world.config, &topic);
-            let log_config = self.log_config(&config, world);
-            let partition_settings = self.partition_settings(&config, world);
-            let throttled = ThrottleState::of(world.image, world.config, &topic, key.1);
-            let Some(replica) = self.all.get_mut(&key) else { continue };
-            replica.partition.set_settings(partition_settings);
-            if let Some(future) = &mut replica.future {
-                future.log.update_config(log_config.clone());
-            }
-            replica.partition.log_mut().update_config(log_config);
-            replica.topic_config = config;
-            replica.throttled = throttled;
-            self.touched.insert(key);
+        keys.into_iter().for_each(|key| self.configure_replica(key, world));
+    }
+
+    pub(super) fn configure_replica(&mut self, key: PartitionKey, world: &World<'_>) {
+        let Some(topic) = self.get(key).map(|p| p.topic.clone()) else { return };
+        let config = settings::topic_config(world.image, world.config, &topic);
+        let log_config = self.log_config(&config, world);
+        let partition_settings = self.partition_settings(&config, world);
+        let throttled = ThrottleState::of(world.image, world.config, &topic, key.1);
+        let Some(replica) = self.all.get_mut(&key) else { return };
+        replica.partition.set_settings(partition_settings);
+        if let Some(future) = &mut replica.future {
+            future.log.update_config(log_config.clone());
         }
+        replica.partition.log_mut().update_config(log_config);
+        replica.topic_config = config;
+        replica.throttled = throttled;
+        self.touched.insert(key);
     }
 
     /// Handles changed broker registrations: leaders re-evaluate the affected ISRs, and fetchers retry at once.

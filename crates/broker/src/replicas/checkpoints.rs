@@ -55,7 +55,8 @@ impl Replicas {
     /// A worker writes the files, because an fsync of a small file takes as long as a thousand appends.
     pub(super) fn write_checkpoints(&mut self) {
         for index in 0..self.log_dirs.len() {
-            if !self.is_online(index) || self.checkpointing.contains(&index) {
+            let lacks_log = self.truncating.values().any(|lent| lent.replica.dir == index);
+            if !self.is_online(index) || self.checkpointing.contains(&index) || lacks_log {
                 continue;
             }
             let changed = self.changed_checkpoints(index, &self.checkpoints(index));

@@ -4,15 +4,23 @@
 use metadata::image::Topic;
 use replication::{Isolation, Partition, PartitionKey, ReadRequest, Reader, SessionEntry};
 use security::acl::{Operation, ResourceType};
-use storage::ColdRead;
+use storage::{ColdRead, LoadedRecords, ReadAnswer};
 
-use super::cold_reads::Continuation;
+use super::cold_reads::{Continuation, ReadResults, STALLED_READ_MS};
 use super::purgatory::FetchWait;
 use super::{Outcome, Replica, Replicas, World};
 
+/// A fetch that waits for a stalled disk checks this often whether its other partitions have records.
+const RECHECK_MS: i64 = 50;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
+    /// The records are in memory, or there are none.
     Read,
+    /// A worker has read the records, or has failed to.
+    Loaded,
+    /// A worker has to read the records first.
+    Cold,
     /// The follower is out of sync and the replication throttle is exceeded, or its copy is paced. It gets no
     /// records (KIP-73).
     Throttle,
@@ -55,21 +63,41 @@ impl Replicas {
     /// into memory.
     pub fn begin_fetch(&mut self, wait: FetchWait, world: &World<'_>) -> Option<ReadyFetch> {
         let plan = self.plan_fetch(&wait, world);
-        let reads = self.cold_parts(&wait, &plan);
-        if reads.is_empty() {
-            return self.answer_or_wait(wait, plan, world);
+        if wait.deadline_ms <= world.now.mono_ms || self.has_enough(&wait, &plan) {
+            return self.load_or_answer(wait, plan, world);
         }
-        let id = self.fetches.add_cold(wait);
-        self.read_first(reads, Continuation::Fetch(id));
+        self.fetches.add(wait);
         None
     }
 
-    /// A worker has read the records of a waiting fetch into memory.
-    pub(super) fn on_fetch_warm(&mut self, id: u64, world: &World<'_>) {
-        let Some(wait) = self.fetches.warmed(id) else { return };
+    fn load_or_answer(&mut self, wait: FetchWait, plan: FetchPlan, world: &World<'_>) -> Option<ReadyFetch> {
+        let reads = self.cold_reads(&wait, &plan, world);
+        if reads.is_empty() {
+            return Some(ReadyFetch { wait, plan: Some(plan) });
+        }
+        let id = self.fetches.add_cold(wait, world.now.mono_ms + STALLED_READ_MS);
+        self.read_first(reads, Continuation::Fetch(id), world.now);
+        None
+    }
+
+    /// The workers of one directory have read the records of a waiting fetch.
+    pub(super) fn on_fetch_loaded(&mut self, id: u64, results: ReadResults, is_last: bool, world: &World<'_>) {
+        let Some(wait) = self.fetches.get_mut(id) else { return };
+        wait.loaded.extend(results.into_iter().filter_map(|(key, result)| match result {
+            Ok(ReadAnswer::Records(records)) => Some((key, Ok(records))),
+            Ok(_) => None,
+            Err(code) => Some((key, Err(code))),
+        }));
+        let Some(mut wait) = is_last.then(|| self.fetches.warmed(id)).flatten() else { return };
         let plan = self.plan_fetch(&wait, world);
-        let ready = self.answer_or_wait(wait, plan, world);
-        self.outcomes.extend(ready.map(Outcome::Fetch));
+        if wait.deadline_ms <= world.now.mono_ms || self.has_enough(&wait, &plan) {
+            return self.outcomes.push(Outcome::Fetch(ReadyFetch { wait, plan: Some(plan) }));
+        }
+        // The fetch keeps the positions to count from, and reads again once there is enough.
+        for records in wait.loaded.values_mut().flatten() {
+            (records.plan.len, records.plan.loaded) = (0, None);
+        }
+        self.fetches.add(wait);
     }
 
     /// A partition of a waiting fetch has changed.
@@ -81,18 +109,25 @@ impl Replicas {
         let plan = self.plan_fetch(&wait, world);
         if self.has_enough(&wait, &plan) {
             self.fetches.untrack(id, &wait);
-            self.outcomes.push(Outcome::Fetch(ReadyFetch { wait, plan: Some(plan) }));
+            let ready = self.load_or_answer(wait, plan, world);
+            self.outcomes.extend(ready.map(Outcome::Fetch));
         } else {
             self.fetches.put_back(id, wait);
         }
     }
 
-    fn answer_or_wait(&mut self, wait: FetchWait, plan: FetchPlan, world: &World<'_>) -> Option<ReadyFetch> {
-        if wait.deadline_ms <= world.now.mono_ms || self.has_enough(&wait, &plan) {
-            return Some(ReadyFetch { wait, plan: Some(plan) });
+    /// A fetch has reached its deadline. One that waits for a disk is answered only if it has something else to return.
+    pub(super) fn on_fetch_due(&mut self, id: u64, world: &World<'_>) {
+        let is_cold = self.fetches.is_cold(id);
+        let Some(wait) = self.fetches.take(id) else { return };
+        let plan = self.plan_fetch(&wait, world);
+        if is_cold && !self.has_news_in_memory(&wait, &plan) {
+            return self.fetches.postpone(id, wait, world.now.mono_ms + RECHECK_MS);
         }
-        self.fetches.add(wait);
-        None
+        self.fetches.untrack(id, &wait);
+        let ready =
+            if is_cold { Some(ReadyFetch { wait, plan: Some(plan) }) } else { self.load_or_answer(wait, plan, world) };
+        self.outcomes.extend(ready.map(Outcome::Fetch));
     }
 
     pub(super) fn plan_fetch(&mut self, wait: &FetchWait, world: &World<'_>) -> FetchPlan {
@@ -110,14 +145,16 @@ impl Replicas {
                 Some(replica) if self.pacer.holds_fetch(&replica.partition, (wait.reader, entry.offset), world) => {
                     Action::Throttle
                 }
-                Some(replica) => {
-                    nearer_replica(&replica.partition, &entry, wait, world).map_or(Action::Read, Action::Redirect)
-                }
+                Some(replica) => match nearer_replica(&replica.partition, &entry, wait, world) {
+                    Some(id) => Action::Redirect(id),
+                    None => read_action(&replica.partition, &entry, wait, world),
+                },
             };
             PlannedPartition { key, entry, action }
         };
         let mut partitions: Vec<PlannedPartition> = ready.into_iter().map(plan).collect();
-        let has_refusal = partitions.iter().any(|part| !matches!(part.action, Action::Read | Action::Throttle));
+        let has_refusal =
+            partitions.iter().any(|part| matches!(part.action, Action::Redirect(_) | Action::Deny | Action::Absent));
         if has_refusal {
             // Kafka lists the partitions that do not exist last.
             partitions.sort_by_key(|part| world.image.partition(part.key.0, part.key.1).is_none());
@@ -130,40 +167,69 @@ impl Replicas {
         self.throttles.leader_is_exceeded() && replica.throttled.leading && !replica.partition.state().isr.contains(&id)
     }
 
-    fn cold_parts(&self, wait: &FetchWait, plan: &FetchPlan) -> Vec<ColdRead> {
-        let (mut reads, mut left) = (Vec::new(), wait.max_bytes);
-        for PlannedPartition { key, entry, .. } in plan.reads() {
-            let (bytes_max, with_aborted) = (entry.bytes_max.min(left), wait.isolation == Isolation::Committed);
-            if let Some(read) = self.get(*key).and_then(|p| p.log().cold_read(entry.offset, bytes_max, with_aborted)) {
-                reads.push(read);
-                left -= bytes_max;
-                if left == 0 {
-                    break;
-                }
+    fn cold_reads(&self, wait: &FetchWait, plan: &FetchPlan, world: &World<'_>) -> Vec<(PartitionKey, ColdRead)> {
+        let (mut reads, mut left) = (Vec::new(), u64::from(wait.max_bytes.max(1)));
+        let mut has_news = None;
+        for part in plan.partitions.iter().filter(|part| part.action == Action::Cold) {
+            let replica = &self.all[&part.key];
+            if self.reads.is_stalled(replica.dir, world.now)
+                && *has_news.get_or_insert_with(|| self.has_news_in_memory(wait, plan))
+            {
+                continue;
+            }
+            let bytes_max = part.entry.bytes_max.min(u32::try_from(left).unwrap_or(u32::MAX));
+            let request = read_request(&part.entry, wait.isolation, bytes_max, true);
+            reads.extend(replica.partition.cold_read(&request).map(|read| (part.key, read)));
+            left -= self.readable_bytes(part, wait, left).min(u64::from(bytes_max));
+            if left == 0 {
+                break;
             }
         }
         reads
     }
 
     /// Rule 25: a fetch ends with enough bytes, or with something else that its reader has to know.
-    fn has_enough(&mut self, wait: &FetchWait, plan: &FetchPlan) -> bool {
+    fn has_enough(&self, wait: &FetchWait, plan: &FetchPlan) -> bool {
         if plan.is_urgent || wait.min_bytes == 0 {
             return true;
         }
         let mut bytes = 0u64;
-        plan.reads().any(|PlannedPartition { key, entry, .. }| {
-            let request = read_request(entry, wait.isolation, entry.bytes_max, false);
-            let readable = self.get_mut(*key).map(|p| p.readable_bytes(&request, wait.reader, wait.min_bytes));
-            bytes = bytes.saturating_add(readable.unwrap_or(u64::MAX));
+        plan.partitions.iter().filter(|part| part.action != Action::Throttle).any(|part| {
+            bytes = bytes.saturating_add(self.readable_bytes(part, wait, wait.min_bytes));
             bytes >= wait.min_bytes
         })
     }
+
+    /// Whether the response would have records or an error without waiting for a disk.
+    fn has_news_in_memory(&self, wait: &FetchWait, plan: &FetchPlan) -> bool {
+        let mut in_memory = plan.partitions.iter().filter(|part| matches!(part.action, Action::Read | Action::Loaded));
+        plan.is_urgent || in_memory.any(|part| self.readable_bytes(part, wait, 1) > 0)
+    }
+
+    /// An error counts as enough.
+    fn readable_bytes(&self, part: &PlannedPartition, wait: &FetchWait, enough: u64) -> u64 {
+        let Some(partition) = self.get(part.key) else { return u64::MAX };
+        let request = read_request(&part.entry, wait.isolation, part.entry.bytes_max, false);
+        match wait.loaded.get(&part.key) {
+            Some(Err(_)) => u64::MAX,
+            _ => partition.readable_bytes(&request, wait.reader, loaded_for(partition, &part.entry, wait), enough),
+        }
+    }
 }
 
-impl FetchPlan {
-    fn reads(&self) -> impl Iterator<Item = &PlannedPartition> {
-        self.partitions.iter().filter(|part| part.action == Action::Read)
+/// The records that a worker has read for this partition, unless the log or the reader has moved since.
+fn loaded_for<'a>(partition: &Partition, entry: &SessionEntry, wait: &'a FetchWait) -> Option<&'a LoadedRecords> {
+    let records = wait.loaded.get(&partition.key)?.as_ref().ok()?;
+    (records.offset == entry.offset && partition.log().still_has(records)).then_some(records)
+}
+
+fn read_action(partition: &Partition, entry: &SessionEntry, wait: &FetchWait, world: &World<'_>) -> Action {
+    let has_failed = matches!(wait.loaded.get(&partition.key), Some(Err(_)));
+    if has_failed || loaded_for(partition, entry, wait).is_some_and(|records| records.plan.len > 0) {
+        return Action::Loaded;
     }
+    let request = read_request(entry, wait.isolation, entry.bytes_max, false);
+    if partition.is_cold(&request, wait.reader, world.now) { Action::Cold } else { Action::Read }
 }
 
 /// Returns a replica in the consumer's rack, unless this broker is in that rack.

@@ -1,6 +1,5 @@
 //! Follower replication: this broker has one fetch in flight to each leader that it follows (rules 12 to 15).
 
-use chronicle::EventKind;
 use protocol::codec::decode_all;
 use protocol::enums::list_offsets_timestamp;
 use protocol::error::ErrorCode;
@@ -8,7 +7,7 @@ use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsets
 use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
 use protocol::wire::Records;
 use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend, Limits, PartitionKey};
-use storage::{AppendError, EpochEnd, Payload};
+use storage::{AppendError, EpochEnd, Payload, Truncation};
 
 use super::pacing::Chunk;
 use super::throttles::RECHECK_MS;
@@ -122,6 +121,9 @@ impl Replicas {
             }
         }
         self.fetchers.insert(leader, fetcher);
+        for (key, truncation) in std::mem::take(&mut self.diverged) {
+            self.truncate(key, truncation, world);
+        }
         if is_denied {
             let peer = self.leader_peer(leader, world);
             self.outcomes.extend(peer.map(Outcome::FetchDenied));
@@ -238,30 +240,10 @@ impl Replicas {
         let partition = &mut replica.partition;
         tracing::info!(topic = %partition.topic, partition = key.1, our_end = asked.offset, epoch = ends.epoch, leaders_end = ends.end_offset, "the log diverges from the leader's");
         let to = partition.divergence_point(ends);
-        // An immediate retry would get the same response if nothing was truncated, or if the same records were
-        // truncated before.
-        let is_repeated = replica.last_truncation == (asked.offset, to);
-        let is_done = self.truncate_to_leader(key, to, world);
-        let has_moved =
-            self.get(key).is_some_and(|p| p.fetch_position() != (asked.offset, asked.log_start, asked.last_epoch));
-        match is_done && has_moved && !is_repeated {
-            true => FetcherOutcome::Moved,
-            false => FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms },
-        }
-    }
-
-    /// Truncates the records that the leader does not have, and returns whether that is done.
-    fn truncate_to_leader(&mut self, key: PartitionKey, to: i64, world: &World<'_>) -> bool {
-        let Some((from, reason)) = self.get(key).map(|p| (p.log().end_offset(), p.divergence_reason(to))) else {
-            return false;
-        };
-        let is_done = self.truncate(key, to, reason, world);
-        if let Some(replica) = self.all.get_mut(&key).filter(|_| is_done && to < from) {
-            replica.last_truncation = (from, to);
-            let (topic, leader) = (replica.partition.topic.clone(), replica.partition.leader().unwrap_or(-1));
-            self.outcomes.push(Outcome::Event(EventKind::Truncated { topic, partition: key.1, from, to, leader }));
-        }
-        is_done
+        // The truncation ends the backoff. It begins once the fetcher is back in its map.
+        let truncation = Truncation::To(to, partition.divergence_reason(to));
+        self.diverged.push((key, truncation));
+        FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
     }
 
     /// Defers the failure until the fetcher is back in its map.
@@ -306,32 +288,20 @@ impl Replicas {
             return;
         };
         let end = replica.partition.log().end_offset();
-        let done = if self.repairs.is_withdrawn(key) && !asks_latest {
-            return self.cut_damage(key, part.offset, world);
+        if self.repairs.is_withdrawn(key) && !asks_latest {
+            self.cut_damage(key, part.offset, world);
         } else if asks_latest && part.offset < end {
             // An unclean election chose a leader with a shorter log.
             tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_end = part.offset, "the leader's log is shorter; truncating to its end offset");
-            if self.truncate_to_leader(key, part.offset, world) {
-                self.resume_fetching(leader, key);
-            }
-            return;
+            let reason = replica.partition.divergence_reason(part.offset);
+            self.truncate(key, Truncation::To(part.offset, reason), world);
         } else if asks_latest {
-            return self.ask_offset(leader, key, false, world);
+            self.ask_offset(leader, key, false, world);
         } else if part.offset > end {
             tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_start = part.offset, "the leader's log starts after the local log end; restarting the log at that offset");
-            replica.partition.start_over_at(part.offset, world.now)
+            self.truncate(key, Truncation::StartOver(part.offset), world);
         } else {
-            Ok(())
-        };
-        let cut_to = replica.partition.log().end_offset();
-        if done.is_ok() && cut_to != end {
-            let topic = replica.partition.topic.clone();
-            let what = EventKind::Truncated { topic, partition: key.1, from: end, to: cut_to, leader };
-            self.outcomes.push(Outcome::Event(what));
-        }
-        match done {
-            Ok(()) => self.resume_fetching(leader, key),
-            Err(error) => self.storage_failed(error, world),
+            self.resume_fetching(leader, key);
         }
     }
 

@@ -14,10 +14,10 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::PartitionKey;
 use storage::disposal::{self, Deletion};
-use storage::{AppendError, Log, ReadPlan, ReadWork, StorageError};
+use storage::{AppendError, Log, ReadAnswer, RecordQuery, StorageError};
 
-use super::{FlushOf, Outcome, Replicas, Task, World, random_uuid};
-use crate::effect::Job;
+use super::cold_reads::Continuation;
+use super::{FlushOf, Replicas, World, random_uuid};
 
 /// Appends pause for at most this long while the copy takes the last records.
 const PAUSE_MS: i64 = 1_000;
@@ -310,77 +310,68 @@ impl Replicas {
         if wait_ms > 0 && !future.pauses_appends() {
             return world.now.mono_ms + wait_ms;
         }
-        let (from, log) = (future.log.end_offset(), replica.partition.log_mut());
+        let log = replica.partition.log();
         future.target = log.written_end();
-        let plan = match log.read(from, piece_bytes, true, None) {
-            Ok(plan) if plan.len > 0 => plan,
-            Ok(_) | Err(storage::OutOfRange::OffsetOutOfRange) => return world.now.mono_ms + BACKOFF_MS,
-            Err(storage::OutOfRange::Damaged) => {
-                let topic = &replica.partition.topic;
-                tracing::error!(%topic, partition = key.1, offset = from, "a damaged batch blocks the move to another log directory");
-                return world.now.mono_ms + BACKOFF_MS;
-            }
-            Err(storage::OutOfRange::Storage(error)) => {
-                self.storage_failed(error, world);
-                return world.now.mono_ms + BACKOFF_MS;
-            }
+        let query = RecordQuery {
+            offset: future.log.end_offset(),
+            upto: future.target,
+            bytes_max: piece_bytes,
+            with_aborted: false,
+            with_bytes: true,
         };
-        if !self.space.has_space(future.dir, plan.len as usize) {
-            self.notice_full(&"the target directory of a replica move has no free space", world);
-            return world.now.mono_ms + BACKOFF_MS;
-        }
-        self.read_for_move(key, plan);
-        i64::MAX
-    }
-
-    fn read_for_move(&mut self, key: PartitionKey, plan: ReadPlan) {
+        let Some(read) = log.cold_read(query) else { return world.now.mono_ms + BACKOFF_MS };
         if self.futures.reading.len() >= self.futures.reads_max {
-            return self.futures.queue_up(key);
+            self.futures.queue_up(key);
+            return i64::MAX;
         }
         let id = CopyId(self.futures.next);
         self.futures.next += 1;
         self.futures.reading.insert(id, key);
-        if let Some(future) = self.all.get_mut(&key).and_then(|replica| replica.future.as_mut()) {
-            future.reading = Some(id);
-        }
-        self.outcomes.push(Outcome::Run(Task::Copy(id), Job::Read(ReadWork::Bytes(plan))));
+        future.reading = Some(id);
+        self.read_first(vec![(key, read)], Continuation::Copy(id), world.now);
+        i64::MAX
     }
 
     /// Handles the result of a worker's read from the original log.
-    pub(super) fn on_copy_read(&mut self, id: CopyId, result: io::Result<Vec<u8>>, world: &World<'_>) {
+    pub(super) fn on_copy_read(
+        &mut self,
+        id: CopyId,
+        result: Option<Result<ReadAnswer, ErrorCode>>,
+        world: &World<'_>,
+    ) {
         let Some(key) = self.futures.reading.remove(&id) else { return };
-        // The logs are closed, so a write now would be lost.
-        if !self.is_published {
-            return;
-        }
         let Some(replica) = self.all.get_mut(&key) else { return };
         // The move may have been cancelled and restarted.
         let Some(future) = replica.future.as_mut().filter(|future| future.reading == Some(id)) else { return };
         future.reading = None;
-        let path = replica.partition.log().dir().to_owned();
-        let next_ms = match result {
-            Ok(bytes) if self.append_to_copy(key, &bytes, world) => {
-                // Other moves get their turn first.
-                self.futures.queue_up(key);
-                i64::MAX
+        let has_grown = match result {
+            Some(Ok(ReadAnswer::Records(records))) if self.space.has_space(future.dir, records.plan.len as usize) => {
+                self.append_to_copy(key, records.plan.loaded.unwrap_or_default(), world)
             }
-            Ok(_) => world.now.mono_ms + BACKOFF_MS,
-            Err(error) => {
-                self.storage_failed(StorageError { path, error }, world);
-                world.now.mono_ms + BACKOFF_MS
+            Some(Ok(ReadAnswer::Records(_))) => {
+                self.notice_full(&"the target directory of a replica move has no free space", world);
+                false
             }
+            Some(Err(ErrorCode::CorruptMessage)) => {
+                let (topic, offset) = (&replica.partition.topic, future.log.end_offset());
+                tracing::error!(%topic, partition = key.1, offset, "a damaged batch blocks the move to another log directory");
+                false
+            }
+            _ => false,
         };
-        if let Some(at) = self.futures.due.get_mut(&key) {
-            *at = next_ms;
+        // The end of the copy's write makes the move due again.
+        if let Some(at) = self.futures.due.get_mut(&key).filter(|_| !has_grown) {
+            *at = world.now.mono_ms + BACKOFF_MS;
         }
     }
 
     /// Returns whether the copy has grown. The next step detects whether the original was truncated meanwhile.
-    fn append_to_copy(&mut self, key: PartitionKey, bytes: &[u8], world: &World<'_>) -> bool {
+    fn append_to_copy(&mut self, key: PartitionKey, bytes: Vec<u8>, world: &World<'_>) -> bool {
         let Some(replica) = self.all.get_mut(&key) else { return false };
         let Some(future) = &mut replica.future else { return false };
         let before = future.log.end_offset();
-        let appended = future.log.append_as_follower(bytes, i32::MAX, world.now);
+        let bytes = std::sync::Arc::new(bytes);
+        let appended = future.log.append_as_follower(storage::Payload::shared(&bytes), i32::MAX, world.now);
         let has_grown = future.log.end_offset() > before;
         self.throttles.copied(bytes.len(), world.now);
         match appended {

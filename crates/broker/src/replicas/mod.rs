@@ -35,6 +35,7 @@ mod repair;
 mod retention;
 mod scrub;
 mod throttles;
+mod truncation;
 mod upkeep;
 mod usage;
 mod writes;
@@ -53,6 +54,7 @@ use storage::disposal::PendingDeletion;
 use storage::{Backlog, DirectoryWrites, DiskRef, FlushWork, Log, LogDir, StorageError};
 
 use crate::effect::{ConnId, Job, Output};
+use crate::gateway::ReplyTo;
 use crate::health::PeerHealth;
 use crate::planted::PlantedFaults;
 use crate::random::random_uuid;
@@ -61,9 +63,9 @@ use crate::world::BrokerState;
 use crate::world::World;
 use assignments::Assignments;
 use cleaner::{CleanId, Cleaner};
-use cold_reads::Continuation;
+use cold_reads::{ColdReads, ReadPart};
 use disk_space::DiskSpace;
-use future_replicas::{CopyId, FutureReplica, FutureReplicas};
+use future_replicas::{FutureReplica, FutureReplicas};
 use handover::Handovers;
 use new_replicas::NewReplicas;
 use offline::Offline;
@@ -76,7 +78,7 @@ use throttles::{ThrottleState, Throttles};
 use upkeep::Periodic;
 use writes::DirectoryQueue;
 
-pub(crate) use cold_reads::Reader;
+pub(crate) use cold_reads::{ReadResults, Reader};
 pub(crate) use fetch_plan::ReadyFetch;
 pub(crate) use handover::{HoldReason, LEADER_CHECK_MS, Probe};
 pub(crate) use outcome::{Outcome, PeerRequest};
@@ -87,9 +89,10 @@ pub(crate) use reading::PartitionRead;
 /// The purpose of a job that a worker runs for the replicas.
 pub(crate) enum Task {
     Flush(FlushOf),
-    Read(Continuation),
-    /// It reads a piece of a log for the log's future replica.
-    Copy(CopyId),
+    ColdReads(ReadPart),
+    /// A client waits for a page of a quarantine entry.
+    ReadQuarantine(ReplyTo),
+    Truncate(PartitionKey),
     Clean(CleanId),
     CreateLogs,
     Scrub(ScrubStep),
@@ -223,6 +226,11 @@ pub(crate) struct Replicas {
     markers: Waits<MarkerWait>,
     deletes: Waits<DeleteWait>,
     fetches: FetchWaits,
+    reads: ColdReads,
+    /// The replicas whose logs workers are truncating. They are not in `all` meanwhile.
+    truncating: BTreeMap<PartitionKey, truncation::LentReplica>,
+    /// The truncations that the fetch response at hand calls for.
+    diverged: Vec<(PartitionKey, storage::Truncation)>,
     handovers: Handovers,
     quarantine: quarantine::Ledger,
     /// Partitions whose log, high watermark or role has changed since the waiting requests were last checked.
@@ -304,6 +312,9 @@ impl Replicas {
             markers: Waits::default(),
             deletes: Waits::default(),
             fetches: FetchWaits::default(),
+            reads: ColdReads::default(),
+            truncating: BTreeMap::new(),
+            diverged: Vec::new(),
             handovers: Handovers::default(),
             quarantine: quarantine::Ledger::default(),
             touched: BTreeSet::new(),
@@ -400,8 +411,11 @@ impl Replicas {
     pub fn done(&mut self, task: Task, output: Output, world: &World<'_>) {
         match (task, output) {
             (Task::Flush(of), Output::Flush(result)) => self.flushed(of, result, world),
-            (Task::Read(then), Output::Read(result)) => self.on_read(then, result, world),
-            (Task::Copy(id), Output::Read(result)) => self.on_copy_read(id, result, world),
+            (Task::ColdReads(part), Output::ColdReads(reads)) => self.on_cold_reads(part, reads, world),
+            (Task::ReadQuarantine(reply), Output::Read(result)) => {
+                self.outcomes.push(Outcome::QuarantineRead(reply, result))
+            }
+            (Task::Truncate(key), Output::Truncate(work)) => self.on_truncated(key, *work, world),
             (Task::Clean(id), Output::Clean(work, result)) => self.cleaned(id, work, result, world),
             (Task::CreateLogs, Output::Logs(logs)) => self.logs_made(logs, world),
             (Task::Scrub(step), Output::Scrub(results)) => self.on_scrubbed(step, results, world),

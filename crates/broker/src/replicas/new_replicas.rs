@@ -27,6 +27,15 @@ pub(crate) struct NewReplicas {
 }
 
 impl NewReplicas {
+    /// No log with this name is created until [`NewReplicas::release_name`].
+    pub fn reserve_name(&mut self, name: (String, i32), dir: usize) {
+        self.being_created.insert(name, dir);
+    }
+
+    pub fn release_name(&mut self, name: &(String, i32)) {
+        self.being_created.remove(name);
+    }
+
     /// Clears the caches after a metadata change.
     pub fn forget(&mut self) {
         self.counts.clear();

@@ -65,7 +65,7 @@ pub(crate) enum Outcome {
     /// A waiting fetch ends with a top-level error.
     FetchRefused(FetchWait, ErrorCode),
     /// The data that another component waited for is in memory.
-    Read(Reader),
+    Read(Reader, super::ReadResults),
     /// A worker has read a page of a quarantine entry.
     QuarantineRead(ReplyTo, std::io::Result<Vec<u8>>),
     Send(PeerRequest),

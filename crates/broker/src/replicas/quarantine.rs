@@ -15,7 +15,6 @@ use storage::disposal::{self, Deletion};
 use storage::quarantine::{self, Entry, Reason};
 use storage::{Log, ReadWork};
 
-use super::cold_reads::Continuation;
 use super::{Outcome, Replicas, World};
 use crate::gateway::ReplyTo;
 use crate::settings;
@@ -165,8 +164,8 @@ impl Replicas {
         let (_, entry) = &self.quarantine.entries[&id];
         let at = position.min(entry.bytes);
         let len = (entry.bytes - at).min(len.min(PAGE_BYTES).into()) as usize;
-        let work = ReadWork::File { disk: self.disk.clone(), path: entry.path(), at, len };
-        self.begin_read(work, Continuation::Quarantine(reply));
+        let work = ReadWork { disk: self.disk.clone(), path: entry.path(), at, len };
+        self.outcomes.push(Outcome::Run(super::Task::ReadQuarantine(reply), crate::effect::Job::Read(work)));
     }
 
     pub fn delete_quarantined(&mut self, id: i64, reason: Deletion) -> Option<Entry> {

@@ -140,8 +140,12 @@ impl Replicas {
 
     #[cold]
     fn begin_round(&mut self, world: &World<'_>) {
-        let first = self.range_repairs.pending.iter().min_by_key(|(_, retry)| retry.due_ms);
-        let Some((&(key, id), _)) = first else { return };
+        let first = self.range_repairs.pending.iter_mut().min_by_key(|(_, retry)| retry.due_ms);
+        let Some((&(key, id), retry)) = first else { return };
+        if self.truncating.contains_key(&key) {
+            retry.due_ms = world.now.mono_ms + BACKOFF_MIN_MS;
+            return self.range_repairs.reschedule();
+        }
         let found = self.get(key).and_then(|partition| Some((partition, partition.log().damaged_range(id)?.clone())));
         let Some((partition, range)) = found else { return self.remove_range(key, id) };
         let state = partition.state();

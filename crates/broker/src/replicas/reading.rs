@@ -5,17 +5,14 @@ use std::collections::BTreeMap;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::FetchTopic;
 use protocol::wire::{Records, Uuid};
-use replication::{PartitionKey, ReadFailure, ReadResult, Reader, SessionEntry};
+use replication::{PartitionKey, ReadFailure, ReadResult, Reader, RecordSource, SessionEntry};
 use security::acl::{Operation, ResourceType};
-use storage::{ReadPlan, StorageError};
+use storage::{COPY_BYTES_MAX, LoadedRecords, ReadPlan, StorageError};
 
 use super::fetch_plan::{Action, PlannedPartition, ReadyFetch, read_request};
 use super::purgatory::{FetchSource, FetchWait};
 use super::{Replicas, World};
 use crate::effect::Region;
-
-/// A range up to this size is copied into the frame, which is cheaper than a system call of its own.
-const COPY_BYTES_MAX: u32 = 16 << 10;
 
 /// The content of a fetch response.
 #[derive(Default)]
@@ -50,12 +47,13 @@ impl PartitionRead {
 impl Replicas {
     pub fn read(&mut self, fetch: &mut ReadyFetch, world: &World<'_>) -> FetchResult {
         let plan = fetch.plan.take().unwrap_or_else(|| self.plan_fetch(&fetch.wait, world));
+        let mut loaded = std::mem::take(&mut fetch.wait.loaded);
         let (wait, mut result) = (&fetch.wait, FetchResult::default());
         for part in &plan.partitions {
             if result.bytes >= u64::from(wait.max_bytes.max(1)) && !wait.is_full {
                 break;
             }
-            let read = self.read_partition(part, wait, &mut result, world);
+            let read = self.read_partition(part, loaded.remove(&part.key), wait, &mut result, world);
             if read.is_ok() {
                 self.note_early_follower(part, wait, world);
             }
@@ -73,10 +71,12 @@ impl Replicas {
     fn read_partition(
         &mut self,
         &PlannedPartition { key, ref entry, action }: &PlannedPartition,
+        loaded: Option<Result<LoadedRecords, ErrorCode>>,
         wait: &FetchWait,
         result: &mut FetchResult,
         world: &World<'_>,
     ) -> Result<PartitionRead, ErrorCode> {
+        let loaded = loaded.filter(|_| action == Action::Loaded).transpose()?;
         let replica = match self.all.get_mut(&key) {
             _ if action == Action::Deny => return Err(ErrorCode::TopicAuthorizationFailed),
             None => return Err(self.missing(key, wait.reply.version >= FetchTopic::TOPIC_ID_SINCE, world.image)),
@@ -89,13 +89,19 @@ impl Replicas {
         let left = u64::from(wait.max_bytes).saturating_sub(result.bytes) as u32;
         let bytes_max = if is_withheld { 0 } else { entry.bytes_max.min(left) };
         let request = read_request(entry, wait.isolation, bytes_max, result.bytes == 0 && !is_withheld);
-        let mut state = match replica.partition.read(&request, wait.reader) {
+        let source = match (action, loaded) {
+            (Action::Read, _) => RecordSource::Log,
+            (_, Some(records)) if replica.partition.log().still_has(&records) => RecordSource::Loaded(records),
+            _ => RecordSource::Withheld,
+        };
+        let mut state = match replica.partition.read(&request, wait.reader, source) {
             Ok(state) => state,
             Err(failure) => return Err(self.on_read_failure(key, failure, world)),
         };
         let is_empty = state.plan.is_none() && state.diverging.is_none();
-        let has_more = is_withheld || (is_empty && replica.partition.readable_bytes(&request, wait.reader, 1) > 0);
-        let records = match state.plan.take().map(|plan| records_of(&plan, &mut result.regions)) {
+        let has_more =
+            is_withheld || (is_empty && replica.partition.readable_bytes(&request, wait.reader, None, 1) > 0);
+        let records = match state.plan.take().map(|plan| records_of(plan, &mut result.regions)) {
             None => Records::EMPTY,
             Some(Ok(records)) => records,
             Some(Err(error)) => {
@@ -113,7 +119,7 @@ impl Replicas {
     }
 
     #[cold]
-    fn on_read_failure(&mut self, key: PartitionKey, failure: ReadFailure, world: &World<'_>) -> ErrorCode {
+    pub(super) fn on_read_failure(&mut self, key: PartitionKey, failure: ReadFailure, world: &World<'_>) -> ErrorCode {
         match failure {
             ReadFailure::Code(ErrorCode::CorruptMessage) => {
                 self.check_damage(key, world);
@@ -168,8 +174,9 @@ impl Replicas {
 }
 
 /// Copies a short range, and leaves a long one in its file for sendfile.
-fn records_of(plan: &ReadPlan, regions: &mut Vec<Region>) -> std::io::Result<Records<'static>> {
-    let Some(file) = plan.file.as_ref().filter(|file| plan.len > COPY_BYTES_MAX && file.raw_fd().is_some()) else {
+fn records_of(plan: ReadPlan, regions: &mut Vec<Region>) -> std::io::Result<Records<'static>> {
+    let is_long = plan.len > COPY_BYTES_MAX && plan.loaded.is_none();
+    let Some(file) = plan.file.as_ref().filter(|file| is_long && file.raw_fd().is_some()) else {
         return Ok(Records::Inline(plan.bytes()?.into()));
     };
     regions.push(Region { file: file.clone(), at: plan.at, len: plan.len });

@@ -1,4 +1,4 @@
-//! Replicas whose logs are damaged or incomplete (rule 22), and truncations that wait for the quarantine.
+//! Replicas whose logs are damaged or incomplete (rule 22).
 //!
 //! DIFFERS: Kafka keeps a damaged replica in the ISR and lets it lead. In Zwirn it withdraws if another replica is in
 //! sync, moves its log to the quarantine from the damaged segment on, and copies those records again. Otherwise it
@@ -7,16 +7,15 @@
 //! This repairs missing and shortened files, and the damaged ranges that `range_repair.rs` cannot patch.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 
 use chronicle::EventKind;
 use metadata::image::{self, DIRECTORY_LOST};
 use replication::PartitionKey;
-use storage::StorageError;
+use storage::Truncation;
 use storage::quarantine::Reason;
 
 use super::disk_space::is_served_elsewhere;
-use super::{FlushOf, Outcome, Replica, Replicas, World};
+use super::{Outcome, Replicas, World};
 
 const POLL_MS: i64 = 1_000;
 
@@ -184,51 +183,11 @@ impl Replicas {
             return self.end_repair(key, world);
         }
         let from = damage.from.max(log.log_start_offset());
-        if self.truncate(key, from, Reason::Damaged, world) {
-            self.set_stage(key, Some(Stage::Refilling { is_lost: is_in_elr(key, world) }), world);
-        }
+        self.truncate(key, Truncation::To(from, Reason::Damaged), world);
     }
 
-    /// Truncates a follower's log, and returns whether that is done. If a worker has to fill the quarantine first, the
-    /// follower asks its leader again afterwards, and the answer leads here once more.
-    pub(super) fn truncate(&mut self, key: PartitionKey, offset: i64, reason: Reason, world: &World<'_>) -> bool {
-        let is_free = |replica: &&mut Replica| !replica.is_quarantining && !self.range_repairs.is_patching(key);
-        let Some(replica) = self.all.get_mut(&key).filter(is_free) else { return false };
-        let was_flushed = offset < replica.partition.log().recovery_point();
-        let result = match replica.partition.log_mut().prepare_truncation(offset, reason, world.now) {
-            Ok(Some(work)) => {
-                replica.is_quarantining = true;
-                self.flush(FlushOf::Quarantine(key), work);
-                return false;
-            }
-            Ok(None) => replica.partition.truncate_to(offset, reason, world.now),
-            Err(error) => Err(error),
-        };
-        let entries = replica.partition.log_mut().take_quarantined();
-        self.on_quarantined(entries, world);
-        self.touched.insert(key);
-        if was_flushed {
-            // The recovery point on disk is too high now.
-            self.checkpoint.hurry(world.now);
-        }
-        result.map_err(|error| self.failures.push(error)).is_ok()
-    }
-
-    pub(super) fn on_truncation_prepared(&mut self, key: PartitionKey, result: io::Result<()>, world: &World<'_>) {
-        let Some(replica) = self.all.get_mut(&key).filter(|_| self.is_published) else { return };
-        replica.is_quarantining = false;
-        let log = replica.partition.log_mut();
-        match result {
-            Ok(()) => self.sync_fetcher(key, world),
-            // Retention or compaction may have removed a segment meanwhile. The follower tries again after its backoff.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if !log.forget_missing_segments() {
-                    return;
-                }
-            }
-            Err(error) => return self.failures.push(StorageError { path: log.dir().to_owned(), error }),
-        }
-        self.check_damage(key, world);
+    pub(super) fn on_damage_cut(&mut self, key: PartitionKey, world: &World<'_>) {
+        self.set_stage(key, Some(Stage::Refilling { is_lost: is_in_elr(key, world) }), world);
     }
 }
 

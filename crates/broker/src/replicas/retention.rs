@@ -2,7 +2,6 @@
 
 use metadata::config::TopicConfig;
 use replication::PartitionKey;
-use storage::ColdRead;
 
 use super::cold_reads::Continuation;
 use super::{Replicas, World};
@@ -24,9 +23,11 @@ impl Replicas {
     /// Has a worker read the oldest segments whose age must be confirmed. Returns their logs, in order.
     fn retain_later(&mut self, keys: &[PartitionKey], world: &World<'_>) -> Vec<PartitionKey> {
         let unread = |key: &PartitionKey| Some((*key, self.get_mut(*key)?.log_mut().cold_retention(world.now)?));
-        let (later, reads): (Vec<PartitionKey>, Vec<ColdRead>) = keys.iter().filter_map(unread).unzip();
-        if !later.is_empty() {
-            self.read_first(reads, Continuation::Retention(later.clone()));
+        let reads: Vec<_> = keys.iter().filter_map(unread).collect();
+        let later = reads.iter().map(|(key, _)| *key).collect();
+        // Each log has its own operation, so that none waits for another's disk.
+        for read in reads {
+            self.read_first(vec![read], Continuation::Retention, world.now);
         }
         later
     }

@@ -101,6 +101,10 @@ impl Replicas {
         result: io::Result<()>,
         world: &World<'_>,
     ) {
+        if let Some(lent) = self.truncating.get_mut(&key) {
+            lent.flushed = Some((upto, result));
+            return;
+        }
         // The result is irrelevant for a replica that is deleted or offline.
         let Some(replica) = self.all.get_mut(&key) else { return };
         if let Err(error) = result {

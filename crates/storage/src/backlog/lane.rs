@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use crate::checkpoint::is_full;
-use crate::disk::{Disk, DiskRef, NameFilter, unless_missing};
+use crate::disk::{Disk, DiskRef, NameFilter};
 use crate::disposal::Permit;
 use crate::log::StorageError;
 use crate::writes::{SegmentFile, WriteQueue};
@@ -115,7 +115,7 @@ impl Change {
             }
             Change::SyncFile(path) => disk.sync_file_later(path),
             Change::SyncDir(path) => disk.sync_dir(path),
-            Change::SetModified(path, modified_ms) => unless_missing(disk.set_modified(path, *modified_ms)),
+            Change::SetModified(path, modified_ms) => disk.set_modified_later(path, *modified_ms),
             Change::AwaitWrites { queue, .. } => {
                 queue.await_cancellation();
                 Ok(())

@@ -130,6 +130,11 @@ impl Disk for Backlog {
     }
 
     fn set_modified(&self, path: &Path, modified_ms: i64) -> io::Result<()> {
+        self.lane(path).settle(path)?;
+        self.disk.set_modified(path, modified_ms)
+    }
+
+    fn set_modified_later(&self, path: &Path, modified_ms: i64) -> io::Result<()> {
         self.put(Change::SetModified(path.to_owned(), modified_ms));
         Ok(())
     }
@@ -221,7 +226,7 @@ mod tests {
         let backlog = Backlog::new(Arc::new(inner.clone()), &[]);
         file(&*backlog, "/d/a.swap", b"compacted");
         backlog.rename_later(Path::new("/d/a.swap"), Path::new("/d/a"), TEST_PERMIT).expect("queued");
-        backlog.set_modified(Path::new("/d/a"), 1_234).expect("it exists");
+        backlog.set_modified_later(Path::new("/d/a"), 1_234).expect("it exists");
         backlog.work().expect("changes").run().expect("a healthy disk");
         let found = inner.read_dir(Path::new("/d")).expect("it exists");
         assert_eq!(found.iter().map(|f| (f.name.as_str(), f.modified_ms)).collect::<Vec<_>>(), [("a", 1_234)]);

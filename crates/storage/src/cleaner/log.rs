@@ -168,7 +168,8 @@ impl Log {
     /// Replaces a group's segments with their cleaned segment. Returns false if the log has changed
     /// meanwhile, in which case the pass must end.
     pub fn swap_in(&mut self, work: &mut CleanWork, new: &RewrittenGroup, now: Now) -> Result<bool, StorageError> {
-        let (Some(base), true) = (new.old.first().copied(), self.is_cleaned_by(work)) else {
+        let is_sealed = new.old.last().is_some_and(|last| *last < self.first_unsealed());
+        let (Some(base), true) = (new.old.first().copied(), self.is_cleaned_by(work) && is_sealed) else {
             work.forget(new);
             return Ok(false);
         };
@@ -195,7 +196,7 @@ impl Log {
         // The cleaned segment keeps the modification time of the originals.
         segment.modified_ms = modified_ms;
         (segment.max_timestamp, segment.time_source) = (new.max_timestamp, TimeSource::Batches);
-        self.disk.set_modified(&dir.join(file_name(base, "log")), modified_ms).map_err(failed)?;
+        self.disk.set_modified_later(&dir.join(file_name(base, "log")), modified_ms).map_err(failed)?;
         self.size += u64::from(segment.size);
         self.snapshot_bytes = self.snapshot_bytes.min(self.size);
         self.segments.insert(base, segment);

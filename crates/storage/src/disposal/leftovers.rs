@@ -52,7 +52,7 @@ fn settle_swaps(disk: &dyn Disk, dir: &Path, files: &[DirEntry]) -> io::Result<(
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         for old in bases(files, "log").filter(|old| (base..walk.next_offset).contains(old)).chain([base]) {
-            delete_segment_now(disk, dir, old, Deletion::Compacted)?;
+            delete_segment_now(disk, &dir.join(file_name(old, "log")), Deletion::Compacted)?;
         }
     }
     swaps.iter().map(|name| dir.join(name)).try_for_each(|path| disk.rename(&path, &path.with_extension(""), PERMIT))

@@ -103,9 +103,9 @@ pub(crate) fn delete_segment(
 }
 
 /// Deletes a segment before it returns.
-pub(crate) fn delete_segment_now(disk: &dyn Disk, dir: &Path, base: i64, reason: Deletion) -> io::Result<()> {
-    tracing::debug!(dir = %dir.display(), segment = base, ?reason, "deleting a segment");
-    remove_segment(disk, &dir.join(file_name(base, "log")), |log| unless_missing(disk.remove_file(log, PERMIT)))
+pub(crate) fn delete_segment_now(disk: &dyn Disk, log: &Path, reason: Deletion) -> io::Result<()> {
+    tracing::debug!(segment = %log.display(), ?reason, "deleting a segment");
+    remove_segment(disk, log, |log| unless_missing(disk.remove_file(log, PERMIT)))
 }
 
 /// The order survives a crash: recovery takes an offset or time index without its segment as a sign of loss, and a segment

@@ -42,16 +42,33 @@ pub fn reserve(file: &File, at: u64, len: u64) {
     }
 }
 
-/// Whether reading the byte at `at` is known to wait for the disk. Systems and file systems without `RWF_NOWAIT` cannot tell.
+/// Whether the byte at `at` can be read without waiting. Systems and file systems without `RWF_NOWAIT` cannot tell.
 #[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
-pub fn read_would_block(file: &File, at: u64) -> bool {
+pub fn is_cached(file: &File, at: u64) -> Option<bool> {
     #[cfg(target_os = "linux")]
     if uses_linux_calls() {
         use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
-        return preadv2(file, &mut [io::IoSliceMut::new(&mut [0])], at, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN);
+        return match preadv2(file, &mut [io::IoSliceMut::new(&mut [0])], at, ReadWriteFlags::NOWAIT) {
+            Ok(_) => Some(true),
+            Err(Errno::AGAIN) => Some(false),
+            Err(_) => None,
+        };
     }
-    false
+    None
+}
+
+/// Whether the kernel serves the file's cached pages without asking a server or a process. Other systems are assumed to.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub fn is_local(file: &File) -> bool {
+    #[cfg(target_os = "linux")]
+    if uses_linux_calls() {
+        // These are ext4, XFS, Btrfs, F2FS, ZFS, bcachefs, tmpfs and overlayfs; see statfs(2).
+        const LOCAL: [u32; 8] =
+            [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010, 0x2FC1_2FC1, 0xCA45_1A4E, 0x0102_1994, 0x794C_7630];
+        return rustix::fs::fstatfs(file).is_ok_and(|stat| LOCAL.contains(&(stat.f_type as u32)));
+    }
+    true
 }
 
 /// Reads with `O_DIRECT`, which sees the disk and leaves the page cache as it is. Returns `None` if the system or the file

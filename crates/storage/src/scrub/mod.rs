@@ -140,7 +140,7 @@ impl Log {
     ) -> Option<SegmentCheck> {
         let (base, high_watermark) = (segment.base_offset, high_watermark.min(self.written_end()));
         let whole = Boundary { at: u64::from(segment.size), offset: self.segment_end(base).min(self.next_offset) };
-        let committed = segment.known_position(high_watermark).filter(|_| high_watermark < whole.offset);
+        let committed = segment.cached_position(high_watermark).filter(|_| high_watermark < whole.offset);
         let end = committed.map_or(whole, |at| Boundary { at: u64::from(at), offset: high_watermark });
         if from.at >= end.at || from.offset >= high_watermark {
             return None;
@@ -240,7 +240,12 @@ impl Log {
         }
     }
 
-    /// Checks that are running no longer describe the files.
+    /// Identifies the state of the log's files. A truncation, a compaction, a repair or a rename replaces it; appends do not.
+    pub(crate) fn generation(&self) -> &Arc<()> {
+        &self.scrub.generation
+    }
+
+    /// Checks and reads that are running no longer describe the files.
     pub(crate) fn invalidate_checks(&mut self) {
         self.scrub.generation = Arc::default();
     }

@@ -45,15 +45,14 @@ fn a_log_of_old_messages_opens_completely_and_accepts_appends() {
                 109,
                 "the wrapper message that contains the record"
             );
-            let by_time =
-                |log: &mut Log, t| log.offset_for_timestamp(t, end).expect("memory").map(|found| found.offset);
+            let by_time = |log: &mut Log, t| log.search_now(Some(t)).expect("memory").map(|found| found.offset);
             match magic {
                 0 => {
-                    assert_eq!((by_time(&mut log, 1), log.offset_of_max_timestamp(end).expect("memory")), (None, None))
+                    assert_eq!((by_time(&mut log, 1), log.search_now(None).expect("memory")), (None, None))
                 }
                 _ => {
                     assert_eq!(by_time(&mut log, 1_500_000_002_108), Some(110));
-                    assert_eq!(log.offset_of_max_timestamp(end).expect("memory").map(|found| found.offset), Some(120));
+                    assert_eq!(log.search_now(None).expect("memory").map(|found| found.offset), Some(120));
                 }
             }
             log.append_as_leader(&mut timed(&[NOW.wall_ms]), 3, CLIENT, NOW).expect("the append succeeds");
@@ -127,7 +126,7 @@ fn records_without_a_timestamp_are_as_old_as_their_file() {
     log.roll(2, NOW).expect("memory");
     let end = log.end_offset();
     assert!(!log.apply_retention(end, None, later(DAY_MS)).expect("memory"));
-    assert_eq!(log.offset_of_max_timestamp(end).expect("memory"), None);
+    assert_eq!(log.search_now(None).expect("memory"), None);
     assert!(disk.read(&Path::new(DIR).join("00000000000000000000.timeindex")).expect("memory").is_empty());
     // A much later restart does not change their age.
     for evidence in [Evidence::SameBoot, Evidence::Unknown] {
@@ -248,7 +247,7 @@ fn check_against(log: &mut Log, model: &Model, rng: &mut fastrand::Rng, context:
     assert_eq!(log.last_stable_offset(end), stable, "{context}");
     let target = rng.i64(0..1 << 40);
     let expected = model.records.iter().find(|(offset, time)| *offset >= start && *time >= target);
-    let found = log.offset_for_timestamp(target, end).expect("memory").map(|found| (found.offset, found.timestamp));
+    let found = log.search_now(Some(target)).expect("memory").map(|found| (found.offset, found.timestamp));
     // Markers have timestamps too, which are later than any that this test looks up.
     let is_marker = |(offset, _): (i64, i64)| !model.records.iter().any(|(known, _)| *known == offset);
     match found {
@@ -259,6 +258,6 @@ fn check_against(log: &mut Log, model: &Model, rng: &mut fastrand::Rng, context:
     }
     let first = log.first_segment_base();
     let latest = model.records.iter().filter(|(offset, _)| *offset >= first).map(|(_, time)| *time).max();
-    let found = log.offset_of_max_timestamp(end).expect("memory").map(|found| found.timestamp);
+    let found = log.search_now(None).expect("memory").map(|found| found.timestamp);
     assert!(found.unwrap_or(-1) >= latest.unwrap_or(-1), "{context}: {found:?} {latest:?}");
 }

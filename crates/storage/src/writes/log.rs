@@ -64,7 +64,7 @@ impl Log {
     /// The base offset of the first segment whose files may still change. Earlier ones may be renamed.
     pub(crate) fn first_unsealed(&self) -> i64 {
         let active = self.segments.keys().next_back().copied().unwrap_or(self.log_start);
-        self.unwritten.rolls.front().map_or(active, |(base, _)| *base)
+        self.unwritten.rolls.iter().map(|(base, _)| *base).fold(active, i64::min)
     }
 
     /// The records from `from` to the log end have been submitted.
@@ -98,7 +98,8 @@ impl Log {
 
     fn finish_rolls(&mut self) -> io::Result<()> {
         while let Some((sealed, _)) = self.unwritten.rolls.pop_front_if(|(_, done)| done.get().is_some()) {
-            self.segments.get_mut(&sealed).into_iter().for_each(|segment| segment.retire());
+            let active = self.active().base_offset;
+            self.segments.get_mut(&sealed).filter(|_| sealed < active).into_iter().for_each(|segment| segment.retire());
             // The segment that was just sealed stays open for readers that lag a little.
             self.segments.range_mut(..sealed).try_for_each(|(_, segment)| segment.close_later())?;
         }

@@ -46,6 +46,8 @@ pub(crate) struct WriteQueue {
     owner: OnceLock<(Arc<DirectoryWrites>, LogKey)>,
     /// Only the log's owner changes this.
     is_deferred: AtomicBool,
+    /// A detached segment's queue drops its writes, and notes here whether there were any.
+    discarded: Option<AtomicBool>,
     /// This lock is never held during I/O.
     state: Mutex<State>,
     /// The thread that runs the queue holds this.
@@ -60,8 +62,20 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl WriteQueue {
     pub fn new(disk: DiskRef) -> Arc<WriteQueue> {
+        WriteQueue::with(disk, None)
+    }
+
+    pub fn discarding(disk: DiskRef) -> Arc<WriteQueue> {
+        WriteQueue::with(disk, Some(AtomicBool::new(false)))
+    }
+
+    fn with(disk: DiskRef, discarded: Option<AtomicBool>) -> Arc<WriteQueue> {
         let (owner, is_deferred, state, runner, io) = Default::default();
-        Arc::new(WriteQueue { disk, owner, is_deferred, state, runner, io })
+        Arc::new(WriteQueue { disk, owner, is_deferred, discarded, state, runner, io })
+    }
+
+    pub fn has_discarded(&self) -> bool {
+        self.discarded.as_ref().is_some_and(|discarded| discarded.load(Ordering::Relaxed))
     }
 
     pub fn disk(&self) -> &DiskRef {
@@ -79,6 +93,10 @@ impl WriteQueue {
 
     /// Queues a write, or runs it if writes are not deferred.
     pub fn submit(self: &Arc<Self>, write: Write) -> io::Result<()> {
+        if let Some(discarded) = &self.discarded {
+            discarded.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
         if !self.is_deferred() {
             return write.execute(&*self.disk, &*self.disk);
         }

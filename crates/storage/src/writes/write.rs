@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use crate::Payload;
 use crate::checkpoint::is_full;
 use crate::disk::{Disk, FileRef, OpenMode};
-use crate::disposal::{self, SideFiles};
+use crate::disposal::{self, Deletion, SideFiles};
 use crate::txn_index::{self, AbortedTxn};
 
 /// Bytes are copied if they are a smaller share of their buffer than this, because a write keeps the whole buffer.
@@ -113,6 +113,8 @@ pub(crate) enum Write {
     /// The earlier writes complete the log up to this offset.
     End(i64),
     CreateSegment(Arc<SegmentFile>),
+    /// Deletes a segment that lies below the log start offset.
+    DeleteSegment(Arc<SegmentFile>),
     /// Releases the preallocated blocks of a sealed segment, and keeps its modification time.
     TrimSegment {
         file: Arc<SegmentFile>,
@@ -154,6 +156,7 @@ impl Write {
             Write::Records(records) => records.write(disk),
             Write::End(_) | Write::Close { .. } => Ok(()),
             Write::CreateSegment(file) => file.create(disk),
+            Write::DeleteSegment(file) => disposal::delete_segment_now(disk, &file.path, Deletion::BelowLogStart),
             Write::TrimSegment { file, len, modified_ms } => {
                 disposal::trim_to_appended(&**file.open(disk)?, *len)?;
                 disk.set_modified(&file.path, *modified_ms)
@@ -176,7 +179,9 @@ impl Write {
     pub fn unopened_path(&self) -> Option<&Path> {
         match self {
             Write::Records(Records { file, .. }) => file.opened().is_none().then_some(&file.path),
-            Write::CreateSegment(file) | Write::TrimSegment { file, .. } => Some(&file.path),
+            Write::CreateSegment(file) | Write::DeleteSegment(file) | Write::TrimSegment { file, .. } => {
+                Some(&file.path)
+            }
             Write::IndexEntries { path, .. }
             | Write::ResizeIndex { path, .. }
             | Write::Abort { path, .. }

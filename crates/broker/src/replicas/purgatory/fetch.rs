@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use protocol::error::ErrorCode;
 use protocol::time::Now;
 use replication::{FetchSession, FetchSessions, Isolation, PartitionKey, Reader, SessionId};
+use storage::LoadedRecords;
 
 use crate::authorization::{Requester, Rights};
 use crate::effect::ConnId;
@@ -46,6 +48,8 @@ pub(crate) struct FetchWait {
     pub requester: Option<Requester>,
     /// The client whose quota is charged, if quotas are set.
     pub client: Option<Arc<QuotaClient>>,
+    /// The results of workers' reads for this fetch.
+    pub loaded: BTreeMap<PartitionKey, Result<LoadedRecords, ErrorCode>>,
 }
 
 impl FetchWait {
@@ -105,12 +109,23 @@ impl FetchWaits {
         id
     }
 
-    /// Adds a fetch that cannot be evaluated until a disk read completes.
-    pub fn add_cold(&mut self, wait: FetchWait) -> u64 {
+    /// Adds a fetch that cannot be evaluated until a disk read completes. It is due at `check_ms` instead of its deadline.
+    pub fn add_cold(&mut self, wait: FetchWait, check_ms: i64) -> u64 {
         let deadline_ms = wait.deadline_ms;
-        let id = self.add(FetchWait { deadline_ms: i64::MAX, ..wait });
+        let id = self.add(FetchWait { deadline_ms: check_ms, ..wait });
         self.cold.insert(id, deadline_ms);
         id
+    }
+
+    /// Like [`FetchWaits::put_back`], with a new time at which the wait is due.
+    pub fn postpone(&mut self, id: u64, wait: FetchWait, check_ms: i64) {
+        self.deadlines.remove(&(wait.deadline_ms, id));
+        self.deadlines.insert((check_ms, id));
+        self.waits.insert(id, FetchWait { deadline_ms: check_ms, ..wait });
+    }
+
+    pub fn get_mut(&mut self, id: u64) -> Option<&mut FetchWait> {
+        self.waits.get_mut(&id)
     }
 
     pub fn is_cold(&self, id: u64) -> bool {
@@ -239,8 +254,7 @@ impl Replicas {
         self.expire_produces(world);
         self.expire_deletes(world);
         for id in self.fetches.due(world.now) {
-            let wait = self.take_fetch(id);
-            self.outcomes.extend(wait.map(|wait| Outcome::Fetch(wait.into())));
+            self.on_fetch_due(id, world);
         }
     }
 
@@ -262,7 +276,7 @@ impl Replicas {
 
     pub(in crate::replicas) fn end_all_fetches(&mut self) {
         for id in self.fetches.all() {
-            let wait = self.take_fetch(id);
+            let wait = self.fetches.remove(id);
             self.outcomes.extend(wait.map(|wait| Outcome::Fetch(wait.into())));
         }
     }

@@ -1,5 +1,7 @@
 //! One segment: its file of batches, its two indexes, and a cache of its latest batches' positions.
 
+mod detached;
+
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
@@ -35,6 +37,8 @@ struct TailBatch {
     base_offset: i64,
     next_offset: i64,
     at: u32,
+    /// The wall-clock time of its append, or 0 if recovery has found it.
+    written_seconds: u32,
 }
 
 /// Where a segment's largest timestamp comes from.
@@ -243,6 +247,7 @@ impl Segment {
             base_offset: header.base_offset,
             next_offset: header.next_offset(),
             at: self.size,
+            written_seconds: if self.writes.is_deferred() { (self.modified_ms / 1_000) as u32 } else { 0 },
         });
         self.bytes_since_index = self.bytes_since_index.saturating_add(header.size() as u32);
         self.size += header.size() as u32;
@@ -325,21 +330,30 @@ impl Segment {
         Ok(buf.get(..n).and_then(|bytes| BatchHeader::parse(bytes).ok()).filter(|header| header.size() <= left))
     }
 
+    /// The batch that contains an offset or follows it, if the position cache covers the offset.
+    fn cached_batch(&self, offset: i64) -> Option<TailBatch> {
+        self.tail.front().filter(|first| first.base_offset <= offset)?;
+        self.tail.get(self.tail.partition_point(|b| b.next_offset <= offset)).copied()
+    }
+
     /// The position of an offset's batch, if the position cache covers the offset.
-    pub(crate) fn known_position(&self, offset: i64) -> Option<u32> {
-        let is_known = self.tail.front().is_some_and(|first| first.base_offset <= offset);
-        is_known.then(|| {
-            let i = self.tail.partition_point(|b| b.next_offset <= offset);
-            self.tail.get(i).map_or(self.size, |batch| batch.at)
-        })
+    pub(crate) fn cached_position(&self, offset: i64) -> Option<u32> {
+        self.tail.front().filter(|first| first.base_offset <= offset)?;
+        Some(self.cached_batch(offset).map_or(self.size, |batch| batch.at))
+    }
+
+    /// The bytes between two offsets, without a read. Outside the position cache this may count too many; `from_at` is the
+    /// first position if the caller knows it.
+    pub(crate) fn bytes_between(&self, (from, from_at): (i64, Option<u32>), upto: i64) -> u32 {
+        let start = from_at.or_else(|| self.cached_position(from)).unwrap_or_else(|| self.index.floor(from));
+        self.cached_position(upto).unwrap_or(self.size).saturating_sub(start)
     }
 
     /// Finds the first batch whose last offset is at or above `offset`. If there is none, `Err`
     /// holds the position where the search ended, which is the segment's end or a damaged place.
     fn locate(&mut self, offset: i64) -> io::Result<Result<TailBatch, u32>> {
         if self.tail.front().is_some_and(|first| first.base_offset <= offset) {
-            let i = self.tail.partition_point(|b| b.next_offset <= offset);
-            return Ok(self.tail.get(i).copied().ok_or(self.size));
+            return Ok(self.cached_batch(offset).ok_or(self.size));
         }
         if self.size == 0 {
             return Ok(Err(0));
@@ -362,7 +376,12 @@ impl Segment {
                 {
                     disorder_at.get_or_insert(at);
                 }
-                let batch = TailBatch { base_offset: header.base_offset, next_offset: header.next_offset(), at };
+                let batch = TailBatch {
+                    base_offset: header.base_offset,
+                    next_offset: header.next_offset(),
+                    at,
+                    written_seconds: 0,
+                };
                 return Ok(disorder_at.filter(|_| is_gap).map_or(Ok(batch), Err));
             }
             previous = Some((at, header));
@@ -472,14 +491,20 @@ impl Segment {
         // The available range ends with a whole batch, so only a shorter read can split the first
         // one.
         if whole_first && len < available {
-            let size = match self.header_at(first.at)? {
-                Some(header) if len < header.size() as u32 => header.size() as u32,
-                _ => 0,
+            let size = match self.cached_position(first.next_offset).filter(|_| self.cached_batch(offset).is_some()) {
+                Some(end) => end - first.at,
+                None => self.header_at(first.at)?.map_or(0, |header| header.size() as u32),
             };
             len = len.max(size.min(available));
         }
         let file = self.file()?;
-        Ok(Some(ReadPlan { file: Some(file), at: u64::from(first.at), len, base_offset: first.base_offset }))
+        Ok(Some(ReadPlan {
+            file: Some(file),
+            at: u64::from(first.at),
+            len,
+            base_offset: first.base_offset,
+            loaded: None,
+        }))
     }
 
     /// Shortens a length to whole batches if the position cache covers them. Otherwise the reader

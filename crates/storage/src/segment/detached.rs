@@ -1,0 +1,104 @@
+//! Copies of a segment for a worker's read, and the verification of what such a read returns.
+
+use std::collections::VecDeque;
+use std::io;
+
+use protocol::time::Now;
+
+use super::{Segment, TailBatch};
+use crate::cold::{COPY_BYTES_MAX, RecordQuery};
+use crate::log::ReadPlan;
+use crate::writes::WriteQueue;
+
+/// A batch stays in the page cache for at least this long after its write.
+const FRESH_SECONDS: u32 = 5;
+
+impl Segment {
+    /// See [`crate::Log::is_hot`].
+    pub(crate) fn is_hot(&self, offset: i64, bytes_max: u32, now: Now) -> bool {
+        let (Some(first), Some(file)) = (self.cached_batch(offset), self.opened()) else { return false };
+        let is_fresh = ((now.wall_ms / 1_000) as u32).wrapping_sub(first.written_seconds) < FRESH_SECONDS;
+        let len = (self.size - first.at).min(bytes_max).max(1);
+        (is_fresh && file.is_local()) || file.is_in_memory(u64::from(first.at), u64::from(len))
+    }
+
+    /// A copy that can search for `offset`, or for `timestamp` from there. It takes only that part of a loaded index, and
+    /// it writes nothing.
+    pub(crate) fn detach(&self, offset: i64, timestamp: Option<i64>) -> Segment {
+        Segment {
+            writes: WriteQueue::discarding(self.writes.disk().clone()),
+            file: self.file.clone(),
+            index: self.index.excerpt(|entry| entry.offset <= offset),
+            time_index: self.time_index.excerpt(|entry| timestamp.is_none_or(|wanted| entry.timestamp < wanted)),
+            age_check: None,
+            tail: VecDeque::from_iter(self.cached_batch(offset).filter(|_| timestamp.is_none())),
+            ..*self
+        }
+    }
+
+    /// Keeps what a detached copy has read. Returns whether it has rebuilt the indexes, whose files are then due.
+    pub(crate) fn adopt_indexes(&mut self, mut detached: Segment) -> bool {
+        let is_rebuilt = detached.writes.has_discarded();
+        if is_rebuilt {
+            detached.index.mark_unwritten();
+            detached.time_index.mark_unwritten();
+            self.time_source = detached.time_source;
+        }
+        if is_rebuilt || !self.index.is_loaded() {
+            self.index = detached.index;
+        }
+        if is_rebuilt || !self.time_index.is_loaded() {
+            (self.time_index, self.max_timestamp) = (detached.time_index, detached.max_timestamp);
+        }
+        is_rebuilt
+    }
+
+    /// Reads and verifies whole batches. Returns them, if there are any, and an offset near the damage that has ended them.
+    // DIFFERS: Kafka sends a segment's bytes unchecked, so consumers and followers get a damaged batch. Here older records
+    // are verified before they are sent.
+    pub(crate) fn load(
+        &mut self,
+        query: &RecordQuery,
+        next_base: i64,
+        kept_bytes_max: usize,
+    ) -> io::Result<(Option<ReadPlan>, Option<i64>)> {
+        let TailBatch { base_offset, at: from, .. } = match self.locate(query.offset)? {
+            Ok(first) => first,
+            Err(at) => return Ok((None, (at < self.size).then_some(query.offset))),
+        };
+        let (file, mut scanner) = (self.file()?, self.scanner()?);
+        let is_kept = query.with_bytes || file.raw_fd().is_none() || !file.knows_memory();
+        let bytes_max = if is_kept { kept_bytes_max.min(query.bytes_max as usize) } else { query.bytes_max as usize };
+        let (from, size) = (u64::from(from), u64::from(self.size));
+        let (mut at, mut expected, mut kept, mut damage) = (from, base_offset, Vec::new(), None);
+        while at < size && expected < query.upto {
+            let header = scanner.header_at(at)?.filter(|h| h.base_offset >= expected && h.next_offset() <= next_base);
+            let Some(header) = header else {
+                damage = Some(expected);
+                break;
+            };
+            let end = at + header.size() as u64;
+            if at > from && (end - from) as usize > bytes_max {
+                break;
+            }
+            // The checksum does not cover a base offset, so the next batch has to confirm a gap.
+            let is_gap = header.base_offset > expected && !header.is_old();
+            let goes_back =
+                is_gap && scanner.header_at(end)?.is_some_and(|next| next.base_offset < header.next_offset());
+            if goes_back || !scanner.has_valid_checksum(at, &header)? {
+                damage = Some(expected);
+                break;
+            }
+            if header.base_offset >= query.upto {
+                break;
+            }
+            if is_kept || end - from <= u64::from(COPY_BYTES_MAX) {
+                kept.extend_from_slice(scanner.bytes_at(at, header.size())?);
+            }
+            (at, expected) = (end, header.next_offset());
+        }
+        let len = (at - from) as u32;
+        let loaded = (kept.len() == len as usize).then_some(kept);
+        Ok(((len > 0).then_some(ReadPlan { file: Some(file), at: from, len, base_offset, loaded }), damage))
+    }
+}
