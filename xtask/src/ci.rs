@@ -36,6 +36,8 @@ fn computing() -> Vec<Stage> {
         Stage::new("compaction", compaction::stage),
         Stage::new("simulator", |root| {
             simulate(root, &["--seeds", SIMULATOR_SEEDS])?;
+            // The runs from this seed on lose brokers, which the controller replaces.
+            simulate(root, &["--seeds", "8", "--from", "9000000"])?;
             simulate(root, &["--causes"])?;
             Ok(Outcome::Note(format!("{SIMULATOR_SEEDS} seeds")))
         }),
