@@ -1,6 +1,8 @@
 //! Decides for the `/can-stop` endpoint whether this node may be stopped now. The partition state comes from the image.
 //! Only the quorum leader knows which voters have caught up, so the node asks it.
 
+use std::collections::BTreeSet;
+
 use chronicle::stop::{ClusterState, HostedPartition, Verdict, judge};
 use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, describe_quorum_request as request};
 use protocol::time::Now;
@@ -75,7 +77,7 @@ impl StopCheck {
 
     fn facts(&self, world: &World<'_>) -> ClusterState {
         let node = world.config.node_id;
-        let mut partitions = Vec::new();
+        let (mut partitions, mut offline_replicas) = (Vec::new(), BTreeSet::new());
         for topic in world.image.topics.values() {
             let mine = topic.partitions.iter().filter(|(_, partition)| partition.replicas.contains(&node));
             let mut mine = mine.peekable();
@@ -83,6 +85,13 @@ impl StopCheck {
                 continue;
             }
             let min_isr = settings::topic_config(world.image, world.config, &topic.name).min_insync_replicas;
+            for (number, partition) in mine.clone() {
+                let is_offline = |id: &&i32| {
+                    world.image.brokers.get(id).is_some_and(|b| !b.has_online(partition.directory_of(b.id)))
+                };
+                offline_replicas
+                    .extend(partition.replicas.iter().filter(is_offline).map(|id| (topic.name.clone(), *number, *id)));
+            }
             partitions.extend(mine.map(|(number, partition)| HostedPartition {
                 topic: topic.name.clone(),
                 partition: *number,
@@ -97,6 +106,14 @@ impl StopCheck {
             partitions,
             voters: self.voters.clone(),
             voters_caught_up: self.caught_up.clone(),
+            live_brokers: world
+                .image
+                .brokers
+                .values()
+                .filter(|broker| !broker.fenced)
+                .map(|broker| broker.id)
+                .collect(),
+            offline_replicas,
         }
     }
 }

@@ -324,6 +324,12 @@ impl<P> Links<P> {
         self.contacts.pop_front()
     }
 
+    /// Returns the peers of these purposes to which a request can be sent at once.
+    pub fn connected_peers(&self, purposes: &[Purpose]) -> Vec<Peer> {
+        let is_wanted = |link: &&Link<P>| matches!(link.state, State::Up) && purposes.contains(&link.peer.purpose);
+        self.by_id.values().filter(is_wanted).map(|link| link.peer.clone()).collect()
+    }
+
     pub fn purpose(&self, id: LinkId) -> Option<Purpose> {
         self.by_id.get(&id).map(|link| link.peer.purpose)
     }

@@ -7,12 +7,15 @@ use protocol::json::quoted;
 use protocol::wire::{DecodeError, Reader, Writer};
 
 use crate::event::{Event, EventKind};
+use crate::repeats::Repeats;
 
 /// A larger length prefix is treated as corruption.
 const EVENT_BYTES_MAX: usize = 16 << 10;
 /// Strings are truncated to this length, because user, client and directory names are unbounded.
 const TEXT_CHARS_MAX: usize = 300;
 const LIST_MAX: usize = 200;
+/// The limit on a list of topics.
+pub(crate) const NAMES_MAX: usize = 12;
 
 pub(crate) type Values<'a> = Vec<(&'static str, &'a dyn Value)>;
 
@@ -87,6 +90,47 @@ impl Value for Vec<i32> {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         r.array(true, 1, |r| r.varint())
+    }
+}
+
+impl Value for Vec<String> {
+    fn write(&self, w: &mut Writer) {
+        let items = &self[..self.len().min(NAMES_MAX)];
+        w.length(true, Some(items.len()));
+        items.iter().for_each(|item| Value::write(item, w));
+    }
+    fn json(&self) -> String {
+        let items: Vec<String> = self.iter().map(|item| quoted(item)).collect();
+        format!("[{}]", items.join(","))
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        r.array(true, 1, <String as Value>::read)
+    }
+}
+
+/// An encoded event inside another.
+impl Value for Vec<u8> {
+    fn write(&self, w: &mut Writer) {
+        w.bytes(true, self);
+    }
+    fn json(&self) -> String {
+        "null".to_owned()
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(r.bytes(true)?.into_owned())
+    }
+}
+
+impl Value for Repeats {
+    fn write(&self, w: &mut Writer) {
+        w.varlong(self.count);
+        w.varlong(self.span_ms);
+    }
+    fn json(&self) -> String {
+        format!("{{\"count\":{},\"span_ms\":{}}}", self.count, self.span_ms)
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Repeats { count: r.varlong()?, span_ms: r.varlong()? })
     }
 }
 
@@ -167,6 +211,7 @@ mod tests {
                 client: "Straße \"1\"\n".to_owned(),
                 host: "10.0.0.1".to_owned(),
                 cause: "joined".to_owned(),
+                poll_interval_ms: 1,
             },
         };
         let encoded = [event(1).to_bytes(), event(2).to_bytes()];
@@ -174,9 +219,9 @@ mod tests {
         // This event has a kind from a future release.
         let mut unknown = event(3).to_bytes();
         unknown[8] = 0x7f;
-        // This event was written before its last field was added.
+        // This event was written before its last two fields were added.
         let older = event(4).to_bytes();
-        let older = &older[..older.len() - "joined".len() - 1];
+        let older = &older[..older.len() - "joined".len() - 2];
         let at = bytes.len();
         bytes.extend(encode([&unknown[..], older].into_iter()));
         let read = decode(&bytes);

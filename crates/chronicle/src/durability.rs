@@ -1,13 +1,14 @@
-//! Sentences about damaged replicas and the quarantine.
+//! Sentences about records that leave a replica: truncation, early expiry, damage and the quarantine.
 
 use crate::event::EventKind;
-use crate::text::sanitize;
+use crate::text::{duration, sanitize};
 
 impl EventKind {
     /// The topic and partition of an event that a broker reports about its own replica.
     pub fn replica(&self) -> Option<(&str, i32)> {
         match self {
             EventKind::Truncated { topic, partition, .. }
+            | EventKind::ExpiredEarly { topic, partition, .. }
             | EventKind::Quarantined { topic, partition, .. }
             | EventKind::QuarantineEvicted { topic, partition, .. }
             | EventKind::RangeDamaged { topic, partition, .. }
@@ -24,6 +25,7 @@ impl EventKind {
 /// Returns the text before and after the partition's name.
 pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> {
     Some(match what {
+        EventKind::Truncated { .. } | EventKind::ExpiredEarly { .. } => return describe_new_bounds(node, what),
         // Routine sentences name no offsets, so that one sentence covers all partitions of a failover.
         EventKind::Quarantined { reason, .. } if reason == "diverged" => (
             format!("broker {node} keeps the records that it truncated from "),
@@ -64,6 +66,40 @@ pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> 
             ),
         ),
         _ => return crate::scrub::sentence(node, what),
+    })
+}
+
+/// Describes a change of the offset at which a replica starts or ends.
+fn describe_new_bounds(node: i32, what: &EventKind) -> Option<(String, String)> {
+    Some(match what {
+        EventKind::Truncated { from, to, leader, .. } if to < from => (
+            format!("broker {node} truncated its replica of "),
+            format!(
+                " from offset {from} to {to}: beyond that offset its leader, broker {leader}, has another history."
+            ),
+        ),
+        EventKind::Truncated { from: 0, to, .. } => (
+            format!("broker {node} copies "),
+            format!(
+                " from offset {to}, where the leader's log starts; the older records had been deleted before. This is normal."
+            ),
+        ),
+        EventKind::Truncated { from, to, .. } => (
+            format!("broker {node} copies "),
+            format!(
+                " again from offset {to}: its replica ended at {from}, and retention or DeleteRecords removed the records up to \
+                 {to} from the leader while this broker was away or behind. No retained record is lost, and it needs no help."
+            ),
+        ),
+        EventKind::ExpiredEarly { from, to, jump_ms, .. } => (
+            format!("retention on broker {node} deleted {} of ", extent(*from, to.saturating_sub(1), 0)),
+            format!(
+                " only because its clock had jumped forward by {}. If the clock is wrong, correct it before more records expire; \
+                 restore the deleted ones from their source or a backup.",
+                duration(*jump_ms)
+            ),
+        ),
+        _ => return None,
     })
 }
 

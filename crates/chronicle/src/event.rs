@@ -1,11 +1,11 @@
-//! The events that a node records. Only changes of leadership, membership and availability are recorded, and their
-//! causes.
+//! The events that a node records. They are changes of leadership, membership and availability, the trouble of
+//! clients, and the causes of both.
 
 use crate::codec::{Value, Values};
+use crate::repeats::Repeats;
 use protocol::wire::{DecodeError, Reader};
 
-/// Invariant: within a recording, `seq` increases. `at_ms` and `offset` do not decrease, except where the time comes
-/// from another node's clock.
+/// Invariant: within a recording, `seq` increases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The event's position in its node's recording.
@@ -76,12 +76,99 @@ events! {
     }
     /// `change` is `registered`, `unfenced`, `fenced`, `leaving` or `unregistered`.
     BrokerChanged = 2 { broker: i32, change: String }
+    /// A broker registered with a new log directory in place of one that it had. This stands for its `registered` change.
+    DiskReplaced = 83 { broker: i32 }
     TopicChanged = 3 { topic: String, is_there: bool }
     /// A topic or broker configuration changed. An empty `topic` and `broker` mean all brokers. Values that may be
     /// secret are omitted.
     ConfigChanged = 4 { topic: String, broker: String, key: String, value: String, is_set: bool }
 
+    // The numbers 100 to 119 are conditions. A node computes them for each request and never stores them.
+
+    /// The node's view of the cluster. `controller` is −1 if the node has no contact with an active one.
+    Membership = 100 { controller: i32, voters: Vec<i32>, voters_down: Vec<i32>, fenced: Vec<i32> }
+    UnderMinIsr = 101 { topic: String, partition: i32, isr: Vec<i32>, replicas: Vec<i32>, min_isr: i32 }
+    /// The offsets of a partition that the node leads.
+    PartitionEnd = 102 {
+        topic: String,
+        partition: i32,
+        log_start: i64,
+        high_watermark: i64,
+        last_stable: i64,
+        /// The high watermark of about `STALLED_MS` ago.
+        settled_end: i64,
+        /// At most this many transaction markers follow the last record.
+        markers_max: i64,
+    }
+    /// The oldest open transaction of a partition has been open for several seconds.
+    BlockingTransaction = 103 { topic: String, partition: i32, producer_id: i64, first_offset: i64, blocked: i64 }
+    /// A coordinator's view of an open transaction.
+    OpenTransaction = 104 { transactional_id: String, producer_id: i64, open_ms: i64, timeout_ms: i64 }
+    /// The state is empty if the coordinator does not have the group.
+    GroupState = 105 { group: String, state: String, members: i32, has_offsets: bool }
+    /// A group's position in a partition. The offset and the times are −1 without a commit, and the host is empty if no
+    /// member is assigned.
+    GroupOffset = 106 {
+        group: String,
+        topic: String,
+        partition: i32,
+        offset: i64,
+        unchanged_ms: i64,
+        commit_age_ms: i64,
+        client: String,
+        host: String,
+    }
+    /// The broker throttles the replication of a topic that is not being reassigned.
+    IdleThrottle = 107 { topic: String, bytes_per_s: i64, out_of_sync: i32 }
+    /// A client looked up a topic or a group on this broker and did not come to the advertised address.
+    StrandedClient = 108 { client: String, host: String, listener: String, address: String, topic: String, group: String, ago_ms: i64 }
+
     // Only the recording node knows these events.
+
+    /// Another node sent one of its own events, because it may be unable to answer later.
+    Announced = 70 { node: i32, event: Vec<u8> }
+    /// A leader refused a batch. `error` is the name of the error code.
+    WriteRefused = 71 {
+        topic: String,
+        partitions: Vec<i32>,
+        error: String,
+        detail: String,
+        client: String,
+        host: String,
+        producer_id: i64,
+        epoch: i32,
+        repeats: Repeats,
+    }
+    /// A transaction coordinator ended a producer's epoch, because its transaction timed out or another producer started.
+    EpochRevoked = 72 {
+        transactional_id: String,
+        producer_id: i64,
+        epoch: i32,
+        is_timeout: bool,
+        /// The age of the aborted transaction, or −1 if none was open.
+        open_ms: i64,
+        timeout_ms: i64,
+        topics: Vec<String>,
+    }
+    /// A transaction coordinator refused a request with an outdated epoch.
+    ProducerFenced = 73 { transactional_id: String, producer_id: i64, epoch: i32, topics: Vec<String>, repeats: Repeats }
+    /// `limit` is 0 if it is unknown.
+    OutOfDescriptors = 74 { action: String, limit: i64, repeats: Repeats }
+    /// The node stops because of an error.
+    NodeFailed = 75 { error: String }
+    /// The node found a log directory empty at its start and formatted it.
+    DirectoryFormatted = 76 { dir: String }
+    CertificateExpired = 77 { listener: String, subject: String, ago_ms: i64, repeats: Repeats }
+    /// The node closed a connection because of an expired certificate or an oversized request.
+    ConnectionRejected = 78 { listener: String, host: String, why: String, repeats: Repeats }
+    /// The wall clock moved by `ms` against the monotonic clock.
+    ClockJumped = 79 { ms: i64 }
+    /// Retention deleted the offsets `from..to`, which would not have expired without a jump of the clock.
+    ExpiredEarly = 80 { topic: String, partition: i32, from: i64, to: i64, jump_ms: i64 }
+    /// A group's committed offsets were deleted with their topics.
+    OffsetsDropped = 81 { group: String, topics: Vec<String> }
+    /// A member left its group and gave a reason, or gave none and kept its connection open.
+    MemberLeft = 82 { member: String, reason: String }
 
     /// The active controller appended the records from `first` to `last`. `cause` is an API name, `session`, `gone` or
     /// `time`.
@@ -118,9 +205,9 @@ events! {
     /// The node's process or machine was paused.
     StoodStill = 16 { ms: i64 }
     /// A quota throttled a client.
-    Throttled = 17 { user: String, client: String, quota: String, ms_max: i64 }
+    Throttled = 17 { user: String, client: String, quota: String, ms_max: i64, topics: Vec<String>, repeats: Repeats }
     /// A group began a rebalance.
-    Rebalanced = 18 { group: String, generation: i32, member: String, client: String, host: String, cause: String }
+    Rebalanced = 18 { group: String, generation: i32, member: String, client: String, host: String, cause: String, poll_interval_ms: i64 }
     DirectoryFailed = 19 { dir: String, error: String }
     DirectoryFull = 20 { dir: String }
     /// This process started. `before` says how the previous one ended: `stopped`, `killed`, `lost` with its machine, or

@@ -1,28 +1,41 @@
 //! The events that nodes record about the cluster, and the sentences that explain them.
 //!
 //! Each node's recorder stores [`Event`]s. [`merge`] puts the recordings of several nodes into causal order, and
-//! [`explain`] explains what happened to a topic, a broker or a group, and why. [`stop::judge`] decides whether a node can
-//! be restarted safely. Everything here is a pure function, so nodes, tools and the simulator get the same answers.
+//! [`explain`] explains what happened to a topic, a broker or a group, and why. [`diagnose`] says what is wrong now, and
+//! [`stop::judge`] decides whether a node can be restarted safely. Everything here is a pure function, so nodes, tools and
+//! the simulator get the same answers.
 
+mod clients;
 mod codec;
+mod conditions;
 mod durability;
 pub mod evacuation;
 mod event;
+mod groups;
+mod hosts;
 pub mod load;
 mod merge;
 pub mod moves;
 pub mod quarantine;
+mod query;
 mod reasons;
+mod repeats;
 mod scrub;
 pub mod stop;
 mod story;
 mod text;
 
 pub use codec::{decode, encode};
+pub use conditions::{STALLED_MS, diagnose, lacks_controller};
 pub use event::{Event, EventKind};
 pub use merge::{MergedEvent, Recording, merge};
+pub use query::Query;
+pub use repeats::Repeats;
 pub use story::{Sentence, Subject, explain};
+pub use text::{is_unsafe_in_terminal, sanitize};
 
 /// The Zwirn-specific tagged field that requests a node's recording and carries it in the response. Apache Kafka
 /// ignores unknown tagged fields (KIP-482).
 pub const TAG: u32 = 0x5a57;
+/// The tagged field of DescribeCluster in which a node announces one of its events to another node.
+pub const ANNOUNCEMENT_TAG: u32 = TAG + 70;

@@ -31,6 +31,7 @@ impl EventKind {
             self,
             EventKind::PartitionChanged { .. }
                 | EventKind::BrokerChanged { .. }
+                | EventKind::DiskReplaced { .. }
                 | EventKind::TopicChanged { .. }
                 | EventKind::ConfigChanged { .. }
         )
@@ -43,6 +44,7 @@ pub fn merge(recordings: Vec<Recording>) -> Vec<MergedEvent> {
     let mut own: Vec<MergedEvent> = Vec::new();
     for Recording { node, events } in recordings {
         for event in events {
+            let Some((node, event)) = unwrap_announcement(node, event) else { continue };
             let entry = MergedEvent { node, at_ms: event.at_ms, event };
             match entry.event.kind.is_committed() {
                 true => drop(committed.entry(entry.event.offset).or_insert(entry)),
@@ -50,6 +52,10 @@ pub fn merge(recordings: Vec<Recording>) -> Vec<MergedEvent> {
             }
         }
     }
+    // A node that lost its last events reuses their sequence numbers.
+    own.sort_by_key(|entry| (entry.node, entry.event.seq, entry.event.at_ms));
+    own.dedup_by(|a, b| a.node == b.node && a.event == b.event);
+    undo_clock_jumps(&mut own, &mut committed);
     let mut latest_ms = i64::MIN;
     for entry in committed.values_mut() {
         latest_ms = latest_ms.max(entry.at_ms);
@@ -59,13 +65,38 @@ pub fn merge(recordings: Vec<Recording>) -> Vec<MergedEvent> {
         let applied = committed.range(..=entry.event.offset).next_back();
         entry.at_ms = entry.at_ms.max(applied.map_or(i64::MIN, |(_, applied)| applied.at_ms));
     }
-    own.sort_by_key(|entry| (entry.node, entry.event.seq));
-    own.dedup_by_key(|entry| (entry.node, entry.event.seq));
     let mut all: Vec<MergedEvent> = committed.into_values().chain(own).collect();
     all.sort_by_key(|entry| {
         (entry.at_ms, entry.event.offset, !entry.event.kind.is_committed(), entry.node, entry.event.seq)
     });
     all
+}
+
+/// Returns an announced event as one of the node that announced it.
+fn unwrap_announcement(node: i32, event: Event) -> Option<(i32, Event)> {
+    match &event.kind {
+        EventKind::Announced { node, event } => Some((*node, Event::from_bytes(event).ok()??)),
+        _ => Some((node, event)),
+    }
+}
+
+/// Corrects the times of events that were recorded while a clock was ahead, once it has been set back. Otherwise they would
+/// stay the newest events, and raise the times of all later metadata changes.
+fn undo_clock_jumps(own: &mut [MergedEvent], committed: &mut BTreeMap<i64, MergedEvent>) {
+    let mut forward: Option<usize> = None;
+    for at in 0..own.len() {
+        let EventKind::ClockJumped { ms } = own[at].event.kind else { continue };
+        if ms > 0 {
+            forward = Some(at);
+        } else if let Some(from) = forward.take().filter(|from| own[*from].node == own[at].node) {
+            let ahead = own[from].at_ms..=own[at].at_ms.saturating_sub(ms);
+            let offsets = own[from].event.offset..=own[at].event.offset.max(own[from].event.offset);
+            let written = committed.range_mut(offsets).map(|(_, entry)| entry);
+            for entry in own[from..at].iter_mut().chain(written).filter(|entry| ahead.contains(&entry.at_ms)) {
+                entry.at_ms = entry.at_ms.saturating_add(ms);
+            }
+        }
+    }
 }
 
 #[cfg(test)]

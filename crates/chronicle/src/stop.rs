@@ -1,8 +1,10 @@
 //! Decides whether a node can be restarted now, what would be unavailable without it, and what the operator can do.
 
+use std::collections::BTreeSet;
+
 use protocol::json::quoted;
 
-use crate::text::{abbreviated, list, sanitize};
+use crate::text::{abbreviated, broker_list, list, sanitize};
 
 /// A partition with a replica on the node.
 #[derive(Clone, Debug)]
@@ -26,6 +28,10 @@ pub struct ClusterState {
     pub voters: Vec<i32>,
     /// The voters that are caught up, including the leader.
     pub voters_caught_up: Vec<i32>,
+    /// The brokers that are registered and not fenced.
+    pub live_brokers: Vec<i32>,
+    /// The replicas that their brokers cannot serve, as topic, partition and broker.
+    pub offline_replicas: BTreeSet<(String, i32, i32)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +48,26 @@ pub struct Verdict {
     pub lines: Vec<String>,
 }
 
+/// The reason why a replica is not in the ISR.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Absence {
+    BrokerDown,
+    ReplicaOffline,
+    Copying,
+}
+
+impl ClusterState {
+    fn absence(&self, hosted: &HostedPartition, broker: i32) -> Absence {
+        match self.live_brokers.contains(&broker) {
+            false => Absence::BrokerDown,
+            true if self.offline_replicas.contains(&(hosted.topic.clone(), hosted.partition, broker)) => {
+                Absence::ReplicaOffline
+            }
+            true => Absence::Copying,
+        }
+    }
+}
+
 pub fn judge(cluster: &ClusterState) -> Verdict {
     let node = cluster.node;
     let mut verdict = Verdict { node, may_stop: cluster.is_known, ..Verdict::default() };
@@ -50,7 +76,7 @@ pub fn judge(cluster: &ClusterState) -> Verdict {
         return verdict;
     }
     let mut lacks_spare_replica = false;
-    let mut out_of_sync: Vec<i32> = Vec::new();
+    let mut out_of_sync = BTreeSet::new();
     for hosted in &cluster.partitions {
         let left = hosted.isr.iter().filter(|id| **id != node).count();
         // Kafka caps the minimum at the replication factor. Stopping a replica that is not in the ISR changes nothing.
@@ -65,7 +91,8 @@ pub fn judge(cluster: &ClusterState) -> Verdict {
             continue;
         }
         lacks_spare_replica |= hosted.replicas.len() <= needed;
-        out_of_sync.extend(hosted.replicas.iter().filter(|id| !hosted.isr.contains(id)));
+        let absent = hosted.replicas.iter().filter(|id| !hosted.isr.contains(id));
+        out_of_sync.extend(absent.map(|id| (cluster.absence(hosted, *id), *id)));
     }
     let majority = cluster.voters.len() / 2 + 1;
     let left = cluster.voters_caught_up.iter().filter(|id| **id != node).count();
@@ -102,7 +129,7 @@ fn lines(
     verdict: &Verdict,
     cluster: &ClusterState,
     lacks_spare_replica: bool,
-    mut out_of_sync: Vec<i32>,
+    out_of_sync: BTreeSet<(Absence, i32)>,
 ) -> Vec<String> {
     let node = verdict.node;
     if verdict.may_stop {
@@ -133,14 +160,9 @@ fn lines(
             "{left} would be left, but the quorum needs {majority}: metadata could not change and no leader could be elected"
         ));
     }
-    out_of_sync.sort_unstable();
-    out_of_sync.dedup();
-    if !out_of_sync.is_empty() {
-        let (nodes, back) = if out_of_sync.len() == 1 { ("broker", "it is") } else { ("brokers", "they are") };
-        let (out_of_sync, first) = (list(&out_of_sync), out_of_sync[0]);
-        out.push(format!(
-            "to proceed: bring {nodes} {out_of_sync} back and wait until {back} in sync; zwirn why --broker {first} explains what happened"
-        ));
+    for absence in [Absence::BrokerDown, Absence::ReplicaOffline, Absence::Copying] {
+        let brokers: Vec<i32> = out_of_sync.iter().filter(|(other, _)| *other == absence).map(|(_, id)| *id).collect();
+        out.extend(remedy(absence, &brokers));
     }
     if lacks_spare_replica {
         out.push(
@@ -158,6 +180,25 @@ fn lines(
     out
 }
 
+fn remedy(absence: Absence, brokers: &[i32]) -> Option<String> {
+    let why = format!("zwirn why --broker {}", brokers.first()?);
+    let (they, are) = if brokers.len() == 1 { ("it", "is") } else { ("they", "are") };
+    let brokers = broker_list(brokers);
+    Some(match absence {
+        Absence::BrokerDown => {
+            format!(
+                "to proceed: bring {brokers} back and wait until {they} {are} in sync; {why} explains what happened"
+            )
+        }
+        Absence::ReplicaOffline => {
+            format!("to proceed: repair the offline replicas of {brokers}; {why} names the fault")
+        }
+        Absence::Copying => format!(
+            "to proceed: wait until the copy is complete; {brokers} {are} up and still copying. If it makes no progress, ask {why}"
+        ),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -173,6 +214,7 @@ mod tests {
             partitions,
             voters: vec![1, 2, 3],
             voters_caught_up: caught_up.to_vec(),
+            ..ClusterState::default()
         }
     }
 
@@ -183,6 +225,14 @@ mod tests {
         let verdict = judge(&with(vec![hosted(&[1, 2], &three, 2)], &three));
         assert_eq!((verdict.may_stop, verdict.under_min_isr.len()), (false, 1));
         assert!(verdict.lines[2].contains("broker 3 back"), "{:?}", verdict.lines);
+        let mut state = ClusterState { live_brokers: three.to_vec(), ..with(vec![hosted(&[1, 2], &three, 2)], &three) };
+        assert!(judge(&state).lines[2].contains("broker 3 is up and still copying"), "{:?}", judge(&state).lines);
+        state.offline_replicas.insert(("t".to_owned(), 0, 3));
+        assert!(
+            judge(&state).lines[2].contains("repair the offline replicas of broker 3"),
+            "{:?}",
+            judge(&state).lines
+        );
         let verdict = judge(&with(vec![hosted(&[2], &[2], 1)], &three));
         assert_eq!((verdict.may_stop, verdict.offline.len()), (false, 1));
         // The replica is already out of sync, so the partition does not depend on it.

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::durability;
+use crate::clients::Clients;
 use crate::evacuation;
 use crate::event::EventKind;
 use crate::merge::MergedEvent;
 use crate::reasons::{Departure, Reasons};
-use crate::text::{abbreviated, duration, list, sanitize};
+use crate::text::{abbreviated, broker_list, duration, sanitize};
+use crate::{durability, hosts, repeats};
 
 /// Changes with the same cause share a sentence if they are at most this far apart.
 const TOGETHER_MS: i64 = 1_000;
@@ -30,9 +31,16 @@ pub enum Subject {
     },
 }
 
+impl Subject {
+    pub(crate) fn is_group(&self, name: &str) -> bool {
+        matches!(self, Subject::Group { group, .. } if group == name)
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct Sentence {
     pub at_ms: i64,
+    /// What happened, why, and what to do. The text is safe to print in a terminal.
     pub text: String,
     /// The partitions that the sentence mentions.
     pub partitions: Vec<(String, i32)>,
@@ -62,6 +70,7 @@ impl Draft {
 struct Explainer<'a> {
     all: &'a [MergedEvent],
     reasons: Reasons<'a>,
+    clients: Clients<'a>,
     subject: &'a Subject,
     /// The brokers that have or had a replica of the topic.
     brokers: Vec<i32>,
@@ -69,11 +78,13 @@ struct Explainer<'a> {
 
 /// Returns the sentences about a subject, oldest first.
 pub fn explain(all: &[MergedEvent], subject: &Subject) -> Vec<Sentence> {
-    let explainer = Explainer { all, reasons: Reasons::new(all), subject, brokers: brokers(all, subject) };
+    let (reasons, clients) = (Reasons::new(all), Clients::new(all, subject));
+    let explainer = Explainer { all, reasons, clients, subject, brokers: brokers(all, subject) };
+    let superseded = repeats::superseded(all);
     let mut drafts: Vec<(Draft, Sentence)> = Vec::new();
     let mut controllers = BTreeSet::new();
     for (at, entry) in all.iter().enumerate() {
-        if !explainer.concerns(at) || explainer.reasons.is_repeated(at) {
+        if !explainer.concerns(at) || superseded.contains(&at) || explainer.reasons.is_repeated(at) {
             continue;
         }
         // Every node records each new controller, some of them late.
@@ -82,7 +93,8 @@ pub fn explain(all: &[MergedEvent], subject: &Subject) -> Vec<Sentence> {
         {
             continue;
         }
-        let Some(draft) = explainer.draft(entry) else { continue };
+        let of_client = explainer.clients.sentence(at).map(|(text, evidence)| Draft::whole(text).with(evidence));
+        let Some(draft) = of_client.or_else(|| explainer.draft(entry)) else { continue };
         let events: Vec<usize> = [at].into_iter().chain(draft.evidence.iter().copied()).collect();
         let recent = drafts.iter_mut().rev().take_while(|(_, other)| entry.at_ms - other.at_ms <= TOGETHER_MS);
         let same = |(other, _): &&mut (Draft, Sentence)| other.before == draft.before && other.after == draft.after;
@@ -112,7 +124,13 @@ fn finish(draft: &Draft, mut sentence: Sentence) -> Sentence {
     let names: Vec<String> =
         sentence.partitions.iter().map(|(topic, number)| format!("{}-{number}", sanitize(topic))).collect();
     let names = if names.is_empty() { String::new() } else { abbreviated(&names) };
-    sentence.text = format!("{}{names}{}", draft.before, draft.after);
+    let is_plural_subject = draft.before.is_empty() && sentence.partitions.len() > 1;
+    let plural = |(one, many): (&str, &str)| Some(format!("{many}{}", draft.after.strip_prefix(one)?));
+    let after = [(" has ", " have "), (" was ", " were "), (" is ", " are ")]
+        .into_iter()
+        .find_map(plural)
+        .filter(|_| is_plural_subject);
+    sentence.text = sanitize(&format!("{}{names}{}", draft.before, after.as_ref().unwrap_or(&draft.after)));
     sentence
 }
 
@@ -135,7 +153,7 @@ fn brokers(all: &[MergedEvent], subject: &Subject) -> Vec<i32> {
 /// Whether the event concerns the broker itself rather than one of its partitions.
 fn is_about_broker(entry: &MergedEvent, id: i32) -> bool {
     match &entry.event.kind {
-        EventKind::BrokerChanged { broker, change } => *broker == id && change != "registered",
+        EventKind::BrokerChanged { broker, .. } | EventKind::DiskReplaced { broker } => *broker == id,
         EventKind::SlowDisk { .. }
         | EventKind::StoodStill { .. }
         | EventKind::DirectoryFailed { .. }
@@ -144,6 +162,7 @@ fn is_about_broker(entry: &MergedEvent, id: i32) -> bool {
         | EventKind::Stopping { .. } => entry.node == id,
         EventKind::OutOfReach { node, .. } => entry.node == id || *node == id,
         EventKind::IdTaken { broker, .. } => *broker == id,
+        other if hosts::is_about_host(other) => entry.node == id,
         other => evacuation::is_about(entry.node, other, id) || crate::moves::concerns_broker(entry.node, other, id),
     }
 }
@@ -152,12 +171,17 @@ impl Explainer<'_> {
     fn concerns(&self, at: usize) -> bool {
         let entry = &self.all[at];
         let (node, what) = (entry.node, &entry.event.kind);
+        if let Some(concerns) = self.clients.concerns(entry) {
+            return concerns;
+        }
         if let Some(replica) = what.replica() {
             return match self.subject {
                 Subject::Everything => true,
                 Subject::Topic { topic, partition, .. } => replica == (topic.as_str(), partition.unwrap_or(replica.1)),
                 Subject::Broker(id) => node == *id,
-                Subject::Group { .. } => false,
+                Subject::Group { .. } => {
+                    matches!(what, EventKind::ExpiredEarly { .. }) && self.clients.is_consumed(replica.0)
+                }
             };
         }
         let is_about_quorum = matches!(what, EventKind::QuorumLeader { .. } | EventKind::QuorumLeaderLost { .. });
@@ -172,12 +196,11 @@ impl Explainer<'_> {
                 Subject::Topic { topic: wanted, .. },
                 EventKind::TopicChanged { topic, .. } | EventKind::ConfigChanged { topic, .. },
             ) => topic == wanted,
-            (Subject::Topic { .. }, _) => is_about_quorum || self.brokers.iter().any(|id| is_about_broker(entry, *id)),
+            (Subject::Topic { .. }, _) => self.brokers.iter().any(|id| is_about_quorum || is_about_broker(entry, *id)),
             (Subject::Broker(id), EventKind::PartitionChanged { leader_before, leader, isr_before, isr, .. }) => {
                 let has_moved = leader != leader_before && [leader, leader_before].contains(&id);
                 isr_before.contains(id) != isr.contains(id) || has_moved
             }
-            (Subject::Broker(id), EventKind::Throttled { .. }) => node == *id,
             (Subject::Broker(id), EventKind::ConfigChanged { topic, broker, .. }) => {
                 topic.is_empty() && (broker.is_empty() || *broker == id.to_string())
             }
@@ -187,7 +210,7 @@ impl Explainer<'_> {
                 Subject::Group { home: Some((home, number)), .. },
                 EventKind::PartitionChanged { topic, partition, leader_before, leader, .. },
             ) => leader != leader_before && (topic, partition) == (home, number),
-            (Subject::Group { .. }, EventKind::Throttled { quota, .. }) => quota == "fetch",
+            (Subject::Group { .. }, EventKind::TopicChanged { topic, .. }) => self.clients.is_consumed(topic),
             (Subject::Group { .. }, _) => false,
         }
     }
@@ -211,10 +234,14 @@ impl Explainer<'_> {
                     Draft::whole(format!("broker {broker} was fenced{}.", reason.suffix())).with(reason.events)
                 }
             },
-            EventKind::TopicChanged { topic, is_there } => {
-                let (by, evidence) = self.reasons.requester(offset);
-                let verb = if *is_there { "created" } else { "deleted" };
-                Draft::whole(format!("topic {} was {verb}{by}.", sanitize(topic))).with(evidence)
+            EventKind::TopicChanged { topic, is_there } => self.describe_topic_change(topic, *is_there, entry),
+            EventKind::QuorumLeaderLost { leader, is_refused: false, .. }
+                if let Some(stop) = self.reasons.stop(*leader, entry.at_ms) =>
+            {
+                Draft::whole(format!(
+                    "node {leader}, the active controller, gave up that role because it was stopping."
+                ))
+                .with(vec![stop])
             }
             EventKind::ConfigChanged { topic, broker, key, value, is_set } => {
                 let (by, evidence) = self.reasons.requester(offset);
@@ -230,14 +257,6 @@ impl Explainer<'_> {
                 };
                 Draft::whole(format!("{} of {of} {to}{by}.", sanitize(key))).with(evidence)
             }
-            EventKind::Truncated { topic, partition, from, to, leader } => Draft {
-                before: format!("broker {node} truncated its replica of "),
-                partition: Some((topic.clone(), *partition)),
-                after: format!(
-                    " from offset {from} to {to}: beyond that offset its leader, broker {leader}, has another history."
-                ),
-                evidence: Vec::new(),
-            },
             other => match other.replica() {
                 Some((topic, partition)) => {
                     let (before, after) = durability::sentence(node, other)?;
@@ -246,6 +265,23 @@ impl Explainer<'_> {
                 None => Draft::whole(describe_node_event(node, other)?),
             },
         })
+    }
+
+    fn describe_topic_change(&self, topic: &str, is_there: bool, entry: &MergedEvent) -> Draft {
+        let (by, mut evidence) = self.reasons.requester(entry.event.offset);
+        let text = match self.reasons.deletion(topic, entry.event.offset) {
+            _ if !is_there => format!("topic {topic} was deleted{by}."),
+            None => format!("topic {topic} was created{by}."),
+            Some(at) => {
+                evidence.push(at);
+                format!(
+                    "topic {topic} was created again{by}, {} after its deletion. It is a new topic whose offsets start at 0, so \
+                     restart the consumers that read the old one.",
+                    duration(entry.at_ms - self.all[at].at_ms)
+                )
+            }
+        };
+        Draft::whole(text).with(evidence)
     }
 
     fn describe_partition_change(&self, entry: &MergedEvent) -> Option<Draft> {
@@ -267,6 +303,15 @@ impl Explainer<'_> {
         if leader != leader_before {
             return Some(Draft { partition: name, ..self.describe_leader_change(entry) });
         }
+        if replicas != replicas_before {
+            let (by, evidence) = self.reasons.requester(entry.event.offset);
+            let added: Vec<i32> = replicas.iter().copied().filter(|id| !replicas_before.contains(id)).collect();
+            let after = match added.is_empty() {
+                true => format!(" was reassigned to {}{by}.", broker_list(replicas)),
+                false => format!(" is being reassigned{by}: the records are copied to {}.", broker_list(&added)),
+            };
+            return Some(Draft { before: String::new(), partition: name, after, evidence });
+        }
         let left: Vec<i32> = isr_before.iter().copied().filter(|id| !isr.contains(id)).collect();
         if let Some(removed) = left.first() {
             let who = broker_list(&left);
@@ -279,13 +324,8 @@ impl Explainer<'_> {
             });
         }
         let joined: Vec<i32> = isr.iter().copied().filter(|id| !isr_before.contains(id)).collect();
-        if !joined.is_empty() {
-            let before = format!("{} caught up and joined the ISR of ", broker_list(&joined));
-            return Some(Draft { before, partition: name, after: ".".to_owned(), evidence: Vec::new() });
-        }
-        let (by, evidence) = self.reasons.requester(entry.event.offset);
-        let after = format!(" was reassigned from {} to {}{by}.", broker_list(replicas_before), broker_list(replicas));
-        (replicas != replicas_before).then_some(Draft { before: String::new(), partition: name, after, evidence })
+        let before = format!("{} caught up and joined the ISR of ", broker_list(&joined));
+        (!joined.is_empty()).then(|| Draft { before, partition: name, after: ".".to_owned(), evidence: Vec::new() })
     }
 
     /// Describes a change to another leader or to none.
@@ -298,7 +338,7 @@ impl Explainer<'_> {
         let (why, evidence) = self.explain_leader_change(entry);
         if *leader < 0 {
             let after = format!(
-                " has no leader: no replica with all of its records is available. Its last leader was broker {leader_before}{why}."
+                " has no leader: no replica with all records is available. The last leader was broker {leader_before}{why}."
             );
             return Draft { after, evidence, ..Draft::default() };
         }
@@ -326,6 +366,7 @@ impl Explainer<'_> {
         let (at, departure) = self.reasons.departure(broker, entry.event.offset, entry.at_ms)?;
         Some(match departure {
             Departure::Leaving => ("was shutting down".to_owned(), vec![at]),
+            Departure::Restarted => ("was restarted".to_owned(), vec![at]),
             Departure::Fenced if self.concerns(at) => ("was fenced".to_owned(), vec![at]),
             Departure::Fenced => {
                 let reason = self.reasons.explain_fencing(broker, self.all[at].event.offset, self.all[at].at_ms);
@@ -344,6 +385,9 @@ impl Explainer<'_> {
         {
             return (format!(", which {departure}"), evidence);
         }
+        if *leader_before >= 0 && !replicas.contains(leader_before) {
+            return (", because the partition was reassigned".to_owned(), Vec::new());
+        }
         let Some((at, EventKind::Decided { cause, by, .. })) = self.reasons.decision(entry.event.offset) else {
             return Default::default();
         };
@@ -358,7 +402,9 @@ impl Explainer<'_> {
                 let why = if reason.clauses.is_empty() { fallback() } else { reason.suffix() };
                 return (why, events);
             }
-            "BrokerHeartbeat" | "BrokerRegistration" => ": the new leader is available again".to_owned(),
+            "BrokerHeartbeat" | "BrokerRegistration" if *leader_before < 0 => {
+                ": the new leader is available again".to_owned()
+            }
             _ if by.is_empty() => String::new(),
             _ => format!(" at the request of {}", sanitize(by)),
         };
@@ -377,19 +423,13 @@ impl Explainer<'_> {
         }
         let reason = self.reasons.problems(removed, entry.at_ms - TOGETHER_MS, entry.at_ms + TOGETHER_MS);
         match reason.clauses.is_empty() {
-            true => (format!("; the leader, broker {leader}, does not tell why"), reason.events),
+            true => (format!("; the events of its leader, broker {leader}, do not say why"), reason.events),
             false => (reason.suffix(), reason.events),
         }
     }
 }
 
-/// `broker 1`, `brokers 1 and 2`.
-fn broker_list(ids: &[i32]) -> String {
-    let noun = if ids.len() == 1 { "broker" } else { "brokers" };
-    format!("{noun} {}", list(ids))
-}
-
-/// Describes an event about the recording node itself or its clients.
+/// Describes an event about the recording node itself.
 fn describe_node_event(node: i32, what: &EventKind) -> Option<String> {
     Some(match what {
         EventKind::QuorumLeader { leader: ..0, .. } => return None,
@@ -413,28 +453,17 @@ fn describe_node_event(node: i32, what: &EventKind) -> Option<String> {
                 duration(*ms)
             )
         }
-        EventKind::Throttled { user, client, quota, ms_max } => format!(
-            "broker {node} throttled client {} of user {} for up to {}: the client exceeded its {quota} quota.",
-            sanitize(client),
-            sanitize(user),
-            duration(*ms_max)
-        ),
-        EventKind::Rebalanced { group, generation, member, client, host, cause } => format!(
-            "group {} began a rebalance after generation {generation}: client {} at {} {} (member id {}).",
-            sanitize(group),
-            sanitize(client),
-            sanitize(host),
-            sanitize(cause),
-            sanitize(member)
-        ),
         EventKind::DirectoryFailed { dir, error } => {
             format!(
-                "node {node}'s log directory {} failed: {}. Other log directories are not affected.",
+                "node {node}'s log directory {} failed: {}. Its replicas there are offline, and other log directories are not \
+                 affected. Check the disk and the kernel log, repair or replace the disk, and restart the node.",
                 sanitize(dir),
                 sanitize(error)
             )
         }
-        EventKind::DirectoryFull { dir } => format!("node {node}'s log directory {} is full.", sanitize(dir)),
+        EventKind::DirectoryFull { dir } => format!(
+            "node {node}'s log directory {dir} is full. Free space there, lower retention or move partitions away."
+        ),
         EventKind::Started { before } => match before.as_str() {
             "killed" => format!("node {node} started; its previous process was killed or crashed."),
             "lost" => format!("node {node} started; its previous process ended when the machine went down."),
@@ -449,6 +478,10 @@ fn describe_node_event(node: i32, what: &EventKind) -> Option<String> {
              node its own node.id.",
             sanitize(address)
         ),
-        other => return evacuation::sentence(node, other).or_else(|| crate::moves::sentence(node, other)),
+        other => {
+            return [hosts::sentence, evacuation::sentence, crate::moves::sentence]
+                .iter()
+                .find_map(|sentence| sentence(node, other));
+        }
     })
 }

@@ -6,7 +6,8 @@ pub fn duration(ms: i64) -> String {
         ..1_000 => format!("{ms} ms"),
         1_000..120_000 => format!("{}.{} s", ms / 1_000, ms % 1_000 / 100),
         120_000..7_200_000 => format!("{} min", ms / 60_000),
-        _ => format!("{} h", ms / 3_600_000),
+        7_200_000..172_800_000 => format!("{} h", (ms + 60_000) / 3_600_000),
+        _ => format!("{} days", ms.saturating_add(60_000) / 86_400_000),
     }
 }
 
@@ -29,9 +30,37 @@ pub fn abbreviated(names: &[String]) -> String {
     }
 }
 
-/// Replaces control characters, so that untrusted text cannot move the cursor or start a new line.
+/// `broker 1`, `brokers 1 and 2`.
+pub fn broker_list(ids: &[i32]) -> String {
+    let noun = if ids.len() == 1 { "broker" } else { "brokers" };
+    format!("{noun} {}", list(ids))
+}
+
+/// `topic a`, `topics a and b`.
+pub fn topic_list(topics: &[String]) -> String {
+    let noun = if topics.len() == 1 { "topic" } else { "topics" };
+    format!("{noun} {}", list(topics))
+}
+
+pub fn partition_names(topic: &str, partitions: &[i32]) -> String {
+    abbreviated(&partitions.iter().map(|number| format!("{topic}-{number}")).collect::<Vec<_>>())
+}
+
+/// Whether the character can move the cursor, start a new line or reverse the direction of the text.
+pub fn is_unsafe_in_terminal(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Replaces the characters that are unsafe in a terminal.
 pub fn sanitize(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+    text.chars().map(|c| if is_unsafe_in_terminal(c) { '\u{fffd}' } else { c }).collect()
+}
+
+/// Returns a user's name for a command that an operator may paste, or a placeholder if a shell would interpret it.
+pub fn shell_word(name: &str) -> &str {
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-:/@".contains(c));
+    if is_plain && !name.is_empty() && !name.starts_with('-') { name } else { "NAME" }
 }
 
 #[cfg(test)]
@@ -44,6 +73,8 @@ mod tests {
         assert_eq!(list(&[1, 2, 3]), "1, 2 and 3");
         let names: Vec<String> = (0..9).map(|n| format!("t-{n}")).collect();
         assert_eq!(abbreviated(&names), "t-0, t-1, t-2 and 6 more partitions");
+        assert_eq!(sanitize("\u{9b}\u{202e}ß"), "\u{fffd}\u{fffd}ß");
+        assert_eq!(["shop-1", "a; reboot", "$(id)"].map(shell_word), ["shop-1", "NAME", "NAME"]);
         assert_eq!(sanitize("a\x1b[2J\nb"), "a\u{fffd}[2J\u{fffd}b");
     }
 }

@@ -204,6 +204,7 @@ mod tests {
                 leader_epoch: 0,
                 replicas: replicas.to_vec(),
                 isr: isr.to_vec(),
+                offline_replicas: Vec::new(),
             }
         };
         let partitions = (0..).zip(partitions.iter().map(partition)).collect();

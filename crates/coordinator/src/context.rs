@@ -9,7 +9,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use crate::config::GroupConfig;
-use crate::events::RebalanceEvent;
+use crate::events::{RebalanceEvent, ShardEvent};
 use crate::machine::{Output, Producer, Ticket, Token, VerificationGuard};
 use crate::offsets::OffsetChange;
 use crate::records::Record;
@@ -66,7 +66,7 @@ pub(crate) struct Context {
     /// is gone.
     timers: BTreeSet<(i64, String)>,
     outputs: Vec<Output<Response>>,
-    events: Vec<RebalanceEvent>,
+    events: Vec<ShardEvent>,
     rng: fastrand::Rng,
     writes: BTreeMap<Ticket, OnCommit>,
     /// Responses that wait for a write which they do not own.
@@ -201,10 +201,14 @@ impl Context {
     }
 
     pub fn report_rebalance(&mut self, event: RebalanceEvent) {
+        self.report(ShardEvent::Rebalance(event));
+    }
+
+    pub fn report(&mut self, event: ShardEvent) {
         self.events.push(event);
     }
 
-    pub fn take_events(&mut self) -> Vec<RebalanceEvent> {
+    pub fn take_events(&mut self) -> Vec<ShardEvent> {
         std::mem::take(&mut self.events)
     }
 

@@ -1,4 +1,6 @@
-//! Diagnostic events that record why a group rebalanced. `zwirn why` shows them, and no decision depends on them.
+//! Diagnostic events and views for `zwirn why`. No decision depends on them.
+
+use crate::machine::Producer;
 
 /// The client that sent a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -6,6 +8,32 @@ pub struct ClientInfo {
     pub client_id: String,
     /// The address in Kafka's format, with a leading slash.
     pub client_host: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ShardEvent {
+    Rebalance(RebalanceEvent),
+    /// A group's offsets are deleted because their topics were.
+    OffsetsDropped {
+        group: String,
+        topics: Vec<String>,
+    },
+    /// A transaction timed out, or a new producer took over the transactional id. `open_ms` is the age of the aborted
+    /// transaction, if one was open.
+    EpochRevoked {
+        id: String,
+        producer: Producer,
+        is_timeout: bool,
+        open_ms: Option<i64>,
+        timeout_ms: i32,
+        topics: Vec<String>,
+    },
+    /// A request was refused with PRODUCER_FENCED.
+    ProducerFenced {
+        id: String,
+        producer: Producer,
+        topics: Vec<String>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,4 +45,29 @@ pub struct RebalanceEvent {
     pub client: ClientInfo,
     /// The member's action, for example "joined".
     pub cause: &'static str,
+    /// The member's rebalance timeout, which consumers set to their `max.poll.interval.ms`.
+    pub poll_interval_ms: i64,
+}
+
+/// A group's position in one partition.
+#[derive(Clone, Debug, Default)]
+pub struct Position {
+    pub commit: Option<Commit>,
+    /// The member to which the partition is assigned.
+    pub owner: Option<ClientInfo>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Commit {
+    pub offset: i64,
+    /// The wall-clock times of the first and the latest commit of this offset.
+    pub first_ms: i64,
+    pub latest_ms: i64,
+}
+
+/// Returns the distinct topics of partitions that are ordered by topic.
+pub(crate) fn topic_names<'a>(partitions: impl IntoIterator<Item = &'a (String, i32)>) -> Vec<String> {
+    let mut topics: Vec<&String> = partitions.into_iter().map(|(topic, _)| topic).collect();
+    topics.dedup();
+    topics.into_iter().cloned().collect()
 }

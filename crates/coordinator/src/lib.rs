@@ -31,7 +31,7 @@ pub use cluster::{ClusterView, GroupSettings};
 pub use config::{GroupConfig, MigrationPolicy, PlantedGroupFaults};
 pub use consumer::{CONSUMER, ConsumerGroupState, Partitions, Pattern};
 pub use context::Response;
-pub use events::{ClientInfo, RebalanceEvent};
+pub use events::{ClientInfo, Commit, Position, RebalanceEvent, ShardEvent};
 pub use machine::{Output, Producer, Shard, Ticket, Token, VerificationGuard};
 pub use offsets::{CommittedOffset, OffsetTopic};
 pub use records::{Record, ReplayError};

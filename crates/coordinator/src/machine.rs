@@ -9,7 +9,7 @@
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
-use crate::events::RebalanceEvent;
+use crate::events::ShardEvent;
 use crate::records::{Record, ReplayError};
 
 /// Identifies a request that waits for its response. The runtime assigns it.
@@ -75,7 +75,7 @@ pub trait Shard {
     fn on_refused(&mut self, ticket: Ticket, code: ErrorCode);
     fn take_outputs(&mut self) -> Vec<Output<Self::Response>>;
     /// Returns diagnostic events for `zwirn why`. A shard does not have to report any.
-    fn take_events(&mut self) -> Vec<RebalanceEvent> {
+    fn take_events(&mut self) -> Vec<ShardEvent> {
         Vec::new()
     }
     /// Returns the time at which [`Shard::tick`] next has work to do.

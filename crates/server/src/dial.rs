@@ -53,6 +53,8 @@ pub struct Dials {
     lookups: Vec<String>,
     /// The time of the last call that had one.
     now_ms: i64,
+    /// The last error of opening a socket, until the caller takes it.
+    pub socket_error: Option<io::Error>,
 }
 
 /// The caller's next step for a link.
@@ -130,7 +132,10 @@ impl Dials {
             dial.attempt = Some((address, self.now_ms));
             match TcpStream::connect(address) {
                 Ok(stream) => return DialStep::Connecting(stream),
-                Err(error) => dial.connect_failed(address, &error),
+                Err(error) => {
+                    dial.connect_failed(address, &error);
+                    self.socket_error = Some(error);
+                }
             }
         }
         let refused = dial.all_refused;

@@ -77,6 +77,11 @@ pub fn raise_file_limit() -> u64 {
     highest_limit(limit, |current| setrlimit(Resource::Nofile, Rlimit { current, ..limit }).is_ok())
 }
 
+/// The current limit of open files, or `None` if there is none.
+pub fn file_limit() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
+}
+
 /// macOS reports no hard limit, yet may refuse a soft limit above `kern.maxfilesperproc`.
 fn highest_limit(limit: Rlimit, mut try_set: impl FnMut(Option<u64>) -> bool) -> u64 {
     const FIRST_GUESS: u64 = 1 << 20;

@@ -42,6 +42,7 @@ use crate::supervisor::Supervisor;
 use crate::watchdog::{EventLoop, Watchdog};
 use crate::workers::{Job, JobResult, Workers};
 
+mod faults;
 mod handshake;
 mod links;
 mod logins;
@@ -332,6 +333,7 @@ impl Reactor {
                         let open = &mut self.listening.open[at];
                         tracing::warn!(%error, listener = open.listener.name, "the listener cannot accept a connection");
                         open.waiting = false;
+                        self.report_if_out_of_descriptors(&error, "accept connections");
                     }
                 }
             }
@@ -538,7 +540,11 @@ impl Reactor {
             }
             Effect::Run { id, work } => self.start_work(id, work),
             Effect::Stopped => self.stop(),
-            Effect::Fatal { message } => logging::end(&message),
+            Effect::Fatal { message } => {
+                // The node has announced its failure to its peers.
+                self.channels.write(&mut self.metrics);
+                logging::end(&message)
+            }
         }
     }
 
@@ -691,6 +697,7 @@ impl Reactor {
         self.close_endless_handshakes(now.mono_ms);
         self.secured.keep(&self.config, &self.workers, now.mono_ms, false);
         self.secured.warn_of_expiries(now.wall_ms);
+        self.report_host_faults(now);
         self.expire_dials(now);
         for token in self.channels.idle(self.config.connections_max_idle_ms, now.mono_ms) {
             self.on_closed(token, now);

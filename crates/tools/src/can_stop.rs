@@ -41,7 +41,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
 
 fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     let node = parsed.number("node")?.unwrap_or(-1);
-    let facts = connect(parsed)?.facts_of(node).map_err(|error| error.exception())?;
+    let facts = connect(parsed)?.facts_of(node).map_err(|error| error.to_string())?;
     let verdict = judge(&facts);
     match parsed.has("json") {
         true => terminal.line(to_json(&verdict)),

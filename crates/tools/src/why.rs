@@ -1,17 +1,22 @@
 //! `zwirn why` explains what happened to a topic, a broker or a group, from the recordings of all nodes.
 
-use chronicle::{MergedEvent, Recording, Sentence, Subject, explain, merge};
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronicle::{EventKind, MergedEvent, Query, Sentence, Subject};
+use chronicle::{diagnose, explain, is_unsafe_in_terminal, lacks_controller, merge, sanitize};
+use protocol::error::ErrorCode;
 use protocol::json::quoted;
 
 use crate::argparse::{Option_, Parsed, Program, flag, value};
 use crate::bootstrap::{self, connect};
-use crate::client::{Client, MissingRecording, TopicDescription};
+use crate::client::{Client, ClientError, MissingRecording, Recordings, TopicDescription};
 use crate::java::string_hash;
 use crate::terminal::{Terminal, timestamp};
 
 pub(crate) const PROGRAM: Program = Program {
     name: "why",
-    about: "Explains what happened to a topic, a broker or a group, and why. The newest event comes last. Times are UTC.",
+    about: "Explains what happened to a topic, a broker or a group, and why. The current problems follow the newest event. \
+            Times are UTC.",
     examples: &["zwirn why orders", "zwirn why orders:7", "zwirn why --broker 2", "zwirn why --group readers --json"],
     options: &[
         bootstrap::SERVER,
@@ -27,10 +32,16 @@ pub(crate) const PROGRAM: Program = Program {
 };
 
 const LAST: usize = 40;
+/// The topic that stores the groups.
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+/// A line about the state of partitions names at most this many.
+const NAMED_MAX: usize = 4;
 
 /// The result of a query, for the terminal and for the web page.
 pub struct Why {
-    /// Lines that describe the current state.
+    /// False if the topic, partition, broker or group is known not to exist. `now` then says so.
+    pub exists: bool,
+    /// Lines that describe the current state and its problems, with hints.
     pub now: Vec<String>,
     pub sentences: Vec<Sentence>,
     /// The events that the sentences refer to by index.
@@ -50,9 +61,9 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         return PROGRAM.refuse(&args, message, terminal);
     }
     match run(&parsed, terminal) {
-        Ok(()) => 0,
+        Ok(code) => code,
         Err(message) => {
-            terminal.error(message);
+            terminal.error(sanitize(&message));
             1
         }
     }
@@ -76,7 +87,7 @@ pub(crate) fn named(args: &[String], program: &Program, name: &str) -> Vec<Strin
     out
 }
 
-fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
+fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     let last = parsed.number("last")?.unwrap_or(LAST);
     let mut client = connect(parsed)?;
     let why = match (parsed.get("topic"), parsed.number("broker")?, parsed.get("group")) {
@@ -87,12 +98,13 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         _ => return Err("specify only one of a topic, --broker and --group".to_owned()),
     };
     let earlier = why.sentences.len().saturating_sub(last);
+    let code = u8::from(!why.exists && why.sentences.is_empty());
     if parsed.has("json") {
         why.sentences[earlier..].iter().for_each(|sentence| terminal.line(json(sentence, &why.seen)));
+        why.now.iter().for_each(|line| terminal.line(format_args!("{{\"now\":true,\"text\":{}}}", quoted(line))));
         why.missing.iter().for_each(|line| terminal.error(line));
-        return Ok(());
+        return Ok(code);
     }
-    why.now.iter().for_each(|line| terminal.line(line));
     if earlier > 0 {
         terminal.line(format_args!("({earlier} earlier sentences; --last {} shows them)", why.sentences.len()));
     }
@@ -106,11 +118,14 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         }
         terminal.line(format_args!("{} {}", time.trim(), sentence.text));
     }
-    if why.sentences.is_empty() {
+    if why.sentences.is_empty() && why.exists {
         terminal.line("No node has recorded an event about it.");
     }
-    why.missing.iter().for_each(|line| terminal.line(line));
-    Ok(())
+    if !why.sentences.is_empty() && why.now.len() + why.missing.len() > 0 {
+        terminal.line("");
+    }
+    why.now.iter().chain(&why.missing).for_each(|line| terminal.line(line));
+    Ok(code)
 }
 
 /// `topic`, `topic:partition`, or `topic-partition` as logs write it.
@@ -127,69 +142,171 @@ pub fn of_topic(client: &mut Client, asked: &str) -> Result<Why, String> {
         true => client.describe_by_metadata(&[topic.to_owned()]).map_err(|error| error.exception())?.pop(),
         false => None,
     };
-    let now =
-        described.as_ref().map_or_else(|| vec![format!("There is no topic {topic} now.")], |d| state(d, partition));
-    let in_question =
+    let partitions =
         described.iter().flat_map(|d| &d.partitions).filter(|p| partition.is_none_or(|n| n == p.partition));
-    let replicas = in_question.flat_map(|p| p.replicas.iter().copied()).collect();
-    ask(client, Some(topic), Subject::Topic { topic: topic.to_owned(), partition, replicas }, now)
+    let replicas: Vec<i32> = partitions.flat_map(|p| p.replicas.iter().copied()).collect();
+    let absence = match (&described, partition) {
+        (None, _) => Some(format!("There is no topic {topic} now.")),
+        (Some(found), Some(number)) if replicas.is_empty() => Some(format!(
+            "Topic {topic} has no partition {number}; the last one is {}.",
+            found.partitions.len().saturating_sub(1)
+        )),
+        _ => None,
+    };
+    let mut why =
+        ask(client, Some(topic), Subject::Topic { topic: topic.to_owned(), partition, replicas }, Vec::new())?;
+    match (absence, described) {
+        (Some(line), _) => why.report_absence(&line),
+        // Without a controller the metadata still list dead brokers as leaders and as in sync.
+        (None, Some(described)) if !lacks_controller(&why.seen) => {
+            drop(why.now.splice(..0, state(&described, partition)))
+        }
+        _ => {}
+    }
+    Ok(why)
 }
 
-/// Describes the current state. Healthy partitions are counted, and the others are listed.
+impl Why {
+    fn report_absence(&mut self, line: &str) {
+        self.exists = false;
+        self.now.insert(0, sanitize(line));
+    }
+}
+
+/// Describes the current state. Healthy partitions are counted, and the others are grouped by their state.
 fn state(topic: &TopicDescription, partition: Option<i32>) -> Vec<String> {
-    let name = &topic.name;
-    let mut out = Vec::new();
+    let name = sanitize(&topic.name);
+    let mut groups: BTreeMap<(i32, Vec<i32>), Vec<i32>> = BTreeMap::new();
     let mut healthy = 0;
     for p in topic.partitions.iter().filter(|p| partition.is_none_or(|number| number == p.partition)) {
-        let late: Vec<String> = p.replicas.iter().filter(|id| !p.isr.contains(id)).map(ToString::to_string).collect();
-        if late.is_empty() && p.leader >= 0 && partition.is_none() {
-            healthy += 1;
-            continue;
+        let mut late: Vec<i32> = p.replicas.iter().copied().filter(|id| !p.isr.contains(id)).collect();
+        late.sort_unstable();
+        match late.is_empty() && p.leader >= 0 && partition.is_none() {
+            true => healthy += 1,
+            false => groups.entry((p.leader, late)).or_default().push(p.partition),
         }
-        let leader = if p.leader < 0 { "has no leader".to_owned() } else { format!("is led by broker {}", p.leader) };
+    }
+    let line = |((leader, late), numbers): ((i32, Vec<i32>), Vec<i32>)| {
+        let mut names: Vec<String> = numbers.iter().take(NAMED_MAX).map(|number| format!("{name}-{number}")).collect();
+        names.extend((numbers.len() > NAMED_MAX).then(|| format!("and {} more", numbers.len() - NAMED_MAX)));
+        let (is, has) = if numbers.len() == 1 { ("is", "has") } else { ("are", "have") };
+        let leader = if leader < 0 { format!("{has} no leader") } else { format!("{is} led by broker {leader}") };
         let sync = match late.is_empty() {
             true => "all replicas are in sync".to_owned(),
-            false => format!("out of sync: {}", late.join(", ")),
+            false => format!("out of sync: {}", late.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
         };
-        out.push(format!("Now {name}-{} {leader}; {sync}.", p.partition));
-    }
+        format!("Now {} {leader}; {sync}.", names.join(", "))
+    };
+    let mut out: Vec<String> = groups.into_iter().map(line).collect();
     if healthy > 0 {
         out.push(format!(
             "Now {healthy} of {} partitions of {name} have all replicas in sync.",
             topic.partitions.len()
         ));
     }
-    if out.is_empty() {
-        out.push(format!("There is no such partition of {name} now."));
-    }
     out
 }
 
 pub fn of_group(client: &mut Client, group: &str) -> Result<Why, String> {
-    const HOME: &str = "__consumer_offsets";
-    let described = client.describe_by_metadata(&[HOME.to_owned()]).ok().and_then(|mut topics| topics.pop());
-    let home = described.filter(|topic| !topic.partitions.is_empty()).map(|topic| {
-        // `Utils.abs`.
-        let hash = (string_hash(group) as i32).checked_abs().unwrap_or(0);
-        (HOME.to_owned(), hash % topic.partitions.len() as i32)
+    let described = client.describe_by_metadata(&[OFFSETS_TOPIC.to_owned()]);
+    let has_no_groups = matches!(&described, Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition));
+    let home =
+        described.ok().and_then(|mut topics| topics.pop()).filter(|topic| !topic.partitions.is_empty()).map(|topic| {
+            // `Utils.abs`.
+            let hash = (string_hash(group) as i32).checked_abs().unwrap_or(0);
+            (OFFSETS_TOPIC.to_owned(), hash % topic.partitions.len() as i32)
+        });
+    let about = Subject::Group { group: group.to_owned(), home };
+    let mut query = Query { topics: vec![OFFSETS_TOPIC.to_owned()], group: Some(group.to_owned()) };
+    let mut why = investigate(client, &query, &about)?;
+    // The first round names the group's topics, and the second asks their leaders.
+    let topics = why.seen.iter().filter_map(|entry| match &entry.event.kind {
+        EventKind::GroupOffset { topic, .. } => Some(topic.clone()),
+        _ => None,
     });
-    ask(client, Some(HOME), Subject::Group { group: group.to_owned(), home }, Vec::new())
+    query.topics.extend(topics.collect::<BTreeSet<String>>());
+    if query.topics.len() > 1 {
+        why = investigate(client, &query, &about)?;
+    }
+    let is_known = why.seen.iter().find_map(|entry| match &entry.event.kind {
+        EventKind::GroupState { state, .. } => Some(!state.is_empty()),
+        _ => None,
+    });
+    match is_known.or(has_no_groups.then_some(false)) {
+        Some(true) => {}
+        Some(false) => why.report_absence(&format!("There is no group {group} now.")),
+        None => why.missing.push(
+            "The group's state is missing: its coordinator is down, is loading or cannot report it, or you lack DESCRIBE on the group."
+                .to_owned(),
+        ),
+    }
+    Ok(why)
 }
 
-/// Fetches the recordings of all nodes. With a `topic`, they include only that topic's partition events.
+/// Fetches the recordings of all nodes. With a `topic`, they include only that topic's partition events. The lines of `now`
+/// precede those about current problems.
 pub fn ask(client: &mut Client, topic: Option<&str>, about: Subject, now: Vec<String>) -> Result<Why, String> {
-    let recordings = client.recordings(topic).map_err(|error| error.exception())?;
+    let mut why = investigate(client, &Query::of_topic(topic), &about)?;
+    why.now.splice(..0, now);
+    Ok(why)
+}
+
+fn investigate(client: &mut Client, query: &Query, about: &Subject) -> Result<Why, String> {
+    let mut recordings = client.query_recordings(query).map_err(|error| error.exception())?;
     if let (true, Some((_, MissingRecording::Denied))) = (recordings.told.is_empty(), recordings.silent.first()) {
         return Err("Cluster authorization failed: this command needs DESCRIBE on the cluster.".to_owned());
     }
     let missing = recordings.silent.iter().map(|(id, silence)| match silence {
-        MissingRecording::Away => format!("Node {id} does not answer, so its own events are missing."),
+        MissingRecording::Away => format!("Node {id} does not answer, so most of its own events are missing."),
         MissingRecording::Stranger => format!("Node {id} records no events: it runs Apache Kafka or an older Zwirn."),
         MissingRecording::Denied => format!("Node {id} denied the request: it needs DESCRIBE on the cluster."),
     });
     let missing = missing.collect();
-    let seen = merge(recordings.told.into_iter().collect::<Vec<Recording>>());
-    Ok(Why { now, sentences: explain(&seen, &about), seen, missing })
+    let seen = merge(std::mem::take(&mut recordings.told));
+    let mut why = Why { exists: true, now: diagnose(&seen, about), sentences: explain(&seen, about), seen, missing };
+    if !client.settings.controllers && !lacks_controller(&why.seen) {
+        why.now.extend(unreachable_brokers(&recordings, &why.seen));
+    }
+    if let (Subject::Broker(id), false) = (about, client.settings.controllers) {
+        let is_voter = |entry: &MergedEvent| matches!(&entry.event.kind, EventKind::Membership { voters, .. } if voters.contains(id));
+        if !recordings.nodes.iter().any(|node| node.id == *id) && !why.seen.iter().any(is_voter) {
+            let ids: Vec<String> = recordings.nodes.iter().map(|node| node.id.to_string()).collect();
+            why.report_absence(&format!("There is no broker {id} now; the registered brokers are {}.", ids.join(", ")));
+            why.sentences.retain(|sentence| !sentence.events.iter().any(|at| concerns_every_broker(&why.seen[*at])));
+        }
+    }
+    Ok(why)
+}
+
+fn concerns_every_broker(entry: &MergedEvent) -> bool {
+    matches!(
+        entry.event.kind,
+        EventKind::QuorumLeader { .. } | EventKind::QuorumLeaderLost { .. } | EventKind::ConfigChanged { .. }
+    )
+}
+
+/// Describes the brokers that the controller considers alive and that this process cannot reach.
+fn unreachable_brokers(recordings: &Recordings, seen: &[MergedEvent]) -> Vec<String> {
+    let live = recordings.nodes.iter().filter(|node| !node.fenced);
+    let lines = live.filter_map(|node| {
+        let (id, error) = (node.id, recordings.errors.get(&node.id)?);
+        let of_node = || seen.iter().rev().filter(|entry| entry.node == id).map(|entry| &entry.event.kind);
+        let is_own_event = |what: &&EventKind| !what.is_committed() && !what.is_condition();
+        let lacks_descriptors = matches!(of_node().find(is_own_event), Some(EventKind::OutOfDescriptors { .. }));
+        let hint = match error {
+            ClientError::Tls(_) => "Check its certificate and this client's trust store.",
+            _ if lacks_descriptors => "It has last reported that it had no file descriptors left.",
+            _ if of_node().any(EventKind::is_condition) => {
+                "The broker runs, but every client here is sent to that address. Set advertised.listeners of the broker to an \
+                 address that its clients can reach."
+            }
+            _ => "Unless it has just failed or hangs, check its advertised.listeners and the network.",
+        };
+        let (address, error) = (format!("{}:{}", node.host, node.port), error.to_string());
+        let error = error.strip_prefix(&format!("{address}: ")).unwrap_or(&error);
+        Some(sanitize(&format!("Now broker {id} cannot be reached from here at its advertised address {address} ({error}). {hint}")))
+    });
+    lines.collect()
 }
 
 pub fn json(sentence: &Sentence, seen: &[MergedEvent]) -> String {
@@ -203,13 +320,16 @@ pub fn json(sentence: &Sentence, seen: &[MergedEvent]) -> String {
         .map(|(topic, partition)| format!("{{\"topic\":{},\"partition\":{partition}}}", quoted(topic)))
         .collect();
     let time = timestamp(sentence.at_ms).replace(' ', "T").replace(',', ".") + "Z";
-    format!(
+    let object = format!(
         "{{\"time\":\"{time}\",\"at_ms\":{},\"text\":{},\"partitions\":[{}],\"events\":[{}]}}",
         sentence.at_ms,
         quoted(&sentence.text),
         partitions.join(","),
         events.join(",")
-    )
+    );
+    // JSON allows some characters in strings that a terminal interprets.
+    let escape = |c: char| if is_unsafe_in_terminal(c) { format!("\\u{:04X}", u32::from(c)) } else { c.to_string() };
+    object.chars().map(escape).collect()
 }
 
 #[cfg(test)]

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use chronicle::EventKind;
 use coordinator::{Assignor, GroupConfig, GroupShard, MigrationPolicy, OFFSETS_TOPIC, PlantedGroupFaults};
-use coordinator::{RebalanceEvent, Response, Token, partition_of};
+use coordinator::{Response, Token, partition_of};
 use metadata::MetadataDelta;
 use metadata::config::NodeConfig;
 use protocol::error::ErrorCode;
@@ -15,6 +14,7 @@ use protocol::messages::{
 use protocol::records::Compression;
 use protocol::wire::Uuid;
 
+use super::conditions::to_event;
 use super::runtime::{Completion, Runtime};
 use super::{Coordinators, Outcome};
 use crate::gateway::ReplyTo;
@@ -89,12 +89,6 @@ fn assignors(names: &[String]) -> [Option<Assignor>; 2] {
         assignor
     });
     [known.next(), known.next()]
-}
-
-fn to_event(event: RebalanceEvent) -> EventKind {
-    let RebalanceEvent { group, generation, member, client, cause } = event;
-    let host = client.client_host.trim_start_matches('/').to_owned();
-    EventKind::Rebalanced { group, generation, member, client: client.client_id, host, cause: cause.to_owned() }
 }
 
 impl Coordinators {

@@ -6,6 +6,7 @@
 //! and call it directly.
 
 mod cluster_view;
+mod conditions;
 mod groups;
 mod hanging_transactions;
 mod markers;

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use coordinator::{Output, Producer, RebalanceEvent, Record, Shard, Ticket, Token, VerificationGuard};
+use coordinator::{Output, Producer, Record, Shard, ShardEvent, Ticket, Token, VerificationGuard};
 use protocol::error::ErrorCode;
 use protocol::records::{
     Batch, BatchBuilder, BatchSpec, Batches, Compression, ControlRecordType, RecordError, Scratch, end_txn_marker,
@@ -90,7 +90,7 @@ pub(crate) struct Runtime<S: Shard, W> {
     due: BTreeSet<(i64, i32)>,
     completions: Vec<Completion<W, S::Response>>,
     /// The shards' events for `zwirn why`.
-    events: Vec<RebalanceEvent>,
+    events: Vec<ShardEvent>,
     /// Shards that were driven since [`Runtime::take_driven`].
     driven: BTreeSet<i32>,
     /// `transaction.partition.verification.enable`
@@ -261,7 +261,7 @@ impl<S: Shard, W> Runtime<S, W> {
         busy || !self.completions.is_empty()
     }
 
-    pub fn take_events(&mut self) -> Vec<RebalanceEvent> {
+    pub fn take_events(&mut self) -> Vec<ShardEvent> {
         std::mem::take(&mut self.events)
     }
 

@@ -131,6 +131,9 @@ impl Coordinators {
         let config = self.transactions.config;
         let mut make = |epoch: i32| TransactionShard::new(config, epoch, version, world.now);
         let busy = self.transactions.runtime.drive(topic, replicas, &mut make, &(), world.now);
+        for event in self.transactions.runtime.take_events() {
+            self.outcomes.push(super::Outcome::Event(super::conditions::to_event(event)));
+        }
         self.answer_transactions();
         for (partition, shard) in self.transactions.runtime.take_driven() {
             for markers in shard.take_markers() {

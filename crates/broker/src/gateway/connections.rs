@@ -63,6 +63,8 @@ pub(super) struct Connection {
     pub software: Option<(String, String)>,
     /// Whether a follower replicates over this connection. Client quotas do not apply to followers.
     pub is_follower: bool,
+    /// The number of Metadata and FindCoordinator requests, until the client is known to reach this node.
+    pub lookups: Option<u8>,
     /// The connection is not read before this time, because it is throttled or about to be closed.
     muted_until_ms: i64,
     /// If set, the connection is closed when the mute ends.
@@ -120,6 +122,7 @@ impl Connections {
             is_stuck_at_ms: None,
             software: None,
             is_follower: false,
+            lookups: Some(0),
             muted_until_ms: NOT_MUTED,
             closes_after_mute: None,
             is_pipelined: false,

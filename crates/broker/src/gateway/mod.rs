@@ -11,6 +11,7 @@ mod held_requests;
 mod inspection;
 mod log_ins;
 mod login;
+mod observations;
 mod otlp;
 mod quotas;
 mod reply;
@@ -24,7 +25,6 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use chronicle::EventKind;
 use metadata::config::NodeConfig;
 use metadata::{MetadataDelta, MetadataImage};
 use security::{Nonces, Principal};
@@ -33,7 +33,8 @@ use crate::effect::{ConnId, Effect, ListenerKind};
 use crate::world::World;
 use connections::Connections;
 use early::EarlyRequests;
-use quotas::{Delays, Quotas};
+use observations::Observations;
+use quotas::Quotas;
 use stuck_producers::StuckProducers;
 use telemetry::Telemetry;
 use token_logins::TokenLogins;
@@ -54,7 +55,7 @@ pub(crate) struct Gateway {
     connections: Connections,
     early: EarlyRequests,
     quotas: Quotas,
-    delays: Delays,
+    observations: Observations,
     telemetry: Telemetry,
     traffic: Traffic,
     log_ins: LogIns,
@@ -71,7 +72,7 @@ impl Gateway {
             connections: Connections::default(),
             early: EarlyRequests::new(config.authorizer.is_some()),
             quotas: Quotas::new(config),
-            delays: Delays::default(),
+            observations: Observations::default(),
             telemetry: Telemetry::new(config.zwirn_client_telemetry_enable, config.telemetry_max_bytes),
             traffic: Traffic::default(),
             log_ins: LogIns::default(),
@@ -80,11 +81,6 @@ impl Gateway {
             stuck: StuckProducers::default(),
             local_answers: VecDeque::new(),
         }
-    }
-
-    /// Takes the events about throttled clients, for the recorder.
-    pub fn take_delays(&mut self) -> Vec<EventKind> {
-        self.delays.take_events()
     }
 
     pub fn set_nonces(&mut self, nonces: Nonces) {

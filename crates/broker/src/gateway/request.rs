@@ -124,9 +124,13 @@ impl Gateway {
         let Some(connection) = self.connections.get(conn) else { return Err("it is closed".to_owned()) };
         let (kind, listener, peer) = (connection.kind, connection.listener, connection.peer);
         let principal = Some(connection.principal.clone());
+        let is_bootstrapping = connection.lookups.is_some();
         // ApiVersions has a response for unsupported versions.
         if head.key != ApiKey::ApiVersions && !self.serves(&head, kind) {
             return Err(format!("{} version {} is not served on this listener", head.key.name(), head.version));
+        }
+        if is_bootstrapping {
+            self.observe_bootstrap(conn, &head, frame, world);
         }
         let client = self.quota_client(frame, principal.as_deref());
         let mut throttle_ms = 0;

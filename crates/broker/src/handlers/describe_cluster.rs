@@ -4,20 +4,20 @@ use protocol::enums::endpoint_type;
 use protocol::error::ErrorCode;
 use protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use protocol::wire::UnknownTags;
 
 use super::metadata::random_broker;
-use super::{Call, Handled, OPERATIONS_NOT_ASKED, recording};
+use super::{Call, Handled, OPERATIONS_NOT_ASKED};
 use crate::effect::ListenerKind;
 use crate::gateway::Gateway;
 use crate::quorum::MetadataQuorum;
-use crate::recorder::Recorder;
 
 pub(crate) fn handle(
     call: &Call<'_>,
     body: &[u8],
     gateway: &Gateway,
     quorum: &MetadataQuorum,
-    recorder: &Recorder,
+    recording: UnknownTags,
     rng: &mut fastrand::Rng,
 ) -> Handled {
     let request: DescribeClusterRequest = call.decode(body)?;
@@ -59,7 +59,7 @@ pub(crate) fn handle(
         controller_id,
         brokers,
         cluster_authorized_operations,
-        unknown_tags: recording::requested(call, &request.unknown_tags, recorder),
+        unknown_tags: recording,
         ..Default::default()
     };
     Ok(call.respond(&response))

@@ -48,6 +48,15 @@ pub(crate) fn respond(
     response.responses.extend(unknown.map(|(name, index, code)| topic_response(name, Uuid::ZERO, failed(index, code))));
     if let Some(client) = wait.client.as_ref().filter(|_| !by_follower) {
         response.throttle_time_ms = gateway.throttle_bytes(Kind::Fetch, wait.reply.to, client, result.bytes, world.now);
+        if response.throttle_time_ms > 0 {
+            let name = |topic: &FetchableTopicResponse<'_>| {
+                world.image.topics.get(&topic.topic_id).or(world.image.topic(&topic.topic))
+            };
+            gateway.name_throttled_topics(
+                Some(client),
+                response.responses.iter().filter_map(name).map(|topic| &*topic.name),
+            );
+        }
     }
     wait.reply.respond_with_regions(&response, result.regions)
 }

@@ -76,7 +76,12 @@ pub(crate) fn heartbeat(call: &Call<'_>, body: &[u8], coordinators: &mut Coordin
     Ok(call.respond(&HeartbeatResponse { error_code: code.into(), ..Default::default() }))
 }
 
-pub(crate) fn leave_group(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
+pub(crate) fn leave_group(
+    call: &Call<'_>,
+    body: &[u8],
+    coordinators: &mut Coordinators,
+    gateway: &mut Gateway,
+) -> Handled {
     let request: LeaveGroupRequest<'_> = call.decode(body)?;
     if !may_be_member(call, &request.group_id) {
         return Ok(call.refuse(&request, ErrorCode::GroupAuthorizationFailed));
@@ -86,6 +91,10 @@ pub(crate) fn leave_group(call: &Call<'_>, body: &[u8], coordinators: &mut Coord
         Ok((shard, token)) => shard.leave(&request, call.version(), &world, token, call.world.now),
         Err(code) => return Ok(call.refuse(&request, code)),
     }
+    // A consumer leaves alone, and only an admin client removes several members.
+    let (member, reason) =
+        request.members.first().map_or((&request.member_id, None), |m| (&m.member_id, m.reason.as_deref()));
+    gateway.note_departure(call.cx, member, reason, world.now);
     Ok(Reply::Later)
 }
 
@@ -322,6 +331,7 @@ pub(crate) fn consumer_group_heartbeat(
     body_at: usize,
     replicas: &Replicas,
     coordinators: &mut Coordinators,
+    gateway: &mut Gateway,
 ) -> Handled {
     let body = frame.get(body_at..).unwrap_or_default();
     let request: ConsumerGroupHeartbeatRequest<'_> = call.decode(body)?;
@@ -344,6 +354,9 @@ pub(crate) fn consumer_group_heartbeat(
             // A regular expression matches only the topics that the client may describe.
             let facts = ClientClusterView::new(world, call.cx.requester());
             shard.consumer_heartbeat(&request, call.version(), client, &facts, token, call.world.now);
+            if request.member_epoch == protocol::enums::member_epoch::LEAVE {
+                gateway.note_departure(call.cx, &request.member_id, None, world.now);
+            }
         }
         Err(code) => return Ok(call.refuse(&request, code)),
     }

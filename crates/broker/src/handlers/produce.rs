@@ -190,6 +190,9 @@ pub(crate) fn handle(
         topic.partition_responses.push(partition_response(key, result, replicas));
     }
     response.throttle_time_ms = throttle_produce(call, frame.len(), gateway);
+    if failed.is_some() || response.throttle_time_ms > 0 {
+        super::produce_trouble::report(call, frame, &response, replicas, gateway);
+    }
     if acks == 0 {
         // No response can carry the error. A closed connection makes the producer refresh its metadata.
         let close = |code: ErrorCode| Reply::Close(format!("a produce request with acks=0 failed: {}", code.name()));

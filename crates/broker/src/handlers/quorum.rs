@@ -5,12 +5,12 @@ use protocol::messages::{
     AddRaftVoterRequest, DescribeQuorumRequest, DescribeQuorumResponse, FetchRequest, RemoveRaftVoterRequest,
 };
 use protocol::time::Now;
+use protocol::wire::UnknownTags;
 use raft::{Quorum, RequestContext};
 
-use super::{Call, Handled, recording};
+use super::{Call, Handled};
 use crate::gateway::{Gateway, Reply};
 use crate::quorum::MetadataQuorum;
-use crate::recorder::Recorder;
 
 /// Handles a request that the quorum answers at once, with the method `ask`.
 pub(crate) fn ask_quorum<'b, Q: Decode<'b>, A: Message>(
@@ -31,10 +31,8 @@ pub(crate) fn describe_quorum(
     body: &[u8],
     gateway: &Gateway,
     quorum: &mut MetadataQuorum,
-    recorder: &Recorder,
+    recording: UnknownTags,
 ) -> Handled {
-    let tags = call.decode::<DescribeQuorumRequest<'_>>(body)?.unknown_tags;
-    let recording = recording::requested(call, &tags, recorder);
     ask_quorum(
         call,
         body,

@@ -1,25 +1,107 @@
-//! Requests of `zwirn why` for the recorder's events.
+//! Requests of `zwirn why` for the recorder's events and the node's conditions, and the announcements of other nodes.
 //!
 //! The tool asks in a tagged field, [`chronicle::TAG`], of standard requests. Each node answers DescribeCluster itself, and brokers
 //! forward DescribeQuorum to the active controller. So one broker's address and the tool's usual login suffice, wherever the
 //! controllers listen. No API is advertised for it, and Apache Kafka ignores the field. The HTTP endpoint would not do: it is off
 //! by default, usually listens on loopback, and has no login.
 
-use protocol::wire::UnknownTags;
-use security::acl::Operation;
+use chronicle::{ANNOUNCEMENT_TAG, Event, EventKind, Query};
+use protocol::api::ApiKey;
+use protocol::messages::{DescribeClusterRequest, DescribeQuorumRequest};
+use protocol::wire::{DecodeError, UnknownTags};
+use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::Call;
+use crate::coordinators::Coordinators;
+use crate::gateway::Gateway;
+use crate::peers::Peers;
+use crate::quorum::MetadataQuorum;
 use crate::recorder::Recorder;
+use crate::replicas::Replicas;
+use crate::world::World;
 
-/// Returns the response's tagged fields. The request's field names a topic or is empty. A client that may not describe the
-/// cluster gets an empty field.
-pub(super) fn requested(call: &Call<'_>, tags: &UnknownTags, recorder: &Recorder) -> UnknownTags {
-    let Some((_, topic)) = tags.iter().find(|(tag, _)| *tag == chronicle::TAG) else { return UnknownTags::default() };
-    if !call.authorize_cluster(Operation::Describe) {
-        return UnknownTags::one(chronicle::TAG, &[]);
+/// A broker has lost the controller once two heartbeats and this time have passed without a response.
+const HEARTBEAT_DELAY_MS: i64 = 1_000;
+
+/// The components that know what is wrong now.
+pub(crate) struct ConditionSources<'a> {
+    pub quorum: &'a MetadataQuorum,
+    pub peers: &'a Peers,
+    pub replicas: &'a Replicas,
+    pub coordinators: &'a Coordinators,
+    pub gateway: &'a Gateway,
+}
+
+impl ConditionSources<'_> {
+    pub fn conditions(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {
+        let raft = self.quorum.raft();
+        let voters: Vec<i32> = raft.voters().ids().collect();
+        let voters_down: Vec<i32> =
+            voters.iter().copied().filter(|id| self.peers.is_refused_by_voter(*id, raft)).collect();
+        // A voter remembers its leader while it tries to replace it.
+        let follows = |id: &i32| {
+            !voters_down.contains(id) && (!raft.is_voter() || matches!(raft.role_name(), "Follower" | "Leader"))
+        };
+        let heard_since_ms = world.now.mono_ms - 2 * world.config.broker_heartbeat_interval_ms - HEARTBEAT_DELAY_MS;
+        let is_in_contact =
+            world.is_active_controller || world.broker.is_none_or(|broker| broker.heard_ms >= heard_since_ms);
+        let controller = raft.leader_and_epoch().leader.filter(|id| is_in_contact && follows(id)).unwrap_or(-1);
+        let fenced = world.image.brokers.values().filter(|broker| broker.fenced).map(|broker| broker.id).collect();
+        let mut out = vec![EventKind::Membership { controller, voters, voters_down, fenced }];
+        out.extend(self.replicas.conditions(query, world));
+        out.extend(self.coordinators.conditions(query, world));
+        out.extend(self.gateway.stranded_clients(world));
+        out
     }
-    let topic = std::str::from_utf8(topic).ok().filter(|topic| !topic.is_empty());
+}
+
+/// Handles the tagged fields of DescribeCluster or DescribeQuorum, and returns those of the response. A client that may not
+/// describe the cluster gets an empty field.
+pub(crate) fn handle(
+    call: &Call<'_>,
+    body: &[u8],
+    sources: &ConditionSources<'_>,
+    recorder: &mut Recorder,
+) -> Result<UnknownTags, DecodeError> {
+    let tags = match call.cx.reply.key {
+        ApiKey::DescribeCluster => call.decode::<DescribeClusterRequest>(body)?.unknown_tags,
+        _ => call.decode::<DescribeQuorumRequest<'_>>(body)?.unknown_tags,
+    };
+    let field = |wanted: u32| tags.iter().find(|(tag, _)| *tag == wanted).map(|(_, bytes)| bytes);
+    if let Some(announcement) = field(ANNOUNCEMENT_TAG).and_then(|bytes| read_announcement(call, bytes)) {
+        recorder.record(announcement, call.world.offset, call.world.now);
+    }
+    let Some(query) = field(chronicle::TAG).map(Query::decode) else { return Ok(UnknownTags::default()) };
+    if !call.authorize_cluster(Operation::Describe) {
+        return Ok(UnknownTags::one(chronicle::TAG, &[]));
+    }
+    let mut conditions = sources.conditions(&query, &call.world);
+    conditions.retain(|condition| may_see(call, condition));
     let mut value = call.world.config.node_id.to_be_bytes().to_vec();
-    value.extend(recorder.events(topic));
-    UnknownTags::one(chronicle::TAG, &value)
+    value.extend(recorder.report(&query, conditions, call.world.offset, call.world.now));
+    Ok(UnknownTags::one(chronicle::TAG, &value))
+}
+
+/// Only a node may announce an event. The event is encoded again, which bounds its size.
+fn read_announcement(call: &Call<'_>, bytes: &[u8]) -> Option<EventKind> {
+    let (node, event) = bytes.split_first_chunk()?;
+    call.rights().may_quietly(Operation::ClusterAction, ResourceType::Cluster, CLUSTER_NAME).then_some(())?;
+    let event = Event::from_bytes(event).ok()?.filter(|event| Recorder::is_announced(&event.kind))?;
+    Some(EventKind::Announced { node: i32::from_be_bytes(*node), event: event.to_bytes() })
+}
+
+/// Offsets and transactional ids need the same permissions as in Kafka's own requests.
+fn may_see(call: &Call<'_>, condition: &EventKind) -> bool {
+    let may = |kind: ResourceType, name: &str| call.rights().may_quietly(Operation::Describe, kind, name);
+    match condition {
+        EventKind::PartitionEnd { topic, .. } | EventKind::BlockingTransaction { topic, .. } => {
+            may(ResourceType::Topic, topic)
+        }
+        EventKind::GroupOffset { group, topic, .. } => {
+            may(ResourceType::Group, group) && may(ResourceType::Topic, topic)
+        }
+        EventKind::GroupState { group, .. } => may(ResourceType::Group, group),
+        EventKind::OpenTransaction { transactional_id, .. } => may(ResourceType::TransactionalId, transactional_id),
+        _ => true,
+    }
 }

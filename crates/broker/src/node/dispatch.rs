@@ -173,9 +173,9 @@ impl Node {
             ApiKey::JoinGroup => groups::join_group(call, frame, body_at, coordinators),
             ApiKey::SyncGroup => groups::sync_group(call, body, coordinators),
             ApiKey::Heartbeat => groups::heartbeat(call, body, coordinators),
-            ApiKey::LeaveGroup => groups::leave_group(call, body, coordinators),
+            ApiKey::LeaveGroup => groups::leave_group(call, body, coordinators, gateway),
             ApiKey::ConsumerGroupHeartbeat => {
-                groups::consumer_group_heartbeat(call, frame, body_at, replicas, coordinators)
+                groups::consumer_group_heartbeat(call, frame, body_at, replicas, coordinators, gateway)
             }
             ApiKey::ConsumerGroupDescribe => groups::consumer_group_describe(call, body, replicas, coordinators),
             ApiKey::DescribeGroups => groups::describe_groups(call, body, coordinators),
@@ -216,7 +216,10 @@ impl Node {
             ApiKey::DescribeTopicPartitions => topic_partitions::handle(call, body, gateway, holds),
             ApiKey::DescribeCluster => match quarantine::handle(call, body, replicas)? {
                 Some(reply) => Ok(reply),
-                None => describe_cluster::handle(call, body, gateway, &self.quorum, &self.recorder, rng),
+                None => {
+                    let recording = recording::handle(call, body, &condition_sources!(self), &mut self.recorder)?;
+                    describe_cluster::handle(call, body, &self.gateway, &self.quorum, recording, rng)
+                }
             },
             ApiKey::ListOffsets => list_offsets::handle(call, body, None, replicas, holds),
             ApiKey::OffsetForLeaderEpoch => offset_for_leader_epoch::handle(call, body, replicas, holds),
@@ -234,6 +237,10 @@ impl Node {
                 telemetry::get_telemetry_subscriptions(call, frame, body_at, gateway, rng)
             }
             ApiKey::PushTelemetry => telemetry::push_telemetry(call, frame, body_at, gateway, &mut self.scratch),
+            ApiKey::DescribeQuorum => {
+                let recording = recording::handle(call, body, &condition_sources!(self), &mut self.recorder)?;
+                quorum::describe_quorum(call, body, &self.gateway, &mut self.quorum, recording)
+            }
             _ => self.route_to_controller(cx, body, now),
         }
     }
@@ -256,9 +263,6 @@ impl Node {
             }
             ApiKey::EndQuorumEpoch => {
                 quorum::ask_quorum(call, body, Quorum::on_end_quorum_epoch, access.gateway, access.quorum)
-            }
-            ApiKey::DescribeQuorum => {
-                quorum::describe_quorum(call, body, access.gateway, access.quorum, &self.recorder)
             }
             ApiKey::AddRaftVoter => quorum::add_raft_voter(call, body, access.quorum),
             ApiKey::RemoveRaftVoter => quorum::remove_raft_voter(call, body, access.quorum),

@@ -18,12 +18,26 @@ macro_rules! world {
     };
 }
 
+/// Borrows the components that report conditions, and leaves the recorder free to be borrowed mutably.
+macro_rules! condition_sources {
+    ($node:expr) => {
+        $crate::handlers::recording::ConditionSources {
+            quorum: &$node.quorum,
+            peers: &$node.peers,
+            replicas: &$node.replicas,
+            coordinators: &$node.coordinators,
+            gateway: &$node.gateway,
+        }
+    };
+}
+
 mod dispatch;
 mod health;
 mod observation;
 mod outbound;
 mod outcomes;
 mod publish;
+mod recording;
 mod requests;
 mod start;
 mod stop;
@@ -60,6 +74,7 @@ use outbound::{Loopback, Pending};
 use stop::Shutdown;
 use work::Tasks;
 
+pub use recording::HostFault;
 pub use start::StartError;
 
 /// A node that still has work after this many rounds continues in the next turn, so that input is not starved.
@@ -209,9 +224,7 @@ impl Node {
         if self.has_failed || self.has_stopped() {
             return;
         }
-        if let Some(late) = self.lateness(now) {
-            self.record(late, now);
-        }
+        self.check_clocks(now);
         self.links.tick(now, &mut self.effects);
         self.gateway.end_throttles(now, &mut self.effects);
         self.gateway.free_stuck_producers(now, &mut self.effects);
@@ -320,6 +333,7 @@ impl Node {
     fn fail(&mut self, message: String) {
         if !self.has_failed {
             tracing::error!(node = self.config.node_id, error = message, "the node stops");
+            self.record(chronicle::EventKind::NodeFailed { error: message.clone() }, self.recorder.last_turn());
             self.has_failed = true;
             self.replicas.on_node_failed();
             self.effects.push(Effect::Fatal { message });

@@ -1,7 +1,6 @@
-//! The node's reports about itself: status, metrics, log levels, recorded events, and whether it may stop.
+//! The node's reports about itself: status, metrics, log levels, and whether it may stop.
 
 use chronicle::stop::Verdict;
-use chronicle::{EventKind, Recording};
 use protocol::time::Now;
 
 use super::Node;
@@ -151,22 +150,5 @@ impl Node {
             Progress::Pending => {}
         }
         None
-    }
-
-    /// All events that this node remembers.
-    pub fn recording(&self) -> Recording {
-        Recording { node: self.config.node_id, events: chronicle::decode(&self.recorder.events(None)) }
-    }
-
-    pub(super) fn record(&mut self, what: EventKind, now: Now) {
-        self.health.on_event(&what);
-        self.recorder.record(what, self.quorum.applied(), now);
-    }
-
-    /// Returns an event if this turn comes long after it was due, because the process or its machine was paused.
-    pub(super) fn lateness(&mut self, now: Now) -> Option<EventKind> {
-        // The deadline costs time to compute, and is needed only in the rare case that the last turn is long ago.
-        let due_ms = if self.recorder.is_late(now) { self.next_deadline() } else { i64::MAX };
-        self.recorder.on_turn(due_ms, now)
     }
 }

@@ -80,22 +80,18 @@ impl Node {
         let backlog =
             Backlog::new(disk, &[&config.log_dirs[..], std::slice::from_ref(&config.metadata_log_dir)].concat());
         let disk: DiskRef = backlog.clone();
+        let new_disks = unformatted_dirs(&config, &disk);
         let OpenDirectories { log_dirs, missing, cluster_id } = open_dirs(&config, &disk, &mut rng)?;
         let is_metadata = |dir: &&LogDir| dir.path == config.metadata_log_dir;
         let metadata_dir = log_dirs.iter().find(is_metadata).expect("open_dirs opens the metadata directory");
         let quorum = quorum_config(&config, metadata_dir, &cluster_id, planted.raft);
         let (quorum, bootstrap) = open_metadata(quorum, metadata_dir, &config, &disk, rng.u64(..), now)?;
-        let before = match metadata_dir.same_boot {
-            _ if quorum.log_end().offset == 0 => "none",
-            _ if metadata_dir.was_clean => "stopped",
-            Some(_) => "killed",
-            None => "lost",
-        };
         let recorder = Recorder::open(disk.clone(), &metadata_dir.path, now);
+        let before = previous_end(metadata_dir, &quorum, &recorder);
         let incarnation = random_uuid(&mut rng);
+        let events = start_events(before, &new_disks, &log_dirs, &missing);
         let directories = Directories { backlog: backlog.clone(), online: log_dirs, missing };
-        let mut secret = [0; 32];
-        rng.fill(&mut secret);
+        let secret = random_secret(&mut rng);
         let mut node = Node {
             gateway: Gateway::new(&config),
             links: Links::new(&config),
@@ -130,7 +126,7 @@ impl Node {
         };
         node.quorum.defer_writes(node.replicas.writes_of(&node.config.metadata_log_dir).expect("it is open"));
         node.set_secret(secret);
-        node.record(EventKind::Started { before: before.to_owned() }, now);
+        events.into_iter().for_each(|what| node.record(what, now));
         if node.config.roles.broker {
             node.replicas.load_all_logs(&world!(node, now)).map_err(StartError::Log)?;
         }
@@ -146,6 +142,40 @@ impl Node {
             _ => ListenerKind::Broker,
         }
     }
+}
+
+/// Returns how the previous process ended, for [`EventKind::Started`].
+fn previous_end(metadata_dir: &LogDir, quorum: &Quorum, recorder: &Recorder) -> &'static str {
+    match metadata_dir.same_boot {
+        _ if quorum.log_end().offset == 0 => "none",
+        _ if metadata_dir.was_clean => "stopped",
+        Some(_) => "killed",
+        // A sole voter has written to its log even at its first start.
+        None if recorder.is_empty() => "none",
+        None => "lost",
+    }
+}
+
+fn random_secret(rng: &mut fastrand::Rng) -> [u8; 32] {
+    let mut secret = [0; 32];
+    rng.fill(&mut secret);
+    secret
+}
+
+fn unformatted_dirs(config: &NodeConfig, disk: &DiskRef) -> Vec<PathBuf> {
+    let is_unformatted = |path: &&PathBuf| disk.exists(path) && !disk.exists(&path.join(META_PROPERTIES));
+    config.log_dirs.iter().filter(is_unformatted).cloned().collect()
+}
+
+/// Describes this start, the directories that it formatted, and those that it could not open.
+fn start_events(before: &str, were_empty: &[PathBuf], online: &[LogDir], missing: &[PathBuf]) -> Vec<EventKind> {
+    let formatted = online.iter().filter(|dir| were_empty.contains(&dir.path));
+    let formatted = formatted.map(|dir| EventKind::DirectoryFormatted { dir: dir.path.display().to_string() });
+    let error = "it was missing or unusable at the start; its disk may not be mounted";
+    let failed = missing
+        .iter()
+        .map(|dir| EventKind::DirectoryFailed { dir: dir.display().to_string(), error: error.to_owned() });
+    [EventKind::Started { before: before.to_owned() }].into_iter().chain(formatted).chain(failed).collect()
 }
 
 struct OpenDirectories {

@@ -182,15 +182,6 @@ impl Node {
         }
     }
 
-    pub(super) fn poll_recorder(&mut self, now: Now) {
-        for delay in self.gateway.take_delays() {
-            self.record(delay, now);
-        }
-        if let Some(work) = self.recorder.poll_write(!self.keeps_replicas(), now) {
-            self.flush(Task::Recording, work, now);
-        }
-    }
-
     fn note_slow_disk(&mut self, task: &Task, began_ms: i64, now: Now) {
         use replicas::FlushOf;
         let Some(ms) = self.recorder.slowness(began_ms, now) else { return };

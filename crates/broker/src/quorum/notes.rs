@@ -4,6 +4,7 @@ use chronicle::EventKind;
 use metadata::ConfigResource;
 use metadata::image::{MetadataImage, Partition};
 use protocol::messages::MetadataRecord;
+use protocol::wire::Uuid;
 
 /// A change with the offset of its record and the time at which it was written.
 pub(crate) struct Note {
@@ -12,28 +13,44 @@ pub(crate) struct Note {
     pub at_ms: i64,
 }
 
+/// The state that a record replaces.
+pub(super) enum Previous {
+    Partition(Partition),
+    LogDirs(Vec<Uuid>),
+}
+
 /// Captures the state that [`after`] needs, before the record is applied to the image.
-pub(super) fn before(record: &MetadataRecord<'_>, image: &MetadataImage) -> Option<Partition> {
+pub(super) fn before(record: &MetadataRecord<'_>, image: &MetadataImage) -> Option<Previous> {
     match record {
-        MetadataRecord::PartitionChange(r) => image.partition(r.topic_id, r.partition_id).cloned(),
+        MetadataRecord::PartitionChange(r) => {
+            image.partition(r.topic_id, r.partition_id).cloned().map(Previous::Partition)
+        }
+        MetadataRecord::RegisterBroker(r) => {
+            image.brokers.get(&r.broker_id).map(|b| Previous::LogDirs(b.log_dirs.clone()))
+        }
         _ => None,
     }
 }
 
 /// Returns the event for a record that has been applied; `before` is the previous state. Topic deletions use
 /// [`removed`], which runs while the image still has the topic's name.
-pub(super) fn after(
-    record: &MetadataRecord<'_>,
-    before: Option<Partition>,
-    image: &MetadataImage,
-) -> Option<EventKind> {
+pub(super) fn after(record: &MetadataRecord<'_>, before: Option<Previous>, image: &MetadataImage) -> Option<EventKind> {
     let of_broker = |broker: i32, change: &str| Some(EventKind::BrokerChanged { broker, change: change.to_owned() });
     match record {
         MetadataRecord::PartitionChange(r) => {
             let topic = image.topics.get(&r.topic_id)?.name.clone();
-            partition_change(topic, r.partition_id, &before?, image.partition(r.topic_id, r.partition_id)?, image)
+            let Previous::Partition(before) = before? else { return None };
+            partition_change(topic, r.partition_id, &before, image.partition(r.topic_id, r.partition_id)?, image)
         }
-        MetadataRecord::RegisterBroker(r) => of_broker(r.broker_id, "registered"),
+        MetadataRecord::RegisterBroker(r) => {
+            let lacks_one = |dirs: &[Uuid], of: &[Uuid]| of.iter().any(|dir| !dirs.contains(dir));
+            let has_new_disk = matches!(&before, Some(Previous::LogDirs(old)) if lacks_one(&r.log_dirs, old) && lacks_one(old, &r.log_dirs));
+            if has_new_disk {
+                Some(EventKind::DiskReplaced { broker: r.broker_id })
+            } else {
+                of_broker(r.broker_id, "registered")
+            }
+        }
         MetadataRecord::UnregisterBroker(r) => of_broker(r.broker_id, "unregistered"),
         MetadataRecord::FenceBroker(r) => of_broker(r.id, "fenced"),
         MetadataRecord::UnfenceBroker(r) => of_broker(r.id, "unfenced"),

@@ -1,22 +1,24 @@
 //! The flight recorder: this node's history of cluster and local events, for `zwirn why`.
 //!
-//! The components and the controller report rare, significant events through their outcomes. Individual requests and
-//! records are never recorded. The history is bounded, and partition events have their own lane, so that thousands of
-//! them cannot evict the events of their brokers.
+//! The components and the controller report rare, significant events through their outcomes. An event that can occur
+//! with every request is folded into totals ([`episodes`]). The history is bounded. Events about partitions and about
+//! clients have their own lanes, so that thousands of them cannot evict the events of their brokers.
 //!
 //! The history survives restarts in [`FILE`], next to `meta.properties` in the metadata log directory, which every node
 //! needs in order to start. Apache Kafka ignores the file, because it reads only subdirectories and known file names
 //! there. A worker writes the file after new events. Deleting it loses only the history.
 
+mod episodes;
 mod lane;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use chronicle::{Event, EventKind};
+use chronicle::{Event, EventKind, Query};
 use protocol::time::Now;
 use storage::{Disk, DiskRef, FlushWork, OpenMode};
 
+use episodes::Episodes;
 use lane::Lane;
 
 pub(crate) const FILE: &str = "zwirn-events";
@@ -34,6 +36,10 @@ const LATE_MS: i64 = 1_000;
 const SLOW_DISK_MS: i64 = 1_000;
 /// The minimum time between two slow-disk events, unless the disk gets slower.
 const SLOW_AGAIN_MS: i64 = 30_000;
+/// A smaller change of the wall clock is not recorded.
+const JUMP_MS: i64 = 5_000;
+/// The interval of the node's survey. Its third-last sample of a high watermark is about [`chronicle::STALLED_MS`] old.
+const SURVEY_MS: i64 = 4_000;
 
 /// A restarted broker is refused until its previous session expires (`broker.session.timeout.ms`). A conflict that
 /// lasts this long must come from a second process.
@@ -47,22 +53,28 @@ struct IdConflict {
     is_recorded: bool,
 }
 
-/// Invariants: sequence numbers increase across lanes and restarts; the times of local events never decrease; a
-/// committed change is recorded once, however often its record is replayed.
+/// Invariants: sequence numbers increase across lanes and restarts; a committed change is
+/// recorded once, however often its record is replayed.
 pub(crate) struct Recorder {
     disk: DiskRef,
     path: PathBuf,
     /// The events that concern partitions.
     partitions: Lane,
+    clients: Lane,
     others: Lane,
+    episodes: Episodes,
+    /// The encoded events that the node has yet to send to its peers.
+    announcements: Vec<Vec<u8>>,
     seq_next: i64,
+    /// The time of the last local event. It goes back only with a jump of the clock.
     at_ms: i64,
     /// The offset of the last recorded committed change.
     committed: i64,
     is_dirty: bool,
     is_writing: bool,
     write_ms: i64,
-    turned_ms: i64,
+    last_turn: Now,
+    survey_ms: i64,
     /// The time and the duration of the last recorded slow flush.
     slow_disk: Option<(i64, i64)>,
     /// The quorum leader that was lost, until there is a new one.
@@ -78,14 +90,18 @@ impl Recorder {
         let mut recorder = Self {
             path,
             partitions: Lane::new(LANE_BYTES_MAX),
+            clients: Lane::new(LANE_BYTES_MAX),
             others: Lane::new(LANE_BYTES_MAX),
+            episodes: Episodes::default(),
+            announcements: Vec::new(),
             seq_next: 0,
             at_ms: i64::MIN,
             committed: -1,
             is_dirty: false,
             is_writing: false,
             write_ms: i64::MIN,
-            turned_ms: now.mono_ms,
+            last_turn: now,
+            survey_ms: now.mono_ms + SURVEY_MS,
             slow_disk: None,
             lost_leader: None,
             conflict: None,
@@ -108,8 +124,31 @@ impl Recorder {
         match what {
             EventKind::PartitionChanged { .. } | EventKind::FellBehind { .. } => &mut self.partitions,
             _ if what.replica().is_some() => &mut self.partitions,
+            EventKind::Throttled { .. }
+            | EventKind::WriteRefused { .. }
+            | EventKind::ProducerFenced { .. }
+            | EventKind::EpochRevoked { .. }
+            | EventKind::ConnectionRejected { .. }
+            | EventKind::Rebalanced { .. }
+            | EventKind::MemberLeft { .. }
+            | EventKind::OffsetsDropped { .. } => &mut self.clients,
             _ => &mut self.others,
         }
+    }
+
+    /// Whether the event may be among the last that anybody can fetch from its node. Other nodes keep a copy of those.
+    pub fn is_announced(what: &EventKind) -> bool {
+        matches!(
+            what,
+            EventKind::Stopping { .. }
+                | EventKind::NodeFailed { .. }
+                | EventKind::OutOfDescriptors { .. }
+                | EventKind::CertificateExpired { .. }
+        )
+    }
+
+    pub fn take_announcements(&mut self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.announcements)
     }
 
     fn push(&mut self, at_ms: i64, offset: i64, what: EventKind) {
@@ -117,6 +156,7 @@ impl Recorder {
         self.seq_next += 1;
         self.is_dirty = true;
         let bytes = event.to_bytes();
+        self.announcements.extend(Self::is_announced(&event.kind).then(|| bytes.clone()));
         self.lane(&event.kind).push(bytes);
     }
 
@@ -125,8 +165,40 @@ impl Recorder {
         if self.is_repetition(&what, now) {
             return;
         }
-        self.at_ms = self.at_ms.max(now.wall_ms);
+        let Some(what) = self.episodes.note(what, applied, now) else { return };
+        let has_jumped = matches!(what, EventKind::ClockJumped { .. });
+        self.at_ms = if has_jumped { now.wall_ms } else { self.at_ms.max(now.wall_ms) };
         self.push(self.at_ms, applied, what);
+    }
+
+    /// Records the totals of repeated events that are due.
+    pub fn record_totals(&mut self, now: Now) {
+        for (what, at_ms, offset) in self.episodes.take_due(now) {
+            self.push(at_ms, offset, what);
+        }
+    }
+
+    /// Returns whether the survey is due, and if so schedules the next one.
+    pub fn is_survey_due(&mut self, now: Now) -> bool {
+        let is_due = now.mono_ms >= self.survey_ms;
+        if is_due {
+            self.survey_ms = now.mono_ms + SURVEY_MS;
+        }
+        is_due
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.seq_next == 0
+    }
+
+    pub fn last_turn(&self) -> Now {
+        self.last_turn
+    }
+
+    /// Returns how far the wall clock has jumped since the last turn.
+    pub fn clock_jump(&self, now: Now) -> Option<i64> {
+        let ms = (now.wall_ms - self.last_turn.wall_ms) - (now.mono_ms - self.last_turn.mono_ms);
+        (ms.abs() >= JUMP_MS).then_some(ms)
     }
 
     /// Suppresses repeats of an ongoing condition, such as a slow disk or a missing leader.
@@ -175,12 +247,12 @@ impl Recorder {
 
     /// Returns whether enough time has passed since the last turn that this one may be late.
     pub fn is_late(&self, now: Now) -> bool {
-        now.mono_ms - self.turned_ms >= LATE_MS
+        now.mono_ms - self.last_turn.mono_ms >= LATE_MS
     }
 
     /// Starts a turn that was due at `due_ms`, and returns a stall event if it is late.
     pub fn on_turn(&mut self, due_ms: i64, now: Now) -> Option<EventKind> {
-        let before_ms = std::mem::replace(&mut self.turned_ms, now.mono_ms);
+        let before_ms = std::mem::replace(&mut self.last_turn, now).mono_ms;
         let ms = now.mono_ms - due_ms.max(before_ms);
         (ms >= LATE_MS).then_some(EventKind::StoodStill { ms })
     }
@@ -191,18 +263,28 @@ impl Recorder {
         (ms >= SLOW_DISK_MS && !self.is_late(now)).then_some(ms)
     }
 
-    /// Encodes all events. With `topic`, it omits the partition events of other topics.
-    pub fn events(&self, topic: Option<&str>) -> Vec<u8> {
-        let is_wanted = |event: &&[u8]| match topic {
-            None => true,
-            Some(wanted) => match Event::from_bytes(event).ok().flatten().map(|event| event.kind) {
-                Some(EventKind::PartitionChanged { topic, .. } | EventKind::FellBehind { topic, .. }) => {
-                    topic == wanted
+    /// Returns the recorded events, without the partition events of topics that the query excludes.
+    fn events<'a>(&'a self, query: &'a Query) -> impl Iterator<Item = &'a [u8]> {
+        let is_wanted = |event: &&[u8]| {
+            query.topics.is_empty()
+                || match Event::from_bytes(event).ok().flatten().map(|event| event.kind) {
+                    Some(EventKind::PartitionChanged { topic, .. } | EventKind::FellBehind { topic, .. }) => {
+                        query.has_topic(&topic)
+                    }
+                    other => {
+                        other.as_ref().and_then(EventKind::replica).is_none_or(|(topic, _)| query.has_topic(topic))
+                    }
                 }
-                other => other.as_ref().and_then(EventKind::replica).is_none_or(|(topic, _)| topic == wanted),
-            },
         };
-        chronicle::encode(self.others.iter().chain(self.partitions.iter().filter(is_wanted)))
+        self.others.iter().chain(self.clients.iter()).chain(self.partitions.iter().filter(is_wanted))
+    }
+
+    /// Encodes the answer to a query: the recorded events, the latest totals of repeated ones, and the node's conditions.
+    pub fn report(&self, query: &Query, conditions: Vec<EventKind>, applied: i64, now: Now) -> Vec<u8> {
+        let current = self.episodes.unrecorded().chain(conditions.into_iter().map(|what| (what, now.wall_ms, applied)));
+        let encode = |((kind, at_ms, offset), seq)| Event { seq, at_ms, offset, kind }.to_bytes();
+        let current: Vec<Vec<u8>> = current.zip(self.seq_next..).map(encode).collect();
+        chronicle::encode(self.events(query).chain(current.iter().map(Vec::as_slice)))
     }
 
     /// Returns the write for a worker if there are new events. The caller reports its result to [`Recorder::written`].
@@ -212,7 +294,10 @@ impl Recorder {
         }
         self.is_dirty = false;
         self.is_writing = true;
-        Some(FlushWork::replace(self.disk.clone(), vec![(self.path.clone(), self.events(None))]))
+        Some(FlushWork::replace(
+            self.disk.clone(),
+            vec![(self.path.clone(), chronicle::encode(self.events(&Query::default())))],
+        ))
     }
 
     pub fn written(&mut self, result: &io::Result<()>, now: Now) {
@@ -229,6 +314,7 @@ impl Recorder {
 
     pub fn check(&self) {
         self.partitions.check();
+        self.clients.check();
         self.others.check();
     }
 }

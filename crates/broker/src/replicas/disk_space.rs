@@ -173,6 +173,8 @@ impl Replicas {
     /// DIFFERS: when it runs out of file descriptors, Kafka takes the log directory offline, and stops if it is the
     /// only one. Zwirn fails only the operation that needed another file, and a retry may succeed.
     pub(super) fn notice_too_many_files(&mut self, error: &dyn fmt::Display, world: &World<'_>) {
+        let (action, repeats) = ("open a file".to_owned(), chronicle::Repeats::ONCE);
+        self.outcomes.push(Outcome::Event(EventKind::OutOfDescriptors { action, limit: 0, repeats }));
         if self.space.should_log(world.now) {
             tracing::error!(%error, "too many files are open: raise the limit (ulimit -n, LimitNOFILE of a service) and restart this node");
         }

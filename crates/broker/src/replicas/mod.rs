@@ -11,6 +11,7 @@ mod checkpoints;
 mod cleaner;
 mod closing;
 mod cold_reads;
+mod conditions;
 mod directories;
 mod disk_space;
 mod fetch_plan;
@@ -154,6 +155,7 @@ struct Replica {
     reported_damage: Option<i64>,
     /// The log's end before and after the last truncation that a leader asked for.
     last_truncation: (i64, i64),
+    watermarks: conditions::WatermarkSamples,
 }
 
 impl Replica {
@@ -174,6 +176,7 @@ impl Replica {
             is_quarantining: false,
             reported_damage: None,
             last_truncation: (-1, -1),
+            watermarks: Default::default(),
         }
     }
 
@@ -256,6 +259,7 @@ pub(crate) struct Replicas {
     isr_check: Periodic,
     checkpoint: Periodic,
     retention: Periodic,
+    clock_jump: retention::ClockJump,
     /// Expires the state of idle producers.
     expiration: Periodic,
 }
@@ -331,6 +335,7 @@ impl Replicas {
             isr_check: Periodic::new(isr_check_ms, isr_check_ms, now),
             checkpoint: Periodic::new(checkpoint_ms, checkpoint_ms, now),
             retention: Periodic::new(config.log_initial_task_delay_ms, config.log_retention_check_interval_ms, now),
+            clock_jump: Default::default(),
             expiration: Periodic::new(expiration_ms, expiration_ms, now),
         }
     }

@@ -1,12 +1,52 @@
 //! Schedules time and size retention.
 
+use chronicle::EventKind;
 use metadata::config::TopicConfig;
+use protocol::time::Now;
 use replication::PartitionKey;
+use storage::{Log, StorageError};
 
 use super::cold_reads::Continuation;
-use super::{Replicas, World};
+use super::{Outcome, Replicas, World};
+
+/// For this long after a jump of the clock, retention tells apart the records that expire only because of it.
+const JUMP_WATCH_MS: i64 = 60 * 60_000;
+
+/// The sum of the clock's recent jumps.
+#[derive(Default)]
+pub(super) struct ClockJump {
+    ms: i64,
+    until_ms: i64,
+}
+
+impl ClockJump {
+    fn recent_ms(&self, now: Now) -> i64 {
+        if now.mono_ms < self.until_ms { self.ms } else { 0 }
+    }
+}
+
+/// Applies retention, and returns whether it deleted a segment and whether only the clock's jump made it do so.
+fn expire(
+    log: &mut Log,
+    (end, unexpired): (i64, Option<i64>),
+    jump_ms: i64,
+    now: Now,
+) -> Result<(bool, bool), StorageError> {
+    let without_jump = Now { wall_ms: now.wall_ms.saturating_sub(jump_ms), ..now };
+    let can_compare = jump_ms > 0 && log.cold_retention(without_jump).is_none();
+    // The next check deletes the rest, because the age of the next segment may have to be read first.
+    if can_compare && log.apply_retention(end, unexpired, without_jump)? {
+        return Ok((true, false));
+    }
+    Ok((log.apply_retention(end, unexpired, now)?, can_compare))
+}
 
 impl Replicas {
+    pub fn on_clock_jump(&mut self, ms: i64, now: Now) {
+        let ms = self.clock_jump.recent_ms(now).saturating_add(ms);
+        self.clock_jump = ClockJump { ms, until_ms: now.mono_ms + JUMP_WATCH_MS };
+    }
+
     /// Kafka applies retention to compacted logs whenever its cleaner is idle.
     pub(super) fn apply_retention_to_compacted(&mut self, world: &World<'_>) {
         self.apply_retention(|topic| topic.cleanup_policy.compact && topic.cleanup_policy.delete, world);
@@ -42,11 +82,17 @@ impl Replicas {
             if replica.partition.log().is_being_cleaned() {
                 continue;
             }
-            let high_watermark = replica.partition.high_watermark();
-            match replica.partition.log_mut().apply_retention(high_watermark, quarantined.get(key).copied(), world.now)
-            {
-                Ok(true) => changed.push(*key),
-                Ok(false) => {}
+            let (partition, jump_ms) = (&mut replica.partition, self.clock_jump.recent_ms(world.now));
+            let (from, limits) =
+                (partition.log().log_start_offset(), (partition.high_watermark(), quarantined.get(key).copied()));
+            match expire(partition.log_mut(), limits, jump_ms, world.now) {
+                Ok((true, is_early)) => {
+                    changed.push(*key);
+                    let (topic, to) = (partition.topic.clone(), partition.log().log_start_offset());
+                    let what = EventKind::ExpiredEarly { topic, partition: key.1, from, to, jump_ms };
+                    self.outcomes.extend((is_early && to > from).then_some(Outcome::Event(what)));
+                }
+                Ok((false, _)) => {}
                 Err(error) => failed.push(error),
             }
         }

@@ -292,6 +292,7 @@ impl ClassicGroup {
             member: member_id.to_owned(),
             client: member.client.clone(),
             cause,
+            poll_interval_ms: member.rebalance_timeout_ms,
         });
     }
 

@@ -345,6 +345,7 @@ impl ConsumerGroup {
             member: member_id.to_owned(),
             client: member.info.client.clone(),
             cause,
+            poll_interval_ms: member.info.rebalance_timeout_ms.into(),
         });
     }
 

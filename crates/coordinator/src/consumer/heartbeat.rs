@@ -339,6 +339,7 @@ impl ConsumerGroup {
                 generation: epoch_before,
                 member: update.id.clone(),
                 client: update.info.client.clone(),
+                poll_interval_ms: update.info.rebalance_timeout_ms.into(),
                 cause: match (is_new, names_changed || regex_changed) {
                     (true, _) => "joined",
                     (false, true) => "changed its subscription",

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use protocol::messages::{OffsetCommitKey, OffsetCommitValue};
 use protocol::wire::{DecodeError, Uuid};
 
+use crate::events::Commit;
 use crate::machine::Ticket;
 use crate::records::{RawRecord, Record, encode};
 
@@ -64,15 +65,18 @@ impl CommittedOffset {
     }
 }
 
-/// One group's offsets.
+/// One group's offsets, each with the time at which its value was first committed.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Offsets(BTreeMap<String, BTreeMap<i32, CommittedOffset>>);
+pub(super) struct Offsets(BTreeMap<String, BTreeMap<i32, (CommittedOffset, i64)>>);
 
 impl Offsets {
     pub fn put(&mut self, topic: &str, partition: i32, offset: Option<CommittedOffset>) {
         match offset {
             Some(offset) => {
-                self.0.entry(topic.to_owned()).or_default().insert(partition, offset);
+                let partitions = self.0.entry(topic.to_owned()).or_default();
+                let same = partitions.get(&partition).filter(|(earlier, _)| earlier.offset == offset.offset);
+                let first_ms = same.map_or(offset.commit_timestamp, |(_, first_ms)| *first_ms);
+                partitions.insert(partition, (offset, first_ms));
             }
             None => {
                 if let Some(partitions) = self.0.get_mut(topic) {
@@ -90,15 +94,26 @@ impl Offsets {
     }
 
     pub fn get(&self, topic: &str, partition: i32) -> Option<&CommittedOffset> {
-        self.0.get(topic)?.get(&partition)
+        self.0.get(topic)?.get(&partition).map(|(offset, _)| offset)
     }
 
     pub fn of_topic(&self, topic: &str) -> impl Iterator<Item = (i32, &CommittedOffset)> + use<'_> {
-        self.0.get(topic).into_iter().flatten().map(|(partition, offset)| (*partition, offset))
+        self.0.get(topic).into_iter().flatten().map(|(partition, (offset, _))| (*partition, offset))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> {
-        self.0.iter().flat_map(|(topic, partitions)| partitions.iter().map(move |(p, o)| (topic.as_str(), *p, o)))
+        self.0.iter().flat_map(|(topic, partitions)| partitions.iter().map(move |(p, (o, _))| (topic.as_str(), *p, o)))
+    }
+
+    pub fn commits(&self) -> impl Iterator<Item = (&str, i32, Commit)> {
+        let commit = |(committed, first_ms): &(CommittedOffset, i64)| Commit {
+            offset: committed.offset,
+            first_ms: *first_ms,
+            latest_ms: committed.commit_timestamp,
+        };
+        self.0
+            .iter()
+            .flat_map(move |(topic, partitions)| partitions.iter().map(move |(p, o)| (topic.as_str(), *p, commit(o))))
     }
 }
 

@@ -12,6 +12,7 @@ use super::committed::offset_record;
 use super::{CommittedOffset, OffsetStore, TopicPartition, uncommitted};
 use crate::config::GroupConfig;
 use crate::context::{Context, OnCommit, Response};
+use crate::events::{ShardEvent, topic_names};
 use crate::kind::{GroupKind, RetentionStart};
 use crate::machine::{Ticket, Token};
 use crate::records::Record;
@@ -127,6 +128,7 @@ impl OffsetStore {
             }
         }
         for (group, partitions) in deleted {
+            cx.report(ShardEvent::OffsetsDropped { group: group.clone(), topics: topic_names(&partitions) });
             write_tombstones(group, partitions.into_iter().collect(), cx);
         }
     }

@@ -17,6 +17,7 @@ pub(crate) use self::committed::{OffsetChange, TopicPartition, parse_record};
 pub(crate) use self::delete::write_tombstones;
 use self::pending::PendingOffsets;
 use crate::context::{Context, OnCommit};
+use crate::events::Commit;
 use crate::machine::Ticket;
 
 /// Invariants: every group in `committed` has at least one offset; the tickets in `timeouts` increase.
@@ -35,6 +36,10 @@ impl OffsetStore {
 
     pub fn of_group(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> + use<'_> {
         self.committed.get(group).into_iter().flat_map(Offsets::iter)
+    }
+
+    pub fn commits(&self, group: &str) -> impl Iterator<Item = (&str, i32, Commit)> + use<'_> {
+        self.committed.get(group).into_iter().flat_map(Offsets::commits)
     }
 
     pub fn partitions(&self) -> impl Iterator<Item = (&str, i32)> {

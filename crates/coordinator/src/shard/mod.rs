@@ -5,6 +5,7 @@
 
 mod admin;
 mod offsets;
+mod positions;
 mod replay;
 mod requests;
 
@@ -18,7 +19,7 @@ use crate::classic::ClassicGroup;
 use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
 use crate::context::{Context, OnCommit, Response};
-use crate::events::RebalanceEvent;
+use crate::events::ShardEvent;
 use crate::group::Group;
 use crate::machine::{Output, Shard, Ticket, Token};
 use crate::offsets::OffsetStore;
@@ -175,7 +176,7 @@ impl Shard for GroupShard {
         self.cx.take_outputs()
     }
 
-    fn take_events(&mut self) -> Vec<RebalanceEvent> {
+    fn take_events(&mut self) -> Vec<ShardEvent> {
         self.cx.take_events()
     }
 

@@ -27,7 +27,10 @@ impl TransactionShard {
         match outcome {
             Ok(None) => {}
             Ok(Some(answer)) => self.respond(token, TransactionResponse::Ended(Ok(answer))),
-            Err(code) => self.respond(token, TransactionResponse::Ended(Err(code))),
+            Err(code) => {
+                self.report_refusal(id, producer, code, &[]);
+                self.respond(token, TransactionResponse::Ended(Err(code)));
+            }
         }
     }
 
@@ -164,7 +167,10 @@ impl TransactionShard {
         let late = self.ongoing.iter().filter(|id| self.entries.get(*id).is_some_and(is_late));
         for id in late.cloned().collect::<Vec<_>>() {
             match self.fence_and_abort(&id, now) {
-                Ok(()) => tracing::info!(transactional_id = id, "transaction timed out and is aborted"),
+                Ok(()) => {
+                    tracing::info!(transactional_id = id, "transaction timed out and is aborted");
+                    self.report_revocation(&id, true, now);
+                }
                 // No spare producer id is available. The next check tries again.
                 Err(error) => tracing::debug!(
                     transactional_id = id,

@@ -11,6 +11,7 @@ impl TransactionShard {
     /// `expected` is the producer id and epoch that the client already has. A new client has none.
     pub fn init(&mut self, id: &str, timeout_ms: i32, expected: Option<Producer>, token: Token, now: Now) {
         if let Err(code) = self.try_init(id, timeout_ms, expected, token, now) {
+            expected.into_iter().for_each(|producer| self.report_refusal(id, producer, code, &[]));
             self.respond(token, TransactionResponse::Init(Err(code)));
         }
     }
@@ -51,6 +52,9 @@ impl TransactionShard {
         if current.state == TransactionState::Ongoing {
             // No producer gets the fencing epoch. The client retries and gets the next one.
             self.fence_and_abort(id, now)?;
+            if expected.is_none() {
+                self.report_revocation(id, false, now);
+            }
             return Err(ErrorCode::ConcurrentTransactions);
         }
         let mut next = current.next(TransactionState::Empty, now.wall_ms);
@@ -69,6 +73,9 @@ impl TransactionShard {
             epoch = producer.epoch,
             "producer is initialized"
         );
+        if expected.is_none() {
+            self.report_revocation(id, false, now);
+        }
         self.write(id, next, Some((token, TransactionResponse::Init(Ok(producer)))));
         Ok(())
     }

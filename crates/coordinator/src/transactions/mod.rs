@@ -18,6 +18,7 @@ use protocol::enums::transaction_version;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
+use crate::events::ShardEvent;
 use crate::machine::{Output, Producer, Shard, Ticket, Token};
 use crate::records::ReplayError;
 use partitions::Addition;
@@ -135,6 +136,7 @@ pub struct TransactionShard {
     spare_id: Option<i64>,
     outputs: Vec<Output<TransactionResponse>>,
     markers: Vec<Markers>,
+    events: Vec<ShardEvent>,
     writes: BTreeMap<Ticket, OnCommit>,
     ticket_next: u64,
     abort_due_ms: i64,
@@ -155,6 +157,7 @@ impl TransactionShard {
             spare_id: None,
             outputs: Vec::new(),
             markers: Vec::new(),
+            events: Vec::new(),
             writes: BTreeMap::new(),
             ticket_next: 0,
             abort_due_ms: now.mono_ms + config.abort_check_ms,
@@ -370,6 +373,10 @@ impl Shard for TransactionShard {
 
     fn take_outputs(&mut self) -> Vec<Output<TransactionResponse>> {
         std::mem::take(&mut self.outputs)
+    }
+
+    fn take_events(&mut self) -> Vec<ShardEvent> {
+        std::mem::take(&mut self.events)
     }
 
     fn next_deadline(&self) -> i64 {

@@ -65,6 +65,7 @@ impl TransactionShard {
         let mut changes_state = false;
         for addition in additions {
             if let Err(code) = self.check_producer(id, addition.producer) {
+                self.report_refusal(id, addition.producer, code, &addition.partitions);
                 self.respond(addition.token, TransactionResponse::Added(code));
                 continue;
             }

@@ -1,11 +1,13 @@
-//! The admin requests DescribeTransactions and ListTransactions.
+//! The admin requests DescribeTransactions and ListTransactions, and the reports for `zwirn why`.
 
 use protocol::error::ErrorCode;
 use protocol::messages::describe_transactions_response::{TopicData, TransactionState as DescribedTransaction};
 use protocol::messages::list_transactions_response::TransactionState as ListedTransaction;
 use protocol::time::Now;
 
-use super::{Entry, TransactionShard, TransactionState};
+use super::{Entry, TopicPartition, TransactionShard, TransactionState};
+use crate::events::{ShardEvent, topic_names};
+use crate::machine::Producer;
 
 /// Which transactions to list.
 pub struct ListFilter<'a> {
@@ -41,6 +43,42 @@ impl TransactionShard {
             }
         }
         described
+    }
+
+    /// Returns the transactional id, producer id, start time and timeout of each open transaction.
+    pub fn open_transactions(&self) -> impl Iterator<Item = (&str, i64, i64, i32)> {
+        let open = self.ongoing.iter().filter_map(|id| Some((id.as_str(), &self.entries.get(id)?.current)));
+        open.map(|(id, current)| (id, current.producer_id, current.start_ms, current.timeout_ms))
+    }
+
+    /// Reports that the id's current epoch ends. The write that ends it must not be committed yet.
+    pub(super) fn report_revocation(&mut self, id: &str, is_timeout: bool, now: Now) {
+        let Some(Entry { current, .. }) = self.entries.get(id).filter(|entry| entry.current.epoch >= 0) else { return };
+        let is_open = current.state == TransactionState::Ongoing;
+        self.events.push(ShardEvent::EpochRevoked {
+            id: id.to_owned(),
+            producer: Producer { id: current.producer_id, epoch: current.epoch },
+            is_timeout,
+            open_ms: is_open.then(|| now.wall_ms.saturating_sub(current.start_ms).max(0)),
+            timeout_ms: current.timeout_ms,
+            topics: topic_names(&current.partitions),
+        });
+    }
+
+    pub(super) fn report_refusal(
+        &mut self,
+        id: &str,
+        producer: Producer,
+        code: ErrorCode,
+        partitions: &[TopicPartition],
+    ) {
+        if code == ErrorCode::ProducerFenced {
+            self.events.push(ShardEvent::ProducerFenced {
+                id: id.to_owned(),
+                producer,
+                topics: topic_names(partitions),
+            });
+        }
     }
 
     /// Whether the transaction still has markers to write.

@@ -3,7 +3,7 @@
 
 use std::io::{self, ErrorKind, Read};
 
-use broker::LinkId;
+use broker::{HostFault, LinkId};
 use mio::Token;
 use tls::Session;
 
@@ -13,6 +13,7 @@ use crate::handshakes::Rank;
 use crate::workers::Job;
 
 use super::Reactor;
+use super::faults::is_worth_recording;
 
 /// A client is disconnected once the node has waited this long in total for its handshake.
 const PATIENCE_MS: i64 = 30_000;
@@ -216,6 +217,9 @@ impl Reactor {
         let listener = self.listening.name(listener).unwrap_or_default();
         if let Some(unsaid) = self.complaints.may_say(listener, (peer, why), clock::now().mono_ms) {
             tracing::warn!(%peer, listener, why, unsaid, "connection closed");
+            if is_worth_recording(why) {
+                self.node.report(HostFault::ConnectionRejected { listener, peer, why }, clock::now());
+            }
         }
     }
 

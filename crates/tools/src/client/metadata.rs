@@ -23,6 +23,7 @@ pub struct Partition {
     pub leader_epoch: i32,
     pub replicas: Vec<i32>,
     pub isr: Vec<i32>,
+    pub offline_replicas: Vec<i32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +65,7 @@ impl Metadata {
                     leader_epoch: partition.leader_epoch,
                     replicas: partition.replica_nodes.clone(),
                     isr: partition.isr_nodes.clone(),
+                    offline_replicas: partition.offline_replicas.clone(),
                 };
                 let known =
                     old.filter(|old| old.id == new.id).and_then(|old| old.partitions.get(&partition.partition_index));

@@ -1,17 +1,17 @@
 //! Fetches the nodes' event recordings and the cluster state that decides whether a node can be stopped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chronicle::stop::{ClusterState, HostedPartition};
-use chronicle::{Recording, TAG};
+use chronicle::{EventKind, Query, Recording, TAG};
 use protocol::error::ErrorCode;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
 use protocol::messages::{DescribeClusterRequest, DescribeConfigsRequest, DescribeQuorumRequest};
 use protocol::wire::UnknownTags;
 
 use super::admin::{describe_cluster_request, describe_quorum_request};
-use super::{Client, ClientError, Resource, Settings, Target};
+use super::{Address, Client, ClientError, ClusterNode, Resource, Settings, Target};
 
 /// The number of nodes that are queried concurrently.
 const AT_ONCE: usize = 16;
@@ -19,6 +19,7 @@ const AT_ONCE: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(3);
 /// A voter that fetched within this time counts as reachable. Voters fetch twice a second.
 const IN_TOUCH_MS: i64 = 5_000;
+const NO_CONTROLLER: &str = "no controller answers, so stop no node now; zwirn why explains what is wrong";
 const MIN_ISR: &str = "min.insync.replicas";
 /// The number of topics per DescribeConfigs request.
 const TOPICS_AT_ONCE: usize = 1_000;
@@ -38,6 +39,31 @@ pub enum MissingRecording {
 pub struct Recordings {
     pub told: Vec<Recording>,
     pub silent: Vec<(i32, MissingRecording)>,
+    /// The registered brokers, or the controllers if the client was pointed at controllers.
+    pub nodes: Vec<ClusterNode>,
+    /// The errors of the requests to advertised addresses, by node. A node may have answered at another address.
+    pub errors: BTreeMap<i32, ClientError>,
+}
+
+impl Recordings {
+    /// Adds a recording that came by another way than the node's advertised address.
+    fn add(&mut self, recording: Recording) {
+        if self.told.iter().all(|other| other.node != recording.node) {
+            self.silent.retain(|(id, _)| *id != recording.node);
+            self.told.push(recording);
+        }
+    }
+
+    /// Whether the active controller's recording is missing, as far as the others tell.
+    fn lacks_controller(&self) -> bool {
+        let controllers =
+            self.told.iter().flat_map(|recording| &recording.events).filter_map(|event| match event.kind {
+                EventKind::Membership { controller, .. } => Some(controller),
+                _ => None,
+            });
+        let is_missing = |id: i32| id >= 0 && self.told.iter().all(|recording| recording.node != id);
+        controllers.clone().next().is_none() || controllers.into_iter().any(is_missing)
+    }
 }
 
 fn read(tags: &UnknownTags) -> Result<Recording, MissingRecording> {
@@ -49,39 +75,75 @@ fn read(tags: &UnknownTags) -> Result<Recording, MissingRecording> {
 impl Client {
     /// Fetches every node's recording. If `topic` is given, partition events are limited to that topic.
     pub fn recordings(&mut self, topic: Option<&str>) -> Result<Recordings, ClientError> {
-        let nodes = self.describe_cluster(true)?.nodes;
-        let ids = self.learn(&nodes);
-        let tags = || UnknownTags::one(TAG, topic.unwrap_or_default().as_bytes());
-        let mut out = Recordings::default();
-        for ids in ids.chunks(AT_ONCE) {
-            let ask = |id: i32| {
-                let mut client = self.with_short_timeouts();
-                let plain = describe_cluster_request(self.settings.controllers, false);
-                let build = |version: i16| DescribeClusterRequest { unknown_tags: tags(), ..plain(version) };
-                let answer = client.once(Target::Broker(id), build).map_err(|_| MissingRecording::Away)?;
-                read(&answer.get().map_err(|_| MissingRecording::Away)?.unknown_tags)
-            };
-            let told: Vec<(i32, Result<Recording, MissingRecording>)> = std::thread::scope(|scope| {
-                let asked: Vec<_> = ids.iter().map(|id| (*id, scope.spawn(|| ask(*id)))).collect();
-                asked.into_iter().map(|(id, told)| (id, told.join().unwrap_or(Err(MissingRecording::Away)))).collect()
-            });
-            for (id, told) in told {
-                match told {
-                    Ok(recording) => out.told.push(recording),
-                    Err(silence) => out.silent.push((id, silence)),
+        self.query_recordings(&Query::of_topic(topic))
+    }
+
+    pub fn query_recordings(&mut self, query: &Query) -> Result<Recordings, ClientError> {
+        let mut out = Recordings { nodes: self.describe_cluster(true)?.nodes, ..Recordings::default() };
+        let (ids, tags) = (self.learn(&out.nodes), UnknownTags::one(TAG, &query.encode()));
+        for (id, answer) in self.ask_nodes(&ids, &tags) {
+            match answer {
+                Ok(Ok(recording)) => out.add(recording),
+                Ok(Err(reason)) => out.silent.push((id, reason)),
+                Err(error) => {
+                    out.silent.push((id, MissingRecording::Away));
+                    out.errors.insert(id, error);
                 }
             }
         }
+        let mut relay = out.told.first().map(|recording| recording.node);
+        // A broker that advertises a wrong address still answers at its bootstrap address.
+        let is_advertised = |address: &Address| {
+            out.nodes.iter().any(|node| node.host == address.host && node.port == i32::from(address.port))
+        };
+        let others = (1..).zip(&self.settings.bootstrap).filter(|(_, address)| !is_advertised(address));
+        let others: Vec<i32> = others.map(|(number, _)| -number).filter(|_| !out.errors.is_empty()).collect();
+        for (id, answer) in self.ask_nodes(&others, &tags) {
+            if let Ok(Ok(recording)) = answer {
+                relay = relay.or(Some(id));
+                out.add(recording);
+            }
+        }
         // Clients may be unable to reach the controllers, so the active one is queried through a broker.
-        let build = |_: i16| DescribeQuorumRequest { unknown_tags: tags(), ..describe_quorum_request() };
-        if let Ok(answer) = self.with_short_timeouts().once(Target::Any, build)
+        let target = relay.filter(|_| !self.settings.controllers).map_or(Target::Any, Target::Broker);
+        let build = |_: i16| DescribeQuorumRequest { unknown_tags: tags.clone(), ..describe_quorum_request() };
+        if out.lacks_controller()
+            && let Ok(answer) = self.with_short_timeouts().once(target, build)
             && let Ok(recording) = read(&answer.get()?.unknown_tags)
-            && out.told.iter().all(|other| other.node != recording.node)
         {
-            out.silent.retain(|(id, _)| *id != recording.node);
-            out.told.push(recording);
+            out.add(recording);
         }
         Ok(out)
+    }
+
+    fn ask_nodes(
+        &self,
+        ids: &[i32],
+        tags: &UnknownTags,
+    ) -> Vec<(i32, Result<Result<Recording, MissingRecording>, ClientError>)> {
+        let ask = |id: i32| {
+            let plain = describe_cluster_request(self.settings.controllers, false);
+            let build = |version: i16| DescribeClusterRequest { unknown_tags: tags.clone(), ..plain(version) };
+            let answer = self.with_short_timeouts().once(Target::Broker(id), build)?;
+            match read(&answer.get()?.unknown_tags) {
+                Ok(other) if id >= 0 && other.node != id => {
+                    Err(ClientError::Network(format!("node {} answers there", other.node)))
+                }
+                result => Ok(result),
+            }
+        };
+        let mut out = Vec::new();
+        for ids in ids.chunks(AT_ONCE) {
+            std::thread::scope(|scope| {
+                let threads: Vec<_> = ids.iter().map(|id| (*id, scope.spawn(|| ask(*id)))).collect();
+                out.extend(
+                    threads
+                        .into_iter()
+                        .map(|(id, thread)| (id, thread.join().unwrap_or(Ok(Err(MissingRecording::Away))))),
+                );
+            });
+        }
+        out
     }
 
     /// Returns a silent client with short timeouts, for nodes that may not respond.
@@ -99,8 +161,17 @@ impl Client {
 
     /// Collects the state that decides whether `node` can be stopped. It uses only standard Kafka APIs.
     pub fn facts_of(&mut self, node: i32) -> Result<ClusterState, ClientError> {
-        let is_broker = self.describe_cluster(true)?.nodes.iter().any(|other| other.id == node);
-        let quorum = self.describe_quorum()?;
+        let brokers = self.describe_cluster(true)?.nodes;
+        let is_broker = brokers.iter().any(|other| other.id == node);
+        let live_brokers = brokers.iter().filter(|broker| !broker.fenced).map(|broker| broker.id).collect();
+        let api_timeout = self.settings.api_timeout;
+        self.settings.api_timeout = api_timeout.min(2 * PATIENCE);
+        let quorum = self.describe_quorum();
+        self.settings.api_timeout = api_timeout;
+        let quorum = quorum.map_err(|error| match error {
+            ClientError::Timeout(_) => ClientError::Timeout(NO_CONTROLLER.to_owned()),
+            other => other,
+        })?;
         let voters: Vec<i32> = quorum.voters.iter().map(|voter| voter.id).collect();
         let latest_ms = quorum.voters.iter().map(|voter| voter.last_fetch_ms).max().unwrap_or(0);
         let in_touch = quorum.voters.iter().filter(|voter| {
@@ -126,7 +197,14 @@ impl Client {
         for hosted in &mut partitions {
             hosted.min_isr = min_isr.get(&hosted.topic).copied().unwrap_or(1);
         }
-        Ok(ClusterState { node, is_known: is_broker || voters.contains(&node), partitions, voters, voters_caught_up })
+        let mut offline_replicas = BTreeSet::new();
+        for HostedPartition { topic, partition, .. } in &partitions {
+            let offline =
+                self.metadata.partition(topic, *partition).into_iter().flat_map(|state| &state.offline_replicas);
+            offline_replicas.extend(offline.map(|broker| (topic.clone(), *partition, *broker)));
+        }
+        let is_known = is_broker || voters.contains(&node);
+        Ok(ClusterState { node, is_known, partitions, voters, voters_caught_up, live_brokers, offline_replicas })
     }
 
     /// Returns `min.insync.replicas` of those topics whose configuration the user may describe.

@@ -3,13 +3,13 @@
 //! A response is never delayed. It carries the throttle time, and the connection is muted for that long. If the
 //! metadata has no quotas, the only cost is the check of a flag.
 
-mod delays;
 mod limits;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use chronicle::{EventKind, Repeats};
 use metadata::MetadataImage;
 use metadata::config::NodeConfig;
 use metadata::controller::{Bucket, MutationQuota};
@@ -23,9 +23,8 @@ use super::request::client_id;
 use super::{Context, Destination, Gateway};
 use crate::effect::{ConnId, Effect};
 use crate::rate::{Rate, Window};
+use crate::topics::is_valid_topic_name;
 use limits::{Limits, Scope};
-
-pub(super) use delays::Delays;
 
 /// The user and client id that a request is charged to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +37,9 @@ pub(crate) struct QuotaClient {
 /// The limit on tracked rates of one kind. Idle rates are evicted first. Clients beyond the limit share one rate, so
 /// inventing client ids gains nothing.
 const SENSORS_MAX: usize = 10_000;
+
+/// The report of a delay names at most this many topics.
+const TOPICS_NAMED_MAX: usize = 12;
 
 /// The longest throttle time for byte rates. `quota.window.size.seconds` bounds the throttle times for request time and
 /// connection rate.
@@ -249,15 +251,53 @@ impl Gateway {
             return 0;
         }
         let wait_ms = self.quotas.record(Kind::Request, client, 0.0, now);
-        self.delays.note(Kind::Request, client, wait_ms, now);
+        self.report_delay(Kind::Request, client, wait_ms);
         self.mute(conn, wait_ms, now)
     }
 
     /// Records produced or fetched bytes, mutes the connection if they exceed the quota, and returns the throttle time.
     pub fn throttle_bytes(&mut self, kind: Kind, to: Destination, client: &QuotaClient, bytes: u64, now: Now) -> i32 {
         let wait_ms = self.quotas.record(kind, client, bytes as f64, now);
-        self.delays.note(kind, client, wait_ms, now);
+        self.report_delay(kind, client, wait_ms);
         to.conn().map_or(0, |conn| self.mute(conn, wait_ms, now))
+    }
+
+    fn report_delay(&mut self, kind: Kind, client: &QuotaClient, ms_max: i64) {
+        if ms_max > 0 {
+            let quota = match kind {
+                Kind::Produce => "produce",
+                Kind::Fetch => "fetch",
+                Kind::Request => "request time",
+            };
+            let (user, client, quota) = (client.user.clone(), client.id.clone(), quota.to_owned());
+            self.report(EventKind::Throttled {
+                user,
+                client,
+                quota,
+                ms_max,
+                topics: Vec::new(),
+                repeats: Repeats::ONCE,
+            });
+        }
+    }
+
+    /// Adds the topics of the current request to the reports of its delay. Both its quotas may have delayed it.
+    #[cold]
+    pub fn name_throttled_topics<'a>(
+        &mut self,
+        sender: Option<&QuotaClient>,
+        names: impl Iterator<Item = &'a str> + Clone,
+    ) {
+        for event in self.observations.events.iter_mut().rev().take(2) {
+            if let EventKind::Throttled { user, client, topics, .. } = event
+                && topics.is_empty()
+                && sender.is_some_and(|sender| sender.user == *user && sender.id == *client)
+            {
+                topics.extend(
+                    names.clone().filter(|name| is_valid_topic_name(name)).take(TOPICS_NAMED_MAX).map(str::to_owned),
+                );
+            }
+        }
     }
 
     /// The largest fetch response that fits the consumer's quota. A larger one would always be throttled.

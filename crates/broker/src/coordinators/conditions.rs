@@ -1,0 +1,96 @@
+//! Translates the shards' events and state into what `zwirn why` reads.
+
+use chronicle::{EventKind, Query, Repeats};
+use coordinator::{GroupShard, Position, RebalanceEvent, ShardEvent};
+
+use super::Coordinators;
+use crate::world::World;
+
+/// The limits on the groups that one request examines, and on the conditions of each kind in its response.
+const GROUPS_MAX: usize = 1_000;
+const CONDITIONS_MAX: usize = 5_000;
+/// Leaders report only transactions that have been open for longer than this.
+const OPEN_MS_MIN: i64 = 1_000;
+
+fn host(client_host: &str) -> String {
+    client_host.trim_start_matches('/').to_owned()
+}
+
+pub(super) fn to_event(event: ShardEvent) -> EventKind {
+    match event {
+        ShardEvent::Rebalance(RebalanceEvent { group, generation, member, client, cause, poll_interval_ms }) => {
+            let (host, client, cause) = (host(&client.client_host), client.client_id, cause.to_owned());
+            EventKind::Rebalanced { group, generation, member, client, host, cause, poll_interval_ms }
+        }
+        ShardEvent::OffsetsDropped { group, topics } => EventKind::OffsetsDropped { group, topics },
+        ShardEvent::EpochRevoked { id, producer, is_timeout, open_ms, timeout_ms, topics } => EventKind::EpochRevoked {
+            transactional_id: id,
+            producer_id: producer.id,
+            epoch: producer.epoch.into(),
+            is_timeout,
+            open_ms: open_ms.unwrap_or(-1),
+            timeout_ms: timeout_ms.into(),
+            topics,
+        },
+        ShardEvent::ProducerFenced { id, producer, topics } => EventKind::ProducerFenced {
+            transactional_id: id,
+            producer_id: producer.id,
+            epoch: producer.epoch.into(),
+            topics,
+            repeats: Repeats::ONCE,
+        },
+    }
+}
+
+impl Coordinators {
+    pub fn conditions(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {
+        let now_ms = world.now.wall_ms;
+        let open = self.transactions.runtime.loaded_shards().flat_map(|shard| shard.open_transactions());
+        let open = open.filter(|(_, _, start_ms, _)| now_ms.saturating_sub(*start_ms) >= OPEN_MS_MIN);
+        let open = open.map(|(id, producer_id, start_ms, timeout_ms)| EventKind::OpenTransaction {
+            transactional_id: id.to_owned(),
+            producer_id,
+            open_ms: now_ms.saturating_sub(start_ms),
+            timeout_ms: timeout_ms.into(),
+        });
+        let mut out: Vec<EventKind> = open.take(CONDITIONS_MAX).collect();
+        let Some(group) = &query.group else {
+            let active = self.serving_groups().flat_map(|shard| shard.summaries().map(move |summary| (shard, summary)));
+            let active = active.filter(|(_, summary)| summary.members > 0).take(GROUPS_MAX);
+            let offsets = active.flat_map(|(shard, summary)| group_offsets(shard, summary.group, world));
+            let is_wanted =
+                |event: &EventKind| matches!(event, EventKind::GroupOffset { topic, .. } if query.has_topic(topic));
+            out.extend(offsets.filter(is_wanted).take(CONDITIONS_MAX));
+            return out;
+        };
+        if let Some(shard) = self.groups.runtime.peek(self.group_partition(group, world)) {
+            let summary = shard.summaries().find(|summary| summary.group == group);
+            out.push(EventKind::GroupState {
+                group: group.clone(),
+                state: summary.as_ref().map_or("", |summary| summary.state).to_owned(),
+                members: summary.as_ref().map_or(0, |summary| summary.members as i32),
+                has_offsets: summary.is_some_and(|summary| summary.offsets().next().is_some()),
+            });
+            out.extend(group_offsets(shard, group, world).into_iter().take(CONDITIONS_MAX));
+        }
+        out
+    }
+}
+
+fn group_offsets(shard: &GroupShard, group: &str, world: &World<'_>) -> Vec<EventKind> {
+    let age = |at_ms: i64| world.now.wall_ms.saturating_sub(at_ms).max(0);
+    let event = |((topic, partition), Position { commit, owner }): ((String, i32), Position)| {
+        let owner = owner.unwrap_or_default();
+        EventKind::GroupOffset {
+            group: group.to_owned(),
+            topic,
+            partition,
+            offset: commit.map_or(-1, |commit| commit.offset),
+            unchanged_ms: commit.map_or(-1, |commit| age(commit.first_ms)),
+            commit_age_ms: commit.map_or(-1, |commit| age(commit.latest_ms)),
+            host: host(&owner.client_host),
+            client: owner.client_id,
+        }
+    };
+    shard.positions(group, world).into_iter().map(event).collect()
+}

@@ -1,0 +1,97 @@
+//! Reports what is wrong with the partitions that this broker leads, for `zwirn why`.
+
+use chronicle::{EventKind, Query};
+use metadata::image::Topic;
+
+use super::{Replica, Replicas, World};
+use crate::settings::dynamic_configs;
+
+/// The last samples of a replica's high watermark, oldest first. Records below the oldest have been readable for a while.
+#[derive(Clone, Copy, Default)]
+pub(super) struct WatermarkSamples([i64; 3]);
+
+/// A response has at most this many conditions of each kind.
+const CONDITIONS_MAX: usize = 5_000;
+/// At most this many of a partition's producers are examined.
+const PRODUCERS_MAX: usize = 100;
+
+impl Replicas {
+    /// The node calls this every few seconds.
+    pub fn sample_high_watermarks(&mut self) {
+        for replica in self.all.values_mut() {
+            let [_, older, newer] = replica.watermarks.0;
+            replica.watermarks.0 = [older, newer, replica.partition.high_watermark()];
+        }
+    }
+
+    pub fn conditions(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {
+        let led = self
+            .all
+            .values()
+            .filter(|replica| replica.partition.is_leader() && query.has_topic(&replica.partition.topic));
+        let mut out: Vec<EventKind> = led.clone().filter_map(under_min_isr).take(CONDITIONS_MAX).collect();
+        out.extend(led.clone().filter_map(blocking_transaction).take(CONDITIONS_MAX));
+        out.extend(led.map(partition_end).take(CONDITIONS_MAX));
+        let configs = dynamic_configs(world.image, world.config);
+        let rate = |side: &str| {
+            let rate: i64 = configs.get(format!("{side}.replication.throttled.rate").as_str())?.trim().parse().ok()?;
+            (rate < i64::MAX).then_some(rate)
+        };
+        let rates = (rate("leader"), rate("follower"));
+        if rates != (None, None) {
+            let topics = world.image.topics.values().filter(|topic| query.has_topic(&topic.name));
+            out.extend(topics.filter_map(|topic| self.idle_throttle(topic, rates)).take(CONDITIONS_MAX));
+        }
+        out
+    }
+
+    /// `rates` are this broker's limits as a leader and as a follower.
+    fn idle_throttle(&self, topic: &Topic, rates: (Option<i64>, Option<i64>)) -> Option<EventKind> {
+        let replicas = self.all.range((topic.id, 0)..=(topic.id, i32::MAX)).map(|(_, replica)| replica.throttled);
+        let limits = replicas
+            .flat_map(|throttled| [rates.0.filter(|_| throttled.leading), rates.1.filter(|_| throttled.following)]);
+        let bytes_per_s = limits.flatten().min()?;
+        let partitions = topic.partitions.values();
+        let out_of_sync =
+            partitions.clone().map(|p| p.replicas.len().saturating_sub(p.isr.len())).sum::<usize>() as i32;
+        let is_idle = !partitions.clone().any(|partition| partition.is_reassigning());
+        is_idle.then(|| EventKind::IdleThrottle { topic: topic.name.clone(), bytes_per_s, out_of_sync })
+    }
+}
+
+fn under_min_isr(replica: &Replica) -> Option<EventKind> {
+    let partition = &replica.partition;
+    partition.is_under_min_isr().then(|| EventKind::UnderMinIsr {
+        topic: partition.topic.clone(),
+        partition: partition.key.1,
+        isr: partition.state().isr.clone(),
+        replicas: partition.state().replicas.clone(),
+        min_isr: partition.effective_min_isr() as i32,
+    })
+}
+
+fn blocking_transaction(replica: &Replica) -> Option<EventKind> {
+    let partition = &replica.partition;
+    let (first_offset, producer_id, _) = partition.log().producers().open_transactions().next()?;
+    (first_offset < replica.watermarks.0[1]).then(|| EventKind::BlockingTransaction {
+        topic: partition.topic.clone(),
+        partition: partition.key.1,
+        producer_id,
+        first_offset,
+        blocked: partition.high_watermark() - first_offset,
+    })
+}
+
+fn partition_end(replica: &Replica) -> EventKind {
+    let partition = &replica.partition;
+    let producers = partition.log().producers().entries().values().rev().take(PRODUCERS_MAX);
+    EventKind::PartitionEnd {
+        topic: partition.topic.clone(),
+        partition: partition.key.1,
+        log_start: partition.log().log_start_offset(),
+        high_watermark: partition.high_watermark(),
+        last_stable: partition.last_stable_offset(),
+        settled_end: replica.watermarks.0[0],
+        markers_max: producers.filter(|producer| producer.coordinator_epoch >= 0).count() as i64,
+    }
+}

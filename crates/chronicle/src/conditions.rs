@@ -1,0 +1,234 @@
+//! Describes what is wrong now. A node computes its conditions for each request and appends them to its recording, and this
+//! module joins those of different nodes: a partition's leader knows that a transaction blocks it, and the coordinator knows
+//! whose transaction that is.
+
+use std::collections::BTreeMap;
+
+use crate::clients::Clients;
+use crate::event::EventKind;
+use crate::merge::MergedEvent;
+use crate::story::Subject;
+use crate::text::{abbreviated, broker_list, duration, list, sanitize, shell_word};
+
+/// Records, offsets and transactions must have waited this long to count as trouble. Consumers commit every 5 s by default.
+pub const STALLED_MS: i64 = 10_000;
+/// Each kind of trouble gets at most this many lines.
+const LINES_MAX: usize = 8;
+
+impl EventKind {
+    /// Whether the event describes the present. Such an event is never stored.
+    pub fn is_condition(&self) -> bool {
+        (100..120).contains(&self.id())
+    }
+}
+
+/// Returns a sentence for each current problem of the subject, the most serious first.
+pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
+    let scope = Scope { all, subject, clients: Clients::new(all, subject) };
+    let kinds = [
+        scope.quorum().into_iter().collect(),
+        scope.fenced_brokers(),
+        scope.under_min_isr(),
+        scope.transactions(),
+        crate::groups::diagnose(all, subject),
+        scope.throttles(),
+        scope.stranded_clients(),
+    ];
+    let mut out = Vec::new();
+    for lines in kinds {
+        out.extend(lines.iter().take(LINES_MAX).map(|line| sanitize(line)));
+        if lines.len() > LINES_MAX {
+            out.push(format!("There are {} more problems of that kind.", lines.len() - LINES_MAX));
+        }
+    }
+    out
+}
+
+/// Whether the nodes that answered agree that the cluster has no active controller.
+pub fn lacks_controller(all: &[MergedEvent]) -> bool {
+    let leaders = all.iter().filter_map(|entry| match entry.event.kind {
+        EventKind::Membership { controller, .. } => Some(controller),
+        _ => None,
+    });
+    leaders.max().is_some_and(|leader| leader < 0)
+}
+
+struct Scope<'a> {
+    all: &'a [MergedEvent],
+    subject: &'a Subject,
+    clients: Clients<'a>,
+}
+
+impl Scope<'_> {
+    /// Whether a report of `node` about a topic or one of its partitions belongs to the subject.
+    fn covers(&self, node: i32, topic: &str, partition: Option<i32>) -> bool {
+        match self.subject {
+            Subject::Everything => true,
+            Subject::Topic { topic: wanted, partition: number, .. } => {
+                wanted == topic && number.zip(partition).is_none_or(|(wanted, number)| wanted == number)
+            }
+            Subject::Broker(id) => *id == node,
+            Subject::Group { home, .. } => {
+                self.clients.is_consumed(topic)
+                    || home.as_ref().is_some_and(|(t, p)| t == topic && Some(*p) == partition)
+            }
+        }
+    }
+
+    /// The view of the node with the newest metadata.
+    fn membership(&self) -> Option<&EventKind> {
+        let views = self.all.iter().filter(|entry| matches!(entry.event.kind, EventKind::Membership { .. }));
+        views.max_by_key(|entry| entry.event.offset).map(|entry| &entry.event.kind)
+    }
+
+    fn quorum(&self) -> Option<String> {
+        let EventKind::Membership { voters, voters_down, .. } =
+            self.membership().filter(|_| lacks_controller(self.all))?
+        else {
+            return None;
+        };
+        let majority = voters.len() / 2 + 1;
+        let (cause, hint) = match voters.len().saturating_sub(voters_down.len()) < majority {
+            true => (format!(", and nodes {} are down", list(voters_down)), "Start those nodes."),
+            false => (String::new(), "If that lasts, check that the controllers run and can reach each other."),
+        };
+        Some(format!(
+            "Now the cluster has no active controller: the quorum needs {majority} of the nodes {}{cause}. No leader can be \
+             elected and no ISR can change, so partitions with an in-sync replica on a missing broker cannot complete writes \
+             with acks=all. {hint}",
+            list(voters)
+        ))
+    }
+
+    fn fenced_brokers(&self) -> Vec<String> {
+        let Some(EventKind::Membership { fenced, .. }) = self.membership() else { return Vec::new() };
+        let is_wanted = |id: &&i32| match self.subject {
+            Subject::Everything => true,
+            Subject::Topic { replicas, .. } => replicas.contains(id),
+            Subject::Broker(wanted) => wanted == *id,
+            Subject::Group { .. } => false,
+        };
+        let line = |id: &i32| {
+            let is_running = self.all.iter().any(|entry| entry.node == *id && entry.event.kind.is_condition());
+            let hint = match is_running {
+                true => "Its process runs; it is starting or stopping, or its events say what keeps it out.",
+                false => "It does not answer: remove the cause that its events name, if any, and start it.",
+            };
+            format!("Now broker {id} is fenced and serves no clients. {hint}")
+        };
+        fenced.iter().filter(is_wanted).map(line).collect()
+    }
+
+    fn under_min_isr(&self) -> Vec<String> {
+        let mut groups: BTreeMap<(usize, i32, Vec<i32>), Vec<String>> = BTreeMap::new();
+        for entry in self.all {
+            if let EventKind::UnderMinIsr { topic, partition, isr, replicas, min_isr } = &entry.event.kind {
+                let mut missing: Vec<i32> = replicas.iter().copied().filter(|id| !isr.contains(id)).collect();
+                missing.sort_unstable();
+                if missing.iter().chain([&entry.node]).any(|node| self.covers(*node, topic, Some(*partition))) {
+                    groups.entry((isr.len(), *min_isr, missing)).or_default().push(format!("{topic}-{partition}"));
+                }
+            }
+        }
+        let line = |((in_sync, min_isr, missing), mut names): ((usize, i32, Vec<i32>), Vec<String>)| {
+            names.sort();
+            format!(
+                "Now writes with acks=all to {} are refused, and consumers see no new records: min.insync.replicas is \
+                 {min_isr}, but the ISR has only {in_sync}. Get {} back in sync, or lower min.insync.replicas and accept \
+                 fewer copies.",
+                abbreviated(&names),
+                broker_list(&missing)
+            )
+        };
+        groups.into_iter().map(line).collect()
+    }
+
+    fn transactions(&self) -> Vec<String> {
+        let mut blocked: BTreeMap<i64, Vec<(&str, i32, i64, i64)>> = BTreeMap::new();
+        let mut owners = BTreeMap::new();
+        for entry in self.all {
+            match &entry.event.kind {
+                EventKind::BlockingTransaction { topic, partition, producer_id, first_offset, blocked: count }
+                    if self.covers(entry.node, topic, Some(*partition)) =>
+                {
+                    blocked.entry(*producer_id).or_default().push((topic, *partition, *first_offset, *count));
+                }
+                EventKind::OpenTransaction { transactional_id, producer_id, open_ms, timeout_ms } => {
+                    owners.insert(*producer_id, (transactional_id, *open_ms, *timeout_ms));
+                }
+                _ => {}
+            }
+        }
+        let line = |(producer_id, partitions): (i64, Vec<(&str, i32, i64, i64)>)| {
+            let names =
+                partitions.iter().map(|(topic, number, offset, _)| format!("{topic}-{number} at offset {offset}"));
+            let count = partitions.iter().fold(0i64, |sum, (.., count)| sum.saturating_add(*count));
+            let owner = match owners.get(&producer_id) {
+                Some((id, open_ms, timeout_ms)) => format!(
+                    "The producer with transactional.id {id} began it {} ago, and it times out after {}. Make that producer \
+                     commit, or abort it with `zwirn transactions forceTerminateTransaction --transactionalId {}`.",
+                    duration(*open_ms),
+                    duration(*timeout_ms),
+                    shell_word(id)
+                ),
+                None => format!(
+                    "No coordinator that answered has an open transaction of producer id {producer_id}. If that lasts, \
+                     `zwirn transactions find-hanging` and `abort` end it."
+                ),
+            };
+            format!(
+                "Now an open transaction blocks read_committed consumers of {}; they cannot read the last {count} offsets. {owner}",
+                abbreviated(&names.collect::<Vec<_>>())
+            )
+        };
+        blocked.into_iter().map(line).collect()
+    }
+
+    fn throttles(&self) -> Vec<String> {
+        let mut topics: BTreeMap<&str, (Vec<i32>, i64, i32)> = BTreeMap::new();
+        for entry in self.all {
+            if let EventKind::IdleThrottle { topic, bytes_per_s, out_of_sync } = &entry.event.kind
+                && self.covers(entry.node, topic, None)
+            {
+                let (brokers, rate, late) = topics.entry(topic).or_insert((Vec::new(), i64::MAX, 0));
+                brokers.push(entry.node);
+                brokers.sort_unstable();
+                (*rate, *late) = (*bytes_per_s.min(rate), *out_of_sync.max(late));
+            }
+        }
+        let line = |(topic, (brokers, rate, late)): (&str, (Vec<i32>, i64, i32))| {
+            let effect = match late {
+                0 => "It will slow down any replica that has to catch up".to_owned(),
+                _ => format!("It slows down replicas that have to catch up, and the topic has {late} out of sync"),
+            };
+            format!(
+                "Now a replication throttle of {rate} bytes/s applies to topic {topic} on {}, although no reassignment of the \
+                 topic is running. {effect}. If it was left behind, remove it with `zwirn configs --alter --topic {topic} \
+                 --delete-config leader.replication.throttled.replicas,follower.replication.throttled.replicas`.",
+                broker_list(&brokers)
+            )
+        };
+        topics.into_iter().map(line).collect()
+    }
+
+    fn stranded_clients(&self) -> Vec<String> {
+        let line = |entry: &MergedEvent| {
+            let EventKind::StrandedClient { client, host, listener, address, topic, group, ago_ms } = &entry.event.kind
+            else {
+                return None;
+            };
+            let is_of_group = !group.is_empty() && self.subject.is_group(group);
+            let wanted = if topic.is_empty() { format!("group {group}") } else { format!("topic {topic}") };
+            (is_of_group || self.covers(entry.node, topic, None)).then(|| {
+                format!(
+                    "Now client {client} at {host} may be unable to reach broker {node}: it asked for {wanted} {} ago, was given \
+                     the address {address}, and has not used it since. If the client cannot resolve or reach that address, \
+                     set one that it can for the listener {listener} in advertised.listeners of broker {node}.",
+                    duration(*ago_ms),
+                    node = entry.node
+                )
+            })
+        };
+        self.all.iter().filter_map(line).collect()
+    }
+}

@@ -1,0 +1,48 @@
+//! Reports how far a group has come in each partition, and which member reads it.
+
+use std::collections::BTreeMap;
+
+use protocol::codec::{Decode, Message};
+use protocol::messages::ConsumerProtocolAssignment;
+use protocol::wire::Reader;
+
+use super::GroupShard;
+use crate::cluster::ClusterView;
+use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version};
+use crate::events::{ClientInfo, Position};
+
+/// A member writes its own assignment, so the number of partitions in it is not trusted.
+const ASSIGNED_MAX: usize = 10_000;
+
+impl GroupShard {
+    /// Returns the partitions that have a committed offset or an assigned member.
+    pub fn positions(&self, id: &str, cluster: &dyn ClusterView) -> BTreeMap<(String, i32), Position> {
+        let mut out: BTreeMap<(String, i32), Position> = BTreeMap::new();
+        let mut assign = |topic: &str, partitions: &[i32], client_id: &str, client_host: &str| {
+            for partition in partitions.iter().take(ASSIGNED_MAX - out.len()) {
+                let owner = ClientInfo { client_id: client_id.to_owned(), client_host: client_host.to_owned() };
+                out.entry((topic.to_owned(), *partition)).or_default().owner = Some(owner);
+            }
+        };
+        for member in self.describe_consumer(id, cluster).iter().flat_map(|group| &group.members) {
+            for topic in &member.assignment.topic_partitions {
+                assign(&topic.topic_name, &topic.partitions, &member.client_id, &member.client_host);
+            }
+        }
+        let classic = self.describe(id);
+        for member in classic.members.iter().filter(|_| classic.protocol_type == CONSUMER_PROTOCOL) {
+            for topic in read_assignment(&member.member_assignment).iter().flat_map(|all| &all.assigned_partitions) {
+                assign(&topic.topic, &topic.partitions, &member.client_id, &member.client_host);
+            }
+        }
+        for (topic, partition, commit) in self.offsets.commits(id) {
+            out.entry((topic.to_owned(), partition)).or_default().commit = Some(commit);
+        }
+        out
+    }
+}
+
+fn read_assignment(bytes: &[u8]) -> Option<ConsumerProtocolAssignment<'_>> {
+    let version = protocol_version(bytes).clamp(0, *<ConsumerProtocolAssignment<'_> as Message>::VERSIONS.end());
+    ConsumerProtocolAssignment::decode(&mut Reader::new(bytes.get(2..)?), version).ok()
+}
