@@ -1,8 +1,13 @@
 //! Tests the logic behind `zwirn why`. Each case injects one fault into a busy cluster, and the
-//! events that the nodes have recorded must name it as the cause.
+//! events that the nodes have recorded must name it as the cause. [`everyday`] has the
+//! trouble of clients and machines, and [`pairs`] has two faults at once.
+
+mod everyday;
+mod pairs;
+mod scripts;
 
 use broker::{Node, NodeStatus, PlantedFaults};
-use chronicle::{Subject, explain, merge};
+use chronicle::{Recording, Subject, diagnose, explain, merge};
 
 use crate::client::TOPIC;
 use crate::network::CLIENTS;
@@ -337,14 +342,41 @@ const CASES: &[Case] = &[
         seed: SEED_MOVES,
         fault: |_, _| {},
         about: topic,
-        expected: &["was reassigned from broker", "at the request of"],
+        expected: &["is being reassigned", "was reassigned to broker", "at the request of"],
     },
 ];
 
 pub fn run_all(is_printed: bool) -> bool {
-    let missed = CASES.iter().filter(|case| !run_case(case, is_printed)).count();
-    println!("{} of {} faults were explained", CASES.len() - missed, CASES.len());
-    missed == 0
+    let mut results: Vec<bool> = CASES.iter().map(|case| run_case(case, is_printed)).collect();
+    results.extend(everyday::run_all(is_printed));
+    results.extend(pairs::run_all(is_printed));
+    let explained = results.iter().filter(|is_explained| **is_explained).count();
+    println!("{explained} of {} faults were explained", results.len());
+    explained == results.len()
+}
+
+/// Returns what `zwirn why` prints: the history, and then the current problems.
+fn lines(recordings: Vec<Recording>, subject: &Subject) -> Vec<String> {
+    let seen = merge(recordings);
+    let history =
+        explain(&seen, subject).into_iter().map(|sentence| format!("{} {}", sentence.at_ms % 1_000_000, sentence.text));
+    history.chain(diagnose(&seen, subject)).collect()
+}
+
+/// Returns whether the lines contain each expected text and no forbidden one, and prints them if not.
+fn check(name: &str, lines: &[String], expected: &[String], forbidden: &[String], is_printed: bool) -> bool {
+    let is_present = |text: &&String| lines.iter().any(|line| line.contains(*text));
+    let missing: Vec<&String> = expected.iter().filter(|text| !is_present(text)).collect();
+    let untrue: Vec<&String> = forbidden.iter().filter(is_present).collect();
+    let is_right = missing.is_empty() && untrue.is_empty();
+    if is_printed || !is_right {
+        println!("\n{name}");
+        lines.iter().for_each(|line| println!("  {line}"));
+    }
+    if !is_right {
+        println!("  MISSING: {missing:?} FALSE: {untrue:?}");
+    }
+    is_right
 }
 
 fn run_case(case: &Case, is_printed: bool) -> bool {
@@ -361,29 +393,17 @@ fn run_case(case: &Case, is_printed: bool) -> bool {
     (case.fault)(&mut world, roles);
     run_for(&mut world, 2 * STEADY_MS);
     let recordings = world.hosts.values().filter_map(|host| host.node.as_ref()).map(Node::recording);
-    let seen = merge(recordings.collect());
-    let sentences = explain(&seen, &(case.about)(roles));
+    let lines = lines(recordings.collect(), &(case.about)(roles));
     let names = [("{leader}", roles.leader), ("{follower}", roles.follower), ("{controller}", roles.controller)];
-    let is_present = |expected: &&&str| {
-        let expected =
-            names.iter().fold((**expected).to_owned(), |text, (name, id)| text.replace(name, &id.to_string()));
-        sentences.iter().any(|sentence| sentence.text.contains(&expected))
-    };
-    let missing: Vec<_> = case.expected.iter().filter(|expected| !is_present(expected)).collect();
-    if is_printed || !missing.is_empty() {
-        println!(
-            "\n{} (leader {}, follower {}, controller {})",
-            case.name, roles.leader, roles.follower, roles.controller
-        );
-        sentences.iter().for_each(|sentence| println!("  {} {}", sentence.at_ms % 1_000_000, sentence.text));
-    }
-    for violation in &world.checkers.violations {
-        println!("  VIOLATION {violation}");
-    }
-    if !missing.is_empty() {
-        println!("  MISSING: {missing:?}");
-    }
-    missing.is_empty() && world.checkers.violations.is_empty()
+    let with_ids =
+        |text: &&str| names.iter().fold((*text).to_owned(), |text, (name, id)| text.replace(name, &id.to_string()));
+    let expected: Vec<String> = case.expected.iter().map(with_ids).collect();
+    let name = format!(
+        "{} (leader {}, follower {}, controller {})",
+        case.name, roles.leader, roles.follower, roles.controller
+    );
+    world.checkers.violations.iter().for_each(|violation| println!("{name}: VIOLATION {violation}"));
+    check(&name, &lines, &expected, &[], is_printed) && world.checkers.violations.is_empty()
 }
 
 fn roles(world: &World) -> Option<Roles> {

@@ -47,7 +47,7 @@ usage: simulator --seed N [--print]    runs one seed and prints its digest and v
        simulator --seeds N [--from M]  runs N seeds and lists those that fail
        simulator --mutation NAME       enables a deliberate bug and expects a violation (with --seed N: in that run)
        simulator --mutations           does that for every mutation
-       simulator --causes              injects one fault at a time and expects the nodes' recorded events to explain it
+       simulator --causes              injects faults, alone and in pairs, and expects `zwirn why` to explain them
        simulator --damage-matrix       damages every kind of file in every way, and looks for each record afterwards
        simulator --crash-points        crashes a broker after each file operation of rolls, truncations and the like
        simulator --histories N         mixes an operator's actions with crashes and damage, for N seeds

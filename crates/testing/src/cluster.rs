@@ -330,10 +330,25 @@ impl Cluster {
             Effect::Fatal { message } => match &mut self.fatal {
                 Some(fatal) => {
                     fatal.push((id, message));
+                    self.deliver_requests_of(id);
                     self.kill(id);
                 }
                 None => panic!("node {id}: {message}"),
             },
+        }
+    }
+
+    /// A process's last requests arrive before its connections close.
+    fn deliver_requests_of(&mut self, id: i32) {
+        let (wires, paused) = (&self.wires, &self.paused);
+        let is_sent = |event: &Event| {
+            matches!(event, Event::Request(target, conn, _)
+                if !paused.contains(target) && wires.iter().any(|(from, to)| from.0 == id && *to == (*target, *conn)))
+        };
+        let (sent, others): (VecDeque<Event>, _) = std::mem::take(&mut self.queue).into_iter().partition(is_sent);
+        self.queue = others;
+        for event in sent {
+            self.deliver(event);
         }
     }
 

@@ -8,7 +8,7 @@ pub mod damage;
 mod histories;
 mod ledger;
 mod matrix;
-mod rig;
+pub mod rig;
 mod workload;
 
 /// A callback that receives each case with its name, and decides whether to run it.
