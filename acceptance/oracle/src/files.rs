@@ -98,6 +98,7 @@ fn rewritten(bytes: &[u8]) -> Result<Vec<u8>, ReencodeError> {
     let path = dir.join("00000000000000000000.snapshot");
     disk.write_atomically(&path, bytes).map_err(|_| refused())?;
     let states = ProducerStates::read_snapshot(&disk, &path, 0).ok_or_else(refused)?;
-    states.write_snapshot(&disk, dir).map_err(|_| refused())?;
+    let (written, bytes) = states.snapshot(dir);
+    storage::Disk::replace_later(&disk, &written, bytes).map_err(|_| refused())?;
     disk.read(&path).map_err(|_| refused())
 }
