@@ -334,7 +334,7 @@ const CASES: &[Case] = &[
             (1..=NODES).for_each(|id| set_disk_latency(world, id, Some(2_000)));
             run_for(world, 10_000);
         },
-        about: topic,
+        about: |_| Subject::Everything,
         expected: &["the controller did not evacuate broker", "The disks of those brokers are slow too"],
     },
     Case {

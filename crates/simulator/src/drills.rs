@@ -1,6 +1,7 @@
 //! Drills of self-healing (docs/self-healing.md). A drill gives a healthy cluster one fault, and checks in simulated time
 //! how soon the sick broker is evacuated, that it stays away while the fault lasts, and that it returns afterwards.
 
+use broker::NodeStatus;
 use metadata::image::Partition;
 
 use crate::client::{Role, TOPIC};
@@ -175,12 +176,18 @@ fn expect_no_evacuation(world: &mut World, fault: impl FnOnce(&mut World) -> Out
 }
 
 fn slow_all_disks(world: &mut World) -> Outcome {
+    let controller = |world: &World| {
+        let statuses = world.hosts.values().filter_map(|host| Some(host.node.as_ref()?.status()));
+        statuses.filter(|status| status.active_controller).max_by_key(|status| status.quorum.epoch)
+    };
+    let epoch = controller(world).map(|status| status.quorum.epoch);
     (1..=NODES).for_each(|id| set_disk(world, id, Some(2_000)));
     run_for(world, 2 * FAULT_MS)?;
-    let nodes = world.hosts.values().filter_map(|host| host.node.as_ref());
-    match nodes.map(|node| node.status().health.evacuations_withheld).sum() {
-        0u64 => Err("no controller has reported that all disks are slow".to_owned()),
-        _ => Ok(()),
+    // Disks this slow can cost the quorum its leader, and then no controller is there to warn.
+    let is_lasting = |status: &NodeStatus| Some(status.quorum.epoch) == epoch;
+    match controller(world).filter(is_lasting).is_some_and(|status| status.health.evacuations_withheld == 0) {
+        true => Err("the controller has not reported that all disks are slow".to_owned()),
+        false => Ok(()),
     }
 }
 

@@ -10,7 +10,7 @@ mod monitors;
 mod probe;
 mod recent_max;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronicle::EventKind;
 use metadata::MetadataImage;
@@ -42,6 +42,8 @@ const PROBE_GAP_MS: i64 = 20;
 const IDLE_MS: i64 = 2_000;
 /// A broker with observations has lost the controller if its heartbeats get no response for this long.
 const UNHEARD_MS: i64 = 500;
+/// A broker keeps reporting for this long that a peer's disk is slow like its own.
+const REPEAT_MS: i64 = 3_000;
 /// A node gives up early on at most one quorum leader in this time. A successor that is slow to start gets the full fetch
 /// timeout.
 const FAILOVER_PAUSE_MS: i64 = 10_000;
@@ -88,6 +90,8 @@ pub(crate) struct Health {
     disk_test: DiskTest,
     leaderships: LostLeaderships,
     observations: Vec<Observation>,
+    /// The peers whose disks were lately as slow as this broker's, each with the time of the observation.
+    slow_peers: BTreeMap<i32, (Observation, i64)>,
     /// The time since which `observations` has not been empty.
     observing_since_ms: Option<i64>,
     /// The controller's list.
@@ -135,7 +139,8 @@ impl Health {
         if self.monitors.answers().any(is_peer_slow) && self.disk_test.start(now) {
             outcomes.push(Outcome::TestDisks);
         }
-        let observations = self.observe(world);
+        let mut observations = self.observe(world);
+        self.repeat_slow_peers(&mut observations, now);
         if !observations.is_empty() || !self.observations.is_empty() {
             outcomes.push(Outcome::Report);
         }
@@ -211,6 +216,16 @@ impl Health {
             }
         }
         observations
+    }
+
+    /// When all disks are slow, commits delay the heartbeats. A delay shows only during part of each write, so all of them
+    /// could miss it, and the operator would get no warning.
+    fn repeat_slow_peers(&mut self, observations: &mut Vec<Observation>, now: Now) {
+        for observation in observations.extract_if(.., |o| o.symptom == Symptom::SlowDiskLikeOwn) {
+            self.slow_peers.insert(observation.broker, (observation, now.mono_ms));
+        }
+        self.slow_peers.retain(|_, (_, at_ms)| now.mono_ms - *at_ms < REPEAT_MS);
+        observations.extend(self.slow_peers.values().map(|(observation, _)| *observation));
     }
 
     fn poll_peers(&mut self, mode: EvacuationMode, world: &World<'_>) -> Option<Outcome> {
