@@ -663,6 +663,8 @@ impl World {
         let host = self.hosts.get_mut(&id).expect("a known host");
         host.node = None;
         host.is_paused = false;
+        // The node may start again within this millisecond.
+        self.checkers.evacuations.on_impaired(id, self.now.mono_ms);
         self.note(&format!("kill {id}"));
         for (pipe, side) in self.net.of_machine(id) {
             if let Some(end) = self.net.pipes[&pipe].ends[side] {
