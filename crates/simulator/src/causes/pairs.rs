@@ -54,13 +54,15 @@ impl Fault {
         }
     }
 
-    fn cause(self) -> &'static str {
+    fn cause(self, is_controller: bool) -> &'static str {
         match self {
             Kill => "node {} started; its previous process was killed",
             Stop => "node {} was told to stop",
             PowerLoss => "node {} started; its previous process ended when the machine",
             Freeze => "node {} was paused",
-            Isolation => "broker {} was cut off",
+            // The other nodes connect to the active controller, not the other way around.
+            Isolation if is_controller => "could not reach node {} at",
+            Isolation => "node {} could not reach",
         }
     }
 }
@@ -115,7 +117,8 @@ fn run(nodes: i32, faults: [Fault; 2], is_printed: bool) -> bool {
     text.extend(explain(&world).into_iter().filter(|line| !line.contains("started an election")));
 
     let about = |text: &str, id: i32| text.replace("{}", &id.to_string());
-    let mut expected: Vec<String> = victims.iter().map(|(id, fault)| about(fault.cause(), *id)).collect();
+    let mut expected: Vec<String> =
+        victims.iter().map(|(id, fault)| about(fault.cause(*id == controller), *id)).collect();
     let mut forbidden = vec!["cannot serve".to_owned(), "saw a write wait".to_owned()];
     let no_controller = "Now the cluster has no active controller".to_owned();
     if nodes == 3 {
