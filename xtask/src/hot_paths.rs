@@ -14,9 +14,13 @@ const HEAD: &str = "# Instructions of all three nodes for one request, by callgr
 const PATHS: [&str; 4] = ["produce", "replicate", "replicate-single", "fetch"];
 /// A different compiler alone changes the counts by this much.
 const TOLERANCE: f64 = 0.05;
-/// Only these functions count. The rest belongs to the simulator.
-const NODE: [&str; 3] =
-    ["broker::node::Node::turn", "broker::node::Node::link_frame", "broker::node::requests::*::frame"];
+/// Only these functions count, which run under the node lock. The rest is the simulator and its disks.
+const NODE: [&str; 4] = [
+    "broker::node::Node::turn",
+    "broker::node::Node::link_frame",
+    "broker::node::requests::*::frame",
+    "broker::node::work::*::done",
+];
 
 pub fn stage(root: &Path) -> Result<Outcome, String> {
     if let Err(missing) = require(&["valgrind"]) {

@@ -531,7 +531,7 @@ impl World {
                     Item::Up => node.link_up(link, now),
                     Item::Refused => node.link_down(link, true, now),
                     Item::Closed => node.link_down(link, false, now),
-                    Item::Frame(bytes) => node.link_frame(link, &bytes, now),
+                    Item::Frame(bytes) => node.link_frame(link, (&bytes).into(), now),
                 });
                 self.touched.insert(id);
             }
@@ -540,7 +540,9 @@ impl World {
                     Item::Up | Item::Refused => {}
                     Item::Closed => drop(self.notify(id, |node| node.closed(conn, now))),
                     Item::Frame(bytes) => {
-                        let Some(taken) = self.notify(id, |node| node.frame(conn, &bytes, now)) else { return };
+                        let Some(taken) = self.notify(id, |node| node.frame(conn, (&bytes).into(), now)) else {
+                            return;
+                        };
                         if !taken {
                             if let Some(pipe) = self.net.pipes.get_mut(&at.0) {
                                 pipe.queues[at.1].push_front(Item::Frame(bytes));

@@ -212,8 +212,7 @@ impl Node {
     }
 
     /// Handles a response to one of this node's requests. `frame` excludes the length prefix.
-    pub fn link_frame<'a>(&mut self, link: LinkId, frame: impl Into<Payload<'a>>, now: Now) {
-        let frame: Payload<'_> = frame.into();
+    pub fn link_frame(&mut self, link: LinkId, frame: Payload<'_>, now: Now) {
         let Some(answered) = self.links.frame(link, &frame, now, &mut self.effects) else { return };
         let body = frame.slice(answered.body_at..frame.len());
         self.on_response(answered.pending, answered.version, body, now);

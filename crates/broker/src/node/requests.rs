@@ -18,8 +18,7 @@ impl Node {
     /// Submits a request from a client, broker or controller. `frame` excludes the length prefix. If this returns
     /// `false`, the driver must submit the same frame again, before any other, once [`Node::may_read`] allows it.
     #[must_use]
-    pub fn frame<'a>(&mut self, conn: ConnId, frame: impl Into<Payload<'a>>, now: Now) -> bool {
-        let frame: Payload<'_> = frame.into();
+    pub fn frame(&mut self, conn: ConnId, frame: Payload<'_>, now: Now) -> bool {
         if self.gateway.take_bare_token(conn, &frame, &world!(self, now), &mut self.effects) {
             return true;
         }

@@ -90,7 +90,9 @@ impl Replicas {
         }));
         let Some(mut wait) = is_last.then(|| self.fetches.warmed(id)).flatten() else { return };
         let plan = self.plan_fetch(&wait, world);
-        if wait.deadline_ms <= world.now.mono_ms || self.has_enough(&wait, &plan) {
+        // The count was an estimate. An empty response would make the reader ask again at once.
+        let is_ready = self.has_enough(&wait, &plan) && self.has_news_in_memory(&wait, &plan);
+        if wait.deadline_ms <= world.now.mono_ms || is_ready {
             return self.outcomes.push(Outcome::Fetch(ReadyFetch { wait, plan: Some(plan) }));
         }
         // The fetch keeps the positions to count from, and reads again once there is enough.
