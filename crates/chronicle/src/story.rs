@@ -380,13 +380,14 @@ impl Explainer<'_> {
         let EventKind::PartitionChanged { leader_before, leader, replicas, .. } = &entry.event.kind else {
             return Default::default();
         };
+        // A fencing at the same time is not the cause, because it leaves the replicas as they are.
+        if *leader_before >= 0 && !replicas.contains(leader_before) {
+            return (", because the partition was reassigned".to_owned(), Vec::new());
+        }
         if *leader_before >= 0
             && let Some((departure, evidence)) = self.departure(*leader_before, entry)
         {
             return (format!(", which {departure}"), evidence);
-        }
-        if *leader_before >= 0 && !replicas.contains(leader_before) {
-            return (", because the partition was reassigned".to_owned(), Vec::new());
         }
         let Some((at, EventKind::Decided { cause, by, .. })) = self.reasons.decision(entry.event.offset) else {
             return Default::default();
