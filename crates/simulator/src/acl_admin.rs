@@ -214,7 +214,7 @@ impl AclAdmin {
         }
         let (toggles, exists) = std::mem::take(&mut self.in_flight);
         for toggle in toggles {
-            checkers.acls.on_change_acknowledged(toggle);
+            checkers.acls.on_change_acknowledged(toggle, &mut checkers.violations);
             self.toggles.insert(toggle, exists);
         }
         Ok(())

@@ -65,7 +65,7 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::of(LOOP, "tell-unstable-offsets", 40, |m| m.groups.return_unstable_offsets = true),
     Mutation::of(Plan::replaces_brokers, "replace-after-return", 8, |m| m.replacement.keep_timer = true),
     Mutation::of(Plan::replaces_brokers, "replace-many-brokers", 8, |m| m.replacement.ignore_max_brokers = true),
-    Mutation::of(Plan::has_authorizer, "written-is-heard", 200, |m| m.raft.written_counts_as_known = true),
+    Mutation::of(Plan::has_authorizer, "written-is-heard", 20, |m| m.raft.written_counts_as_known = true),
     Mutation::of(
         |plan| plan.drill() == Some(Drill::Freeze),
         "keep-sick-leaders",

@@ -19,6 +19,8 @@ type Process = (i32, u32);
 struct Change {
     is_allowed: bool,
     sent_ms: i64,
+    /// The highest offset that any node had replayed when the change was requested.
+    sent_offset: i64,
     /// `None` if the response is outstanding or lost. The change may then take effect at any time,
     /// or never.
     acknowledgement: Option<Acknowledgement>,
@@ -92,24 +94,33 @@ impl Acls {
     /// Adds a toggle whose state all nodes know.
     pub fn add_toggle(&mut self, is_allowed: bool) {
         let acknowledgement = Some(Acknowledgement { offset: -1, awaited: Vec::new() });
-        self.toggles.push(vec![Change { is_allowed, sent_ms: 0, acknowledgement }]);
+        self.toggles.push(vec![Change { is_allowed, sent_ms: 0, sent_offset: -1, acknowledgement }]);
     }
 
     /// The admin has sent a request that flips a toggle.
     pub fn on_change_sent(&mut self, toggle: usize, now_ms: i64) {
+        let sent_offset = self.highest_applied();
         let history = &mut self.toggles[toggle];
         let is_allowed = history.last().is_some_and(|last| !last.is_allowed);
-        history.push(Change { is_allowed, sent_ms: now_ms, acknowledgement: None });
+        history.push(Change { is_allowed, sent_ms: now_ms, sent_offset, acknowledgement: None });
+    }
+
+    fn highest_applied(&self) -> i64 {
+        self.nodes.values().map(|known| known.applied).max().unwrap_or(-1)
     }
 
     /// That request was acknowledged.
-    pub fn on_change_acknowledged(&mut self, toggle: usize) {
+    pub fn on_change_acknowledged(&mut self, toggle: usize, violations: &mut Vec<String>) {
+        let offset = self.highest_applied();
         let change = self.toggles[toggle].last_mut().expect("a change was requested");
-        let is_healthy = |known: &NodeState| known.impaired_ms + RECOVERY_MS < change.sent_ms;
-        let awaited =
-            self.nodes.iter().filter(|(_, known)| is_healthy(known)).map(|(id, known)| (*id, known.incarnation));
-        let offset = self.nodes.values().map(|known| known.applied).max().unwrap_or(-1);
-        change.acknowledgement = Some(Acknowledgement { offset, awaited: awaited.collect() });
+        let mut awaited = Vec::new();
+        for (id, known) in self.nodes.iter().filter(|(_, known)| known.impaired_ms + RECOVERY_MS < change.sent_ms) {
+            if known.applied <= change.sent_offset {
+                violations.push(format!("a change of toggle {toggle} was acknowledged before node {id} replayed it"));
+            }
+            awaited.push((*id, known.incarnation));
+        }
+        change.acknowledgement = Some(Acknowledgement { offset, awaited });
         self.changes += 1;
     }
 
