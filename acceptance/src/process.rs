@@ -10,10 +10,20 @@ use std::time::{Duration, Instant};
 
 /// Runs cargo in the repository without capturing its output.
 pub fn cargo(root: &Path, args: &[&str]) -> Result<(), String> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
+    run(cargo_command(root, args))
+}
+
+/// The command does not inherit the variables in which `cargo xtask` describes its own package. The build script of
+/// `ring` watches them, so they would rebuild it and its dependents after every build from a shell.
+pub fn cargo_command(root: &Path, args: &[&str]) -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+            command.env_remove(name);
+        }
+    }
     command.current_dir(root).args(args);
-    run(command)
+    command
 }
 
 /// Builds a program of this workspace in the dev profile. `--workspace` selects the same features as the tests, so no

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use acceptance::process::{has_program, output, run as run_command};
+use acceptance::process::{cargo_command, has_program, output, run as run_command};
 use acceptance::stages::Outcome;
 
 /// The number of mutated inputs per target in CI, which takes half a minute. libFuzzer finds more, but cargo-fuzz and a
@@ -19,8 +19,8 @@ const SMALLER_RUNS: u32 = 20_000;
 /// Runs all unit tests, one of which runs the fuzz targets.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
     // The test reads the number of inputs from the environment.
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(root).env("FUZZ_INPUTS", CI_INPUTS).args(["test", "--quiet", "--workspace"]);
+    let mut command = cargo_command(root, &["test", "--quiet", "--workspace"]);
+    command.env("FUZZ_INPUTS", CI_INPUTS);
     run_command(command)?;
     Ok(Outcome::Note(format!("with {CI_INPUTS} mutated inputs for each fuzz target")))
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use acceptance::env::{expect, release_binary, wait_until};
 use acceptance::missing::Missing;
-use acceptance::process::{Running, finish, has_program, output, run, target_dir};
+use acceptance::process::{Running, cargo_command, finish, has_program, output, run, target_dir};
 use acceptance::stages::Outcome;
 use acceptance::testkit::fresh;
 
@@ -81,9 +81,7 @@ pub fn arm_demo(root: &Path) -> Result<Outcome, String> {
 }
 
 fn cargo(root: &Path, verb: &str, target: &str) -> Command {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(root).args([verb, "--quiet", "-p", "zwirn", "--target", target]);
-    command
+    cargo_command(root, &[verb, "--quiet", "-p", "zwirn", "--target", target])
 }
 
 fn missing_target(target: &str) -> Outcome {
