@@ -40,7 +40,7 @@ const OLD: Versions = Versions { produce: 11, offsets: 3, end: 3 };
 const NEW: Versions = Versions { produce: 13, offsets: 5, end: 5 };
 
 /// Offsets that a member of a group commits in a transaction.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Offsets {
     /// The committing member's name for the checkers.
     pub owner: String,
@@ -53,7 +53,7 @@ pub struct Offsets {
     pub offset: i64,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub enum Step {
     /// Before transaction version 2 the producer adds partitions itself.
     Add(Vec<(&'static str, i32)>),
@@ -351,7 +351,7 @@ impl TransactionalProducer {
                     | ErrorCode::StaleMemberEpoch
             );
         if !is_fenced && !is_of_group && checkers.transactions.is_surely_open(number) {
-            checkers.violation(format!("{number:?} of {} is open and was refused: {code}", self.id));
+            checkers.violation(format!("{number:?} of {} is open, but {step:?} was refused: {code}", self.id));
         }
         if is_fenced || is_end {
             checkers.transactions.on_abandoned(number);

@@ -65,6 +65,8 @@ pub(crate) struct Transactions {
     version: i16,
     add_next: u64,
     adds: BTreeMap<u64, PendingAdd>,
+    /// Whether another broker may have become the coordinator without this one's knowledge.
+    is_cut_off: bool,
 }
 
 impl Transactions {
@@ -76,7 +78,14 @@ impl Transactions {
             expiration_check_ms: config.transaction_remove_expired_transaction_cleanup_interval_ms,
             planted,
         };
-        Self { config, runtime: Runtime::new(runtime), version: 0, add_next: 0, adds: BTreeMap::new() }
+        Self {
+            config,
+            runtime: Runtime::new(runtime),
+            version: 0,
+            add_next: 0,
+            adds: BTreeMap::new(),
+            is_cut_off: false,
+        }
     }
 
     pub fn check(&self) {
@@ -179,8 +188,31 @@ impl Coordinators {
         }
     }
 
+    pub fn set_cut_off(&mut self, is_cut_off: bool) {
+        self.transactions.is_cut_off = is_cut_off;
+    }
+
+    /// Replaces an error that may come from outdated state.
+    // DIFFERS: a Kafka coordinator that is cut off denies the transactions that its successor has begun, and their
+    // producers fail. Here it makes them look for the coordinator again.
+    pub fn unless_outdated(&self, code: ErrorCode) -> ErrorCode {
+        match code {
+            ErrorCode::InvalidTxnState
+            | ErrorCode::TransactionAbortable
+            | ErrorCode::ProducerFenced
+            | ErrorCode::InvalidProducerEpoch
+            | ErrorCode::InvalidProducerIdMapping
+                if self.transactions.is_cut_off =>
+            {
+                ErrorCode::CoordinatorNotAvailable
+            }
+            code => code,
+        }
+    }
+
     /// Sends the request's response with nothing but this error code, which may be NONE.
     pub fn refuse_transaction_request(&mut self, waiting: Waiting, code: ErrorCode) {
+        let code = self.unless_outdated(code);
         let reported = |reply: ReplyTo, knows_fenced_from: i16| match code {
             ErrorCode::ProducerFenced if reply.version < knows_fenced_from => ErrorCode::InvalidProducerEpoch,
             code => code,

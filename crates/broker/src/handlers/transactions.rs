@@ -63,7 +63,7 @@ pub(crate) fn add_partitions(
             continue;
         }
         if transaction.verify_only {
-            verify_partitions(call, transaction, &mut result, coordinators, replicas.is_out_of_touch());
+            verify_partitions(call, transaction, &mut result, coordinators);
         } else {
             calls.push((index, transaction));
         }
@@ -167,7 +167,6 @@ fn verify_partitions(
     transaction: &AddPartitionsToTxnTransaction<'_>,
     result: &mut AddPartitionsToTxnResult<'_>,
     coordinators: &mut Coordinators,
-    is_out_of_touch: bool,
 ) {
     let producer = Producer { id: transaction.producer_id, epoch: transaction.producer_epoch };
     let id = transaction.transactional_id.as_ref();
@@ -177,10 +176,7 @@ fn verify_partitions(
     let codes = outcome.unwrap_or_else(|code| vec![code; partitions.len()]);
     let places = result.topic_results.iter_mut().flat_map(|topic| &mut topic.results_by_partition);
     for (place, code) in places.zip(codes) {
-        // DIFFERS: a Kafka coordinator that is cut off denies the partitions that its successor has added, and the
-        // transaction fails. Here it makes the producer try again.
-        let is_doubtful = is_out_of_touch && code != ErrorCode::None;
-        place.partition_error_code = if is_doubtful { ErrorCode::CoordinatorNotAvailable } else { code }.into();
+        place.partition_error_code = coordinators.unless_outdated(code).into();
     }
 }
 

@@ -29,7 +29,10 @@ impl Node {
                 Outcome::Report => self.registration.hurry(),
                 Outcome::TestDisks => self.flush(Task::DiskTest, self.replicas.disk_test(&self.config), now),
                 Outcome::QuorumLeaderSilent(leader) => self.quorum.on_leader_silent(leader, now),
-                Outcome::Peers(peers) => self.replicas.set_peer_health(peers),
+                Outcome::Peers(peers) => {
+                    self.coordinators.set_cut_off(!peers.out_of_touch.is_empty());
+                    self.replicas.set_peer_health(peers);
+                }
                 Outcome::ReleaseClients { lost } => self.release_clients(&lost, now),
             }
         }

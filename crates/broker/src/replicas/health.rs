@@ -64,11 +64,6 @@ impl Replicas {
         FlushWork::replace(self.disk.clone(), files.collect())
     }
 
-    /// Whether this broker has lost both the controller and a broker that may have taken over from it.
-    pub fn is_out_of_touch(&self) -> bool {
-        !self.peers.out_of_touch.is_empty()
-    }
-
     /// Whether this broker's replica is unlikely to get or commit further records, while another one may.
     fn is_stranded(&self, partition: &Partition, world: &World<'_>) -> bool {
         let (local, isr, out_of_touch) = (world.config.node_id, &partition.state().isr, &self.peers.out_of_touch);
