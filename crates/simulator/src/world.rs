@@ -369,9 +369,9 @@ impl World {
             let Some(node) = &host.node else { continue };
             let status = node.status();
             compacted::check(&status, &host.disk, acknowledged, violations);
-        }
-        if self.compactions == 0 {
-            violations.push("the log cleaner never ran".to_owned());
+            if self.compactions == 0 && compacted::has_work_for_cleaner(&status, &host.disk) {
+                violations.push("the log cleaner never ran".to_owned());
+            }
         }
     }
 

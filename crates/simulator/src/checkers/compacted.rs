@@ -35,11 +35,20 @@ pub fn check(status: &NodeStatus, disk: &MemDisk, acknowledged: &Acknowledged, v
     }
 }
 
+/// Whether a log has had a sealed segment for a while. A run with long outages may write too little for that.
+pub fn has_work_for_cleaner(status: &NodeStatus, disk: &MemDisk) -> bool {
+    let mut partitions = status.broker.iter().flat_map(|broker| &broker.partitions);
+    partitions.any(|partition| partition.topic == TOPIC && segments(partition, disk).len() > 2)
+}
+
+fn segments(partition: &PartitionStatus, disk: &MemDisk) -> Vec<Vec<u8>> {
+    disk.files_with(&PathBuf::from(format!("/data/{}-{}", partition.topic, partition.partition)), ".log")
+}
+
 fn latest(partition: &PartitionStatus, disk: &MemDisk) -> BTreeMap<String, u64> {
-    let dir = PathBuf::from(format!("/data/{}-{}", partition.topic, partition.partition));
     let mut found = BTreeMap::new();
     let mut scratch = Scratch::default();
-    for bytes in disk.files_with(&dir, ".log") {
+    for bytes in segments(partition, disk) {
         for batch in Batches::new(&bytes).map_while(Result::ok) {
             for record in batch.records(&mut scratch).into_iter().flatten().flatten() {
                 let value = String::from_utf8_lossy(record.value.unwrap_or_default()).into_owned();
