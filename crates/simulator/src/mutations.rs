@@ -63,7 +63,7 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::of(GROUPS, "load-to-high-watermark", 40, |m| m.runtime.load_to_high_watermark = true),
     Mutation::of(LOOP, "lose-transactional-offsets", 20, |m| m.groups.lose_transactional_offsets = true),
     Mutation::of(LOOP, "tell-unstable-offsets", 40, |m| m.groups.return_unstable_offsets = true),
-    Mutation::of(Plan::replaces_brokers, "replace-after-return", 8, |m| m.replacement.keep_timer = true),
+    Mutation::of(Plan::replaces_brokers, "replace-after-return", 24, |m| m.replacement.keep_timer = true),
     Mutation::of(Plan::replaces_brokers, "replace-many-brokers", 8, |m| m.replacement.ignore_max_brokers = true),
     Mutation::of(Plan::has_authorizer, "written-is-heard", 20, |m| m.raft.written_counts_as_known = true),
     Mutation::of(

@@ -50,8 +50,8 @@ pub fn run(world: &mut World, seed: u64) {
             false
         }
         2 => {
-            // Two absences that are shorter than the delay add up to more.
-            for _ in 0..2 {
+            // Several absences that are shorter than the delay add up to more.
+            for _ in 0..4 {
                 run.wait_for(DELAY_MS / 2);
                 run.bring_up(victim);
                 run.wait_until("the broker is back in sync", |run| run.is_healthy(None));
