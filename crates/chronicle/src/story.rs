@@ -40,7 +40,7 @@ impl Subject {
 #[derive(Clone, Debug)]
 pub struct Sentence {
     pub at_ms: i64,
-    /// What happened, why, and what to do. The text is safe to print in a terminal.
+    /// The sentence names the event, its cause and the remedy. It is safe to print in a terminal.
     pub text: String,
     /// The partitions that the sentence mentions.
     pub partitions: Vec<(String, i32)>,

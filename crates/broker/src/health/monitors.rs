@@ -15,7 +15,7 @@ use crate::links::{Failure, Peer};
 const SILENCE_MIN_MS: i64 = 1_000;
 const SILENCE_MAX_MS: i64 = 6_000;
 const JITTER_FACTOR: i64 = 3;
-/// A node that runs this late has stalled. It then measures every silence anew.
+/// A tick that is this late means that this node has stalled. It then restarts its peers' silence timers.
 const STALL_MS: i64 = 500;
 /// The interval of the probes to a peer that has not shown that it takes part.
 const RETRY_MS: i64 = 2_000;

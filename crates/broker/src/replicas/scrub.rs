@@ -61,7 +61,7 @@ struct DirScrub {
     lines: Vec<String>,
 }
 
-/// What the next step waits for. The time follows from the settings, which may change meanwhile.
+/// The pause before the scrub's next step. Its end is computed from the settings, which may change meanwhile.
 #[derive(Clone, Copy, Default)]
 enum Pause {
     #[default]

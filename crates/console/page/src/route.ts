@@ -30,7 +30,7 @@ export function currentRoute(): Route {
   return { path: path.split("/").map(decode), query: Object.fromEntries(new URLSearchParams(query)) };
 }
 
-/** Changes parameters of the URL without showing the view anew. */
+/** Changes parameters of the URL without rendering the view again. */
 export function amendRoute(changes: Parameters): void {
   const { path, query } = currentRoute();
   history.replaceState(null, "", address(path, { ...query, ...changes }));

@@ -41,7 +41,7 @@ const REPEAT_MS: i64 = 60_000;
 /// Bugs that the simulator switches on to prove that its checkers detect them. A real node has all of them off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedEvacuationFaults {
-    /// One complaint makes a broker sick, whoever it comes from.
+    /// The controller evacuates a broker after a single report from any peer.
     pub trust_any_witness: bool,
     /// An eviction ignores `min.insync.replicas` and the minimum of two.
     pub ignore_isr_minimum: bool,

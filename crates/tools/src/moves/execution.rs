@@ -47,7 +47,7 @@ impl Move {
         Move { key, from: partition.replicas.clone(), to: to.to_vec(), targets, bytes: partition.bytes, state }
     }
 
-    /// Updates the state. An error means that somebody else has cancelled or changed the reassignment.
+    /// Updates the state. An error means that another client has cancelled or changed the reassignment.
     fn observe(&mut self, partition: Option<&PartitionState>, now: Instant) -> Result<(), String> {
         // A deleted topic needs no move.
         let Some(partition) = partition.filter(|_| self.state != State::Done) else {
@@ -61,7 +61,7 @@ impl Move {
             State::Waiting if partition.replicas == self.from => State::Waiting,
             State::Diverged(since) if now - since >= METADATA_LAG => {
                 return Err(format!(
-                    "Somebody else has cancelled or changed the move of {}, so no further moves start.",
+                    "Another client has cancelled or changed the move of {}, so no further moves start.",
                     partition.name()
                 ));
             }
@@ -170,7 +170,7 @@ impl Mover<'_, '_> {
                 let stuck = running.or_else(|| moves.iter().find(|one| one.state != State::Done));
                 let why = stuck.and_then(|one| one.hindrance(&survey)).unwrap_or_default();
                 if !survey.layout.partitions.iter().any(PartitionState::is_reassigning) {
-                    return Err(format!("{why} Run the command again to plan anew."));
+                    return Err(format!("{why} Run the command again for a new plan."));
                 } else if reported.insert(why.clone()) {
                     progress.clear();
                     self.terminal.error(why);
