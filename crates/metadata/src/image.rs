@@ -321,6 +321,7 @@ impl MetadataImage {
                 });
             }
             MetadataRecord::RegisterController(r) => self.register_controller(r),
+            MetadataRecord::UnregisterController(r) => drop(self.controllers.remove(&r.controller_id)),
             MetadataRecord::Topic(r) => {
                 let topic = Topic { name: owned(&r.name), id: r.topic_id, partitions: BTreeMap::new() };
                 self.topic_ids.insert(topic.name.clone(), topic.id);

@@ -36,6 +36,7 @@ impl Probe {
             client_software_name: "zwirn".into(),
             client_software_version: env!("CARGO_PKG_VERSION").into(),
             unknown_tags: UnknownTags::one(HEALTH_TAG, &finish(w)),
+            ..Default::default()
         };
         Outgoing::within((3, 3), request)
     }

@@ -96,6 +96,8 @@ pub enum ApiKey {
     DescribeShareGroupOffsets = 90,
     AlterShareGroupOffsets = 91,
     DeleteShareGroupOffsets = 92,
+    StreamsGroupTopologyDescriptionUpdate = 93,
+    UnregisterController = 94,
 }
 
 impl ApiKey {
@@ -189,6 +191,8 @@ impl ApiKey {
         ApiKey::DescribeShareGroupOffsets,
         ApiKey::AlterShareGroupOffsets,
         ApiKey::DeleteShareGroupOffsets,
+        ApiKey::StreamsGroupTopologyDescriptionUpdate,
+        ApiKey::UnregisterController,
     ];
 
     pub(crate) fn api(self) -> &'static Api {
@@ -264,7 +268,7 @@ impl ApiKey {
                 throttle_from: i16::MAX,
             },
             ApiKey::ApiVersions => &Api {
-                name: "ApiVersions", min: 0, stable: 4, max: 4, flexible_from: 3,
+                name: "ApiVersions", min: 0, stable: 5, max: 5, flexible_from: 3,
                 broker: true, controller: true, forwardable: false, cluster_action: false,
                 throttle_from: i16::MAX,
             },
@@ -314,7 +318,7 @@ impl ApiKey {
                 throttle_from: i16::MAX,
             },
             ApiKey::TxnOffsetCommit => &Api {
-                name: "TxnOffsetCommit", min: 0, stable: 5, max: 5, flexible_from: 3,
+                name: "TxnOffsetCommit", min: 0, stable: 6, max: 6, flexible_from: 3,
                 broker: true, controller: false, forwardable: false, cluster_action: false,
                 throttle_from: 0,
             },
@@ -384,7 +388,7 @@ impl ApiKey {
                 throttle_from: i16::MAX,
             },
             ApiKey::DeleteGroups => &Api {
-                name: "DeleteGroups", min: 0, stable: 2, max: 2, flexible_from: 2,
+                name: "DeleteGroups", min: 0, stable: 3, max: 3, flexible_from: 2,
                 broker: true, controller: false, forwardable: false, cluster_action: false,
                 throttle_from: 0,
             },
@@ -614,12 +618,12 @@ impl ApiKey {
                 throttle_from: i16::MAX,
             },
             ApiKey::StreamsGroupHeartbeat => &Api {
-                name: "StreamsGroupHeartbeat", min: 0, stable: 0, max: 0, flexible_from: 0,
+                name: "StreamsGroupHeartbeat", min: 0, stable: 1, max: 1, flexible_from: 0,
                 broker: true, controller: false, forwardable: false, cluster_action: false,
                 throttle_from: 0,
             },
             ApiKey::StreamsGroupDescribe => &Api {
-                name: "StreamsGroupDescribe", min: 0, stable: 0, max: 0, flexible_from: 0,
+                name: "StreamsGroupDescribe", min: 0, stable: 1, max: 1, flexible_from: 0,
                 broker: true, controller: false, forwardable: false, cluster_action: false,
                 throttle_from: 0,
             },
@@ -636,6 +640,16 @@ impl ApiKey {
             ApiKey::DeleteShareGroupOffsets => &Api {
                 name: "DeleteShareGroupOffsets", min: 0, stable: 0, max: 0, flexible_from: 0,
                 broker: true, controller: false, forwardable: false, cluster_action: false,
+                throttle_from: 0,
+            },
+            ApiKey::StreamsGroupTopologyDescriptionUpdate => &Api {
+                name: "StreamsGroupTopologyDescriptionUpdate", min: 0, stable: 0, max: 0, flexible_from: 0,
+                broker: true, controller: false, forwardable: false, cluster_action: false,
+                throttle_from: 0,
+            },
+            ApiKey::UnregisterController => &Api {
+                name: "UnregisterController", min: 0, stable: 0, max: 0, flexible_from: 0,
+                broker: true, controller: true, forwardable: true, cluster_action: false,
                 throttle_from: 0,
             },
         }
@@ -736,6 +750,8 @@ impl TryFrom<i16> for ApiKey {
             90 => Ok(ApiKey::DescribeShareGroupOffsets),
             91 => Ok(ApiKey::AlterShareGroupOffsets),
             92 => Ok(ApiKey::DeleteShareGroupOffsets),
+            93 => Ok(ApiKey::StreamsGroupTopologyDescriptionUpdate),
+            94 => Ok(ApiKey::UnregisterController),
             other => Err(other),
         }
     }
@@ -1184,4 +1200,14 @@ impl Request for AlterShareGroupOffsetsRequest<'_> {
 impl Request for DeleteShareGroupOffsetsRequest<'_> {
     const KEY: ApiKey = ApiKey::DeleteShareGroupOffsets;
     type Response<'r> = DeleteShareGroupOffsetsResponse<'r>;
+}
+
+impl Request for StreamsGroupTopologyDescriptionUpdateRequest<'_> {
+    const KEY: ApiKey = ApiKey::StreamsGroupTopologyDescriptionUpdate;
+    type Response<'r> = StreamsGroupTopologyDescriptionUpdateResponse<'r>;
+}
+
+impl Request for UnregisterControllerRequest {
+    const KEY: ApiKey = ApiKey::UnregisterController;
+    type Response<'r> = UnregisterControllerResponse<'r>;
 }

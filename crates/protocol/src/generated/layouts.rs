@@ -481,6 +481,8 @@ pub(crate) static LAYOUTS: &[Layout] = &[
                 f("key", (0, 0), String),
                 f("value", (0, 0), String),
             ])).array().nullable(0, 0).tag(1),
+            f("storedDescriptionTopologyEpoch", (0, 0), Int32).tag(2),
+            f("failedDescriptionTopologyEpoch", (0, 0), Int32).tag(3),
         ],
     },
     Layout {
@@ -1220,6 +1222,17 @@ pub(crate) static LAYOUTS: &[Layout] = &[
         flexible_from: 0,
         fields: &[
             f("topicName", (0, 0), String),
+        ],
+    },
+    Layout {
+        name: "UnregisterControllerRecord",
+        table: "metadata-records",
+        kind: "metadata",
+        key: 29,
+        versions: (0, 0),
+        flexible_from: 0,
+        fields: &[
+            f("controllerId", (0, 0), Int32),
         ],
     },
     Layout {

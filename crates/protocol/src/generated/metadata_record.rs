@@ -32,6 +32,7 @@ pub enum MetadataRecord<'a> {
     RemoveDelegationToken(RemoveDelegationTokenRecord<'a>),
     RegisterController(RegisterControllerRecord<'a>),
     ClearElr(ClearElrRecord<'a>),
+    UnregisterController(UnregisterControllerRecord),
 }
 
 impl<'a> MetadataRecord<'a> {
@@ -63,6 +64,7 @@ impl<'a> MetadataRecord<'a> {
             Self::RemoveDelegationToken(_) => 26,
             Self::RegisterController(_) => 27,
             Self::ClearElr(_) => 28,
+            Self::UnregisterController(_) => 29,
         }
     }
 
@@ -94,6 +96,7 @@ impl<'a> MetadataRecord<'a> {
             Self::RemoveDelegationToken(_) => "RemoveDelegationTokenRecord",
             Self::RegisterController(_) => "RegisterControllerRecord",
             Self::ClearElr(_) => "ClearElrRecord",
+            Self::UnregisterController(_) => "UnregisterControllerRecord",
         }
     }
 
@@ -125,6 +128,7 @@ impl<'a> MetadataRecord<'a> {
             26 => Self::RemoveDelegationToken(Decode::decode(r, version)?),
             27 => Self::RegisterController(Decode::decode(r, version)?),
             28 => Self::ClearElr(Decode::decode(r, version)?),
+            29 => Self::UnregisterController(Decode::decode(r, version)?),
             other => return Err(DecodeError::UnknownApiKey(other)),
         })
     }
@@ -157,6 +161,7 @@ impl<'a> MetadataRecord<'a> {
             Self::RemoveDelegationToken(m) => m.encode(w, version),
             Self::RegisterController(m) => m.encode(w, version),
             Self::ClearElr(m) => m.encode(w, version),
+            Self::UnregisterController(m) => m.encode(w, version),
         }
     }
 }
@@ -314,5 +319,11 @@ impl<'a> From<RegisterControllerRecord<'a>> for MetadataRecord<'a> {
 impl<'a> From<ClearElrRecord<'a>> for MetadataRecord<'a> {
     fn from(record: ClearElrRecord<'a>) -> Self {
         Self::ClearElr(record)
+    }
+}
+
+impl<'a> From<UnregisterControllerRecord> for MetadataRecord<'a> {
+    fn from(record: UnregisterControllerRecord) -> Self {
+        Self::UnregisterController(record)
     }
 }

@@ -97,6 +97,8 @@ pub(crate) fn refuse(key: ApiKey, body: &[u8], params: RefusalParams<'_>) -> Res
         ApiKey::DescribeShareGroupOffsets => error_response::<DescribeShareGroupOffsetsRequest>(body, params),
         ApiKey::AlterShareGroupOffsets => error_response::<AlterShareGroupOffsetsRequest>(body, params),
         ApiKey::DeleteShareGroupOffsets => error_response::<DeleteShareGroupOffsetsRequest>(body, params),
+        ApiKey::StreamsGroupTopologyDescriptionUpdate => error_response::<StreamsGroupTopologyDescriptionUpdateRequest>(body, params),
+        ApiKey::UnregisterController => error_response::<UnregisterControllerRequest>(body, params),
     }
 }
 
@@ -455,6 +457,7 @@ impl Refuse for TxnOffsetCommitRequest<'_> {
         m0.topics.extend(self.topics.iter().map(|s1| {
             let mut m1 = txn_offset_commit_response::TxnOffsetCommitResponseTopic::default();
             m1.name = Str::Borrowed(&*s1.name);
+            m1.topic_id = s1.topic_id;
             m1.partitions.extend(s1.partitions.iter().map(|s2| {
                 let mut m2 = txn_offset_commit_response::TxnOffsetCommitResponsePartition::default();
                 m2.error_code = code.into();
@@ -626,6 +629,7 @@ impl Refuse for DeleteGroupsRequest<'_> {
         m0.results.extend(self.groups_names.iter().map(|s1| {
             let mut m1 = delete_groups_response::DeletableGroupResult::default();
             m1.error_code = code.into();
+            if (3..=3).contains(&v) { m1.error_message = message.map(Str::Borrowed); }
             m1.group_id = Str::Borrowed(&**s1);
             m1
         }));
@@ -1207,6 +1211,24 @@ impl Refuse for AlterShareGroupOffsetsRequest<'_> {
 impl Refuse for DeleteShareGroupOffsetsRequest<'_> {
     fn refusal<'r>(&'r self, v: i16, code: ErrorCode, message: Option<&'r str>) -> Self::Response<'r> {
         let mut m0 = delete_share_group_offsets_response::DeleteShareGroupOffsetsResponse::default();
+        m0.error_code = code.into();
+        m0.error_message = message.map(Str::Borrowed);
+        m0
+    }
+}
+
+impl Refuse for StreamsGroupTopologyDescriptionUpdateRequest<'_> {
+    fn refusal<'r>(&'r self, v: i16, code: ErrorCode, message: Option<&'r str>) -> Self::Response<'r> {
+        let mut m0 = streams_group_topology_description_update_response::StreamsGroupTopologyDescriptionUpdateResponse::default();
+        m0.error_code = code.into();
+        m0.error_message = message.map(Str::Borrowed);
+        m0
+    }
+}
+
+impl Refuse for UnregisterControllerRequest {
+    fn refusal<'r>(&'r self, v: i16, code: ErrorCode, message: Option<&'r str>) -> Self::Response<'r> {
+        let mut m0 = unregister_controller_response::UnregisterControllerResponse::default();
         m0.error_code = code.into();
         m0.error_message = message.map(Str::Borrowed);
         m0

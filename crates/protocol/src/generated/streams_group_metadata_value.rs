@@ -12,6 +12,8 @@ pub struct StreamsGroupMetadataValue<'a> {
     pub metadata_hash: i64,
     pub validated_topology_epoch: i32,
     pub last_assignment_configs: Option<Vec<LastAssignmentConfig<'a>>>,
+    pub stored_description_topology_epoch: i32,
+    pub failed_description_topology_epoch: i32,
     pub unknown_tags: UnknownTags,
 }
 
@@ -22,6 +24,8 @@ impl Default for StreamsGroupMetadataValue<'_> {
             metadata_hash: 0,
             validated_topology_epoch: -1,
             last_assignment_configs: Some(Vec::new()),
+            stored_description_topology_epoch: -1,
+            failed_description_topology_epoch: -1,
             unknown_tags: UnknownTags::default(),
         }
     }
@@ -42,12 +46,20 @@ impl Message for StreamsGroupMetadataValue<'_> {
             known += u32::from(set0);
             let set1 = self.last_assignment_configs.as_ref().is_none_or(|x| !x.is_empty());
             known += u32::from(set1);
+            let set2 = self.stored_description_topology_epoch != -1;
+            known += u32::from(set2);
+            let set3 = self.failed_description_topology_epoch != -1;
+            known += u32::from(set3);
             w.tag_count(known, &self.unknown_tags);
             w.raw_tags(&self.unknown_tags, 0, 0);
             if set0 { w.tag(0, |w| { w.i32(self.validated_topology_epoch); }); }
             w.raw_tags(&self.unknown_tags, 1, 1);
             if set1 { w.tag(1, |w| { match &self.last_assignment_configs { Some(x) => { w.length(flex, Some(x.len())); for e in x { e.write(w, v); } } None => { w.length(flex, None); } } }); }
-            w.raw_tags(&self.unknown_tags, 2, u32::MAX);
+            w.raw_tags(&self.unknown_tags, 2, 2);
+            if set2 { w.tag(2, |w| { w.i32(self.stored_description_topology_epoch); }); }
+            w.raw_tags(&self.unknown_tags, 3, 3);
+            if set3 { w.tag(3, |w| { w.i32(self.failed_description_topology_epoch); }); }
+            w.raw_tags(&self.unknown_tags, 4, u32::MAX);
         }
     }
 }
@@ -63,18 +75,22 @@ impl<'a> Decode<'a> for StreamsGroupMetadataValue<'a> {
         let metadata_hash = r.i64();
         let mut validated_topology_epoch = -1;
         let mut last_assignment_configs = Some(Vec::new());
+        let mut stored_description_topology_epoch = -1;
+        let mut failed_description_topology_epoch = -1;
         let mut unknown_tags = UnknownTags::default();
         if flex {
             r.tags(&mut unknown_tags, &mut |tag, r| {
                 match tag {
                     0 => validated_topology_epoch = r.i32(),
                     1 => last_assignment_configs = r.nullable_array(flex, 3, v, LastAssignmentConfig::read),
+                    2 => stored_description_topology_epoch = r.i32(),
+                    3 => failed_description_topology_epoch = r.i32(),
                     _ => return false,
                 }
                 true
             });
         }
-        Self { epoch, metadata_hash, validated_topology_epoch, last_assignment_configs, unknown_tags }
+        Self { epoch, metadata_hash, validated_topology_epoch, last_assignment_configs, stored_description_topology_epoch, failed_description_topology_epoch, unknown_tags }
     }
 }
 
