@@ -1,6 +1,6 @@
 // Seeded groups and what Apache Kafka's own assignors make of them, for the coordinator's tests to compare with:
 //
-//   java -cp 'target/kafka/libs/*' acceptance/java/Assignors.java > crates/coordinator/src/tests/assignors.txt
+//   java -cp 'target/kafka-4.3.1/libs/*' acceptance/java/Assignors.java > crates/coordinator/src/tests/assignors.txt
 //
 // Each case is a few steps in the life of a group: members come and go, topics grow, subscriptions change. A step's
 // assignment is where the next one begins.

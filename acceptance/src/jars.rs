@@ -1,5 +1,5 @@
 //! Downloads Apache Kafka's jars from Maven Central for tests that compare with Kafka or use its tools. They are cached
-//! in `target/kafka`, and older versions in `target/kafka-X`.
+//! in `target/kafka-VERSION`.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,10 @@ use std::process::Command;
 use crate::missing::{Missing, download, require};
 use crate::process;
 
-pub const KAFKA_VERSION: &str = "4.3.1";
+/// The release that Zwirn is compared with.
+pub const KAFKA_VERSION: &str = "4.4.0";
+/// The release before it. The stage `takeover` forms a mixed cluster with it, at its feature levels.
+pub const PREVIOUS_KAFKA_VERSION: &str = "4.3.1";
 const LOG4J_VERSION: &str = "2.25.4";
 /// Kafka before 4.0 logs through log4j 1, whose successor is reload4j.
 const RELOAD4J_BINDING_VERSION: &str = "1.7.36";
@@ -29,8 +32,7 @@ impl Kafka {
 
     /// Downloads the jars unless they are cached.
     pub fn of_version(root: &Path, version: &str) -> Result<Kafka, Missing> {
-        let name = if version == KAFKA_VERSION { "kafka".to_owned() } else { format!("kafka-{version}") };
-        let dir = root.join("target").join(name);
+        let dir = root.join(format!("target/kafka-{version}"));
         let libs = dir.join("libs");
         require(if is_complete(&libs, version) { &["java", "javac"] } else { &["java", "javac", "mvn"] })?;
         let _alone = lock(&dir).map_err(|e| Missing::new(format!("{}: {e}", dir.display())))?;

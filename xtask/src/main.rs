@@ -29,7 +29,7 @@ usage: cargo xtask <command>
   lint                    linters and type checkers on new Python, TypeScript and JavaScript files
   tidy [--write]          checks layers, forbidden calls, lengths and differences; --write updates generated pages
   codegen [--check]       generates the messages of crates/protocol from their schema
-  jars [--version X]...   downloads Apache Kafka's jars into target/kafka or target/kafka-X, for tests and comparisons
+  jars [--version X]...   downloads Apache Kafka's jars into target/kafka-X, for tests and comparisons
   oracle [--values N] [--seed S] [--only MESSAGE]
                           checks that Kafka's classes and Zwirn's codec decode the same bytes alike
   compaction [--rounds N] [--seed N]

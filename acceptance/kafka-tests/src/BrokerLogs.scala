@@ -3,25 +3,23 @@ package kafka.server
 import java.io.File
 import java.nio.file.Files
 import scala.jdk.CollectionConverters._
+import scala.jdk.OptionConverters._
 import kafka.cluster.Partition
-import kafka.log.LogManager
 import org.apache.kafka.clients.admin.{AlterConfigOp, ConfigEntry}
 import org.apache.kafka.clients.consumer.OffsetAndMetadata
 import org.apache.kafka.common.TopicPartition
 import org.apache.kafka.common.config.ConfigResource
 import org.apache.kafka.common.record.internal.FileRecords
 import org.apache.kafka.metadata.LeaderAndIsr
-import org.apache.kafka.storage.internals.log.{LogCleaner, LogSegment, UnifiedLog}
+import org.apache.kafka.storage.internals.log.{LogCleaner, LogManager, LogSegment, UnifiedLog}
 import org.apache.kafka.storage.internals.log.{ProducerStateEntry, ProducerStateManager, ProducerStateManagerConfig}
 
 /** The partitions of a broker as tests see them: by the files in its log directories, and by what it answers. */
 class BrokerLogs(config: KafkaConfig, node: ZwirnNode) {
   lazy val logManager: LogManager = Stub(classOf[LogManager]) {
-    case ("getLog", Seq(partition: TopicPartition, _)) => dirOf(partition).map(log(partition, _))
-    // How Scala compiles the default of getLog's second argument.
-    case ("getLog$default$2", _) => false
+    case ("getLog", Seq(partition: TopicPartition, _*)) => dirOf(partition).map(log(partition, _)).toJava
     case ("cleaner", _) => cleaner
-    case ("liveLogDirs", _) => config.logDirs.asScala.map(new File(_)).toSeq
+    case ("liveLogDirs", _) => config.logDirs.asScala.map(new File(_)).asJava
     case ("producerStateManagerConfig", _) =>
       new ProducerStateManagerConfig(brokerConfig("producer.id.expiration.ms").toInt, true)
   }

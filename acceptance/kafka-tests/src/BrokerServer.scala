@@ -5,7 +5,6 @@ import java.util.Properties
 import java.util.concurrent.CompletableFuture
 import scala.jdk.CollectionConverters._
 import kafka.coordinator.transaction.TransactionCoordinator
-import kafka.log.LogManager
 import kafka.network.SocketServer
 import kafka.raft.KafkaRaftManager
 import org.apache.kafka.common.config.ConfigResource
@@ -23,8 +22,9 @@ import org.apache.kafka.server.authorizer.Authorizer
 import org.apache.kafka.server.common.{ApiMessageAndVersion, NodeToControllerChannelManager}
 import org.apache.kafka.server.log.remote.storage.RemoteLogManager
 import org.apache.kafka.server.metrics.KafkaYammerMetrics
+import org.apache.kafka.server.quota.QuotaFactory
 import org.apache.kafka.server.util.KafkaScheduler
-import org.apache.kafka.storage.internals.log.LogDirFailureChannel
+import org.apache.kafka.storage.internals.log.{LogDirFailureChannel, LogManager}
 import org.apache.kafka.storage.log.metrics.BrokerTopicStats
 
 /**

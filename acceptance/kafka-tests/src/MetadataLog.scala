@@ -17,7 +17,7 @@ object LogFiles {
 
   def read[T](file: File)(use: Iterator[RecordBatch] => T): T = {
     val records = FileRecords.open(file, false)
-    try use(records.batches.asScala.iterator) finally records.closeHandlers()
+    try use(records.batches.asScala.iterator) finally records.channel.close()
   }
 
   /** The offset behind the last batch. */

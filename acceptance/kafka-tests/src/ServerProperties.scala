@@ -8,7 +8,8 @@ import scala.jdk.CollectionConverters._
 import org.apache.kafka.common.config.types.Password
 import org.apache.kafka.common.metadata.FeatureLevelRecord
 import org.apache.kafka.common.network.ListenerName
-import org.apache.kafka.metadata.bootstrap.{BootstrapDirectory, BootstrapMetadata}
+import org.apache.kafka.metadata.bootstrap.BootstrapMetadata
+import org.apache.kafka.metadata.util.BatchFileWriter
 import org.apache.kafka.server.common.{ApiMessageAndVersion, Feature, MetadataVersion}
 
 /**
@@ -86,15 +87,22 @@ object ServerProperties {
   private val rules = Map("kafka.api.SslEndToEndAuthorizationTest$TestPrincipalBuilder" ->
     "RULE:^O=A server,CN=.*$/server/,RULE:^O=A .*,CN=super-user$/server/,DEFAULT")
 
-  /** Tests format directories with levels that Apache Kafka has not released; the last released ones take their place. */
+  /**
+   * Tests format directories with levels that Apache Kafka has not released. This writes the last released levels into
+   * bootstrap.checkpoint, which a Zwirn node prefers to the records of the first snapshot.
+   */
   def lowerFeatures(metadataLogDir: String, formatted: Option[BootstrapMetadata]): Unit = {
-    val file = new File(metadataLogDir, "bootstrap.checkpoint")
-    // A node that has been up has taken its levels into the log.
-    if (file.exists && !new File(metadataLogDir, "__cluster_metadata-0").exists) {
-      val directory = new BootstrapDirectory(metadataLogDir)
-      val records = formatted.getOrElse(directory.read()).records.asScala.map(lowered)
-      file.delete()
-      directory.writeBinaryFile(BootstrapMetadata.fromRecords(records.asJava, "released levels"))
+    val log = new File(metadataLogDir, "__cluster_metadata-0")
+    val snapshot = new File(log, "00000000000000000000-0000000000.checkpoint")
+    // A node that has run has its levels in the log.
+    if (!new File(log, "quorum-state").exists) {
+      val first = if (snapshot.exists) Some(BootstrapMetadata.fromCheckpointFile(snapshot.toPath)) else formatted
+      first.foreach { bootstrap =>
+        val file = new File(metadataLogDir, "bootstrap.checkpoint")
+        file.delete()
+        val writer = BatchFileWriter.open(file.toPath)
+        try bootstrap.records.asScala.map(lowered).foreach(writer.append(_)) finally writer.close()
+      }
     }
   }
 

@@ -73,7 +73,7 @@ pub const ROWS: &[Row] = &[
         dir: "java",
         how: Toolchain::Java {
             sources: &["Streams.java", "Ledger.java", "Beats.java"],
-            jars: &["org.apache.kafka:kafka-streams:4.3.1", install::SLF4J],
+            jars: &["org.apache.kafka:kafka-streams:4.4.0", install::SLF4J],
         },
         parts: "streams",
     },
@@ -82,7 +82,7 @@ pub const ROWS: &[Row] = &[
         dir: "java",
         how: Toolchain::Java {
             sources: &["Connect.java", "Ledger.java", "Beats.java"],
-            jars: &["org.apache.kafka:connect-runtime:4.3.1", "org.apache.kafka:connect-file:4.3.1", install::SLF4J],
+            jars: &["org.apache.kafka:connect-runtime:4.4.0", "org.apache.kafka:connect-file:4.4.0", install::SLF4J],
         },
         parts: "connect",
     },

@@ -8,7 +8,7 @@ use super::script::{Request, Script, What};
 
 pub const PATH: &str = "docs/conversations.md";
 const HEAD: &str = "# Conversations with Apache Kafka and with Zwirn\n\n\
-    `cargo xtask conversations` starts one node of Apache Kafka 4.3.1 and one of Zwirn, sends the same requests to \
+    `cargo xtask conversations` starts one node of Apache Kafka 4.4.0 and one of Zwirn, sends the same requests to \
     both, and compares the decoded responses field by field. The scripts are in `acceptance/conversations`, and \
     `rules.txt` names the fields that may differ between any two clusters. A script declares each deliberate \
     difference beside its request. The run fails on an undeclared difference, and on a declared one that no longer \

@@ -13,7 +13,7 @@ use std::time::Instant;
 use crate::clients::Failure;
 use crate::clients::install;
 use crate::env::{Side, release_binary};
-use crate::jars::KAFKA_VERSION;
+use crate::jars::{KAFKA_VERSION, PREVIOUS_KAFKA_VERSION};
 use crate::process;
 use crate::stages;
 use report::{KnownFailures, Outcome, Test};
@@ -30,7 +30,7 @@ const EVERY_TIME: [&str; 2] = ["DelegationTokenCommandTest", "DescribeAuthorized
 /// `acceptance/kafka-tests/src/Doors.scala` cannot replace: GroupAuthorizerIntegrationTest,
 /// GroupEndToEndAuthorizationTest, SaslPlainSslEndToEndAuthorizationTest, SslAdminIntegrationTest,
 /// AlterUserScramCredentialsRequestTest and DescribeUserScramCredentialsRequestNotAuthorizedTest.
-const CLASSES: [&str; 63] = [
+const CLASSES: &[&str] = &[
     "integration.kafka.api.ClientOAuthIntegrationTest",
     "kafka.api.AuthorizerIntegrationTest",
     "kafka.api.DelegationTokenEndToEndAuthorizationTest",
@@ -49,13 +49,11 @@ const CLASSES: [&str; 63] = [
     "kafka.api.SslConsumerTest",
     "kafka.api.SslEndToEndAuthorizationTest",
     "kafka.api.SslProducerSendTest",
-    "kafka.api.TransactionsTest",
     "kafka.server.AddPartitionsToTxnRequestServerTest",
     "kafka.server.AlterReplicaLogDirsRequestTest",
     "kafka.server.ApiVersionsRequestTest",
     "kafka.server.ConsumerGroupDescribeRequestTest",
     "kafka.server.ConsumerGroupHeartbeatRequestTest",
-    "kafka.server.CreateTopicsRequestTest",
     "kafka.server.DelegationTokenRequestsOnPlainTextTest",
     "kafka.server.DelegationTokenRequestsTest",
     "kafka.server.DelegationTokenRequestsWithDisableTokenFeatureTest",
@@ -82,25 +80,24 @@ const CLASSES: [&str; 63] = [
     "kafka.server.OffsetDeleteRequestTest",
     "kafka.server.OffsetFetchRequestTest",
     "kafka.server.OffsetsForLeaderEpochRequestTest",
-    "kafka.server.ProduceRequestTest",
     "kafka.server.SaslApiVersionsRequestTest",
     "kafka.server.SyncGroupRequestTest",
     "kafka.server.TxnOffsetCommitRequestTest",
     "kafka.server.WriteTxnMarkersRequestTest",
     "org.apache.kafka.clients.admin.DescribeAuthorizedOperationsTest",
     "org.apache.kafka.clients.consumer.SaslPlainPlaintextConsumerTest",
+    "org.apache.kafka.server.requests.ProduceRequestTest",
     "org.apache.kafka.tools.AclCommandTest",
     "org.apache.kafka.tools.DelegationTokenCommandTest",
     "org.apache.kafka.tools.UserScramCredentialsCommandTest",
-    "org.apache.kafka.tools.consumer.group.AuthorizerIntegrationTest",
-    "org.apache.kafka.tools.consumer.group.SaslClientsWithInvalidCredentialsTest",
+    "org.apache.kafka.tools.consumer.group.ConsumerGroupCommandAuthorizationTest",
+    "org.apache.kafka.tools.consumer.group.ConsumerGroupCommandSaslAuthenticationTest",
 ];
 
 /// The Apache Kafka modules whose tests can be selected, or whose helpers those tests need.
-const TEST_JARS: [&str; 13] = [
+const TEST_JARS: [&str; 11] = [
     "kafka_2.13",
     "kafka-clients",
-    "kafka-clients-integration-tests",
     "kafka-coordinator-common",
     "kafka-group-coordinator",
     "kafka-metadata",
@@ -108,10 +105,21 @@ const TEST_JARS: [&str; 13] = [
     "kafka-server",
     "kafka-server-common",
     "kafka-storage",
-    "kafka-test-common-runtime",
     "kafka-tools",
     "kafka-transaction-coordinator",
 ];
+/// The modules that publish their tests' helpers separately.
+const FIXTURE_JARS: [&str; 7] = [
+    "kafka-clients",
+    "kafka-coordinator-common",
+    "kafka-group-coordinator",
+    "kafka-metadata",
+    "kafka-raft",
+    "kafka-server-common",
+    "kafka-storage",
+];
+/// Maven Central has these tests only up to the previous release. They run with the current release's clients.
+const CLIENT_TESTS: &str = "org.apache.kafka:kafka-clients-integration-tests";
 const MAIN_JARS: [&str; 5] =
     ["kafka_2.13", "kafka-streams", "kafka-test-common-internal-api", "kafka-test-common-runtime", "kafka-tools"];
 /// The test dependencies of Kafka's build, and a Scala compiler of the same version as Kafka's Scala library.
@@ -260,11 +268,13 @@ struct Jvm {
 
 impl Jvm {
     fn new(root: &Path, against: Side) -> Result<Jvm, Failure> {
-        let place = process::target_dir(root).join("kafka-tests");
+        let place = process::target_dir(root).join(format!("kafka-tests-{KAFKA_VERSION}"));
         let sources = root.join("acceptance/kafka-tests");
         let kafka = |artifact: &&str| format!("org.apache.kafka:{artifact}:{KAFKA_VERSION}");
         let mut coordinates: Vec<String> = MAIN_JARS.iter().map(kafka).collect();
         coordinates.extend(TEST_JARS.iter().map(|artifact| format!("{}:test", kafka(artifact))));
+        coordinates.extend(FIXTURE_JARS.iter().map(|artifact| format!("{}:test-fixtures", kafka(artifact))));
+        coordinates.push(format!("{CLIENT_TESTS}:{PREVIOUS_KAFKA_VERSION}:test"));
         coordinates.extend(OTHER_JARS.iter().map(|&jar| jar.to_owned()));
         let coordinates: Vec<&str> = coordinates.iter().map(String::as_str).collect();
         install::jars(&place.join("jars"), &coordinates)?;

@@ -18,7 +18,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     cluster.wait_for_brokers(2)?;
     cluster.start_as(env, Side::Kafka, 3)?;
     raised(env, &mut cluster, "Zwirn in office", |servers| {
-        let line = format!("--bootstrap-server {servers} upgrade --release-version 4.3");
+        let line = format!("--bootstrap-server {servers} upgrade --release-version 4.4");
         env.kafka_line("FeatureCommand", &line)?.good()?.has("kraft.version was upgraded to 1.").map(drop)
     })?;
     // Removing and adding the JVM works only in a dynamic quorum.

@@ -19,7 +19,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::env::Env;
-use crate::jars::{KAFKA_VERSION, Kafka};
+use crate::jars::{KAFKA_VERSION, Kafka, PREVIOUS_KAFKA_VERSION};
 use crate::process;
 use crate::stages::Outcome;
 use rounds::Round;
@@ -137,12 +137,13 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
 }
 
 /// Takes over one node and hands it back, with a kill in between. A busy JVM logs harmless errors in ever new forms, so
-/// this stage only prints them. The long rounds require an explanation.
+/// this stage only prints them. The long rounds require an explanation. The nodes run the previous release of Kafka,
+/// because the story `swap` covers the current one.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
-    if let Err(missing) = Kafka::get(root) {
+    if let Err(missing) = Kafka::get(root).and_then(|_| Kafka::of_version(root, PREVIOUS_KAFKA_VERSION)) {
         return Ok(Outcome::Skipped(missing));
     }
-    let ground = Ground::new(root, KAFKA_VERSION, false)?;
+    let ground = Ground::new(root, PREVIOUS_KAFKA_VERSION, false)?;
     let told = play(&ground, &Round::short(), 1);
     if let Some(first) = told.findings.first() {
         return Err(format!("{first}; {} findings", told.findings.len()));

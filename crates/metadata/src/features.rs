@@ -6,13 +6,22 @@ pub struct Feature {
     pub name: &'static str,
     pub min: i16,
     pub max: i16,
-    /// The level that Kafka 4.3's `storage format` finalizes.
+    /// The level that Kafka 4.4's `storage format` finalizes.
     pub format_level: i16,
 }
 
 pub const METADATA_VERSION: &str = "metadata.version";
 pub const KRAFT_VERSION: &str = "kraft.version";
 pub const ELR_VERSION: &str = "eligible.leader.replicas.version";
+pub const SHARE_VERSION: &str = "share.version";
+pub const STREAMS_VERSION: &str = "streams.version";
+
+/// The level of share.version that enables share groups (KIP-932).
+pub const SHARE_GROUPS: i16 = 1;
+/// The level of share.version that enables dead-letter topics (KIP-1191).
+pub const DEAD_LETTERS: i16 = 2;
+/// The level of streams.version that enables streams groups (KIP-1071).
+pub const STREAMS_GROUPS: i16 = 1;
 
 const fn feature(name: &'static str, min: i16, max: i16, format_level: i16) -> Feature {
     Feature { name, min, max, format_level }
@@ -20,12 +29,12 @@ const fn feature(name: &'static str, min: i16, max: i16, format_level: i16) -> F
 
 /// The order matches Kafka's records: metadata.version first, then the others by name.
 pub const SUPPORTED: &[Feature] = &[
-    feature(METADATA_VERSION, 7, 30, 30),
+    feature(METADATA_VERSION, 7, 33, 33),
     feature(ELR_VERSION, 0, 1, 1),
     feature("group.version", 0, 1, 1),
     feature(KRAFT_VERSION, 0, 1, 1),
-    feature("share.version", 0, 1, 1),
-    feature("streams.version", 0, 1, 1),
+    feature(SHARE_VERSION, 0, 2, 2),
+    feature(STREAMS_VERSION, 0, 1, 1),
     feature("transaction.version", 0, 2, 2),
 ];
 
@@ -76,6 +85,9 @@ pub const METADATA_VERSIONS: &[(i16, &str)] = &[
     (28, "4.2-IV0"),
     (29, "4.2-IV1"),
     (30, "4.3-IV0"),
+    (31, "4.4-IV0"),
+    (32, "4.4-IV1"),
+    (33, "4.4-IV2"),
 ];
 
 /// A level of metadata.version. It determines which records and record versions may be written.
@@ -83,7 +95,7 @@ pub const METADATA_VERSIONS: &[(i16, &str)] = &[
 pub struct MetadataVersion(pub i16);
 
 impl MetadataVersion {
-    pub const LATEST: MetadataVersion = MetadataVersion(30);
+    pub const LATEST: MetadataVersion = MetadataVersion(33);
 
     pub fn name(self) -> &'static str {
         METADATA_VERSIONS.iter().find(|(level, _)| *level == self.0).map_or("unknown", |(_, name)| name)
@@ -137,6 +149,16 @@ impl MetadataVersion {
     /// Whether directories can be cordoned, so that they get no new replicas (KIP-1066).
     pub fn has_cordoned_directories(self) -> bool {
         self.0 >= 30
+    }
+
+    /// Whether the host of an ACL may be a network in CIDR notation (KIP-1276).
+    pub fn has_cidr_acls(self) -> bool {
+        self.0 >= 32
+    }
+
+    /// Whether a controller's registration can be removed (KIP-1312).
+    pub fn has_controller_unregistration(self) -> bool {
+        self.0 >= 33
     }
 
     /// Whether the log records the state of a migration from ZooKeeper.

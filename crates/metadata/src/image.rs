@@ -263,9 +263,19 @@ impl MetadataImage {
         }
         Some(format!(
             "the cluster is at metadata.version {level}; {} is the lowest supported level: raise it with kafka-features \
-             upgrade --release-version 3.9 while the nodes run Apache Kafka 3.9, or likewise with any release up to 4.3",
+             upgrade --release-version 3.9 while the nodes run Apache Kafka 3.9, or likewise with any later release",
             MetadataVersion(lowest).name()
         ))
+    }
+
+    /// Returns the finalized level of share.version, or 0.
+    pub fn share_version(&self) -> i16 {
+        self.features.get(features::SHARE_VERSION).copied().unwrap_or(0)
+    }
+
+    /// Returns the finalized level of streams.version, or 0.
+    pub fn streams_version(&self) -> i16 {
+        self.features.get(features::STREAMS_VERSION).copied().unwrap_or(0)
     }
 
     /// Whether eligible leader replicas are enabled (KIP-966).

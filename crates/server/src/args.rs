@@ -12,7 +12,7 @@ Usage: zwirn server [-daemon] FILE [--override KEY=VALUE]...
          [--http-listen HOST:PORT] [--log-format text|json] [--log-level LEVEL]
          [--audit-log FILE] [--check | --check-start]
 
-  FILE                    server.properties, as Apache Kafka 4.3 reads it
+  FILE                    server.properties, as Apache Kafka 4.4 reads it
   -daemon                 runs in the background and logs to $LOG_DIR/kafkaServer.out
   --override KEY=VALUE    overrides one key of the file; may be repeated
   --http-listen ADDRESS   serves /healthz, /readyz, /can-stop, /metrics and a page, for example on 127.0.0.1:9404

@@ -258,7 +258,7 @@ thousands separators or an exponent, because they may be rounded or ambiguous.
 fn reference() -> String {
     let mut out = String::from(
         "# Configuration\n\n\
-         This page lists every key of Apache Kafka 4.3.1, and Zwirn's own keys, which start with `zwirn.`.\n\
+         This page lists every key of Apache Kafka 4.4.0, and Zwirn's own keys, which start with `zwirn.`.\n\
          `zwirn config reference` generates it. `zwirn config explain KEY -c server.properties` shows one key with its\n\
          effective value.\n\n\
          *Effect* names the nodes that use a key. Where it says none, the last column gives the reason. A file may contain\n\

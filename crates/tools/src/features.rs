@@ -22,7 +22,7 @@ pub(crate) const PROGRAM: Program = Program {
     about: "Shows and changes the levels of the cluster's features.",
     examples: &[
         "zwirn features --bootstrap-server localhost:9092 describe",
-        "zwirn features --bootstrap-server localhost:9092 upgrade --release-version 4.3",
+        "zwirn features --bootstrap-server localhost:9092 upgrade --release-version 4.4",
     ],
     options: &[
         value("bootstrap-server", "", "The brokers to connect to."),

@@ -71,7 +71,7 @@ impl Stop {
 }
 
 /// The Kafka version whose tools these match. `--version` prints it.
-pub const KAFKA_VERSION: &str = "4.3.1";
+pub const KAFKA_VERSION: &str = "4.4.0";
 
 #[derive(Clone, Debug, Default)]
 pub struct Parsed {

@@ -1,4 +1,4 @@
-//! Native versions of Apache Kafka's command-line tools, with the flags, output, error lines and exit codes of 4.3.1.
+//! Native versions of Apache Kafka's command-line tools, with the flags, output, error lines and exit codes of 4.4.0.
 //! Each tool is one module, and [`find`] looks a tool up by any of its names.
 
 // The print macros panic on a closed pipe or a full disk.

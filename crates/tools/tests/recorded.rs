@@ -1,4 +1,4 @@
-//! Replays recorded runs of Apache Kafka 4.3.1's tools that need no cluster, and expects the same output and exit
+//! Replays recorded runs of Apache Kafka's tools that need no cluster, and expects the same output and exit
 //! codes. `cargo xtask tools` compares the cases that need a cluster live.
 
 use std::path::{Path, PathBuf};

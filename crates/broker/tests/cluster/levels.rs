@@ -78,8 +78,8 @@ fn a_cluster_from_before_directories_learns_of_them() {
     cluster.raise_to(16);
     cluster.raise_to(17);
     cluster.run_until("directories are known", |c| c.directories_are_known(topic, 4));
-    cluster.raise_to(30);
-    assert_eq!(cluster.level(), 30);
+    cluster.raise_to(33);
+    assert_eq!(cluster.level(), 33);
     // The upgrade fenced no broker, and all of them can restart.
     for id in 1..=3 {
         cluster.kill(id);
@@ -92,7 +92,7 @@ fn a_cluster_from_before_directories_learns_of_them() {
 
 #[test]
 fn unsupported_levels_are_refused() {
-    for (level, reason) in [(31, "30 is the highest supported level"), (6, "3.3-IV3 is the lowest supported level")] {
+    for (level, reason) in [(34, "33 is the highest supported level"), (6, "3.3-IV3 is the lowest supported level")] {
         let mut cluster = Cluster::formatted(1, &["/data"], &bootstrap(level));
         cluster.fatal = Some(Vec::new());
         cluster.run(5_000);

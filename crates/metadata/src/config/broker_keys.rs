@@ -1,4 +1,4 @@
-//! Every key of server.properties that Kafka 4.3.1 defines. A row holds the type, the default, the valid values, the
+//! Every key of server.properties that Kafka 4.4.0 defines. A row holds the type, the default, the valid values, the
 //! update mode, the nodes on which the key takes effect, and its purpose or the reason why it has no effect. A value
 //! that needs no further processing is read into the [`Settings`] field named after the row. The field has the key's
 //! name with underscores for dots, and the key's type, except that times in milliseconds are `i64`, like our clocks,
@@ -31,6 +31,8 @@ pub const TAKEOVER_LOSSES: &[&str] = &[
     "zookeeper-migration",
 ];
 
+pub(super) const OFFLOAD: &str =
+    "The coordinator computes an assignment in the turn that needs it, and has no assignor threads.";
 const PLUGIN: &str = "Zwirn cannot load Java classes. A node does not start with this key.";
 const PURGATORY: &str =
     "A delayed request leaves the purgatory as soon as it is answered, so there is nothing to purge.";
@@ -99,11 +101,14 @@ table! {
     key("delete.records.purgatory.purge.interval.requests", Int, Is("1"), Any, ReadOnly, Nowhere, PURGATORY),
     key("delete.topic.enable", Boolean, Is("true"), Any, ReadOnly, Controllers, "Whether topics may be deleted.") => delete_topic_enable: bool,
     key("early.start.listeners", List, Null, ListOf(&[], true), ReadOnly, Nowhere, "All listeners open together, and requests wait until the ACLs are loaded. The names must still be those of the node's listeners."),
+    key("errors.deadletterqueue.auto.create.topics.enable", Boolean, Is("false"), Any, ClusterWide, Nowhere, SHARE),
+    key("errors.deadletterqueue.topic.name.prefix", Str, Is("dlq."), Any, ClusterWide, Nowhere, SHARE),
     key("fetch.max.bytes", Int, Is("57671680"), AtLeast(1024), ReadOnly, Brokers, "The maximum size of a fetch response.") => fetch_max_bytes: i32,
     key("fetch.purgatory.purge.interval.requests", Int, Is("1000"), Any, ReadOnly, Nowhere, PURGATORY),
     key("follower.fetch.last.tiered.offset.enable", Boolean, Is("false"), Any, ClusterWide, Nowhere, TIERED),
     internal("follower.replication.throttled.rate", Long, Is("9223372036854775807"), AtLeast(0), ClusterWide, Brokers, "The limit, in bytes per second, at which the broker fetches follower.replication.throttled.replicas. It can only be set dynamically."),
     key("group.consumer.assignment.interval.ms", Int, Is("1000"), AtLeast(0), ClusterWide, Brokers, "The default minimum time between two assignments of a consumer group.") => group_consumer_assignment_interval_ms: i64,
+    internal("group.consumer.assignor.offload.enable", Boolean, Is("true"), Any, ClusterWide, Nowhere, OFFLOAD),
     key("group.consumer.assignors", List, Is("uniform,range"), ListOf(&[], false), ReadOnly, Brokers, "The server-side assignors: uniform, range or both. The first is used if the members choose none.") => group_consumer_assignors: Vec<String>,
     key("group.consumer.heartbeat.interval.ms", Int, Is("5000"), AtLeast(1), ReadOnly, Brokers, "The default heartbeat interval of a consumer group's members.") => group_consumer_heartbeat_interval_ms: i64,
     key("group.consumer.max.assignment.interval.ms", Int, Is("15000"), AtLeast(0), ReadOnly, Brokers, "The upper bound of consumer.assignment.interval.ms and of its default.") => group_consumer_max_assignment_interval_ms: i64,
@@ -126,8 +131,10 @@ table! {
     key("group.max.size", Int, Is("2147483647"), AtLeast(1), ReadOnly, Brokers, "The maximum number of members in a classic group.") => group_max_size: i32,
     key("group.min.session.timeout.ms", Int, Is("6000"), Any, ReadOnly, Brokers, "The minimum session timeout that a member of a classic group may request.") => group_min_session_timeout_ms: i64,
     key("group.share.assignment.interval.ms", Int, Is("1000"), AtLeast(0), ClusterWide, Nowhere, SHARE),
+    internal("group.share.assignor.offload.enable", Boolean, Is("true"), Any, ClusterWide, Nowhere, OFFLOAD),
     key("group.share.assignors", List, Is("simple"), ListOf(&[], false), ReadOnly, Nowhere, SHARE),
     key("group.share.delivery.count.limit", Int, Is("5"), Between(2, 10), ReadOnly, Nowhere, SHARE),
+    internal("group.share.dlq.manager.class.name", Str, Is("org.apache.kafka.server.share.dlq.DefaultShareGroupDLQManager"), Any, ReadOnly, Nowhere, SHARE),
     key("group.share.heartbeat.interval.ms", Int, Is("5000"), AtLeast(1), ReadOnly, Nowhere, SHARE),
     internal("group.share.initialize.retry.interval.ms", Int, Is("30000"), AtLeast(1), ReadOnly, Nowhere, SHARE),
     key("group.share.max.assignment.interval.ms", Int, Is("15000"), AtLeast(0), ReadOnly, Nowhere, SHARE),
@@ -148,7 +155,10 @@ table! {
     internal("group.share.persister.class.name", Str, Is("org.apache.kafka.server.share.persister.DefaultStatePersister"), Any, ReadOnly, Nowhere, SHARE),
     key("group.share.record.lock.duration.ms", Int, Is("30000"), Between(1000, 3600000), ReadOnly, Nowhere, SHARE),
     key("group.share.session.timeout.ms", Int, Is("45000"), AtLeast(1), ReadOnly, Nowhere, SHARE),
+    internal("group.streams.acceptable.recovery.lag", Long, Is("10000"), AtLeast(0), ReadOnly, Nowhere, STREAMS),
     key("group.streams.assignment.interval.ms", Int, Is("1000"), AtLeast(0), ClusterWide, Nowhere, STREAMS),
+    internal("group.streams.assignor.offload.enable", Boolean, Is("true"), Any, ClusterWide, Nowhere, OFFLOAD),
+    key("group.streams.assignors", List, Is("sticky"), ListOf(&[], false), ReadOnly, Nowhere, STREAMS),
     key("group.streams.heartbeat.interval.ms", Int, Is("5000"), AtLeast(1), ReadOnly, Nowhere, STREAMS),
     key("group.streams.initial.rebalance.delay.ms", Int, Is("3000"), AtLeast(0), ReadOnly, Nowhere, STREAMS),
     key("group.streams.max.assignment.interval.ms", Int, Is("15000"), AtLeast(0), ReadOnly, Nowhere, STREAMS),
@@ -156,11 +166,17 @@ table! {
     key("group.streams.max.session.timeout.ms", Int, Is("60000"), AtLeast(1), ReadOnly, Nowhere, STREAMS),
     key("group.streams.max.size", Int, Is("2147483647"), AtLeast(1), ReadOnly, Nowhere, STREAMS),
     key("group.streams.max.standby.replicas", Int, Is("2"), AtLeast(0), ReadOnly, Nowhere, STREAMS),
+    internal("group.streams.max.warmup.replicas", Int, Is("20"), AtLeast(0), ReadOnly, Nowhere, STREAMS),
     key("group.streams.min.assignment.interval.ms", Int, Is("0"), AtLeast(0), ReadOnly, Nowhere, STREAMS),
     key("group.streams.min.heartbeat.interval.ms", Int, Is("5000"), AtLeast(1), ReadOnly, Nowhere, STREAMS),
     key("group.streams.min.session.timeout.ms", Int, Is("45000"), AtLeast(1), ReadOnly, Nowhere, STREAMS),
+    internal("group.streams.min.task.offset.interval.ms", Int, Is("15000"), AtLeast(1), ReadOnly, Nowhere, STREAMS),
     key("group.streams.num.standby.replicas", Int, Is("0"), AtLeast(0), ReadOnly, Nowhere, STREAMS),
+    internal("group.streams.num.warmup.replicas", Int, Is("2"), AtLeast(0), ReadOnly, Nowhere, STREAMS),
+    key("group.streams.rack.aware.assignment.tags", List, Is(""), ListOf(&[], true), ReadOnly, Nowhere, STREAMS),
     key("group.streams.session.timeout.ms", Int, Is("45000"), AtLeast(1), ReadOnly, Nowhere, STREAMS),
+    internal("group.streams.task.offset.interval.ms", Int, Is("60000"), AtLeast(1), ReadOnly, Nowhere, STREAMS),
+    key("group.streams.topology.description.plugin.class", Class, Null, Any, ReadOnly, Nowhere, STREAMS),
     key("initial.broker.registration.timeout.ms", Int, Is("60000"), Any, ReadOnly, Brokers, "How long a starting broker waits for another broker with the same node.id to leave before it exits. It waits for a controller without limit.") => initial_broker_registration_timeout_ms: i64,
     key("inter.broker.listener.name", Str, Null, Any, ReadOnly, Brokers, "The listener through which brokers connect to each other."),
     internal("internal.metadata.delete.delay.millis", Long, Is("60000"), Any, ReadOnly, Nodes, "How long deleted metadata files are kept under another name.") => internal_metadata_delete_delay_millis: i64,
@@ -201,6 +217,8 @@ table! {
     key("log.message.timestamp.before.max.ms", Long, Is("9223372036854775807"), AtLeast(0), ClusterWide, Brokers, "How far a record's timestamp may be behind the broker's clock."),
     key("log.message.timestamp.type", Str, Is("CreateTime"), OneOf(&["CreateTime", "LogAppendTime"]), ClusterWide, Brokers, "Whether a record keeps the producer's timestamp or gets the time of its append."),
     key("log.preallocate", Boolean, Is("false"), Any, ClusterWide, Nowhere, "The broker always reserves some blocks ahead of a log, but never a whole segment, so that idle topics use no disk space."),
+    key("log.remote.copy.lag.bytes", Long, Is("-1"), AtLeast(-1), ClusterWide, Nowhere, TIERED),
+    key("log.remote.copy.lag.ms", Long, Is("0"), AtLeast(-1), ClusterWide, Nowhere, TIERED),
     key("log.retention.bytes", Long, Is("-1"), Any, ClusterWide, Brokers, "The size above which a partition's oldest segments are deleted; -1 means no limit."),
     key("log.retention.check.interval.ms", Long, Is("300000"), AtLeast(1), ReadOnly, Brokers, "How often the broker looks for segments to delete.") => log_retention_check_interval_ms: i64,
     key("log.retention.hours", Int, Is("168"), Any, ReadOnly, Brokers, "How long records are kept if neither log.retention.ms nor log.retention.minutes is set."),
@@ -216,6 +234,7 @@ table! {
     key("max.connections", Int, Is("2147483647"), AtLeast(0), ClusterWide, Nodes, "The maximum number of connections to the node. Connections of the cluster's own nodes may exceed it. listener.name.<listener>.max.connections limits one listener.") => max_connections: i32,
     key("max.connections.per.ip", Int, Is("2147483647"), AtLeast(0), ClusterWide, Nodes, "The maximum number of connections from one IP address.") => max_connections_per_ip: i32,
     key("max.connections.per.ip.overrides", Str, Is(""), Any, ClusterWide, Nodes, "Exceptions to max.connections.per.ip, as host:number.") => max_connections_per_ip_overrides: String,
+    key("max.decompressed.message.bytes", Int, Is("2147483639"), Between(1, 2147483639), ClusterWide, Nowhere, "This limit is not implemented."),
     key("max.incremental.fetch.session.cache.slots", Int, Is("1000"), AtLeast(0), ReadOnly, Brokers, "The maximum number of fetch sessions.") => max_incremental_fetch_session_cache_slots: i32,
     key("max.request.partition.size.limit", Int, Is("2000"), AtLeast(1), ReadOnly, Brokers, "The maximum number of partitions in one DescribeTopicPartitions response.") => max_request_partition_size_limit: i32,
     key("message.max.bytes", Int, Is("1048588"), AtLeast(0), ClusterWide, Brokers, "The default maximum size of a record batch."),
@@ -321,6 +340,8 @@ table! {
     key("sasl.login.retry.backoff.ms", Long, Is("100"), Any, ReadOnly, Nodes, "The pause before the first retry of the OAuth server. It doubles with each retry."),
     key("sasl.mechanism.controller.protocol", Str, Is("GSSAPI"), Any, ReadOnly, Nodes, "The mechanism with which nodes log in to controllers."),
     key("sasl.mechanism.inter.broker.protocol", Str, Is("GSSAPI"), Any, PerBroker, Brokers, "The mechanism with which brokers log in to each other."),
+    key("sasl.oauthbearer.allow.unverified.audience", Boolean, Is("false"), Any, ReadOnly, Nowhere, "This switch is not implemented."),
+    key("sasl.oauthbearer.allow.unverified.issuer", Boolean, Is("false"), Any, ReadOnly, Nowhere, "This switch is not implemented."),
     key("sasl.oauthbearer.assertion.algorithm", Str, Is("RS256"), OneOfAnyCase(&["ES256", "RS256"]), ReadOnly, Nodes, "The algorithm with which this node signs an assertion for the OAuth server."),
     key("sasl.oauthbearer.assertion.claim.aud", Str, Null, Any, ReadOnly, Nodes, "The audience of an assertion, usually the OAuth server."),
     key("sasl.oauthbearer.assertion.claim.exp.seconds", Int, Is("300"), Between(0, 86400), ReadOnly, Nodes, "The lifetime of an assertion."),

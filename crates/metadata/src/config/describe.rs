@@ -204,9 +204,9 @@ mod tests {
         let cluster = map(&[("min.insync.replicas", "1"), ("log.retention.ms", "604800001")]);
         let dynamic = DynamicConfigs { broker: Some(&broker), cluster: Some(&cluster) };
         let topic = describe_topic_configs(Some(&map(&[("max.message.bytes", "2000000")])), dynamic, &node);
-        assert_eq!(topic.len(), 33);
+        assert_eq!(topic.len(), 37);
         let own = map(&[("internal.segment.bytes", "1000")]);
-        assert_eq!(describe_topic_configs(Some(&own), dynamic, &node).len(), 34, "internal, but set");
+        assert_eq!(describe_topic_configs(Some(&own), dynamic, &node).len(), 38, "internal, but set");
         let expected = [
             "max.message.bytes=2000000 sensitive=false synonyms={DYNAMIC_TOPIC_CONFIG:max.message.bytes=2000000, \
              DEFAULT_CONFIG:message.max.bytes=1048588}",
@@ -243,8 +243,8 @@ mod tests {
         }
         assert_eq!(
             of_broker.len(),
-            344,
-            "340 that are not internal, an internal one that is set, one of a plugin, two of a listener"
+            354,
+            "350 that are not internal, an internal one that is set, one of a plugin, two of a listener"
         );
         assert!(of_broker.iter().any(|entry| entry.name == "unstable.api.versions.enable"));
         assert_eq!(describe_broker_defaults(&cluster).len(), 2);

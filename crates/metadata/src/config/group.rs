@@ -1,7 +1,7 @@
 //! The configs of groups and of client metrics subscriptions, whose own values override the broker's. Mirrors
 //! GroupConfig, ClientMetricsConfigs, and the matching parts of ConfigHelper.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::error::ErrorCode;
 
@@ -47,6 +47,10 @@ const MATCH_PARAMS: &[&str] = &[
     "client_source_address",
     "client_source_port",
 ];
+const STREAMS_ASSIGNOR: &str = "streams.assignor.name";
+const STREAMS_ASSIGNORS: &str = "group.streams.assignors";
+const STREAMS_RACK_TAGS: &str = "streams.rack.aware.assignment.tags";
+const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 const INTERVAL_MS: std::ops::RangeInclusive<i64> = 100..=3_600_000;
 
 pub fn client_metrics_key(name: &str) -> Option<&'static ConfigKey> {
@@ -55,15 +59,26 @@ pub fn client_metrics_key(name: &str) -> Option<&'static ConfigKey> {
 
 /// Returns the broker key that supplies the default of a group key.
 fn broker_name(name: &str) -> Option<&'static str> {
-    broker_key(&format!("group.{name}")).map(|key| key.name)
+    match name {
+        STREAMS_ASSIGNOR => Some(STREAMS_ASSIGNORS),
+        _ => broker_key(&format!("group.{name}")).map(|key| key.name),
+    }
 }
 
-/// All configurations of a group, sorted by name.
+/// Returns the short names of the broker's task assignors. The first one is the default.
+fn streams_assignors<'a>(broker: Resolver<'a>) -> Vec<&'a str> {
+    let configured = broker.broker_value(STREAMS_ASSIGNORS).or_else(|| broker_key(STREAMS_ASSIGNORS)?.default_value());
+    let short = |name: &'a str| if name.ends_with(".StickyTaskAssignor") { "sticky" } else { name };
+    list(configured.unwrap_or_default()).into_iter().map(short).collect()
+}
+
+/// All configurations of a group, sorted by name. An internal key appears only if the group or the broker sets it.
 pub fn describe_group_configs(
     own: Option<&BTreeMap<String, String>>,
     dynamic: DynamicConfigs<'_>,
     node: &NodeConfig,
 ) -> Vec<ConfigEntry> {
+    let broker = Resolver::new(None, dynamic, node);
     let entry = |key: &'static ConfigKey| {
         let synonym = |name: &str, value: &str, source| ConfigSynonym {
             name: name.to_owned(),
@@ -75,12 +90,16 @@ pub fn describe_group_configs(
             synonyms.push(synonym(key.name, &canonical(key, value), ConfigSource::DynamicGroupConfig));
         }
         match broker_name(key.name) {
-            Some(broker_name) => synonyms.extend(broker_chain(broker_name, Resolver::new(None, dynamic, node), false)),
+            Some(broker_name) => synonyms.extend(broker_chain(broker_name, broker, false)),
             None => synonyms.extend(key.default_value().map(|v| synonym(key.name, v, ConfigSource::DefaultConfig))),
         }
-        described(key, synonyms)
+        let mut entry = described(key, synonyms);
+        if key.name == STREAMS_ASSIGNOR && entry.source != ConfigSource::DynamicGroupConfig {
+            entry.value = streams_assignors(broker).first().map(|name| (*name).to_owned());
+        }
+        (!key.internal || entry.source != ConfigSource::DefaultConfig).then_some(entry)
     };
-    group_keys().iter().map(entry).collect()
+    group_keys().iter().filter_map(entry).collect()
 }
 
 /// All configurations of a subscription, sorted by name.
@@ -118,33 +137,44 @@ pub fn validate_group_configs(
     for (name, value) in own {
         check(group_key(name).ok_or_else(|| format!("Unknown group config name: {name}"))?, value)?;
     }
+    let text = |name: &str| own.get(name).map(|value| value.trim());
+    let tags = list(text(STREAMS_RACK_TAGS).unwrap_or_default());
+    if tags.iter().collect::<BTreeSet<_>>().len() < tags.len() {
+        return Err(format!("{STREAMS_RACK_TAGS} must not contain duplicate tag keys."));
+    }
+    let resolver = Resolver::new(None, dynamic, node);
     let broker = |name: &str| -> Option<i64> {
-        let chain = broker_chain(broker_key(name)?.name, Resolver::new(None, dynamic, node), false);
-        chain.first()?.value.as_ref()?.parse().ok()
+        broker_chain(broker_key(name)?.name, resolver, false).first()?.value.as_ref()?.trim().parse().ok()
     };
     for (name, value) in own {
-        let Some((kind, rest)) = name.split_once('.') else { continue };
-        let value: i64 = value.parse().unwrap_or_default();
-        let (least, most) = match rest {
-            "num.standby.replicas" => (String::new(), "group.streams.max.standby.replicas".to_owned()),
-            _ => (format!("group.{kind}.min.{rest}"), format!("group.{kind}.max.{rest}")),
+        let (Some((kind, rest)), Ok(value)) = (name.split_once('.'), value.trim().parse::<i64>()) else { continue };
+        // The bound of `streams.num.standby.replicas` is `group.streams.max.standby.replicas`.
+        let bound = |end: &str| broker(&format!("group.{kind}.{end}.{}", rest.trim_start_matches("num.")));
+        let rule = match (bound("min"), bound("max")) {
+            (Some(min), Some(max)) if value < min || value > max => format!("in the range {min} to {max} inclusive."),
+            (Some(min), None) if value < min => format!("greater than or equal to {min}"),
+            (None, Some(max)) if value > max => format!("less than or equal to {max}"),
+            _ => continue,
         };
-        if broker(&least).is_some_and(|least| value < least) {
-            return Err(format!("{name} must be greater than or equal to {least}"));
-        }
-        if broker(&most).is_some_and(|most| value > most) {
-            return Err(format!("{name} must be less than or equal to {most}"));
-        }
+        return Err(format!("{name} must be {rule}"));
+    }
+    let assignors = streams_assignors(resolver);
+    if let Some(name) = text(STREAMS_ASSIGNOR).filter(|name| !assignors.contains(name)) {
+        return Err(format!(
+            "{STREAMS_ASSIGNOR} '{name}' is not a registered task assignor. Registered assignors are: [{}].",
+            assignors.join(", ")
+        ));
     }
     for kind in ["consumer", "share", "streams"] {
-        let effective = |name: &str| match own.get(name) {
-            Some(value) => value.parse().ok(),
-            None => broker(&format!("group.{name}")),
-        };
+        let effective = |name: &str| text(name).map_or_else(|| broker(&format!("group.{name}")), |v| v.parse().ok());
         let (session, heartbeat) = (format!("{kind}.session.timeout.ms"), format!("{kind}.heartbeat.interval.ms"));
-        if effective(&session) <= effective(&heartbeat) {
+        let is_set = own.contains_key(&session) || own.contains_key(&heartbeat);
+        if is_set && effective(&session) <= effective(&heartbeat) {
             return Err(format!("{session} must be greater than {heartbeat}"));
         }
+    }
+    if text(DEAD_LETTER_TOPIC).is_some_and(|topic| topic.starts_with("__")) {
+        return Err(format!("{DEAD_LETTER_TOPIC}: DLQ topic name must not start with '__'"));
     }
     Ok(())
 }
@@ -179,7 +209,7 @@ pub fn validate_client_metrics_configs(own: &BTreeMap<String, String>) -> Result
 mod tests {
     use super::*;
 
-    /// The expected values are Kafka 4.3.1's, for a group and a subscription with one setting each.
+    /// The expected values are Kafka 4.4.0's, for a group and a subscription with one setting each.
     #[test]
     fn groups_and_subscriptions_show_all_their_settings() {
         let text = "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@h:9093\n\
@@ -190,13 +220,25 @@ mod tests {
         let own = one("consumer.session.timeout.ms", "50000");
         assert_eq!(validate_group_configs(&own, dynamic, &node), Ok(()));
         let entries = describe_group_configs(Some(&own), dynamic, &node);
-        assert_eq!(entries.len(), 17);
+        assert_eq!(entries.len(), 21);
         let session = entries.iter().find(|e| e.name == "consumer.session.timeout.ms").expect("described");
         assert_eq!((session.value.as_deref(), session.source), (Some("50000"), ConfigSource::DynamicGroupConfig));
         let names: Vec<&str> = session.synonyms.iter().map(|s| s.name.as_str()).collect();
         assert_eq!(names, ["consumer.session.timeout.ms", "group.consumer.session.timeout.ms"]);
-        for (name, value) in [("consumer.session.timeout.ms", "5"), ("streams.num.standby.replicas", "3"), ("x", "1")] {
-            assert!(validate_group_configs(&one(name, value), dynamic, &node).is_err(), "{name}={value}");
+        let assignor = entries.iter().find(|e| e.name == STREAMS_ASSIGNOR).expect("described");
+        assert_eq!(assignor.value.as_deref(), Some("sticky"));
+        for (name, value, reason) in [
+            ("consumer.session.timeout.ms", " 5", "must be in the range 45000 to 60000 inclusive."),
+            ("streams.num.standby.replicas", "3", "must be less than or equal to 2"),
+            ("streams.num.warmup.replicas", "21", "must be less than or equal to 20"),
+            ("streams.task.offset.interval.ms", "5", "must be greater than or equal to 15000"),
+            (STREAMS_ASSIGNOR, "other", "Registered assignors are: [sticky]."),
+            (STREAMS_RACK_TAGS, "a, b,a", "duplicate tag keys."),
+            (DEAD_LETTER_TOPIC, "__x", "must not start with '__'"),
+            ("x", "1", "Unknown group config name: x"),
+        ] {
+            let refusal = validate_group_configs(&one(name, value), dynamic, &node).expect_err(name);
+            assert!(refusal.ends_with(reason), "{refusal}");
         }
         assert_eq!(describe_client_metrics_configs(Some(&one("metrics", "a.b"))).len(), 3);
         for (name, value) in [("interval.ms", "5"), ("match", "client_id"), ("match", "x=y"), ("x", "1")] {

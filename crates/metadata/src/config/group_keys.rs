@@ -1,11 +1,12 @@
-//! Every configuration of a group, as Kafka 4.3.1 defines it.
+//! Every configuration of a group, as Kafka 4.4.0 defines it.
 
-use super::keys::ConfigType::{Boolean, Int, Str};
-use super::keys::DefaultValue::Is;
+use super::broker_keys::OFFLOAD;
+use super::keys::ConfigType::{Boolean, Int, List, Long, Str};
+use super::keys::DefaultValue::{Is, Null};
 use super::keys::Effect::{Brokers, Nowhere};
 use super::keys::Update::PerBroker;
-use super::keys::Valid::{Any, AtLeast, OneOf};
-use super::keys::{ConfigKey, key};
+use super::keys::Valid::{Any, AtLeast, ListOf, OneOf};
+use super::keys::{ConfigKey, internal, key};
 
 const SHARE: &str = "Share groups are not implemented.";
 const STREAMS: &str = "Streams groups are not implemented.";
@@ -14,9 +15,13 @@ const STREAMS: &str = "Streams groups are not implemented.";
 #[rustfmt::skip]
 pub(super) static GROUP_KEYS: &[ConfigKey] = &[
     key("consumer.assignment.interval.ms", Int, Is("1000"), AtLeast(0), PerBroker, Brokers, "The minimum time between two assignments of the group."),
+    internal("consumer.assignor.offload.enable", Boolean, Is("true"), Any, PerBroker, Nowhere, OFFLOAD),
     key("consumer.heartbeat.interval.ms", Int, Is("5000"), AtLeast(1), PerBroker, Brokers, "The heartbeat interval of the group's members."),
     key("consumer.session.timeout.ms", Int, Is("45000"), AtLeast(1), PerBroker, Brokers, "The time without a heartbeat after which the coordinator removes a member from the group."),
+    key("errors.deadletterqueue.copy.record.enable", Boolean, Is("false"), Any, PerBroker, Nowhere, SHARE),
+    key("errors.deadletterqueue.topic.name", Str, Is(""), Any, PerBroker, Nowhere, SHARE),
     key("share.assignment.interval.ms", Int, Is("1000"), AtLeast(0), PerBroker, Nowhere, SHARE),
+    internal("share.assignor.offload.enable", Boolean, Is("true"), Any, PerBroker, Nowhere, OFFLOAD),
     key("share.auto.offset.reset", Str, Is("latest"), Any, PerBroker, Nowhere, SHARE),
     key("share.delivery.count.limit", Int, Is("5"), AtLeast(2), PerBroker, Nowhere, SHARE),
     key("share.heartbeat.interval.ms", Int, Is("5000"), AtLeast(1), PerBroker, Nowhere, SHARE),
@@ -25,9 +30,15 @@ pub(super) static GROUP_KEYS: &[ConfigKey] = &[
     key("share.record.lock.duration.ms", Int, Is("30000"), AtLeast(1000), PerBroker, Nowhere, SHARE),
     key("share.renew.acknowledge.enable", Boolean, Is("true"), Any, PerBroker, Nowhere, SHARE),
     key("share.session.timeout.ms", Int, Is("45000"), AtLeast(1), PerBroker, Nowhere, SHARE),
+    internal("streams.acceptable.recovery.lag", Long, Is("10000"), AtLeast(0), PerBroker, Nowhere, STREAMS),
     key("streams.assignment.interval.ms", Int, Is("1000"), AtLeast(0), PerBroker, Nowhere, STREAMS),
+    key("streams.assignor.name", Str, Null, Any, PerBroker, Nowhere, STREAMS),
+    internal("streams.assignor.offload.enable", Boolean, Is("true"), Any, PerBroker, Nowhere, OFFLOAD),
     key("streams.heartbeat.interval.ms", Int, Is("5000"), AtLeast(1), PerBroker, Nowhere, STREAMS),
     key("streams.initial.rebalance.delay.ms", Int, Is("3000"), AtLeast(0), PerBroker, Nowhere, STREAMS),
     key("streams.num.standby.replicas", Int, Is("0"), AtLeast(0), PerBroker, Nowhere, STREAMS),
+    internal("streams.num.warmup.replicas", Int, Is("2"), AtLeast(0), PerBroker, Nowhere, STREAMS),
+    key("streams.rack.aware.assignment.tags", List, Is(""), ListOf(&[], true), PerBroker, Nowhere, STREAMS),
     key("streams.session.timeout.ms", Int, Is("45000"), AtLeast(1), PerBroker, Nowhere, STREAMS),
+    internal("streams.task.offset.interval.ms", Int, Is("60000"), AtLeast(1), PerBroker, Nowhere, STREAMS),
 ];

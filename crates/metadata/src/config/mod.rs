@@ -1,7 +1,7 @@
 //! The configuration keys of server.properties, topics and groups, and their effective values on this node.
 //!
 //! Start at [`NodeConfig`] (the typed and validated file) and [`TopicConfig`] (a topic's effective settings). `keys`
-//! lists every key of Kafka 4.3.1, including those that Zwirn ignores, because DescribeConfigs returns them.
+//! lists every key of Kafka 4.4.0, including those that Zwirn ignores, because DescribeConfigs returns them.
 
 mod authorizer;
 mod broker_keys;

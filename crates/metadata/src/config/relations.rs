@@ -20,14 +20,6 @@ pub(super) type Contradiction = (String, String);
 const PROTOCOL_MAP: &str = "listener.security.protocol.map";
 const PROTOCOLS: &str = "group.coordinator.rebalance.protocols";
 
-/// The defaults of the keys that Kafka 4.4 adds to the relations.
-const DEFAULTS_4_4: [(&str, &str); 4] = [
-    ("group.streams.max.warmup.replicas", "20"),
-    ("group.streams.min.task.offset.interval.ms", "15000"),
-    ("group.streams.num.warmup.replicas", "2"),
-    ("group.streams.task.offset.interval.ms", "60000"),
-];
-
 /// The first key of each pair must not exceed the second.
 const ORDERED_PAIRS: [(&str, &str); 4] = [
     ("group.share.max.size", "group.share.max.share.sessions"),
@@ -61,10 +53,7 @@ pub(super) fn contradictions(values: &Values<'_>, config: &NodeConfig) -> Vec<Co
 impl<'a> Checker<'a> {
     /// Returns the configured value, or else the default.
     fn value(&self, key: &str) -> Option<&'a str> {
-        let default = || match broker_key(key) {
-            Some(known) => known.default_value(),
-            None => DEFAULTS_4_4.iter().find(|(name, _)| *name == key).map(|(_, value)| *value),
-        };
+        let default = || broker_key(key)?.default_value();
         self.values.get(key).copied().or_else(default).map(str::trim)
     }
 

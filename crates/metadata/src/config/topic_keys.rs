@@ -1,4 +1,4 @@
-//! Every configuration of a topic, as Kafka 4.3.1 defines it.
+//! Every configuration of a topic, as Kafka 4.4.0 defines it.
 //! A row also names the broker key that supplies its default, and the field of [`TopicConfig`] that receives its value.
 
 use super::keys::ConfigType::{Boolean, Double, Int, List, Long, Str};
@@ -20,6 +20,7 @@ topic_table! {
     key("compression.type", Str, Is("producer"), OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]), PerBroker, Brokers, "The codec in which batches are stored; producer keeps the producer's codec.").inherits("compression.type") => compression_type: CompressionType,
     key("compression.zstd.level", Int, Is("3"), Between(-131072, 22), PerBroker, Brokers, "The zstd level for batches that the broker compresses.").inherits("compression.zstd.level"),
     key("delete.retention.ms", Long, Is("86400000"), AtLeast(0), PerBroker, Brokers, "How long a compacted topic keeps a tombstone.").inherits("log.cleaner.delete.retention.ms") => delete_retention_ms: i64,
+    key("errors.deadletterqueue.group.enable", Boolean, Is("false"), Any, PerBroker, Nowhere, "Share groups are not implemented."),
     key("file.delete.delay.ms", Long, Is("60000"), AtLeast(0), PerBroker, Brokers, "How long a deleted file is kept under another name.").inherits("log.segment.delete.delay.ms") => file_delete_delay_ms: i64,
     key("flush.messages", Long, Is("9223372036854775807"), AtLeast(1), PerBroker, Brokers, "After this many records, a partition is flushed to disk before the records are acknowledged. Concurrent writers share a flush.").inherits("log.flush.interval.messages") => flush_messages: i64,
     key("flush.ms", Long, Is("9223372036854775807"), AtLeast(0), PerBroker, Brokers, "The maximum time before records are flushed to disk in the background.").inherits("log.flush.interval.ms") => flush_ms: i64,
@@ -30,6 +31,7 @@ topic_table! {
     key("local.retention.bytes", Long, Is("-2"), AtLeast(-2), PerBroker, Nowhere, TIERED).inherits("log.local.retention.bytes"),
     key("local.retention.ms", Long, Is("-2"), AtLeast(-2), PerBroker, Nowhere, TIERED).inherits("log.local.retention.ms"),
     key("max.compaction.lag.ms", Long, Is("9223372036854775807"), AtLeast(1), PerBroker, Brokers, "The maximum time that a record stays ineligible for compaction.").inherits("log.cleaner.max.compaction.lag.ms") => max_compaction_lag_ms: i64,
+    key("max.decompressed.message.bytes", Int, Is("2147483639"), Between(1, 2147483639), PerBroker, Nowhere, "This limit is not implemented.").inherits("max.decompressed.message.bytes"),
     key("max.message.bytes", Int, Is("1048588"), AtLeast(0), PerBroker, Brokers, "The maximum size of a record batch.").inherits("message.max.bytes") => max_message_bytes: i32,
     key("message.timestamp.after.max.ms", Long, Is("3600000"), AtLeast(0), PerBroker, Brokers, "How far a record's timestamp may be ahead of the broker's clock.").inherits("log.message.timestamp.after.max.ms") => message_timestamp_after_max_ms: i64,
     key("message.timestamp.before.max.ms", Long, Is("9223372036854775807"), AtLeast(0), PerBroker, Brokers, "How far a record's timestamp may be behind the broker's clock.").inherits("log.message.timestamp.before.max.ms") => message_timestamp_before_max_ms: i64,
@@ -38,6 +40,8 @@ topic_table! {
     key("min.compaction.lag.ms", Long, Is("0"), AtLeast(0), PerBroker, Brokers, "The minimum time that a record stays uncompacted.").inherits("log.cleaner.min.compaction.lag.ms") => min_compaction_lag_ms: i64,
     key("min.insync.replicas", Int, Is("1"), AtLeast(1), PerBroker, Nodes, "With fewer in-sync replicas than this, the leader refuses acks=all and the high watermark stops.").inherits("min.insync.replicas") => min_insync_replicas: i32,
     key("preallocate", Boolean, Is("false"), Any, PerBroker, Nowhere, "The broker always reserves some blocks ahead of a log, but never a whole segment, so that idle topics use no disk space.").inherits("log.preallocate"),
+    key("remote.copy.lag.bytes", Long, Is("-1"), AtLeast(-1), PerBroker, Nowhere, TIERED).inherits("log.remote.copy.lag.bytes"),
+    key("remote.copy.lag.ms", Long, Is("0"), AtLeast(-1), PerBroker, Nowhere, TIERED).inherits("log.remote.copy.lag.ms"),
     key("remote.log.copy.disable", Boolean, Is("false"), Any, PerBroker, Nowhere, TIERED),
     key("remote.log.delete.on.disable", Boolean, Is("false"), Any, PerBroker, Nowhere, TIERED),
     key("remote.storage.enable", Boolean, Is("false"), Any, PerBroker, Nowhere, "Tiered storage is not implemented, so no topic can enable it."),

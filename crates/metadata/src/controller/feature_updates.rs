@@ -210,7 +210,7 @@ fn all_failed(error: ApiError) -> ControllerResult<UpdateFeaturesResponse<'stati
 }
 
 /// The levels of metadata.version that added or changed records. A downgrade below one of them would lose metadata.
-const METADATA_CHANGED: &[i16] = &[7, 8, 11, 13, 14, 15, 17, 23, 30];
+const METADATA_CHANGED: &[i16] = &[7, 8, 11, 13, 14, 15, 17, 23, 30, 32, 33];
 
 fn check_metadata_downgrade(current: i16, level: i16, upgrade_type: UpgradeType) -> Result<(), ApiError> {
     if METADATA_CHANGED.iter().any(|changed| level < *changed && *changed <= current) {

@@ -246,8 +246,8 @@ fn levels_above_ours_and_unknown_features_are_refused() {
         let applied = image.apply(&MetadataRecord::FeatureLevel(record), &mut MetadataDelta::default());
         applied.map(|()| image.features).map_err(|error| error.to_string())
     };
-    let above = apply(METADATA_VERSION, 31).expect_err("above ours");
-    assert!(above.contains("metadata.version at level 31; 30 is the highest supported level"), "{above}");
+    let above = apply(METADATA_VERSION, 34).expect_err("above ours");
+    assert!(above.contains("metadata.version at level 34; 33 is the highest supported level"), "{above}");
     let unknown = apply("coffee.version", 1).expect_err("unknown");
     assert!(unknown.contains("coffee.version at level 1, a feature that this release does not support"), "{unknown}");
     assert!(apply("coffee.version", 0).is_ok(), "switched off");

@@ -215,7 +215,7 @@ fn drop_unknown(settings: &mut Settings, is_bitnami: bool, remarks: &mut Vec<Str
         settings.remove(&key);
         remarks.push(match nearest_broker_key(&key) {
             Some(nearest) => format!("{origin} is not a setting; did you mean {}?", variable_of(nearest, is_bitnami)),
-            None => format!("{origin} is not a setting of Apache Kafka 4.3 and is ignored"),
+            None => format!("{origin} is not a setting of Apache Kafka 4.4 and is ignored"),
         });
     }
 }

@@ -148,7 +148,7 @@ mod tests {
         let recorded = include_bytes!("../../tests/golden/bootstrap.checkpoint");
         let times: Vec<i64> =
             protocol::records::Batches::new(recorded).map(|b| b.unwrap().header.base_timestamp).collect();
-        let features = super::super::format::Formatting::default_features();
+        let features = super::super::features::defaults(metadata::MetadataVersion(30));
         assert_eq!(bootstrap(&features, &[], times.try_into().unwrap()), recorded);
     }
 

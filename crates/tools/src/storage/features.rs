@@ -4,12 +4,14 @@ use metadata::features::{ELR_VERSION, KRAFT_VERSION, METADATA_VERSION, METADATA_
 
 use crate::terminal::Terminal;
 
-/// Each row holds a feature, a level, and the metadata.version from which that level is the default.
+/// Each row holds a feature, a level, and the metadata.version from which that level is the default. A feature's
+/// levels ascend.
 const DEFAULTS: &[(&str, i16, i16)] = &[
     ("transaction.version", 2, 24),
     ("group.version", 1, 22),
     (ELR_VERSION, 1, 26),
     ("share.version", 1, 28),
+    ("share.version", 2, 31),
     ("streams.version", 1, 29),
     (KRAFT_VERSION, 1, 21),
 ];
@@ -22,8 +24,15 @@ const LISTED: &[&str] =
 const ELR_NEEDS: i16 = 23;
 
 pub fn default_level(feature: &str, release: MetadataVersion) -> i16 {
-    let known = DEFAULTS.iter().find(|(name, _, from)| *name == feature && release.0 >= *from);
+    let known = DEFAULTS.iter().rfind(|(name, _, from)| *name == feature && release.0 >= *from);
     known.map_or(0, |(_, level, _)| *level)
+}
+
+/// Returns the levels above 0 that a format for `release` writes, in the order of their records.
+pub fn defaults(release: MetadataVersion) -> Vec<(String, i16)> {
+    let level = |name| if name == METADATA_VERSION { release.0 } else { default_level(name, release) };
+    let written = SUPPORTED.iter().filter(|feature| feature.name != KRAFT_VERSION && level(feature.name) > 0);
+    written.map(|feature| (feature.name.to_owned(), level(feature.name))).collect()
 }
 
 /// `4.3-IV0`, or `4.3` or `4.3.1` for the last level of that release.

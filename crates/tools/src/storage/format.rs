@@ -11,7 +11,7 @@ use storage::real::RealDisk;
 use storage::{DirError, Disk, MetaProperties, logs_in};
 
 use super::checkpoint::{BOOTSTRAP_CHECKPOINT, FIRST_SNAPSHOT, METADATA_DIR, Voter, bootstrap, first_voters};
-use super::features::{check_level, default_level, parse_feature, parse_release};
+use super::features::{check_level, default_level, defaults, parse_feature, parse_release};
 use super::scram;
 use crate::argparse::Parsed;
 use crate::java::{self, hash_order};
@@ -55,17 +55,12 @@ impl Formatting {
             metadata_directory: config.metadata_log_dir.clone(),
             ignore_formatted: false,
             release: MetadataVersion::LATEST,
-            features: Formatting::default_features(),
+            features: defaults(MetadataVersion::LATEST),
             kraft_version: i16::from(config.controller_quorum_voters.is_empty()),
             voters: None,
             controller_listener: config.controller_listener_names.first().cloned().unwrap_or_default(),
             scram: Vec::new(),
         }
-    }
-
-    pub fn default_features() -> Vec<(String, i16)> {
-        let all = SUPPORTED.iter().filter(|feature| feature.name != KRAFT_VERSION && feature.format_level > 0);
-        all.map(|feature| (feature.name.to_owned(), feature.format_level)).collect()
     }
 
     pub(super) fn of(parsed: &Parsed, config: &NodeConfig) -> Result<Formatting, String> {

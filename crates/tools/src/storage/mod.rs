@@ -54,7 +54,7 @@ pub(crate) const PROGRAM: Program = Program {
                 required("cluster-id", "-t", "The cluster's id, the same on all nodes (see random-uuid)."),
                 append("add-scram", "-S", "An initial SCRAM credential: SCRAM-SHA-256=[name=alice,password=secret]."),
                 flag("ignore-formatted", "-g", "Skip directories that are already formatted."),
-                value("release-version", "-r", "The release to format for, e.g. 4.0 (default: 4.3-IV0)."),
+                value("release-version", "-r", "The release to format for, e.g. 4.0 (default: 4.4-IV2)."),
                 append("feature", "-f", "A feature's level, e.g. group.version=1; may be repeated."),
                 flag("standalone", "-s", "Make this controller the only initial voter."),
                 flag("no-initial-controllers", "-N", "Join a quorum that exists or is formatted elsewhere."),
@@ -93,7 +93,7 @@ pub(crate) const PROGRAM: Program = Program {
         Command {
             name: "version-mapping",
             about: "Show the feature levels of a release.",
-            options: &[value("release-version", "-r", "The release (default: 4.3-IV0).")],
+            options: &[value("release-version", "-r", "The release (default: 4.4-IV2).")],
             exclusive: &[],
         },
         Command {

@@ -189,9 +189,9 @@ fn levels_that_are_not_known_are_refused() {
             }
         })
     };
-    says(&finalize("metadata.version", 31), &["REFUSED metadata.version: 31 (unknown); known are 7 to 30"]);
+    says(&finalize("metadata.version", 34), &["REFUSED metadata.version: 34 (unknown); known are 7 to 33"]);
     says(&finalize("queue.version", 1), &["REFUSED queue.version: level 1 of an unknown feature"]);
-    says(&finalize("share.version", 2), &["REFUSED share.version: 2; known are 0 to 1"]);
+    says(&finalize("share.version", 3), &["REFUSED share.version: 3; known are 0 to 2"]);
     says(&finalize("metadata.version", 29), &[]);
     let zookeeper = lines(|facts| facts.brokers.values_mut().for_each(|broker| broker.features.finalized.clear()));
     says(&zookeeper, &["REFUSED metadata.version: is not finalized"]);
@@ -273,10 +273,10 @@ fn a_server_refuses_what_it_would_lose() {
     assert!(before_start(&config(&dir, "zwirn.takeover.accept=principal-builder\n")).unwrap().is_some());
 
     let dir = Copy::new("start-level");
-    dir.add_metadata(&level("metadata.version", 31));
+    dir.add_metadata(&level("metadata.version", 34));
     let why = before_start(&config(&dir, "")).unwrap_err();
     assert!(
-        why.contains("metadata.version at level 31; 30 is the highest supported") && !why.contains("zwirn.takeover"),
+        why.contains("metadata.version at level 34; 33 is the highest supported") && !why.contains("zwirn.takeover"),
         "{why}"
     );
 }

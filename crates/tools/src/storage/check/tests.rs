@@ -126,7 +126,7 @@ fn a_record_or_feature_of_a_later_version_is_refused() {
     let dir = Copy::new("feature");
     dir.add_metadata(&level("share.version", 9));
     let (code, line) = dir.line("share.version");
-    assert!(code == 1 && line.starts_with("REFUSED") && line.contains("1 is the highest supported"), "{line}");
+    assert!(code == 1 && line.starts_with("REFUSED") && line.contains("2 is the highest supported"), "{line}");
 
     let dir = Copy::new("new-feature");
     dir.add_metadata(&level("queue.version", 1));
