@@ -55,6 +55,7 @@ const CLASSES: &[(&str, &str)] = &[
     ("configs", "kafka.admin.ConfigCommand"),
     ("console-consumer", "consumer.ConsoleConsumer"),
     ("console-producer", "ConsoleProducer"),
+    ("console-share-consumer", "consumer.ConsoleShareConsumer"),
     ("consumer-groups", "consumer.group.ConsumerGroupCommand"),
     ("consumer-perf-test", "ConsumerPerformance"),
     ("delegation-tokens", "DelegationTokenCommand"),
@@ -69,11 +70,14 @@ const CLASSES: &[(&str, &str)] = &[
     ("metadata-quorum", "MetadataQuorumCommand"),
     ("producer-perf-test", "ProducerPerformance"),
     ("reassign-partitions", "reassign.ReassignPartitionsCommand"),
+    ("share-consumer-perf-test", "ShareConsumerPerformance"),
+    ("share-groups", "consumer.group.ShareGroupCommand"),
     ("storage", "kafka.tools.StorageTool"),
     ("topics", "TopicCommand"),
     ("transactions", "TransactionsCommand"),
     ("verifiable-consumer", "VerifiableConsumer"),
     ("verifiable-producer", "VerifiableProducer"),
+    ("verifiable-share-consumer", "VerifiableShareConsumer"),
 ];
 
 fn class(tool: &str) -> Result<String, String> {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use regex_lite::Regex;
 
-use crate::client::consumer::{FetchConfig, Reset};
+use crate::client::consumer::{FetchConfig, Message, Reset};
 use crate::client::reader::{GroupReader, Subscribed};
 use crate::client::{ClientError, Settings};
 use crate::console_consumer::member_config;
@@ -15,7 +15,7 @@ use crate::random::rng;
 use crate::terminal::{Terminal, wall_ms};
 
 const MIB: f64 = 1024.0 * 1024.0;
-const POLL: Duration = Duration::from_millis(100);
+pub const POLL: Duration = Duration::from_millis(100);
 const DATE_FORMAT: &str = "yyyy-MM-dd HH:mm:ss:SSS";
 
 pub(crate) const USAGE: Usage = Usage {
@@ -43,12 +43,39 @@ pub(crate) const USAGE: Usage = Usage {
     ],
 };
 
-struct Options {
-    records: u64,
-    interval: Duration,
-    timeout: Duration,
-    detailed: bool,
-    date_format: String,
+/// The options that `share-consumer-perf-test` has too.
+pub struct Options {
+    pub records: u64,
+    pub interval: Duration,
+    pub timeout: Duration,
+    pub detailed: bool,
+    pub date_format: String,
+}
+
+impl Options {
+    pub fn of(parsed: &Parsed) -> Result<Options, Stop> {
+        let interval: u64 = parsed.number("reporting-interval")?.unwrap_or(5_000);
+        if interval == 0 {
+            return Err(Stop::Message("Reporting interval must be greater than 0.".to_owned()));
+        }
+        Ok(Options {
+            records: parsed.number("num-records")?.or(parsed.number("messages")?).unwrap_or(0),
+            interval: Duration::from_millis(interval),
+            timeout: Duration::from_millis(parsed.number("timeout")?.unwrap_or(10_000)),
+            detailed: parsed.has("show-detailed-stats"),
+            date_format: parsed.get("date-format")?.unwrap_or(DATE_FORMAT).to_owned(),
+        })
+    }
+
+    pub fn warn_if_short(&self, count: Count, terminal: &mut Terminal<'_>) {
+        if count.records < self.records {
+            terminal.line(format_args!(
+                "WARNING: Exiting before consuming the expected number of records: timeout ({} ms) exceeded. You can use \
+                 the --timeout option to increase the timeout.",
+                self.timeout.as_millis()
+            ));
+        }
+    }
 }
 
 pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
@@ -56,15 +83,19 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         Ok(parsed) => parsed,
         Err(stop) => return stop.report(&USAGE, terminal),
     };
-    for (old, new) in [("messages", "num-records"), ("consumer.config", "command-config")] {
-        if parsed.has(old) {
-            terminal.line(format_args!("Warning: --{old} is deprecated. Use --{new} instead."));
-        }
-    }
+    warn_of_old_names(&parsed, terminal);
     let result = prepare(&parsed).and_then(|(options, reader)| run(&parsed, &options, reader, terminal));
     match result {
         Ok(()) => 0,
         Err(stop) => stop.report(&USAGE, terminal),
+    }
+}
+
+pub fn warn_of_old_names(parsed: &Parsed, terminal: &mut Terminal<'_>) {
+    for (old, new) in [("messages", "num-records"), ("consumer.config", "command-config")] {
+        if parsed.has(old) {
+            terminal.line(format_args!("Warning: --{old} is deprecated. Use --{new} instead."));
+        }
     }
 }
 
@@ -80,6 +111,10 @@ fn one_of(parsed: &Parsed, names: [&str; 2]) -> Result<(), Stop> {
 fn check(parsed: &Parsed) -> Result<(), Stop> {
     parsed.require(&["bootstrap-server"])?;
     one_of(parsed, ["topic", "include"])?;
+    check_counts(parsed)
+}
+
+pub fn check_counts(parsed: &Parsed) -> Result<(), Stop> {
     one_of(parsed, ["messages", "num-records"])?;
     parsed.exclude("consumer.config", &["command-config"])?;
     let text = parsed.get("reporting-interval")?.unwrap_or("5000");
@@ -90,7 +125,7 @@ fn check(parsed: &Parsed) -> Result<(), Stop> {
     Ok(())
 }
 
-fn prepare(parsed: &Parsed) -> Result<(Options, GroupReader), Stop> {
+pub fn client_props(parsed: &Parsed) -> Result<Props, Stop> {
     let mut props = match parsed.get("command-config")?.or(parsed.get("consumer.config")?) {
         Some(path) => Props::load(path).map_err(Stop::Message)?,
         None => Props::default(),
@@ -98,18 +133,11 @@ fn prepare(parsed: &Parsed) -> Result<(Options, GroupReader), Stop> {
     for (key, value) in key_values(parsed.all("command-property")) {
         props.set(&key, value);
     }
-    let interval: u64 = parsed.number("reporting-interval")?.unwrap_or(5_000);
-    if interval == 0 {
-        return Err(Stop::Message("Reporting interval must be greater than 0.".to_owned()));
-    }
-    let timeout: Option<u64> = if parsed.all("timeout").is_empty() { None } else { parsed.number("timeout")? };
-    let options = Options {
-        records: parsed.number("num-records")?.or(parsed.number("messages")?).unwrap_or(0),
-        interval: Duration::from_millis(interval),
-        timeout: Duration::from_millis(timeout.unwrap_or(10_000)),
-        detailed: parsed.has("show-detailed-stats"),
-        date_format: parsed.get("date-format")?.unwrap_or(DATE_FORMAT).to_owned(),
-    };
+    Ok(props)
+}
+
+fn prepare(parsed: &Parsed) -> Result<(Options, GroupReader), Stop> {
+    let (props, options) = (client_props(parsed)?, Options::of(parsed)?);
     let bad = |error: ClientError| Stop::Message(error.exception());
     let client_id = props.get("client.id").unwrap_or("perf-consumer-client");
     let bootstrap = parsed.get("bootstrap-server")?.unwrap_or_default();
@@ -159,13 +187,19 @@ impl Joining {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Count {
-    records: u64,
-    bytes: u64,
+pub struct Count {
+    pub records: u64,
+    pub bytes: u64,
 }
 
 impl Count {
-    fn mib(self) -> f64 {
+    pub fn add(&mut self, message: &Message<'_>) {
+        let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len) as u64;
+        self.records += 1;
+        self.bytes += len(message.record.key) + len(message.record.value);
+    }
+
+    pub fn mib(self) -> f64 {
         self.bytes as f64 / MIB
     }
 }
@@ -183,9 +217,7 @@ fn run(parsed: &Parsed, options: &Options, mut reader: GroupReader, terminal: &m
     while count.records < options.records && last_record.elapsed() <= options.timeout {
         let before = count.records;
         let polled = reader.poll(POLL, |message| {
-            let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len) as u64;
-            count.records += 1;
-            count.bytes += len(message.record.key) + len(message.record.value);
+            count.add(message);
             true
         });
         polled.map_err(|error| Stop::Message(format!("{error}\n{}", error.exception())))?;
@@ -204,19 +236,13 @@ fn run(parsed: &Parsed, options: &Options, mut reader: GroupReader, terminal: &m
             reported = count;
         }
     }
-    if count.records < options.records {
-        terminal.line(format_args!(
-            "WARNING: Exiting before consuming the expected number of records: timeout ({} ms) exceeded. You can use the \
-             --timeout option to increase the timeout.",
-            options.timeout.as_millis()
-        ));
-    }
+    options.warn_if_short(count, terminal);
     let elapsed = begun.0.elapsed();
     if !options.detailed {
         terminal.line(summary(options, begun.1, elapsed, count, joining.total));
     }
     if parsed.has("print-metrics") {
-        metrics(count, elapsed, terminal);
+        metrics("consumer-fetch-manager-metrics", "perf-consumer-client", count, elapsed.as_secs_f64(), terminal);
     }
     reader.leave();
     Ok(())
@@ -259,17 +285,16 @@ fn summary(options: &Options, begun_ms: i64, elapsed: Duration, count: Count, jo
     )
 }
 
-/// DIFFERS: with `--print-metrics`, Kafka's consumer-perf-test prints all metrics of its client. Zwirn's prints only
-/// the rates and totals of bytes and records, under Kafka's names.
-fn metrics(count: Count, elapsed: Duration, terminal: &mut Terminal<'_>) {
-    let seconds = elapsed.as_secs_f64();
-    let tags = "{client-id=perf-consumer-client}";
+/// DIFFERS: with `--print-metrics`, Kafka's consumer-perf-test and share-consumer-perf-test print all metrics of their
+/// clients. Zwirn's print only the rates and totals of bytes and records, under Kafka's names.
+pub fn metrics(group: &str, client_id: &str, count: Count, seconds: f64, terminal: &mut Terminal<'_>) {
+    let tags = format!("{{client-id={client_id}}}");
     crate::producer_perf::print_metrics(
         &[
-            (format!("consumer-fetch-manager-metrics:bytes-consumed-rate:{tags}"), count.bytes as f64 / seconds),
-            (format!("consumer-fetch-manager-metrics:bytes-consumed-total:{tags}"), count.bytes as f64),
-            (format!("consumer-fetch-manager-metrics:records-consumed-rate:{tags}"), count.records as f64 / seconds),
-            (format!("consumer-fetch-manager-metrics:records-consumed-total:{tags}"), count.records as f64),
+            (format!("{group}:bytes-consumed-rate:{tags}"), count.bytes as f64 / seconds),
+            (format!("{group}:bytes-consumed-total:{tags}"), count.bytes as f64),
+            (format!("{group}:records-consumed-rate:{tags}"), count.records as f64 / seconds),
+            (format!("{group}:records-consumed-total:{tags}"), count.records as f64),
         ],
         terminal,
     );

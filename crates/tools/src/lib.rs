@@ -45,6 +45,8 @@ mod quorum_voters;
 pub mod random;
 mod reassign;
 mod replica_verification;
+mod share_consumer_perf;
+mod share_groups;
 pub mod storage;
 mod stored_records;
 pub mod syntax;
@@ -54,6 +56,7 @@ mod topics;
 mod transactions;
 mod verifiable_consumer;
 mod verifiable_producer;
+mod verifiable_share_consumer;
 pub mod why;
 
 pub use credentials::kerberos::apply_jvm_options;
@@ -118,11 +121,25 @@ pub const TOOLS: &[Tool] = &[
         console_consumer::main,
     ),
     tool(
+        "console-share-consumer",
+        "kafka-console-share-consumer",
+        "print and acknowledge records as a member of a share group",
+        Jopt(&console_consumer::share::USAGE),
+        console_consumer::share::main,
+    ),
+    tool(
         "consumer-groups",
         "kafka-consumer-groups",
         "show consumer groups and their lag, and reset offsets",
         Jopt(&consumer_groups::USAGE),
         consumer_groups::main,
+    ),
+    tool(
+        "share-groups",
+        "kafka-share-groups",
+        "show share groups and their lag, and reset start offsets",
+        Jopt(&share_groups::USAGE),
+        share_groups::main,
     ),
     tool("groups", "kafka-groups", "list groups of every type", Jopt(&groups::USAGE), groups::main),
     tool(
@@ -162,6 +179,13 @@ pub const TOOLS: &[Tool] = &[
         consumer_perf::main,
     ),
     tool(
+        "share-consumer-perf-test",
+        "kafka-share-consumer-perf-test",
+        "measure share consumer throughput",
+        Jopt(&share_consumer_perf::USAGE),
+        share_consumer_perf::main,
+    ),
+    tool(
         "e2e-latency",
         "kafka-e2e-latency",
         "measure end-to-end latency",
@@ -181,6 +205,13 @@ pub const TOOLS: &[Tool] = &[
         "consume records and report them as JSON",
         Argparse(&verifiable_consumer::PROGRAM),
         verifiable_consumer::main,
+    ),
+    tool(
+        "verifiable-share-consumer",
+        "kafka-verifiable-share-consumer",
+        "consume records in a share group and report them as JSON",
+        Argparse(&verifiable_share_consumer::PROGRAM),
+        verifiable_share_consumer::main,
     ),
     tool("dump-log", "kafka-dump-log", "show the files of a partition", Jopt(&dump_log::USAGE), dump_log::main),
     tool("configs", "kafka-configs", "show and change configurations", Jopt(&configs::USAGE), configs::main),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use protocol::json::quoted;
 
 use crate::argparse::{Parsed, Program, flag, required, value};
-use crate::client::consumer::{FetchConfig, Reset, TopicPartition};
+use crate::client::consumer::{FetchConfig, Message, Reset, TopicPartition};
 use crate::client::reader::{GroupReader, Subscribed};
 use crate::client::{ClientError, Settings};
 use crate::console_consumer::member_config;
@@ -159,17 +159,7 @@ fn round(
         summary.count += 1;
         summary.last = record.offset;
         if options.verbose {
-            let text = |bytes: Option<&[u8]>| {
-                text_or_null(bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned()).as_deref())
-            };
-            summary.records.push(format!(
-                ",\"key\":{},\"value\":{},\"topic\":{},\"partition\":{},\"offset\":{}",
-                text(record.key),
-                text(record.value),
-                quoted(message.topic),
-                message.partition,
-                record.offset
-            ));
+            summary.records.push(record_data(message));
         }
         true
     });
@@ -200,6 +190,14 @@ fn round(
         committed(&offsets, error.as_ref(), terminal);
     }
     Ok(())
+}
+
+/// Returns the fields of a `record_data` event.
+pub fn record_data(message: &Message<'_>) -> String {
+    let text = |bytes: Option<&[u8]>| text_or_null(bytes.map(String::from_utf8_lossy).as_deref());
+    let (key, value, offset) = (text(message.record.key), text(message.record.value), message.record.offset);
+    let (topic, partition) = (quoted(message.topic), message.partition);
+    format!(",\"key\":{key},\"value\":{value},\"topic\":{topic},\"partition\":{partition},\"offset\":{offset}")
 }
 
 /// Prints the revoked and the newly assigned partitions.

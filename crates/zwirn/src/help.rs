@@ -50,7 +50,7 @@ pub fn overview() -> String {
     let (own, kafkas): (Vec<Command>, Vec<Command>) = commands().into_iter().partition(|c| c.script.is_empty());
     let list = |out: &mut String, commands: &[Command]| {
         for command in commands {
-            let _ = writeln!(out, "  {:<22}{}", command.name, command.about);
+            let _ = writeln!(out, "  {:<27}{}", command.name, command.about);
         }
     };
     list(&mut out, &own);

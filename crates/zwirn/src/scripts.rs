@@ -27,6 +27,7 @@ const CLASSES: &[(&str, &str)] = &[
     ("ConfigCommand", "configs"),
     ("ConsoleConsumer", "console-consumer"),
     ("ConsoleProducer", "console-producer"),
+    ("ConsoleShareConsumer", "console-share-consumer"),
     ("ConsumerGroupCommand", "consumer-groups"),
     ("ConsumerPerformance", "consumer-perf-test"),
     ("DeleteRecordsCommand", "delete-records"),
@@ -42,11 +43,14 @@ const CLASSES: &[(&str, &str)] = &[
     ("ProducerPerformance", "producer-perf-test"),
     ("ReassignPartitionsCommand", "reassign-partitions"),
     ("ReplicaVerificationTool", "replica-verification"),
+    ("ShareConsumerPerformance", "share-consumer-perf-test"),
+    ("ShareGroupCommand", "share-groups"),
     ("StorageTool", "storage"),
     ("TopicCommand", "topics"),
     ("TransactionsCommand", "transactions"),
     ("VerifiableConsumer", "verifiable-consumer"),
     ("VerifiableProducer", "verifiable-producer"),
+    ("VerifiableShareConsumer", "verifiable-share-consumer"),
 ];
 
 /// Runs `zwirn server` in the foreground or the background.

@@ -58,6 +58,8 @@ pub struct Message<'a> {
     pub topic: &'a str,
     pub partition: i32,
     pub timestamp_type: TimestampType,
+    /// How often a share group has delivered the record, including this time.
+    pub delivery_count: Option<i16>,
     pub record: Record<'a>,
 }
 
@@ -374,7 +376,8 @@ fn read_partition(
             }
             *next = record.offset + 1;
             let timestamp_type = header.timestamp_type();
-            let message = Message { topic, partition: data.partition_index, timestamp_type, record };
+            let message =
+                Message { topic, partition: data.partition_index, timestamp_type, delivery_count: None, record };
             if !take(&message) {
                 return Ok(false);
             }

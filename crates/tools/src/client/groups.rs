@@ -78,11 +78,11 @@ pub enum CoordinatorKind {
 
 pub type PerPartition = BTreeMap<TopicPartition, Result<(), ClientError>>;
 
-fn incomplete(what: &str) -> ClientError {
+pub(super) fn incomplete(what: &str) -> ClientError {
     ClientError::Malformed(format!("the answer to {what} has no result"))
 }
 
-fn outcome(code: i16, message: Option<&str>) -> Result<(), ClientError> {
+pub(super) fn outcome(code: i16, message: Option<&str>) -> Result<(), ClientError> {
     match ErrorCode::from_i16(code) {
         ErrorCode::None => Ok(()),
         code => Err(ClientError::server(code, message.filter(|text| !text.is_empty()).or(words(code)))),
@@ -127,7 +127,7 @@ impl Client {
         Ok(id)
     }
 
-    fn group_call<R: Request>(
+    pub(super) fn group_call<R: Request>(
         &mut self,
         name: &str,
         group: &str,
@@ -216,16 +216,17 @@ impl Client {
 
     /// Uses ConsumerGroupDescribe for consumer-protocol groups (KIP-848) and DescribeGroups for all others.
     pub fn describe_group(&mut self, group: &str) -> Result<GroupDescription, ClientError> {
+        let mut not_found = None;
         if self.supports(ApiKey::ConsumerGroupDescribe)? {
             match self.describe_consumer_group(group) {
-                Err(error)
-                    if matches!(error, ClientError::Unsupported(_))
-                        || matches!(error.code(), Some(ErrorCode::GroupIdNotFound | ErrorCode::UnsupportedVersion)) => {
-                }
+                Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => not_found = Some(error),
+                Err(ClientError::Unsupported(_) | ClientError::Server { code: ErrorCode::UnsupportedVersion, .. }) => {}
                 result => return result,
             }
         }
+        // The first error says "not a consumer group" about a group of another type, which is the better message.
         self.describe_classic_group(group)
+            .map_err(|error| not_found.filter(|first| first.code() == error.code()).unwrap_or(error))
     }
 
     fn describe_consumer_group(&mut self, group: &str) -> Result<GroupDescription, ClientError> {
@@ -426,11 +427,11 @@ impl Client {
         })?;
         let response = answer.get()?;
         let result = response.results.first().ok_or_else(|| incomplete("DeleteGroups"))?;
-        outcome(result.error_code, None)
+        outcome(result.error_code, result.error_message.as_deref())
     }
 }
 
-fn by_topic<'a, T>(items: impl Iterator<Item = (&'a TopicPartition, T)>) -> BTreeMap<String, Vec<T>> {
+pub(super) fn by_topic<'a, T>(items: impl Iterator<Item = (&'a TopicPartition, T)>) -> BTreeMap<String, Vec<T>> {
     let mut out: BTreeMap<String, Vec<T>> = BTreeMap::new();
     for (key, item) in items {
         out.entry(key.0.clone()).or_default().push(item);

@@ -23,6 +23,8 @@ mod reassign;
 mod recordings;
 pub mod scram;
 pub mod security;
+pub mod share;
+pub mod share_groups;
 mod stream;
 pub mod tokens;
 pub mod transactions;

@@ -88,7 +88,7 @@ impl Formatter {
         })
     }
 
-    /// Fields in Kafka's order, each followed by the separator, the last by the end of the line.
+    /// Fields in Kafka's order, each followed by the separator, the last by the end of the line. An error adds nothing.
     pub fn write(&self, message: &Message<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         match self.style {
             Style::Fields => {}
@@ -111,7 +111,8 @@ impl Formatter {
             fields.push(format!("Offset:{}", record.offset).into_bytes());
         }
         if self.delivery {
-            fields.push(b"Delivery:NOT_PRESENT".to_vec());
+            let count = message.delivery_count.map_or_else(|| "NOT_PRESENT".to_owned(), |count| count.to_string());
+            fields.push(format!("Delivery:{count}").into_bytes());
         }
         if self.epoch {
             fields.push(b"Epoch:NOT_PRESENT".to_vec());
@@ -240,7 +241,12 @@ mod tests {
         let (mut out, mut scratch) = (Vec::new(), Scratch::default());
         for record in batch.records(&mut scratch).unwrap() {
             let (record, timestamp_type) = (record.unwrap(), TimestampType::CreateTime);
-            formatter.write(&Message { topic: "t-fmt", partition: 0, timestamp_type, record }, &mut out).unwrap();
+            formatter
+                .write(
+                    &Message { topic: "t-fmt", partition: 0, timestamp_type, delivery_count: None, record },
+                    &mut out,
+                )
+                .unwrap();
         }
         String::from_utf8(out).unwrap()
     }
@@ -268,7 +274,13 @@ mod tests {
             for record in batch.records(&mut scratch).unwrap().map(Result::unwrap) {
                 if !batch.header.is_control() {
                     let timestamp_type = TimestampType::CreateTime;
-                    let message = Message { topic: "__consumer_offsets", partition: 0, timestamp_type, record };
+                    let message = Message {
+                        topic: "__consumer_offsets",
+                        partition: 0,
+                        timestamp_type,
+                        delivery_count: None,
+                        record,
+                    };
                     formatter.write(&message, &mut out).unwrap();
                 }
             }

@@ -8,9 +8,9 @@
 
 pub mod formatter;
 mod options;
+pub mod share;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,7 @@ use crate::client::membership::Member;
 use crate::client::{Client, ClientError, Topics};
 use crate::progress::Progress;
 use crate::terminal::Terminal;
+use crate::verifiable_producer::stop_flag;
 pub(crate) use options::USAGE;
 pub use options::member_config;
 use options::{Options, TopicSelection};
@@ -28,6 +29,7 @@ const CLASS: &str = "org.apache.kafka.tools.consumer.ConsoleConsumer";
 /// Kafka's tool prints this notice for every classic member, and scripts that compare output expect it.
 const NEW_PROTOCOL: &str = "The consumer rebalance protocol (KIP-848) is production-ready! Set group.protocol=consumer to \
                             try it out. See https://kafka.apache.org/documentation/#consumer_rebalance_protocol";
+const TIMEOUT: &str = "org.apache.kafka.common.errors.TimeoutException";
 
 /// How long one fetch waits for records; bounds how late Ctrl-C is noticed.
 const POLL: Duration = Duration::from_millis(250);
@@ -42,19 +44,12 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     };
     let settings = match options.settings() {
         Ok(settings) => settings,
-        Err(error) => {
-            terminal.log("ERROR", "Unknown error when running consumer: ", CLASS);
-            terminal.error(error.exception());
-            return 1;
-        }
+        Err(error) => return cannot_start(&error, CLASS, terminal),
     };
     if options.speaks_classic() {
         terminal.error(NEW_PROTOCOL);
     }
-    let stop = Arc::new(AtomicBool::new(false));
-    // If the signal cannot be caught, Ctrl-C ends the tool without its last line.
-    let _ = signal_hook::flag::register(signal_hook::consts::SIGINT, stop.clone());
-    let _ = signal_hook::flag::register(signal_hook::consts::SIGTERM, stop.clone());
+    let stop = stop_flag();
     let consumer = Consumer::new(Client::new(settings), options.fetch);
     let member = match options.wanted {
         TopicSelection::Partition(..) => None,
@@ -67,25 +62,13 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     if let Some(member) = &mut run.member {
         member.leave(&mut run.consumer);
     }
-    match end {
-        End::Done => {}
-        End::Failed(exception) => {
-            terminal.log("ERROR", "Error processing message, terminating consumer process: ", CLASS);
-            terminal.error(exception);
-        }
-        End::NobodyListens => terminal.error("Unable to write to standard out, closing consumer."),
-        End::BadRecord(exception) => {
-            terminal.error(format_args!("Processed a total of {} messages", run.count));
-            terminal.log("ERROR", "Unknown error when running consumer: ", CLASS);
-            terminal.error(exception);
-            return 1;
-        }
-    }
-    terminal.error(format_args!("Processed a total of {} messages", run.count));
-    if run.options.systest_events {
-        terminal.line("shutdown_complete");
-    }
-    0
+    end.report(run.count, run.options.systest_events, CLASS, terminal)
+}
+
+fn cannot_start(error: &ClientError, class: &str, terminal: &mut Terminal<'_>) -> u8 {
+    terminal.log("ERROR", "Unknown error when running consumer: ", class);
+    terminal.error(error.exception());
+    1
 }
 
 enum End {
@@ -96,6 +79,31 @@ enum End {
     NobodyListens,
     /// A record could not be deserialized.
     BadRecord(String),
+}
+
+impl End {
+    /// Prints the last lines of a run that has read `count` records, and returns the exit code.
+    fn report(self, count: u64, systest_events: bool, class: &str, terminal: &mut Terminal<'_>) -> u8 {
+        match self {
+            End::Done => {}
+            End::Failed(exception) => {
+                terminal.log("ERROR", "Error processing message, terminating consumer process: ", class);
+                terminal.error(exception);
+            }
+            End::NobodyListens => terminal.error("Unable to write to standard out, closing consumer."),
+            End::BadRecord(exception) => {
+                terminal.error(format_args!("Processed a total of {count} messages"));
+                terminal.log("ERROR", "Unknown error when running consumer: ", class);
+                terminal.error(exception);
+                return 1;
+            }
+        }
+        terminal.error(format_args!("Processed a total of {count} messages"));
+        if systest_events {
+            terminal.line("shutdown_complete");
+        }
+        0
+    }
 }
 
 struct Run {
@@ -130,7 +138,7 @@ impl Run {
                 progress.update(self.count, total, || format!("Read {} of {total} records", self.count));
             }
             if self.options.timeout.is_some_and(|timeout| self.last_record.elapsed() > timeout) {
-                return End::Failed("org.apache.kafka.common.errors.TimeoutException".to_owned());
+                return End::Failed(TIMEOUT.to_owned());
             }
         }
         End::Done
@@ -159,9 +167,7 @@ impl Run {
         self.consumer.poll(POLL.min(left).max(Duration::from_millis(1)), |message: &Message<'_>| {
             *count += 1;
             *last = Instant::now();
-            let before = buffer.len();
             if let Err(exception) = options.formatter.write(message, &mut buffer) {
-                buffer.truncate(before);
                 if !options.skip_errors {
                     end = Some(End::BadRecord(exception));
                     return false;

@@ -87,7 +87,7 @@ pub struct Options {
 impl Options {
     pub fn of(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<Options, Stop> {
         required(parsed)?;
-        let props = consumer_props(parsed, terminal)?;
+        let props = consumer_props(parsed, "consumer.config", terminal)?;
         let partition: Option<i32> = parsed.number("partition")?;
         let group = parsed.get("group")?.or(props.get("group.id"));
         if let (Some(one), Some(other)) = (group, props.get("group.id"))
@@ -250,8 +250,9 @@ fn include_regex(text: &str) -> Result<Regex, Stop> {
     Regex::new(&format!("^(?:{text})$")).map_err(|_| Stop::Message(format!("--include {text} is an invalid regex.")))
 }
 
-fn consumer_props(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<Props, Stop> {
-    for (old, new) in [("consumer-property", "command-property"), ("consumer.config", "command-config")] {
+/// `old_config` is the deprecated name of `--command-config`.
+pub fn consumer_props(parsed: &Parsed, old_config: &str, terminal: &mut Terminal<'_>) -> Result<Props, Stop> {
+    for (old, new) in [("consumer-property", "command-property"), (old_config, "command-config")] {
         if parsed.has(old) && parsed.has(new) {
             return Err(Stop::Usage(format!("Options --{old} and --{new} cannot be specified together.")));
         }
@@ -259,7 +260,7 @@ fn consumer_props(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<Props,
             terminal.line(deprecated(old, new));
         }
     }
-    let file = parsed.get("command-config")?.or(parsed.get("consumer.config")?);
+    let file = parsed.get("command-config")?.or(parsed.get(old_config)?);
     let mut props = match file {
         Some(path) => Props::load(path).map_err(Stop::Message)?,
         None => Props::default(),
@@ -276,7 +277,7 @@ fn deprecated(old: &str, new: &str) -> String {
     format!("Option --{old} is deprecated and will be removed in a future version. Use --{new} instead.")
 }
 
-fn formatter_props(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<Props, Stop> {
+pub fn formatter_props(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<Props, Stop> {
     if parsed.has("property") && parsed.has("formatter-property") {
         let text = "Options --property and --formatter-property cannot be specified together.";
         return Err(Stop::Usage(text.to_owned()));

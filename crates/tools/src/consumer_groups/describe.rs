@@ -51,7 +51,7 @@ fn note(group: &GroupDescription, terminal: &mut Terminal<'_>) -> bool {
     group.state != "Dead"
 }
 
-fn or_missing(value: Option<impl ToString>) -> String {
+pub fn or_missing(value: Option<impl ToString>) -> String {
     value.map_or(MISSING.to_owned(), |value| value.to_string())
 }
 
@@ -142,7 +142,7 @@ fn table(rows: &[Vec<String>], first: &[usize], verbose: bool, terminal: &mut Te
 }
 
 /// `topic:0,1;other:0`.
-fn assignment_text(partitions: &[TopicPartition]) -> String {
+pub fn assignment_text(partitions: &[TopicPartition]) -> String {
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
     for (topic, partition) in partitions {
         topics.entry(topic).or_default().push(*partition);
@@ -205,9 +205,14 @@ fn members(group: &GroupDescription, verbose: bool, terminal: &mut Terminal<'_>)
     }
 }
 
+/// `host:port  (id)`.
+pub fn coordinator_text(coordinator: i32, client: &Client) -> String {
+    let address = client.metadata.brokers.get(&coordinator).map(|broker| broker.address.to_string());
+    format!("{}  ({coordinator})", or_missing(address))
+}
+
 fn state(group: &GroupDescription, verbose: bool, client: &Client, terminal: &mut Terminal<'_>) {
-    let address = client.metadata.brokers.get(&group.coordinator).map(|broker| broker.address.to_string());
-    let coordinator = format!("{}  ({})", or_missing(address), group.coordinator);
+    let coordinator = coordinator_text(group.coordinator, client);
     let (wide, wider) = (group.group_id.len().max(15), coordinator.len().max(25));
     let assignor = if group.assignor.is_empty() { MISSING } else { &group.assignor };
     let count = group.members.len().to_string();

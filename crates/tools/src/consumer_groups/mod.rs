@@ -1,12 +1,14 @@
 //! `kafka-consumer-groups`: lists, describes and deletes groups of consumers, resets and deletes offsets.
 //!
-//! As in Kafka, a failure that the cluster reports is printed on stdout and the exit code stays 0.
+//! As in Kafka, a failure that the cluster reports is printed on stdout and the exit code stays 0. The tools for
+//! the other types of group use the public functions of these modules.
 
-mod describe;
-mod plan_file;
+pub mod describe;
+pub mod plan_file;
 mod regex;
-mod reset;
+pub mod reset;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::client::consumer::TopicPartition;
@@ -68,6 +70,8 @@ pub(crate) const USAGE: Usage = Usage {
 pub enum Failure {
     /// A usage error found after parsing. The help text follows, and the exit code is 1.
     Usage(String),
+    /// A message on stderr without the help text. The exit code is 1.
+    Refused(String),
     /// The message, and the exception text if it differs.
     Failed(String, Option<String>),
 }
@@ -106,7 +110,7 @@ impl From<ClientError> for Failure {
 pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     let checked = USAGE.parse_with_help(args, terminal).and_then(|parsed| {
         check(&parsed, terminal)?;
-        one_action(&parsed)?;
+        one_action(&parsed, ACTIONS)?;
         Ok(parsed)
     });
     let parsed = match checked {
@@ -117,20 +121,32 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         regex::validate(regex, terminal);
         return 0;
     }
-    let result = connect(&parsed).and_then(|mut client| {
+    run_command(&USAGE, "consumer", &parsed, terminal, run)
+}
+
+/// Runs `command` with an admin client and returns the exit code. `kind` names the type of group in errors.
+pub fn run_command(
+    usage: &Usage,
+    kind: &str,
+    parsed: &Parsed,
+    terminal: &mut Terminal<'_>,
+    command: fn(&Parsed, &mut Client, &mut Terminal<'_>) -> Result<(), Failure>,
+) -> u8 {
+    let result = connect(parsed).and_then(|mut client| {
         let timeout_ms: Option<u64> = parsed.number("timeout")?;
         client.settings.api_timeout = Duration::from_millis(timeout_ms.unwrap_or(30_000));
         Ok(client)
     });
     let mut client = match result {
         Ok(client) => client,
-        Err(stop) => return stop.report(&USAGE, terminal),
+        Err(stop) => return stop.report(usage, terminal),
     };
-    match run(&parsed, &mut client, terminal) {
+    match command(parsed, &mut client, terminal) {
         Ok(()) => 0,
-        Err(Failure::Usage(text)) => Stop::Usage(text).report(&USAGE, terminal),
+        Err(Failure::Usage(text)) => Stop::Usage(text).report(usage, terminal),
+        Err(Failure::Refused(text)) => Stop::Message(text).report(usage, terminal),
         Err(Failure::Failed(message, exception)) => {
-            group_error(&format!("Executing consumer group command failed due to {message}"), terminal);
+            group_error(&format!("Executing {kind} group command failed due to {message}"), terminal);
             terminal.error(exception.unwrap_or(message));
             0
         }
@@ -142,11 +158,11 @@ pub fn group_error(text: &str, terminal: &mut Terminal<'_>) {
     terminal.line(format_args!("\nError: {text}"));
 }
 
-fn one_action(parsed: &Parsed) -> Result<(), Stop> {
-    if ACTIONS.iter().filter(|action| parsed.has(action)).count() == 1 {
+pub fn one_action(parsed: &Parsed, actions: &[&str]) -> Result<(), Stop> {
+    if actions.iter().filter(|action| parsed.has(action)).count() == 1 {
         return Ok(());
     }
-    let all: Vec<String> = ACTIONS.iter().map(|action| format!("--{action}")).collect();
+    let all: Vec<String> = actions.iter().map(|action| format!("--{action}")).collect();
     Err(Stop::Usage(format!("Command must include exactly one action: {}", all.join(", "))))
 }
 
@@ -191,7 +207,7 @@ fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
 }
 
 /// Rejects the option `name` unless one of the options `with` is given too.
-fn available(parsed: &Parsed, name: &str, with: &[&str]) -> Result<(), Stop> {
+pub fn available(parsed: &Parsed, name: &str, with: &[&str]) -> Result<(), Stop> {
     if !parsed.has(name) || with.iter().any(|other| parsed.has(other)) {
         return Ok(());
     }
@@ -236,7 +252,7 @@ const STATES: &[&str] =
 const TYPES: &[&str] = &["Classic", "Consumer"];
 
 /// Parses a case-insensitive list of names and returns their canonical spelling.
-fn names_of(parsed: &Parsed, option: &str, what: [&str; 2], known: &[&str]) -> Result<Vec<String>, Failure> {
+pub fn names_of(parsed: &Parsed, option: &str, what: [&str; 2], known: &[&str]) -> Result<Vec<String>, Failure> {
     let Some(text) = parsed.get(option).map_err(Failure::of_stop)?.filter(|text| !text.is_empty()) else {
         return Ok(vec![]);
     };
@@ -274,31 +290,43 @@ fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Re
     Ok(())
 }
 
-fn delete(mut groups: Vec<String>, client: &mut Client, terminal: &mut Terminal<'_>) {
+fn delete(groups: Vec<String>, client: &mut Client, terminal: &mut Terminal<'_>) {
+    delete_groups("consumer", groups, terminal, |group| client.delete_group(group).map_err(|error| error.exception()));
+}
+
+/// Calls `delete` for each group and prints the results. An error is the text of an exception.
+pub fn delete_groups(
+    kind: &str,
+    mut groups: Vec<String>,
+    terminal: &mut Terminal<'_>,
+    mut delete: impl FnMut(&str) -> Result<(), String>,
+) {
+    let mut named = BTreeSet::new();
+    groups.retain(|group| named.insert(group.clone()));
     hash_order(&mut groups, |group| group, false);
     let (mut done, mut failed) = (vec![], vec![]);
     for group in groups {
-        match client.delete_group(&group) {
+        match delete(&group) {
             Ok(()) => done.push(format!("'{group}'")),
-            Err(error) => failed.push((group, error)),
+            Err(exception) => failed.push((group, exception)),
         }
     }
     let done = done.join(", ");
     if failed.is_empty() {
-        terminal.line(format_args!("Deletion of requested consumer groups ({done}) was successful."));
+        terminal.line(format_args!("Deletion of requested {kind} groups ({done}) was successful."));
         return;
     }
-    terminal.line("\nError: Deletion of some consumer groups failed:");
-    for (group, error) in failed {
-        terminal.line(format_args!("* Group '{group}' could not be deleted due to: {}", error.exception()));
+    terminal.line(format_args!("\nError: Deletion of some {kind} groups failed:"));
+    for (group, exception) in failed {
+        terminal.line(format_args!("* Group '{group}' could not be deleted due to: {exception}"));
     }
     if !done.is_empty() {
-        terminal.line(format_args!("\nThese consumer groups were deleted successfully: {done}"));
+        terminal.line(format_args!("\nThese {kind} groups were deleted successfully: {done}"));
     }
 }
 
 /// `topic`, or `topic:0,1`.
-fn partitions_of(text: &str) -> Result<(&str, Option<Vec<i32>>), Stop> {
+pub fn partitions_of(text: &str) -> Result<(&str, Option<Vec<i32>>), Stop> {
     if !text.contains(':') {
         return Ok((text, None));
     }

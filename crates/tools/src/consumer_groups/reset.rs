@@ -14,7 +14,7 @@ use crate::java::{hash_order, partition_order};
 use crate::jopt::{Parsed, Stop};
 use crate::terminal::{Terminal, wall_ms};
 
-const CLASS: &str = "org.apache.kafka.tools.OffsetsUtils";
+const CLASS: &str = "org.apache.kafka.tools.GroupOffsetsResetter";
 const UNKNOWN_TOPIC: &str = "This server does not host this topic-partition.";
 
 /// In the order in which Kafka's tool names them when none is given.
@@ -25,6 +25,13 @@ const NO_ACTION: &str = "WARN: No action will be performed as the --execute opti
                          command will require either --dry-run or --execute to be specified. You should add the \
                          --dry-run option explicitly if you are scripting this command and want to keep the current \
                          default behavior without prompting.";
+
+/// Returns the offsets at which a group stands: its committed offsets, or the start offsets of a share group.
+pub type CurrentOffsets = fn(&mut Client, &str) -> Result<BTreeMap<TopicPartition, i64>, ClientError>;
+
+pub fn committed_offsets(client: &mut Client, group: &str) -> Result<BTreeMap<TopicPartition, i64>, ClientError> {
+    Ok(client.committed(group, None)?.into_iter().map(|(key, committed)| (key, committed.offset)).collect())
+}
 
 pub fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     if parsed.has("dry-run") && parsed.has("execute") {
@@ -38,12 +45,18 @@ pub fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
         let text = "Option [reset-offsets] takes one of these options: [group], [all-groups]";
         return Err(Stop::Usage(text.to_owned()));
     }
+    one_scenario(parsed)?;
+    for name in ["to-offset", "shift-by"] {
+        parsed.number::<i64>(name)?;
+    }
+    Ok(())
+}
+
+/// Refuses more than one scenario.
+pub fn one_scenario(parsed: &Parsed) -> Result<(), Stop> {
     for scenario in SCENARIOS {
         let others: Vec<&str> = SCENARIOS.iter().copied().filter(|other| other != scenario).collect();
         parsed.exclude(scenario, &others)?;
-    }
-    for name in ["to-offset", "shift-by"] {
-        parsed.number::<i64>(name)?;
     }
     Ok(())
 }
@@ -80,18 +93,23 @@ pub fn run(
         plans.push((group.clone(), plan));
     }
     hash_order(&mut plans, |(group, _)| group, false);
-    if parsed.has("export") {
-        terminal.line(plan_file::format(&plans, parsed.all("group").len() == 1));
-    } else {
-        print(&plans, terminal);
-    }
+    show(parsed, &plans, terminal);
     Ok(())
 }
 
+/// Prints the plans as a table, or as CSV with `--export`.
+pub fn show(parsed: &Parsed, plans: &[(String, Plan)], terminal: &mut Terminal<'_>) {
+    if parsed.has("export") {
+        terminal.line(plan_file::format(plans, parsed.all("group").len() == 1));
+    } else {
+        print(plans, terminal);
+    }
+}
+
 /// Plans, and commits unless it is a dry run.
-fn reset(parsed: &Parsed, group: &str, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<Plan, Failure> {
+pub fn reset(parsed: &Parsed, group: &str, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<Plan, Failure> {
     let partitions = scope(parsed, group, client)?;
-    let mut plan = plan(parsed, group, &partitions, client, terminal)?;
+    let mut plan = plan(parsed, group, &partitions, committed_offsets, client, terminal)?;
     partition_order(&mut plan, |((topic, partition), _)| (topic, *partition));
     if parsed.has("execute") && !plan.is_empty() {
         let offsets: BTreeMap<TopicPartition, i64> = plan.iter().cloned().collect();
@@ -119,8 +137,13 @@ fn scope(parsed: &Parsed, group: &str, client: &mut Client) -> Result<Vec<TopicP
         let text = "One of the reset scopes should be defined: --all-topics, --topic.";
         return Err(Failure::Usage(text.to_owned()));
     }
+    named_partitions(parsed.all("topic"), client)
+}
+
+/// Returns the partitions that values such as `topic` and `topic:0,1` name.
+pub fn named_partitions(topics: &[String], client: &mut Client) -> Result<Vec<TopicPartition>, Failure> {
     let mut out = Vec::new();
-    for text in parsed.all("topic") {
+    for text in topics {
         match partitions_of(text).map_err(Failure::of_stop)? {
             (topic, Some(partitions)) => out.extend(partitions.into_iter().map(|p| (topic.to_owned(), p))),
             (topic, None) => {
@@ -198,10 +221,12 @@ fn all_valid(partitions: &[TopicPartition], client: &mut Client) -> Result<(), F
     Ok(())
 }
 
-fn plan(
+/// Computes the new offsets for the scenario on the command line.
+pub fn plan(
     parsed: &Parsed,
     group: &str,
     partitions: &[TopicPartition],
+    current: CurrentOffsets,
     client: &mut Client,
     terminal: &mut Terminal<'_>,
 ) -> Result<Plan, Failure> {
@@ -218,7 +243,7 @@ fn plan(
         return offsets(partitions, LATEST, client);
     }
     if let Some(by) = parsed.number::<i64>("shift-by").map_err(of_stop)? {
-        let committed = client.committed(group, None).map_err(Failure::nested)?;
+        let committed = current(client, group).map_err(Failure::nested)?;
         let mut wanted = Vec::new();
         for key in partitions {
             let Some(found) = committed.get(key) else {
@@ -227,7 +252,7 @@ fn plan(
                     key.0, key.1
                 )));
             };
-            wanted.push((key.clone(), found.offset.saturating_add(by)));
+            wanted.push((key.clone(), found.saturating_add(by)));
         }
         return in_range(wanted, client, terminal);
     }
@@ -244,7 +269,7 @@ fn plan(
         let all = from_file(path, parsed.all("group"))?;
         warn_of_unused_groups(&all, group, parsed.all("group"), terminal);
         let Some(wanted) = all.get(group) else {
-            group_error(&format!("No reset plan for group {group} found"), terminal);
+            group_error(&format!("No reset plan for group {group} found."), terminal);
             return Ok(vec![]);
         };
         let named: Vec<TopicPartition> = wanted.iter().map(|(key, _)| key.clone()).collect();
@@ -253,9 +278,9 @@ fn plan(
         return in_range(wanted.clone(), client, terminal);
     }
     if parsed.has("to-current") {
-        let committed = client.committed(group, None).map_err(Failure::nested)?;
+        let committed = current(client, group).map_err(Failure::nested)?;
         let (with, without): (Vec<_>, Vec<_>) = partitions.iter().cloned().partition(|key| committed.contains_key(key));
-        let mut plan: Plan = with.into_iter().map(|key| (key.clone(), committed[&key].offset)).collect();
+        let mut plan: Plan = with.into_iter().map(|key| (key.clone(), committed[&key])).collect();
         plan.extend(offsets(&without, LATEST, client)?);
         return Ok(plan);
     }
@@ -311,7 +336,7 @@ fn in_range(mut wanted: Plan, client: &mut Client, terminal: &mut Terminal<'_>) 
             }
         };
         let text = format!(
-            "New offset ({offset}) is {side} than {name} offset for topic partition {}-{}. Value will be set to {nearest}",
+            "New offset ({offset}) is {side} than {name} offset for topic partition {}-{}. Value will be set to {nearest}.",
             key.0, key.1
         );
         terminal.log("WARN", &text, CLASS);
