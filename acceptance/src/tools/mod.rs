@@ -52,7 +52,7 @@ const CLASSES: &[(&str, &str)] = &[
     ("broker-api-versions", "BrokerApiVersionsCommand"),
     ("client-metrics", "ClientMetricsCommand"),
     ("cluster", "ClusterTool"),
-    ("configs", "kafka.admin.ConfigCommand"),
+    ("configs", "ConfigCommand"),
     ("console-consumer", "consumer.ConsoleConsumer"),
     ("console-producer", "ConsoleProducer"),
     ("console-share-consumer", "consumer.ConsoleShareConsumer"),

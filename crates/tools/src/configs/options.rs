@@ -59,7 +59,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("ip-defaults", "ips"),
 ];
 
-const KINDS: &[&str] = &["topics", "clients", "users", "brokers", "ips", "client-metrics", "groups", "broker-loggers"];
+const KINDS: &[&str] = &["broker-loggers", "topics", "clients", "users", "brokers", "ips", "client-metrics", "groups"];
 
 /// The entity types that have a default entity.
 const WITH_DEFAULT: &[&str] = &["users", "clients", "brokers", "ips"];

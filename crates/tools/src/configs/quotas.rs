@@ -134,10 +134,9 @@ fn check_names(plural: &str, is_user: bool, set: &[(String, String)], delete: &[
         true => ("Only quota and SCRAM credential configs", "users"),
         false => ("Only quota configs", "clients"),
     };
-    // The names of Scala's collections are what Kafka prints.
-    for (verb, collection, names) in [("added", "Set", set), ("deleted", "ArrayBuffer", delete)] {
+    for (verb, names) in [("added", set), ("deleted", delete)] {
         if !names.is_empty() {
-            return Err(format!("{about} can be {verb} for '{of}' {unexpected} {collection}({})", names.join(", ")));
+            return Err(format!("{about} can be {verb} for '{of}' {unexpected} {}", names.join(",")));
         }
     }
     Ok(())
