@@ -110,13 +110,15 @@ impl Cluster {
             let log_dir = dir.join(format!("node-{id}"));
             let plan = Plan { id, ports: ports.clone(), log_dir: log_dir.clone() };
             let path = dir.join(format!("server-{id}.properties"));
+            let min_isr = replicas.min(2);
             let text = format!(
                 "node.id={id}\nlog.dirs={}\ncontroller.listener.names=CONTROLLER\n\
                  listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT\n\
                  num.partitions=1\noffsets.topic.replication.factor={replicas}\n\
-                 transaction.state.log.replication.factor={replicas}\ntransaction.state.log.min.isr={}\n{}\n",
+                 transaction.state.log.replication.factor={replicas}\ntransaction.state.log.min.isr={min_isr}\n\
+                 share.coordinator.state.topic.replication.factor={replicas}\n\
+                 share.coordinator.state.topic.min.isr={min_isr}\n{}\n",
                 log_dir.display(),
-                replicas.min(2),
                 properties(&plan),
             );
             // The last value of a key wins, so a story can override the common settings.

@@ -41,6 +41,7 @@ const SHORT: [&str; 7] = ["cluster", "configs", "console-producer", "features", 
 pub const SETTINGS: &str = "\
     offsets.topic.num.partitions=5\n\
     transaction.state.log.num.partitions=5\n\
+    share.coordinator.state.topic.num.partitions=5\n\
     group.initial.rebalance.delay.ms=100\n\
     group.min.session.timeout.ms=1000\n";
 /// A case that takes this long is reported.

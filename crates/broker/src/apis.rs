@@ -153,9 +153,19 @@ static APIS: &[Api] = {
         Api::local(ApiKey::AssignReplicasToDirs, C, ACT),
         Api::local(ApiKey::ListConfigResources, B, DESCRIBE_CONFIGS),
         Api::local(ApiKey::DescribeTopicPartitions, B, Named).needs_metadata(),
+        Api::local(ApiKey::ShareGroupHeartbeat, B, Named),
+        Api::local(ApiKey::ShareGroupDescribe, B, Named),
         Api::forwarded(ApiKey::AddRaftVoter, BC, ALTER),
         Api::forwarded(ApiKey::RemoveRaftVoter, BC, ALTER),
         Api::local(ApiKey::UpdateRaftVoter, C, ACT),
+        Api::local(ApiKey::InitializeShareGroupState, B, ACT),
+        Api::local(ApiKey::ReadShareGroupState, B, ACT),
+        Api::local(ApiKey::WriteShareGroupState, B, ACT),
+        Api::local(ApiKey::DeleteShareGroupState, B, ACT),
+        Api::local(ApiKey::ReadShareGroupStateSummary, B, ACT),
+        Api::local(ApiKey::DescribeShareGroupOffsets, B, Named),
+        Api::local(ApiKey::AlterShareGroupOffsets, B, Named),
+        Api::local(ApiKey::DeleteShareGroupOffsets, B, Named),
     ]
 };
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator::OFFSETS_TOPIC;
+use coordinator::share_state::SHARE_STATE_TOPIC;
 use coordinator::transactions::TRANSACTIONS_TOPIC;
 use metadata::MetadataImage;
 use metadata::config::NodeConfig;
@@ -13,6 +14,8 @@ use protocol::error::ErrorCode;
 use protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use protocol::time::Now;
+
+use crate::topics::INTERNAL_TOPICS;
 
 /// The minimum interval between log lines for the same topic and reason.
 const SILENCE_MS: i64 = 60_000;
@@ -117,7 +120,7 @@ impl AutoTopicCreation {
 }
 
 fn is_internal(topic: &str) -> bool {
-    [OFFSETS_TOPIC, TRANSACTIONS_TOPIC].contains(&topic)
+    INTERNAL_TOPICS.contains(&topic)
 }
 
 fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
@@ -141,6 +144,17 @@ fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
                 ("segment.bytes", config.transaction_state_log_segment_bytes.to_string()),
             ];
             (config.transaction_state_log_num_partitions, config.transaction_state_log_replication_factor, configs)
+        }
+        SHARE_STATE_TOPIC => {
+            let configs = vec![
+                ("cleanup.policy", "delete".to_owned()),
+                ("compression.type", "producer".to_owned()),
+                ("min.insync.replicas", config.share_coordinator_state_topic_min_isr.to_string()),
+                ("retention.ms", "-1".to_owned()),
+                ("segment.bytes", config.share_coordinator_state_topic_segment_bytes.to_string()),
+            ];
+            let factor = config.share_coordinator_state_topic_replication_factor;
+            (config.share_coordinator_state_topic_num_partitions, factor, configs)
         }
         _ => (
             if is_told("num.partitions") { config.num_partitions } else { -1 },
@@ -166,6 +180,10 @@ fn needed_by(topic: &str, config: &NodeConfig) -> Option<(&'static str, &'static
         TRANSACTIONS_TOPIC => {
             let factor = config.transaction_state_log_replication_factor;
             Some(("transaction", "transaction.state.log.replication.factor", factor))
+        }
+        SHARE_STATE_TOPIC => {
+            let factor = config.share_coordinator_state_topic_replication_factor;
+            Some(("share group", "share.coordinator.state.topic.replication.factor", factor))
         }
         _ => None,
     }

@@ -38,5 +38,6 @@ pub use planted::PlantedFaults;
 pub use registration::lifecycle;
 pub use status::{
     BrokerStatus, CleanerStatus, ClusterStatus, CopyStatus, DirStatus, GroupStatus, HealthStatus, LatencySample,
-    NodeStatus, PartitionStatus, QuarantineStatus, QuorumStatus, ScrubStatus, TopicOffsets, Waiting,
+    NodeStatus, PartitionStatus, QuarantineStatus, QuorumStatus, ScrubStatus, ShareCoordinatorStatus, TopicOffsets,
+    Waiting,
 };

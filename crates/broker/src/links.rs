@@ -54,6 +54,8 @@ pub enum Purpose {
     Watch,
     /// Probes that measure how promptly a node answers.
     Health,
+    /// Requests to a share coordinator, which wait for the replication of their records.
+    ShareState,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

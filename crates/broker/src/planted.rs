@@ -8,6 +8,7 @@ pub struct PlantedFaults {
     pub replication: replication::PlantedFaults,
     pub transactions: coordinator::transactions::PlantedTransactionFaults,
     pub groups: coordinator::PlantedGroupFaults,
+    pub share_state: coordinator::share_state::PlantedShareStateFaults,
     pub runtime: PlantedRuntimeFaults,
     pub evacuation: metadata::controller::PlantedEvacuationFaults,
     pub health: PlantedHealthFaults,

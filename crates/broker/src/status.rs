@@ -1,5 +1,6 @@
 //! A snapshot of a node's state for health and readiness checks, metrics and the simulator's checkers.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use protocol::wire::Uuid;
@@ -177,6 +178,8 @@ pub struct LatencySample {
 #[derive(Clone, Debug)]
 pub struct GroupStatus {
     pub group: String,
+    /// The group type, such as `consumer`.
+    pub kind: &'static str,
     pub state: &'static str,
     pub members: usize,
     pub topics: Vec<TopicOffsets>,
@@ -187,6 +190,29 @@ pub struct TopicOffsets {
     pub topic: String,
     /// The partition, the group's committed offset, and the partition's end offset if this broker knows it.
     pub partitions: Vec<(i32, i64, Option<i64>)>,
+}
+
+/// The counters of the share coordinator and of share groups, since the node started.
+#[derive(Clone, Debug, Default)]
+pub struct ShareCoordinatorStatus {
+    /// The group epochs that heartbeats of share groups have bumped.
+    pub rebalances: u64,
+    /// The share partitions in WriteShareGroupState requests.
+    pub writes: u64,
+    /// The number of those requests, and the sum and the maximum of their durations.
+    pub write_requests: u64,
+    pub write_ms_sum: i64,
+    pub write_ms_max: i64,
+    /// The offset to which each partition of `__share_group_state` was last pruned.
+    pub pruned_offsets: BTreeMap<i32, i64>,
+}
+
+impl ShareCoordinatorStatus {
+    pub(crate) fn note_write_latency(&mut self, ms: i64) {
+        self.write_requests += 1;
+        self.write_ms_sum += ms;
+        self.write_ms_max = self.write_ms_max.max(ms);
+    }
 }
 
 /// Cluster-wide counts from the metadata (Kafka's `KafkaController` metrics).

@@ -1,13 +1,27 @@
 //! Facts about topics and partitions that several components and handlers share.
 
+use coordinator::OFFSETS_TOPIC;
+use coordinator::share_state::SHARE_STATE_TOPIC;
+use coordinator::transactions::TRANSACTIONS_TOPIC;
 use metadata::MetadataImage;
+use protocol::enums::coordinator_type;
 use replication::PartitionKey;
 
 /// The longest topic name (`Topic.validate`).
 const TOPIC_NAME_MAX: usize = 249;
 
 /// Topics that only the broker itself writes.
-pub(crate) const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];
+pub(crate) const INTERNAL_TOPICS: [&str; 3] = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_STATE_TOPIC];
+
+/// Returns the internal topic of a FindCoordinator key type.
+pub(crate) fn coordinator_topic(key_type: i8) -> Option<&'static str> {
+    match key_type {
+        coordinator_type::GROUP => Some(OFFSETS_TOPIC),
+        coordinator_type::TRANSACTION => Some(TRANSACTIONS_TOPIC),
+        coordinator_type::SHARE => Some(SHARE_STATE_TOPIC),
+        _ => None,
+    }
+}
 
 /// Where a leader can be found, for the hint in an error (KIP-951).
 pub(crate) struct LeaderHint {

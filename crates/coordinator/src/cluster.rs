@@ -17,6 +17,8 @@ pub trait ClusterView {
     fn partition_racks(&self, id: Uuid, partition: i32) -> Vec<&str>;
     fn topic_names(&self) -> Box<dyn Iterator<Item = &str> + '_>;
     fn group_settings(&self, group: &str) -> GroupSettings;
+    /// The same settings for a share group, whose keys begin with `share.`.
+    fn share_settings(&self, group: &str) -> GroupSettings;
 }
 
 /// The settings that can be configured per group.

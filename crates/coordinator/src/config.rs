@@ -70,6 +70,8 @@ pub struct GroupConfig {
     pub migration: MigrationPolicy,
     /// `group.consumer.regex.refresh.interval.ms`
     pub regex_refresh_ms: i64,
+    /// `group.share.max.size`
+    pub share_size_max: usize,
     pub planted: PlantedGroupFaults,
 }
 
@@ -100,6 +102,7 @@ impl Default for GroupConfig {
             assignors: [Some(Assignor::Uniform), Some(Assignor::Range)],
             migration: MigrationPolicy::Bidirectional,
             regex_refresh_ms: 600_000,
+            share_size_max: 200,
             planted: PlantedGroupFaults::default(),
         }
     }

@@ -13,6 +13,7 @@ use crate::events::{RebalanceEvent, ShardEvent};
 use crate::machine::{Output, Producer, Ticket, Token, VerificationGuard};
 use crate::offsets::OffsetChange;
 use crate::records::Record;
+use crate::share::{ShareHeartbeat, StateOperation};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
@@ -25,6 +26,11 @@ pub enum Response {
     ConsumerHeartbeat(ConsumerGroupHeartbeatResponse<'static>),
     /// The result for one group of a DeleteGroups request.
     Deleted(ErrorCode),
+    ShareHeartbeat(Box<ShareHeartbeat>),
+    AlterShareOffsets(AlterShareGroupOffsetsResponse<'static>),
+    DeleteShareOffsets(DeleteShareGroupOffsetsResponse<'static>),
+    /// The request continues in `GroupShard::finish_operation` once the share coordinators have answered.
+    ShareOperation(Box<StateOperation>),
 }
 
 /// The action to run when a write is committed.

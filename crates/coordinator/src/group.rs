@@ -9,10 +9,12 @@ use crate::cluster::ClusterView;
 use crate::consumer::ConsumerGroup;
 use crate::context::Context;
 use crate::kind::GroupKind;
+use crate::share::ShareGroup;
 
 pub(crate) enum Group {
     Classic(ClassicGroup),
     Consumer(ConsumerGroup),
+    Share(ShareGroup),
 }
 
 impl Group {
@@ -20,6 +22,7 @@ impl Group {
     pub fn on_timer(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) {
         match self {
             Self::Classic(group) => group.on_timer(cx, now),
+            Self::Share(group) => group.on_timer(cluster, cx, now),
             Self::Consumer(group) => {
                 if let Some(downgraded) = group.on_timer(cluster, cx, now) {
                     *self = Self::Classic(downgraded);
@@ -36,6 +39,7 @@ impl Deref for Group {
         match self {
             Self::Classic(group) => group,
             Self::Consumer(group) => group,
+            Self::Share(group) => group,
         }
     }
 }
@@ -45,6 +49,7 @@ impl DerefMut for Group {
         match self {
             Self::Classic(group) => group,
             Self::Consumer(group) => group,
+            Self::Share(group) => group,
         }
     }
 }

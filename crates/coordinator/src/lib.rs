@@ -1,4 +1,4 @@
-//! The group coordinator and the transaction coordinator, as state machines.
+//! The group coordinator, the transaction coordinator and the share coordinator, as state machines.
 //!
 //! [`GroupShard`] holds the state of one partition of `__consumer_offsets`. It takes requests and the time, and returns
 //! [`Output`]s. It does no I/O: it asks its owner to write records and is told when they are committed. A response that
@@ -21,6 +21,8 @@ mod machine;
 mod offsets;
 mod records;
 mod shard;
+mod share;
+pub mod share_state;
 #[cfg(test)]
 mod tests;
 pub mod transactions;
@@ -36,6 +38,7 @@ pub use machine::{Output, Producer, Shard, Ticket, Token, VerificationGuard};
 pub use offsets::{CommittedOffset, OffsetTopic};
 pub use records::{Record, ReplayError};
 pub use shard::{GroupListing, GroupShard};
+pub use share::{SHARE, ShareHeartbeat, StateOperation, refuse_invalid_share_heartbeat};
 
 /// The internal topic that holds groups and their offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";

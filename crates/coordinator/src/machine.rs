@@ -61,6 +61,8 @@ pub trait Shard {
         value: Option<&[u8]>,
         now: Now,
     ) -> Result<(), ReplayError>;
+    /// Reports that the next record, replayed or written, has this offset or a higher one.
+    fn on_position(&mut self, _offset: i64) {}
     /// Returns the ticket of the next write. Once the outputs are taken, all writes with earlier tickets are in the
     /// log.
     fn next_ticket(&self) -> Ticket;

@@ -46,6 +46,10 @@ impl ClusterView for OneTopic {
     fn group_settings(&self, _: &str) -> GroupSettings {
         GroupSettings::default()
     }
+
+    fn share_settings(&self, _: &str) -> GroupSettings {
+        GroupSettings::default()
+    }
 }
 
 pub fn run(data: &[u8]) {
@@ -76,7 +80,7 @@ pub fn run(data: &[u8]) {
             shard.check();
         }
         for listed in shard.list() {
-            shard.delete(&listed.group, Token(1));
+            shard.delete(&listed.group, &OneTopic, Token(1));
         }
         commit(&mut shard, now);
         shard.check();

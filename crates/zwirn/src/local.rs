@@ -120,6 +120,7 @@ impl LocalCluster {
         let elsewhere =
             |dir: &PathBuf| format!("metadata.log.dir={}\n", dir.join(format!("node-{}", node.id)).display());
         let metadata = self.metadata.as_ref().map(elsewhere).unwrap_or_default();
+        let min_isr = copies.min(2);
         format!(
             "process.roles=broker,controller\n\
              node.id={}\n\
@@ -129,13 +130,14 @@ impl LocalCluster {
              log.dirs={}\n\
              offsets.topic.replication.factor={copies}\n\
              transaction.state.log.replication.factor={copies}\n\
-             transaction.state.log.min.isr={}\n{metadata}{more}{}",
+             transaction.state.log.min.isr={min_isr}\n\
+             share.coordinator.state.topic.replication.factor={copies}\n\
+             share.coordinator.state.topic.min.isr={min_isr}\n{metadata}{more}{}",
             node.id,
             node.client_port,
             node.controller_port,
             voters.join(","),
             self.data_dir(node.id).display(),
-            copies.min(2),
             self.extra,
         )
     }

@@ -35,15 +35,8 @@ impl ClusterView for World<'_> {
         Box::new(self.image.topic_ids.keys().map(String::as_str))
     }
 
-    /// A group's own setting is clamped to the broker's bounds. Without one, the broker's setting applies.
     fn group_settings(&self, group: &str) -> GroupSettings {
-        let config = self.config;
-        let resource = ConfigResource { kind: config_resource_type::GROUP, name: group.to_owned() };
-        let own = self.image.configs.get(&resource);
-        let value = |name: &str, min: i64, max: i64, default: i64| {
-            let own = own.and_then(|own| own.get(name)).and_then(|value| value.parse::<i64>().ok());
-            own.map_or(default, |v| v.max(min).min(max))
-        };
+        let (config, value) = (self.config, group_setting(self, group));
         let heartbeat_ms = value(
             "consumer.heartbeat.interval.ms",
             config.group_consumer_min_heartbeat_interval_ms,
@@ -65,6 +58,41 @@ impl ClusterView for World<'_> {
                 config.group_consumer_assignment_interval_ms,
             ),
         }
+    }
+
+    fn share_settings(&self, group: &str) -> GroupSettings {
+        let (config, value) = (self.config, group_setting(self, group));
+        let heartbeat_ms = value(
+            "share.heartbeat.interval.ms",
+            config.group_share_min_heartbeat_interval_ms,
+            config.group_share_max_heartbeat_interval_ms,
+            config.group_share_heartbeat_interval_ms,
+        );
+        GroupSettings {
+            session_timeout_ms: value(
+                "share.session.timeout.ms",
+                config.group_share_min_session_timeout_ms,
+                config.group_share_max_session_timeout_ms,
+                config.group_share_session_timeout_ms,
+            ),
+            heartbeat_interval_ms: i32::try_from(heartbeat_ms).unwrap_or(i32::MAX),
+            assignment_interval_ms: value(
+                "share.assignment.interval.ms",
+                config.group_share_min_assignment_interval_ms,
+                config.group_share_max_assignment_interval_ms,
+                config.group_share_assignment_interval_ms,
+            ),
+        }
+    }
+}
+
+/// Returns a lookup of a group's settings by name, with the broker's minimum, maximum and default. A group's own value
+/// is clamped to the bounds.
+fn group_setting<'a>(world: &World<'a>, group: &str) -> impl Fn(&str, i64, i64, i64) -> i64 + use<'a> {
+    let own = world.image.configs.get(&ConfigResource { kind: config_resource_type::GROUP, name: group.to_owned() });
+    move |name, min, max, default| {
+        let own = own.and_then(|own| own.get(name)).and_then(|value| value.parse::<i64>().ok());
+        own.map_or(default, |v| v.max(min).min(max))
     }
 }
 
@@ -108,5 +136,9 @@ impl ClusterView for ClientClusterView<'_> {
 
     fn group_settings(&self, group: &str) -> GroupSettings {
         self.world.group_settings(group)
+    }
+
+    fn share_settings(&self, group: &str) -> GroupSettings {
+        self.world.share_settings(group)
     }
 }

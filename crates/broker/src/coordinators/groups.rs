@@ -40,6 +40,8 @@ struct PendingDelete {
 pub(crate) struct Groups {
     config: GroupConfig,
     pub runtime: Runtime<GroupShard, Waiting>,
+    /// `group.share.initialize.retry.interval.ms`
+    pub share_initialize_retry_ms: i64,
     delete_next: u64,
     deletes: BTreeMap<u64, PendingDelete>,
 }
@@ -49,6 +51,7 @@ impl Groups {
         let mut runtime = Runtime::new(runtime);
         let codec = i8::try_from(config.offsets_topic_compression_codec).unwrap_or(0);
         runtime.compression = Compression::from_id(codec).unwrap_or(Compression::None);
+        let share_initialize_retry_ms = config.group_share_initialize_retry_interval_ms;
         let config = GroupConfig {
             session_timeout_min_ms: config.group_min_session_timeout_ms,
             session_timeout_max_ms: config.group_max_session_timeout_ms,
@@ -63,9 +66,10 @@ impl Groups {
             migration: MigrationPolicy::from_name(&config.group_consumer_migration_policy)
                 .unwrap_or(MigrationPolicy::Bidirectional),
             regex_refresh_ms: config.group_consumer_regex_refresh_interval_ms,
+            share_size_max: usize::try_from(config.group_share_max_size).unwrap_or(usize::MAX),
             planted,
         };
-        Self { config, runtime, delete_next: 0, deletes: BTreeMap::new() }
+        Self { config, runtime, share_initialize_retry_ms, delete_next: 0, deletes: BTreeMap::new() }
     }
 
     pub fn check(&self) {
@@ -154,6 +158,7 @@ impl Coordinators {
         if !changed {
             return;
         }
+        self.on_share_topics_changed(delta, world);
         let deleted: BTreeMap<String, Uuid> =
             delta.topics_deleted.iter().map(|(id, topic)| (topic.name.clone(), *id)).collect();
         self.groups.runtime.for_each_loaded(|shard| {
@@ -175,7 +180,7 @@ impl Coordinators {
             let partition = self.group_partition(&name, world);
             let code = match self.groups.runtime.call(partition, waiting) {
                 Ok((shard, token)) => {
-                    shard.delete(&name, token);
+                    shard.delete(&name, world, token);
                     left += 1;
                     ErrorCode::None
                 }
@@ -210,11 +215,15 @@ impl Coordinators {
         for completion in self.groups.runtime.take_completions() {
             match completion {
                 Completion::Answered(waiting, response) => self.on_group_response(waiting, response),
-                Completion::Refused(Waiting { delete: Some(place), .. }, code) => self.on_group_deleted(place, code),
-                Completion::Refused(Waiting { reply, body, .. }, code) => {
-                    self.outcomes.push(Outcome::Refuse(reply, body, code));
-                }
+                Completion::Refused(waiting, code) => self.refuse_waiting(waiting, code),
             }
+        }
+    }
+
+    pub(super) fn refuse_waiting(&mut self, waiting: Waiting, code: ErrorCode) {
+        match waiting.delete {
+            Some(place) => self.on_group_deleted(place, code),
+            None => self.outcomes.push(Outcome::Refuse(waiting.reply, waiting.body, code)),
         }
     }
 
@@ -245,6 +254,10 @@ impl Coordinators {
                     self.on_group_deleted(place, code);
                 }
             }
+            Response::ShareHeartbeat(heartbeat) => self.on_share_heartbeat(reply, *heartbeat),
+            Response::AlterShareOffsets(response) => self.respond(reply, &response),
+            Response::DeleteShareOffsets(response) => self.respond(reply, &response),
+            Response::ShareOperation(operation) => self.start_operation(*operation, Some(waiting)),
         }
     }
 

@@ -1,5 +1,5 @@
-//! This broker's group and transaction coordinators, its producer ids, and the requests that coordinators and partition
-//! leaders exchange for transactions.
+//! This broker's group, transaction and share coordinators, its producer ids, and the requests that coordinators and
+//! partition leaders exchange.
 //!
 //! Each call passes [`Coordinators`] the cluster state ([`World`]), and the replicas if it reads or writes their logs.
 //! It returns the work for the node as [`Outcome`]s. Handlers look up the shard of a group or a transactional id here
@@ -14,6 +14,7 @@ mod outcome;
 mod producer_ids;
 mod remote_offsets;
 mod runtime;
+mod share;
 mod too_early;
 mod transactions;
 mod verification;
@@ -37,6 +38,7 @@ use hanging_transactions::HangingTransactions;
 use markers::MarkerQueue;
 use producer_ids::ProducerIds;
 use remote_offsets::RemoteOffsets;
+use share::Share;
 use too_early::TooEarly;
 use transactions::Transactions;
 use verification::Verification;
@@ -45,6 +47,7 @@ pub(crate) use cluster_view::ClientClusterView;
 pub(crate) use groups::for_version as txn_offset_commit_for_version;
 pub(crate) use outcome::Outcome;
 pub(crate) use runtime::EndMarker;
+pub(crate) use share::parse_state_request;
 pub(crate) use transactions::{CoordinatorOp, Waiting};
 pub(crate) use verification::{
     BlockedRequest, HeldFrame, HeldProduce, TransactionSupport, VerificationRequest, VerificationResults,
@@ -56,6 +59,7 @@ pub(crate) struct Coordinators {
     outcomes: Vec<Outcome>,
     groups: Groups,
     transactions: Transactions,
+    share: Share,
     markers: MarkerQueue,
     verification: Verification,
     hanging: HangingTransactions,
@@ -71,6 +75,7 @@ impl Coordinators {
             outcomes: Vec::new(),
             groups: Groups::new(config, planted.groups, planted.runtime),
             transactions: Transactions::new(config, planted.transactions, planted.runtime),
+            share: Share::new(config, planted.share_state, planted.runtime),
             markers: MarkerQueue::default(),
             verification: Verification::default(),
             hanging: HangingTransactions::new(config, now),
@@ -84,7 +89,7 @@ impl Coordinators {
         let runtimes_ms = self.groups.runtime.next_deadline().min(self.transactions.runtime.next_deadline());
         let asks_ms = self.verification.next_deadline().min(self.hanging.next_deadline());
         let asks_ms = asks_ms.min(self.remote_offsets.next_deadline()).min(self.too_early.next_deadline());
-        runtimes_ms.min(self.markers.next_deadline()).min(asks_ms)
+        runtimes_ms.min(self.markers.next_deadline()).min(asks_ms).min(self.share.next_deadline())
     }
 
     pub fn take_outcomes(&mut self) -> Vec<Outcome> {
@@ -94,7 +99,7 @@ impl Coordinators {
     /// Loads shards, appends and commits their writes, and sends responses and requests. Returns whether it did any
     /// work.
     pub fn drive(&mut self, replicas: &mut Replicas, world: &World<'_>) -> bool {
-        let busy = self.drive_groups(replicas, world);
+        let busy = self.drive_groups(replicas, world) | self.drive_share(replicas, world);
         self.poll_remote_offsets(replicas, world);
         self.drive_transactions(replicas, world) | busy
     }
@@ -103,18 +108,21 @@ impl Coordinators {
     pub fn on_role_changed(&mut self, topic: &str, partition: i32) {
         self.groups.runtime.on_role_changed(topic, partition);
         self.transactions.runtime.on_role_changed(topic, partition);
+        self.share.on_role_changed(topic, partition);
     }
 
     /// Called when the log end or the high watermark of any partition has advanced.
     pub fn on_moved(&mut self, key: PartitionKey) {
         self.groups.runtime.on_moved(key);
         self.transactions.runtime.on_moved(key);
+        self.share.service.runtime.on_moved(key);
     }
 
     /// Called when the log data that a loading shard waits for is in memory.
     pub fn on_read(&mut self, key: PartitionKey, mut results: crate::replicas::ReadResults) {
         self.groups.runtime.on_read(key, &mut results);
         self.transactions.runtime.on_read(key, &mut results);
+        self.share.service.runtime.on_read(key, &mut results);
     }
 
     pub fn forget_connection(&mut self, conn: ConnId) {
@@ -127,6 +135,8 @@ impl Coordinators {
         self.answer_groups();
         self.transactions.runtime.drop_all();
         self.answer_transactions();
+        self.share.service.runtime.drop_all();
+        self.answer_state_requests(None);
     }
 
     /// Appends a transaction marker to a partition that this broker leads. Returns the high watermark that commits the
@@ -177,5 +187,6 @@ impl Coordinators {
         self.groups.check();
         self.transactions.check();
         self.markers.check();
+        self.share.check();
     }
 }

@@ -1,6 +1,7 @@
 //! The work that the coordinators ask the node to do.
 
 use chronicle::EventKind;
+use coordinator::share_state::StoredState;
 use protocol::error::ErrorCode;
 use protocol::messages::AllocateProducerIdsRequest;
 use protocol::wire::EncodeError;
@@ -23,6 +24,18 @@ pub(crate) enum Outcome {
         request: Outgoing,
     },
     AllocateProducerIds(AllocateProducerIdsRequest),
+    /// Asks the controller to create an internal topic, unless that is under way.
+    CreateInternalTopic(&'static str),
+    /// The result of `Coordinators::read_share_state`.
+    ShareStateRead {
+        id: u64,
+        result: Result<StoredState, ErrorCode>,
+    },
+    /// The result of `Coordinators::write_share_state`.
+    ShareStateWritten {
+        id: u64,
+        result: Result<(), ErrorCode>,
+    },
     /// Records an event for `zwirn why`.
     Event(EventKind),
 

@@ -62,31 +62,9 @@ impl Coordinators {
             }
         }
         self.remote_offsets.ends.retain(|key, _| remote.contains(key));
-        let mut by_leader: BTreeMap<i32, Vec<ListOffsetsTopic<'static>>> = BTreeMap::new();
-        for (id, partition_index) in remote {
-            let Some((topic, partition)) = world.image.topics.get(&id).zip(world.image.partition(id, partition_index))
-            else {
-                continue;
-            };
-            let asked = ListOffsetsPartition {
-                partition_index,
-                current_leader_epoch: -1,
-                timestamp: list_offsets_timestamp::LATEST,
-                ..Default::default()
-            };
-            let topics = by_leader.entry(partition.leader).or_default();
-            match topics.last_mut().filter(|last| last.name == topic.name) {
-                Some(last) => last.partitions.push(asked),
-                None => topics.push(ListOffsetsTopic {
-                    name: topic.name.clone().into(),
-                    partitions: vec![asked],
-                    ..Default::default()
-                }),
-            }
-        }
-        for (leader, topics) in by_leader.into_iter().filter(|(leader, _)| *leader >= 0) {
-            let request = ListOffsetsRequest { replica_id: CONSUMER, topics, ..Default::default() };
-            self.ask_broker(leader, CoordinatorOp::EndOffsets, Outgoing::new(request));
+        let led = remote.into_iter().filter_map(|key| Some((world.image.partition(key.0, key.1)?.leader, key)));
+        for (leader, request) in end_offset_requests(led.filter(|(leader, _)| *leader >= 0), world) {
+            self.ask_broker(leader, CoordinatorOp::EndOffsets, request);
         }
     }
 
@@ -100,4 +78,32 @@ impl Coordinators {
             }
         }
     }
+}
+
+/// Builds a ListOffsets request for each leader. A leader's partitions must be ordered by topic.
+pub(super) fn end_offset_requests(
+    partitions: impl Iterator<Item = (i32, PartitionKey)>,
+    world: &World<'_>,
+) -> Vec<(i32, Outgoing)> {
+    let mut by_leader: BTreeMap<i32, Vec<ListOffsetsTopic<'static>>> = BTreeMap::new();
+    for (leader, (id, partition_index)) in partitions {
+        let Some(topic) = world.image.topics.get(&id) else { continue };
+        let asked = ListOffsetsPartition {
+            partition_index,
+            current_leader_epoch: -1,
+            timestamp: list_offsets_timestamp::LATEST,
+            ..Default::default()
+        };
+        let topics = by_leader.entry(leader).or_default();
+        match topics.last_mut().filter(|last| last.name == topic.name) {
+            Some(last) => last.partitions.push(asked),
+            None => topics.push(ListOffsetsTopic {
+                name: topic.name.clone().into(),
+                partitions: vec![asked],
+                ..Default::default()
+            }),
+        }
+    }
+    let request = |topics| Outgoing::new(ListOffsetsRequest { replica_id: CONSUMER, topics, ..Default::default() });
+    by_leader.into_iter().map(|(leader, topics)| (leader, request(topics))).collect()
 }

@@ -423,6 +423,7 @@ impl<S: Shard, W> Runtime<S, W> {
             let is_settled = replica.high_watermark() >= end;
             if is_settled {
                 slot.loading = None;
+                slot.shard.on_position(end);
                 slot.shard.on_loaded(world, now);
                 self.touched.insert(partition);
                 tracing::info!(topic = S::TOPIC, partition, end, "coordinator has loaded");
@@ -490,6 +491,7 @@ impl<S: Shard, W> Runtime<S, W> {
             Ok(info) => {
                 replicas.touch(slot.key);
                 slot.writes.push_back((info.last_offset + 1, Appended::Ticket(ticket)));
+                slot.shard.on_position(info.last_offset + 1);
                 true
             }
             Err(AppendRefused::Code(code)) if is_producer_error(code) => {
@@ -536,6 +538,7 @@ fn replay<S: Shard>(shard: &mut S, partition: i32, from: i64, bytes: &[u8], now:
     let mut next = from;
     let mut scratch = Scratch::default();
     for batch in Batches::new(bytes).map_while(Result::ok) {
+        shard.on_position(batch.header.base_offset);
         next = batch.header.next_offset().max(next);
         let producer_id = batch.header.is_transactional().then_some(batch.header.producer_id);
         if batch.header.is_control() {

@@ -9,9 +9,9 @@ use coordinator::transactions::TRANSACTIONS_TOPIC;
 use coordinator::{OFFSETS_TOPIC, partition_of};
 use protocol::api::ApiKey;
 use protocol::messages::{
-    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, ConsumerGroupHeartbeatRequest, EndTxnRequest, HeartbeatRequest,
-    InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest, OffsetCommitRequest, OffsetFetchRequest,
-    SyncGroupRequest, TxnOffsetCommitRequest,
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, AlterShareGroupOffsetsRequest, ConsumerGroupHeartbeatRequest,
+    EndTxnRequest, HeartbeatRequest, InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest, OffsetCommitRequest,
+    OffsetFetchRequest, ShareGroupHeartbeatRequest, SyncGroupRequest, TxnOffsetCommitRequest,
 };
 use protocol::wire::Str;
 
@@ -118,6 +118,7 @@ fn topic_of(cx: &Context) -> Option<&'static str> {
     match cx.reply.key {
         ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::Heartbeat | ApiKey::LeaveGroup => Some(OFFSETS_TOPIC),
         ApiKey::ConsumerGroupHeartbeat => Some(OFFSETS_TOPIC),
+        ApiKey::ShareGroupHeartbeat | ApiKey::AlterShareGroupOffsets => Some(OFFSETS_TOPIC),
         ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit | ApiKey::OffsetFetch => Some(OFFSETS_TOPIC),
         ApiKey::InitProducerId | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn => Some(TRANSACTIONS_TOPIC),
         // Later versions come from brokers. Holding one would also delay unrelated requests on the same connection.
@@ -141,6 +142,8 @@ fn names<'a>(cx: &Context, body: &'a [u8]) -> Option<Vec<Str<'a>>> {
         ApiKey::Heartbeat => field!(HeartbeatRequest, group_id),
         ApiKey::LeaveGroup => field!(LeaveGroupRequest, group_id),
         ApiKey::ConsumerGroupHeartbeat => field!(ConsumerGroupHeartbeatRequest, group_id),
+        ApiKey::ShareGroupHeartbeat => field!(ShareGroupHeartbeatRequest, group_id),
+        ApiKey::AlterShareGroupOffsets => field!(AlterShareGroupOffsetsRequest, group_id),
         ApiKey::OffsetCommit => field!(OffsetCommitRequest, group_id),
         ApiKey::TxnOffsetCommit => field!(TxnOffsetCommitRequest, group_id),
         ApiKey::OffsetFetch => {

@@ -16,6 +16,7 @@ use super::Coordinators;
 use super::hanging_transactions::HangingQuery;
 use super::markers::SentMarkers;
 use super::runtime::{Completion, Runtime};
+use super::share::EndOffsetsQuery;
 use crate::gateway::ReplyTo;
 use crate::links::Failure;
 use crate::planted::PlantedRuntimeFaults;
@@ -56,6 +57,10 @@ pub(crate) enum CoordinatorOp {
     Hanging(HangingQuery),
     /// A group coordinator asks partition leaders for their end offsets.
     EndOffsets,
+    /// The persister sends a request to a share coordinator.
+    ShareState(u64),
+    /// DescribeShareGroupOffsets needs the end offsets of a leader.
+    ShareEndOffsets(EndOffsetsQuery),
 }
 
 /// Invariant: a pending AddPartitionsToTxn request waits for exactly `left` transactions.
@@ -299,6 +304,8 @@ impl Coordinators {
             CoordinatorOp::Markers(sent) => self.on_markers_answer(sent, version, body, world),
             CoordinatorOp::Hanging(question) => self.on_hanging_answer(question, version, body, replicas, world),
             CoordinatorOp::EndOffsets => self.on_remote_offsets(version, body, world),
+            CoordinatorOp::ShareState(id) => self.on_state_response(id, Ok((version, body)), world),
+            CoordinatorOp::ShareEndOffsets(query) => self.on_share_end_offsets(&query, Ok((version, body)), world),
         }
     }
 
@@ -309,6 +316,8 @@ impl Coordinators {
             CoordinatorOp::Hanging(question) => self.on_hanging_failure(&question),
             // The next poll asks again.
             CoordinatorOp::EndOffsets => {}
+            CoordinatorOp::ShareState(id) => self.on_state_response(id, Err(failure), world),
+            CoordinatorOp::ShareEndOffsets(query) => self.on_share_end_offsets(&query, Err(failure), world),
         }
     }
 }

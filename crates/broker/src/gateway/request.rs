@@ -77,6 +77,11 @@ impl Head {
 fn may_pipeline(head: &Head, connection: &Connection) -> bool {
     match head.key {
         ApiKey::Produce | ApiKey::WriteTxnMarkers => true,
+        ApiKey::InitializeShareGroupState
+        | ApiKey::ReadShareGroupState
+        | ApiKey::WriteShareGroupState
+        | ApiKey::DeleteShareGroupState
+        | ApiKey::ReadShareGroupStateSummary => true,
         // Only clients send the older versions.
         ApiKey::AddPartitionsToTxn => head.version >= AddPartitionsToTxnRequest::TRANSACTIONS_SINCE,
         // An admin client may connect to a controller directly (KIP-919).

@@ -3,8 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator::transactions::TRANSACTIONS_TOPIC;
-use coordinator::{CONSUMER, ClientInfo, OFFSETS_TOPIC, OffsetTopic, partition_of};
+use coordinator::{CONSUMER, ClientInfo, OffsetTopic, partition_of};
 use protocol::enums::{coordinator_type, group_version, member_type};
 use protocol::error::ErrorCode;
 use protocol::header::decode_request_header;
@@ -17,14 +16,14 @@ use protocol::messages::*;
 use protocol::wire::{DecodeError, Reader};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
-use super::{Call, Handled};
+use super::{Call, Handled, share_groups};
 use crate::authorization::NOT_AUTHORIZED;
 use crate::auto_topic_creation::AutoTopicCreation;
 use crate::coordinators::{ClientClusterView, Coordinators};
 use crate::gateway::{Context, Gateway, Reply};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
-use crate::topics::leader_hint;
+use crate::topics::{coordinator_topic, leader_hint};
 
 const NOT_AVAILABLE: &str = "the coordinator's partition has no leader yet";
 
@@ -122,8 +121,9 @@ pub(crate) fn find_coordinator(
     let mut found: Vec<Coordinator<'_>> = found.collect();
     let nobody = found.iter().filter(|found| found.error_code == ErrorCode::CoordinatorNotAvailable as i16);
     let nobody: Vec<String> = nobody.map(|found| found.key.clone().into()).collect();
-    let topic = if request.key_type == coordinator_type::GROUP { OFFSETS_TOPIC } else { TRANSACTIONS_TOPIC };
-    if !nobody.is_empty() && coordinators.hold_for_coordinators(call.cx, body, (topic, nobody), &call.world) {
+    if let Some(topic) = coordinator_topic(request.key_type).filter(|_| !nobody.is_empty())
+        && coordinators.hold_for_coordinators(call.cx, body, (topic, nobody), &call.world)
+    {
         return Ok(Reply::Later);
     }
     if call.version() < FindCoordinatorRequest::COORDINATOR_KEYS_SINCE {
@@ -171,16 +171,18 @@ fn coordinator_of(
         let is_batched = call.version() >= FindCoordinatorRequest::COORDINATOR_KEYS_SINCE;
         return failed(code, if is_batched { "" } else { NOT_AUTHORIZED });
     }
-    let name = match key_type {
-        coordinator_type::GROUP => OFFSETS_TOPIC,
-        coordinator_type::TRANSACTION => TRANSACTIONS_TOPIC,
-        _ => return failed(ErrorCode::InvalidRequest, "there is no coordinator of this type here"),
+    let Some(name) = coordinator_topic(key_type) else {
+        return failed(ErrorCode::InvalidRequest, "there is no coordinator of this type here");
+    };
+    let share_key = match (key_type == coordinator_type::SHARE).then(|| share_groups::coordinator_key(call, key)) {
+        Some(Err((code, message))) => return failed(code, message),
+        share_key => share_key.and_then(Result::ok),
     };
     let Some(topic) = call.world.image.topic(name) else {
         topic_creation.request(vec![name.to_owned()], call.world.config);
         return failed(ErrorCode::CoordinatorNotAvailable, NOT_AVAILABLE);
     };
-    let partition = partition_of(key, topic.partition_count());
+    let partition = partition_of(share_key.as_deref().unwrap_or(key), topic.partition_count());
     match leader_hint(
         call.world.image,
         (topic.id, partition),
@@ -440,10 +442,10 @@ pub(crate) fn describe_groups(call: &Call<'_>, body: &[u8], coordinators: &mut C
         let mut described = match found {
             Ok(shard) => {
                 let mut described = shard.describe(name);
-                let missing = match (shard.is_consumer_group(name), shard.has_group(name)) {
-                    (true, _) => Some(format!("Group {name} is not a classic group.")),
+                let missing = match (shard.is_classic_group(name), shard.has_group(name)) {
+                    (true, _) => None,
+                    (false, true) => Some(format!("Group {name} is not a classic group.")),
                     (false, false) => Some(format!("Group {name} not found.")),
-                    (false, true) => None,
                 };
                 if let Some(message) = missing.filter(|_| version >= DescribeGroupsRequest::GROUP_ID_NOT_FOUND_SINCE) {
                     described.error_code = ErrorCode::GroupIdNotFound.into();
@@ -482,7 +484,7 @@ fn distinct(names: &[protocol::wire::Str<'_>]) -> Vec<String> {
 }
 
 /// Identifies the sender of a request.
-fn client_info(cx: &Context, frame: &[u8]) -> Result<ClientInfo, DecodeError> {
+pub(super) fn client_info(cx: &Context, frame: &[u8]) -> Result<ClientInfo, DecodeError> {
     let client_id = decode_request_header(&mut Reader::new(frame))?.client_id;
     Ok(ClientInfo {
         client_id: client_id.map(|id| id.into_owned()).unwrap_or_default(),

@@ -72,12 +72,16 @@ impl Node {
             _ => {
                 let handled = self.route_to_coordinators(cx, frame, body_at, now);
                 self.settle_controller(now);
-                for request in self.topic_creation.take_requests() {
-                    let names = request.topics.iter().map(|topic| topic.name.to_string()).collect();
-                    self.send_to_controller(ControllerRequest::AutoCreate(names), Outgoing::new(request), now);
-                }
+                self.send_topic_creations(now);
                 handled
             }
+        }
+    }
+
+    pub(super) fn send_topic_creations(&mut self, now: Now) {
+        for request in self.topic_creation.take_requests() {
+            let names = request.topics.iter().map(|topic| topic.name.to_string()).collect();
+            self.send_to_controller(ControllerRequest::AutoCreate(names), Outgoing::new(request), now);
         }
     }
 
@@ -184,6 +188,18 @@ impl Node {
             ApiKey::OffsetCommit => groups::offset_commit(call, body, coordinators, holds),
             ApiKey::OffsetDelete => groups::offset_delete(call, body, coordinators, holds),
             ApiKey::OffsetFetch => offset_fetch::handle(call, body, coordinators, holds),
+            ApiKey::ShareGroupHeartbeat => {
+                share_groups::heartbeat(call, (frame, body_at), replicas, coordinators, gateway)
+            }
+            ApiKey::ShareGroupDescribe => share_groups::describe(call, body, replicas, coordinators),
+            ApiKey::DescribeShareGroupOffsets => share_groups::describe_offsets(call, body, replicas, coordinators),
+            ApiKey::AlterShareGroupOffsets => share_groups::alter_offsets(call, body, replicas, coordinators, holds),
+            ApiKey::DeleteShareGroupOffsets => share_groups::delete_offsets(call, body, replicas, coordinators),
+            ApiKey::InitializeShareGroupState
+            | ApiKey::ReadShareGroupState
+            | ApiKey::WriteShareGroupState
+            | ApiKey::DeleteShareGroupState
+            | ApiKey::ReadShareGroupStateSummary => share_groups::share_state(call, body, coordinators),
             ApiKey::InitProducerId => init_producer_id::handle(call, body, coordinators),
             ApiKey::AddPartitionsToTxn => transactions::add_partitions(call, body, replicas, coordinators, holds),
             ApiKey::AddOffsetsToTxn => transactions::add_offsets(call, body, coordinators, gateway),

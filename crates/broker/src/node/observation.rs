@@ -9,7 +9,9 @@ use crate::can_stop::Progress;
 use crate::gateway::{ClientSeries, LogIns, Traffic};
 use crate::links::Outgoing;
 use crate::loggers::{Loggers, PartLevel};
-use crate::status::{BrokerStatus, ClusterStatus, GroupStatus, NodeStatus, QuorumStatus, TopicOffsets};
+use crate::status::{
+    BrokerStatus, ClusterStatus, GroupStatus, NodeStatus, QuorumStatus, ShareCoordinatorStatus, TopicOffsets,
+};
 
 impl Node {
     pub fn status(&self) -> NodeStatus {
@@ -89,6 +91,7 @@ impl Node {
                 }
                 groups.push(GroupStatus {
                     group: one.group.to_owned(),
+                    kind: one.kind,
                     state: one.state,
                     members: one.members,
                     topics,
@@ -96,6 +99,10 @@ impl Node {
             }
         }
         groups
+    }
+
+    pub fn share_coordinator_status(&self) -> ShareCoordinatorStatus {
+        self.coordinators.share_status()
     }
 
     pub fn traffic(&self) -> &Traffic {

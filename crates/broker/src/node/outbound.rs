@@ -135,7 +135,9 @@ impl Node {
             return self.coordinators.on_failure(op, Failure::Disconnected, &world!(self, now));
         };
         let (listener, host) = (endpoint.name.clone(), endpoint.host.clone());
-        let peer = Peer { purpose: Purpose::Transactions, listener, host, port: endpoint.port };
+        let purpose =
+            if matches!(op, CoordinatorOp::ShareState(_)) { Purpose::ShareState } else { Purpose::Transactions };
+        let peer = Peer { purpose, listener, host, port: endpoint.port };
         let pending = (Pending::Coordinators(op), self.config.request_timeout_ms);
         self.links.request(&peer, request, pending, now, &mut self.effects);
     }

@@ -146,6 +146,12 @@ impl Node {
                 Outcome::AllocateProducerIds(request) => {
                     self.send_to_controller(ControllerRequest::AllocateProducerIds, Outgoing::new(request), now);
                 }
+                Outcome::CreateInternalTopic(name) => {
+                    self.topic_creation.request(vec![name.to_owned()], &self.config);
+                    self.send_topic_creations(now);
+                }
+                Outcome::ShareStateRead { .. } => {}
+                Outcome::ShareStateWritten { .. } => {}
                 Outcome::Event(what) => self.record(what, now),
                 Outcome::Produce(held) => {
                     self.gateway.hold_back(held.conn, false);

@@ -8,16 +8,15 @@
 
 use std::collections::BTreeSet;
 
-use coordinator::transactions::TRANSACTIONS_TOPIC;
-use coordinator::{OFFSETS_TOPIC, partition_of};
+use coordinator::partition_of;
 use metadata::MetadataImage;
 use metadata::image::Topic;
 use protocol::api::ApiKey;
-use protocol::enums::coordinator_type;
 use protocol::messages::{DescribeTopicPartitionsRequest, FindCoordinatorRequest, MetadataRequest};
 
 use super::Peers;
 use crate::gateway::{Context, HeldRequest, HeldRequests};
+use crate::topics::coordinator_topic;
 use crate::world::World;
 
 /// The longest time that a request is held. It covers two elections: of a controller that died with the leader, and of
@@ -130,8 +129,9 @@ fn leaders_asked_for(cx: &Context, body: &[u8], image: &MetadataImage) -> BTreeS
         },
         ApiKey::FindCoordinator => {
             let Ok(request) = cx.decode::<FindCoordinatorRequest<'_>>(body) else { return BTreeSet::new() };
-            let name = if request.key_type == coordinator_type::GROUP { OFFSETS_TOPIC } else { TRANSACTIONS_TOPIC };
-            let Some(topic) = image.topic(name) else { return BTreeSet::new() };
+            let Some(topic) = coordinator_topic(request.key_type).and_then(|name| image.topic(name)) else {
+                return BTreeSet::new();
+            };
             let partitions = topic.partition_count();
             // Older versions have a single key in a field of its own.
             let keys = request.coordinator_keys.iter().chain([&request.key]).filter(|key| !key.is_empty());

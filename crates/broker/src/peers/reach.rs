@@ -165,7 +165,12 @@ fn report_failure(
                 "the leader of partitions that this broker follows cannot be reached at its advertised address: {why}"
             );
         }
-        Purpose::Transactions | Purpose::Handover | Purpose::Watch | Purpose::Health | Purpose::Repair => {
+        Purpose::Transactions
+        | Purpose::Handover
+        | Purpose::Watch
+        | Purpose::Health
+        | Purpose::Repair
+        | Purpose::ShareState => {
             tracing::warn!(broker, address, for_ms, "a broker cannot be reached at its advertised address: {why}");
         }
     }

@@ -26,11 +26,11 @@ use protocol::messages::OffsetCommitRequest;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-pub(crate) use self::changes::Change;
 use self::changes::Changes;
+pub(crate) use self::changes::{Change, partitions_of};
 pub(crate) use self::group::ConsumerGroup;
 pub use self::group::{ConsumerGroupState, Partitions};
-pub(crate) use self::heartbeat::{Refusal, refuse, validate_heartbeat};
+pub(crate) use self::heartbeat::{NO_PARTITIONS, Refusal, refuse, validate_heartbeat};
 pub use self::regex::Pattern;
 pub(crate) use self::replay::parse_record;
 use crate::cluster::ClusterView;

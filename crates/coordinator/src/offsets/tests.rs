@@ -202,7 +202,7 @@ fn a_response_that_waits_behind_a_refused_write_is_still_sent() {
         }
         let refused = shard.next_ticket();
         in_transaction(&mut shard, 1, 10);
-        shard.delete("other", Token(9));
+        shard.delete("other", &crate::tests::TestCluster::default(), Token(9));
         shard.on_refused(refused, ErrorCode::InvalidTxnState);
         if has_earlier_write {
             assert!(!is_answered(&mut shard), "the earlier write is not committed yet");

@@ -16,13 +16,14 @@ pub struct GroupListing {
     pub group: String,
     pub protocol_type: String,
     pub state: &'static str,
-    /// `classic` or `consumer`
+    /// The group type, such as `classic`.
     pub kind: &'static str,
 }
 
 /// One group of [`GroupShard::summaries`].
 pub struct GroupSummary<'a> {
     pub group: &'a str,
+    pub kind: &'static str,
     pub state: &'static str,
     pub members: usize,
     offsets: &'a OffsetStore,
@@ -50,6 +51,7 @@ impl GroupShard {
     pub fn summaries(&self) -> impl Iterator<Item = GroupSummary<'_>> {
         Self::sorted_groups(&self.groups).into_iter().map(|(id, group)| GroupSummary {
             group: id,
+            kind: group.type_name(),
             state: group.state_name(),
             members: group.member_count(),
             offsets: &self.offsets,
@@ -58,6 +60,10 @@ impl GroupShard {
 
     pub fn has_group(&self, id: &str) -> bool {
         self.groups.contains_key(id)
+    }
+
+    pub fn is_classic_group(&self, id: &str) -> bool {
+        matches!(self.groups.get(id), Some(Group::Classic(_)))
     }
 
     pub fn is_consumer_group(&self, id: &str) -> bool {
@@ -87,10 +93,14 @@ impl GroupShard {
     }
 
     /// Handles one group of a DeleteGroups request. The group must be empty.
-    pub fn delete(&mut self, id: &str, token: Token) {
-        let code = match self.groups.get(id) {
+    pub fn delete(&mut self, id: &str, cluster: &dyn ClusterView, token: Token) {
+        let code = match self.groups.get_mut(id) {
             None => ErrorCode::GroupIdNotFound,
             Some(group) if !group.is_empty() => ErrorCode::NonEmptyGroup,
+            Some(Group::Share(group)) => {
+                let progress = group.delete(cluster, &mut self.cx);
+                return self.advance(id, progress, Some(token));
+            }
             Some(group) => {
                 let response = Some((token, Response::Deleted(ErrorCode::None)));
                 return write_deletion(id, group, &self.offsets, response, &mut self.cx);

@@ -1,13 +1,14 @@
 //! One partition of `__consumer_offsets`: its groups, their offsets and the uncommitted writes.
 //!
 //! The shard finds, creates, converts and deletes groups. The protocol logic is in each kind's module. Only `requests`,
-//! `replay` and the Describe calls in `admin` choose between kinds.
+//! `share`, `replay` and the Describe calls in `admin` choose between kinds.
 
 mod admin;
 mod offsets;
 mod positions;
 mod replay;
 mod requests;
+mod share;
 
 use std::collections::BTreeMap;
 

@@ -8,6 +8,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use super::{GroupShard, write_deletion};
+use crate::group::Group;
 use crate::machine::{Token, VerificationGuard};
 use crate::offsets::{self, CommittedOffset, OffsetTopic};
 
@@ -74,9 +75,14 @@ impl GroupShard {
         self.offsets.delete(request, refused, group, token, &mut self.cx);
     }
 
-    /// Deletes the offsets of deleted topics, including those of open transactions.
+    /// Deletes the offsets of deleted topics, including those of open transactions and of share groups.
     pub fn on_topics_deleted(&mut self, topics: &BTreeMap<String, Uuid>) {
         self.offsets.delete_topics(topics, &mut self.cx);
+        for group in self.groups.values_mut() {
+            if let Group::Share(group) = group {
+                group.on_topics_deleted(topics.values().copied(), &mut self.cx);
+            }
+        }
     }
 
     /// Deletes the offsets that are past their retention. An empty group is deleted together with its last offsets.

@@ -28,6 +28,8 @@ impl GroupShard {
             }
         } else if let Some((id, change)) = consumer::parse_record(&record)? {
             self.replay_consumer_change(id, change);
+        } else if let Some((id, change)) = crate::share::parse_record(&record)? {
+            self.replay_share_change(id, change, !record.has_value());
         }
         Ok(())
     }

@@ -30,6 +30,7 @@ impl GroupShard {
             Some(Group::Consumer(group)) if !group.is_empty() => group
                 .classic_join(request, version, client, cluster, token, &mut self.cx, now)
                 .map(|downgraded| self.store_downgraded(downgraded)),
+            Some(Group::Share(_)) => Err((ErrorCode::InconsistentGroupProtocol, String::new())),
             _ => self
                 .classic_group_to_join(request, now)
                 .and_then(|(group, cx)| group.join(request, version, client, token, cx, now)),
@@ -58,7 +59,7 @@ impl GroupShard {
         }
         match self.groups.get_mut(id) {
             Some(Group::Classic(group)) => Ok((group, &mut self.cx)),
-            Some(Group::Consumer(_)) | None => Err(refuse(ErrorCode::UnknownMemberId)),
+            _ => Err(refuse(ErrorCode::UnknownMemberId)),
         }
     }
 
@@ -66,7 +67,7 @@ impl GroupShard {
         let synced = match self.groups.get_mut(request.group_id.as_ref()) {
             Some(Group::Classic(group)) => group.sync(request, token, &mut self.cx, now),
             Some(Group::Consumer(group)) => group.classic_sync(request, cluster, token, &mut self.cx, now),
-            None => Err(ErrorCode::UnknownMemberId),
+            _ => Err(ErrorCode::UnknownMemberId),
         };
         if let Err(code) = synced {
             classic::refuse_sync(token, code, &mut self.cx);
@@ -77,7 +78,7 @@ impl GroupShard {
         match self.groups.get_mut(request.group_id.as_ref()) {
             Some(Group::Classic(group)) => group.heartbeat(request, &mut self.cx, now),
             Some(Group::Consumer(group)) => group.classic_heartbeat(request, &mut self.cx, now),
-            None => ErrorCode::UnknownMemberId,
+            _ => ErrorCode::UnknownMemberId,
         }
     }
 
@@ -104,7 +105,7 @@ impl GroupShard {
                 self.store_downgraded(downgraded);
                 self.cx.respond_when_committed(token, response(codes));
             }
-            None => self.cx.respond(token, response(vec![ErrorCode::UnknownMemberId; leaving.len()])),
+            _ => self.cx.respond(token, response(vec![ErrorCode::UnknownMemberId; leaving.len()])),
         }
     }
 
@@ -150,7 +151,7 @@ impl GroupShard {
             None if self.offsets.of_group(id).next().is_none() => {
                 return not_found(format!("Consumer group {id} not found."));
             }
-            Some(Group::Classic(_)) | None => return not_found(format!("Group {id} is not a consumer group.")),
+            _ => return not_found(format!("Group {id} is not a consumer group.")),
         };
         let (group, response) = ConsumerGroup::create(request, client, classic, cluster, &mut self.cx, now)?;
         self.groups.insert(id.to_owned(), Group::Consumer(group));

@@ -57,4 +57,8 @@ impl ClusterView for TestCluster {
     fn group_settings(&self, _: &str) -> GroupSettings {
         self.settings
     }
+
+    fn share_settings(&self, _: &str) -> GroupSettings {
+        self.settings
+    }
 }

@@ -372,7 +372,7 @@ fn a_new_coordinator_continues_where_the_old_one_stopped() {
     assert_eq!(next.shard.offset("g", "t", 0).map(|o| o.offset), Some(5));
     let sync = next.sync(&one, 1, &[]);
     assert_eq!(next.synced(sync), (ErrorCode::None, vec![7]));
-    next.shard.delete("g", Token(900));
+    next.shard.delete("g", &next.cluster, Token(900));
     next.settle();
     assert_eq!(next.answer(Token(900)), Some(Response::Deleted(ErrorCode::NonEmptyGroup)));
 }

@@ -430,7 +430,7 @@ fn warn_of_no_listener(values: &BTreeMap<&str, &str>, config: &NodeConfig, probl
 fn warn_of_ineffective_values(values: &BTreeMap<&str, &str>, config: &NodeConfig, problems: &mut Problems<'_>) {
     const PROTOCOLS: &str = "group.coordinator.rebalance.protocols";
     let mut missing = list(values.get(PROTOCOLS).unwrap_or(&""));
-    missing.retain(|name| ["share", "streams"].contains(name));
+    missing.retain(|name| *name == "streams");
     if !missing.is_empty() {
         let names = missing.join(" and ");
         problems.warn(PROTOCOLS, &format!("Zwirn does not implement {names} groups, so their clients cannot join"));
@@ -727,7 +727,7 @@ mod tests {
     #[test]
     fn values_without_the_expected_effect_warn() {
         for (more, why) in [
-            ("group.coordinator.rebalance.protocols=classic,consumer,share,streams\n", "share and streams groups"),
+            ("group.coordinator.rebalance.protocols=classic,consumer,share,streams\n", "streams groups"),
             ("listeners=PLAINTEXT://[::]:9092,CONTROLLER://:9093\n", "advertised as [::]"),
         ] {
             let (_, warnings) = with(more).expect("valid");

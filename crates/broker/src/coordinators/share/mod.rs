@@ -1,0 +1,81 @@
+//! The coordinators' side of share groups (KIP-932).
+//!
+//! `service` is this broker's share coordinator. `persister` is the client of all share coordinators, which share
+//! partitions and groups use. `operations` and `offsets` are the groups' uses of it.
+
+mod messages;
+mod offsets;
+mod operations;
+mod persister;
+mod service;
+
+use coordinator::share_state::PlantedShareStateFaults;
+use metadata::MetadataDelta;
+use metadata::config::NodeConfig;
+
+pub(crate) use self::messages::parse_request as parse_state_request;
+pub(crate) use self::offsets::EndOffsetsQuery;
+use super::Coordinators;
+use crate::planted::PlantedRuntimeFaults;
+use crate::replicas::Replicas;
+use crate::status::ShareCoordinatorStatus;
+use crate::world::World;
+
+pub(super) struct Share {
+    pub service: service::StateService,
+    persister: persister::Persister,
+    operations: operations::Operations,
+    descriptions: offsets::Descriptions,
+    status: ShareCoordinatorStatus,
+    /// Whether a shard or a call has ever existed. Until then a turn skips this module.
+    is_used: bool,
+}
+
+impl Share {
+    pub fn new(config: &NodeConfig, planted: PlantedShareStateFaults, runtime: PlantedRuntimeFaults) -> Self {
+        Self {
+            service: service::StateService::new(config, planted, runtime),
+            persister: persister::Persister::default(),
+            operations: operations::Operations::default(),
+            descriptions: offsets::Descriptions::default(),
+            status: ShareCoordinatorStatus::default(),
+            is_used: false,
+        }
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        if self.is_used { self.service.runtime.next_deadline().min(self.persister.next_deadline()) } else { i64::MAX }
+    }
+
+    pub fn on_role_changed(&mut self, topic: &str, partition: i32) {
+        self.is_used |= topic == coordinator::share_state::SHARE_STATE_TOPIC;
+        self.service.runtime.on_role_changed(topic, partition);
+    }
+
+    pub fn check(&self) {
+        self.service.check();
+        self.persister.check();
+    }
+}
+
+impl Coordinators {
+    /// Returns whether it did any work.
+    #[inline]
+    pub(super) fn drive_share(&mut self, replicas: &mut Replicas, world: &World<'_>) -> bool {
+        self.share.is_used && (self.drive_state_service(replicas, world) | self.drive_persister(world))
+    }
+
+    pub(super) fn on_share_topics_changed(&mut self, delta: &MetadataDelta, world: &World<'_>) {
+        if !delta.topics_deleted.is_empty() {
+            let is_deleted = |topic| delta.topics_deleted.contains_key(&topic);
+            self.share.service.runtime.for_each_loaded(|shard| shard.delete_topics(is_deleted));
+        }
+        self.share.persister.on_leaders_changed(delta, world);
+    }
+
+    pub fn share_status(&self) -> ShareCoordinatorStatus {
+        let mut status = self.share.status.clone();
+        status.pruned_offsets.retain(|partition, _| self.share.service.runtime.peek(*partition).is_some());
+        status
+    }
+}

@@ -1,0 +1,157 @@
+//! Completes a DescribeShareGroupOffsets response. The share coordinators supply the start offsets, and the partition
+//! leaders then supply the end offsets from which the lag follows.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use coordinator::share_state::{SharePartitionKey, StateRequest, StateSummary, error_message};
+use protocol::codec::decode_all;
+use protocol::error::ErrorCode;
+use protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition;
+use protocol::messages::{DescribeShareGroupOffsetsResponse, ListOffsetsResponse};
+use replication::PartitionKey;
+
+use super::persister::Caller;
+use crate::coordinators::remote_offsets::end_offset_requests;
+use crate::coordinators::{CoordinatorOp, Coordinators};
+use crate::gateway::ReplyTo;
+use crate::links::Failure;
+use crate::world::World;
+
+/// The indexes of a group, a topic and a partition in the response.
+pub(crate) type Place = (usize, usize, usize);
+
+/// A ListOffsets request to one leader for one description.
+pub(crate) struct EndOffsetsQuery {
+    description: u64,
+    leader: i32,
+}
+
+struct Description {
+    reply: ReplyTo,
+    response: DescribeShareGroupOffsetsResponse<'static>,
+    /// The number of summaries that are missing, and after them the number of leaders.
+    left: usize,
+    /// The places whose lag needs a partition's end offset, by leader. Each has its delivery-complete count.
+    lags: BTreeMap<i32, BTreeMap<PartitionKey, Vec<(Place, i32)>>>,
+}
+
+impl Description {
+    fn at(&mut self, (group, topic, partition): Place) -> &mut DescribeShareGroupOffsetsResponsePartition<'static> {
+        &mut self.response.groups[group].topics[topic].partitions[partition]
+    }
+
+    /// `end_of` returns a partition's end offset. An error replaces the partition's other fields, as in Kafka.
+    fn set_lags(&mut self, leader: i32, end_of: impl Fn(PartitionKey) -> Result<i64, ErrorCode>) {
+        for (key, places) in self.lags.remove(&leader).unwrap_or_default() {
+            for (place, completed) in places {
+                let partition = self.at(place);
+                match end_of(key) {
+                    Ok(end) => {
+                        partition.lag = end.saturating_sub(partition.start_offset).saturating_sub(completed.into())
+                    }
+                    Err(code) => {
+                        (partition.error_code, partition.start_offset, partition.leader_epoch) = (code.into(), 0, 0);
+                        partition.error_message = error_message(code).map(Into::into);
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Descriptions {
+    id_next: u64,
+    pending: BTreeMap<u64, Description>,
+}
+
+impl Coordinators {
+    /// Fills in the response's `places` and sends it as an [`Outcome`](crate::coordinators::Outcome).
+    pub fn describe_share_offsets(
+        &mut self,
+        reply: ReplyTo,
+        response: DescribeShareGroupOffsetsResponse<'static>,
+        places: &[Place],
+    ) {
+        if places.is_empty() {
+            return self.respond(reply, &response);
+        }
+        let id = self.share.descriptions.id_next;
+        self.share.descriptions.id_next += 1;
+        let names: Vec<Arc<str>> = response.groups.iter().map(|group| (*group.group_id).into()).collect();
+        for &place in places {
+            let topic = &response.groups[place.0].topics[place.1];
+            let partition = topic.partitions[place.2].partition_index;
+            let key = SharePartitionKey { group: names[place.0].clone(), topic: topic.topic_id, partition };
+            self.call_persister(key, StateRequest::ReadSummary, Caller::Description(id, place), None);
+        }
+        let description = Description { reply, response, left: places.len(), lags: BTreeMap::new() };
+        self.share.descriptions.pending.insert(id, description);
+    }
+
+    /// Without a summary the partition keeps the start offset −1 and gets no error, as in Kafka.
+    pub(super) fn on_summary(&mut self, id: u64, place: Place, summary: Option<&StateSummary>, world: &World<'_>) {
+        let description = self.share.descriptions.pending.get_mut(&id).expect("a description waits for its calls");
+        if let Some(summary) = summary {
+            let topic = description.response.groups[place.0].topics[place.1].topic_id;
+            let partition = description.at(place);
+            (partition.start_offset, partition.leader_epoch) = (summary.start_offset, summary.leader_epoch);
+            let key = (topic, partition.partition_index);
+            if summary.start_offset != -1 && summary.delivery_complete_count != -1 {
+                let leader = world.image.partition(key.0, key.1).map_or(-1, |partition| partition.leader);
+                let places = description.lags.entry(leader).or_default().entry(key).or_default();
+                places.push((place, summary.delivery_complete_count));
+            }
+        }
+        description.left -= 1;
+        if description.left > 0 {
+            return;
+        }
+        description.set_lags(-1, |_| Err(ErrorCode::LeaderNotAvailable));
+        let keys = description.lags.iter().flat_map(|(leader, keys)| keys.keys().map(|key| (*leader, *key)));
+        let requests = end_offset_requests(keys, world);
+        description.left = requests.len();
+        for (leader, request) in requests {
+            let op = CoordinatorOp::ShareEndOffsets(EndOffsetsQuery { description: id, leader });
+            self.ask_broker(leader, op, request);
+        }
+        self.maybe_finish_description(id);
+    }
+
+    /// Handles a leader's response, which is its version and body, or the failure of the request.
+    pub(in crate::coordinators) fn on_share_end_offsets(
+        &mut self,
+        query: &EndOffsetsQuery,
+        response: Result<(i16, &[u8]), Failure>,
+        world: &World<'_>,
+    ) {
+        let Some(description) = self.share.descriptions.pending.get_mut(&query.description) else { return };
+        let missing = match response {
+            Ok(_) => ErrorCode::UnknownTopicOrPartition,
+            Err(Failure::TimedOut) => ErrorCode::RequestTimedOut,
+            Err(_) => ErrorCode::NetworkException,
+        };
+        let response = response.ok().and_then(|(version, body)| decode_all(body, version).ok());
+        let mut ends = BTreeMap::new();
+        for topic in response.iter().flat_map(|response: &ListOffsetsResponse<'_>| &response.topics) {
+            for partition in &topic.partitions {
+                let code = ErrorCode::from_i16(partition.error_code);
+                let end = if code == ErrorCode::None { Ok(partition.offset) } else { Err(code) };
+                ends.extend(world.image.partition_key(&topic.name, partition.partition_index).map(|key| (key, end)));
+            }
+        }
+        description.set_lags(query.leader, |key| ends.get(&key).copied().unwrap_or(Err(missing)));
+        description.left -= 1;
+        self.maybe_finish_description(query.description);
+    }
+
+    fn maybe_finish_description(&mut self, id: u64) {
+        let pending = &mut self.share.descriptions.pending;
+        if pending[&id].left == 0
+            && let Some(Description { reply, response, .. }) = pending.remove(&id)
+        {
+            self.respond(reply, &response);
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Runs the operations with which share groups create, reset and delete their state at the share coordinators.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use coordinator::share_state::SharePartitionKey;
+use coordinator::{ShareHeartbeat, StateOperation};
+use protocol::error::ErrorCode;
+use protocol::wire::Uuid;
+
+use super::persister::Caller;
+use crate::coordinators::Coordinators;
+use crate::coordinators::groups::Waiting;
+use crate::gateway::ReplyTo;
+use crate::world::World;
+
+struct RunningOperation {
+    operation: StateOperation,
+    /// The client's request, unless the operation comes from a heartbeat.
+    waiting: Option<Waiting>,
+    /// The number of requests without a result.
+    left: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Operations {
+    id_next: u64,
+    running: BTreeMap<u64, RunningOperation>,
+}
+
+impl Coordinators {
+    pub(in crate::coordinators) fn on_share_heartbeat(&mut self, reply: ReplyTo, heartbeat: ShareHeartbeat) {
+        self.respond(reply, &heartbeat.response);
+        self.share.status.rebalances += u64::from(heartbeat.is_rebalance);
+        if let Some(operation) = heartbeat.operation {
+            self.start_operation(operation, None);
+        }
+    }
+
+    pub(in crate::coordinators) fn start_operation(&mut self, operation: StateOperation, waiting: Option<Waiting>) {
+        let id = self.share.operations.id_next;
+        self.share.operations.id_next += 1;
+        let group: Arc<str> = operation.group.as_str().into();
+        let retry_ms = waiting.is_none().then_some(self.groups.share_initialize_retry_ms);
+        for (&(topic, partition), request) in &operation.requests {
+            let key = SharePartitionKey { group: group.clone(), topic, partition };
+            self.call_persister(key, request.clone(), Caller::Operation(id), retry_ms);
+        }
+        let left = operation.requests.len();
+        self.share.operations.running.insert(id, RunningOperation { operation, waiting, left });
+    }
+
+    /// A broker that has lost the group must stop, because its requests could undo those of the next coordinator.
+    pub(super) fn is_operation_wanted(&self, id: u64, world: &World<'_>) -> bool {
+        let operation = &self.share.operations.running[&id].operation;
+        let shard = self.groups.runtime.peek(self.group_partition(&operation.group, world));
+        shard.is_some_and(|shard| shard.awaits(operation))
+    }
+
+    pub(super) fn on_operation_result(
+        &mut self,
+        id: u64,
+        partition: (Uuid, i32),
+        error: Option<ErrorCode>,
+        world: &World<'_>,
+    ) {
+        let running = self.share.operations.running.get_mut(&id).expect("an operation waits for all its calls");
+        running.operation.failures.extend(error.map(|code| (partition, code)));
+        running.left -= 1;
+        if running.left > 0 {
+            return;
+        }
+        let is_wanted = self.is_operation_wanted(id, world);
+        let Some(RunningOperation { operation, waiting, .. }) = self.share.operations.running.remove(&id) else {
+            return;
+        };
+        let partition = self.group_partition(&operation.group, world);
+        match (waiting, is_wanted) {
+            (None, false) => {}
+            (Some(waiting), false) => self.refuse_waiting(waiting, ErrorCode::NotCoordinator),
+            (None, true) => {
+                if let Ok(shard) = self.groups.runtime.serving(partition) {
+                    shard.finish_operation(operation, world, None);
+                }
+            }
+            (Some(waiting), true) => match self.groups.runtime.call(partition, waiting) {
+                Ok((shard, token)) => shard.finish_operation(operation, world, Some(token)),
+                Err((waiting, code)) => self.refuse_waiting(waiting, code),
+            },
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Connects the share coordinator's shards to the runtime. It splits a request over the shards, joins their results,
+//! and prunes their logs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use coordinator::partition_of;
+use coordinator::share_state::*;
+use metadata::config::NodeConfig;
+use protocol::api::ApiKey;
+use protocol::error::ErrorCode;
+use protocol::records::Compression;
+use protocol::time::Now;
+
+use super::messages::{Items, encode_response};
+use crate::coordinators::runtime::{Completion, Runtime};
+use crate::coordinators::{Coordinators, Outcome};
+use crate::gateway::ReplyTo;
+use crate::planted::PlantedRuntimeFaults;
+use crate::replicas::Replicas;
+use crate::world::World;
+
+struct PendingRequest {
+    reply: ReplyTo,
+    results: Items<StateResult>,
+    left: usize,
+    since_ms: i64,
+}
+
+/// Invariant: a pending request waits for exactly `left` share partitions.
+pub(in crate::coordinators) struct StateService {
+    config: ShareStateConfig,
+    /// A waiter is the id of a request and the index of a share partition in it.
+    pub runtime: Runtime<ShareStateShard, (u64, usize)>,
+    request_next: u64,
+    requests: BTreeMap<u64, PendingRequest>,
+}
+
+impl StateService {
+    pub fn new(config: &NodeConfig, planted: PlantedShareStateFaults, runtime: PlantedRuntimeFaults) -> Self {
+        let mut runtime = Runtime::new(runtime);
+        let codec = i8::try_from(config.share_coordinator_state_topic_compression_codec).unwrap_or(0);
+        runtime.compression = Compression::from_id(codec).unwrap_or(Compression::None);
+        let config = ShareStateConfig {
+            updates_per_snapshot: config.share_coordinator_snapshot_update_records_per_snapshot.unsigned_abs(),
+            write_timeout_ms: config.share_coordinator_write_timeout_ms,
+            prune_interval_ms: config.share_coordinator_state_topic_prune_interval_ms,
+            cold_snapshot_interval_ms: config.share_coordinator_cold_partition_snapshot_interval_ms,
+            planted,
+        };
+        Self { config, runtime, request_next: 0, requests: BTreeMap::new() }
+    }
+
+    pub fn check(&self) {
+        self.runtime.check();
+        assert!(self.requests.values().all(|request| request.left > 0), "a finished request is answered");
+    }
+}
+
+impl Coordinators {
+    /// Handles a request of any of the share coordinator's APIs. The response arrives as an [`Outcome`].
+    pub fn on_state_request(&mut self, reply: ReplyTo, group: Arc<str>, items: Items<StateRequest>, world: &World<'_>) {
+        let service = &mut self.share.service;
+        let id = service.request_next;
+        service.request_next += 1;
+        let partitions = world.image.topic(SHARE_STATE_TOPIC).map_or(0, |topic| topic.partition_count());
+        let results = Vec::with_capacity(items.len());
+        let mut pending = PendingRequest { reply, results, left: 0, since_ms: world.now.mono_ms };
+        for (index, (topic, partition, request)) in items.into_iter().enumerate() {
+            let key = SharePartitionKey { group: group.clone(), topic, partition };
+            let code = match service.runtime.call(partition_of(&key.coordinator_key(), partitions), (id, index)) {
+                Ok((shard, token)) => {
+                    shard.handle(&key, &request, world, token, world.now);
+                    pending.left += 1;
+                    self.share.status.writes += u64::from(reply.key == ApiKey::WriteShareGroupState);
+                    ErrorCode::None
+                }
+                Err((_, code)) => code,
+            };
+            pending.results.push((topic, partition, Err(code.into())));
+        }
+        match pending.left {
+            0 => self.outcomes.push(Outcome::Respond(reply, encode_response(reply, &pending.results))),
+            _ => drop(service.requests.insert(id, pending)),
+        }
+    }
+
+    /// Returns whether it did any work.
+    pub(super) fn drive_state_service(&mut self, replicas: &mut Replicas, world: &World<'_>) -> bool {
+        let topic = world.image.topic_ids.get(SHARE_STATE_TOPIC).copied();
+        let StateService { config, runtime, .. } = &mut self.share.service;
+        let mut make = |_epoch: i32| ShareStateShard::new(*config, world.now);
+        let busy = runtime.drive(topic, replicas, &mut make, world, world.now);
+        for (partition, shard) in runtime.take_driven() {
+            let Some((key, offset)) = topic.map(|topic| (topic, partition)).zip(shard.take_prunable_offset()) else {
+                continue;
+            };
+            let Some((replica, _)) = replicas.led(key) else { continue };
+            let offset = offset.min(replica.high_watermark());
+            if offset > replica.log().log_start_offset() {
+                match replica.log_mut().set_log_start(offset, world.now) {
+                    Ok(()) => replicas.touch(key),
+                    Err(error) => replicas.storage_failed(error, world),
+                }
+                self.share.status.pruned_offsets.insert(partition, offset);
+            }
+        }
+        self.answer_state_requests(Some(world.now));
+        busy
+    }
+
+    /// Without the time, the requests do not count for the latency.
+    pub(in crate::coordinators) fn answer_state_requests(&mut self, now: Option<Now>) {
+        for completion in self.share.service.runtime.take_completions() {
+            let ((id, index), result) = match completion {
+                Completion::Answered(place, result) => (place, result),
+                Completion::Refused(place, code) => (place, Err(code.into())),
+            };
+            let requests = &mut self.share.service.requests;
+            let pending = requests.get_mut(&id).expect("a request waits for all its share partitions");
+            pending.results[index].2 = result;
+            pending.left -= 1;
+            if pending.left > 0 {
+                continue;
+            }
+            if let Some(now) = now.filter(|_| pending.reply.key == ApiKey::WriteShareGroupState) {
+                self.share.status.note_write_latency(now.mono_ms - pending.since_ms);
+            }
+            self.outcomes.push(Outcome::Respond(pending.reply, encode_response(pending.reply, &pending.results)));
+            requests.remove(&id);
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! Creates, resets and deletes a group's state at the share coordinators.
+//!
+//! Each change has three steps. The group records its intention and returns a [`StateOperation`]. After the commit, the
+//! broker sends the operation's requests. It passes the results to [`ShareGroup::finish`], which records them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::error::ErrorCode;
+use protocol::messages::alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic;
+use protocol::messages::alter_share_group_offsets_response::{
+    AlterShareGroupOffsetsResponsePartition, AlterShareGroupOffsetsResponseTopic,
+};
+use protocol::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic;
+use protocol::messages::*;
+use protocol::wire::Uuid;
+
+use super::group::{ShareGroup, StatePartitions};
+use super::records::Change;
+use crate::cluster::ClusterView;
+use crate::context::{Context, Response};
+use crate::kind::GroupKind;
+use crate::share_state::{StateRequest, error_message};
+
+type Partition = (Uuid, i32);
+
+/// Requests to the share coordinators on behalf of one group.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StateOperation {
+    pub group: String,
+    pub requests: BTreeMap<Partition, StateRequest>,
+    /// The broker adds the requests that fail.
+    pub failures: BTreeMap<Partition, ErrorCode>,
+    pub(crate) id: Uuid,
+    purpose: Purpose,
+}
+
+/// The responses hold the results so far. An item without an error waits for the operation.
+#[derive(Clone, Debug, PartialEq)]
+enum Purpose {
+    Subscribe,
+    AlterOffsets(AlterShareGroupOffsetsResponse<'static>),
+    DeleteOffsets(DeleteShareGroupOffsetsResponse<'static>),
+    DeleteGroup,
+}
+
+/// What the shard must do after a step.
+pub(crate) enum Progress {
+    Respond(Response),
+    /// The group has no state left, so the shard can delete it.
+    DeleteGroup,
+    Nothing,
+}
+
+impl StateOperation {
+    fn failure_of(&self, topic: Uuid) -> Option<ErrorCode> {
+        self.failures.range((topic, i32::MIN)..=(topic, i32::MAX)).next().map(|(_, code)| *code)
+    }
+}
+
+impl ShareGroup {
+    /// Starts to initialize the subscribed partitions that have no state yet.
+    pub(super) fn initialize_subscribed(
+        &mut self,
+        cluster: &dyn ClusterView,
+        cx: &mut Context,
+    ) -> Option<StateOperation> {
+        let mut offsets = BTreeMap::new();
+        for topic in self.subscribed_topics().into_iter().filter_map(|name| cluster.topic_id(name)) {
+            // A partition that is added to a consumed topic starts at its beginning, whatever
+            // `share.auto.offset.reset` says (KAFKA-20742).
+            // DIFFERS: if a share group's first initialization of a topic is interrupted, Kafka 4.4.0 repeats it with
+            // the start offset 0. Zwirn still applies `share.auto.offset.reset`.
+            let start_offset = if self.partitions.initialized.has_topic(topic) { 0 } else { -1 };
+            let partitions = (0..cluster.partition_count(topic).unwrap_or(0)).map(|partition| (topic, partition));
+            let is_missing = |key: &Partition| {
+                !self.partitions.initialized.has(key.0, key.1) && !self.initializers.contains_key(key)
+            };
+            offsets.extend(partitions.filter(is_missing).map(|key| (key, start_offset)));
+        }
+        (!offsets.is_empty()).then(|| self.begin_initialization(offsets, Purpose::Subscribe, cluster, cx))
+    }
+
+    /// Handles AlterShareGroupOffsets for an empty group. `may_read` authorizes a topic.
+    pub fn alter_offsets(
+        &mut self,
+        request: &AlterShareGroupOffsetsRequest<'_>,
+        may_read: &dyn Fn(&str) -> bool,
+        cluster: &dyn ClusterView,
+        cx: &mut Context,
+    ) -> Progress {
+        let mut offsets = BTreeMap::new();
+        let topics = request.topics.iter().map(|topic| validate_altered(topic, may_read, cluster, &mut offsets));
+        let mut topics: Vec<_> = topics.collect();
+        topics.sort_by_key(|(is_accepted, _)| *is_accepted);
+        let responses = topics.into_iter().map(|(_, topic)| topic).collect();
+        let response = AlterShareGroupOffsetsResponse { responses, ..Default::default() };
+        if offsets.is_empty() {
+            return Progress::Respond(Response::AlterShareOffsets(response));
+        }
+        // DIFFERS: AlterShareGroupOffsets raises the group epoch if it resets existing state, so that the new state
+        // epoch fences a leader that still has the old state (KAFKA-20910). Kafka 4.4.0 keeps the epoch.
+        self.must_fence |= offsets.keys().any(|(topic, partition)| {
+            self.partitions.initialized.has(*topic, *partition) || self.partitions.initializing.has(*topic, *partition)
+        });
+        let operation = self.begin_initialization(offsets, Purpose::AlterOffsets(response), cluster, cx);
+        self.write(cx);
+        Progress::Respond(Response::ShareOperation(Box::new(operation)))
+    }
+
+    /// The state epoch is the group epoch.
+    fn begin_initialization(
+        &mut self,
+        offsets: BTreeMap<Partition, i64>,
+        purpose: Purpose,
+        cluster: &dyn ClusterView,
+        cx: &mut Context,
+    ) -> StateOperation {
+        if std::mem::take(&mut self.must_fence) {
+            self.bump_epoch(self.metadata_hash);
+        }
+        let mut next = self.partitions.clone();
+        for (topic, partition) in offsets.keys() {
+            next.initializing.insert(*topic, cluster.topic_name(*topic).unwrap_or_default(), *partition);
+            next.deleting.remove(topic);
+        }
+        self.set_partitions(next);
+        let state_epoch = self.epoch;
+        let request = |(key, start_offset)| (key, StateRequest::Initialize { state_epoch, start_offset });
+        let operation = self.begin(offsets.into_iter().map(request).collect(), purpose, cx);
+        self.initializers.extend(operation.requests.keys().map(|key| (*key, operation.id)));
+        operation
+    }
+
+    /// Handles DeleteShareGroupOffsets for an empty group. `may_read` authorizes a topic.
+    pub fn delete_offsets(
+        &mut self,
+        request: &DeleteShareGroupOffsetsRequest<'_>,
+        may_read: &dyn Fn(&str) -> bool,
+        cluster: &dyn ClusterView,
+        cx: &mut Context,
+    ) -> Progress {
+        let has_state = |id| self.partitions.initialized.has_topic(id) || self.partitions.deleting.contains_key(&id);
+        let (mut responses, mut topics) = (Vec::new(), BTreeSet::new());
+        for name in request.topics.iter().map(|topic| topic.topic_name.as_ref()) {
+            let (topic_id, code, message) = match cluster.topic_id(name) {
+                _ if !may_read(name) => (Uuid::ZERO, ErrorCode::TopicAuthorizationFailed, None),
+                Some(id) if has_state(id) => (id, ErrorCode::None, None),
+                Some(_) => {
+                    (Uuid::ZERO, ErrorCode::UnknownTopicOrPartition, Some("There is no offset information to delete."))
+                }
+                None => (Uuid::ZERO, ErrorCode::UnknownTopicOrPartition, None),
+            };
+            if code != ErrorCode::None || topics.insert(topic_id) {
+                responses.push(DeleteShareGroupOffsetsResponseTopic {
+                    topic_name: name.to_owned().into(),
+                    topic_id,
+                    error_code: code.into(),
+                    error_message: message.or(error_message(code)).map(Into::into),
+                    ..Default::default()
+                });
+            }
+        }
+        // Kafka lists the denied topics first and the unknown ones last.
+        let denied = ErrorCode::TopicAuthorizationFailed as i16;
+        responses.sort_by_key(|topic| (topic.error_code != denied, topic.error_code));
+        let response = DeleteShareGroupOffsetsResponse { responses, ..Default::default() };
+        match topics.is_empty() {
+            true => Progress::Respond(Response::DeleteShareOffsets(response)),
+            false => self.begin_deletion(topics, Purpose::DeleteOffsets(response), cluster, cx),
+        }
+    }
+
+    /// Handles DeleteGroups for an empty group.
+    pub fn delete(&mut self, cluster: &dyn ClusterView, cx: &mut Context) -> Progress {
+        let StatePartitions { initializing, initialized, deleting } = &self.partitions;
+        let topics = initializing.0.keys().chain(initialized.0.keys()).chain(deleting.keys()).copied();
+        // The share coordinators delete the state of deleted topics by themselves.
+        let topics: BTreeSet<Uuid> = topics.filter(|topic| cluster.topic_name(*topic).is_some()).collect();
+        match topics.is_empty() {
+            true => Progress::DeleteGroup,
+            false => self.begin_deletion(topics, Purpose::DeleteGroup, cluster, cx),
+        }
+    }
+
+    /// The record has no partitions for a topic that is being deleted, so the requests cover all of them.
+    fn begin_deletion(
+        &mut self,
+        topics: BTreeSet<Uuid>,
+        purpose: Purpose,
+        cluster: &dyn ClusterView,
+        cx: &mut Context,
+    ) -> Progress {
+        let (mut next, mut requests) = (self.partitions.clone(), BTreeMap::new());
+        for topic in topics {
+            next.initializing.0.remove(&topic);
+            next.initialized.0.remove(&topic);
+            next.deleting.insert(topic, cluster.topic_name(topic).unwrap_or_default().to_owned());
+            let partitions = 0..cluster.partition_count(topic).unwrap_or(0);
+            requests.extend(partitions.map(|partition| ((topic, partition), StateRequest::Delete)));
+        }
+        self.set_partitions(next);
+        self.write(cx);
+        Progress::Respond(Response::ShareOperation(Box::new(self.begin(requests, purpose, cx))))
+    }
+
+    fn begin(
+        &mut self,
+        requests: BTreeMap<Partition, StateRequest>,
+        purpose: Purpose,
+        cx: &mut Context,
+    ) -> StateOperation {
+        let id = cx.random_id();
+        self.operations.insert(id);
+        StateOperation { group: self.id.clone(), requests, failures: BTreeMap::new(), id, purpose }
+    }
+
+    /// Records the results of an operation whose requests have all ended.
+    pub fn finish(&mut self, mut operation: StateOperation, cluster: &dyn ClusterView, cx: &mut Context) -> Progress {
+        self.operations.remove(&operation.id);
+        self.record_results(&operation, cluster);
+        self.write(cx);
+        match std::mem::replace(&mut operation.purpose, Purpose::Subscribe) {
+            Purpose::Subscribe => {
+                if let Some(code) = operation.failures.values().next() {
+                    let error = code.name();
+                    tracing::warn!(group = self.id, error, "share partitions cannot be initialized; retrying");
+                }
+                Progress::Nothing
+            }
+            Purpose::AlterOffsets(mut response) => {
+                for topic in &mut response.responses {
+                    for partition in &mut topic.partitions {
+                        if let Some(code) = operation.failures.get(&(topic.topic_id, partition.partition_index)) {
+                            partition.error_code = (*code).into();
+                            partition.error_message = error_message(*code).map(Into::into);
+                        }
+                    }
+                }
+                Progress::Respond(Response::AlterShareOffsets(response))
+            }
+            Purpose::DeleteOffsets(mut response) => {
+                for topic in &mut response.responses {
+                    if let Some(code) = operation.failure_of(topic.topic_id) {
+                        (topic.error_code, topic.error_message) = (code.into(), error_message(code).map(Into::into));
+                    }
+                }
+                Progress::Respond(Response::DeleteShareOffsets(response))
+            }
+            Purpose::DeleteGroup => match operation.failures.values().next() {
+                Some(code) => Progress::Respond(Response::Deleted(*code)),
+                None if !self.is_empty() => Progress::Respond(Response::Deleted(ErrorCode::NonEmptyGroup)),
+                // Another request may have created state in the meantime.
+                None => self.delete(cluster, cx),
+            },
+        }
+    }
+
+    fn record_results(&mut self, operation: &StateOperation, cluster: &dyn ClusterView) {
+        let mut next = self.partitions.clone();
+        for (&(topic, partition), request) in &operation.requests {
+            let is_topic_done = operation.failure_of(topic).is_none();
+            if *request == StateRequest::Delete && is_topic_done {
+                next.deleting.remove(&topic);
+            }
+            if self.initializers.get(&(topic, partition)) != Some(&operation.id) {
+                continue;
+            }
+            self.initializers.remove(&(topic, partition));
+            // A new subscription succeeds for a whole topic, because the others would count as added partitions. A
+            // partition that fails stays initializing: its state may exist, and a deletion must find it.
+            let is_done = match operation.purpose {
+                Purpose::Subscribe => is_topic_done,
+                _ => !operation.failures.contains_key(&(topic, partition)),
+            };
+            if let Some(name) = cluster.topic_name(topic).filter(|_| is_done) {
+                next.initializing.remove(topic, partition);
+                next.initialized.insert(topic, name, partition);
+            } else {
+                (self.must_fence, self.checked_topics_version) = (true, None);
+            }
+        }
+        self.set_partitions(next);
+    }
+
+    /// Forgets deleted topics. The share coordinators delete their state by themselves.
+    pub fn on_topics_deleted(&mut self, topics: impl Iterator<Item = Uuid>, cx: &mut Context) {
+        let mut next = self.partitions.clone();
+        for topic in topics {
+            next.initializing.0.remove(&topic);
+            next.initialized.0.remove(&topic);
+            next.deleting.remove(&topic);
+        }
+        self.set_partitions(next);
+        self.write(cx);
+    }
+
+    fn set_partitions(&mut self, next: StatePartitions) {
+        if next != self.partitions {
+            self.change(Change::StatePartitions(Some(next)));
+        }
+    }
+}
+
+/// Adds the topic's valid partitions to `offsets`. Returns whether the topic is accepted, and its part of the response.
+fn validate_altered(
+    topic: &AlterShareGroupOffsetsRequestTopic<'_>,
+    may_read: &dyn Fn(&str) -> bool,
+    cluster: &dyn ClusterView,
+    offsets: &mut BTreeMap<Partition, i64>,
+) -> (bool, AlterShareGroupOffsetsResponseTopic<'static>) {
+    let (is_allowed, known) = (may_read(&topic.topic_name), cluster.topic_id(&topic.topic_name));
+    let (topic_id, count) = known.map_or((Uuid::ZERO, 0), |id| (id, cluster.partition_count(id).unwrap_or(0)));
+    let partitions = topic.partitions.iter().map(|partition| {
+        let partition_index = partition.partition_index;
+        let code = match partition_index {
+            _ if !is_allowed => ErrorCode::TopicAuthorizationFailed,
+            ..0 if known.is_some() => ErrorCode::InvalidRequest,
+            _ if !(0..count).contains(&partition_index) => ErrorCode::UnknownTopicOrPartition,
+            _ => {
+                offsets.insert((topic_id, partition_index), partition.start_offset);
+                ErrorCode::None
+            }
+        };
+        let (error_code, error_message) = (code.into(), error_message(code).map(Into::into));
+        AlterShareGroupOffsetsResponsePartition { partition_index, error_code, error_message, ..Default::default() }
+    });
+    let (topic_name, partitions) = (topic.topic_name.to_string().into(), partitions.collect());
+    let response = AlterShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions, ..Default::default() };
+    (is_allowed && known.is_some(), response)
+}

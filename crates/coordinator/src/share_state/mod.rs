@@ -1,0 +1,325 @@
+//! The share coordinator (KIP-932) for one partition of `__share_group_state`. It stores how far each share partition
+//! has come, so that the next leader can continue, and fences the writers that have been replaced.
+//!
+//! A request changes the state at once, and its response waits until the records are committed. The topic is not
+//! compacted, because updates are increments. The coordinator instead moves the log start to the oldest snapshot that
+//! it still needs.
+
+mod batches;
+mod state;
+#[cfg(test)]
+mod tests;
+mod types;
+mod writes;
+
+use std::collections::BTreeMap;
+
+use protocol::codec::Record as _;
+use protocol::error::ErrorCode;
+use protocol::messages::{ShareSnapshotKey, ShareUpdateKey};
+use protocol::time::Now;
+use protocol::wire::Uuid;
+
+use self::state::{PartitionState, Update, snapshot_record};
+pub use self::types::*;
+use self::writes::Writes;
+use crate::cluster::ClusterView;
+use crate::machine::{Output, Shard, Ticket, Token};
+use crate::records::{RawRecord, ReplayError};
+
+/// The internal topic that holds the state of share partitions.
+pub const SHARE_STATE_TOPIC: &str = "__share_group_state";
+
+/// Bugs that tests switch on to prove that a checker detects them. A real node has all of them off.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PlantedShareStateFaults {
+    /// The log is pruned up to its end, including the snapshots that are still needed.
+    pub prune_live_snapshots: bool,
+    /// A write moves the start offset past its own batches, whatever their state is.
+    pub skip_written_batches: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ShareStateConfig {
+    /// `share.coordinator.snapshot.update.records.per.snapshot`
+    pub updates_per_snapshot: u32,
+    /// `share.coordinator.write.timeout.ms`
+    pub write_timeout_ms: i64,
+    /// `share.coordinator.state.topic.prune.interval.ms`
+    pub prune_interval_ms: i64,
+    /// `share.coordinator.cold.partition.snapshot.interval.ms`
+    pub cold_snapshot_interval_ms: i64,
+    pub planted: PlantedShareStateFaults,
+}
+
+/// Invariant: no state needs the log below `prunable`, once the write that it names is committed.
+pub struct ShareStateShard {
+    config: ShareStateConfig,
+    states: BTreeMap<SharePartitionKey, PartitionState>,
+    writes: Writes,
+    /// The next record is at this offset or above it.
+    position: i64,
+    /// An offset to which the log start may move, and the write that must be committed first.
+    prunable: Option<(i64, Option<Ticket>)>,
+    prune_due_ms: i64,
+    cold_snapshot_due_ms: i64,
+}
+
+fn invalid(message: &'static str) -> StateError {
+    StateError { code: ErrorCode::InvalidRequest, message }
+}
+
+impl ShareStateShard {
+    pub fn new(config: ShareStateConfig, now: Now) -> Self {
+        Self {
+            config,
+            states: BTreeMap::new(),
+            writes: Writes::default(),
+            position: 0,
+            prunable: None,
+            prune_due_ms: now.mono_ms + config.prune_interval_ms,
+            cold_snapshot_due_ms: now.mono_ms + config.cold_snapshot_interval_ms,
+        }
+    }
+
+    pub fn handle(
+        &mut self,
+        key: &SharePartitionKey,
+        request: &StateRequest,
+        cluster: &dyn ClusterView,
+        token: Token,
+        now: Now,
+    ) {
+        let result = self.validate(key, request, cluster).map(|()| self.apply(key, request, now));
+        self.writes.respond_when_committed(token, result, now.mono_ms + self.config.write_timeout_ms);
+    }
+
+    /// The checks are in Kafka's order.
+    fn validate(
+        &self,
+        key: &SharePartitionKey,
+        request: &StateRequest,
+        cluster: &dyn ClusterView,
+    ) -> Result<(), StateError> {
+        let (leader_epoch, state_epoch) = match request {
+            StateRequest::Initialize { state_epoch, .. } => (None, Some(*state_epoch)),
+            StateRequest::Read { leader_epoch } => (Some(*leader_epoch), None),
+            StateRequest::Write(write) => (Some(write.leader_epoch), Some(write.state_epoch)),
+            StateRequest::Delete | StateRequest::ReadSummary => (None, None),
+        };
+        if key.partition < 0 {
+            return Err(invalid("The partition id cannot be a negative number."));
+        }
+        if leader_epoch.is_some_and(i32::is_negative) {
+            return Err(invalid("The leader epoch cannot be a negative number."));
+        }
+        if state_epoch.is_some_and(i32::is_negative) {
+            return Err(invalid("The state epoch cannot be a negative number."));
+        }
+        match (self.states.get(key), request) {
+            (None, StateRequest::Read { .. }) => {
+                Err(invalid("Read operation on uninitialized share partition not allowed."))
+            }
+            (None, StateRequest::Write(_)) => {
+                Err(invalid("Write operation on uninitialized share partition not allowed."))
+            }
+            (Some(state), _) if leader_epoch.is_some_and(|epoch| epoch < state.fencing_epoch) => {
+                Err(ErrorCode::FencedLeaderEpoch.into())
+            }
+            (Some(state), _) if state_epoch.is_some_and(|epoch| epoch < state.state_epoch) => {
+                Err(ErrorCode::FencedStateEpoch.into())
+            }
+            _ if cluster.partition_count(key.topic).is_none_or(|count| key.partition >= count) => {
+                Err(ErrorCode::UnknownTopicOrPartition.into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn apply(&mut self, key: &SharePartitionKey, request: &StateRequest, now: Now) -> StateResponse {
+        match request {
+            StateRequest::Initialize { state_epoch, start_offset } => {
+                self.initialize(key, *state_epoch, *start_offset, now)
+            }
+            StateRequest::Read { leader_epoch } => return StateResponse::State(self.read(key, *leader_epoch, now)),
+            StateRequest::Write(write) => self.write(key, write, now),
+            StateRequest::Delete => {
+                if self.states.remove(key).is_some() {
+                    self.writes.append(snapshot_record(key, None));
+                }
+            }
+            StateRequest::ReadSummary => return StateResponse::Summary(self.summary(key)),
+        }
+        StateResponse::Done
+    }
+
+    fn initialize(&mut self, key: &SharePartitionKey, state_epoch: i32, start_offset: i64, now: Now) {
+        let known = self.states.get(key);
+        // DIFFERS: Kafka 4.4.0 resets a share partition again if an InitializeShareGroupState request is repeated with
+        // the same state epoch and start offset. Zwirn keeps the state, because a late retry would undo acknowledgements.
+        if known.is_some_and(|state| state.state_epoch == state_epoch && state.initial_offset == Some(start_offset)) {
+            return;
+        }
+        let mut state = PartitionState {
+            snapshot_epoch: known.map_or(-1, |state| state.snapshot_epoch),
+            state_epoch,
+            start_offset,
+            delivery_complete_count: if start_offset == -1 { -1 } else { 0 },
+            created_ms: now.wall_ms,
+            fencing_epoch: known.map_or(0, |state| state.fencing_epoch),
+            initial_offset: Some(start_offset),
+            ..PartitionState::default()
+        };
+        self.writes.append(state.take_snapshot(key, self.position, now.wall_ms));
+        self.states.insert(key.clone(), state);
+    }
+
+    fn read(&mut self, key: &SharePartitionKey, leader_epoch: i32, now: Now) -> StoredState {
+        let state = &self.states[key];
+        let (start_offset, delivery_complete_count) = (state.start_offset, state.delivery_complete_count);
+        let stored = StoredState { state_epoch: state.state_epoch, start_offset, batches: state.batches.clone() };
+        if leader_epoch > state.fencing_epoch {
+            self.update(key, &Update { leader_epoch, start_offset, delivery_complete_count, batches: Vec::new() }, now);
+        }
+        stored
+    }
+
+    fn write(&mut self, key: &SharePartitionKey, write: &StateWrite, now: Now) {
+        let state = &self.states[key];
+        let (mut start_offset, delivery_complete_count) =
+            write.progress_after(state.start_offset, state.delivery_complete_count);
+        if self.config.planted.skip_written_batches {
+            start_offset = write.batches.iter().map(|batch| batch.last_offset + 1).fold(start_offset, i64::max);
+        }
+        let batches = batches::combine(&[], &write.batches, start_offset);
+        let update = Update { leader_epoch: state.leader_epoch, start_offset, delivery_complete_count, batches };
+        self.update(key, &update, now);
+    }
+
+    fn update(&mut self, key: &SharePartitionKey, update: &Update, now: Now) {
+        let state = self.states.get_mut(key).expect("the request was validated");
+        state.apply_update(update);
+        self.writes.append(if state.updates > self.config.updates_per_snapshot {
+            state.created_ms = now.wall_ms;
+            state.take_snapshot(key, self.position, now.wall_ms)
+        } else {
+            update.to_record(key, state.snapshot_epoch)
+        });
+    }
+
+    fn summary(&self, key: &SharePartitionKey) -> StateSummary {
+        let unknown = StateSummary { state_epoch: 0, leader_epoch: 0, start_offset: -1, delivery_complete_count: -1 };
+        self.states.get(key).map_or(unknown, |state| StateSummary {
+            state_epoch: state.state_epoch,
+            leader_epoch: state.leader_epoch,
+            start_offset: state.start_offset,
+            delivery_complete_count: state.delivery_complete_count,
+        })
+    }
+
+    /// Deletes the state of all groups for the topics that `is_deleted` selects.
+    pub fn delete_topics(&mut self, is_deleted: impl Fn(Uuid) -> bool) {
+        for (key, _) in self.states.extract_if(.., |key, _| is_deleted(key.topic)) {
+            self.writes.append(snapshot_record(&key, None));
+        }
+    }
+
+    /// Returns an offset below which the owner should delete the log's records.
+    pub fn take_prunable_offset(&mut self) -> Option<i64> {
+        self.prunable.take_if(|(_, waits_for)| waits_for.is_none()).map(|(offset, _)| offset)
+    }
+
+    /// Rewrites the old snapshots, which would otherwise keep the log from being pruned. An idle shard writes nothing.
+    fn snapshot_cold_states(&mut self, now: Now) {
+        if self.states.values().all(PartitionState::is_cold) {
+            return;
+        }
+        for (key, state) in &mut self.states {
+            if now.wall_ms.saturating_sub(state.written_ms) >= self.config.cold_snapshot_interval_ms {
+                self.writes.append(state.take_snapshot(key, self.position, now.wall_ms));
+            }
+        }
+    }
+}
+
+impl Shard for ShareStateShard {
+    type Response = StateResult;
+    type World<'a> = dyn ClusterView + 'a;
+    const TOPIC: &'static str = SHARE_STATE_TOPIC;
+    const BASE_SEQUENCE: i32 = 0;
+
+    fn replay(&mut self, _: Option<i64>, key: &[u8], value: Option<&[u8]>, _: Now) -> Result<(), ReplayError> {
+        let record = RawRecord::new(key, value)?;
+        if ![ShareSnapshotKey::TYPE, ShareUpdateKey::TYPE].contains(&record.record_type) {
+            return Ok(());
+        }
+        // Both keys have the same fields.
+        let ShareSnapshotKey { group_id, topic_id, partition } = record.key()?;
+        let key = SharePartitionKey { group: (*group_id).into(), topic: topic_id, partition };
+        if record.record_type == ShareSnapshotKey::TYPE {
+            match record.value()? {
+                Some(value) => self.states.entry(key).or_default().apply_snapshot(&value, self.position),
+                None => drop(self.states.remove(&key)),
+            }
+        } else if let Some(value) = record.value()? {
+            // The log may start between a snapshot and its updates. A later snapshot or tombstone then replaces them.
+            let pruned = PartitionState { start_offset: -1, needed_offset: self.position, ..PartitionState::default() };
+            self.states.entry(key).or_insert(pruned).apply_update(&Update::from_value(&value));
+        }
+        Ok(())
+    }
+
+    fn on_position(&mut self, offset: i64) {
+        self.position = offset;
+    }
+
+    fn next_ticket(&self) -> Ticket {
+        self.writes.next_ticket()
+    }
+
+    /// No transaction writes to this topic.
+    fn on_transaction_end(&mut self, _: i64, _: bool, _: Ticket) {}
+
+    fn on_loaded(&mut self, _: &(dyn ClusterView + '_), _: Now) {}
+
+    fn on_committed(&mut self, ticket: Ticket, _: Now) {
+        self.writes.on_committed(ticket);
+        if let Some((_, waits_for)) = &mut self.prunable {
+            waits_for.take_if(|last| *last <= ticket);
+        }
+    }
+
+    fn on_refused(&mut self, _: Ticket, code: ErrorCode) {
+        unreachable!("the log refuses only transactional writes, but returned {}", code.name());
+    }
+
+    fn take_outputs(&mut self) -> Vec<Output<StateResult>> {
+        self.writes.take_outputs()
+    }
+
+    fn next_deadline(&self) -> i64 {
+        self.writes.next_deadline().min(self.prune_due_ms).min(self.cold_snapshot_due_ms)
+    }
+
+    fn tick(&mut self, cluster: &(dyn ClusterView + '_), now: Now) {
+        self.writes.time_out(now.mono_ms);
+        if now.mono_ms >= self.cold_snapshot_due_ms {
+            self.cold_snapshot_due_ms = now.mono_ms + self.config.cold_snapshot_interval_ms;
+            // A topic may have been deleted while this partition had no coordinator. This broker knows every topic that
+            // an earlier coordinator knew, because its own election follows them in the metadata log.
+            self.delete_topics(|topic| cluster.partition_count(topic).is_none());
+            self.snapshot_cold_states(now);
+        }
+        if now.mono_ms >= self.prune_due_ms {
+            self.prune_due_ms = now.mono_ms + self.config.prune_interval_ms;
+            let needed = self.states.values().map(|state| state.needed_offset);
+            let needed = needed.filter(|_| !self.config.planted.prune_live_snapshots).min();
+            self.prunable = Some((needed.unwrap_or(self.position), self.writes.last_uncommitted()));
+        }
+    }
+
+    fn check(&self) {
+        self.writes.check();
+        self.states.values().for_each(PartitionState::check);
+    }
+}

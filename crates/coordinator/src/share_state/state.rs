@@ -1,0 +1,149 @@
+//! The stored state of one share partition, and its two records. A snapshot holds everything, and an update holds what
+//! changed since the previous record.
+
+use protocol::messages::{ShareSnapshotKey, ShareSnapshotValue, ShareUpdateKey, ShareUpdateValue};
+use protocol::messages::{share_snapshot_value, share_update_value};
+
+use super::batches::combine;
+use super::{SharePartitionKey, StateBatch};
+use crate::records::{Record, record};
+
+/// Converts state batches between the types that the codec generates for each message.
+#[macro_export]
+macro_rules! convert_batches {
+    ($batches:expr => $to:path $(, $rest:expr)?) => {
+        $batches.iter().map(|batch| {
+            use $to as To;
+            To {
+                first_offset: batch.first_offset,
+                last_offset: batch.last_offset,
+                delivery_state: batch.delivery_state,
+                delivery_count: batch.delivery_count,
+                $(..$rest)?
+            }
+        }).collect::<Vec<_>>()
+    };
+}
+
+/// Invariants: the batches are sorted, disjoint and not below the start offset; `fencing_epoch` is at least
+/// `leader_epoch`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct PartitionState {
+    pub snapshot_epoch: i32,
+    pub state_epoch: i32,
+    pub leader_epoch: i32,
+    pub start_offset: i64,
+    pub delivery_complete_count: i32,
+    pub batches: Vec<StateBatch>,
+    /// The wall-clock time of the last snapshot that a request caused, and that of the last snapshot.
+    pub created_ms: i64,
+    pub written_ms: i64,
+    /// The highest leader epoch so far. An initialization resets `leader_epoch`, but not this one.
+    pub fencing_epoch: i32,
+    /// The number of updates since the last snapshot.
+    pub updates: u32,
+    /// The log is needed from this offset on to rebuild the state.
+    pub needed_offset: i64,
+    /// The start offset with which this coordinator has initialized the current state epoch.
+    pub initial_offset: Option<i64>,
+}
+
+/// The content of an update record. −1 leaves the leader epoch or the start offset unchanged.
+pub(super) struct Update {
+    pub leader_epoch: i32,
+    pub start_offset: i64,
+    pub delivery_complete_count: i32,
+    pub batches: Vec<StateBatch>,
+}
+
+impl Update {
+    pub fn from_value(value: &ShareUpdateValue) -> Self {
+        Self {
+            leader_epoch: value.leader_epoch,
+            start_offset: value.start_offset,
+            delivery_complete_count: value.delivery_complete_count,
+            batches: convert_batches!(value.state_batches => StateBatch),
+        }
+    }
+
+    pub fn to_record(&self, key: &SharePartitionKey, snapshot_epoch: i32) -> Record {
+        let value = ShareUpdateValue {
+            snapshot_epoch,
+            leader_epoch: self.leader_epoch,
+            start_offset: self.start_offset,
+            delivery_complete_count: self.delivery_complete_count,
+            state_batches: convert_batches!(self.batches => share_update_value::StateBatch, Default::default()),
+            ..Default::default()
+        };
+        let key = ShareUpdateKey { group_id: (*key.group).into(), topic_id: key.topic, partition: key.partition };
+        record(&key, Some(&value), 0)
+    }
+}
+
+impl PartitionState {
+    pub fn apply_snapshot(&mut self, value: &ShareSnapshotValue, offset: i64) {
+        *self = Self {
+            snapshot_epoch: value.snapshot_epoch,
+            state_epoch: value.state_epoch,
+            leader_epoch: value.leader_epoch,
+            start_offset: value.start_offset,
+            delivery_complete_count: value.delivery_complete_count,
+            batches: combine(&convert_batches!(value.state_batches => StateBatch), &[], value.start_offset),
+            created_ms: value.create_timestamp,
+            written_ms: value.write_timestamp,
+            fencing_epoch: self.fencing_epoch.max(value.leader_epoch),
+            updates: 0,
+            needed_offset: offset,
+            initial_offset: None,
+        };
+    }
+
+    pub fn apply_update(&mut self, update: &Update) {
+        if update.leader_epoch != -1 {
+            self.leader_epoch = update.leader_epoch;
+            self.fencing_epoch = self.fencing_epoch.max(update.leader_epoch);
+        }
+        if update.start_offset != -1 {
+            self.start_offset = update.start_offset;
+        }
+        self.delivery_complete_count = update.delivery_complete_count;
+        self.batches = combine(&self.batches, &update.batches, self.start_offset);
+        self.updates = self.updates.saturating_add(1);
+    }
+
+    /// Returns the record of the next snapshot, which the log will hold at `offset` or later.
+    pub fn take_snapshot(&mut self, key: &SharePartitionKey, offset: i64, wall_ms: i64) -> Record {
+        self.snapshot_epoch = self.snapshot_epoch.wrapping_add(1);
+        (self.written_ms, self.updates, self.needed_offset) = (wall_ms, 0, offset);
+        let value = ShareSnapshotValue {
+            snapshot_epoch: self.snapshot_epoch,
+            state_epoch: self.state_epoch,
+            leader_epoch: self.leader_epoch,
+            start_offset: self.start_offset,
+            delivery_complete_count: self.delivery_complete_count,
+            create_timestamp: self.created_ms,
+            write_timestamp: self.written_ms,
+            state_batches: convert_batches!(self.batches => share_snapshot_value::StateBatch, Default::default()),
+            ..Default::default()
+        };
+        snapshot_record(key, Some(&value))
+    }
+
+    /// Whether the last record is a snapshot that the coordinator wrote only to free the log.
+    pub fn is_cold(&self) -> bool {
+        self.created_ms != self.written_ms && self.updates == 0
+    }
+
+    pub fn check(&self) {
+        assert!(self.batches.windows(2).all(|pair| pair[0].last_offset < pair[1].first_offset), "batches overlap");
+        let is_below = |batch: &StateBatch| batch.first_offset < self.start_offset;
+        assert!(self.start_offset == -1 || !self.batches.first().is_some_and(is_below), "a batch is below the start");
+        assert!(self.fencing_epoch >= self.leader_epoch, "the stored leader epoch does not fence its predecessors");
+    }
+}
+
+/// Without a value, the record deletes the state.
+pub(super) fn snapshot_record(key: &SharePartitionKey, value: Option<&ShareSnapshotValue>) -> Record {
+    let key = ShareSnapshotKey { group_id: (*key.group).into(), topic_id: key.topic, partition: key.partition };
+    record(&key, value, 0)
+}
