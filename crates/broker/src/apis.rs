@@ -155,6 +155,8 @@ static APIS: &[Api] = {
         Api::local(ApiKey::DescribeTopicPartitions, B, Named).needs_metadata(),
         Api::local(ApiKey::ShareGroupHeartbeat, B, Named),
         Api::local(ApiKey::ShareGroupDescribe, B, Named),
+        Api::local(ApiKey::ShareFetch, B, Named),
+        Api::local(ApiKey::ShareAcknowledge, B, Named),
         Api::forwarded(ApiKey::AddRaftVoter, BC, ALTER),
         Api::forwarded(ApiKey::RemoveRaftVoter, BC, ALTER),
         Api::local(ApiKey::UpdateRaftVoter, C, ACT),

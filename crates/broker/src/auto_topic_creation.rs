@@ -54,6 +54,15 @@ impl AutoTopicCreation {
         }
     }
 
+    /// Does the same for a share group's dead-letter topic, which gets the controller's defaults (KIP-1191).
+    pub fn request_dead_letter_topic(&mut self, name: String) {
+        if self.under_way.len() < UNDER_WAY_MAX && self.under_way.insert(name.clone()) {
+            let configs = [("errors.deadletterqueue.group.enable", "true"), ("message.timestamp.type", "CreateTime")];
+            let topics = vec![new_topic(name, -1, -1, configs.map(|(key, value)| (key, value.to_owned())).into())];
+            self.unsent.push(CreateTopicsRequest { topics, timeout_ms: CREATE_TIMEOUT_MS, ..Default::default() });
+        }
+    }
+
     pub fn take_requests(&mut self) -> Vec<CreateTopicsRequest<'static>> {
         std::mem::take(&mut self.unsent)
     }
@@ -162,6 +171,15 @@ fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
             Vec::new(),
         ),
     };
+    new_topic(name, num_partitions, replication_factor, configs)
+}
+
+fn new_topic(
+    name: String,
+    num_partitions: i32,
+    replication_factor: i16,
+    configs: Vec<(&'static str, String)>,
+) -> CreatableTopic<'static> {
     let config = |(name, value): (&'static str, String)| CreatableTopicConfig {
         name: name.into(),
         value: Some(value.into()),

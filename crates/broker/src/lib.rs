@@ -25,6 +25,7 @@ mod registration;
 mod replicas;
 mod request_holds;
 mod settings;
+mod share_partitions;
 mod status;
 mod topics;
 mod world;
@@ -38,6 +39,6 @@ pub use planted::PlantedFaults;
 pub use registration::lifecycle;
 pub use status::{
     BrokerStatus, CleanerStatus, ClusterStatus, CopyStatus, DirStatus, GroupStatus, HealthStatus, LatencySample,
-    NodeStatus, PartitionStatus, QuarantineStatus, QuorumStatus, ScrubStatus, ShareCoordinatorStatus, TopicOffsets,
-    Waiting,
+    NodeStatus, PartitionStatus, QuarantineStatus, QuorumStatus, RecentValues, ScrubStatus, ShareCoordinatorStatus,
+    ShareGroupMetrics, SharePartitionStatus, ShareStatus, TopicOffsets, Waiting,
 };

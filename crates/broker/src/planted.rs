@@ -10,6 +10,7 @@ pub struct PlantedFaults {
     pub groups: coordinator::PlantedGroupFaults,
     pub share_state: coordinator::share_state::PlantedShareStateFaults,
     pub runtime: PlantedRuntimeFaults,
+    pub share_partitions: coordinator::share_partition::PlantedSharePartitionFaults,
     pub evacuation: metadata::controller::PlantedEvacuationFaults,
     pub health: PlantedHealthFaults,
     pub replacement: metadata::controller::PlantedReplacementFaults,

@@ -1,7 +1,8 @@
 //! A snapshot of a node's state for health and readiness checks, metrics and the simulator's checkers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use protocol::wire::Uuid;
 
@@ -64,6 +65,72 @@ pub struct BrokerStatus {
     pub waiting: Waiting,
     pub fetch_sessions: usize,
     pub fetch_session_partitions: usize,
+    pub shares: ShareStatus,
+}
+
+/// The share sessions and share partitions of a partition leader.
+#[derive(Clone, Debug, Default)]
+pub struct ShareStatus {
+    pub sessions: usize,
+    pub session_partitions: usize,
+    /// Sessions that ended because their connection closed.
+    pub session_evictions: u64,
+    pub waiting_fetches: usize,
+    /// The records that were accepted, released, rejected and renewed.
+    pub acknowledged: [u64; 4],
+    pub load_ms: RecentValues,
+    pub dead_letters_lost: u64,
+    pub groups: BTreeMap<Arc<str>, ShareGroupMetrics>,
+    pub partitions: Vec<SharePartitionStatus>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct ShareGroupMetrics {
+    /// The percentage of a fetch's partitions that were loaded and had room for more records in flight.
+    pub fetch_ratio: RecentValues,
+    pub dead_letters: u64,
+    pub dead_letter_requests: u64,
+    pub dead_letter_failures: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct SharePartitionStatus {
+    pub group: Arc<str>,
+    pub topic: String,
+    pub partition: i32,
+    pub in_flight_records: i64,
+    pub in_flight_ranges: usize,
+    /// The records whose lock has expired.
+    pub lock_timeouts: u64,
+    /// The sizes of the ranges that were acquired for the first time.
+    pub acquired_sizes: RecentValues,
+}
+
+/// The latest values of a series.
+#[derive(Clone, Debug, Default)]
+pub struct RecentValues {
+    /// This includes the values that are no longer kept.
+    pub count: u64,
+    values: VecDeque<i64>,
+}
+
+impl RecentValues {
+    const KEPT: usize = 64;
+
+    pub(crate) fn add(&mut self, value: i64) {
+        if self.values.len() == Self::KEPT {
+            self.values.pop_front();
+        }
+        self.values.push_back(value);
+        self.count += 1;
+    }
+
+    /// Returns `None` if there are no values.
+    pub fn quantile(&self, share: f64) -> Option<f64> {
+        let mut sorted = Vec::from(self.values.clone());
+        sorted.sort_unstable();
+        sorted.get(((sorted.len() as f64 * share).ceil() as usize).saturating_sub(1)).map(|value| *value as f64)
+    }
 }
 
 /// Requests that wait for followers, records or a disk (`DelayedOperationPurgatory`).

@@ -18,7 +18,7 @@ const LINES_MAX: usize = 8;
 impl EventKind {
     /// Whether the event describes the present. Such an event is never stored.
     pub fn is_condition(&self) -> bool {
-        (100..120).contains(&self.id())
+        (100..120).contains(&self.id()) || matches!(self, EventKind::RecordsInFlight { .. })
     }
 }
 
@@ -31,6 +31,7 @@ pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
         scope.under_min_isr(),
         scope.transactions(),
         crate::groups::diagnose(all, subject),
+        crate::share_groups::diagnose(all, subject),
         scope.throttles(),
         scope.stranded_clients(),
     ];

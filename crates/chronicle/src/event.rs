@@ -247,6 +247,75 @@ events! {
     /// The broker closed the connections of waiting clients, because it was cut off, replaced or evacuated.
     ClientsReleased = 43 { connections: i64 }
 
+    // In the next three events, `records` counts all repeats, and the other fields describe the latest.
+
+    /// A share group gave up on records. `cause` is the name of a `DeadLetterCause`, and the client is their last holder.
+    RecordsArchived = 135 {
+        group: String,
+        topic: String,
+        partition: i32,
+        first_offset: i64,
+        last_offset: i64,
+        records: i64,
+        delivery_count: i32,
+        cause: String,
+        client: String,
+        host: String,
+        /// This is empty if the group has none.
+        dead_letter_topic: String,
+        repeats: Repeats,
+    }
+    RecordLocksExpired = 136 {
+        group: String,
+        topic: String,
+        partition: i32,
+        first_offset: i64,
+        last_offset: i64,
+        records: i64,
+        client: String,
+        host: String,
+        lock_ms: i64,
+        repeats: Repeats,
+    }
+    /// Records were archived without their dead letters. The offsets span the repeats in the same partition.
+    DeadLettersLost = 137 {
+        group: String,
+        topic: String,
+        partition: i32,
+        first_offset: i64,
+        last_offset: i64,
+        records: i64,
+        dead_letter_topic: String,
+        reason: String,
+        repeats: Repeats,
+    }
+    /// A leader could not read or write a share group's state. `error` is the name of the share coordinator's error code.
+    ShareStateFailed = 138 { group: String, topic: String, partition: i32, error: String, is_read: bool, repeats: Repeats }
+    ShareSessionRefused = 139 { group: String, client: String, host: String, limit: i64, repeats: Repeats }
+    /// This is a condition. It describes one of the first unfinished ranges of a share partition, and then that partition.
+    RecordsInFlight = 145 {
+        group: String,
+        topic: String,
+        partition: i32,
+        first_offset: i64,
+        last_offset: i64,
+        /// The name of a `RangeState`.
+        state: String,
+        delivery_count: i32,
+        client: String,
+        host: String,
+        lock_left_ms: i64,
+        delivery_limit: i32,
+        start_offset: i64,
+        /// The time since the start offset last moved.
+        stalled_ms: i64,
+        acquired: i64,
+        /// New records wait because too many are in flight.
+        is_blocked: bool,
+        /// Why the dead letters cannot be written, or empty.
+        obstacle: String,
+    }
+
     /// The broker found a damaged range in a segment.
     RangeDamaged = 50 { topic: String, partition: i32, first_offset: i64, last_offset: i64, file: String, position: i64, problem: String }
     /// The broker overwrote a damaged range with the batches of the broker `source`.

@@ -127,13 +127,13 @@ impl LoadReport {
     }
 }
 
-fn write_list<T>(w: &mut Writer, items: &[T], write: impl Fn(&mut Writer, &T)) {
+pub(crate) fn write_list<T>(w: &mut Writer, items: &[T], write: impl Fn(&mut Writer, &T)) {
     w.uvarint(items.len() as u32);
     items.iter().for_each(|item| write(w, item));
 }
 
 /// The list grows with the items that are read, so a false count allocates nothing.
-fn read_list<T>(
+pub(crate) fn read_list<T>(
     r: &mut Reader<'_>,
     read: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {

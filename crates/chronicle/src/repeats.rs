@@ -37,6 +37,11 @@ impl EventKind {
                 (*repeats, ["certificate", listener, subject])
             }
             EventKind::ConnectionRejected { repeats, listener, host, .. } => (*repeats, ["connection", listener, host]),
+            EventKind::RecordsArchived { repeats, group, topic, cause, .. } => (*repeats, [cause, group, topic]),
+            EventKind::RecordLocksExpired { repeats, group, topic, .. } => (*repeats, ["locks", group, topic]),
+            EventKind::DeadLettersLost { repeats, group, topic, reason, .. } => (*repeats, [reason, group, topic]),
+            EventKind::ShareStateFailed { repeats, group, topic, error, .. } => (*repeats, [error, group, topic]),
+            EventKind::ShareSessionRefused { repeats, .. } => (*repeats, ["share sessions", "", ""]),
             _ => return None,
         })
     }
@@ -61,8 +66,30 @@ impl EventKind {
                 unite(topics, old);
                 repeats
             }
+            (EventKind::RecordsArchived { records, repeats, .. }, EventKind::RecordsArchived { records: old, .. })
+            | (
+                EventKind::RecordLocksExpired { records, repeats, .. },
+                EventKind::RecordLocksExpired { records: old, .. },
+            ) => {
+                *records = records.saturating_add(old);
+                repeats
+            }
+            (
+                EventKind::DeadLettersLost { partition, first_offset, last_offset, records, repeats, .. },
+                EventKind::DeadLettersLost {
+                    partition: of, first_offset: first, last_offset: last, records: old, ..
+                },
+            ) => {
+                if *partition == of {
+                    (*first_offset, *last_offset) = (first.min(*first_offset), last.max(*last_offset));
+                }
+                *records = records.saturating_add(old);
+                repeats
+            }
             (
                 EventKind::OutOfDescriptors { repeats, .. }
+                | EventKind::ShareStateFailed { repeats, .. }
+                | EventKind::ShareSessionRefused { repeats, .. }
                 | EventKind::CertificateExpired { repeats, .. }
                 | EventKind::ConnectionRejected { repeats, .. },
                 _,

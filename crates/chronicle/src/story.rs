@@ -8,7 +8,7 @@ use crate::event::EventKind;
 use crate::merge::MergedEvent;
 use crate::reasons::{Departure, Reasons};
 use crate::text::{abbreviated, broker_list, duration, sanitize};
-use crate::{durability, hosts, repeats};
+use crate::{durability, hosts, repeats, share_groups};
 
 /// Changes with the same cause share a sentence if they are at most this far apart.
 const TOGETHER_MS: i64 = 1_000;
@@ -94,6 +94,7 @@ pub fn explain(all: &[MergedEvent], subject: &Subject) -> Vec<Sentence> {
             continue;
         }
         let of_client = explainer.clients.sentence(at).map(|(text, evidence)| Draft::whole(text).with(evidence));
+        let of_client = of_client.or_else(|| share_groups::sentence(entry).map(Draft::whole));
         let Some(draft) = of_client.or_else(|| explainer.draft(entry)) else { continue };
         let events: Vec<usize> = [at].into_iter().chain(draft.evidence.iter().copied()).collect();
         let recent = drafts.iter_mut().rev().take_while(|(_, other)| entry.at_ms - other.at_ms <= TOGETHER_MS);
@@ -171,7 +172,7 @@ impl Explainer<'_> {
     fn concerns(&self, at: usize) -> bool {
         let entry = &self.all[at];
         let (node, what) = (entry.node, &entry.event.kind);
-        if let Some(concerns) = self.clients.concerns(entry) {
+        if let Some(concerns) = self.clients.concerns(entry).or_else(|| share_groups::concerns(entry, self.subject)) {
             return concerns;
         }
         if let Some(replica) = what.replica() {

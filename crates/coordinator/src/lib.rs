@@ -22,6 +22,7 @@ mod offsets;
 mod records;
 mod shard;
 mod share;
+pub mod share_partition;
 pub mod share_state;
 #[cfg(test)]
 mod tests;

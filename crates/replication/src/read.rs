@@ -100,7 +100,7 @@ pub enum TimestampQuery {
 }
 
 impl Partition {
-    fn readable_end(&self, isolation: Isolation) -> i64 {
+    pub fn readable_end(&self, isolation: Isolation) -> i64 {
         match isolation {
             Isolation::LogEnd => self.log.written_end(),
             Isolation::HighWatermark => self.high_watermark,

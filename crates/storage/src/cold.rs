@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use protocol::records::BatchHeader;
 use protocol::time::Now;
 
 use crate::disk::{DiskRef, OpenMode};
@@ -58,6 +59,8 @@ pub struct LoadedRecords {
     pub segment: i64,
     pub plan: ReadPlan,
     pub aborted: Vec<AbortedTxn>,
+    /// This is empty without [`ColdRead::with_headers`], and may reach beyond the plan.
+    pub headers: Vec<BatchHeader>,
     generation: Arc<()>,
 }
 
@@ -90,6 +93,7 @@ pub struct ColdRead {
     generation: Arc<()>,
     segments: BTreeMap<i64, Segment>,
     query: Query,
+    with_headers: bool,
     /// The base offset of a segment in which the read has found damage, and an offset near it.
     damage: Option<(i64, i64)>,
     answer: io::Result<ReadAnswer>,
@@ -98,6 +102,11 @@ pub struct ColdRead {
 impl ColdRead {
     pub fn path(&self) -> &Path {
         &self.dir
+    }
+
+    /// Makes a read of records return the headers of their batches too.
+    pub fn with_headers(self) -> ColdRead {
+        ColdRead { with_headers: true, ..self }
     }
 
     /// Runs the reads in order. Those beyond the limit of memory get no answer.
@@ -118,7 +127,9 @@ impl ColdRead {
             Query::Records { query, bases, unwritten_aborts } => {
                 let next_base = |base: i64| bases.iter().copied().find(|next| *next > base).unwrap_or(i64::MAX);
                 for (&base, segment) in &mut self.segments {
-                    let (plan, damaged_at) = segment.load(query, next_base(base), KEPT_BYTES_MAX)?;
+                    let mut headers = Vec::new();
+                    let wanted = self.with_headers.then_some(&mut headers);
+                    let (plan, damaged_at) = segment.load(query, next_base(base), KEPT_BYTES_MAX, wanted)?;
                     self.damage = damaged_at.map(|offset| (base, offset));
                     let Some(plan) = plan else { if damaged_at.is_some() { break } else { continue } };
                     let mut aborted = Vec::new();
@@ -129,7 +140,14 @@ impl ColdRead {
                         aborted = txn_index::collect(&*self.disk, files, unwritten_aborts, range)?;
                     }
                     let (offset, generation) = (query.offset, self.generation.clone());
-                    return Ok(ReadAnswer::Records(LoadedRecords { offset, segment: base, plan, aborted, generation }));
+                    return Ok(ReadAnswer::Records(LoadedRecords {
+                        offset,
+                        segment: base,
+                        plan,
+                        aborted,
+                        headers,
+                        generation,
+                    }));
                 }
                 Ok(ReadAnswer::Nothing)
             }
@@ -153,6 +171,7 @@ impl Log {
             generation: self.generation().clone(),
             segments: segments.map(|segment| (segment.base_offset, segment)).collect(),
             query,
+            with_headers: false,
             damage: None,
             answer: Ok(ReadAnswer::Nothing),
         }
@@ -203,6 +222,13 @@ impl Log {
     /// Whether the records are still where the worker has found them.
     pub fn still_has(&self, records: &LoadedRecords) -> bool {
         Arc::ptr_eq(&records.generation, self.generation())
+    }
+
+    /// Whether records that a worker has read some time ago are still in place, and none of them is withheld since.
+    pub fn may_serve(&self, records: &LoadedRecords) -> bool {
+        let plan = ReadPlan { file: None, loaded: None, ..records.plan };
+        let served = self.withhold_damage(records.segment, records.offset, plan);
+        self.still_has(records) && served.is_ok_and(|served| served.len == records.plan.len)
     }
 
     /// Takes the result of a read. Damage behind the returned records is noted too.

@@ -56,6 +56,7 @@ pub use new_logs::{NewLog, NewLogs};
 pub use payload::Payload;
 pub use producers::{ProducerEntry, ProducerStates};
 pub use recovery::{Evidence, OpenOptions};
+pub use segment::CachedBatch;
 pub use truncation::{Truncation, TruncationWork};
 pub use txn_index::AbortedTxn;
 pub use verification::{Guard, Verification};

@@ -179,6 +179,7 @@ fn valid(valid: Valid) -> String {
         Valid::GzipLevel => "1 to 9, or -1".to_owned(),
         Valid::ThrottledReplicas => "partition:broker pairs, or *".to_owned(),
         Valid::Voters => "id@host:port, separated by commas".to_owned(),
+        Valid::OffsetReset => "latest, earliest or by_duration:PnDTnHnMn.nS".to_owned(),
         Valid::BootstrapServers => "host:port, separated by commas".to_owned(),
     }
 }

@@ -87,50 +87,6 @@ pub fn format_moment(ms: i64, format: &str) -> String {
     out
 }
 
-/// `P1DT2H3M4.5S`, parts may be left out or negative, as `java.time.Duration` reads it.
-pub fn parse_duration_ms(text: &str) -> Option<i64> {
-    let upper = text.to_ascii_uppercase();
-    let (sign, rest) = match upper.strip_prefix('-') {
-        Some(rest) => (-1, rest),
-        None => (1, upper.strip_prefix('+').unwrap_or(&upper)),
-    };
-    let rest = rest.strip_prefix('P')?;
-    let (days, time) = match rest.split_once('T') {
-        Some((_, "")) => return None,
-        Some((days, time)) => (days, time),
-        None => (rest, ""),
-    };
-    if rest.is_empty() {
-        return None;
-    }
-    let mut total = 0i64;
-    if !days.is_empty() {
-        total = total.checked_add(days.strip_suffix('D')?.parse::<i64>().ok()?.checked_mul(86_400_000)?)?;
-    }
-    let mut left = time;
-    for (unit, ms) in [('H', 3_600_000i64), ('M', 60_000)] {
-        if let Some((number, rest)) = left.split_once(unit) {
-            total = total.checked_add(number.parse::<i64>().ok()?.checked_mul(ms)?)?;
-            left = rest;
-        }
-    }
-    if !left.is_empty() {
-        total = total.checked_add(seconds_ms(left.strip_suffix('S')?)?)?;
-    }
-    total.checked_mul(sign)
-}
-
-fn seconds_ms(text: &str) -> Option<i64> {
-    let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, ""));
-    let negative = whole.starts_with('-');
-    let seconds: i64 = if matches!(whole, "" | "-" | "+") { 0 } else { whole.parse().ok()? };
-    if fraction.len() > 9 || !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let millis: i64 = format!("{fraction:0<3}")[..3].parse().ok()?;
-    seconds.checked_mul(1000)?.checked_add(if negative { -millis } else { millis })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,23 +108,5 @@ mod tests {
         assert_eq!(shown("yyyy-MM-dd HH:mm:ss:SSS"), "2026-11-23 05:02:49:032");
         assert_eq!(shown("d.M.yy 'at' H:mm"), "23.11.26 at 5:02");
         assert_eq!(format_moment(i64::MAX, "yyyy-MM-dd'T'HH:mm"), "292278994-08-17T07:12");
-    }
-
-    #[test]
-    fn durations() {
-        for (text, ms) in [
-            ("PT0S", 0),
-            ("P1D", 86_400_000),
-            ("P1DT2H3M4.5S", 93_784_500),
-            ("PT1M", 60_000),
-            ("-PT1S", -1000),
-            ("PT-1.25S", -1250),
-            ("pt1h", 3_600_000),
-        ] {
-            assert_eq!(parse_duration_ms(text), Some(ms), "{text}");
-        }
-        for wrong in ["", "P", "PT", "1D", "P1H", "PT1D", "PT1S1M", "PTxS"] {
-            assert_eq!(parse_duration_ms(wrong), None, "{wrong}");
-        }
     }
 }

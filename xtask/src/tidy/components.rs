@@ -11,7 +11,7 @@ const ORDER: &[&str] = &[
     "effect", "planted", "random", "rate", "settings", "topics", "world", "loggers", "apis",
     // Components.
     "links", "status", "gateway", "authorization", "recorder", "quorum", "peers", "health", "replicas", "registration",
-    "coordinators", "auto_topic_creation", "request_holds", "can_stop", "load", "forwarding", "controller",
+    "coordinators", "share_partitions", "auto_topic_creation", "request_holds", "can_stop", "load", "forwarding", "controller",
     // Handlers use components, and the node connects both.
     "handlers", "node", "lib",
 ];

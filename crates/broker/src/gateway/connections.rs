@@ -63,6 +63,8 @@ pub(super) struct Connection {
     pub software: Option<(String, String)>,
     /// Whether a follower replicates over this connection. Client quotas do not apply to followers.
     pub is_follower: bool,
+    /// Whether it has sent share requests, whose sessions end with it.
+    pub is_share_consumer: bool,
     /// The number of Metadata and FindCoordinator requests, until the client is known to reach this node.
     pub lookups: Option<u8>,
     /// The connection is not read before this time, because it is throttled or about to be closed.
@@ -85,6 +87,8 @@ pub(super) struct Connections {
     listeners: Vec<String>,
     muted: BTreeSet<(i64, ConnId)>,
     anonymous: Arc<Principal>,
+    /// The closed connections of share consumers, until the node takes them.
+    pub closed_share_consumers: Vec<ConnId>,
 }
 
 const NOT_MUTED: i64 = i64::MIN;
@@ -92,7 +96,13 @@ const NOT_MUTED: i64 = i64::MIN;
 impl Default for Connections {
     fn default() -> Self {
         let anonymous = Arc::new(Principal::anonymous());
-        Connections { open: FxHashMap::default(), listeners: Vec::new(), muted: BTreeSet::new(), anonymous }
+        Connections {
+            open: FxHashMap::default(),
+            listeners: Vec::new(),
+            muted: BTreeSet::new(),
+            anonymous,
+            closed_share_consumers: Vec::new(),
+        }
     }
 }
 
@@ -122,6 +132,7 @@ impl Connections {
             is_stuck_at_ms: None,
             software: None,
             is_follower: false,
+            is_share_consumer: false,
             lookups: Some(0),
             muted_until_ms: NOT_MUTED,
             closes_after_mute: None,
@@ -139,6 +150,7 @@ impl Connections {
         if closed.muted_until_ms != NOT_MUTED {
             self.muted.remove(&(closed.muted_until_ms, conn));
         }
+        self.closed_share_consumers.extend(closed.is_share_consumer.then_some(conn));
         Some(closed)
     }
 

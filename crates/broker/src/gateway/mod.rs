@@ -47,7 +47,7 @@ pub(crate) use inspection::place_in;
 pub use log_ins::{LogInCounts, LogIns};
 pub(crate) use quotas::{Kind, QuotaClient};
 pub(crate) use reply::{Destination, LocalId, Reply, ReplyTo, applied_offset_of};
-pub(crate) use request::{Context, Head};
+pub(crate) use request::{Context, Head, client_id};
 pub use telemetry::ClientSeries;
 pub use traffic::{TopicTraffic, Traffic};
 
@@ -183,6 +183,20 @@ impl Gateway {
         if let Some(connection) = to.conn().and_then(|conn| self.connections.get_mut(conn)) {
             connection.is_follower = true;
         }
+    }
+
+    /// Makes [`Gateway::take_closed_share_consumers`] report the connection's close, whichever side closes it.
+    pub fn note_share_consumer(&mut self, to: Destination) {
+        let Some(conn) = to.conn() else { return };
+        match self.connections.get_mut(conn) {
+            Some(connection) => connection.is_share_consumer = true,
+            // The request was held while its connection closed.
+            None => self.connections.closed_share_consumers.push(conn),
+        }
+    }
+
+    pub fn take_closed_share_consumers(&mut self) -> Vec<ConnId> {
+        std::mem::take(&mut self.connections.closed_share_consumers)
     }
 
     pub fn check(&self) {

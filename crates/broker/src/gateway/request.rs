@@ -90,7 +90,7 @@ fn may_pipeline(head: &Head, connection: &Connection) -> bool {
 }
 
 /// Returns the request's client id, or an empty string if it has none or the header is malformed.
-pub(super) fn client_id(frame: &[u8]) -> String {
+pub(crate) fn client_id(frame: &[u8]) -> String {
     let header = decode_request_header(&mut Reader::new(frame)).ok();
     header.and_then(|header| header.client_id.map(|id| id.into_owned())).unwrap_or_default()
 }

@@ -23,6 +23,11 @@ pub struct TopicTraffic {
     pub produce_failures: u64,
     pub fetched: u64,
     pub fetch_failures: u64,
+    /// These count each topic once per request.
+    pub share_fetches: u64,
+    pub share_fetch_failures: u64,
+    pub share_acknowledgements: u64,
+    pub share_acknowledgement_failures: u64,
 }
 
 impl TopicTraffic {
@@ -36,6 +41,10 @@ impl TopicTraffic {
         self.produce_failures += other.produce_failures;
         self.fetched += other.fetched;
         self.fetch_failures += other.fetch_failures;
+        self.share_fetches += other.share_fetches;
+        self.share_fetch_failures += other.share_fetch_failures;
+        self.share_acknowledgements += other.share_acknowledgements;
+        self.share_acknowledgement_failures += other.share_acknowledgement_failures;
     }
 }
 
@@ -102,6 +111,25 @@ impl Gateway {
         }
         traffic.fetched += 1;
         traffic.fetch_failures += u64::from(has_failed);
+    }
+
+    /// `partitions` has the topic, the bytes and the failure of each partition in a ShareFetch response, sorted by topic.
+    pub fn count_share_fetch(&mut self, partitions: &[(Uuid, usize, bool)], image: &MetadataImage) {
+        for of_topic in partitions.chunk_by(|a, b| a.0 == b.0) {
+            let traffic = self.traffic.of(of_topic[0].0, image);
+            traffic.bytes_out += of_topic.iter().map(|(_, bytes, _)| *bytes as u64).sum::<u64>();
+            traffic.share_fetches += 1;
+            traffic.share_fetch_failures += u64::from(of_topic.iter().any(|(.., has_failed)| *has_failed));
+        }
+    }
+
+    /// `partitions` has the topic and the failure of each partition that a request acknowledges, sorted by topic.
+    pub fn count_share_acknowledgements(&mut self, partitions: &[(Uuid, bool)], image: &MetadataImage) {
+        for of_topic in partitions.chunk_by(|a, b| a.0 == b.0) {
+            let traffic = self.traffic.of(of_topic[0].0, image);
+            traffic.share_acknowledgements += 1;
+            traffic.share_acknowledgement_failures += u64::from(of_topic.iter().any(|(_, has_failed)| *has_failed));
+        }
     }
 
     /// Counts bytes that were fetched from a leader.

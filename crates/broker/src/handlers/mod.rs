@@ -27,6 +27,7 @@ pub(crate) mod quorum;
 pub(crate) mod recording;
 pub(crate) mod sasl;
 pub(crate) mod security;
+pub(crate) mod share_fetch;
 pub(crate) mod share_groups;
 pub(crate) mod telemetry;
 pub(crate) mod tokens;

@@ -18,6 +18,7 @@ use crate::peers::Peers;
 use crate::quorum::MetadataQuorum;
 use crate::recorder::Recorder;
 use crate::replicas::Replicas;
+use crate::share_partitions::SharePartitions;
 use crate::world::World;
 
 /// A broker has lost the controller once two heartbeats and this time have passed without a response.
@@ -29,6 +30,7 @@ pub(crate) struct ConditionSources<'a> {
     pub peers: &'a Peers,
     pub replicas: &'a Replicas,
     pub coordinators: &'a Coordinators,
+    pub shares: &'a SharePartitions,
     pub gateway: &'a Gateway,
 }
 
@@ -50,6 +52,7 @@ impl ConditionSources<'_> {
         let mut out = vec![EventKind::Membership { controller, voters, voters_down, fenced }];
         out.extend(self.replicas.conditions(query, world));
         out.extend(self.coordinators.conditions(query, world));
+        out.extend(self.shares.conditions(query, self.replicas, world));
         out.extend(self.gateway.stranded_clients(world));
         out
     }
@@ -97,7 +100,7 @@ fn may_see(call: &Call<'_>, condition: &EventKind) -> bool {
         EventKind::PartitionEnd { topic, .. } | EventKind::BlockingTransaction { topic, .. } => {
             may(ResourceType::Topic, topic)
         }
-        EventKind::GroupOffset { group, topic, .. } => {
+        EventKind::GroupOffset { group, topic, .. } | EventKind::RecordsInFlight { group, topic, .. } => {
             may(ResourceType::Group, group) && may(ResourceType::Topic, topic)
         }
         EventKind::GroupState { group, .. } => may(ResourceType::Group, group),

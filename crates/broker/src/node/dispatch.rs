@@ -208,6 +208,11 @@ impl Node {
             ApiKey::ListTransactions => transactions::list_transactions(call, body, coordinators),
             ApiKey::TxnOffsetCommit => txn_offsets::handle(call, body, replicas, coordinators, holds),
             ApiKey::WriteTxnMarkers => txn_markers::handle(call, body, replicas, coordinators),
+            ApiKey::ShareFetch => {
+                let components = share_fetch::Components { shares: &mut self.shares, replicas, gateway, holds };
+                share_fetch::share_fetch(call, frame, body_at, components)
+            }
+            ApiKey::ShareAcknowledge => share_fetch::share_acknowledge(call, body, &mut self.shares, gateway),
             _ => self.route_locally(cx, frame, body_at, now),
         }
     }
@@ -228,6 +233,9 @@ impl Node {
             }
             ApiKey::DescribeCluster if load::requested(call, body).is_some() => {
                 load::handle(call, body, &mut self.load, gateway, replicas)
+            }
+            ApiKey::DescribeCluster if let Some(group) = share_fetch::requested_report(call, body) => {
+                share_fetch::report(call, &group, &self.shares, replicas)
             }
             ApiKey::DescribeTopicPartitions => topic_partitions::handle(call, body, gateway, holds),
             ApiKey::DescribeCluster => match quarantine::handle(call, body, replicas)? {

@@ -26,6 +26,7 @@ macro_rules! condition_sources {
             peers: &$node.peers,
             replicas: &$node.replicas,
             coordinators: &$node.coordinators,
+            shares: &$node.shares,
             gateway: &$node.gateway,
         }
     };
@@ -39,6 +40,7 @@ mod outcomes;
 mod publish;
 mod recording;
 mod requests;
+mod shares;
 mod start;
 mod stop;
 mod work;
@@ -70,6 +72,7 @@ use crate::recorder::Recorder;
 use crate::registration::Registration;
 use crate::replicas::Replicas;
 use crate::request_holds::RequestHolds;
+use crate::share_partitions::SharePartitions;
 use outbound::{Loopback, Pending};
 use stop::Shutdown;
 use work::Tasks;
@@ -101,6 +104,7 @@ pub struct Node {
     registration: Registration,
     replicas: Replicas,
     coordinators: Coordinators,
+    shares: SharePartitions,
     topic_creation: AutoTopicCreation,
     holds: RequestHolds,
     recorder: Recorder,
@@ -240,6 +244,7 @@ impl Node {
             busy |= self.drive_controller(now);
             busy |= self.drain_loopback(now);
             busy |= self.drive_broker(now);
+            busy |= self.shares.is_active() && self.drive_shares(now);
             busy |= self.drive_coordinators(now);
             busy |= self.drive_peers(now);
             if !busy {
@@ -292,7 +297,7 @@ impl Node {
         at = at.min(self.replicas.next_deadline()).min(self.coordinators.next_deadline());
         at = at.min(self.gateway.next_deadline()).min(self.holds.next_deadline());
         at = at.min(self.peers.next_deadline()).min(self.recorder.next_deadline());
-        at = at.min(self.health.next_deadline());
+        at = at.min(self.health.next_deadline()).min(self.shares.next_deadline());
         at.min(self.shutdown_deadline())
     }
 
@@ -321,6 +326,7 @@ impl Node {
         self.registration.check();
         self.replicas.check();
         self.coordinators.check();
+        self.shares.check();
         self.topic_creation.check();
         self.recorder.check();
         self.forwarder.check();

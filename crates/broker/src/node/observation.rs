@@ -17,6 +17,7 @@ impl Node {
     pub fn status(&self) -> NodeStatus {
         let broker = self.registration.broker().map(|broker| BrokerStatus {
             topics_waited_for: self.topic_creation.waited_for(&self.image),
+            shares: self.shares.status(),
             ..self.replicas.status(broker, &self.config)
         });
         NodeStatus {

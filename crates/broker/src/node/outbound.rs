@@ -47,6 +47,8 @@ pub(super) enum Pending {
     },
     Probe(Box<replicas::Probe>),
     RepairFetch,
+    /// A share partition waits with the operation that has this id.
+    DeadLetters(u64),
     Peer(peers::Question),
     Health(health::Target),
 }
@@ -127,18 +129,28 @@ impl Node {
     }
 
     pub(super) fn send_to_broker(&mut self, broker: i32, op: CoordinatorOp, request: Outgoing, now: Now) {
+        let purpose =
+            if matches!(op, CoordinatorOp::ShareState(_)) { Purpose::ShareState } else { Purpose::Transactions };
+        self.ask_broker(broker, purpose, request, (Pending::Coordinators(op), self.config.request_timeout_ms), now);
+    }
+
+    /// `pending` comes with the request's timeout.
+    pub(super) fn ask_broker(
+        &mut self,
+        broker: i32,
+        purpose: Purpose,
+        request: Outgoing,
+        pending: (Pending, i64),
+        now: Now,
+    ) {
         if broker == self.config.node_id {
-            return self.send_to_self(Pending::Coordinators(op), request, now);
+            return self.send_to_self(pending.0, request, now);
         }
         let registration = self.image.brokers.get(&broker);
         let Some(endpoint) = registration.and_then(|b| b.endpoint(&self.config.inter_broker_listener_name)) else {
-            return self.coordinators.on_failure(op, Failure::Disconnected, &world!(self, now));
+            return self.on_request_failed(pending.0, Failure::Disconnected, now);
         };
-        let (listener, host) = (endpoint.name.clone(), endpoint.host.clone());
-        let purpose =
-            if matches!(op, CoordinatorOp::ShareState(_)) { Purpose::ShareState } else { Purpose::Transactions };
-        let peer = Peer { purpose, listener, host, port: endpoint.port };
-        let pending = (Pending::Coordinators(op), self.config.request_timeout_ms);
+        let peer = Peer { purpose, listener: endpoint.name.clone(), host: endpoint.host.clone(), port: endpoint.port };
         self.links.request(&peer, request, pending, now, &mut self.effects);
     }
 
@@ -210,6 +222,9 @@ impl Node {
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, Some((version, body)), now),
             Pending::Health(target) => self.health.on_answer(target, (version, body), now),
             Pending::RepairFetch => self.replicas.on_repair_fetched(Some((version, body)), &world!(self, now)),
+            Pending::DeadLetters(id) => {
+                self.shares.on_dead_letters_produced(id, Some((version, body)), &world!(self, now))
+            }
             Pending::Peer(question) => self.peers.on_answer(question, (version, body), now),
         }
     }
@@ -225,6 +240,7 @@ impl Node {
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, None, now),
             Pending::Health(target) => self.health.on_failure(target, failure, now),
             Pending::RepairFetch => self.replicas.on_repair_fetched(None, &world!(self, now)),
+            Pending::DeadLetters(id) => self.shares.on_dead_letters_produced(id, None, &world!(self, now)),
             Pending::Peer(question) => self.peers.on_failure(question, failure, now),
         }
     }

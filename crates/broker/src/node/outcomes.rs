@@ -66,6 +66,9 @@ impl Node {
                 self.resume_list_offsets(&cx, &body, results, now)
             }
             replicas::Outcome::Read(Reader::Shard(key), results) => self.coordinators.on_read(key, results),
+            replicas::Outcome::Read(Reader::SharePartition(id), results) => {
+                self.shares.on_read(id, results, &mut self.scratch, &world!(self, now))
+            }
             replicas::Outcome::QuarantineRead(to, result) => self.reply(to, quarantine::on_read(to, result)),
             replicas::Outcome::FetchDenied(peer) => {
                 self.peers.on_contact(&peer, Contact::Unauthorized, self.quorum.raft(), &world!(self, now));
@@ -74,7 +77,12 @@ impl Node {
                 self.coordinators.on_role_changed(&topic, partition);
             }
             replicas::Outcome::UnreadyLeaders(brokers) => self.peers.set_unready_leaders(brokers),
-            replicas::Outcome::PartitionAdvanced(key) => self.coordinators.on_moved(key),
+            replicas::Outcome::PartitionAdvanced(key) => {
+                self.coordinators.on_moved(key);
+                if self.shares.is_active() {
+                    self.shares.on_partition_changed(key);
+                }
+            }
             replicas::Outcome::BytesReplicated { topic, bytes } => {
                 self.gateway.count_replicated(topic, &self.image, bytes)
             }
@@ -150,8 +158,10 @@ impl Node {
                     self.topic_creation.request(vec![name.to_owned()], &self.config);
                     self.send_topic_creations(now);
                 }
-                Outcome::ShareStateRead { .. } => {}
-                Outcome::ShareStateWritten { .. } => {}
+                Outcome::ShareStateRead { id, result } => self.shares.on_state_read(id, result, &world!(self, now)),
+                Outcome::ShareStateWritten { id, result } => {
+                    self.shares.on_state_written(id, result, &world!(self, now))
+                }
                 Outcome::Event(what) => self.record(what, now),
                 Outcome::Produce(held) => {
                     self.gateway.hold_back(held.conn, false);

@@ -75,6 +75,7 @@ impl Node {
         self.coordinators.on_topics_changed(delta, &world!(self, now));
         self.replicas.apply_configs(delta, self.concerns_settings(delta), &world!(self, now));
         self.replicas.apply_brokers(delta);
+        self.shares.apply_delta(delta, &world!(self, now));
         if delta.features_changed || delta.brokers.contains(&self.config.node_id) {
             self.registration.check_broker(&self.replicas, &world!(self, now));
             self.replicas.find_unassigned(&world!(self, now));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use protocol::api::ApiKey;
 use protocol::time::Now;
 use storage::Payload;
 
@@ -27,6 +28,9 @@ impl Node {
         if !is_taken && self.gateway.ends_fetches(conn, &head) {
             for wait in self.replicas.take_fetches_of(conn) {
                 self.answer_fetch(wait.into(), now);
+            }
+            if self.shares.is_active() && head.as_ref().is_ok_and(|head| head.key != ApiKey::ShareFetch) {
+                self.shares.hurry_fetch_of(conn, &world!(self, now));
             }
             is_taken = self.gateway.admits(conn, &head);
         }

@@ -28,6 +28,7 @@ use crate::random::random_uuid;
 use crate::recorder::Recorder;
 use crate::registration::Registration;
 use crate::replicas::{Directories, Replicas};
+use crate::share_partitions::SharePartitions;
 
 /// The file in the metadata directory that holds the initial records of a new cluster.
 const BOOTSTRAP_CHECKPOINT: &str = "bootstrap.checkpoint";
@@ -107,6 +108,7 @@ impl Node {
             health: Health::new(planted.health),
             replicas: Replicas::new(&config, directories, rng.fork(), planted, now),
             coordinators: Coordinators::new(&config, rng.fork(), planted, now),
+            shares: SharePartitions::new(planted.share_partitions),
             topic_creation: Default::default(),
             holds: Default::default(),
             loggers: Default::default(),

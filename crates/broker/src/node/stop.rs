@@ -126,6 +126,8 @@ impl Node {
                 self.coordinators.end_service();
                 self.settle_coordinators(now);
                 self.replicas.end_service();
+                self.shares.end_service();
+                self.drive_shares(now);
                 self.poll_holds(now);
                 self.settle_outcomes(now);
                 Shutdown::Flushes

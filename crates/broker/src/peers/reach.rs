@@ -166,6 +166,7 @@ fn report_failure(
             );
         }
         Purpose::Transactions
+        | Purpose::DeadLetters
         | Purpose::Handover
         | Purpose::Watch
         | Purpose::Health

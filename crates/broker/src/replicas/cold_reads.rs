@@ -34,6 +34,8 @@ pub(crate) enum Reader {
     Offsets { cx: Context, body: Vec<u8> },
     /// A coordinator is loading this partition of an internal topic.
     Shard(PartitionKey),
+    /// A share partition waits with the operation that has this id.
+    SharePartition(u64),
 }
 
 /// One directory's part of an operation's reads.

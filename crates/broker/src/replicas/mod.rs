@@ -35,6 +35,7 @@ mod reading;
 mod repair;
 mod retention;
 mod scrub;
+mod share_reads;
 mod throttles;
 mod truncation;
 mod upkeep;
@@ -538,6 +539,7 @@ impl Replicas {
             },
             fetch_sessions: self.sessions.len(),
             fetch_session_partitions: self.sessions.partitions(),
+            shares: Default::default(),
         }
     }
 

@@ -174,7 +174,7 @@ impl Replicas {
 }
 
 /// Copies a short range, and leaves a long one in its file for sendfile.
-fn records_of(plan: ReadPlan, regions: &mut Vec<Region>) -> std::io::Result<Records<'static>> {
+pub(super) fn records_of(plan: ReadPlan, regions: &mut Vec<Region>) -> std::io::Result<Records<'static>> {
     let is_long = plan.len > COPY_BYTES_MAX && plan.loaded.is_none();
     let Some(file) = plan.file.as_ref().filter(|file| is_long && file.raw_fd().is_some()) else {
         return Ok(Records::Inline(plan.bytes()?.into()));

@@ -158,30 +158,43 @@ impl RequestHolds {
     #[cold]
     pub fn hold_for_logs(
         &mut self,
-        request: (&Context, &[u8]),
+        (cx, body): (&Context, &[u8]),
         partitions: impl IntoIterator<Item = PartitionRef>,
         replicas: &Replicas,
         world: &World<'_>,
     ) -> bool {
-        self.hold_for(Need::Log, request, partitions, replicas, world)
+        self.hold_frame_for_logs(cx, (body, 0), partitions, replicas, world)
+    }
+
+    /// Does the same for a handler that also needs the request's header.
+    #[cold]
+    pub fn hold_frame_for_logs(
+        &mut self,
+        cx: &Context,
+        frame: (&[u8], usize),
+        partitions: impl IntoIterator<Item = PartitionRef>,
+        replicas: &Replicas,
+        world: &World<'_>,
+    ) -> bool {
+        self.hold_for(Need::Log, (cx, frame), partitions, replicas, world)
     }
 
     /// Does the same for a request that may follow a reassignment which adds this broker to a known partition.
     #[cold]
     pub fn hold_for_assignments(
         &mut self,
-        request: (&Context, &[u8]),
+        (cx, body): (&Context, &[u8]),
         partitions: impl IntoIterator<Item = PartitionRef>,
         replicas: &Replicas,
         world: &World<'_>,
     ) -> bool {
-        self.hold_for(Need::Assignment, request, partitions, replicas, world)
+        self.hold_for(Need::Assignment, (cx, (body, 0)), partitions, replicas, world)
     }
 
     fn hold_for(
         &mut self,
         need: Need,
-        (cx, body): (&Context, &[u8]),
+        (cx, frame): (&Context, (&[u8], usize)),
         partitions: impl IntoIterator<Item = PartitionRef>,
         replicas: &Replicas,
         world: &World<'_>,
@@ -189,7 +202,7 @@ impl RequestHolds {
         let Some((_, hold)) = self.begin(cx, need, HOLD_MS, world) else { return false };
         let limits = partitions.into_iter().map(|p| (self.limit_ms(&hold, &p, replicas, world), p));
         let waits = worth_waiting(limits);
-        self.enqueue(hold, waits, cx, (body, 0), world)
+        self.enqueue(hold, waits, cx, frame, world)
     }
 
     /// Returns a hold without partitions, or `None` if the request may not wait.

@@ -6,9 +6,8 @@ use super::keys::DefaultValue::{Is, Null};
 use super::keys::Effect::{Brokers, Nowhere};
 use super::keys::Update::PerBroker;
 use super::keys::Valid::{Any, AtLeast, ListOf, OneOf};
-use super::keys::{ConfigKey, internal, key};
+use super::keys::{ConfigKey, Valid, internal, key};
 
-const SHARE: &str = "Share groups are not implemented.";
 const STREAMS: &str = "Streams groups are not implemented.";
 
 /// The table is sorted by name because `keys::find` uses binary search.
@@ -18,17 +17,17 @@ pub(super) static GROUP_KEYS: &[ConfigKey] = &[
     internal("consumer.assignor.offload.enable", Boolean, Is("true"), Any, PerBroker, Nowhere, OFFLOAD),
     key("consumer.heartbeat.interval.ms", Int, Is("5000"), AtLeast(1), PerBroker, Brokers, "The heartbeat interval of the group's members."),
     key("consumer.session.timeout.ms", Int, Is("45000"), AtLeast(1), PerBroker, Brokers, "The time without a heartbeat after which the coordinator removes a member from the group."),
-    key("errors.deadletterqueue.copy.record.enable", Boolean, Is("false"), Any, PerBroker, Nowhere, SHARE),
-    key("errors.deadletterqueue.topic.name", Str, Is(""), Any, PerBroker, Nowhere, SHARE),
+    key("errors.deadletterqueue.copy.record.enable", Boolean, Is("false"), Any, PerBroker, Brokers, "Whether a dead letter has the original record's key and value."),
+    key("errors.deadletterqueue.topic.name", Str, Is(""), Any, PerBroker, Brokers, "The topic that gets a record for each one that the share group rejects or that reaches the delivery limit. It needs share.version 2."),
     key("share.assignment.interval.ms", Int, Is("1000"), AtLeast(0), PerBroker, Brokers, "The minimum time between two assignments of the share group."),
     internal("share.assignor.offload.enable", Boolean, Is("true"), Any, PerBroker, Nowhere, OFFLOAD),
-    key("share.auto.offset.reset", Str, Is("latest"), Any, PerBroker, Nowhere, SHARE),
-    key("share.delivery.count.limit", Int, Is("5"), AtLeast(2), PerBroker, Nowhere, SHARE),
+    key("share.auto.offset.reset", Str, Is("latest"), Valid::OffsetReset, PerBroker, Brokers, "Where the share group begins in a new partition: latest, earliest, or by_duration: and an ISO 8601 duration such as PT1H."),
+    key("share.delivery.count.limit", Int, Is("5"), AtLeast(2), PerBroker, Brokers, "How often a record is delivered to a share group before it is archived."),
     key("share.heartbeat.interval.ms", Int, Is("5000"), AtLeast(1), PerBroker, Brokers, "The heartbeat interval of the share group's members."),
-    key("share.isolation.level", Str, Is("read_uncommitted"), OneOf(&["read_committed", "read_uncommitted"]), PerBroker, Nowhere, SHARE),
-    key("share.partition.max.record.locks", Int, Is("2000"), AtLeast(100), PerBroker, Nowhere, SHARE),
-    key("share.record.lock.duration.ms", Int, Is("30000"), AtLeast(1000), PerBroker, Nowhere, SHARE),
-    key("share.renew.acknowledge.enable", Boolean, Is("true"), Any, PerBroker, Nowhere, SHARE),
+    key("share.isolation.level", Str, Is("read_uncommitted"), OneOf(&["read_committed", "read_uncommitted"]), PerBroker, Brokers, "Whether the share group gets the records of open and aborted transactions."),
+    key("share.partition.max.record.locks", Int, Is("2000"), AtLeast(100), PerBroker, Brokers, "How far a share group may get ahead of its oldest unfinished record in one partition, in records."),
+    key("share.record.lock.duration.ms", Int, Is("30000"), AtLeast(1000), PerBroker, Brokers, "How long a member of a share group holds a record before another one may get it."),
+    key("share.renew.acknowledge.enable", Boolean, Is("true"), Any, PerBroker, Brokers, "Whether members may renew their locks on records."),
     key("share.session.timeout.ms", Int, Is("45000"), AtLeast(1), PerBroker, Brokers, "The time without a heartbeat after which the coordinator removes a member from the share group."),
     internal("streams.acceptable.recovery.lag", Long, Is("10000"), AtLeast(0), PerBroker, Nowhere, STREAMS),
     key("streams.assignment.interval.ms", Int, Is("1000"), AtLeast(0), PerBroker, Nowhere, STREAMS),

@@ -76,6 +76,7 @@ pub enum Valid {
     ThrottledReplicas,
     Voters,
     BootstrapServers,
+    OffsetReset,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,6 +14,7 @@ mod group_keys;
 mod keys;
 mod listeners;
 mod node;
+mod offset_reset;
 mod properties;
 mod providers;
 mod relations;
@@ -39,6 +40,7 @@ pub use keys::{
 pub use keys::{nearest_broker_key, topic_key, topic_keys};
 pub use listeners::{Listener, ListenerLimits, SecurityProtocol};
 pub use node::{ConfigError, NodeConfig, RACK_AWARE_SELECTOR, Roles, Warning};
+pub use offset_reset::{OffsetReset, parse_duration_ms};
 pub use properties::{Property, decode_node_properties, parse_properties};
 pub use providers::ProviderInputs;
 pub use resolver::DynamicConfigs;

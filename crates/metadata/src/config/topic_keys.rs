@@ -20,7 +20,7 @@ topic_table! {
     key("compression.type", Str, Is("producer"), OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]), PerBroker, Brokers, "The codec in which batches are stored; producer keeps the producer's codec.").inherits("compression.type") => compression_type: CompressionType,
     key("compression.zstd.level", Int, Is("3"), Between(-131072, 22), PerBroker, Brokers, "The zstd level for batches that the broker compresses.").inherits("compression.zstd.level"),
     key("delete.retention.ms", Long, Is("86400000"), AtLeast(0), PerBroker, Brokers, "How long a compacted topic keeps a tombstone.").inherits("log.cleaner.delete.retention.ms") => delete_retention_ms: i64,
-    key("errors.deadletterqueue.group.enable", Boolean, Is("false"), Any, PerBroker, Nowhere, "Share groups are not implemented."),
+    key("errors.deadletterqueue.group.enable", Boolean, Is("false"), Any, PerBroker, Brokers, "Whether share groups may use the topic for their dead letters.") => errors_deadletterqueue_group_enable: bool,
     key("file.delete.delay.ms", Long, Is("60000"), AtLeast(0), PerBroker, Brokers, "How long a deleted file is kept under another name.").inherits("log.segment.delete.delay.ms") => file_delete_delay_ms: i64,
     key("flush.messages", Long, Is("9223372036854775807"), AtLeast(1), PerBroker, Brokers, "After this many records, a partition is flushed to disk before the records are acknowledged. Concurrent writers share a flush.").inherits("log.flush.interval.messages") => flush_messages: i64,
     key("flush.ms", Long, Is("9223372036854775807"), AtLeast(0), PerBroker, Brokers, "The maximum time before records are flushed to disk in the background.").inherits("log.flush.interval.ms") => flush_ms: i64,

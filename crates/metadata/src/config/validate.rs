@@ -182,6 +182,11 @@ fn check_string(key: &ConfigKey, value: &str) -> Result<(), String> {
         Valid::OneOfAnyCase(values) if !values.iter().any(|one| one.eq_ignore_ascii_case(value)) => {
             invalid(key, value, &format!("String must be one of (case insensitive): {}", values.join(", ")))
         }
+        Valid::OffsetReset if super::OffsetReset::parse(value).is_none() => {
+            let formats =
+                "The value must be either 'earliest', 'latest' or of the format 'by_duration:<PnDTnHnMn.nS>'.";
+            invalid(key, value, &format!("Invalid value `{value}` for configuration {}. {formats}", key.name))
+        }
         Valid::NonEmpty if value.is_empty() => invalid(key, value, "String must be non-empty"),
         _ => Ok(()),
     }

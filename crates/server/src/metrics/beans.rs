@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use broker::lifecycle::State;
-use broker::{BrokerStatus, LatencySample, LogInCounts, PartitionStatus, TopicTraffic};
+use broker::{BrokerStatus, LatencySample, LogInCounts, PartitionStatus, RecentValues, TopicTraffic};
 use protocol::api::ApiKey;
 
 use super::Facts;
@@ -48,6 +48,7 @@ pub enum Value<'a> {
     },
     /// The second field converts the recorded values to the unit of the bean.
     Histogram(&'a Histogram, f64),
+    Recent(&'a RecentValues),
 }
 
 pub type Labels<'a> = Vec<(&'static str, Cow<'a, str>)>;
@@ -224,6 +225,23 @@ pub const BEANS: &[Bean] = beans! {
     "server" "BrokerTopicMetrics" "FailedProduceRequestsPerSec" Meter "Failed produce requests, counted per partition." |f, out| out.traffic(f, |t| t.produce_failures);
     "server" "BrokerTopicMetrics" "TotalFetchRequestsPerSec" Meter "Fetch responses, counted per partition." |f, out| out.traffic(f, |t| t.fetched);
     "server" "BrokerTopicMetrics" "FailedFetchRequestsPerSec" Meter "Fetch responses with an error, counted per partition." |f, out| out.traffic(f, |t| t.fetch_failures);
+    "server" "BrokerTopicMetrics" "TotalShareFetchRequestsPerSec" Meter "ShareFetch responses, counted per topic that they list." |f, out| out.traffic(f, |t| t.share_fetches);
+    "server" "BrokerTopicMetrics" "FailedShareFetchRequestsPerSec" Meter "ShareFetch responses with an error, counted per topic." |f, out| out.traffic(f, |t| t.share_fetch_failures);
+    "server" "BrokerTopicMetrics" "TotalShareAcknowledgementRequestsPerSec" Meter "Requests with acknowledgements of a share group, counted per topic." |f, out| out.traffic(f, |t| t.share_acknowledgements);
+    "server" "BrokerTopicMetrics" "FailedShareAcknowledgementRequestsPerSec" Meter "Requests with refused acknowledgements, counted per topic." |f, out| out.traffic(f, |t| t.share_acknowledgement_failures);
+    "server" "ShareSessionCache" "ShareSessionsCount" Gauge "Share sessions." |f, out| out.broker(f, |b| b.shares.sessions);
+    "server" "ShareSessionCache" "SharePartitionsCount" Gauge "Partitions in all share sessions." |f, out| out.broker(f, |b| b.shares.session_partitions);
+    "server" "ShareSessionCache" "ShareSessionEvictionsPerSec" Meter "Share sessions that ended because their connection closed." |f, out| out.maybe(f.node.broker.as_ref().map(|b| b.shares.session_evictions));
+    "server" "ShareGroupMetrics" "RecordAcknowledgementsPerSec" Meter "Records that share consumers have acknowledged, by the type of the acknowledgement." |f, out| out.acknowledgements(f);
+    "server" "ShareGroupMetrics" "PartitionLoadTimeMs" Histogram "Time to load a share partition, over the last 64 loads." |f, out| out.share_load_times(f);
+    "server" "ShareGroupMetrics" "RequestTopicPartitionsFetchRatio" Histogram "Percentage of a ShareFetch's partitions that had room for more records in flight, over the group's last 64 fetches." |f, out| out.share_groups(f, |g| Value::Recent(&g.fetch_ratio));
+    "server" "ShareGroupMetrics" "DeadLetterQueueRecordCount" Meter "Records that were written to a group's dead-letter topic." |f, out| out.share_groups(f, |g| Value::Number(g.dead_letters.number()));
+    "server" "ShareGroupMetrics" "DeadLetterQueueTotalProduceRequestsPerSec" Meter "Produce requests to a group's dead-letter topic." |f, out| out.share_groups(f, |g| Value::Number(g.dead_letter_requests.number()));
+    "server" "ShareGroupMetrics" "DeadLetterQueueFailedProduceRequestsPerSec" Meter "Failed produce requests to a group's dead-letter topic." |f, out| out.share_groups(f, |g| Value::Number(g.dead_letter_failures.number()));
+    "server" "SharePartitionMetrics" "InFlightMessageCount" Gauge "Records between a share partition's start offset and its last acquired record." |f, out| out.share_partitions(f, |p| Value::Number(p.in_flight_records.number()));
+    "server" "SharePartitionMetrics" "InFlightBatchCount" Gauge "Ranges of records in flight that have one state." |f, out| out.share_partitions(f, |p| Value::Number(p.in_flight_ranges.number()));
+    "server" "SharePartitionMetrics" "InFlightBatchMessageCount" Histogram "Records in each of the last 64 newly acquired ranges." |f, out| out.share_partitions(f, |p| Value::Recent(&p.acquired_sizes));
+    "server" "SharePartitionMetrics" "AcquisitionLockTimeoutPerSec" Meter "Records whose lock has expired." |f, out| out.share_partitions(f, |p| Value::Number(p.lock_timeouts.number()));
     "server" "KafkaRequestHandlerPool" "RequestHandlerAvgIdlePercent" PercentMeter "Share of the last minute that this node was idle, 0 to 1. The count is the idle time in nanoseconds." |f, out| out.idle(f);
     "server" "socket-server-metrics" "connection-count" Sensor "Open connections." |f, out| out.listeners(f, |l| Some(l.open as f64));
     "server" "socket-server-metrics" "connection-creation-total" Sensor "Connections accepted." |f, out| out.listeners(f, |l| Some(l.taken as f64));
@@ -296,6 +314,10 @@ pub const ABSENT: &[(&str, &str)] = &[
         "kafka.server:type=Produce|Fetch|Request, the quotas' sensors",
         "`zwirn configs --describe --entity-type clients` lists the quotas. Clients report their own throttle times.",
     ),
+    (
+        "kafka.server SharePartitionMetrics FetchLockTimeMs, FetchLockRatio; ShareGroupMetrics TopicPartitionsAcquireTimeMs",
+        "A share partition has no fetch lock. RequestTopicPartitionsFetchRatio falls when too many records are in flight.",
+    ),
     ("zookeeper_*", "The metadata quorum replaces ZooKeeper. Use raft-metrics."),
 ];
 
@@ -326,9 +348,12 @@ impl<'a> Rows<'a> {
     fn purgatory(&mut self, facts: &'a Facts) {
         let Some(broker) = &facts.node.broker else { return };
         let waiting = &broker.waiting;
-        for (operation, count) in
-            [("Produce", waiting.produces), ("Fetch", waiting.fetches), ("DeleteRecords", waiting.deletes)]
-        {
+        for (operation, count) in [
+            ("Produce", waiting.produces),
+            ("Fetch", waiting.fetches),
+            ("DeleteRecords", waiting.deletes),
+            ("ShareFetch", broker.shares.waiting_fetches),
+        ] {
             self.with(vec![("delayedOperation", operation.into())], count);
         }
     }

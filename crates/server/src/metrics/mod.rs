@@ -12,6 +12,7 @@ mod own;
 mod page;
 mod process;
 mod reference;
+mod share_partitions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

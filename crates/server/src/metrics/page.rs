@@ -64,15 +64,20 @@ impl Page {
             Value::Meter { count, .. } if family.attributes == Attributes::Count => self.value(name, labels, count),
             Value::Meter { rate, .. } => self.value(name, labels, rate),
             Value::Histogram(histogram, unit) => {
-                for (quantile, share) in QUANTILES.into_iter().filter(|_| family.attributes != Attributes::Count) {
-                    if let Some(value) = histogram.quantile(share) {
-                        self.value(name, &joined(labels, &format!("quantile=\"{quantile}\"")), value * unit);
-                    }
-                }
-                if family.attributes != Attributes::Value {
-                    self.value(name, labels, histogram.count);
-                }
+                self.quantiles(family, labels, histogram.count, |share| Some(histogram.quantile(share)? * unit))
             }
+            Value::Recent(values) => self.quantiles(family, labels, values.count, |share| values.quantile(share)),
+        }
+    }
+
+    fn quantiles(&mut self, family: &Family, labels: &str, count: u64, value_at: impl Fn(f64) -> Option<f64>) {
+        for (quantile, share) in QUANTILES.into_iter().filter(|_| family.attributes != Attributes::Count) {
+            if let Some(value) = value_at(share) {
+                self.value(&family.name, &joined(labels, &format!("quantile=\"{quantile}\"")), value);
+            }
+        }
+        if family.attributes != Attributes::Value {
+            self.value(&family.name, labels, count);
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 
+use protocol::records::BatchHeader;
 use protocol::time::Now;
 
 use super::{Segment, TailBatch};
@@ -61,6 +62,7 @@ impl Segment {
         query: &RecordQuery,
         next_base: i64,
         kept_bytes_max: usize,
+        mut headers: Option<&mut Vec<BatchHeader>>,
     ) -> io::Result<(Option<ReadPlan>, Option<i64>)> {
         let TailBatch { base_offset, at: from, .. } = match self.locate(query.offset)? {
             Ok(first) => first,
@@ -95,6 +97,7 @@ impl Segment {
             if is_kept || end - from <= u64::from(COPY_BYTES_MAX) {
                 kept.extend_from_slice(scanner.bytes_at(at, header.size())?);
             }
+            headers.iter_mut().for_each(|headers| headers.push(header));
             (at, expected) = (end, header.next_offset());
         }
         let len = (at - from) as u32;

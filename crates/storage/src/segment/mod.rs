@@ -1,5 +1,6 @@
 //! One segment: its file of batches, its two indexes, and a cache of its latest batches' positions.
 
+mod cached_batches;
 mod detached;
 
 use std::collections::VecDeque;
@@ -16,6 +17,8 @@ use crate::retention::AgeCheck;
 use crate::scan::Scanner;
 use crate::writes::{SegmentFile, Write, WriteQueue};
 use crate::{LogConfig, Payload, ReadPlan};
+
+pub use cached_batches::CachedBatch;
 
 /// The number of latest batches whose positions are cached, for followers and for consumers near
 /// the log end.

@@ -261,7 +261,7 @@ pub fn plan(
         return at_time(partitions, dates::parse_moment(text).map_err(failed)?, client, terminal);
     }
     if let Some(text) = parsed.get("by-duration").map_err(of_stop)? {
-        let by = dates::parse_duration_ms(text)
+        let by = metadata::config::parse_duration_ms(text)
             .ok_or_else(|| Failure::Failed("Text cannot be parsed to a Duration".to_owned(), None))?;
         return at_time(partitions, wall_ms().saturating_sub(by), client, terminal);
     }

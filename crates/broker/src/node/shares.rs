@@ -1,0 +1,48 @@
+//! Connects the share partitions with their clients, the share coordinator's client and the leaders of dead-letter topics.
+
+use protocol::messages::ProduceRequest;
+use protocol::time::Now;
+
+use super::Node;
+use super::outbound::Pending;
+use crate::handlers::share_fetch;
+use crate::links::{Outgoing, Purpose};
+use crate::share_partitions::{Outcome, PRODUCE_TIMEOUT_MS};
+
+impl Node {
+    /// Returns whether there was any work.
+    pub(super) fn drive_shares(&mut self, now: Now) -> bool {
+        for conn in self.gateway.take_closed_share_consumers() {
+            self.shares.on_connection_closed(conn, &world!(self, now));
+        }
+        let outcomes = self.shares.drive(&mut self.replicas, &world!(self, now));
+        let busy = !outcomes.is_empty();
+        for outcome in outcomes {
+            match outcome {
+                Outcome::Respond(response) => {
+                    let to = response.route.reply;
+                    let reply =
+                        share_fetch::respond(response, &world!(self, now), &mut self.replicas, &mut self.gateway);
+                    self.reply(to, reply);
+                }
+                Outcome::ReadState { id, key, leader_epoch } => {
+                    self.coordinators.read_share_state(id, key, leader_epoch)
+                }
+                Outcome::WriteState { id, key, write } => self.coordinators.write_share_state(id, key, write),
+                Outcome::Produce { id, broker, request } => self.produce_dead_letters(id, broker, request, now),
+                Outcome::CreateDeadLetterTopic(name) => {
+                    self.topic_creation.request_dead_letter_topic(name);
+                    self.send_topic_creations(now);
+                }
+                Outcome::Event(what) => self.record(what, now),
+            }
+        }
+        // The share partitions may have asked for reads.
+        self.settle_outcomes(now) | busy
+    }
+
+    fn produce_dead_letters(&mut self, id: u64, broker: i32, request: ProduceRequest<'static>, now: Now) {
+        let pending = (Pending::DeadLetters(id), 2 * i64::from(PRODUCE_TIMEOUT_MS));
+        self.ask_broker(broker, Purpose::DeadLetters, Outgoing::new(request), pending, now);
+    }
+}

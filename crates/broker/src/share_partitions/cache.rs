@@ -1,0 +1,281 @@
+//! The cached share partitions: loading, the start offset of a new one, writes of their state, and unloading.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use chronicle::queues::DeadLetter;
+use coordinator::share_partition::{AcquiredRange, Output, SharePartition, WriteId};
+use coordinator::share_state::{SharePartitionKey, StoredState};
+use metadata::config::OffsetReset;
+use protocol::error::ErrorCode;
+use replication::{Isolation, Partition, TimestampQuery};
+use storage::ReadAnswer;
+
+use super::dead_letters::DeadLetterQueue;
+use super::reading::LogReader;
+use super::{CacheKey, GroupSettings, OperationKind, Outcome, RequestId, SharePartitions, Timer};
+use crate::replicas::{Reader, Replicas};
+use crate::status::RecentValues;
+use crate::world::World;
+
+enum Stage {
+    /// The share coordinator reads the stored state.
+    Reading,
+    /// The state has no start offset. A new leader knows its latest offset only once its followers have fetched.
+    Resetting(StoredState),
+    /// A worker searches the start offset by time. The number is the log's end before that search.
+    Searching(StoredState, i64),
+    Active(SharePartition),
+}
+
+pub(super) struct CachedPartition {
+    /// It distinguishes this entry from earlier ones with the same key.
+    pub generation: u64,
+    pub topic: String,
+    /// The partition's latest leader epoch. This broker has led it without a break since the state was read.
+    leader_epoch: i32,
+    /// The epoch with which the state was read, and is written.
+    load_epoch: i32,
+    stage: Stage,
+    pub reader: LogReader,
+    pub waiters: BTreeSet<RequestId>,
+    pub dead_letters: DeadLetterQueue,
+    /// The time of its entry in the timers, or `i64::MAX`.
+    timer_ms: i64,
+    /// The start offset, and since when records in flight have kept it there. While loading, the time when that began.
+    pub start_since: (i64, i64),
+    /// The latest records that the group gave up on.
+    pub failures: VecDeque<DeadLetter>,
+    pub lock_timeouts: u64,
+    pub acquired_sizes: RecentValues,
+}
+
+impl CachedPartition {
+    pub fn state(&self) -> Option<&SharePartition> {
+        if let Stage::Active(state) = &self.stage { Some(state) } else { None }
+    }
+
+    pub fn state_mut(&mut self) -> Option<&mut SharePartition> {
+        self.state_and_reader().map(|(state, _)| state)
+    }
+
+    pub fn state_and_reader(&mut self) -> Option<(&mut SharePartition, &mut LogReader)> {
+        if let Stage::Active(state) = &mut self.stage { Some((state, &mut self.reader)) } else { None }
+    }
+
+    pub fn configure(&mut self, settings: &GroupSettings) {
+        self.reader.set_isolation(settings.isolation);
+        self.state_mut().into_iter().for_each(|state| state.configure(settings.delivery));
+    }
+
+    pub fn note_delivery(&mut self, acquired: &[AcquiredRange], now_ms: i64) {
+        for range in acquired.iter().filter(|range| range.delivery_count == 1) {
+            self.acquired_sizes.add(range.offsets.len());
+            if range.offsets.start == self.start_since.0 {
+                self.start_since.1 = now_ms;
+            }
+        }
+    }
+
+    fn has_unfinished_work(&self) -> bool {
+        self.state().is_some_and(SharePartition::has_pending_writes) || !self.dead_letters.is_empty()
+    }
+}
+
+/// Returns what a client gets for an error of the share coordinator.
+fn client_error(code: ErrorCode) -> ErrorCode {
+    use ErrorCode::*;
+    match code {
+        NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress => CoordinatorNotAvailable,
+        FencedLeaderEpoch | FencedStateEpoch => NotLeaderOrFollower,
+        GroupIdNotFound | UnknownTopicOrPartition => code,
+        _ => UnknownServerError,
+    }
+}
+
+impl SharePartitions {
+    fn state_key(&self, ((topic, partition), group): CacheKey) -> SharePartitionKey {
+        SharePartitionKey { group: self.groups[&group].name.clone(), topic, partition }
+    }
+
+    pub(super) fn load(&mut self, key: CacheKey, partition: &Partition, world: &World<'_>) {
+        let (generation, leader_epoch) = (self.next_id(), partition.leader_epoch());
+        let group = self.groups.get_mut(&key.1).expect("a fetch's group has its session");
+        group.partitions.insert(key.0);
+        let cached = CachedPartition {
+            generation,
+            topic: partition.topic.clone(),
+            leader_epoch,
+            load_epoch: leader_epoch,
+            stage: Stage::Reading,
+            reader: LogReader::new(group.settings.isolation),
+            waiters: BTreeSet::new(),
+            dead_letters: DeadLetterQueue::default(),
+            timer_ms: i64::MAX,
+            start_since: (-1, world.now.mono_ms),
+            failures: VecDeque::new(),
+            lock_timeouts: 0,
+            acquired_sizes: RecentValues::default(),
+        };
+        self.partitions.insert(key, cached);
+        let id = self.begin_operation(key, OperationKind::ReadState);
+        self.outcomes.push(Outcome::ReadState { id, key: self.state_key(key), leader_epoch });
+    }
+
+    /// Its waiting fetches load it again, or learn that it has moved.
+    pub(super) fn unload(&mut self, key: CacheKey) {
+        let Some(cached) = self.partitions.remove(&key) else { return };
+        self.timers.remove(&(cached.timer_ms, Timer::Partition(key)));
+        self.runnable.extend(cached.waiters);
+        self.groups.entry(key.1).and_modify(|group| _ = group.partitions.remove(&key.0));
+        self.remove_group_if_unused(key.1);
+    }
+
+    fn fail_load(&mut self, key: CacheKey, code: ErrorCode, world: &World<'_>) {
+        self.fail_waiters(key, code, world);
+        self.unload(key);
+    }
+
+    pub fn on_state_read(&mut self, id: u64, result: Result<StoredState, ErrorCode>, world: &World<'_>) {
+        let Some((key, _)) = self.finish_operation(id) else { return };
+        match result {
+            Ok(stored) if stored.start_offset >= 0 => self.activate(key, &stored, stored.start_offset, world),
+            Ok(stored) => {
+                self.partitions.entry(key).and_modify(|cached| cached.stage = Stage::Resetting(stored));
+                self.due.insert(key);
+            }
+            Err(code) => {
+                self.report_state_failure(key, code, true);
+                self.fail_load(key, client_error(code), world);
+            }
+        }
+    }
+
+    /// Applies `share.auto.offset.reset`.
+    fn reset_start(&mut self, key: CacheKey, replicas: &mut Replicas, world: &World<'_>) {
+        let (Some(cached), Some(partition)) = (self.partitions.get_mut(&key), replicas.get(key.0)) else { return };
+        let Stage::Resetting(stored) = &cached.stage else { return };
+        let (stored, reset) = (stored.clone(), self.groups[&key.1].settings.offset_reset);
+        let query = if reset == OffsetReset::Earliest { TimestampQuery::Earliest } else { TimestampQuery::Latest };
+        let Ok(Some(found)) = partition.offset_for(query, Isolation::HighWatermark, -1, false) else { return };
+        let OffsetReset::ByDuration { ms } = reset else { return self.activate(key, &stored, found.offset, world) };
+        cached.stage = Stage::Searching(stored, found.offset);
+        let search = partition.log().cold_search(Some(world.now.wall_ms.saturating_sub(ms).max(0)));
+        let id = self.begin_operation(key, OperationKind::SearchStart);
+        replicas.read_for(vec![(key.0, search)], Reader::SharePartition(id), world.now);
+    }
+
+    // DIFFERS: with `share.auto.offset.reset=by_duration:…` and no record that new, Kafka fails every fetch with
+    // OFFSET_NOT_AVAILABLE until one arrives. Zwirn starts at the end of the log.
+    pub(super) fn on_start_found(&mut self, key: CacheKey, result: Result<ReadAnswer, ErrorCode>, world: &World<'_>) {
+        let Some(Stage::Searching(stored, end)) = self.partitions.get(&key).map(|cached| &cached.stage) else { return };
+        let (stored, end) = (stored.clone(), *end);
+        match result {
+            Ok(ReadAnswer::Offset(found)) => {
+                self.activate(key, &stored, found.map_or(end, |found| found.offset.min(end)), world)
+            }
+            Ok(_) => self.fail_load(key, ErrorCode::KafkaStorageError, world),
+            Err(code) => self.fail_load(key, code, world),
+        }
+    }
+
+    fn activate(&mut self, key: CacheKey, stored: &StoredState, start_offset: i64, world: &World<'_>) {
+        let Some(cached) = self.partitions.get_mut(&key) else { return };
+        let config = self.groups[&key.1].settings.delivery;
+        let Some(state) = SharePartition::load(stored, start_offset, cached.load_epoch, config, self.planted) else {
+            self.report_state_failure(key, ErrorCode::CorruptMessage, true);
+            return self.fail_load(key, ErrorCode::UnknownServerError, world);
+        };
+        cached.stage = Stage::Active(state);
+        self.metrics.load_ms.add(world.now.mono_ms - cached.start_since.1);
+        self.runnable.extend(&cached.waiters);
+        self.take_outputs(key, None, world);
+    }
+
+    pub fn on_state_written(&mut self, id: u64, result: Result<(), ErrorCode>, world: &World<'_>) {
+        let Some(OperationKind::WriteState(write, waiting)) = self.operations.get(&id).map(|operation| operation.kind)
+        else {
+            return;
+        };
+        let mut answer = result.map_err(client_error);
+        if let Some((key, _)) = self.finish_operation(id) {
+            result.err().into_iter().for_each(|code| self.report_state_failure(key, code, false));
+            // INVALID_REQUEST means that the group's offsets were deleted.
+            if answer
+                .is_err_and(|code| code != ErrorCode::CoordinatorNotAvailable && code != ErrorCode::UnknownServerError)
+                || result == Err(ErrorCode::InvalidRequest)
+            {
+                self.unload(key);
+            } else if let Some(state) = self.partitions.get_mut(&key).and_then(CachedPartition::state_mut) {
+                answer = if state.on_written(write, result.is_ok()) { Ok(()) } else { answer };
+                self.take_outputs(key, None, world);
+                self.due.insert(key);
+            }
+        }
+        waiting.into_iter().for_each(|waiting| self.finish_write(waiting, answer));
+    }
+
+    /// Checks the leadership, and runs what is due.
+    pub(super) fn poll_partition(&mut self, key: CacheKey, replicas: &mut Replicas, world: &World<'_>) {
+        let Some(cached) = self.partitions.get_mut(&key) else { return };
+        let epoch = replicas.leader_for_reads(key.0, world.image).map(Partition::leader_epoch);
+        // Another broker may have led in an epoch that this one has not seen.
+        match epoch {
+            Ok(epoch) if epoch - cached.leader_epoch <= 1 => cached.leader_epoch = epoch,
+            _ => return self.unload(key),
+        }
+        if cached.timer_ms <= world.now.mono_ms {
+            self.timers.remove(&(std::mem::replace(&mut cached.timer_ms, i64::MAX), Timer::Partition(key)));
+            cached.reader.expire(world.now.mono_ms);
+            cached.state_mut().into_iter().for_each(|state| state.expire_locks(world.now.mono_ms));
+        }
+        self.reset_start(key, replicas, world);
+        self.poll_dead_letters(key, replicas, world);
+        self.take_outputs(key, None, world);
+        // The next session must see offsets that an operator sets while the group is empty.
+        let is_unused =
+            |cached: &CachedPartition| self.groups[&key.1].sessions.is_empty() && !cached.has_unfinished_work();
+        match self.partitions.get(&key) {
+            Some(cached) if is_unused(cached) => self.unload(key),
+            Some(cached) if !cached.waiters.is_empty() => _ = self.changed.insert(key),
+            _ => {}
+        }
+    }
+
+    /// Carries out the share partition's outputs and sets its timer. `waiting` names a write and the request that waits for it.
+    pub(super) fn take_outputs(
+        &mut self,
+        key: CacheKey,
+        waiting: Option<(WriteId, (RequestId, usize))>,
+        world: &World<'_>,
+    ) {
+        let Some(cached) = self.partitions.get_mut(&key) else { return };
+        let deadline_ms = cached.reader.next_deadline().min(cached.dead_letters.next_deadline());
+        let Some(state) = cached.state_mut() else { return };
+        let (outputs, start) = (state.take_outputs(), state.in_flight().start);
+        let deadline_ms = deadline_ms.min(state.next_deadline());
+        if deadline_ms < cached.timer_ms {
+            self.timers.remove(&(std::mem::replace(&mut cached.timer_ms, deadline_ms), Timer::Partition(key)));
+            self.timers.insert((deadline_ms, Timer::Partition(key)));
+        }
+        if cached.start_since.0 != start {
+            cached.start_since = (start, world.now.mono_ms);
+        }
+        for output in outputs {
+            match output {
+                Output::Write(number, write) => {
+                    let waiting = waiting.filter(|(awaited, _)| *awaited == number).map(|(_, request)| request);
+                    let id = self.begin_operation(key, OperationKind::WriteState(number, waiting));
+                    self.outcomes.push(Outcome::WriteState { id, key: self.state_key(key), write });
+                }
+                Output::LockExpired(offsets, member) => self.report_expiry(key, offsets, &member),
+                Output::Failed(failed) => {
+                    self.report_failure(key, &failed, world);
+                    if failed.is_dead_letter {
+                        self.partitions.entry(key).and_modify(|cached| cached.dead_letters.push(&failed));
+                        self.due.insert(key);
+                    }
+                }
+            }
+        }
+    }
+}

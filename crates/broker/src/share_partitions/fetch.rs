@@ -1,0 +1,304 @@
+//! The fetch of a ShareFetch request: which partitions it reads, when it has waited long enough, and whose turn it is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use coordinator::share_partition::AcquireLimits;
+use protocol::error::ErrorCode;
+use replication::PartitionKey;
+use security::acl::{Operation, ResourceType};
+
+use super::reading::{ByteBudget, ReadProgress};
+use super::{CacheKey, Delivery, RequestId, SessionRef, SharePartitions};
+use crate::authorization::Rights;
+use crate::replicas::Replicas;
+use crate::world::World;
+
+/// A fetch whose records a worker is still reading waits this much longer than it has asked to.
+const DISK_WAIT_MS: i64 = 500;
+/// A session keeps at most this many partitions that do not exist.
+const UNKNOWN_PARTITIONS_MAX: usize = 1_000;
+/// A failure of the stored state or of a read ends a fetch's wait after this time, so that its client does not spin.
+const ERROR_DELAY_MS: i64 = 500;
+
+pub(crate) struct FetchParams<'a> {
+    /// The changes of the session's partitions.
+    pub added: Vec<PartitionKey>,
+    pub forgotten: Vec<PartitionKey>,
+    /// The request only changes its session and renews locks.
+    pub is_renewal: bool,
+    pub rights: &'a Rights<'a>,
+    pub max_wait_ms: i64,
+    pub min_bytes: u64,
+    pub max_bytes: u32,
+    pub limits: AcquireLimits,
+}
+
+pub(super) struct Fetch {
+    session: SessionRef,
+    min_bytes: u64,
+    max_bytes: u32,
+    limits: AcquireLimits,
+    /// The session's partitions, in the order in which they are served.
+    partitions: Vec<FetchPartition>,
+    /// It is among the waiters of its share partitions.
+    is_waiting: bool,
+}
+
+struct FetchPartition {
+    key: PartitionKey,
+    must_be_listed: bool,
+    /// This is `None` while the partition is loading or has too many records in flight.
+    result: Option<Result<Option<Delivery>, ErrorCode>>,
+}
+
+impl FetchPartition {
+    fn has_failed(&self) -> bool {
+        matches!(self.result, Some(Err(_)))
+    }
+}
+
+/// What a share partition can give to a fetch now.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Supply {
+    Loading,
+    /// Too many records are in flight.
+    Blocked,
+    Empty,
+    /// The log has records at this offset that may be acquired.
+    Records(i64),
+}
+
+/// The state of a fetch's partitions.
+#[derive(Default)]
+struct Survey {
+    /// The indexes of the partitions that have records.
+    ready: Vec<usize>,
+    bytes: u64,
+    is_loading: bool,
+    /// The client has to find another leader for one of them.
+    has_moved: bool,
+}
+
+impl SharePartitions {
+    /// Updates the session's partitions. Returns `None` if the request reads none.
+    pub(super) fn begin_fetch(
+        &mut self,
+        id: RequestId,
+        of: &SessionRef,
+        params: FetchParams<'_>,
+        world: &World<'_>,
+    ) -> Option<Fetch> {
+        let session = self.session_mut(of)?;
+        params.added.into_iter().for_each(|key| _ = session.partitions.entry(key).or_insert(true));
+        params.forgotten.iter().for_each(|key| _ = session.partitions.remove(key));
+        let mut may_read = BTreeMap::new();
+        let mut refusal = |(topic_id, index): PartitionKey| {
+            let Some(topic) = world.image.topics.get(&topic_id) else { return Some(ErrorCode::UnknownTopicId) };
+            let authorize = || params.rights.may(Operation::Read, ResourceType::Topic, &topic.name);
+            if !params.rights.are_all() && !*may_read.entry(topic_id).or_insert_with(authorize) {
+                return Some(ErrorCode::TopicAuthorizationFailed);
+            }
+            (!topic.partitions.contains_key(&index)).then_some(ErrorCode::UnknownTopicOrPartition)
+        };
+        let after = session.served_last.map_or(Bound::Unbounded, Bound::Excluded);
+        let later = session.partitions.range((after, Bound::Unbounded));
+        let earlier = session.partitions.iter().take_while(|(key, _)| Some(**key) <= session.served_last);
+        let part = |(key, is_new): (&PartitionKey, &bool)| FetchPartition {
+            key: *key,
+            must_be_listed: *is_new,
+            result: refusal(*key).map(Err),
+        };
+        let mut partitions: Vec<FetchPartition> = later.chain(earlier).map(part).collect();
+        let unknown = partitions
+            .iter()
+            .filter(|part| part.has_failed() && world.image.partition(part.key.0, part.key.1).is_none());
+        unknown.skip(UNKNOWN_PARTITIONS_MAX).for_each(|part| _ = session.partitions.remove(&part.key));
+        if params.is_renewal {
+            return None;
+        }
+        let FetchParams { min_bytes, max_bytes, limits, .. } = params;
+        if max_bytes == 0 || limits.max_records == 0 {
+            partitions.retain(FetchPartition::has_failed);
+        }
+        session.fetch = Some(id);
+        Some(Fetch { session: of.clone(), min_bytes, max_bytes, limits, partitions, is_waiting: false })
+    }
+
+    /// Evaluates the runnable requests and the waiters of the changed partitions, oldest first. A partition's remaining
+    /// waiters are not looked at once it has nothing left to give.
+    pub(super) fn serve(&mut self, replicas: &mut Replicas, world: &World<'_>) {
+        let mut turns: BTreeSet<(RequestId, Option<CacheKey>)> = BTreeSet::new();
+        turns.extend(std::mem::take(&mut self.runnable).into_iter().map(|id| (id, None)));
+        for key in std::mem::take(&mut self.changed) {
+            turns
+                .extend(self.partitions.get(&key).and_then(|cached| cached.waiters.first()).map(|id| (*id, Some(key))));
+        }
+        while let Some((id, cause)) = turns.pop_first() {
+            let Some(key) = cause else {
+                self.evaluate(id, replicas, world);
+                continue;
+            };
+            let is_idle = self.partitions.get(&key).is_some_and(|cached| !cached.reader.is_busy());
+            if is_idle && matches!(self.supply(key, replicas, world), Ok(Supply::Records(_))) {
+                self.evaluate(id, replicas, world);
+                let next = self.partitions.get(&key).and_then(|cached| cached.waiters.range(id + 1..).next());
+                turns.extend(next.map(|next| (*next, Some(key))));
+            }
+        }
+    }
+
+    /// Begins to load the share partition if it is not cached.
+    fn supply(&mut self, key: CacheKey, replicas: &Replicas, world: &World<'_>) -> Result<Supply, ErrorCode> {
+        let partition = replicas.leader_for_reads(key.0, world.image)?;
+        let Some(cached) = self.partitions.get_mut(&key) else {
+            self.load(key, partition, world);
+            return Ok(Supply::Loading);
+        };
+        let isolation = cached.reader.isolation;
+        let Some(state) = cached.state_mut() else { return Ok(Supply::Loading) };
+        let log_start = partition.log().log_start_offset();
+        if state.next_offset().is_some_and(|offset| offset < log_start) {
+            state.skip_deleted(log_start);
+        }
+        Ok(match state.next_offset() {
+            None => Supply::Blocked,
+            Some(offset) if offset < partition.readable_end(isolation) => Supply::Records(offset),
+            Some(_) => Supply::Empty,
+        })
+    }
+
+    fn survey(&mut self, fetch: &mut Fetch, replicas: &Replicas, world: &World<'_>) -> Survey {
+        let mut survey = Survey::default();
+        for (index, part) in fetch.partitions.iter_mut().enumerate().filter(|(_, part)| !part.has_failed()) {
+            let key = (part.key, fetch.session.group);
+            let supply = self.supply(key, replicas, world);
+            part.result =
+                supply.map(|supply| matches!(supply, Supply::Empty | Supply::Records(_)).then_some(None)).transpose();
+            match supply {
+                // An error that the previous response has reported does not end the wait again.
+                Err(_) => survey.has_moved |= !part.must_be_listed,
+                Ok(Supply::Loading) => survey.is_loading = true,
+                Ok(Supply::Records(offset)) => {
+                    survey.ready.push(index);
+                    let missing = fetch.min_bytes.saturating_sub(survey.bytes);
+                    let count = || self.partitions[&key].reader.readable_bytes(part.key, offset, missing, replicas);
+                    survey.bytes += if missing > 1 { count() } else { 1 };
+                }
+                Ok(Supply::Blocked | Supply::Empty) => {}
+            }
+        }
+        survey
+    }
+
+    /// Acquires records if the fetch has waited long enough. Returns the time until which it waits otherwise.
+    pub(super) fn try_fetch(
+        &mut self,
+        id: RequestId,
+        fetch: &mut Fetch,
+        deadline_ms: i64,
+        replicas: &mut Replicas,
+        world: &World<'_>,
+    ) -> Option<i64> {
+        let had_failed = fetch.partitions.iter().any(FetchPartition::has_failed);
+        let survey = self.survey(fetch, replicas, world);
+        let has_failed = fetch.partitions.iter().all(FetchPartition::has_failed) && !(had_failed && fetch.is_waiting);
+        let is_readable = || fetch.partitions.iter().any(|part| matches!(part.result, Some(Ok(_))));
+        let is_over = deadline_ms <= world.now.mono_ms
+            || has_failed
+            || (!survey.is_loading && (survey.has_moved || (fetch.min_bytes == 0 && is_readable())));
+        let mut until_ms = deadline_ms;
+        if is_over || (survey.bytes >= fetch.min_bytes && !survey.ready.is_empty()) {
+            match self.acquire(fetch, &survey.ready, replicas, world) {
+                ReadProgress::Delivered(()) => return None,
+                ReadProgress::Reading if deadline_ms + DISK_WAIT_MS > world.now.mono_ms => {
+                    until_ms += if deadline_ms <= world.now.mono_ms { DISK_WAIT_MS } else { 0 };
+                }
+                _ if is_over => return None,
+                _ => {}
+            }
+        }
+        for part in fetch.partitions.iter().filter(|part| !part.has_failed()) {
+            self.partitions.entry((part.key, fetch.session.group)).and_modify(|cached| _ = cached.waiters.insert(id));
+        }
+        fetch.is_waiting = true;
+        Some(until_ms)
+    }
+
+    /// The partitions share `max_records` in their order, and `max_bytes` evenly.
+    fn acquire(
+        &mut self,
+        fetch: &mut Fetch,
+        ready: &[usize],
+        replicas: &mut Replicas,
+        world: &World<'_>,
+    ) -> ReadProgress<()> {
+        let (mut limits, mut bytes_left, mut progress) = (fetch.limits, fetch.max_bytes, ReadProgress::Nothing);
+        let mut read_ahead_left = fetch.max_bytes;
+        for (position, index) in ready.iter().enumerate() {
+            if limits.max_records <= 0 {
+                break;
+            }
+            let part = &mut fetch.partitions[*index];
+            let budget = ByteBudget {
+                bytes: bytes_left / u32::try_from(ready.len() - position).unwrap_or(u32::MAX),
+                first_batch: if progress == ReadProgress::Delivered(()) { bytes_left } else { u32::MAX },
+                read_ahead: &mut read_ahead_left,
+            };
+            match self.read((part.key, fetch.session.group), &fetch.session.member, limits, budget, replicas, world) {
+                Ok(ReadProgress::Delivered(delivery)) => {
+                    limits.max_records -= delivery.acquired.iter().map(|range| range.offsets.len()).sum::<i64>();
+                    bytes_left = bytes_left.saturating_sub(delivery.records.len);
+                    (part.result, progress) = (Some(Ok(Some(delivery))), ReadProgress::Delivered(()));
+                }
+                Ok(ReadProgress::Reading) if progress == ReadProgress::Nothing => progress = ReadProgress::Reading,
+                Ok(_) => {}
+                Err(code) => (part.result, progress) = (Some(Err(code)), ReadProgress::Delivered(())),
+            }
+        }
+        progress
+    }
+
+    /// Returns the partitions that the response lists.
+    pub(super) fn finish_fetch(
+        &mut self,
+        id: RequestId,
+        fetch: Fetch,
+    ) -> Vec<(PartitionKey, Result<Option<Delivery>, ErrorCode>)> {
+        self.stop_waiting(id, &fetch);
+        let readable = fetch.partitions.iter().filter(|part| matches!(part.result, Some(Ok(_)))).count();
+        if let Some(percent) = (100 * readable).checked_div(fetch.partitions.len()) {
+            self.group_metrics(fetch.session.group).fetch_ratio.add(percent as i64);
+        }
+        let Some(session) = self.session_mut(&fetch.session) else { return Vec::new() };
+        let mut listed = Vec::new();
+        for FetchPartition { key, must_be_listed, result } in fetch.partitions {
+            let Some(result) = result.filter(|result| must_be_listed || !matches!(result, Ok(None))) else { continue };
+            session.partitions.entry(key).and_modify(|must_be_listed| *must_be_listed = result.is_err());
+            if matches!(result, Ok(Some(_))) {
+                session.served_last = Some(key);
+            }
+            listed.push((key, result));
+        }
+        listed
+    }
+
+    pub(super) fn stop_waiting(&mut self, id: RequestId, fetch: &Fetch) {
+        for part in fetch.partitions.iter().filter(|_| fetch.is_waiting) {
+            self.partitions.entry((part.key, fetch.session.group)).and_modify(|cached| _ = cached.waiters.remove(&id));
+        }
+        if let Some(session) = self.session_mut(&fetch.session) {
+            session.fetch.take_if(|pending| *pending == id);
+        }
+    }
+
+    /// Gives an error to the fetches that wait for a share partition.
+    pub(super) fn fail_waiters(&mut self, key: CacheKey, code: ErrorCode, world: &World<'_>) {
+        for id in self.partitions.get_mut(&key).map(|cached| std::mem::take(&mut cached.waiters)).unwrap_or_default() {
+            let fetch = self.requests.get_mut(&id).and_then(|request| request.fetch.as_mut());
+            let parts = fetch.into_iter().flat_map(|fetch| &mut fetch.partitions);
+            parts.filter(|part| part.key == key.0).for_each(|part| part.result = Some(Err(code)));
+            self.shorten_wait(id, world.now.mono_ms + ERROR_DELAY_MS);
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! The partition leader's side of share groups (`SharePartitionManager`): share sessions, the share partitions of the
+//! partitions that this broker leads, the requests that wait for them, and dead letters.
+//!
+//! A request first applies its acknowledgements and waits for their writes. A fetch then takes its turn among the waiting
+//! ones, oldest first. The node passes the reads and writes of the stored state to the share coordinator's client.
+
+mod cache;
+mod dead_letter_records;
+mod dead_letters;
+mod fetch;
+mod outcome;
+mod reading;
+mod report;
+mod requests;
+mod sessions;
+mod settings;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use coordinator::share_partition::{PlantedSharePartitionFaults, WriteId};
+use metadata::MetadataDelta;
+use metadata::features::SHARE_GROUPS;
+use protocol::error::ErrorCode;
+use protocol::records::Scratch;
+use replication::{Isolation, PartitionKey};
+
+use crate::effect::ConnId;
+use crate::replicas::{ReadResults, Replicas};
+use crate::status::ShareStatus;
+use crate::world::World;
+use cache::CachedPartition;
+use requests::Request;
+use sessions::{Connection, Group};
+use settings::GroupSettings;
+
+pub(crate) use dead_letters::PRODUCE_TIMEOUT_MS;
+pub(crate) use fetch::FetchParams;
+pub(crate) use outcome::{Delivery, Outcome, ShareResponse};
+pub(crate) use requests::{PartitionAcknowledgements, ResponseRoute, ShareRequest};
+pub(crate) use sessions::{CLOSE_EPOCH, OPEN_EPOCH, SessionRef};
+
+/// Identifies a group while this component has it.
+type GroupId = u64;
+/// Requests are numbered in the order of their arrival.
+type RequestId = u64;
+/// The partition comes first, so that an append finds all groups that read it.
+type CacheKey = (PartitionKey, GroupId);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timer {
+    Request(RequestId),
+    Partition(CacheKey),
+}
+
+/// A share partition's call to the share coordinator, to a worker or to the leader of a dead-letter partition.
+struct Operation {
+    key: CacheKey,
+    /// The [`CachedPartition::generation`] that began it.
+    generation: u64,
+    kind: OperationKind,
+}
+
+#[derive(Clone, Copy)]
+enum OperationKind {
+    ReadState,
+    /// The request, if any, waits for this write with the acknowledgements at that index.
+    WriteState(WriteId, Option<(RequestId, usize)>),
+    SearchStart,
+    ReadRecords(Isolation),
+    /// A worker reads the original records from this offset on.
+    ReadDeadLetters(i64),
+    ProduceDeadLetters,
+}
+
+/// Invariants: a group exists while it has a session or a cached partition; a group without sessions keeps only the partitions
+/// that still have writes or dead letters to finish; each session and each request of a connection is listed in `connections`.
+#[derive(Default)]
+pub(crate) struct SharePartitions {
+    /// This is false while there is nothing to drive.
+    is_active: bool,
+    planted: PlantedSharePartitionFaults,
+    /// The last id of a group, a request, a generation or an operation.
+    last_id: u64,
+    group_ids: BTreeMap<Arc<str>, GroupId>,
+    groups: BTreeMap<GroupId, Group>,
+    session_count: usize,
+    connections: BTreeMap<ConnId, Connection>,
+    partitions: BTreeMap<CacheKey, CachedPartition>,
+    requests: BTreeMap<RequestId, Request>,
+    /// The requests to evaluate in this turn.
+    runnable: BTreeSet<RequestId>,
+    /// The partitions that may have records for their waiting fetches.
+    changed: BTreeSet<CacheKey>,
+    /// The partitions whose leadership, start offset or dead letters need attention in this turn.
+    due: BTreeSet<CacheKey>,
+    timers: BTreeSet<(i64, Timer)>,
+    operations: BTreeMap<u64, Operation>,
+    outcomes: Vec<Outcome>,
+    /// The counters. [`SharePartitions::status`] adds the gauges.
+    metrics: ShareStatus,
+}
+
+impl SharePartitions {
+    pub fn new(planted: PlantedSharePartitionFaults) -> SharePartitions {
+        SharePartitions { planted, ..Default::default() }
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        self.timers.first().map_or(i64::MAX, |(at_ms, _)| *at_ms)
+    }
+
+    /// Runs everything that is due, and returns the work for the node.
+    pub fn drive(&mut self, replicas: &mut Replicas, world: &World<'_>) -> Vec<Outcome> {
+        while let Some(&(_, timer)) = self.timers.first().filter(|(at_ms, _)| *at_ms <= world.now.mono_ms) {
+            self.timers.pop_first();
+            match timer {
+                Timer::Request(id) => _ = self.runnable.insert(id),
+                Timer::Partition(key) => _ = self.due.insert(key),
+            }
+        }
+        while !(self.due.is_empty() && self.runnable.is_empty() && self.changed.is_empty()) {
+            while let Some(key) = self.due.pop_first() {
+                self.poll_partition(key, replicas, world);
+            }
+            self.serve(replicas, world);
+        }
+        self.is_active = !(self.groups.is_empty() && self.connections.is_empty() && self.requests.is_empty());
+        std::mem::take(&mut self.outcomes)
+    }
+
+    /// A partition's log, high watermark or role may have changed.
+    pub fn on_partition_changed(&mut self, partition: PartitionKey) {
+        self.due.extend(self.partitions.range((partition, 0)..=(partition, GroupId::MAX)).map(|(key, _)| *key));
+    }
+
+    pub fn apply_delta(&mut self, delta: &MetadataDelta, world: &World<'_>) {
+        if delta.acls_changed {
+            // The next fetch is authorized again.
+            self.cancel_fetches();
+        }
+        if world.image.share_version() < SHARE_GROUPS {
+            return self.end_service();
+        }
+        if !(delta.everything || delta.features_changed || !delta.configs.is_empty()) {
+            return;
+        }
+        for (id, group) in &mut self.groups {
+            let settings = GroupSettings::resolve(&group.name, world);
+            if settings != group.settings {
+                for partition in &group.partitions {
+                    self.partitions.entry((*partition, *id)).and_modify(|cached| cached.configure(&settings));
+                    self.due.insert((*partition, *id));
+                }
+                group.settings = settings;
+            }
+        }
+    }
+
+    /// Drops all sessions and share partitions, and ends the requests that wait for them.
+    pub fn end_service(&mut self) {
+        for id in self.operations.keys().copied().collect::<Vec<_>>() {
+            if let Some(Operation { kind: OperationKind::WriteState(_, Some(waiting)), .. }) =
+                self.operations.remove(&id)
+            {
+                self.finish_write(waiting, Err(ErrorCode::NotLeaderOrFollower));
+            }
+        }
+        self.cancel_fetches();
+        for key in self.partitions.keys().copied().collect::<Vec<_>>() {
+            self.unload(key);
+        }
+        self.connections.values_mut().for_each(|connection| connection.sessions.clear());
+        (self.groups, self.group_ids, self.session_count) = Default::default();
+    }
+
+    /// Takes the result of a worker's read.
+    pub fn on_read(&mut self, id: u64, mut results: ReadResults, scratch: &mut Scratch, world: &World<'_>) {
+        let Some((key, kind)) = self.finish_operation(id) else { return };
+        let result = results.remove(&key.0).unwrap_or(Err(ErrorCode::NotLeaderOrFollower));
+        match kind {
+            OperationKind::SearchStart => self.on_start_found(key, result, world),
+            OperationKind::ReadRecords(isolation) => self.on_records_read(key, isolation, result, world),
+            OperationKind::ReadDeadLetters(offset) => self.on_dead_letters_read((key, offset), result, scratch, world),
+            _ => unreachable!("only reads go to workers"),
+        }
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    fn begin_operation(&mut self, key: CacheKey, kind: OperationKind) -> u64 {
+        let id = self.next_id();
+        self.operations.insert(id, Operation { key, generation: self.partitions[&key].generation, kind });
+        id
+    }
+
+    /// Returns `None` if the operation's share partition was unloaded meanwhile.
+    fn finish_operation(&mut self, id: u64) -> Option<(CacheKey, OperationKind)> {
+        let Operation { key, generation, kind } = self.operations.remove(&id)?;
+        self.partitions.get(&key).filter(|cached| cached.generation == generation).map(|_| (key, kind))
+    }
+
+    pub fn check(&self) {
+        let sessions = self.groups.values().map(|group| group.sessions.len());
+        assert_eq!(sessions.sum::<usize>(), self.session_count);
+        assert_eq!(
+            self.connections.values().map(|connection| connection.sessions.len()).sum::<usize>(),
+            self.session_count
+        );
+        assert_eq!(self.groups.values().map(|group| group.partitions.len()).sum::<usize>(), self.partitions.len());
+        assert_eq!(self.groups.len(), self.group_ids.len());
+        assert!(self.groups.values().all(|group| !group.sessions.is_empty() || !group.partitions.is_empty()));
+        assert!(self.is_active || (self.groups.is_empty() && self.requests.is_empty() && self.timers.is_empty()));
+        for cached in self.partitions.values() {
+            assert!(cached.waiters.iter().all(|id| self.requests.contains_key(id)), "only pending fetches wait");
+            cached.state().into_iter().for_each(|state| state.check());
+        }
+    }
+}

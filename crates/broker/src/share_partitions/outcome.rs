@@ -1,0 +1,51 @@
+//! The actions and events that the share partitions hand to the node.
+
+use chronicle::EventKind;
+use coordinator::share_partition::{AcknowledgeError, AcquiredRange};
+use coordinator::share_state::{SharePartitionKey, StateWrite};
+use protocol::error::ErrorCode;
+use protocol::messages::ProduceRequest;
+use replication::PartitionKey;
+use storage::ReadPlan;
+
+use super::ResponseRoute;
+
+pub(crate) enum Outcome {
+    Respond(ShareResponse),
+    /// The result comes back to `on_state_read`.
+    ReadState {
+        id: u64,
+        key: SharePartitionKey,
+        leader_epoch: i32,
+    },
+    /// The result comes back to `on_state_written`.
+    WriteState {
+        id: u64,
+        key: SharePartitionKey,
+        write: StateWrite,
+    },
+    /// The response or failure comes back to `on_dead_letters_produced`.
+    Produce {
+        id: u64,
+        broker: i32,
+        request: ProduceRequest<'static>,
+    },
+    CreateDeadLetterTopic(String),
+    Event(EventKind),
+}
+
+/// The content of a ShareFetch or ShareAcknowledge response.
+pub(crate) struct ShareResponse {
+    pub route: ResponseRoute,
+    pub error: ErrorCode,
+    pub lock_duration_ms: i64,
+    pub acknowledgements: Vec<(PartitionKey, Result<(), AcknowledgeError>)>,
+    pub fetched: Vec<(PartitionKey, Result<Option<Delivery>, ErrorCode>)>,
+}
+
+/// The records that a fetch has acquired in one partition.
+pub(crate) struct Delivery {
+    pub acquired: Vec<AcquiredRange>,
+    /// The whole batches from the first acquired record to the last.
+    pub records: ReadPlan,
+}

@@ -1,0 +1,268 @@
+//! Finds the record batches that a share partition acquires from, and their bytes.
+//!
+//! The log knows the positions of its latest batches. For older ones a worker verifies a stretch of the log and returns its
+//! headers, and that window serves the following fetches of all members.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use coordinator::share_partition::{AcquireLimits, LogBatch, Member, OffsetRange};
+use protocol::error::ErrorCode;
+use protocol::records::BatchHeader;
+use replication::{Isolation, Partition, PartitionKey, ReadRequest};
+use storage::{LoadedRecords, ReadAnswer, ReadPlan, RecordQuery};
+
+use super::{CacheKey, Delivery, OperationKind, SharePartitions};
+use crate::replicas::{Reader, Replicas};
+use crate::world::World;
+
+/// The page cache keeps a window's bytes for at least this long.
+const WINDOW_MS: i64 = 5_000;
+/// A window holds several deliveries of the latest size, within these bounds.
+const WINDOW_DELIVERIES: u32 = 4;
+const WINDOW_BYTES_MIN: u32 = 256 << 10;
+const WINDOW_BYTES_MAX: u32 = 4 << 20;
+const FIRST_WINDOW_BYTES: u32 = 1 << 20;
+/// The pause after a read that a change of the log has overtaken.
+const RETRY_MS: i64 = 50;
+
+/// How much of a response one partition may use.
+pub(super) struct ByteBudget<'a> {
+    pub bytes: u32,
+    /// The first batch may have this size instead.
+    pub first_batch: u32,
+    /// No worker is started once the fetch's other partitions have used this up.
+    pub read_ahead: &'a mut u32,
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) enum ReadProgress<T> {
+    Delivered(T),
+    /// A worker has to read first. The partition counts as changed when it has.
+    Reading,
+    Nothing,
+}
+
+struct Window {
+    records: LoadedRecords,
+    batches: Vec<LogBatch>,
+    expires_ms: i64,
+}
+
+/// A share partition's view of its log.
+pub(super) struct LogReader {
+    pub isolation: Isolation,
+    window: Option<Window>,
+    window_bytes: u32,
+    is_reading: bool,
+    retry_ms: Option<i64>,
+}
+
+impl LogReader {
+    pub fn new(isolation: Isolation) -> LogReader {
+        LogReader { isolation, window: None, window_bytes: FIRST_WINDOW_BYTES, is_reading: false, retry_ms: None }
+    }
+
+    /// A window and a running read are valid only for their isolation level.
+    pub fn set_isolation(&mut self, isolation: Isolation) {
+        if isolation != self.isolation {
+            *self = LogReader::new(isolation);
+        }
+    }
+
+    pub fn is_busy(&self) -> bool {
+        self.is_reading || self.retry_ms.is_some()
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        self.window.as_ref().map_or(i64::MAX, |window| window.expires_ms).min(self.retry_ms.unwrap_or(i64::MAX))
+    }
+
+    pub fn expire(&mut self, now_ms: i64) {
+        self.window.take_if(|window| window.expires_ms <= now_ms);
+        self.retry_ms.take_if(|at_ms| *at_ms <= now_ms);
+    }
+
+    /// Counts the bytes from `offset` on, until there are `enough`.
+    pub fn readable_bytes(&self, key: PartitionKey, offset: i64, enough: u64, replicas: &Replicas) -> u64 {
+        let count = |partition: &Partition| {
+            partition.log().bytes_from(offset, partition.readable_end(self.isolation), None, enough)
+        };
+        replicas.get(key).map_or(0, count)
+    }
+
+    /// Returns the window's batches from `offset` on, if it has that offset.
+    fn window_at(&self, offset: i64, partition: &Partition) -> Option<(&ReadPlan, &[LogBatch])> {
+        let Window { records, batches, .. } = self.window.as_ref().filter(|window| window.records.offset <= offset)?;
+        let batches = &batches[batches.partition_point(|batch| batch.offsets.end <= offset)..];
+        (!batches.is_empty() && partition.log().may_serve(records)).then_some((&records.plan, batches))
+    }
+}
+
+/// Returns the first batches, as far as they fit into the budget.
+fn within_budget<'a>(batches: &'a [LogBatch], budget: &ByteBudget<'_>) -> &'a [LogBatch] {
+    let Some(first) = batches.first().filter(|first| first.bytes <= budget.first_batch) else { return &[] };
+    &batches[..batches.partition_point(|batch| batch.at + batch.bytes - first.at <= budget.bytes).max(1)]
+}
+
+/// Narrows a plan to the batches that overlap `offsets`.
+fn slice(plan: &ReadPlan, batches: &[LogBatch], offsets: OffsetRange) -> ReadPlan {
+    let first = &batches[batches.partition_point(|batch| batch.offsets.end <= offsets.start)];
+    let last = &batches[batches.partition_point(|batch| batch.offsets.start < offsets.end) - 1];
+    let (at, len) = (u64::from(first.at), last.at + last.bytes - first.at);
+    let loaded = plan.loaded.as_ref().map(|bytes| bytes[(at - plan.at) as usize..][..len as usize].to_vec());
+    ReadPlan { file: plan.file.clone(), at, len, base_offset: first.offsets.start, loaded }
+}
+
+/// Plans a read of the batches that overlap `wanted`. Returns `None` if a worker has to read them.
+fn read_latest(
+    key: PartitionKey,
+    wanted: OffsetRange,
+    (isolation, bytes_max): (Isolation, u32),
+    replicas: &mut Replicas,
+    world: &World<'_>,
+) -> Result<Option<(ReadPlan, Vec<LogBatch>)>, ErrorCode> {
+    let partition = replicas.leader_for_reads(key, world.image)?;
+    let end = wanted.end.min(partition.readable_end(isolation));
+    let (mut batches, mut total) = (Vec::new(), 0);
+    for batch in partition.log().cached_batches(wanted.start).take_while(|batch| batch.base_offset < end) {
+        if total > 0 && total + batch.bytes > bytes_max {
+            break;
+        }
+        total += batch.bytes;
+        let offsets = OffsetRange::new(batch.base_offset, batch.next_offset);
+        batches.push(LogBatch { offsets, at: batch.at, bytes: batch.bytes, is_aborted: false });
+    }
+    let Some(end) = batches.last().map(|last| last.offsets.end) else { return Ok(None) };
+    let offset = wanted.start;
+    let request = ReadRequest {
+        offset,
+        bytes_max: total,
+        whole_first: true,
+        isolation,
+        leader_epoch: -1,
+        last_fetched_epoch: -1,
+    };
+    let Some(read) = replicas.read_if_hot(key, &request, world)? else { return Ok(None) };
+    // Only the headers say which batches belong to an aborted transaction.
+    let plan = read.plan.filter(|_| read.aborted.iter().all(|aborted| aborted.first_offset >= end));
+    Ok(plan.filter(|plan| plan.len == total).map(|plan| (plan, batches)))
+}
+
+/// Describes the batches that a worker has read.
+fn log_batches(records: &mut LoadedRecords) -> Vec<LogBatch> {
+    let aborted = records.aborted.iter().map(|txn| ((txn.producer_id, txn.first_offset), txn.last_offset));
+    let aborted: BTreeMap<(i64, i64), i64> = aborted.collect();
+    let is_aborted = |header: &BatchHeader| {
+        let latest =
+            aborted.range((header.producer_id, i64::MIN)..=(header.producer_id, header.base_offset)).next_back();
+        header.is_transactional()
+            && !header.is_control()
+            && latest.is_some_and(|(_, marker)| header.base_offset < *marker)
+    };
+    let (mut at, end) = (records.plan.at as u32, records.plan.at as u32 + records.plan.len);
+    let batches = std::mem::take(&mut records.headers).into_iter().map(|header| {
+        let (offsets, bytes) = (OffsetRange::new(header.base_offset, header.next_offset()), header.size() as u32);
+        at += bytes;
+        LogBatch { offsets, at: at - bytes, bytes, is_aborted: is_aborted(&header) }
+    });
+    // The plan ends before a damaged range.
+    batches.take_while(|batch| batch.at + batch.bytes <= end).collect()
+}
+
+impl SharePartitions {
+    /// Acquires records of a loaded share partition for a member.
+    pub(super) fn read(
+        &mut self,
+        key: CacheKey,
+        member: &Arc<Member>,
+        limits: AcquireLimits,
+        budget: ByteBudget<'_>,
+        replicas: &mut Replicas,
+        world: &World<'_>,
+    ) -> Result<ReadProgress<Delivery>, ErrorCode> {
+        loop {
+            let partition = replicas.leader_for_reads(key.0, world.image)?;
+            let Some((state, reader)) = self.partitions.get_mut(&key).and_then(|cached| cached.state_and_reader())
+            else {
+                return Ok(ReadProgress::Nothing);
+            };
+            let end = partition.readable_end(reader.isolation);
+            let Some(offset) = state.next_offset().filter(|offset| *offset < end) else {
+                return Ok(ReadProgress::Nothing);
+            };
+            let latest;
+            let (plan, batches) = match reader.window_at(offset, partition) {
+                Some(found) => found,
+                None if reader.is_busy() => return Ok(ReadProgress::Reading),
+                None => {
+                    let wanted = OffsetRange::new(offset, state.in_flight().end.saturating_add(limits.max_records));
+                    latest = read_latest(key.0, wanted, (reader.isolation, budget.bytes), replicas, world)?;
+                    let Some((plan, batches)) = &latest else {
+                        self.read_ahead(key, OffsetRange::new(offset, end), budget.read_ahead, replicas, world);
+                        return Ok(ReadProgress::Reading);
+                    };
+                    (plan, &batches[..])
+                }
+            };
+            let batches = within_budget(batches, &budget);
+            let acquired = state.acquire(member, limits, batches, world.now.mono_ms);
+            let (Some(first), Some(last)) = (acquired.first(), acquired.last()) else {
+                // The offset has moved if the batches were aborted.
+                if state.next_offset() == Some(offset) {
+                    return Ok(ReadProgress::Nothing);
+                }
+                continue;
+            };
+            let records = slice(plan, batches, OffsetRange::new(first.offsets.start, last.offsets.end));
+            reader.window_bytes =
+                records.len.saturating_mul(WINDOW_DELIVERIES).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+            self.partitions.entry(key).and_modify(|cached| cached.note_delivery(&acquired, world.now.mono_ms));
+            self.take_outputs(key, None, world);
+            return Ok(ReadProgress::Delivered(Delivery { acquired, records }));
+        }
+    }
+
+    fn read_ahead(
+        &mut self,
+        key: CacheKey,
+        offsets: OffsetRange,
+        bytes_left: &mut u32,
+        replicas: &mut Replicas,
+        world: &World<'_>,
+    ) {
+        let Some(reader) = self.partitions.get_mut(&key).map(|cached| &mut cached.reader).filter(|_| *bytes_left > 0)
+        else {
+            return;
+        };
+        let (bytes_max, with_aborted) = (reader.window_bytes, reader.isolation == Isolation::Committed);
+        let query =
+            RecordQuery { offset: offsets.start, upto: offsets.end, bytes_max, with_aborted, with_bytes: false };
+        let Some(read) = replicas.get(key.0).and_then(|partition| partition.log().cold_read(query)) else { return };
+        (reader.is_reading, reader.window, *bytes_left) = (true, None, bytes_left.saturating_sub(bytes_max));
+        let kind = OperationKind::ReadRecords(reader.isolation);
+        let id = self.begin_operation(key, kind);
+        replicas.read_for(vec![(key.0, read.with_headers())], Reader::SharePartition(id), world.now);
+    }
+
+    pub(super) fn on_records_read(
+        &mut self,
+        key: CacheKey,
+        isolation: Isolation,
+        result: Result<ReadAnswer, ErrorCode>,
+        world: &World<'_>,
+    ) {
+        let reader = self.partitions.get_mut(&key).map(|cached| &mut cached.reader);
+        let Some(reader) = reader.filter(|reader| reader.isolation == isolation) else { return };
+        reader.is_reading = false;
+        match result {
+            Ok(ReadAnswer::Records(mut records)) if records.plan.len > 0 => {
+                let batches = log_batches(&mut records);
+                reader.window = Some(Window { records, batches, expires_ms: world.now.mono_ms + WINDOW_MS });
+            }
+            Ok(_) => reader.retry_ms = Some(world.now.mono_ms + RETRY_MS),
+            Err(code) => self.fail_waiters(key, code, world),
+        }
+        self.due.insert(key);
+    }
+}

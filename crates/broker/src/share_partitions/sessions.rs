@@ -1,0 +1,181 @@
+//! Share sessions. A session lists a member's partitions on this broker, and lives as long as the connection that opened it.
+//! The leader never asks the group coordinator about a member.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use chronicle::{EventKind, Repeats};
+use coordinator::share_partition::Member;
+use protocol::error::ErrorCode;
+use replication::PartitionKey;
+
+use super::{GroupId, GroupSettings, Outcome, RequestId, SharePartitions};
+use crate::effect::ConnId;
+use crate::world::World;
+
+pub(crate) const OPEN_EPOCH: i32 = 0;
+pub(crate) const CLOSE_EPOCH: i32 = -1;
+
+pub(super) struct Group {
+    pub name: Arc<str>,
+    pub settings: GroupSettings,
+    /// The sessions by member id.
+    pub sessions: BTreeMap<String, Session>,
+    /// Its cached share partitions.
+    pub partitions: BTreeSet<PartitionKey>,
+}
+
+pub(super) struct Session {
+    pub member: Arc<Member>,
+    conn: ConnId,
+    next_epoch: i32,
+    /// A partition's flag says that the next response lists it even without records, because it is new or had an error.
+    pub partitions: BTreeMap<PartitionKey, bool>,
+    /// The next fetch begins after the partition that gave records last, so that none starves.
+    pub served_last: Option<PartitionKey>,
+    /// Its pending fetch.
+    pub fetch: Option<RequestId>,
+}
+
+/// A connection that has sent share requests.
+#[derive(Default)]
+pub(super) struct Connection {
+    pub sessions: BTreeSet<(GroupId, String)>,
+    /// Its latest request, which may have been answered.
+    pub request: Option<RequestId>,
+}
+
+/// A session that has accepted a request's epoch.
+#[derive(Clone)]
+pub(crate) struct SessionRef {
+    pub(super) group: GroupId,
+    pub(super) member: Arc<Member>,
+}
+
+impl SharePartitions {
+    /// Replaces the member's session, if it has one. The member keeps its records.
+    pub fn open_session(
+        &mut self,
+        group: &str,
+        member: Member,
+        conn: ConnId,
+        world: &World<'_>,
+    ) -> Result<SessionRef, ErrorCode> {
+        self.is_active = true;
+        let known = self.group_ids.get(group).copied();
+        let is_replacement = known.is_some_and(|id| self.remove_session(id, &member.id));
+        let limit = world.config.group_share_max_share_sessions;
+        if !is_replacement && self.session_count >= usize::try_from(limit).unwrap_or(0) {
+            let (group, Member { client, host, .. }) = (group.to_owned(), member);
+            self.outcomes.push(Outcome::Event(EventKind::ShareSessionRefused {
+                group,
+                client,
+                host,
+                limit,
+                repeats: Repeats::ONCE,
+            }));
+            return Err(ErrorCode::ShareSessionLimitReached);
+        }
+        let id = known.unwrap_or_else(|| self.next_id());
+        let entry = self.groups.entry(id).or_insert_with(|| {
+            let (name, settings) = (Arc::<str>::from(group), GroupSettings::resolve(group, world));
+            self.group_ids.insert(name.clone(), id);
+            Group { name, settings, sessions: BTreeMap::new(), partitions: BTreeSet::new() }
+        });
+        let member = Arc::new(member);
+        let session = Session {
+            member: member.clone(),
+            conn,
+            next_epoch: 1,
+            partitions: BTreeMap::new(),
+            served_last: None,
+            fetch: None,
+        };
+        entry.sessions.insert(member.id.clone(), session);
+        self.session_count += 1;
+        self.connections.entry(conn).or_default().sessions.insert((id, member.id.clone()));
+        Ok(SessionRef { group: id, member })
+    }
+
+    /// Checks the epoch of a request in an existing session, and advances it.
+    pub fn continue_session(&mut self, group: &str, member: &str, epoch: i32) -> Result<SessionRef, ErrorCode> {
+        if epoch == OPEN_EPOCH {
+            return Err(ErrorCode::InvalidShareSessionEpoch);
+        }
+        let id = *self.group_ids.get(group).ok_or(ErrorCode::ShareSessionNotFound)?;
+        let session = self.groups.get_mut(&id).and_then(|group| group.sessions.get_mut(member));
+        let session = session.ok_or(ErrorCode::ShareSessionNotFound)?;
+        let found = SessionRef { group: id, member: session.member.clone() };
+        if epoch == CLOSE_EPOCH {
+            return Ok(found);
+        }
+        if epoch != session.next_epoch {
+            return Err(ErrorCode::InvalidShareSessionEpoch);
+        }
+        session.next_epoch = epoch.checked_add(1).unwrap_or(1);
+        // The client has given up on that fetch, or it would not use another connection.
+        if let Some(overtaken) = session.fetch.take() {
+            self.cancel_fetch(overtaken, ErrorCode::InvalidShareSessionEpoch);
+        }
+        Ok(found)
+    }
+
+    pub(super) fn session_mut(&mut self, session: &SessionRef) -> Option<&mut Session> {
+        self.groups.get_mut(&session.group)?.sessions.get_mut(&session.member.id)
+    }
+
+    /// Returns whether the session existed.
+    fn remove_session(&mut self, group: GroupId, member: &str) -> bool {
+        let Some(session) = self.groups.get_mut(&group).and_then(|group| group.sessions.remove(member)) else {
+            return false;
+        };
+        self.session_count -= 1;
+        if let Some(connection) = self.connections.get_mut(&session.conn) {
+            connection.sessions.remove(&(group, member.to_owned()));
+        }
+        session.fetch.into_iter().for_each(|fetch| self.cancel_fetch(fetch, ErrorCode::None));
+        true
+    }
+
+    // DIFFERS: when a share session ends, Kafka releases the member's records only in the partitions that the session still
+    // lists. Zwirn releases all of them.
+    pub(super) fn close_session(&mut self, group: GroupId, member: &str, world: &World<'_>) {
+        if !self.remove_session(group, member) {
+            return;
+        }
+        for partition in self.groups[&group].partitions.clone() {
+            let key = (partition, group);
+            if let Some(state) = self.partitions.get_mut(&key).and_then(|cached| cached.state_mut()) {
+                state.release_member(member);
+                self.take_outputs(key, None, world);
+            }
+            self.due.insert(key);
+        }
+        self.remove_group_if_unused(group);
+    }
+
+    pub(super) fn remove_group_if_unused(&mut self, id: GroupId) {
+        if let Some(group) =
+            self.groups.get(&id).filter(|group| group.sessions.is_empty() && group.partitions.is_empty())
+        {
+            self.group_ids.remove(&group.name);
+            self.groups.remove(&id);
+        }
+    }
+
+    pub fn on_connection_closed(&mut self, conn: ConnId, world: &World<'_>) {
+        let Some(connection) = self.connections.remove(&conn) else { return };
+        connection.request.into_iter().for_each(|id| self.cancel_fetch(id, ErrorCode::None));
+        for (group, member) in connection.sessions {
+            self.metrics.session_evictions += 1;
+            self.close_session(group, &member, world);
+        }
+    }
+
+    /// Lets the connection's fetch return what there is, because another request waits behind it.
+    pub fn hurry_fetch_of(&mut self, conn: ConnId, world: &World<'_>) {
+        if let Some(id) = self.connections.get(&conn).and_then(|connection| connection.request) {
+            self.shorten_wait(id, world.now.mono_ms);
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Acquisition: which records a fetch gets, in which ranges, and how failing records are isolated.
+
+use std::sync::Arc;
+
+use super::{AcquisitionLock, InFlight, Member, OffsetRange, RecordState, SharePartition};
+
+/// A response has one contiguous part of the log. It ends before it would carry more than this between two acquired ranges.
+const SKIPPED_BYTES_MAX: u32 = 256 << 10;
+
+/// A record batch of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogBatch {
+    pub offsets: OffsetRange,
+    /// Its position in its segment.
+    pub at: u32,
+    pub bytes: u32,
+    /// It belongs to an aborted transaction, and the group reads only committed records.
+    pub is_aborted: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct AcquireLimits {
+    pub max_records: i64,
+    /// The preferred number of records in one acquired range.
+    pub batch_size: i64,
+    /// `max_records` is a strict limit (KIP-1206). Otherwise whole batches are acquired.
+    pub is_record_limit: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AcquiredRange {
+    pub offsets: OffsetRange,
+    pub delivery_count: i16,
+}
+
+/// One call of [`SharePartition::acquire`].
+struct Acquisition {
+    lock: AcquisitionLock,
+    limits: AcquireLimits,
+    ranges: Vec<AcquiredRange>,
+    records: i64,
+}
+
+impl Acquisition {
+    fn records_left(&self) -> i64 {
+        self.limits.max_records - self.records
+    }
+}
+
+impl SharePartition {
+    /// The offset at which the next acquisition begins, or `None` while too many records are in flight.
+    pub fn next_offset(&self) -> Option<i64> {
+        let has_room = self.in_flight.len() < self.config.in_flight_max;
+        self.ranges.first_available().or(has_room.then_some(self.in_flight.end))
+    }
+
+    /// Locks records for a member. `batches` is a contiguous part of the log, and the log has no records between
+    /// [`SharePartition::next_offset`] and its first batch. The result may be empty although that offset has moved.
+    pub fn acquire(
+        &mut self,
+        member: &Arc<Member>,
+        limits: AcquireLimits,
+        batches: &[LogBatch],
+        now_ms: i64,
+    ) -> Vec<AcquiredRange> {
+        let mut acquisition =
+            Acquisition { lock: self.new_lock(member, now_ms), limits, ranges: Vec::new(), records: 0 };
+        while acquisition.records_left() > 0 && self.acquire_next(&mut acquisition, batches) {}
+        let acquired = self.archive_aborted(acquisition.ranges, batches);
+        // DIFFERS: Kafka stores the result of `share.auto.offset.reset` with the first acknowledgement, so with `latest` a
+        // new leader skips the records that were in flight before it. Zwirn stores it with the first delivery.
+        if !self.is_start_stored && !acquired.is_empty() && self.writes.is_empty() {
+            self.write(Vec::new(), false);
+        }
+        acquired
+    }
+
+    /// Acquires or skips the records at the next offset. Returns whether the acquisition may continue.
+    fn acquire_next(&mut self, acquisition: &mut Acquisition, batches: &[LogBatch]) -> bool {
+        let Some(next) = self.next_offset() else { return false };
+        let from = |offset: i64| &batches[batches.partition_point(|batch| batch.offsets.end <= offset)..];
+        let rest = from(next);
+        let (Some(first), Some(last)) = (rest.first(), rest.last()) else { return false };
+        if first.offsets.start > next {
+            self.skip_gap(OffsetRange::new(next, first.offsets.start));
+            return true;
+        }
+        let previous = acquisition.ranges.last().and_then(|range| from(range.offsets.last()).first());
+        if previous.is_some_and(|previous| first.at.saturating_sub(previous.at + previous.bytes) > SKIPPED_BYTES_MAX) {
+            return false;
+        }
+        let readable = OffsetRange::new(next, last.offsets.end);
+        let found = self.ranges.within(readable).next().map(|(offsets, records)| (offsets, records.batch));
+        match found {
+            Some((_, Some(batch))) => return self.redeliver(acquisition, batch, readable),
+            Some((offsets, None)) => self.acquire_new(acquisition, offsets, acquisition.records_left(), rest),
+            None => {
+                let room = self.config.in_flight_max - self.in_flight.len();
+                self.acquire_new(acquisition, readable, acquisition.records_left().min(room), rest);
+            }
+        }
+        true
+    }
+
+    /// Completes offsets whose records a compaction has removed. A new leader finds the same gap, so nothing is stored.
+    fn skip_gap(&mut self, gap: OffsetRange) {
+        self.ranges.update(gap, |state| (*state == RecordState::Available).then_some(RecordState::Complete));
+        self.ranges.set(OffsetRange::new(self.in_flight.end, gap.end), InFlight::undelivered(RecordState::Complete));
+        self.in_flight.end = self.in_flight.end.max(gap.end);
+        self.advance();
+    }
+
+    /// Acquires about `count` of the records in `offsets`, which have no earlier delivery. `batches` begins with their first.
+    fn acquire_new(&mut self, acquisition: &mut Acquisition, offsets: OffsetRange, count: i64, batches: &[LogBatch]) {
+        let wanted = offsets.prefix(count);
+        let batches = &batches[..batches.partition_point(|batch| batch.offsets.start < wanted.end)];
+        let end = batches.last().map_or(wanted.end, |last| last.offsets.end.min(offsets.end));
+        self.in_flight.end = self.in_flight.end.max(end);
+        let mut batch = OffsetRange::new(offsets.start, end);
+        if acquisition.limits.is_record_limit {
+            // The rest of the last log batch is in flight too, and stays available.
+            self.ranges.set(batch, InFlight { batch: Some(batch), ..InFlight::undelivered(RecordState::Available) });
+            return self.lock(acquisition, batch.intersection(wanted), batch, 1);
+        }
+        for boundary in batches.iter().map(|log_batch| log_batch.offsets.start) {
+            if boundary - batch.start >= acquisition.limits.batch_size.max(1) {
+                let part = OffsetRange::new(batch.start, boundary);
+                self.lock(acquisition, part, part, 1);
+                batch.start = boundary;
+            }
+        }
+        self.lock(acquisition, batch, batch, 1);
+    }
+
+    /// Acquires the available records of an earlier acquisition's `batch`. Returns whether the acquisition may continue.
+    ///
+    /// One bad record can crash every consumer that gets it. Records that have used half of their deliveries therefore come
+    /// without other batches and in ever smaller parts, and a record's last delivery is alone.
+    fn redeliver(&mut self, acquisition: &mut Acquisition, batch: OffsetRange, readable: OffsetRange) -> bool {
+        let available = self.ranges.within(batch.intersection(readable));
+        let available = available.filter(|(_, records)| records.state == RecordState::Available);
+        let available: Vec<_> = available.map(|(offsets, records)| (offsets, records.delivery_count)).collect();
+        let limit = self.config.delivery_limit;
+        let throttled_from = ((limit + 1) / 2).max(2);
+        let is_throttled = available.iter().any(|(_, count)| *count >= throttled_from);
+        if is_throttled && acquisition.records > 0 {
+            return false;
+        }
+        let mut records_max =
+            if acquisition.limits.is_record_limit { acquisition.limits.max_records } else { i64::MAX };
+        for (offsets, count) in available {
+            if limit > 2 && count >= limit - 1 {
+                records_max = 1;
+            } else if count >= throttled_from {
+                let halvings = u32::from((count - throttled_from + 1).unsigned_abs());
+                records_max = records_max.min(batch.len().checked_shr(halvings).unwrap_or(0).max(1));
+            }
+            if acquisition.records >= records_max {
+                break;
+            }
+            self.lock(acquisition, offsets.prefix(records_max - acquisition.records), batch, count.saturating_add(1));
+        }
+        !is_throttled
+    }
+
+    fn lock(&mut self, acquisition: &mut Acquisition, offsets: OffsetRange, batch: OffsetRange, delivery_count: i16) {
+        let state = RecordState::Acquired(acquisition.lock.clone());
+        self.ranges.set(offsets, InFlight { state, delivery_count, batch: Some(batch) });
+        acquisition.records += offsets.len();
+        acquisition.ranges.push(AcquiredRange { offsets, delivery_count });
+    }
+
+    /// Completes the aborted records among the acquired ones, and returns the others. Nothing is stored, as for a gap.
+    fn archive_aborted(&mut self, acquired: Vec<AcquiredRange>, batches: &[LogBatch]) -> Vec<AcquiredRange> {
+        let mut kept = Vec::with_capacity(acquired.len());
+        for AcquiredRange { mut offsets, delivery_count } in acquired {
+            let overlapping = &batches[batches.partition_point(|batch| batch.offsets.end <= offsets.start)..];
+            let end = offsets.end;
+            for batch in overlapping.iter().take_while(|batch| batch.offsets.start < end).filter(|b| b.is_aborted) {
+                let aborted = batch.offsets.intersection(offsets);
+                self.ranges.update(aborted, |_| Some(RecordState::Complete));
+                kept.push(AcquiredRange { offsets: OffsetRange::new(offsets.start, aborted.start), delivery_count });
+                offsets.start = aborted.end;
+            }
+            kept.push(AcquiredRange { offsets, delivery_count });
+        }
+        kept.retain(|range| !range.offsets.is_empty());
+        self.advance();
+        kept
+    }
+}

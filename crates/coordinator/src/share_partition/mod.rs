@@ -1,0 +1,325 @@
+//! A share partition (KIP-932): the delivery state that a partition's leader keeps for one share group.
+//!
+//! [`SharePartition`] hands out records under locks and applies their acknowledgements. It reads no log and sends no
+//! request: its owner passes in the log's batches and carries out the [`Output`]s. Acquisitions are never stored, so the
+//! next leader delivers the records in flight again. An acknowledgement takes effect when its write is committed.
+
+mod acknowledge;
+mod acquire;
+mod ranges;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::share_state::{StateBatch, StateWrite, StoredState};
+use ranges::InFlightRanges;
+
+pub use acknowledge::{AcknowledgeError, AcknowledgeType, Acknowledgement};
+pub use acquire::{AcquireLimits, AcquiredRange, LogBatch};
+pub use ranges::{AcquisitionLock, InFlight, Member, OffsetRange, RecordState};
+
+/// The group's settings that a share partition uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeliveryConfig {
+    pub lock_duration_ms: i64,
+    pub delivery_limit: i16,
+    /// No new records are acquired while the end offset is this far ahead of the start offset.
+    pub in_flight_max: i64,
+    pub allows_renewal: bool,
+    pub has_dead_letter_topic: bool,
+}
+
+/// Bugs that the simulator plants to prove that its checkers work. All are off in a real node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PlantedSharePartitionFaults {
+    /// A failed write of an acknowledgement counts as a success.
+    pub ignore_write_errors: bool,
+    /// Loading treats the offsets between two stored ranges as complete.
+    pub skip_stored_gaps: bool,
+    /// Locks expire after half of their duration.
+    pub expire_locks_early: bool,
+}
+
+/// The states that the share coordinator stores, with their codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DeliveryState {
+    Available = 0,
+    Acquired = 1,
+    Acknowledged = 2,
+    Archiving = 3,
+    Archived = 4,
+}
+
+impl DeliveryState {
+    fn from_code(code: i8) -> Option<DeliveryState> {
+        use DeliveryState::*;
+        [Available, Acquired, Acknowledged, Archiving, Archived].into_iter().find(|state| *state as i8 == code)
+    }
+
+    fn in_memory(self) -> RecordState {
+        match self {
+            DeliveryState::Available | DeliveryState::Acquired => RecordState::Available,
+            DeliveryState::Archiving => RecordState::Archiving,
+            DeliveryState::Acknowledged | DeliveryState::Archived => RecordState::Complete,
+        }
+    }
+}
+
+/// Why records were not accepted. All causes but the first give up on a record only at the delivery limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureCause {
+    Rejected,
+    Released,
+    LockExpired,
+    SessionClosed,
+}
+
+/// Records that were never accepted and are not delivered again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedRecords {
+    pub offsets: OffsetRange,
+    pub delivery_count: i16,
+    pub cause: FailureCause,
+    /// Their last holder. It is `None` for dead letters that an earlier leader has left unfinished.
+    pub member: Option<Arc<Member>>,
+    /// They stay in flight until the owner calls [`SharePartition::archive`].
+    pub is_dead_letter: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WriteId(u64);
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Output {
+    /// The owner stores this and then calls [`SharePartition::on_written`].
+    Write(WriteId, StateWrite),
+    Failed(FailedRecords),
+    LockExpired(OffsetRange, Arc<Member>),
+}
+
+/// One range's change of its stored state.
+struct Transition {
+    offsets: OffsetRange,
+    delivery_count: i16,
+    to: DeliveryState,
+    /// This is set if the group gives up on the records.
+    failure: Option<(FailureCause, Arc<Member>)>,
+}
+
+struct PendingWrite {
+    transitions: Vec<Transition>,
+    /// The transitions take effect only if the write succeeds. Other writes follow a change in memory.
+    is_acknowledgement: bool,
+}
+
+/// Invariants: `ranges` covers exactly `in_flight`, and its first record is not complete; no lock expires before
+/// `next_expiry_ms`; each acknowledging record belongs to a pending write.
+pub struct SharePartition {
+    config: DeliveryConfig,
+    planted: PlantedSharePartitionFaults,
+    state_epoch: i32,
+    leader_epoch: i32,
+    /// The start offset, and the first offset that was never acquired.
+    in_flight: OffsetRange,
+    /// This is false while the start offset only follows from `share.auto.offset.reset`.
+    is_start_stored: bool,
+    ranges: InFlightRanges,
+    next_expiry_ms: i64,
+    next_write: u64,
+    writes: BTreeMap<WriteId, PendingWrite>,
+    outputs: Vec<Output>,
+}
+
+impl SharePartition {
+    /// `start_offset` is the stored one, or the result of `share.auto.offset.reset`. Returns `None` if the stored ranges
+    /// are malformed.
+    pub fn load(
+        stored: &StoredState,
+        start_offset: i64,
+        leader_epoch: i32,
+        config: DeliveryConfig,
+        planted: PlantedSharePartitionFaults,
+    ) -> Option<SharePartition> {
+        let mut partition = SharePartition {
+            config,
+            planted,
+            state_epoch: stored.state_epoch,
+            leader_epoch,
+            in_flight: OffsetRange::new(start_offset, start_offset),
+            is_start_stored: stored.start_offset >= 0,
+            ranges: InFlightRanges::default(),
+            next_expiry_ms: i64::MAX,
+            next_write: 0,
+            writes: BTreeMap::new(),
+            outputs: Vec::new(),
+        };
+        for batch in stored.batches.iter().filter(|batch| batch.last_offset >= start_offset) {
+            partition.load_batch(batch)?;
+        }
+        partition.advance();
+        Some(partition)
+    }
+
+    fn load_batch(&mut self, batch: &StateBatch) -> Option<()> {
+        let offsets = OffsetRange::new(batch.first_offset.max(self.in_flight.start), batch.last_offset.checked_add(1)?);
+        if offsets.is_empty() || offsets.start < self.in_flight.end {
+            return None;
+        }
+        // The records between two stored ranges were acquired, or do not exist.
+        let between = if self.planted.skip_stored_gaps { RecordState::Complete } else { RecordState::Available };
+        self.ranges.set(OffsetRange::new(self.in_flight.end, offsets.start), InFlight::undelivered(between));
+        let (state, delivery_count) = (DeliveryState::from_code(batch.delivery_state)?, batch.delivery_count.max(0));
+        if state == DeliveryState::Archiving {
+            // The cause is not stored.
+            let is_at_limit = delivery_count >= self.config.delivery_limit;
+            let cause = if is_at_limit { FailureCause::Released } else { FailureCause::Rejected };
+            let failed = FailedRecords { offsets, delivery_count, cause, member: None, is_dead_letter: true };
+            self.outputs.push(Output::Failed(failed));
+        }
+        self.ranges.set(offsets, InFlight { state: state.in_memory(), delivery_count, batch: Some(offsets) });
+        self.in_flight.end = offsets.end;
+        Some(())
+    }
+
+    /// Existing locks keep their duration.
+    pub fn configure(&mut self, config: DeliveryConfig) {
+        self.config = config;
+    }
+
+    pub fn in_flight(&self) -> OffsetRange {
+        self.in_flight
+    }
+
+    pub fn ranges(&self) -> impl Iterator<Item = (OffsetRange, &InFlight)> {
+        self.ranges.iter()
+    }
+
+    pub fn range_count(&self) -> usize {
+        self.ranges.len()
+    }
+
+    pub fn has_pending_writes(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    /// The time at which [`SharePartition::expire_locks`] is due.
+    pub fn next_deadline(&self) -> i64 {
+        self.next_expiry_ms
+    }
+
+    pub fn take_outputs(&mut self) -> Vec<Output> {
+        std::mem::take(&mut self.outputs)
+    }
+
+    /// Forgets the records below the log start offset. Their holders' acknowledgements succeed without an effect.
+    pub fn skip_deleted(&mut self, log_start: i64) {
+        self.move_start(log_start);
+        self.advance();
+    }
+
+    /// Completes dead letters that were written or given up.
+    pub fn archive(&mut self, dead_letters: impl IntoIterator<Item = (OffsetRange, i16)>) {
+        let mut transitions = Vec::new();
+        for (offsets, delivery_count) in dead_letters {
+            self.ranges.update(offsets, |state| (*state == RecordState::Archiving).then_some(RecordState::Complete));
+            transitions.push(Transition { offsets, delivery_count, to: DeliveryState::Archived, failure: None });
+        }
+        self.write(transitions, false);
+        self.advance();
+    }
+
+    /// Takes the result of an [`Output::Write`]. Returns whether an acknowledgement may be answered with success.
+    pub fn on_written(&mut self, id: WriteId, is_committed: bool) -> bool {
+        let Some(PendingWrite { transitions, is_acknowledgement }) = self.writes.remove(&id) else { return false };
+        let is_committed = is_committed || self.planted.ignore_write_errors;
+        self.is_start_stored |= is_committed;
+        for Transition { offsets, delivery_count, to, failure } in transitions {
+            if is_acknowledgement && !is_committed {
+                self.roll_back(offsets);
+                continue;
+            }
+            if is_acknowledgement {
+                self.ranges.update(offsets, |state| {
+                    matches!(state, RecordState::Acknowledging { .. }).then(|| to.in_memory())
+                });
+            }
+            if let Some((cause, member)) = failure {
+                let (member, is_dead_letter) = (Some(member), to == DeliveryState::Archiving);
+                self.outputs.push(Output::Failed(FailedRecords {
+                    offsets,
+                    delivery_count,
+                    cause,
+                    member,
+                    is_dead_letter,
+                }));
+            }
+        }
+        self.advance();
+        is_committed
+    }
+
+    fn roll_back(&mut self, offsets: OffsetRange) {
+        self.ranges.update(offsets, |state| match state {
+            RecordState::Acknowledging { lock, .. } => Some(RecordState::Acquired(lock.clone())),
+            _ => None,
+        });
+        self.next_expiry_ms = self.next_expiry_ms.min(self.earliest_expiry_ms(offsets));
+    }
+
+    fn earliest_expiry_ms(&self, offsets: OffsetRange) -> i64 {
+        let expiries = self.ranges.within(offsets).filter_map(|(_, records)| match &records.state {
+            RecordState::Acquired(lock) => Some(lock.expires_ms),
+            _ => None,
+        });
+        expiries.min().unwrap_or(i64::MAX)
+    }
+
+    fn new_lock(&mut self, member: &Arc<Member>, now_ms: i64) -> AcquisitionLock {
+        let divisor = if self.planted.expire_locks_early { 2 } else { 1 };
+        let expires_ms = now_ms + self.config.lock_duration_ms / divisor;
+        self.next_expiry_ms = self.next_expiry_ms.min(expires_ms);
+        AcquisitionLock { member: member.clone(), expires_ms }
+    }
+
+    /// As in Kafka, a write has the start offset from before its transitions move it.
+    fn write(&mut self, transitions: Vec<Transition>, is_acknowledgement: bool) -> WriteId {
+        let batch = |transition: &Transition| StateBatch {
+            first_offset: transition.offsets.start,
+            last_offset: transition.offsets.last(),
+            delivery_state: transition.to as i8,
+            delivery_count: transition.delivery_count,
+        };
+        let write = StateWrite {
+            state_epoch: self.state_epoch,
+            leader_epoch: self.leader_epoch,
+            start_offset: self.in_flight.start,
+            delivery_complete_count: i32::try_from(self.ranges.complete()).unwrap_or(i32::MAX),
+            batches: transitions.iter().map(batch).collect(),
+        };
+        self.next_write += 1;
+        let id = WriteId(self.next_write);
+        self.writes.insert(id, PendingWrite { transitions, is_acknowledgement });
+        self.outputs.push(Output::Write(id, write));
+        id
+    }
+
+    /// Moves the start offset past the complete records.
+    fn advance(&mut self) {
+        let unfinished = self.ranges.iter().find(|(_, records)| records.state != RecordState::Complete);
+        self.move_start(unfinished.map_or(self.in_flight.end, |(offsets, _)| offsets.start));
+    }
+
+    fn move_start(&mut self, start: i64) {
+        self.ranges.remove_below(start);
+        self.in_flight = OffsetRange::new(self.in_flight.start.max(start), self.in_flight.end.max(start));
+    }
+
+    pub fn check(&self) {
+        self.ranges.check(self.in_flight);
+        assert!(self.ranges.iter().next().is_none_or(|(_, first)| first.state != RecordState::Complete));
+        assert!(self.next_expiry_ms <= self.earliest_expiry_ms(self.in_flight), "every lock has its timer");
+        let is_acknowledging =
+            |(_, records): (_, &InFlight)| matches!(records.state, RecordState::Acknowledging { .. });
+        assert!(self.has_pending_writes() || !self.ranges.iter().any(is_acknowledging));
+    }
+}

@@ -1,0 +1,27 @@
+//! The bounds of a log's latest batches, for a reader that must know them without a read.
+
+use super::TailBatch;
+use crate::Log;
+
+#[derive(Clone, Copy, Debug)]
+pub struct CachedBatch {
+    pub base_offset: i64,
+    pub next_offset: i64,
+    /// Its position in the active segment.
+    pub at: u32,
+    pub bytes: u32,
+}
+
+impl Log {
+    /// Returns the batches from `offset`'s to the log end, or none if the position cache does not cover that offset.
+    pub fn cached_batches(&self, offset: i64) -> impl Iterator<Item = CachedBatch> {
+        let active = self.segments.values().next_back().filter(|active| active.cached_batch(offset).is_some());
+        active.into_iter().flat_map(move |active| {
+            (active.tail.partition_point(|batch| batch.next_offset <= offset)..active.tail.len()).map(|index| {
+                let TailBatch { base_offset, next_offset, at, .. } = active.tail[index];
+                let end = active.tail.get(index + 1).map_or(active.size, |next| next.at);
+                CachedBatch { base_offset, next_offset, at, bytes: end - at }
+            })
+        })
+    }
+}
