@@ -14,7 +14,6 @@ import org.apache.kafka.common.*;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.*;
 import org.apache.kafka.common.serialization.*;
-import org.apache.kafka.common.utils.AppInfoParser;
 
 // What 4.x would rather have called differently is called as 3.9 knows it.
 @SuppressWarnings({"removal", "deprecation"})
@@ -67,11 +66,22 @@ public class Ledger {
             failed = ",\"failed\":\"" + String.valueOf(e).replaceAll("[\"\\\\\\s]+", " ") + "\"";
         }
         System.out.printf("{\"client\":\"%s\",\"version\":\"%s\",\"records\":%d,\"redelivered\":%d,\"silence_ms\":%d,"
-                + "\"checked\":%s,\"left_out\":%s%s}%n", client, AppInfoParser.getVersion(), produced, redelivered,
+                + "\"checked\":%s,\"left_out\":%s%s}%n", client, version(), produced, redelivered,
             silence, json(checked), json(leftOut), failed);
         System.out.flush();
         // Threads of clients that still wait for something would hold the process up.
         Runtime.getRuntime().halt(failed.isEmpty() ? 0 : 1);
+    }
+
+    /** Reads the version from the client's jar, because the class that returns it has moved between releases. */
+    static String version() {
+        var properties = new java.util.Properties();
+        try (var file = Ledger.class.getResourceAsStream("/kafka/kafka-version.properties")) {
+            properties.load(file);
+        } catch (java.io.IOException e) {
+            throw new java.io.UncheckedIOException(e);
+        }
+        return properties.getProperty("version");
     }
 
     static String json(List<String> words) {

@@ -4,6 +4,8 @@
 
 pub mod install;
 pub mod logins;
+mod queue;
+mod queue_ledger;
 mod rows;
 mod run;
 
@@ -19,13 +21,14 @@ use rows::{ROWS, Row};
 use run::{Run, Size};
 
 /// Each program runs the parts that its client supports.
-const PARTS: &str = "ledger,consumer,shapes,admin,transactions,streams,connect";
+const PARTS: &str = "ledger,consumer,shapes,admin,transactions,streams,connect,queue";
 /// The clients that CI runs.
 const EVERY_TIME: [&str; 3] = ["java", "librdkafka", "franz-go"];
 
 const USAGE: &str = "\
 usage: cargo xtask clients [--against zwirn|kafka] [--short] [--parts LIST] [NAME]...
-  parts: ledger, consumer (the ledger with group.protocol=consumer), shapes, admin, transactions, streams, connect";
+  parts: ledger, consumer (the ledger with group.protocol=consumer), shapes, admin, transactions, streams, connect,
+  queue (share consumers)";
 
 /// The result of one client.
 struct Line<'a> {
@@ -134,27 +137,39 @@ fn chosen(names: &[&str]) -> Result<Vec<&'static Row>, String> {
 fn play<'a>(root: &Path, against: Side, size: Size, parts: &str, rows: &[&'a Row]) -> Result<Vec<Line<'a>>, String> {
     // All clients are installed first, so that the cluster does not idle during downloads.
     let kafka = Kafka::get(root);
-    let installed: Vec<Result<Installed, Failure>> = rows.iter().map(|row| row.install(root, &kafka)).collect();
+    let wants_queue = |row: &Row| row.has_queue() && parts.split(',').any(|part| part == "queue");
+    let install = |row: &'a Row| (row, row.parts(parts).and_then(|parts| Ok((parts, row.install(root, &kafka)?))));
+    let installed: Vec<_> =
+        rows.iter().copied().filter(|row| row.parts(parts).is_ok() || !wants_queue(row)).map(install).collect();
+    let queues = rows.iter().copied().filter(|row| wants_queue(row)).map(|row| (row, row.install_queue(root, &kafka)));
+    let queues: Vec<(&Row, Result<Installed, Failure>)> = queues.collect();
     let env = Env::new(root)?;
-    let mut run = None;
+    // The cluster starts only if a client can run.
+    let can_run = installed.iter().any(|(_, found)| found.is_ok()) || queues.iter().any(|(_, found)| found.is_ok());
+    let mut run = can_run.then(|| Run::start(&env, against, size)).transpose()?;
     let mut lines = Vec::new();
-    for (row, installed) in rows.iter().zip(installed) {
-        let started = Instant::now();
-        let result = installed.and_then(|installed| {
-            let parts = row.parts(parts)?;
-            // The cluster starts only if a client can run.
-            let run = match &mut run {
-                Some(run) => run,
-                none => none.insert(Run::start(&env, against, size).map_err(Failure::Failed)?),
-            };
-            run.play(row, &installed, &parts).map_err(Failure::Failed)
-        });
+    let mut add = |row: &'a Row, started: Instant, result| {
         let line = Line { row, seconds: started.elapsed().as_secs_f64(), result };
         match &line.result {
             Err(Failure::Failed(why)) => println!("    {}: FAILED: {why}", row.name),
             _ => println!("    {}", line.in_short()),
         }
         lines.push(line);
+    };
+    for (row, installed) in installed {
+        let play = |(parts, installed): (String, Installed)| {
+            Ok(run.as_mut().expect("a client can run").play(row, &installed, &parts)?)
+        };
+        add(row, Instant::now(), installed.and_then(play));
+    }
+    let programs: Vec<_> = queues.iter().filter_map(|(row, found)| Some((row.name, found.as_ref().ok()?))).collect();
+    let started = Instant::now();
+    let mut reports = match &mut run {
+        Some(run) if !programs.is_empty() => run.play_queue(&programs)?.into_iter(),
+        _ => Vec::new().into_iter(),
+    };
+    for (row, installed) in queues {
+        add(row, started, installed.and_then(|_| Ok(reports.next().expect("each program has a report")?)));
     }
     if lines.iter().all(|line| !matches!(line.result, Err(Failure::Failed(_)))) {
         run.into_iter().for_each(Run::done);
@@ -166,6 +181,9 @@ impl Line<'_> {
     fn in_short(&self) -> String {
         let name = self.row.name;
         match &self.result {
+            Ok(report) if report.checked.starts_with("queue") => {
+                format!("{name} {}: {}", report.version, report.checked)
+            }
             Ok(report) => format!("{name} {}: silent for {} ms at most", report.version, report.silence.as_millis()),
             Err(Failure::Skipped(why)) => format!("{name}: skipped: {why}"),
             Err(Failure::Failed(why)) => format!("{name}: FAILED: {}", why.lines().next().unwrap_or_default()),

@@ -43,6 +43,24 @@ pub const ROWS: &[Row] = &[
         parts: EVERYTHING,
     },
     Row {
+        name: "java-4.3",
+        dir: "java",
+        how: Toolchain::Java {
+            sources: &["Ledger.java", "Beats.java"],
+            jars: &["org.apache.kafka:kafka-clients:4.3.1", install::SLF4J],
+        },
+        parts: EVERYTHING,
+    },
+    Row {
+        name: "java-4.2",
+        dir: "java",
+        how: Toolchain::Java {
+            sources: &["Ledger.java", "Beats.java"],
+            jars: &["org.apache.kafka:kafka-clients:4.2.2", install::SLF4J],
+        },
+        parts: EVERYTHING,
+    },
+    Row {
         name: "java-3.9",
         dir: "java",
         how: Toolchain::Java {
@@ -106,12 +124,7 @@ impl Row {
         match &self.how {
             Toolchain::Java { sources, jars } => {
                 let sources: Vec<PathBuf> = sources.iter().map(|file| source.join(file)).collect();
-                if jars.is_empty() {
-                    let kafka = kafka.as_ref().map_err(|why| Failure::Skipped(why.clone()))?;
-                    return install::java(&sources, kafka.libs(), &place);
-                }
-                install::jars(&place, jars)?;
-                install::java(&sources, &place.join("libs"), &place)
+                install_java(&sources, jars, kafka, &place)
             }
             Toolchain::Python { program } => install::python(&source.join(program), &place),
             Toolchain::Go => install::go(&source, "ledger", &place),
@@ -127,23 +140,54 @@ impl Row {
         ["java", "librdkafka", "franz-go", "sarama", "kafkajs", "aiokafka"].contains(&self.name)
     }
 
+    /// Whether this client has a share consumer.
+    pub fn has_queue(&self) -> bool {
+        ["java", "java-4.3", "java-4.2", "librdkafka", "franz-go"].contains(&self.name)
+    }
+
     /// As [`Row::install`], with the program that logs in.
     pub fn install_login(&self, root: &Path, kafka: &Result<Kafka, Missing>) -> Result<Installed, Failure> {
+        self.install_other(root, kafka, "login", "Login.java")
+    }
+
+    /// As [`Row::install`], with the program that runs share consumers.
+    pub fn install_queue(&self, root: &Path, kafka: &Result<Kafka, Missing>) -> Result<Installed, Failure> {
+        self.install_other(root, kafka, "queue", "ShareQueue.java")
+    }
+
+    fn install_other(
+        &self,
+        root: &Path,
+        kafka: &Result<Kafka, Missing>,
+        name: &str,
+        java_source: &str,
+    ) -> Result<Installed, Failure> {
         let source = root.join("acceptance/clients").join(self.dir);
         let place = crate::process::target_dir(root).join("clients").join(self.name);
         match &self.how {
-            Toolchain::Java { .. } => {
-                let kafka = kafka.as_ref().map_err(|why| Failure::Skipped(why.clone()))?;
-                install::java(&[source.join("Login.java")], kafka.libs(), &place)
-            }
-            Toolchain::Go => install::go(&source, "login", &place),
+            Toolchain::Java { jars, .. } => install_java(&[source.join(java_source)], jars, kafka, &place),
+            Toolchain::Go => install::go(&source, name, &place),
             Toolchain::Python { program } => {
                 let installed = install::python(&source.join(program), &place)?;
-                Ok(installed.with_program(source.join(program.replace("ledger", "login")).with_extension("py")))
+                Ok(installed.with_program(source.join(program.replace("ledger", name)).with_extension("py")))
             }
-            _ => Ok(self.install(root, kafka)?.with_program(source.join("login.js"))),
+            _ => Ok(self.install(root, kafka)?.with_program(source.join(name).with_extension("js"))),
         }
     }
+}
+
+fn install_java(
+    sources: &[PathBuf],
+    jars: &[&str],
+    kafka: &Result<Kafka, Missing>,
+    place: &Path,
+) -> Result<Installed, Failure> {
+    if jars.is_empty() {
+        let kafka = kafka.as_ref().map_err(|why| Failure::Skipped(why.clone()))?;
+        return install::java(sources, kafka.libs(), place);
+    }
+    install::jars(place, jars)?;
+    install::java(sources, &place.join("libs"), place)
 }
 
 impl Installed {

@@ -17,10 +17,12 @@ use crate::process::Running;
 const AWAY: Duration = Duration::from_secs(2);
 const OFFSETS: &str = "__consumer_offsets";
 const TRANSACTIONS: &str = "__transaction_state";
+const SHARE_STATE: &str = "__share_group_state";
 /// These settings shorten rebalances. Kafka's initial delay of 3 s would be most of a short run, and members of the new
 /// protocol learn of an assignment only with a heartbeat, every 5 s by default.
 const SETTINGS: &str = "group.initial.rebalance.delay.ms=500\ngroup.consumer.heartbeat.interval.ms=1000\n\
-                        group.consumer.min.heartbeat.interval.ms=1000\n";
+                        group.consumer.min.heartbeat.interval.ms=1000\ngroup.share.heartbeat.interval.ms=1000\n\
+                        group.share.min.heartbeat.interval.ms=1000\nshare.coordinator.state.topic.num.partitions=6\n";
 
 #[derive(Clone, Copy)]
 pub enum Size {
@@ -30,7 +32,7 @@ pub enum Size {
 }
 
 impl Size {
-    fn records(self) -> u32 {
+    pub fn records(self) -> u32 {
         match self {
             Size::Short => 450,
             Size::Long => 3_000,
@@ -38,7 +40,7 @@ impl Size {
     }
 
     /// Returns the records per second.
-    fn rate(self) -> u32 {
+    pub fn rate(self) -> u32 {
         match self {
             Size::Short => 200,
             Size::Long => 300,
@@ -69,10 +71,10 @@ pub struct Report {
 }
 
 pub struct Run<'a> {
-    env: &'a Env,
-    cluster: Cluster,
+    pub env: &'a Env,
+    pub cluster: Cluster,
     against: Side,
-    size: Size,
+    pub size: Size,
     /// The number of runs so far, which makes their names unique.
     plays: u32,
 }
@@ -101,7 +103,7 @@ impl<'a> Run<'a> {
         Ok(Run { env, cluster, against, size, plays: 0 })
     }
 
-    fn start_node(&mut self, id: i32) -> Result<(), String> {
+    pub fn start_node(&mut self, id: i32) -> Result<(), String> {
         self.cluster.start_as(self.env, self.against, id)
     }
 
@@ -126,7 +128,7 @@ impl<'a> Run<'a> {
             self.start_node(down.id)?;
         }
         let told = ended.and_then(|()| playing.report());
-        wait_until(Duration::from_secs(60), "replicas in sync again", || self.is_whole(&name))?;
+        wait_until(Duration::from_secs(60), "replicas in sync again", || self.is_whole(&format!("{name}-ledger")))?;
         told.map_err(|why| format!("{why}\n{}\n  {}", playing.blows.join("\n"), tail(&errors)))
     }
 
@@ -165,9 +167,9 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn is_whole(&mut self, name: &str) -> Result<(), String> {
+    pub fn is_whole(&mut self, topic: &str) -> Result<(), String> {
         expect(self.cluster.running().len() == 3, || "a node has ended".to_owned())?;
-        for topic in [OFFSETS, TRANSACTIONS, &format!("{name}-ledger")] {
+        for topic in [OFFSETS, TRANSACTIONS, SHARE_STATE, topic] {
             let metadata = self.cluster.metadata(topic)?;
             let bad = metadata.partitions.iter().find(|p| p.isr.len() < p.replicas.len());
             expect(bad.is_none(), || format!("{topic} has partitions out of sync"))?;
@@ -229,7 +231,7 @@ fn java_hash(text: &str) -> u32 {
 }
 
 /// Returns the end of a program's standard error.
-fn tail(path: &Path) -> String {
+pub fn tail(path: &Path) -> String {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(40)..].join("\n  ")
