@@ -78,6 +78,8 @@ usage: cargo xtask <command>
                           measures the cost of TLS, and how a thousand simultaneous connects affect other clients
   bench cores [--seconds N] [--only kafka|zwirn] [--write]
                           measures one node's throughput with one CPU, with two, and so on
+  bench queues [--seconds N] [--backlog MB] [--warm-up SECONDS] [--only kafka|zwirn]
+                          share consumers: throughput, CPU, and redelivery after a consumer dies
   bench scale [--partitions N] [--connections N] [--groups N] [--only kafka|zwirn] [--write]
                           measures idle cost, starts, a killed node and a rolling restart at that scale
   bench search [--megabytes N] [--people N] [--seconds N] [--rounds N]

@@ -1,8 +1,8 @@
 //! Generates load for a running cluster, such as one started by `cargo xtask bench`. The clients speak the raw protocol
 //! so that the brokers are the bottleneck. They act as group members, transactional producers, producers with
-//! concurrent readers, or idle connections.
+//! concurrent readers, share consumers, or idle connections.
 //!
-//! `load groups|transactions|produce|hold|acls --nodes ID=HOST:PORT=PID,... [--seconds N] [--groups N]` prints each
+//! `load groups|transactions|produce|hold|acls|drain|redelivery --nodes ID=HOST:PORT=PID,... [--seconds N]` prints each
 //! figure as a tab-separated line: name, unit, `less` or `more` for the better direction, and value. `groups` and
 //! `transactions` kill one node at the end.
 
@@ -16,6 +16,7 @@ mod hold;
 mod idle;
 mod nodes;
 mod produce;
+mod queues;
 mod reader;
 mod rebalance;
 mod target;
@@ -27,7 +28,7 @@ use std::time::Duration;
 use nodes::Nodes;
 use protocol::records::Compression;
 
-const WHAT: &str = "groups, transactions, produce, hold or acls?";
+const WHAT: &str = "groups, transactions, produce, hold, acls, drain or redelivery?";
 
 /// The message of an error that ends the run.
 type Failure = String;
@@ -37,6 +38,8 @@ struct Options {
     /// The duration of each timed phase.
     time: Duration,
     groups: usize,
+    /// The share group of `hold-records`, which `redelivery` starts.
+    group: String,
     load: produce::Load,
     /// Client properties for a cluster that requires authentication.
     configs: Vec<String>,
@@ -62,6 +65,9 @@ fn run(args: &[String]) -> Result<(), Failure> {
     }
     match what.as_str() {
         "acls" => acls::run(&options.nodes, &options.configs),
+        "drain" => queues::drain(&options.nodes, &options.load.topic, options.load.readers, options.time),
+        "redelivery" => queues::redelivery(&options.nodes, &options.load.topic),
+        "hold-records" => queues::hold(&options.nodes, &options.group, &options.load.topic),
         "groups" => {
             rebalance::run(&options.nodes)?;
             let groups = idle::run(&options.nodes, options.groups, options.time)?;
@@ -79,6 +85,7 @@ fn parse(args: &[String]) -> Result<Options, Failure> {
         nodes: Nodes::default(),
         time: Duration::from_secs(10),
         groups: 10_000,
+        group: String::new(),
         load: Default::default(),
         configs: Vec::new(),
     };
@@ -90,6 +97,7 @@ fn parse(args: &[String]) -> Result<Options, Failure> {
             "--config" => options.configs.push(value.clone()),
             "--seconds" => options.time = Duration::from_secs(number()?),
             "--groups" => options.groups = number()? as usize,
+            "--group" => options.group = value.clone(),
             "--connections" => options.load.connections = number()?.max(1) as usize,
             "--partitions" => options.load.partitions = number()? as i32,
             "--replicas" => options.load.replicas = number()? as i16,

@@ -54,9 +54,12 @@ impl Nodes {
         self.all.iter().find(|node| node.id == id).ok_or_else(|| format!("node {id} is not among those given"))
     }
 
+    pub fn bootstrap(&self) -> String {
+        self.all.iter().map(|node| node.address.to_string()).collect::<Vec<_>>().join(",")
+    }
+
     pub fn admin(&self) -> Result<Client, Failure> {
-        let addresses: Vec<String> = self.all.iter().map(|node| node.address.to_string()).collect();
-        Client::connect(&addresses.join(",")).map_err(|e| e.to_string())
+        Client::connect(&self.bootstrap()).map_err(|e| e.to_string())
     }
 
     /// Waits until the metadata lists all nodes.

@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: Apache Kafka and Zwirn one after the other, three nodes each, under the same load. `bench` alone
 //! generates docs/benchmarks.md; `bench produce`, `groups`, `transactions`, `failover`, `gray`, `client-timeouts`, `secured`,
-//! `acls`, `cores`, `scale`, `search` and `sustained` each measure one subject in more detail.
+//! `acls`, `cores`, `queues`, `scale`, `search` and `sustained` each measure one subject in more detail.
 
 mod acls;
 mod client_timeouts;
@@ -10,6 +10,7 @@ mod failover;
 mod figures;
 mod gray;
 mod produce;
+mod queues;
 mod scale;
 mod search;
 mod secured;
@@ -37,6 +38,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         ["acls", rest @ ..] => acls::run(root, rest),
         ["cores", rest @ ..] => cores::run(root, rest),
         ["search", rest @ ..] => search::run(root, rest),
+        ["queues", rest @ ..] => queues::run(root, rest),
         ["scale", rest @ ..] => scale::run(root, rest),
         ["sustained", rest @ ..] => sustained::run(root, rest),
         [what @ ("groups" | "transactions"), rest @ ..] => coordinators::run(root, what, rest),

@@ -134,6 +134,13 @@ impl ShareConsumer {
         })
     }
 
+    /// Joins the group or stays in it without fetching, and returns whether this member has partitions.
+    pub fn heartbeat(&mut self) -> Result<bool, ClientError> {
+        self.maybe_refresh()?;
+        self.member.maybe_heartbeat(&mut self.client)?;
+        Ok(!self.member.assignment.is_empty())
+    }
+
     /// Waits up to `wait` for one response and passes its records to `take`. If that returns `None`, this record and
     /// the remaining ones stay acquired until [`close`](Self::close) releases them.
     ///
@@ -143,8 +150,7 @@ impl ShareConsumer {
         wait: Duration,
         mut take: impl FnMut(&Message<'_>) -> Option<AcknowledgeType>,
     ) -> Result<Vec<AcknowledgeResult>, ClientError> {
-        self.maybe_refresh()?;
-        self.member.maybe_heartbeat(&mut self.client)?;
+        self.heartbeat()?;
         if self.fetched.is_empty() {
             if Instant::now() >= self.retry_at {
                 self.send_fetches()?;
