@@ -126,7 +126,7 @@ fn check_names(plural: &str, is_user: bool, set: &[(String, String)], delete: &[
         return match all.is_empty() {
             true => Ok(()),
             false => {
-                Err(format!("Only connection quota configs can be added for 'ips' {unexpected} {}", all.join(",")))
+                Err(format!("Only connection quota configs can be added for 'ips' {unexpected} {}", all.join(", ")))
             }
         };
     }
