@@ -5,6 +5,7 @@
 //! and Protobuf libraries build a whole value tree without such a budget, and would add dozens of crates to every build.
 
 mod avro;
+mod proto_descriptor;
 mod proto_parser;
 mod protobuf;
 mod registry;

@@ -1,4 +1,4 @@
-//! Reads the messages and enums of `.proto` files, which is the form in which registries serve Protobuf schemas. It skips
+//! Reads the messages and enums of `.proto` files, which is the usual form in which registries serve Protobuf schemas. It skips
 //! options, services and extensions, and does not validate: the registry has done that.
 
 use std::collections::BTreeMap;
@@ -76,6 +76,24 @@ impl Definitions {
         Ok(messages)
     }
 
+    /// Registers a type and returns its full name.
+    pub fn declare(&mut self, scope: &str, name: &str, index: TypeIndex) -> DecodeResult<String> {
+        let full = if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") };
+        if name.is_empty() || full.len() > NAME_BYTES_MAX || full.split('.').count() > NAME_PARTS_MAX {
+            return Err("a name is empty or too long, or the messages nest too deeply");
+        }
+        self.names.insert(full.clone(), index);
+        Ok(full)
+    }
+
+    pub fn new_field(&mut self, name: &str, number: u64, type_name: &str, label: Label) -> DecodeResult<Field> {
+        self.field_count += 1;
+        if self.field_count > FIELDS_MAX || type_name.len() > NAME_BYTES_MAX {
+            return Err("it has too many fields, or a name is too long");
+        }
+        Ok(Field { name: name.to_owned(), number, type_name: type_name.to_owned(), target: None, label })
+    }
+
     /// Resolves each field's type, from the innermost scope outwards.
     pub fn link(&mut self) {
         for message in &mut self.messages {
@@ -149,11 +167,7 @@ impl<'a> Parser<'a> {
     /// Reads a type's name and its opening brace, and returns the full name.
     fn declare(&mut self, scope: &str, index: TypeIndex) -> DecodeResult<String> {
         let name = self.token()?;
-        let name = if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") };
-        if name.len() > NAME_BYTES_MAX || name.split('.').count() > NAME_PARTS_MAX {
-            return Err("a name is too long, or the messages nest too deeply");
-        }
-        self.definitions.names.insert(name.clone(), index);
+        let name = self.definitions.declare(scope, name, index)?;
         self.expect("{").map(|()| name)
     }
 
@@ -209,23 +223,17 @@ impl<'a> Parser<'a> {
     fn field(&mut self, type_name: &str, label: Label) -> DecodeResult<Field> {
         let (name, number) = (self.token()?, number(self.after("=")?)?);
         self.skip_statement()?;
-        self.new_field(name, number as u64, type_name, label)
-    }
-
-    fn new_field(&mut self, name: &str, number: u64, type_name: &str, label: Label) -> DecodeResult<Field> {
-        self.definitions.field_count += 1;
-        if self.definitions.field_count > FIELDS_MAX || type_name.len() > NAME_BYTES_MAX {
-            return Err("it has too many fields, or a name is too long");
-        }
-        Ok(Field { name: name.to_owned(), number, type_name: type_name.to_owned(), target: None, label })
+        self.definitions.new_field(name, number as u64, type_name, label)
     }
 
     /// On the wire, a map is a repeated message with a key and a value.
     fn map_field(&mut self, scope: &str) -> DecodeResult<Field> {
         let (key, value) = (self.after("<")?, self.after(",")?);
         self.expect(">")?;
-        let fields =
-            vec![self.new_field("key", 1, key, Label::Implicit)?, self.new_field("value", 2, value, Label::Implicit)?];
+        let fields = vec![
+            self.definitions.new_field("key", 1, key, Label::Implicit)?,
+            self.definitions.new_field("value", 2, value, Label::Implicit)?,
+        ];
         let target = Some(TypeIndex::Message(self.definitions.messages.len()));
         let entry = Message { name: scope.to_owned(), fields, nested: Vec::new(), is_map_entry: true };
         self.definitions.messages.push(entry);

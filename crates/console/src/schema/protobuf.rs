@@ -1,5 +1,8 @@
 //! Protobuf's wire format as JSON, with the schema's field names. A field that the schema lacks appears under its number.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
 use super::proto_parser::{Definitions, Field, Label, Message, TypeIndex};
 use super::{DEPTH_MAX, DecodeResult, Output, TOO_DEEP, take, take_array, varint, zigzag};
 
@@ -23,7 +26,7 @@ pub struct Schema {
 }
 
 #[derive(Clone, Copy)]
-enum WireValue<'a> {
+pub enum WireValue<'a> {
     Varint(u64),
     Fixed64([u8; 8]),
     Bytes(&'a [u8]),
@@ -39,7 +42,7 @@ const BYTES: u64 = 2;
 const FIXED32: u64 = 5;
 
 impl<'a> WireValue<'a> {
-    fn read(wire_type: u64, input: &mut &'a [u8]) -> DecodeResult<WireValue<'a>> {
+    pub fn read(wire_type: u64, input: &mut &'a [u8]) -> DecodeResult<WireValue<'a>> {
         Ok(match wire_type {
             VARINT => WireValue::Varint(varint(input)?),
             FIXED64 => WireValue::Fixed64(take_array(input)?),
@@ -97,7 +100,11 @@ impl Schema {
         let mut definitions = Definitions::default();
         let mut top_level = definitions.add_file(WELL_KNOWN)?;
         for source in sources {
-            top_level = definitions.add_file(source)?;
+            // The text of a file has characters that Base64 lacks.
+            top_level = match STANDARD.decode(source) {
+                Ok(descriptor) => definitions.add_descriptor(&descriptor)?,
+                Err(_) => definitions.add_file(source)?,
+            };
         }
         definitions.link();
         Ok(Schema { definitions, top_level })

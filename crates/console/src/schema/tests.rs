@@ -73,6 +73,20 @@ fn protobuf_becomes_json_with_defaults_and_unknown_fields() {
     assert_eq!(decode(&schema, &bytes("0008057807")).as_deref(), Ok(r#"{"x":5,"15":7}"#));
 }
 
+/// `protoc` made this descriptor of `message O { message L { sint32 q = 1; } enum T { NO = 0; GOLD = 1; } repeated L l = 1;
+/// map<string, T> m = 2; int32 n = 3; optional bool b = 4; }`.
+const DESCRIPTOR: &str = "Cgd0LnByb3RvEgFzIqgBCgFPEhEKAWwYASADKAsyBi5zLk8uTBIWCgFtGAIgAygLMgsucy5PLk1FbnRyeRIJCgFuGAMgASgFEg4KAWIY\
+    BCABKAhIAIgBARoOCgFMEgkKAXEYASABKBEaMAoGTUVudHJ5EgsKA2tleRgBIAEoCRIVCgV2YWx1ZRgCIAEoDjIGLnMuTy5UOgI4ASIVCgFUEgYKAk5PEAAS\
+    CAoER09MRBABQgQKAl9iYgZwcm90bzM=";
+
+#[test]
+fn a_protobuf_schema_may_be_a_descriptor() {
+    let schema = proto(&[DESCRIPTOR]).unwrap();
+    let decoded = decode(&schema, &bytes("000a02080312050a016b1001"));
+    assert_eq!(decoded.as_deref(), Ok(r#"{"l":[{"q":-2}],"m":{"k":"GOLD"},"n":0}"#));
+    assert_eq!(decode(&schema, &bytes("0400000803")).as_deref(), Ok(r#"{"q":-2}"#));
+}
+
 #[test]
 fn depth_and_size_are_bounded() {
     let endless = avro(&[r#"{"type": "record", "name": "A", "fields": [{"name": "a", "type": "A"}]}"#]).unwrap();
