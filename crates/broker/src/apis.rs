@@ -165,9 +165,12 @@ static APIS: &[Api] = {
         Api::local(ApiKey::WriteShareGroupState, B, ACT),
         Api::local(ApiKey::DeleteShareGroupState, B, ACT),
         Api::local(ApiKey::ReadShareGroupStateSummary, B, ACT),
+        Api::local(ApiKey::StreamsGroupHeartbeat, B, Named),
+        Api::local(ApiKey::StreamsGroupDescribe, B, Named),
         Api::local(ApiKey::DescribeShareGroupOffsets, B, Named),
         Api::local(ApiKey::AlterShareGroupOffsets, B, Named),
         Api::local(ApiKey::DeleteShareGroupOffsets, B, Named),
+        Api::local(ApiKey::StreamsGroupTopologyDescriptionUpdate, B, Named),
     ]
 };
 

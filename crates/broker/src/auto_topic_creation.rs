@@ -3,6 +3,8 @@
 //! The client only learns that it should retry, which it does forever. If the controller rejects a topic, the broker
 //! therefore logs the reason. The node's status also shows it while groups or transactions need the topic.
 
+mod streams;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator::OFFSETS_TOPIC;
@@ -15,6 +17,7 @@ use protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicCo
 use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use protocol::time::Now;
 
+pub(crate) use self::streams::{Creation, StreamsTopicCreation};
 use crate::topics::INTERNAL_TOPICS;
 
 /// The minimum interval between log lines for the same topic and reason.
@@ -25,8 +28,9 @@ const TOPICS_MAX: usize = 100;
 const UNDER_WAY_MAX: usize = 1_000;
 const CREATE_TIMEOUT_MS: i32 = 30_000;
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct AutoTopicCreation {
+    pub streams: StreamsTopicCreation,
     under_way: BTreeSet<String>,
     refused: BTreeMap<String, Refusal>,
     unsent: Vec<CreateTopicsRequest<'static>>,
@@ -125,6 +129,7 @@ impl AutoTopicCreation {
         assert!(self.unsent.is_empty(), "the node sends each request at once");
         assert!(self.under_way.iter().filter(|name| !is_internal(name)).count() <= UNDER_WAY_MAX);
         assert!(self.refused.len() <= TOPICS_MAX);
+        self.streams.check();
     }
 }
 

@@ -67,6 +67,9 @@ impl<'a> Clients<'a> {
     pub fn concerns(&self, entry: &MergedEvent) -> Option<bool> {
         let what = &entry.event.kind;
         let topics: Vec<&String> = match what {
+            EventKind::StreamsGroupBlocked { group, .. } | EventKind::StreamsShutdown { group, .. } => {
+                return Some(crate::streams::concerns(self.subject, group));
+            }
             EventKind::WriteRefused { topic, .. } => vec![topic],
             EventKind::ProducerFenced { topics, producer_id, epoch, .. } => {
                 let revoked = self.revocations.get(&(*producer_id, *epoch)).map(|at| &self.all[*at].event.kind);
@@ -125,6 +128,9 @@ impl<'a> Clients<'a> {
                 },
                 topic_list(topics)
             ),
+            what @ (EventKind::StreamsGroupBlocked { .. } | EventKind::StreamsShutdown { .. }) => {
+                crate::streams::sentence(what)?
+            }
             EventKind::OffsetsDropped { group, topics } => format!(
                 "group {group} lost its committed offsets for {} because the topic was deleted. If it is created again, \
                  restart the group's consumers: they may keep their old positions and skip records. After a restart, \

@@ -18,7 +18,8 @@ const LINES_MAX: usize = 8;
 impl EventKind {
     /// Whether the event describes the present. Such an event is never stored.
     pub fn is_condition(&self) -> bool {
-        (100..120).contains(&self.id()) || matches!(self, EventKind::RecordsInFlight { .. })
+        (100..120).contains(&self.id())
+            || matches!(self, EventKind::RecordsInFlight { .. } | EventKind::StreamsGroupNotReady { .. })
     }
 }
 
@@ -30,6 +31,7 @@ pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
         scope.fenced_brokers(),
         scope.under_min_isr(),
         scope.transactions(),
+        crate::streams::diagnose(all, subject),
         crate::groups::diagnose(all, subject),
         crate::share_groups::diagnose(all, subject),
         scope.throttles(),

@@ -167,6 +167,12 @@ events! {
     ExpiredEarly = 80 { topic: String, partition: i32, from: i64, to: i64, jump_ms: i64 }
     /// A group's committed offsets were deleted with their topics.
     OffsetsDropped = 81 { group: String, topics: Vec<String> }
+    /// A streams group found that its topics or its permissions keep it from assigning tasks.
+    StreamsGroupBlocked = 150 { group: String, reason: String }
+    /// The condition that lasts from that event until the group is ready or empty.
+    StreamsGroupNotReady = 151 { group: String, reason: String }
+    /// A member asked all members of its streams group to stop.
+    StreamsShutdown = 152 { group: String, member: String, client: String, host: String }
     /// A member left its group and gave a reason, or gave none and kept its connection open.
     MemberLeft = 82 { member: String, reason: String }
 

@@ -25,6 +25,7 @@ mod scrub;
 mod share_groups;
 pub mod stop;
 mod story;
+mod streams;
 mod text;
 
 pub use codec::{decode, encode};

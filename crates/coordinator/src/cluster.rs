@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use protocol::wire::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::streams::StreamsSettings;
+
 /// The cluster according to the broker's current metadata.
 pub trait ClusterView {
     /// Increases with every metadata change.
@@ -19,6 +21,7 @@ pub trait ClusterView {
     fn group_settings(&self, group: &str) -> GroupSettings;
     /// The same settings for a share group, whose keys begin with `share.`.
     fn share_settings(&self, group: &str) -> GroupSettings;
+    fn streams_settings(&self, group: &str) -> StreamsSettings;
 }
 
 /// The settings that can be configured per group.

@@ -38,6 +38,8 @@ impl MigrationPolicy {
 pub struct PlantedGroupFaults {
     /// A partition is assigned to its next owner before the previous owner has revoked it.
     pub share_partitions: bool,
+    /// An active task of a streams group is assigned to its next owner before the previous owner has revoked it.
+    pub share_tasks: bool,
     /// Offset commits are acknowledged before they are replicated.
     pub answer_commits_early: bool,
     /// A committed transaction discards its offsets.
@@ -65,6 +67,8 @@ pub struct GroupConfig {
     pub retention_check_ms: i64,
     /// `group.consumer.max.size`
     pub consumer_size_max: usize,
+    /// `group.streams.max.size`
+    pub streams_size_max: usize,
     /// The supported entries of `group.consumer.assignors`. The first is the default.
     pub assignors: [Option<Assignor>; 2],
     pub migration: MigrationPolicy,
@@ -99,6 +103,7 @@ impl Default for GroupConfig {
             retention_ms: 7 * 24 * 3_600_000,
             retention_check_ms: 600_000,
             consumer_size_max: i32::MAX as usize,
+            streams_size_max: i32::MAX as usize,
             assignors: [Some(Assignor::Uniform), Some(Assignor::Range)],
             migration: MigrationPolicy::Bidirectional,
             regex_refresh_ms: 600_000,

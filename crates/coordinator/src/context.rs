@@ -24,6 +24,7 @@ pub enum Response {
     OffsetDelete(OffsetDeleteResponse<'static>),
     TxnOffsetCommit(TxnOffsetCommitResponse<'static>),
     ConsumerHeartbeat(ConsumerGroupHeartbeatResponse<'static>),
+    StreamsHeartbeat(Box<StreamsGroupHeartbeatResponse<'static>>),
     /// The result for one group of a DeleteGroups request.
     Deleted(ErrorCode),
     ShareHeartbeat(Box<ShareHeartbeat>),

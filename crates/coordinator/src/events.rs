@@ -18,6 +18,17 @@ pub enum ShardEvent {
         group: String,
         topics: Vec<String>,
     },
+    /// A streams group cannot assign tasks until somebody fixes its topics or permissions.
+    StreamsGroupNotReady {
+        group: String,
+        reason: String,
+    },
+    /// A member asked all members of its streams group to stop.
+    StreamsShutdownRequested {
+        group: String,
+        member: String,
+        client: ClientInfo,
+    },
     /// A transaction timed out, or a new producer took over the transactional id. `open_ms` is the age of the aborted
     /// transaction, if one was open.
     EpochRevoked {

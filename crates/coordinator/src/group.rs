@@ -10,11 +10,13 @@ use crate::consumer::ConsumerGroup;
 use crate::context::Context;
 use crate::kind::GroupKind;
 use crate::share::ShareGroup;
+use crate::streams::StreamsGroup;
 
 pub(crate) enum Group {
     Classic(ClassicGroup),
     Consumer(ConsumerGroup),
     Share(ShareGroup),
+    Streams(Box<StreamsGroup>),
 }
 
 impl Group {
@@ -23,6 +25,7 @@ impl Group {
         match self {
             Self::Classic(group) => group.on_timer(cx, now),
             Self::Share(group) => group.on_timer(cluster, cx, now),
+            Self::Streams(group) => group.on_timer(cluster, cx, now),
             Self::Consumer(group) => {
                 if let Some(downgraded) = group.on_timer(cluster, cx, now) {
                     *self = Self::Classic(downgraded);
@@ -37,6 +40,7 @@ impl Deref for Group {
 
     fn deref(&self) -> &Self::Target {
         match self {
+            Self::Streams(group) => &**group,
             Self::Classic(group) => group,
             Self::Consumer(group) => group,
             Self::Share(group) => group,
@@ -47,6 +51,7 @@ impl Deref for Group {
 impl DerefMut for Group {
     fn deref_mut(&mut self) -> &mut Self::Target {
         match self {
+            Self::Streams(group) => &mut **group,
             Self::Classic(group) => group,
             Self::Consumer(group) => group,
             Self::Share(group) => group,

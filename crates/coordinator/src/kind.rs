@@ -55,11 +55,11 @@ pub(crate) trait GroupKind {
     /// Returns the tombstones that delete the group's own records. The offset store deletes the offsets.
     fn tombstones(&self) -> Vec<Record>;
 
-    /// Checks that the sender may commit offsets for `partitions`, which are topic ids with partition indexes.
+    /// Checks that the sender may commit offsets for `partitions`, each a topic name, a topic id and an index.
     fn validate_offset_commit(
         &self,
         committer: &Committer<'_>,
-        partitions: &mut dyn Iterator<Item = (Uuid, i32)>,
+        partitions: &mut dyn Iterator<Item = (&str, Uuid, i32)>,
     ) -> Result<(), ErrorCode>;
     /// Called when an OffsetCommit is accepted, before its records are written.
     fn on_offset_commit(&mut self, _member_id: &str, _cx: &mut Context, _now: Now) {}

@@ -24,6 +24,7 @@ mod shard;
 mod share;
 pub mod share_partition;
 pub mod share_state;
+mod streams;
 #[cfg(test)]
 mod tests;
 pub mod transactions;
@@ -40,6 +41,7 @@ pub use offsets::{CommittedOffset, OffsetTopic};
 pub use records::{Record, ReplayError};
 pub use shard::{GroupListing, GroupShard};
 pub use share::{SHARE, ShareHeartbeat, StateOperation, refuse_invalid_share_heartbeat};
+pub use streams::{CreateInternalTopics, STREAMS, StreamsHeartbeat, StreamsSettings};
 
 /// The internal topic that holds groups and their offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -47,7 +49,12 @@ pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 /// Returns the partition that holds a group or a transactional id. Like Kafka, it uses `Utils.abs` of Java's
 /// `String.hashCode`.
 pub fn partition_of(group: &str, partitions: i32) -> i32 {
-    let hash = group.encode_utf16().fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)));
+    let hash = java_hash(group);
     let positive = if hash == i32::MIN { 0 } else { hash.abs() };
     positive % partitions.max(1)
+}
+
+/// Java's `String.hashCode`.
+fn java_hash(text: &str) -> i32 {
+    text.encode_utf16().fold(0, |hash: i32, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)))
 }

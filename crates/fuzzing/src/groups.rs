@@ -1,7 +1,7 @@
 //! Loads a group coordinator from arbitrary records. The input is `([key len u16][key][has value
 //! u8][value len u16][value])*`.
 
-use coordinator::{ClusterView, GroupConfig, GroupSettings, GroupShard, Shard, Token};
+use coordinator::{ClusterView, GroupConfig, GroupSettings, GroupShard, Shard, StreamsSettings, Token};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
@@ -50,6 +50,10 @@ impl ClusterView for OneTopic {
     fn share_settings(&self, _: &str) -> GroupSettings {
         GroupSettings::default()
     }
+
+    fn streams_settings(&self, _: &str) -> StreamsSettings {
+        StreamsSettings::default()
+    }
 }
 
 pub fn run(data: &[u8]) {
@@ -66,6 +70,7 @@ pub fn run(data: &[u8]) {
         for listed in shard.list() {
             shard.describe(&listed.group);
             shard.describe_consumer(&listed.group, &OneTopic);
+            shard.describe_streams(&listed.group, &OneTopic);
         }
         let mut now = NOW;
         for _ in 0..20 {

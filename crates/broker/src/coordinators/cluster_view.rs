@@ -1,6 +1,6 @@
 //! The group coordinator's view of the cluster, read from the metadata image on demand.
 
-use coordinator::{ClusterView, GroupSettings};
+use coordinator::{ClusterView, GroupSettings, StreamsSettings};
 use metadata::ConfigResource;
 use protocol::enums::config_resource_type;
 use protocol::wire::Uuid;
@@ -60,6 +60,10 @@ impl ClusterView for World<'_> {
         }
     }
 
+    fn streams_settings(&self, group: &str) -> StreamsSettings {
+        super::streams_settings::read(group, self)
+    }
+
     fn share_settings(&self, group: &str) -> GroupSettings {
         let (config, value) = (self.config, group_setting(self, group));
         let heartbeat_ms = value(
@@ -88,7 +92,7 @@ impl ClusterView for World<'_> {
 
 /// Returns a lookup of a group's settings by name, with the broker's minimum, maximum and default. A group's own value
 /// is clamped to the bounds.
-fn group_setting<'a>(world: &World<'a>, group: &str) -> impl Fn(&str, i64, i64, i64) -> i64 + use<'a> {
+pub(super) fn group_setting<'a>(world: &World<'a>, group: &str) -> impl Fn(&str, i64, i64, i64) -> i64 + use<'a> {
     let own = world.image.configs.get(&ConfigResource { kind: config_resource_type::GROUP, name: group.to_owned() });
     move |name, min, max, default| {
         let own = own.and_then(|own| own.get(name)).and_then(|value| value.parse::<i64>().ok());
@@ -140,5 +144,9 @@ impl ClusterView for ClientClusterView<'_> {
 
     fn share_settings(&self, group: &str) -> GroupSettings {
         self.world.share_settings(group)
+    }
+
+    fn streams_settings(&self, group: &str) -> StreamsSettings {
+        self.world.streams_settings(group)
     }
 }

@@ -23,6 +23,10 @@ pub(super) fn to_event(event: ShardEvent) -> EventKind {
             EventKind::Rebalanced { group, generation, member, client, host, cause, poll_interval_ms }
         }
         ShardEvent::OffsetsDropped { group, topics } => EventKind::OffsetsDropped { group, topics },
+        ShardEvent::StreamsGroupNotReady { group, reason } => EventKind::StreamsGroupBlocked { group, reason },
+        ShardEvent::StreamsShutdownRequested { group, member, client } => {
+            EventKind::StreamsShutdown { group, member, host: host(&client.client_host), client: client.client_id }
+        }
         ShardEvent::EpochRevoked { id, producer, is_timeout, open_ms, timeout_ms, topics } => EventKind::EpochRevoked {
             transactional_id: id,
             producer_id: producer.id,
@@ -54,6 +58,12 @@ impl Coordinators {
             timeout_ms: timeout_ms.into(),
         });
         let mut out: Vec<EventKind> = open.take(CONDITIONS_MAX).collect();
+        let obstacles = self.serving_groups().flat_map(GroupShard::streams_obstacles);
+        let obstacles = obstacles.filter(|(group, _)| query.group.as_deref().is_none_or(|wanted| wanted == *group));
+        out.extend(obstacles.take(GROUPS_MAX).map(|(group, reason)| EventKind::StreamsGroupNotReady {
+            group: group.to_owned(),
+            reason: reason.to_owned(),
+        }));
         let Some(group) = &query.group else {
             let active = self.serving_groups().flat_map(|shard| shard.summaries().map(move |summary| (shard, summary)));
             let active = active.filter(|(_, summary)| summary.members > 0).take(GROUPS_MAX);

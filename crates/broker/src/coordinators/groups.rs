@@ -62,6 +62,7 @@ impl Groups {
             retention_ms: i64::from(config.offsets_retention_minutes).saturating_mul(60_000),
             retention_check_ms: config.offsets_retention_check_interval_ms.max(1),
             consumer_size_max: usize::try_from(config.group_consumer_max_size).unwrap_or(usize::MAX),
+            streams_size_max: usize::try_from(config.group_streams_max_size).unwrap_or(usize::MAX),
             assignors: assignors(&config.group_consumer_assignors),
             migration: MigrationPolicy::from_name(&config.group_consumer_migration_policy)
                 .unwrap_or(MigrationPolicy::Bidirectional),
@@ -249,6 +250,7 @@ impl Coordinators {
             Response::OffsetDelete(response) => self.respond(reply, &response),
             Response::TxnOffsetCommit(response) => self.respond(reply, &for_version(reply.version, response)),
             Response::ConsumerHeartbeat(response) => self.respond(reply, &response),
+            Response::StreamsHeartbeat(response) => self.respond(reply, &*response),
             Response::Deleted(code) => {
                 if let Some(place) = waiting.delete {
                     self.on_group_deleted(place, code);

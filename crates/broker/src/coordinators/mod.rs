@@ -15,6 +15,7 @@ mod producer_ids;
 mod remote_offsets;
 mod runtime;
 mod share;
+mod streams_settings;
 mod too_early;
 mod transactions;
 mod verification;

@@ -11,7 +11,8 @@ use protocol::api::ApiKey;
 use protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, AlterShareGroupOffsetsRequest, ConsumerGroupHeartbeatRequest,
     EndTxnRequest, HeartbeatRequest, InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest, OffsetCommitRequest,
-    OffsetFetchRequest, ShareGroupHeartbeatRequest, SyncGroupRequest, TxnOffsetCommitRequest,
+    OffsetFetchRequest, ShareGroupHeartbeatRequest, StreamsGroupHeartbeatRequest, SyncGroupRequest,
+    TxnOffsetCommitRequest,
 };
 use protocol::wire::Str;
 
@@ -119,6 +120,7 @@ fn topic_of(cx: &Context) -> Option<&'static str> {
         ApiKey::JoinGroup | ApiKey::SyncGroup | ApiKey::Heartbeat | ApiKey::LeaveGroup => Some(OFFSETS_TOPIC),
         ApiKey::ConsumerGroupHeartbeat => Some(OFFSETS_TOPIC),
         ApiKey::ShareGroupHeartbeat | ApiKey::AlterShareGroupOffsets => Some(OFFSETS_TOPIC),
+        ApiKey::StreamsGroupHeartbeat => Some(OFFSETS_TOPIC),
         ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit | ApiKey::OffsetFetch => Some(OFFSETS_TOPIC),
         ApiKey::InitProducerId | ApiKey::AddOffsetsToTxn | ApiKey::EndTxn => Some(TRANSACTIONS_TOPIC),
         // Later versions come from brokers. Holding one would also delay unrelated requests on the same connection.
@@ -144,6 +146,7 @@ fn names<'a>(cx: &Context, body: &'a [u8]) -> Option<Vec<Str<'a>>> {
         ApiKey::ConsumerGroupHeartbeat => field!(ConsumerGroupHeartbeatRequest, group_id),
         ApiKey::ShareGroupHeartbeat => field!(ShareGroupHeartbeatRequest, group_id),
         ApiKey::AlterShareGroupOffsets => field!(AlterShareGroupOffsetsRequest, group_id),
+        ApiKey::StreamsGroupHeartbeat => field!(StreamsGroupHeartbeatRequest, group_id),
         ApiKey::OffsetCommit => field!(OffsetCommitRequest, group_id),
         ApiKey::TxnOffsetCommit => field!(TxnOffsetCommitRequest, group_id),
         ApiKey::OffsetFetch => {

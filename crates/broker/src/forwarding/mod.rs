@@ -47,12 +47,7 @@ pub(crate) struct Forward {
 
 impl Forward {
     pub fn envelope(&self) -> EnvelopeRequest<'static> {
-        EnvelopeRequest {
-            request_data: self.request.clone().into(),
-            request_principal: Some(self.client.serialized_principal().into()),
-            client_host_address: self.client.address().into(),
-            ..Default::default()
-        }
+        self.client.envelope(self.request.clone())
     }
 }
 

@@ -16,6 +16,16 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// Wraps the header and body of a request of this client.
+    pub fn envelope(&self, request: Vec<u8>) -> EnvelopeRequest<'static> {
+        EnvelopeRequest {
+            request_data: request.into(),
+            request_principal: Some(self.serialized_principal().into()),
+            client_host_address: self.address().into(),
+            ..Default::default()
+        }
+    }
+
     /// Serializes the principal as `DefaultKafkaPrincipalBuilder` does: the version, then the message.
     pub fn serialized_principal(&self) -> Vec<u8> {
         let Principal { kind, name, by_token } = &*self.principal;

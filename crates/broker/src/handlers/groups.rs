@@ -300,8 +300,13 @@ pub(crate) fn offset_delete(
 
 pub(crate) fn list_groups(call: &Call<'_>, body: &[u8], coordinators: &Coordinators) -> Handled {
     let request: ListGroupsRequest<'_> = call.decode(body)?;
+    // DIFFERS: the state filter of ListGroups matches a streams group that is not ready by `NotReady` and by `not_ready`.
+    // Kafka matches only the second, although its admin client sends the first.
     let asks_for = |filter: &[protocol::wire::Str<'_>], value: &str| {
-        filter.is_empty() || filter.iter().any(|f| f.eq_ignore_ascii_case(value))
+        filter.is_empty()
+            || filter
+                .iter()
+                .any(|f| f.eq_ignore_ascii_case(value) || (value == "NotReady" && f.eq_ignore_ascii_case("not_ready")))
     };
     let response = match coordinators.group_shards() {
         Err(code) => ListGroupsResponse { error_code: code.into(), ..Default::default() },

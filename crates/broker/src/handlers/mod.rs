@@ -29,6 +29,7 @@ pub(crate) mod sasl;
 pub(crate) mod security;
 pub(crate) mod share_fetch;
 pub(crate) mod share_groups;
+pub(crate) mod streams_groups;
 pub(crate) mod telemetry;
 pub(crate) mod tokens;
 pub(crate) mod topic_changes;

@@ -104,6 +104,7 @@ fn may_see(call: &Call<'_>, condition: &EventKind) -> bool {
             may(ResourceType::Group, group) && may(ResourceType::Topic, topic)
         }
         EventKind::GroupState { group, .. } => may(ResourceType::Group, group),
+        EventKind::StreamsGroupNotReady { group, .. } => may(ResourceType::Group, group),
         EventKind::OpenTransaction { transactional_id, .. } => may(ResourceType::TransactionalId, transactional_id),
         _ => true,
     }

@@ -182,6 +182,17 @@ impl Node {
                 groups::consumer_group_heartbeat(call, frame, body_at, replicas, coordinators, gateway)
             }
             ApiKey::ConsumerGroupDescribe => groups::consumer_group_describe(call, body, replicas, coordinators),
+            ApiKey::StreamsGroupHeartbeat => {
+                let creation = &mut self.topic_creation.streams;
+                let handled =
+                    streams_groups::heartbeat(call, frame, body_at, replicas, coordinators, gateway, creation);
+                self.create_streams_topics(now);
+                handled
+            }
+            ApiKey::StreamsGroupDescribe => streams_groups::describe(call, body, replicas, coordinators),
+            ApiKey::StreamsGroupTopologyDescriptionUpdate => {
+                streams_groups::update_topology_description(call, body, replicas)
+            }
             ApiKey::DescribeGroups => groups::describe_groups(call, body, coordinators),
             ApiKey::ListGroups => groups::list_groups(call, body, coordinators),
             ApiKey::DeleteGroups => groups::delete_groups(call, body, coordinators),

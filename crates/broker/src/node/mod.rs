@@ -43,6 +43,7 @@ mod requests;
 mod shares;
 mod start;
 mod stop;
+mod streams_topics;
 mod work;
 
 use std::net::IpAddr;

@@ -16,6 +16,7 @@ use storage::Payload;
 
 use super::Node;
 use crate::apis::waits_for_brokers;
+use crate::auto_topic_creation::Creation;
 use crate::coordinators::CoordinatorOp;
 use crate::forwarding::Forward;
 use crate::gateway::{Client, Destination, Head, LocalId};
@@ -61,6 +62,11 @@ pub(super) enum ControllerRequest {
     AllocateProducerIds,
     /// It creates these topics because clients asked for their metadata.
     AutoCreate(Vec<String>),
+    /// It creates the internal topics of a streams group.
+    StreamsTopics {
+        creation: Creation,
+        is_enveloped: bool,
+    },
     /// It assigns each of these replicas to its directory.
     AssignDirectories(Vec<(PartitionKey, Uuid)>),
     /// `/can-stop` needs to know which voters have caught up.
@@ -164,7 +170,7 @@ impl Node {
     }
 
     /// `frame` is header and body. It is a client's request if `client` is given. A malformed request gets no response.
-    fn dispatch_own(
+    pub(super) fn dispatch_own(
         &mut self,
         pending: Pending,
         client: Option<&Client>,
@@ -261,6 +267,9 @@ impl Node {
                 self.topic_creation.end(&names);
                 decode_all(body, version).map(|r| self.topic_creation.on_answer(&r, world.config, now))
             }
+            ControllerRequest::StreamsTopics { creation, is_enveloped } => {
+                return self.on_streams_topics_created(&creation, is_enveloped, (version, body), now);
+            }
             ControllerRequest::AssignDirectories(assignments) => {
                 decode_all(body, version).map(|r| self.replicas.on_directories_assigned(&assignments, &r, world))
             }
@@ -287,6 +296,7 @@ impl Node {
             ControllerRequest::AlterPartition(changes) => self.replicas.on_alter_partition_failed(&changes, world),
             ControllerRequest::AllocateProducerIds => self.coordinators.on_producer_ids_failed(),
             ControllerRequest::AutoCreate(names) => self.topic_creation.end(&names),
+            ControllerRequest::StreamsTopics { creation, .. } => self.topic_creation.streams.end(&creation, None, now),
             ControllerRequest::AssignDirectories(_) => self.replicas.on_assignment_failed(world),
             // The check times out by itself.
             ControllerRequest::DescribeQuorum => {}

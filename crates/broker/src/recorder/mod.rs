@@ -131,6 +131,8 @@ impl Recorder {
             | EventKind::ConnectionRejected { .. }
             | EventKind::Rebalanced { .. }
             | EventKind::MemberLeft { .. }
+            | EventKind::StreamsGroupBlocked { .. }
+            | EventKind::StreamsShutdown { .. }
             | EventKind::OffsetsDropped { .. } => &mut self.clients,
             _ => &mut self.others,
         }

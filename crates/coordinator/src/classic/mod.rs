@@ -123,7 +123,7 @@ impl GroupKind for ClassicGroup {
     fn validate_offset_commit(
         &self,
         committer: &Committer<'_>,
-        _: &mut dyn Iterator<Item = (Uuid, i32)>,
+        _: &mut dyn Iterator<Item = (&str, Uuid, i32)>,
     ) -> Result<(), ErrorCode> {
         if committer.epoch < 0 && self.state == GroupState::Empty {
             return Ok(());

@@ -83,7 +83,7 @@ impl GroupKind for ConsumerGroup {
     fn validate_offset_commit(
         &self,
         committer: &Committer<'_>,
-        partitions: &mut dyn Iterator<Item = (Uuid, i32)>,
+        partitions: &mut dyn Iterator<Item = (&str, Uuid, i32)>,
     ) -> Result<(), ErrorCode> {
         let Committer { member_id, epoch, version, .. } = *committer;
         if epoch < 0 && self.members.is_empty() {
@@ -100,7 +100,7 @@ impl GroupKind for ConsumerGroup {
             std::cmp::Ordering::Greater => return Err(stale),
             std::cmp::Ordering::Less => {}
         }
-        for (topic, partition) in partitions {
+        for (_, topic, partition) in partitions {
             if member.current.epoch_of(topic, partition).is_none_or(|since| epoch < since) {
                 return Err(stale);
             }

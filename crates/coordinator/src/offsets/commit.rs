@@ -140,7 +140,7 @@ fn validate_commit(
     };
     let mut partitions = request.topics.iter().zip(topics).flat_map(|(requested, topic)| {
         let known = requested.partitions.iter().map(|p| p.partition_index).filter(|p| topic.has(*p));
-        known.map(|partition| (topic.id, partition))
+        known.map(|partition| (topic.name.as_str(), topic.id, partition))
     });
     validate_committer(&committer, &mut partitions, group)
 }
@@ -148,7 +148,7 @@ fn validate_commit(
 /// If the group does not exist, only a client without a generation may commit. Its commit creates the group.
 pub(super) fn validate_committer(
     committer: &Committer<'_>,
-    partitions: &mut dyn Iterator<Item = (Uuid, i32)>,
+    partitions: &mut dyn Iterator<Item = (&str, Uuid, i32)>,
     group: Option<&dyn GroupKind>,
 ) -> Result<(), ErrorCode> {
     match group {

@@ -135,7 +135,7 @@ fn validate_commit(
         return Ok(());
     }
     let mut partitions = request.topics.iter().flat_map(|topic| {
-        let known = |partition| Some((topic_of(&topic.name, partition).ok()?, partition));
+        let known = |partition| Some((&*topic.name, topic_of(&topic.name, partition).ok()?, partition));
         topic.partitions.iter().filter_map(move |p| known(p.partition_index))
     });
     match validate_committer(&committer, &mut partitions, group) {

@@ -66,10 +66,6 @@ impl GroupShard {
         matches!(self.groups.get(id), Some(Group::Classic(_)))
     }
 
-    pub fn is_consumer_group(&self, id: &str) -> bool {
-        matches!(self.groups.get(id), Some(Group::Consumer(_)))
-    }
-
     /// Handles DescribeGroups, which reports anything but a classic group as dead.
     pub fn describe(&self, id: &str) -> describe_groups_response::DescribedGroup<'static> {
         match self.groups.get(id) {

@@ -9,6 +9,7 @@ mod positions;
 mod replay;
 mod requests;
 mod share;
+mod streams;
 
 use std::collections::BTreeMap;
 

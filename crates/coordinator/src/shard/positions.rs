@@ -10,6 +10,7 @@ use super::GroupShard;
 use crate::cluster::ClusterView;
 use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version};
 use crate::events::{ClientInfo, Position};
+use crate::group::Group;
 
 /// A member writes its own assignment, so the number of partitions in it is not trusted.
 const ASSIGNED_MAX: usize = 10_000;
@@ -28,6 +29,11 @@ impl GroupShard {
             for topic in &member.assignment.topic_partitions {
                 assign(&topic.topic_name, &topic.partitions, &member.client_id, &member.client_host);
             }
+        }
+        if let Some(Group::Streams(group)) = self.groups.get(id) {
+            group.for_each_input(cluster, |topic, partitions, owner| {
+                assign(topic, partitions, &owner.client_id, &owner.client_host);
+            });
         }
         let classic = self.describe(id);
         for member in classic.members.iter().filter(|_| classic.protocol_type == CONSUMER_PROTOCOL) {

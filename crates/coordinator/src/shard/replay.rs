@@ -30,6 +30,8 @@ impl GroupShard {
             self.replay_consumer_change(id, change);
         } else if let Some((id, change)) = crate::share::parse_record(&record)? {
             self.replay_share_change(id, change, !record.has_value());
+        } else if let Some((id, change)) = crate::streams::parse_record(&record)? {
+            self.replay_streams_change(id, change);
         }
         Ok(())
     }

@@ -31,6 +31,9 @@ impl GroupShard {
                 .classic_join(request, version, client, cluster, token, &mut self.cx, now)
                 .map(|downgraded| self.store_downgraded(downgraded)),
             Some(Group::Share(_)) => Err((ErrorCode::InconsistentGroupProtocol, String::new())),
+            Some(Group::Streams(group)) if !group.is_empty() => {
+                Err((ErrorCode::InconsistentGroupProtocol, String::new()))
+            }
             _ => self
                 .classic_group_to_join(request, now)
                 .and_then(|(group, cx)| group.join(request, version, client, token, cx, now)),
@@ -48,8 +51,8 @@ impl GroupShard {
     ) -> Result<(&mut ClassicGroup, &mut Context), JoinError> {
         let id = request.group_id.as_ref();
         let refuse = |code: ErrorCode| (code, request.member_id.clone().into_owned());
-        // An empty consumer group is deleted to free its id. Its offsets remain.
-        if let Some(Group::Consumer(empty)) = self.groups.get(id) {
+        // An empty consumer group or streams group is deleted to free its id. Its offsets remain.
+        if let Some(empty @ (Group::Consumer(_) | Group::Streams(_))) = self.groups.get(id) {
             self.cx.write(empty.tombstones(), OnCommit::Nothing);
             self.groups.remove(id);
         }

@@ -77,7 +77,7 @@ impl GroupKind for ShareGroup {
     fn validate_offset_commit(
         &self,
         _: &Committer<'_>,
-        _: &mut dyn Iterator<Item = (Uuid, i32)>,
+        _: &mut dyn Iterator<Item = (&str, Uuid, i32)>,
     ) -> Result<(), ErrorCode> {
         Err(ErrorCode::GroupIdNotFound)
     }

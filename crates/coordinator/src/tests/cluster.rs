@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use protocol::wire::Uuid;
 
-use crate::{ClusterView, GroupSettings};
+use crate::{ClusterView, GroupSettings, StreamsSettings};
 
 #[derive(Clone, Debug)]
 pub struct TestTopic {
@@ -18,6 +18,7 @@ pub struct TestCluster {
     pub version: i64,
     pub topics: BTreeMap<Uuid, TestTopic>,
     pub settings: GroupSettings,
+    pub streams: StreamsSettings,
 }
 
 impl TestCluster {
@@ -60,5 +61,9 @@ impl ClusterView for TestCluster {
 
     fn share_settings(&self, _: &str) -> GroupSettings {
         self.settings
+    }
+
+    fn streams_settings(&self, _: &str) -> StreamsSettings {
+        self.streams.clone()
     }
 }

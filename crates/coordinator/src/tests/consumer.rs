@@ -461,7 +461,7 @@ fn a_classic_group_becomes_a_consumer_group_and_back() {
     let mut new = Client::new("new", &["t"]);
     assert_eq!(b.send_heartbeat(&mut new), ErrorCode::None);
     assert_eq!(new.assignment.len(), 0, "the classic member still has everything");
-    assert!(b.shard.is_consumer_group("g"));
+    assert!(!b.shard.is_classic_group("g"));
     assert_eq!(b.heartbeat(&classic, 1), ErrorCode::RebalanceInProgress);
     b.fail_over();
     let token = b.join_classic(&classic, None, &owned);
@@ -481,7 +481,7 @@ fn a_classic_group_becomes_a_consumer_group_and_back() {
 
     // The last member of the consumer protocol leaves.
     assert_eq!(b.leave_with(&new, -1), ErrorCode::None);
-    assert!(!b.shard.is_consumer_group("g"));
+    assert!(b.shard.is_classic_group("g"));
     let generation = joined.generation_id;
     assert_eq!(b.heartbeat(&classic, generation), ErrorCode::RebalanceInProgress);
     b.fail_over();
@@ -512,7 +512,7 @@ fn a_static_member_that_goes_back_to_the_classic_protocol_does_not_wait_for_the_
 
     let token = b.join_classic("", Some("i"), &Owned::new());
     let joined = b.joined(token);
-    assert!(!b.shard.is_consumer_group("g"));
+    assert!(b.shard.is_classic_group("g"));
     assert_eq!((joined.error_code, joined.generation_id), (0, generation));
     assert_eq!(b.assigned(&joined.member_id, generation), old.owned);
     assert_eq!(b.heartbeat(&other, generation), ErrorCode::None, "nothing changed for it");
@@ -544,7 +544,7 @@ fn the_migration_policy_can_forbid_an_upgrade() {
     assert!(b.answer(join).is_none());
     let mut new = Client::new("new", &["t"]);
     assert_eq!(b.send_heartbeat(&mut new), ErrorCode::GroupIdNotFound);
-    assert!(!b.shard.is_consumer_group("g"));
+    assert!(b.shard.is_classic_group("g"));
 }
 
 #[test]

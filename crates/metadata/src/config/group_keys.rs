@@ -8,7 +8,7 @@ use super::keys::Update::PerBroker;
 use super::keys::Valid::{Any, AtLeast, ListOf, OneOf};
 use super::keys::{ConfigKey, Valid, internal, key};
 
-const STREAMS: &str = "Streams groups are not implemented.";
+const WARMUP: &str = "No assignor hands out warm-up tasks, as in Kafka 4.4.";
 
 /// The table is sorted by name because `keys::find` uses binary search.
 #[rustfmt::skip]
@@ -29,15 +29,15 @@ pub(super) static GROUP_KEYS: &[ConfigKey] = &[
     key("share.record.lock.duration.ms", Int, Is("30000"), AtLeast(1000), PerBroker, Brokers, "How long a member of a share group holds a record before another one may get it."),
     key("share.renew.acknowledge.enable", Boolean, Is("true"), Any, PerBroker, Brokers, "Whether members may renew their locks on records."),
     key("share.session.timeout.ms", Int, Is("45000"), AtLeast(1), PerBroker, Brokers, "The time without a heartbeat after which the coordinator removes a member from the share group."),
-    internal("streams.acceptable.recovery.lag", Long, Is("10000"), AtLeast(0), PerBroker, Nowhere, STREAMS),
-    key("streams.assignment.interval.ms", Int, Is("1000"), AtLeast(0), PerBroker, Nowhere, STREAMS),
-    key("streams.assignor.name", Str, Null, Any, PerBroker, Nowhere, STREAMS),
+    internal("streams.acceptable.recovery.lag", Long, Is("10000"), AtLeast(0), PerBroker, Brokers, "The lag of a task's local state, in records, up to which members count it as caught up."),
+    key("streams.assignment.interval.ms", Int, Is("1000"), AtLeast(0), PerBroker, Brokers, "The minimum time between two assignments of a streams group."),
+    key("streams.assignor.name", Str, Null, Any, PerBroker, Nowhere, "Streams groups always use the assignor sticky, which is also Kafka's only built-in one."),
     internal("streams.assignor.offload.enable", Boolean, Is("true"), Any, PerBroker, Nowhere, OFFLOAD),
-    key("streams.heartbeat.interval.ms", Int, Is("5000"), AtLeast(1), PerBroker, Nowhere, STREAMS),
-    key("streams.initial.rebalance.delay.ms", Int, Is("3000"), AtLeast(0), PerBroker, Nowhere, STREAMS),
-    key("streams.num.standby.replicas", Int, Is("0"), AtLeast(0), PerBroker, Nowhere, STREAMS),
-    internal("streams.num.warmup.replicas", Int, Is("2"), AtLeast(0), PerBroker, Nowhere, STREAMS),
-    key("streams.rack.aware.assignment.tags", List, Is(""), ListOf(&[], true), PerBroker, Nowhere, STREAMS),
-    key("streams.session.timeout.ms", Int, Is("45000"), AtLeast(1), PerBroker, Nowhere, STREAMS),
-    internal("streams.task.offset.interval.ms", Int, Is("60000"), AtLeast(1), PerBroker, Nowhere, STREAMS),
+    key("streams.heartbeat.interval.ms", Int, Is("5000"), AtLeast(1), PerBroker, Brokers, "The heartbeat interval of a streams group's members."),
+    key("streams.initial.rebalance.delay.ms", Int, Is("3000"), AtLeast(0), PerBroker, Brokers, "The time for which an empty streams group waits for more members before it assigns tasks."),
+    key("streams.num.standby.replicas", Int, Is("0"), AtLeast(0), PerBroker, Brokers, "The number of standby tasks for each stateful task."),
+    internal("streams.num.warmup.replicas", Int, Is("2"), AtLeast(0), PerBroker, Nowhere, WARMUP),
+    key("streams.rack.aware.assignment.tags", List, Is(""), ListOf(&[], true), PerBroker, Brokers, "The client tags that a streams group expects. Members without them get a warning; as in Kafka 4.4, the assignor does not use them."),
+    key("streams.session.timeout.ms", Int, Is("45000"), AtLeast(1), PerBroker, Brokers, "The time without a heartbeat after which the coordinator removes a member from a streams group."),
+    internal("streams.task.offset.interval.ms", Int, Is("60000"), AtLeast(1), PerBroker, Brokers, "The interval at which members report the offsets of their local state."),
 ];

@@ -262,7 +262,7 @@ impl NodeConfig {
         let mut config = read(&values, logins, &mut problems);
         check_together(&config, &mut problems);
         warn_of_no_listener(&values, &config, &mut problems);
-        warn_of_ineffective_values(&values, &config, &mut problems);
+        warn_of_ineffective_values(&config, &mut problems);
         for (key, message) in relations::contradictions(&values, &config) {
             config.contradictions.push(problems.about(&key, &message));
             problems.warn(&key, &message);
@@ -427,14 +427,7 @@ fn warn_of_no_listener(values: &BTreeMap<&str, &str>, config: &NodeConfig, probl
 }
 
 /// Kafka accepts these values, but they do not do what the operator expects.
-fn warn_of_ineffective_values(values: &BTreeMap<&str, &str>, config: &NodeConfig, problems: &mut Problems<'_>) {
-    const PROTOCOLS: &str = "group.coordinator.rebalance.protocols";
-    let mut missing = list(values.get(PROTOCOLS).unwrap_or(&""));
-    missing.retain(|name| *name == "streams");
-    if !missing.is_empty() {
-        let names = missing.join(" and ");
-        problems.warn(PROTOCOLS, &format!("Zwirn does not implement {names} groups, so their clients cannot join"));
-    }
+fn warn_of_ineffective_values(config: &NodeConfig, problems: &mut Problems<'_>) {
     for endpoint in config.advertised_listeners.iter().filter(|endpoint| endpoint.host == "::") {
         let what = format!("{} is advertised as [::], which clients on other hosts cannot connect to", endpoint.name);
         problems.warn("advertised.listeners", &what);
@@ -726,14 +719,12 @@ mod tests {
 
     #[test]
     fn values_without_the_expected_effect_warn() {
-        for (more, why) in [
-            ("group.coordinator.rebalance.protocols=classic,consumer,share,streams\n", "streams groups"),
-            ("listeners=PLAINTEXT://[::]:9092,CONTROLLER://:9093\n", "advertised as [::]"),
-        ] {
-            let (_, warnings) = with(more).expect("valid");
-            assert!(warnings.len() == 1 && warnings[0].to_string().contains(why), "{warnings:?}");
-        }
-        assert_eq!(with("group.coordinator.rebalance.protocols=classic,consumer\n").expect("valid").1, []);
+        let (_, warnings) = with("listeners=PLAINTEXT://[::]:9092,CONTROLLER://:9093\n").expect("valid");
+        assert!(warnings.len() == 1 && warnings[0].to_string().contains("advertised as [::]"), "{warnings:?}");
+        assert_eq!(
+            with("group.coordinator.rebalance.protocols=classic,consumer,share,streams\n").expect("valid").1,
+            []
+        );
     }
 
     #[test]

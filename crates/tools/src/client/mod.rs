@@ -26,6 +26,7 @@ pub mod security;
 pub mod share;
 pub mod share_groups;
 mod stream;
+pub mod streams_groups;
 pub mod tokens;
 pub mod transactions;
 mod voters;

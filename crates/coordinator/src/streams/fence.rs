@@ -1,0 +1,92 @@
+//! Removes members that leave, whose session expires, or that do not revoke tasks in time. The same timer ends the
+//! initial rebalance delay.
+
+use protocol::enums::member_epoch;
+use protocol::messages::StreamsGroupHeartbeatResponse;
+use protocol::time::Now;
+
+use super::changes::Change;
+use super::group::{CurrentAssignment, GroupMetadata, StreamsGroup};
+use super::heartbeat::StreamsHeartbeat;
+use super::tasks::Tasks;
+use crate::cluster::ClusterView;
+use crate::consumer::Refusal;
+use crate::context::{Context, OnCommit};
+use crate::events::{ClientInfo, ShardEvent};
+use crate::records::Record;
+
+impl StreamsGroup {
+    /// Handles a heartbeat with epoch -1, or with epoch -2 from a static member that leaves temporarily.
+    pub fn leave(
+        &mut self,
+        heartbeat: &StreamsHeartbeat<'_>,
+        records: &mut Vec<Record>,
+        cx: &mut Context,
+    ) -> Result<StreamsGroupHeartbeatResponse<'static>, Refusal> {
+        let (request, id) = (heartbeat.request, heartbeat.request.member_id.as_ref());
+        // A member that was fenced before it failed can still stop the application.
+        if request.shutdown_application && !self.members.is_empty() {
+            self.request_shutdown(id, &heartbeat.client, cx);
+        }
+        let member = self.sender(request)?;
+        if request.member_epoch == member_epoch::LEAVE_STATIC {
+            tracing::info!(group = self.id, member = id, "static member leaves temporarily");
+            // The member keeps its tasks until its session expires.
+            let mut current = CurrentAssignment {
+                epoch: member_epoch::LEAVE_STATIC,
+                revoking: Tasks::new(),
+                ..member.current.clone()
+            };
+            current.assigned.values_mut().for_each(|held| held.since_epoch = 0);
+            self.make(Change::CurrentAssignment(id.to_owned(), Some(current)), records);
+            self.members.get_mut(id).into_iter().for_each(|member| member.revoke_until_ms = None);
+        } else {
+            self.fence_member(id, "left", records, cx);
+        }
+        let member_id = id.to_owned().into();
+        Ok(StreamsGroupHeartbeatResponse { member_id, member_epoch: request.member_epoch, ..Default::default() })
+    }
+
+    pub(super) fn request_shutdown(&mut self, member_id: &str, client: &ClientInfo, cx: &mut Context) {
+        if self.shutdown_requester.is_none() {
+            tracing::warn!(group = self.id, member = member_id, "member asks to shut the streams application down");
+            let (group, member) = (self.id.clone(), member_id.to_owned());
+            cx.report(ShardEvent::StreamsShutdownRequested { group, member, client: client.clone() });
+            self.shutdown_requester = Some(member_id.to_owned());
+        }
+    }
+
+    fn fence_member(&mut self, id: &str, cause: &'static str, records: &mut Vec<Record>, cx: &mut Context) {
+        self.report_rebalance(id, cause, cx);
+        self.drop_member(id, records);
+        let epoch = self.metadata.epoch.saturating_add(1);
+        self.make(Change::Group(Some(GroupMetadata { epoch, ..self.metadata.clone() })), records);
+        if self.members.is_empty() {
+            self.make(Change::Assignment(Some((epoch, 0))), records);
+            self.shutdown_requester = None;
+            self.obstacle = None;
+        }
+    }
+
+    /// Handles the deadlines that have passed, and sets the timer for the next one.
+    pub fn on_timer(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) {
+        self.wake_ms = i64::MAX;
+        let overdue = self.members.iter().filter(|(_, member)| member.deadline() <= now.mono_ms);
+        let overdue: Vec<_> = overdue.map(|(id, member)| (id.clone(), member.session_end_ms <= now.mono_ms)).collect();
+        let mut records = Vec::new();
+        for (id, has_expired) in overdue {
+            let cause = match has_expired {
+                true => "sent no heartbeat within its session timeout",
+                false => "did not revoke its tasks in time",
+            };
+            self.fence_member(&id, cause, &mut records, cx);
+        }
+        if self.delayed_until_ms.take_if(|until_ms| *until_ms <= now.mono_ms).is_some() {
+            self.maybe_assign(&cluster.streams_settings(&self.id), &mut records, now);
+        }
+        if !records.is_empty() {
+            cx.write(records, OnCommit::Nothing);
+        }
+        self.set_timer(self.next_deadline(), cx);
+    }
+}

@@ -1,0 +1,144 @@
+//! The admin call that describes a streams group.
+
+use protocol::error::ErrorCode;
+use protocol::messages::StreamsGroupDescribeRequest;
+use protocol::messages::streams_group_describe_response::{
+    Assignment, Member, Subtopology, TaskIds, TaskOffset, TopicInfo,
+};
+
+use super::consumer::TopicPartition;
+use super::groups::{CoordinatorKind, incomplete, outcome};
+use super::{Client, ClientError};
+
+/// A subtopology id and a partition.
+pub type TaskId = (String, i32);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamsGroupDescription {
+    pub group_id: String,
+    pub state: String,
+    pub coordinator: i32,
+    pub group_epoch: i32,
+    pub assignment_epoch: i32,
+    pub topology_epoch: i32,
+    /// Brokers before Kafka 4.4 do not name the assignor.
+    pub assignor: Option<String>,
+    pub subtopologies: Vec<StreamsSubtopology>,
+    pub members: Vec<StreamsMember>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamsSubtopology {
+    pub id: String,
+    pub source_topics: Vec<String>,
+    pub repartition_sink_topics: Vec<String>,
+    pub repartition_source_topics: Vec<String>,
+    pub changelog_topics: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamsMember {
+    pub member_id: String,
+    pub epoch: i32,
+    pub instance_id: Option<String>,
+    pub client_id: String,
+    pub host: String,
+    pub process_id: String,
+    pub topology_epoch: i32,
+    /// The host and port for interactive queries.
+    pub endpoint: Option<(String, u16)>,
+    pub is_classic: bool,
+    pub assignment: StreamsTasks,
+    pub target: StreamsTasks,
+    /// For each task with local state, the sum of its changelog offsets, and the sum of the changelogs' end offsets.
+    pub task_offsets: Vec<(TaskId, i64)>,
+    pub task_end_offsets: Vec<(TaskId, i64)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamsTasks {
+    pub active: Vec<TaskId>,
+    pub standby: Vec<TaskId>,
+    pub warmup: Vec<TaskId>,
+}
+
+impl StreamsGroupDescription {
+    /// Returns the partitions of the source topics and repartition topics that these tasks read.
+    pub fn partitions_of(&self, tasks: &[TaskId]) -> Vec<TopicPartition> {
+        let mut partitions = Vec::new();
+        for (id, partition) in tasks {
+            let subtopology = self.subtopologies.iter().filter(|subtopology| subtopology.id == *id);
+            let topics = subtopology.flat_map(|s| s.source_topics.iter().chain(&s.repartition_source_topics));
+            partitions.extend(topics.map(|topic| (topic.clone(), *partition)));
+        }
+        partitions
+    }
+}
+
+impl Client {
+    pub fn describe_streams_group(&mut self, group: &str) -> Result<StreamsGroupDescription, ClientError> {
+        let build = |_: i16| StreamsGroupDescribeRequest { group_ids: vec![group.into()], ..Default::default() };
+        let (answer, coordinator) =
+            self.coordinator_call("describeStreamsGroups", CoordinatorKind::Group, group, build, |response| {
+                response.groups.first().map_or(ErrorCode::None, |group| ErrorCode::from_i16(group.error_code))
+            })?;
+        let response = answer.get()?;
+        let found = response.groups.first().ok_or_else(|| incomplete("StreamsGroupDescribe"))?;
+        outcome(found.error_code, found.error_message.as_deref())?;
+        let subtopologies = found.topology.iter().flat_map(|topology| topology.subtopologies.iter().flatten());
+        Ok(StreamsGroupDescription {
+            group_id: group.to_owned(),
+            state: found.group_state.to_string(),
+            coordinator,
+            group_epoch: found.group_epoch,
+            assignment_epoch: found.assignment_epoch,
+            topology_epoch: found.topology.as_ref().map_or(-1, |topology| topology.epoch),
+            assignor: found.assignor_name.as_deref().map(str::to_owned),
+            subtopologies: subtopologies.map(subtopology).collect(),
+            members: found.members.iter().map(member).collect(),
+        })
+    }
+}
+
+fn subtopology(found: &Subtopology<'_>) -> StreamsSubtopology {
+    let names = |topics: &[TopicInfo<'_>]| topics.iter().map(|topic| topic.name.to_string()).collect();
+    StreamsSubtopology {
+        id: found.subtopology_id.to_string(),
+        source_topics: found.source_topics.iter().map(ToString::to_string).collect(),
+        repartition_sink_topics: found.repartition_sink_topics.iter().map(ToString::to_string).collect(),
+        repartition_source_topics: names(&found.repartition_source_topics),
+        changelog_topics: names(&found.state_changelog_topics),
+    }
+}
+
+fn member(found: &Member<'_>) -> StreamsMember {
+    let offsets = |offsets: &[TaskOffset<'_>]| {
+        offsets.iter().map(|task| ((task.subtopology_id.to_string(), task.partition), task.offset)).collect()
+    };
+    StreamsMember {
+        member_id: found.member_id.to_string(),
+        epoch: found.member_epoch,
+        instance_id: found.instance_id.as_deref().map(str::to_owned),
+        client_id: found.client_id.to_string(),
+        host: found.client_host.to_string(),
+        process_id: found.process_id.to_string(),
+        topology_epoch: found.topology_epoch,
+        endpoint: found.user_endpoint.as_ref().map(|endpoint| (endpoint.host.to_string(), endpoint.port)),
+        is_classic: found.is_classic,
+        assignment: tasks(&found.assignment),
+        target: tasks(&found.target_assignment),
+        task_offsets: offsets(&found.task_offsets),
+        task_end_offsets: offsets(&found.task_end_offsets),
+    }
+}
+
+fn tasks(found: &Assignment<'_>) -> StreamsTasks {
+    let ids = |lists: &[TaskIds<'_>]| {
+        lists.iter().flat_map(|list| list.partitions.iter().map(|p| (list.subtopology_id.to_string(), *p))).collect()
+    };
+    StreamsTasks {
+        active: ids(&found.active_tasks),
+        standby: ids(&found.standby_tasks),
+        warmup: ids(&found.warmup_tasks),
+    }
+}
