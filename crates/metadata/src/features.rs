@@ -151,6 +151,11 @@ impl MetadataVersion {
         self.0 >= 30
     }
 
+    /// Whether every release that supports this level reads the first records from snapshot 0-0 (KIP-1170).
+    pub fn has_bootstrap_snapshot(self) -> bool {
+        self.0 >= 31
+    }
+
     /// Whether the host of an ACL may be a network in CIDR notation (KIP-1276).
     pub fn has_cidr_acls(self) -> bool {
         self.0 >= 32

@@ -18,11 +18,11 @@ pub fn nonce() -> String {
     random_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// As Kafka's own random ids: never reserved, and never with a leading dash, which a command line takes for a flag.
+/// As Kafka's own random ids: never reserved, and without a dash, which a command line may take for a flag.
 pub fn random_uuid() -> Uuid {
     loop {
         let id = Uuid::from_random(random_bytes());
-        if !id.is_reserved() && !id.to_string().starts_with('-') {
+        if !id.is_reserved() && !id.to_string().contains('-') {
             return id;
         }
     }

@@ -73,9 +73,9 @@ impl Term {
         let bootstrap = match Bootstrap::new(quorum.take_bootstrap()) {
             Ok(bootstrap) => bootstrap,
             Err(_) if !image.features.is_empty() => Bootstrap::default(),
-            Err(ReplayError::Unsupported(why)) => return Err(format!("bootstrap.checkpoint: {why}")),
+            Err(ReplayError::Unsupported(why)) => return Err(format!("the bootstrap metadata: {why}")),
             Err(error) => {
-                tracing::warn!(%error, "bootstrap.checkpoint is not usable; the defaults of this version are written");
+                tracing::warn!(%error, "the bootstrap metadata are not usable; the defaults of this version are written");
                 Bootstrap::default()
             }
         };

@@ -23,7 +23,7 @@ pub(super) struct Replay {
     timestamp: i64,
     /// The records of an open metadata transaction (KIP-868). They are applied when it ends.
     transaction: Option<Vec<(i64, Vec<u8>)>>,
-    /// The records of `bootstrap.checkpoint`, which the first controller of a new cluster writes.
+    /// The records of `bootstrap.checkpoint` or snapshot 0-0, which the first controller of a new cluster writes.
     pub bootstrap: Vec<Vec<u8>>,
     bytes_since_snapshot: u64,
     snapshot_due_ms: i64,

@@ -1,5 +1,5 @@
 //! The first records of a new active controller (`ActivationRecordsGenerator`). On an empty log it writes the records
-//! of bootstrap.checkpoint inside a metadata transaction (KIP-868). Otherwise it only aborts a transaction that its
+//! that formatting left, inside a metadata transaction (KIP-868). Otherwise it only aborts a transaction that its
 //! predecessor left open.
 
 use protocol::messages::*;
@@ -8,7 +8,7 @@ use super::{Controller, MIN_INSYNC_REPLICAS, Record, own};
 use crate::features::{KRAFT_VERSION, METADATA_VERSION, MetadataVersion, SUPPORTED};
 use crate::image::{ConfigResource, MetadataDelta, MetadataImage, ReplayError};
 
-/// The validated records of `bootstrap.checkpoint`, which initialize an empty log.
+/// The validated records of snapshot 0-0 or of `bootstrap.checkpoint`, which initialize an empty log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Bootstrap {
     values: Vec<Vec<u8>>,

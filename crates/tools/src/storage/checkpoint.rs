@@ -1,5 +1,5 @@
-//! Encodes the two snapshots that formatting writes: `bootstrap.checkpoint` with the first metadata records and, for a
-//! dynamic quorum, snapshot 0-0 with the initial voters (KIP-853). The bytes equal those of Kafka 4.3.
+//! Encodes the snapshots that formatting writes. Snapshot 0-0 has the initial voters (KIP-853) and, since Kafka 4.4, the
+//! first metadata records (KIP-1170). Older releases read those records from `bootstrap.checkpoint`. The bytes equal Kafka's.
 
 use protocol::codec::encode_all;
 use protocol::messages::voters_record::{Endpoint, KRaftVersionFeature, Voter as VoterRecord};
@@ -72,11 +72,8 @@ fn footer() -> (Option<[u8; 4]>, Vec<u8>) {
     (Some(control_key(ControlRecordType::SnapshotFooter)), encode_all(&record, 0).expect("a few fixed fields"))
 }
 
-/// Encodes `bootstrap.checkpoint` as three batches: a header, the log's first records (feature levels and SCRAM
-/// credentials) and a footer. `at_ms` holds the batches' timestamps.
-pub fn bootstrap(features: &[(String, i16)], scram: &[UserScramCredentialRecord<'static>], at_ms: [i64; 3]) -> Vec<u8> {
-    let mut writer = SnapshotWriter { bytes: Vec::new(), next: 0 };
-    writer.batch(at_ms[0], true, &[header(0)]);
+/// Returns the log's first records: the feature levels and the SCRAM credentials.
+pub fn first_records(features: &[(String, i16)], scram: &[UserScramCredentialRecord<'static>]) -> Vec<Vec<u8>> {
     let features = features.iter().map(|(name, level)| {
         MetadataRecord::FeatureLevel(FeatureLevelRecord {
             name: name.as_str().into(),
@@ -84,72 +81,102 @@ pub fn bootstrap(features: &[(String, i16)], scram: &[UserScramCredentialRecord<
             ..Default::default()
         })
     });
-    let records: Vec<_> = features
+    features
         .chain(scram.iter().cloned().map(MetadataRecord::UserScramCredential))
-        .map(|record| (None, record.encode(0).expect("a command line is no longer than the protocol's strings")))
-        .collect();
-    writer.batch(at_ms[1], false, &records);
-    writer.batch(at_ms[2], true, &[footer()]);
-    writer.bytes
+        .map(|record| record.encode(0).expect("a command line is no longer than the protocol's strings"))
+        .collect()
 }
 
-/// Encodes snapshot 0-0: one batch with the header, kraft.version and the voters, then the footer. `at_ms` holds the
-/// timestamps of the header record and of the two batches.
-pub fn first_voters(voters: &[Voter], listener: &str, kraft_version: i16, at_ms: [i64; 3]) -> Vec<u8> {
-    let version = KRaftVersionRecord { version: 0, kraft_version, ..Default::default() };
+/// The content of a snapshot at offset 0.
+#[derive(Default)]
+pub struct FirstSnapshot<'a> {
+    pub last_contained_log_timestamp: i64,
+    /// Level 0 has no record.
+    pub kraft_version: i16,
+    /// The initial voters, and the name of their listener.
+    pub voters: Option<(&'a [Voter], &'a str)>,
+    pub records: &'a [Vec<u8>],
+}
+
+impl FirstSnapshot<'_> {
+    /// Encodes a batch with the header and the quorum's records, one with the metadata records if there are any, and the
+    /// footer. `at_ms` holds the timestamps of these batches.
+    pub fn encode(&self, at_ms: [i64; 3]) -> Vec<u8> {
+        let mut control = vec![header(self.last_contained_log_timestamp)];
+        if self.kraft_version > 0 {
+            let version = KRaftVersionRecord { version: 0, kraft_version: self.kraft_version, ..Default::default() };
+            let value = encode_all(&version, 0).expect("a few fixed fields");
+            control.push((Some(control_key(ControlRecordType::KRaftVersion)), value));
+        }
+        if let Some((voters, listener)) = self.voters {
+            let value = encode_all(&voters_record(voters, listener), 0).expect("host names are short");
+            control.push((Some(control_key(ControlRecordType::KRaftVoters)), value));
+        }
+        let mut writer = SnapshotWriter { bytes: Vec::new(), next: 0 };
+        writer.batch(at_ms[0], true, &control);
+        if !self.records.is_empty() {
+            let records: Vec<_> = self.records.iter().map(|value| (None, value.clone())).collect();
+            writer.batch(at_ms[1], false, &records);
+        }
+        writer.batch(at_ms[2], true, &[footer()]);
+        writer.bytes
+    }
+}
+
+fn voters_record<'a>(voters: &'a [Voter], listener: &'a str) -> VotersRecord<'a> {
     let mut sorted: Vec<&Voter> = voters.iter().collect();
     sorted.sort_by_key(|voter| voter.id);
-    let voters = VotersRecord {
-        version: 0,
-        voters: sorted
-            .into_iter()
-            .map(|voter| VoterRecord {
-                voter_id: voter.id,
-                voter_directory_id: voter.directory_id,
-                endpoints: vec![Endpoint {
-                    name: listener.into(),
-                    host: voter.host.as_str().into(),
-                    port: voter.port,
-                    ..Default::default()
-                }],
-                kraft_version_feature: KRaftVersionFeature {
-                    min_supported_version: 0,
-                    max_supported_version: 1,
-                    ..Default::default()
-                },
-                ..Default::default()
-            })
-            .collect(),
+    let record = |voter: &'a Voter| VoterRecord {
+        voter_id: voter.id,
+        voter_directory_id: voter.directory_id,
+        endpoints: vec![Endpoint {
+            name: listener.into(),
+            host: voter.host.as_str().into(),
+            port: voter.port,
+            ..Default::default()
+        }],
+        kraft_version_feature: KRaftVersionFeature {
+            min_supported_version: 0,
+            max_supported_version: 1,
+            ..Default::default()
+        },
         ..Default::default()
     };
-    let version =
-        (Some(control_key(ControlRecordType::KRaftVersion)), encode_all(&version, 0).expect("a few fixed fields"));
-    let voters =
-        (Some(control_key(ControlRecordType::KRaftVoters)), encode_all(&voters, 0).expect("host names are short"));
-    let mut writer = SnapshotWriter { bytes: Vec::new(), next: 0 };
-    writer.batch(at_ms[1], true, &[header(at_ms[0]), version, voters]);
-    writer.batch(at_ms[2], true, &[footer()]);
-    writer.bytes
+    VotersRecord { version: 0, voters: sorted.into_iter().map(record).collect(), ..Default::default() }
 }
 
 #[cfg(test)]
 mod tests {
+    use metadata::MetadataVersion;
+    use protocol::records::Batches;
+
+    use super::super::features::defaults;
     use super::*;
 
-    #[test]
-    fn the_recorded_snapshot_of_the_first_voters() {
-        let voter = Voter::parse("1@127.0.0.1:19344:l80hAY-KTYqBP5SK69UEbQ").unwrap();
-        let bytes = first_voters(&[voter], "CONTROLLER", 1, [1_795_410_480_686, 1_795_410_480_705, 1_795_410_480_745]);
-        assert_eq!(bytes, include_bytes!("../../tests/golden/first-voters.checkpoint"));
+    macro_rules! golden {
+        ($name:literal) => {
+            ($name, include_bytes!(concat!("../../tests/golden/", $name, ".checkpoint")).as_slice())
+        };
     }
 
+    /// Apache Kafka 4.3.1 wrote the first two files, and 4.4.0 the others.
     #[test]
-    fn the_recorded_bootstrap_checkpoint() {
-        let recorded = include_bytes!("../../tests/golden/bootstrap.checkpoint");
-        let times: Vec<i64> =
-            protocol::records::Batches::new(recorded).map(|b| b.unwrap().header.base_timestamp).collect();
-        let features = super::super::features::defaults(metadata::MetadataVersion(30));
-        assert_eq!(bootstrap(&features, &[], times.try_into().unwrap()), recorded);
+    fn snapshots_equal_the_recorded_ones() {
+        let voter = |directory: &str| [Voter::parse(&format!("1@127.0.0.1:19344:{directory}")).unwrap()];
+        let (old_voter, new_voter) = (voter("l80hAY-KTYqBP5SK69UEbQ"), voter("gkzGxzv2TMmyE4KcCi1v5A"));
+        let [old, new] = [30, 33].map(|level| first_records(&defaults(MetadataVersion(level)), &[]));
+        for ((name, recorded), last_contained_log_timestamp, kraft_version, voters, records) in [
+            (golden!("bootstrap"), 0, 0, None, &old[..]),
+            (golden!("first-voters"), 1_795_410_480_686, 1, Some(&old_voter), &[]),
+            (golden!("first-snapshot-static"), 1_798_250_554_670, 0, None, &new),
+            (golden!("first-snapshot-standalone"), 1_798_251_050_972, 1, Some(&new_voter), &new),
+            (golden!("first-snapshot-observer"), 1_798_251_052_922, 1, None, &new),
+        ] {
+            let times: Vec<i64> = Batches::new(recorded).map(|batch| batch.unwrap().header.base_timestamp).collect();
+            let voters = voters.map(|voters| (&voters[..], "CONTROLLER"));
+            let snapshot = FirstSnapshot { last_contained_log_timestamp, kraft_version, voters, records };
+            assert_eq!(snapshot.encode([times[0], times[1], times[times.len() - 1]]), recorded, "{name}");
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use protocol::wire::Uuid;
 use storage::real::RealDisk;
 use storage::{DirError, Disk, MetaProperties, logs_in};
 
-use super::checkpoint::{BOOTSTRAP_CHECKPOINT, FIRST_SNAPSHOT, METADATA_DIR, Voter, bootstrap, first_voters};
+use super::checkpoint::{BOOTSTRAP_CHECKPOINT, FIRST_SNAPSHOT, FirstSnapshot, METADATA_DIR, Voter, first_records};
 use super::features::{check_level, default_level, defaults, parse_feature, parse_release};
 use super::scram;
 use crate::argparse::Parsed;
@@ -25,6 +25,7 @@ pub struct Formatting {
     pub node_id: i32,
     pub directories: Vec<PathBuf>,
     pub metadata_directory: PathBuf,
+    pub is_controller: bool,
     pub ignore_formatted: bool,
     pub release: MetadataVersion,
     /// The features in log order: metadata.version first, then the others by name. Level 0 is omitted.
@@ -53,6 +54,7 @@ impl Formatting {
             node_id: config.node_id,
             directories: directories(config),
             metadata_directory: config.metadata_log_dir.clone(),
+            is_controller: config.roles.controller,
             ignore_formatted: false,
             release: MetadataVersion::LATEST,
             features: defaults(MetadataVersion::LATEST),
@@ -241,16 +243,26 @@ fn write(formatting: &Formatting, dir: &Path) -> std::io::Result<()> {
     let disk = RealDisk;
     disk.create_dir_all(dir)?;
     let now = wall_ms();
-    disk.write_atomically(
-        &dir.join(BOOTSTRAP_CHECKPOINT),
-        &bootstrap(&formatting.features, &formatting.scram, [now; 3]),
-    )?;
-    if let Some(voters) = formatting.voters.as_ref().filter(|_| dir == formatting.metadata_directory) {
+    let records = first_records(&formatting.features, &formatting.scram);
+    // DIFFERS: Kafka 4.4 formats every release with the records in snapshot 0-0, where a 4.3 controller ignores them. For
+    // a release before 4.4, Zwirn writes `bootstrap.checkpoint`, which all releases read.
+    let is_in_snapshot = formatting.release.has_bootstrap_snapshot();
+    if !is_in_snapshot {
+        let bootstrap = FirstSnapshot { records: &records, ..Default::default() };
+        disk.write_atomically(&dir.join(BOOTSTRAP_CHECKPOINT), &bootstrap.encode([now; 3]))?;
+    }
+    let has_snapshot = if is_in_snapshot { formatting.is_controller } else { formatting.voters.is_some() };
+    if has_snapshot && dir == formatting.metadata_directory {
         let metadata_dir = dir.join(METADATA_DIR);
         disk.create_dir_all(&metadata_dir)?;
-        let bytes = first_voters(voters, &formatting.controller_listener, formatting.kraft_version, [now; 3]);
+        let snapshot = FirstSnapshot {
+            last_contained_log_timestamp: now,
+            kraft_version: formatting.kraft_version,
+            voters: formatting.voters.as_deref().map(|voters| (voters, formatting.controller_listener.as_str())),
+            records: if is_in_snapshot { &records } else { &[] },
+        };
         let path = metadata_dir.join(FIRST_SNAPSHOT);
-        disk.write_atomically(&path, &bytes)?;
+        disk.write_atomically(&path, &snapshot.encode([now; 3]))?;
         disk.set_read_only(&path)?;
     }
     let meta = MetaProperties {

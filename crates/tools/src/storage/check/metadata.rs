@@ -140,7 +140,7 @@ impl Cluster {
         }
     }
 
-    /// Before the first leader is elected, the feature levels are only in `bootstrap.checkpoint`.
+    /// Before the first leader is elected, a format for a release before 4.4 has its levels only in `bootstrap.checkpoint`.
     fn first_features(&mut self, dir: &Path) -> std::io::Result<()> {
         let path = dir.with_file_name(BOOTSTRAP_CHECKPOINT);
         if self.image.features.is_empty() && path.exists() {
