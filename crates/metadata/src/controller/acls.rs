@@ -13,11 +13,13 @@ use security::acl::{ANY, Acl, AclFilter, CLUSTER_NAME, Host, MATCH, Operation, P
 
 use super::{ApiError, Controller, ControllerResult, RECORDS_MAX_PER_OPERATION, outcome, own, refused};
 use crate::acls::record_of;
+use crate::features::MetadataVersion;
 
 impl Controller {
     /// An ACL that already exists is not created again.
     pub fn create_acls(&mut self, request: &CreateAclsRequest<'_>) -> ControllerResult<CreateAclsResponse<'static>> {
-        let wanted: Vec<Result<Acl, ApiError>> = request.creations.iter().map(acl_of).collect();
+        let level = self.image.metadata_version();
+        let wanted: Vec<Result<Acl, ApiError>> = request.creations.iter().map(|acl| acl_of(acl, level)).collect();
         let known = self.image.acls.index();
         let fresh: BTreeSet<&Acl> = wanted.iter().flatten().filter(|acl| !known.contains(acl)).collect();
         if fresh.len() > RECORDS_MAX_PER_OPERATION {
@@ -80,7 +82,7 @@ fn result_of(result: Result<(), ApiError>) -> AclCreationResult<'static> {
 
 /// DIFFERS: Kafka fails a whole CreateAcls request with UNKNOWN_SERVER_ERROR if a field of one ACL is ANY. Zwirn
 /// rejects only that ACL, with INVALID_REQUEST.
-fn acl_of(wanted: &AclCreation<'_>) -> Result<Acl, ApiError> {
+fn acl_of(wanted: &AclCreation<'_>, level: MetadataVersion) -> Result<Acl, ApiError> {
     let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
     let name = wanted.resource_name.as_ref();
     if wanted.resource_type == ResourceType::Cluster as i8 && name != CLUSTER_NAME {
@@ -110,12 +112,26 @@ fn acl_of(wanted: &AclCreation<'_>) -> Result<Acl, ApiError> {
             Principal::user("alice")
         ));
     }
+    let host = wanted.host.as_ref();
+    if host.is_empty() {
+        return invalid("Host pattern cannot be null or empty".to_owned());
+    }
+    if host.contains('/') {
+        // An older node would ignore a DENY for a network.
+        if !level.has_cidr_acls() {
+            let why = "CIDR-based ACL host patterns require metadata version 4.4-IV1 or higher.";
+            return Err(ApiError::new(ErrorCode::UnsupportedVersion, why));
+        }
+        if let Err(why) = Host::check_network(host) {
+            return invalid(format!("Invalid CIDR notation '{host}': {why}"));
+        }
+    }
     Ok(Acl {
         resource_type: kind,
         resource_name: name.to_owned(),
         pattern_type: pattern,
         principal: wanted.principal.to_string(),
-        host: Host::new(&wanted.host),
+        host: Host::new(host),
         operation: wanted.operation,
         permission: wanted.permission_type,
     })

@@ -3,17 +3,18 @@
 mod audit;
 mod authorizer;
 mod filter;
+mod host;
 mod index;
 
 #[cfg(test)]
 mod tests;
 
 use std::fmt;
-use std::net::IpAddr;
 
 pub use audit::AuditLine;
 pub use authorizer::{Authorizer, Caller, Judge, Reason, Verdict};
 pub use filter::{ANY, AclFilter, MATCH};
+pub use host::Host;
 pub use index::AclIndex;
 
 /// Matches every name, host or user.
@@ -123,29 +124,6 @@ pub struct Acl {
     pub permission: i8,
 }
 
-/// The address from which an ACL applies.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Host {
-    text: String,
-    address: Option<IpAddr>,
-}
-
-impl Host {
-    pub fn new(text: &str) -> Host {
-        Host { text: text.to_owned(), address: text.parse().ok().map(|address: IpAddr| address.to_canonical()) }
-    }
-
-    pub fn as_str(&self) -> &str {
-        &self.text
-    }
-
-    /// DIFFERS: Kafka compares an ACL's host as text, so a DENY for `::1` never matches its `0:0:0:0:0:0:0:1`. Zwirn
-    /// compares addresses.
-    fn covers(&self, address: IpAddr) -> bool {
-        self.text == WILDCARD || self.address == Some(address)
-    }
-}
-
 /// Formats the ACL as Kafka's logs and metadata shell do.
 impl fmt::Display for Acl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -157,7 +135,7 @@ impl fmt::Display for Acl {
             self.resource_name,
             PatternType::name_of(self.pattern_type),
             self.principal,
-            self.host.text,
+            self.host.as_str(),
             Operation::name_of(self.operation),
             Permission::name_of(self.permission),
         )
