@@ -20,13 +20,12 @@ pub struct Validator {
 enum Kind {
     Signed {
         keys: Jwks,
-        audiences: Vec<String>,
+        /// `None` accepts every audience. An empty list accepts only tokens that name none.
+        audiences: Option<Vec<String>>,
         issuer: Option<String>,
     },
     /// Signatures are not checked, so anyone can claim any identity. This is for tests.
-    Unsecured {
-        scope: Vec<String>,
-    },
+    Unsecured { scope: Vec<String> },
 }
 
 pub fn now_ms() -> i64 {
@@ -48,6 +47,9 @@ impl Validator {
         let list = settings.key("sasl.oauthbearer.expected.audience").unwrap_or_default();
         let audiences: Vec<String> =
             list.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect();
+        let waiver = settings.key("sasl.oauthbearer.allow.unverified.audience");
+        let is_waived = audiences.is_empty() && waiver.is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        let audiences = (!is_waived).then_some(audiences);
         let issuer = settings.key("sasl.oauthbearer.expected.issuer").map(str::to_owned);
         let skew: i64 = settings.number("sasl.oauthbearer.clock.skew.seconds", 30)?;
         Ok(Validator {
@@ -94,7 +96,8 @@ impl Validator {
     fn check_claims(&self, token: &Token<'_>) -> Result<(String, i64), Refused> {
         let ends_ms = self.check_times(token, now_ms())?;
         if let Kind::Signed { audiences, issuer, .. } = &self.kind {
-            check_source(token, audiences, issuer.as_deref())?;
+            audiences.as_ref().map_or(Ok(()), |audiences| check_audience(token, audiences))?;
+            check_issuer(token, issuer.as_deref())?;
         }
         self.check_scope(token)?;
         let user = token.text(&self.sub_claim);
@@ -167,13 +170,17 @@ fn check_signature(token: &Token<'_>, keys: &Jwks) -> Result<(), Refused> {
     })
 }
 
-fn check_source(token: &Token<'_>, audiences: &[String], issuer: Option<&str>) -> Result<(), Refused> {
+fn check_audience(token: &Token<'_>, audiences: &[String]) -> Result<(), Refused> {
     let aud = token.texts("aud").map_err(invalid)?;
     let is_for_us = aud.iter().any(|aud| audiences.iter().any(|expected| expected == aud));
     let is_for_anybody = aud.is_empty() && audiences.is_empty();
     if !is_for_us && !is_for_anybody {
         return Err(invalid(format!("the token is for {aud:?}; sasl.oauthbearer.expected.audience has {audiences:?}")));
     }
+    Ok(())
+}
+
+fn check_issuer(token: &Token<'_>, issuer: Option<&str>) -> Result<(), Refused> {
     let iss = token.text("iss").unwrap_or_default();
     match issuer.is_none_or(|issuer| issuer == iss) {
         true => Ok(()),

@@ -30,6 +30,8 @@ const CLASSES: &[(&str, Provider)] = &[
 struct NamedProvider {
     provider: Provider,
     /// `allowed.paths`: only files below these paths may be read. An empty list allows all.
+    // DIFFERS: Kafka 4.4 resolves symbolic links before it compares a path with a provider's `allowed.paths`. Zwirn
+    // compares the path as written, and refuses `..` in it.
     allowed: Vec<String>,
 }
 

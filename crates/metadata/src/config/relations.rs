@@ -1,4 +1,4 @@
-//! Relations between settings that Apache Kafka 4.3 and 4.4 enforce, but that earlier releases of Zwirn did not.
+//! Relations between settings that Apache Kafka 4.4 enforces, but that earlier releases of Zwirn did not.
 //!
 //! `--check` and a directory's first start refuse a contradiction, and so does a dynamic change that would introduce one.
 //! Relations that every start enforces are in `node` and `listeners`.
@@ -6,6 +6,8 @@
 // were in use before, so that an upgrade does not stop it.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use security::sasl::Mechanism;
 
 use super::keys::broker_key;
 use super::listeners::SecurityProtocol;
@@ -43,6 +45,7 @@ pub(super) fn contradictions(values: &Values<'_>, config: &NodeConfig) -> Vec<Co
     checker.check_groups();
     checker.check_connections(config);
     checker.check_listeners(config);
+    checker.check_tokens(config);
     checker.check_controller_listeners(config);
     if config.roles.broker {
         checker.check_order("log.cleaner.min.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms", false);
@@ -130,6 +133,25 @@ impl<'a> Checker<'a> {
         for name in self.list("early.start.listeners").into_iter().filter(|name| !names.contains(name)) {
             let message = format!("{name} is not one of this node's listeners ({})", names.join(", "));
             self.report("early.start.listeners", message);
+        }
+    }
+
+    fn check_tokens(&mut self, config: &NodeConfig) {
+        const CLAIMS: [(&str, &str); 2] = [
+            ("sasl.oauthbearer.expected.audience", "sasl.oauthbearer.allow.unverified.audience"),
+            ("sasl.oauthbearer.expected.issuer", "sasl.oauthbearer.allow.unverified.issuer"),
+        ];
+        for (name, listener) in &config.sasl.listeners {
+            let settings = listener.external.get(&Mechanism::OAuthBearer);
+            let Some(settings) = settings.filter(|it| it.key("sasl.oauthbearer.jwks.endpoint.url").is_some()) else {
+                continue;
+            };
+            for (expected, waiver) in CLAIMS {
+                let is_waived = settings.key(waiver).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+                if settings.key(expected).is_none() && !is_waived {
+                    self.report(expected, format!("is not set for the listener {name}; set it, or set {waiver}=true"));
+                }
+            }
         }
     }
 

@@ -205,15 +205,12 @@ impl MechanismSettings<'_, '_> {
         Arc::new(settings)
     }
 
-    /// Warns if OAUTHBEARER would accept unverified or foreign tokens.
+    /// Warns if OAUTHBEARER would accept unsigned tokens.
     fn warn_of_trust(&mut self, settings: &Settings) {
         const KEYS: &str = "sasl.oauthbearer.jwks.endpoint.url";
-        const ISSUER: &str = "sasl.oauthbearer.expected.issuer";
         if settings.key(KEYS).is_none() {
             let what = "is not set: token signatures are not checked and anyone can claim any identity; use this only in tests";
             self.problems.warn(KEYS, what);
-        } else if settings.key(ISSUER).is_none() {
-            self.problems.warn(ISSUER, "is not set: tokens of any issuer that uses the same keys are accepted");
         }
     }
 
@@ -446,7 +443,9 @@ mod tests {
         assert!(warnings("").contains("anyone can claim any identity"));
         let keys = "sasl.oauthbearer.jwks.endpoint.url=https://id/jwks\n";
         assert!(warnings(keys).contains("sasl.oauthbearer.expected.issuer"));
-        assert_eq!(warnings(&format!("{keys}sasl.oauthbearer.expected.issuer=https://id\n")), "");
+        let issuer = format!("{keys}sasl.oauthbearer.expected.issuer=https://id\n");
+        assert!(warnings(&issuer).contains("sasl.oauthbearer.allow.unverified.audience=true"));
+        assert_eq!(warnings(&format!("{issuer}sasl.oauthbearer.allow.unverified.audience=true\n")), "");
     }
 
     #[test]
