@@ -204,6 +204,11 @@ pub const BEANS: &[Bean] = beans! {
     "server" "KafkaServer" "BrokerState" Gauge "1 starting, 2 recovery, 3 running, 6 shutting down, 7 shut down." |f, out| out.maybe(f.node.broker.as_ref().map(|b| broker_state(b.state)));
     "server" "KafkaServer" "linux-disk-read-bytes" Gauge "Bytes that this process has read from disk." |f, out| out.maybe(f.process.disk_read);
     "server" "KafkaServer" "linux-disk-write-bytes" Gauge "Bytes that this process has written to disk." |f, out| out.maybe(f.process.disk_written);
+    "server" "KafkaServer" "linux-disk-cancelled-write-bytes" Gauge "Bytes that this process has written, and that were deleted before they reached the disk." |f, out| out.maybe(f.process.disk_cancelled);
+    "server" "KafkaServer" "linux-disk-rchar" Gauge "Bytes that this process has read with system calls, also from the page cache." |f, out| out.maybe(f.process.chars_read);
+    "server" "KafkaServer" "linux-disk-wchar" Gauge "Bytes that this process has written with system calls, also to the page cache." |f, out| out.maybe(f.process.chars_written);
+    "server" "KafkaServer" "linux-disk-syscr" Gauge "System calls of this process that read." |f, out| out.maybe(f.process.read_calls);
+    "server" "KafkaServer" "linux-disk-syscw" Gauge "System calls of this process that write." |f, out| out.maybe(f.process.write_calls);
     "server" "ReplicaManager" "PartitionCount" Gauge "Replicas on this broker." |f, out| out.broker(f, |b| b.partitions.len());
     "server" "ReplicaManager" "LeaderCount" Gauge "Partitions that this broker leads." |f, out| out.led(f, |_| true);
     "server" "ReplicaManager" "UnderReplicatedPartitions" Gauge "Led partitions with replicas out of sync." |f, out| out.led(f, |p| p.isr.len() < p.replicas);

@@ -13,6 +13,12 @@ pub struct Process {
     pub open_files_max: Option<u64>,
     pub disk_read: Option<u64>,
     pub disk_written: Option<u64>,
+    pub disk_cancelled: Option<u64>,
+    /// These count every read and write, also those of sockets and of the page cache.
+    pub chars_read: Option<u64>,
+    pub chars_written: Option<u64>,
+    pub read_calls: Option<u64>,
+    pub write_calls: Option<u64>,
 }
 
 impl Process {
@@ -40,6 +46,11 @@ impl Process {
             open_files_max: field(&limits, "Max open files"),
             disk_read: field(&io, "read_bytes:"),
             disk_written: field(&io, "write_bytes:"),
+            disk_cancelled: field(&io, "cancelled_write_bytes:"),
+            chars_read: field(&io, "rchar:"),
+            chars_written: field(&io, "wchar:"),
+            read_calls: field(&io, "syscr:"),
+            write_calls: field(&io, "syscw:"),
         }
     }
 }
