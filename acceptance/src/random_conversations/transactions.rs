@@ -42,8 +42,10 @@ pub fn step(conversation: &mut Conversation<'_>) -> Result<(), Fault> {
         }
         5..=7 => {
             let (partition, offset, version) =
-                (conversation.random(3), conversation.random(1000), conversation.choose(&[0, 3, 4, 5]));
-            let topics = format!("[{{Name:la Partitions:[{{PartitionIndex:{partition} CommittedOffset:{offset}}}]}}]");
+                (conversation.random(3), conversation.random(1000), conversation.choose(&[0, 3, 4, 5, 6]));
+            let topics = format!(
+                "[{{Name:la TopicId:#la Partitions:[{{PartitionIndex:{partition} CommittedOffset:{offset}}}]}}]"
+            );
             let body = format!("{{TransactionalId:{id} GroupId:{group} {who} Topics:{topics}}}");
             say(conversation, client, "TxnOffsetCommit", version, &body)
         }

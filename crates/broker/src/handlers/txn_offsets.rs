@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use coordinator::{OFFSETS_TOPIC, Producer, VerificationGuard};
 use protocol::error::ErrorCode;
 use protocol::messages::TxnOffsetCommitRequest;
+use protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
 use protocol::refusal::Refuse;
-use protocol::wire::Uuid;
+use protocol::wire::{DecodeError, Uuid};
 use security::acl::{Operation, ResourceType};
 use storage::Guard;
 
@@ -30,7 +31,7 @@ pub(crate) fn handle(
     coordinators: &mut Coordinators,
     holds: &mut RequestHolds,
 ) -> Handled {
-    let request: TxnOffsetCommitRequest<'_> = call.decode(body)?;
+    let request = decode_with_names(call, body)?;
     let support = TransactionSupport {
         adds: call.version() >= TxnOffsetCommitRequest::TRANSACTION_V2_SINCE,
         knows_abortable: call.version() >= TxnOffsetCommitRequest::TRANSACTION_ABORTABLE_SINCE,
@@ -47,7 +48,10 @@ pub(crate) fn handle(
     }
     let places = txn_offset_places(call, &request);
     let unknown = places.iter().filter(|(_, place)| **place == Err(ErrorCode::UnknownTopicOrPartition));
-    let unknown = unknown.map(|((topic, partition), _)| PartitionRef::named(topic, *partition));
+    let unknown_ids = request.topics.iter().filter(|topic| topic.name.is_empty() && !topic.topic_id.is_zero());
+    let unknown = unknown
+        .map(|((topic, partition), _)| PartitionRef::named(topic, *partition))
+        .chain(unknown_ids.map(|topic| PartitionRef::ById((topic.topic_id, 0))));
     if places.values().any(Result::is_err) && holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
         return Ok(Reply::Later);
     }
@@ -80,6 +84,17 @@ pub(crate) fn handle(
             Ok(Reply::Later)
         }
     }
+}
+
+/// Gives each topic of a request with topic ids its name. A topic with an unknown id keeps the empty name.
+fn decode_with_names<'b>(call: &Call<'_>, body: &'b [u8]) -> Result<TxnOffsetCommitRequest<'b>, DecodeError> {
+    let mut request: TxnOffsetCommitRequest<'_> = call.decode(body)?;
+    for topic in &mut request.topics {
+        if let Some(known) = call.world.image.topics.get(&topic.topic_id) {
+            topic.name = known.name.clone().into();
+        }
+    }
+    Ok(request)
 }
 
 /// Returns the partition and guard to verify with the transaction coordinator, if verification is needed.
@@ -118,7 +133,7 @@ pub(crate) fn resume(
     outcome: Result<Guard, ErrorCode>,
     coordinators: &mut Coordinators,
 ) -> Handled {
-    let request: TxnOffsetCommitRequest<'_> = call.decode(body)?;
+    let request = decode_with_names(call, body)?;
     Ok(match outcome {
         Ok(guard) => {
             let places = txn_offset_places(call, &request);
@@ -140,7 +155,9 @@ fn commit_txn_offsets(
     let unknown = Err(ErrorCode::UnknownTopicOrPartition);
     let topic_of = |topic: &str, partition: i32| places.get(&(topic.to_owned(), partition)).copied().unwrap_or(unknown);
     match coordinators.group_call(&request.group_id, call.cx.reply, body, &call.world) {
-        Ok((shard, token)) => shard.commit_in_transaction(request, &topic_of, proof, token, call.world.now),
+        Ok((shard, token)) => {
+            shard.commit_in_transaction((request, call.version()), &topic_of, proof, token, call.world.now)
+        }
         Err(code) => return refuse(call, request, code),
     }
     Reply::Later
@@ -150,7 +167,8 @@ fn txn_offset_places(call: &Call<'_>, request: &TxnOffsetCommitRequest<'_>) -> T
     let rights = call.rights();
     let mut places = BTreeMap::new();
     for topic in &request.topics {
-        let may_read = rights.may(Operation::Read, ResourceType::Topic, &topic.name);
+        let has_unknown_id = call.version() >= TxnOffsetCommitRequestTopic::TOPIC_ID_SINCE && topic.name.is_empty();
+        let may_read = !has_unknown_id && rights.may(Operation::Read, ResourceType::Topic, &topic.name);
         for partition in topic.partitions.iter().map(|p| p.partition_index) {
             let key = call
                 .world
@@ -158,6 +176,7 @@ fn txn_offset_places(call: &Call<'_>, request: &TxnOffsetCommitRequest<'_>) -> T
                 .partition_key(&topic.name, partition)
                 .filter(|(id, _)| call.world.image.partition(*id, partition).is_some());
             let found = match key {
+                _ if has_unknown_id => Err(ErrorCode::UnknownTopicId),
                 _ if !may_read => Err(ErrorCode::TopicAuthorizationFailed),
                 None => Err(ErrorCode::UnknownTopicOrPartition),
                 Some((id, _)) => Ok(id),

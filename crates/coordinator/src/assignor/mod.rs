@@ -1,5 +1,5 @@
 //! The server-side assignors of consumer groups (KIP-848). They are pure functions of the members, their subscriptions
-//! and the previous assignment. As in Kafka 4.3, neither assignor considers racks.
+//! and the previous assignment. As in Kafka 4.4, neither assignor considers racks.
 
 mod balance;
 mod range;

@@ -38,10 +38,12 @@ impl ConsumerGroup {
         if cx.config.migration == MigrationPolicy::Disabled || !supports(self, request) {
             return fail(ErrorCode::InconsistentGroupProtocol);
         }
-        if self.members.len() >= cx.config.consumer_size_max && !self.members.contains_key(&member_id) {
+        let instance = request.group_instance_id.as_deref();
+        let has_place =
+            self.members.contains_key(&member_id) || instance.and_then(|id| self.static_member(id)).is_some();
+        if self.members.len() >= cx.config.consumer_size_max && !has_place {
             return fail(ErrorCode::GroupMaxSizeReached);
         }
-        let instance = request.group_instance_id.as_deref();
         if is_unknown && instance.is_none() && version >= JoinGroupRequest::MEMBER_ID_REQUIRED_SINCE {
             return Err((ErrorCode::MemberIdRequired, member_id));
         }

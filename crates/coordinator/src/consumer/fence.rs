@@ -103,6 +103,10 @@ impl ConsumerGroup {
         let epoch = self.epoch.saturating_add(1);
         let hash = self.current_metadata_hash(cluster);
         changes.make(self, Change::Group(Some((epoch, hash))));
+        if self.members.is_empty() {
+            // An empty group has nothing to assign, and its next member does not wait for the assignment interval.
+            changes.make(self, Change::Assignment(Some((epoch, 0))));
+        }
         self.checked_topics_version = Some(cx.topics_version);
         tracing::info!(group = self.id, epoch, members = self.members.len(), "group epoch is bumped");
         self.set_timer(self.next_deadline(), cx);

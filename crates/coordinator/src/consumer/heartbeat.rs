@@ -234,7 +234,9 @@ impl ConsumerGroup {
     ) -> Result<MemberUpdate, Refusal> {
         let joins = request.member_epoch == 0;
         let max = config.consumer_size_max;
-        if self.members.len() >= max && (request.member_id.is_empty() || !self.members.contains_key(&id)) {
+        let has_place = request.instance_id.as_deref().is_some_and(|instance| self.static_member(instance).is_some());
+        if self.members.len() >= max && !has_place && (request.member_id.is_empty() || !self.members.contains_key(&id))
+        {
             let message = format!("The consumer group has reached its maximum capacity of {max} members.");
             return refuse(ErrorCode::GroupMaxSizeReached, message);
         }
@@ -323,16 +325,20 @@ impl ConsumerGroup {
             tracing::info!(group = self.id, member = %update.id, "member joins");
         }
         let epoch_before = self.epoch;
+        let preferred = |group: &Self| group.effective_assignor(&cx.config);
+        // Counting the members' preferences is only needed if this one changes its own.
+        let assignor_before = (before.assignor != update.info.assignor).then(|| preferred(self));
         if is_new || before != update.info {
             changes.make(self, Change::MemberInfo(update.id.clone(), Some(update.info.clone())));
         }
+        let assignor_changed = assignor_before.is_some_and(|assignor| assignor != preferred(self));
         let names_changed = before.topics != update.info.topics;
         let regex_changed = before.regex != update.info.regex;
         if regex_changed && !before.regex.is_empty() && !self.uses_regex(&before.regex) {
             changes.make(self, Change::Regex(before.regex, None));
         }
         let resolved = self.resolve_regexes(cluster, changes, cx, now);
-        self.maybe_bump_epoch(names_changed || regex_changed || resolved, cluster, changes, cx);
+        self.maybe_bump_epoch(names_changed || regex_changed || resolved || assignor_changed, cluster, changes, cx);
         if self.epoch != epoch_before {
             cx.report_rebalance(RebalanceEvent {
                 group: self.id.clone(),
@@ -343,6 +349,7 @@ impl ConsumerGroup {
                 cause: match (is_new, names_changed || regex_changed) {
                     (true, _) => "joined",
                     (false, true) => "changed its subscription",
+                    _ if assignor_changed => "changed the group's assignor",
                     _ => "sent the first heartbeat after the subscribed topics changed",
                 },
             });
@@ -412,6 +419,10 @@ impl ConsumerGroup {
         }
     }
 
+    fn effective_assignor(&self, config: &GroupConfig) -> Assignor {
+        self.preferred_assignor().and_then(Assignor::from_name).unwrap_or(config.default_assignor())
+    }
+
     fn maybe_assign(&mut self, cluster: &dyn ClusterView, changes: &mut Changes, config: &GroupConfig, now: Now) {
         if self.assignment_epoch >= self.epoch {
             return;
@@ -421,8 +432,7 @@ impl ConsumerGroup {
         if self.assigned_at_ms != 0 && (0..interval_ms).contains(&age_ms) {
             return;
         }
-        let requested = self.preferred_assignor().and_then(Assignor::from_name);
-        let assignor = requested.unwrap_or(config.default_assignor());
+        let assignor = self.effective_assignor(config);
         let mut counts: BTreeMap<Uuid, i32> = BTreeMap::new();
         let nothing = Partitions::new();
         let mut members = Vec::with_capacity(self.members.len());

@@ -27,7 +27,7 @@ fn in_transaction(shard: &mut GroupShard, producer_id: i64, offset: i64) {
         topics: vec![topic],
         ..Default::default()
     };
-    shard.commit_in_transaction(&request, &|_, _| Ok(Uuid::ZERO), VerificationGuard(Some(7)), Token(0), NOW);
+    shard.commit_in_transaction((&request, 5), &|_, _| Ok(Uuid::ZERO), VerificationGuard(Some(7)), Token(0), NOW);
 }
 
 fn without_transaction(shard: &mut GroupShard, offset: i64) {

@@ -4,6 +4,7 @@
 //! transaction's outcome may already be decided and would overwrite the offset that the fetch returned.
 
 use protocol::error::ErrorCode;
+use protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
 use protocol::messages::txn_offset_commit_response::{TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic};
 use protocol::messages::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
 use protocol::time::Now;
@@ -21,7 +22,7 @@ use crate::records::Record;
 impl OffsetStore {
     pub fn commit_in_transaction(
         &mut self,
-        request: &TxnOffsetCommitRequest<'_>,
+        (request, version): (&TxnOffsetCommitRequest<'_>, i16),
         topic_of: &dyn Fn(&str, i32) -> Result<Uuid, ErrorCode>,
         group: Option<&dyn GroupKind>,
         guard: VerificationGuard,
@@ -29,7 +30,7 @@ impl OffsetStore {
         cx: &mut Context,
         now: Now,
     ) {
-        let refused = validate_commit(request, topic_of, group).err();
+        let refused = validate_commit(request, version, topic_of, group).err();
         let group = request.group_id.clone().into_owned();
         let producer = Producer { id: request.producer_id, epoch: request.producer_epoch };
         let written = cx.next_ticket();
@@ -39,7 +40,8 @@ impl OffsetStore {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for p in &topic.partitions {
                 let metadata = p.committed_metadata.as_deref().unwrap_or_default();
-                let code = match topic_of(&topic.name, p.partition_index).err().or(refused) {
+                let topic_id = topic_of(&topic.name, p.partition_index);
+                let code = match topic_id.err().or(refused) {
                     Some(code) => code,
                     None if cx.config.is_too_long(metadata) => ErrorCode::OffsetMetadataTooLarge,
                     None => ErrorCode::None,
@@ -51,7 +53,7 @@ impl OffsetStore {
                         metadata: metadata.to_owned(),
                         commit_timestamp: now.wall_ms,
                         expire_timestamp: None,
-                        topic_id: Uuid::ZERO,
+                        topic_id: topic_id.unwrap_or(Uuid::ZERO),
                         written,
                     };
                     let value = offset.to_value();
@@ -65,8 +67,8 @@ impl OffsetStore {
                     ..Default::default()
                 });
             }
-            let name = topic.name.clone().into_owned().into();
-            response.topics.push(TxnOffsetCommitResponseTopic { name, partitions, ..Default::default() });
+            let (name, topic_id) = (topic.name.clone().into_owned().into(), topic.topic_id);
+            response.topics.push(TxnOffsetCommitResponseTopic { name, topic_id, partitions, ..Default::default() });
         }
         let response = Response::TxnOffsetCommit(response);
         if records.is_empty() {
@@ -122,6 +124,7 @@ impl OffsetStore {
 /// Validates like OffsetCommit, but accepts a request that identifies no member, because old clients send none.
 fn validate_commit(
     request: &TxnOffsetCommitRequest<'_>,
+    version: i16,
     topic_of: &dyn Fn(&str, i32) -> Result<Uuid, ErrorCode>,
     group: Option<&dyn GroupKind>,
 ) -> Result<(), ErrorCode> {
@@ -138,10 +141,13 @@ fn validate_commit(
         let known = |partition| Some((&*topic.name, topic_of(&topic.name, partition).ok()?, partition));
         topic.partitions.iter().filter_map(move |p| known(p.partition_index))
     });
+    // KIP-1319 added topic ids and the two more exact errors in the same version.
+    let has_exact_errors = version >= TxnOffsetCommitRequestTopic::TOPIC_ID_SINCE;
     match validate_committer(&committer, &mut partitions, group) {
         // A rebalance does not block a transactional commit.
         Err(ErrorCode::RebalanceInProgress) => Ok(()),
-        Err(ErrorCode::StaleMemberEpoch) => Err(ErrorCode::IllegalGeneration),
+        Err(ErrorCode::IllegalGeneration) if group.is_none() && has_exact_errors => Err(ErrorCode::GroupIdNotFound),
+        Err(ErrorCode::StaleMemberEpoch) if !has_exact_errors => Err(ErrorCode::IllegalGeneration),
         other => other,
     }
 }

@@ -26,16 +26,17 @@ impl GroupShard {
         self.offsets.commit(request, version, topics, group, token, &mut self.cx, now);
     }
 
-    /// Handles TxnOffsetCommit. `topic_of` returns the topic id of a partition, or the error to report for it.
+    /// Handles a TxnOffsetCommit of the given version, whose topics have names. `topic_of` returns the topic id of a
+    /// partition, or the error to report for it.
     pub fn commit_in_transaction(
         &mut self,
-        request: &TxnOffsetCommitRequest<'_>,
+        request: (&TxnOffsetCommitRequest<'_>, i16),
         topic_of: &dyn Fn(&str, i32) -> Result<Uuid, ErrorCode>,
         guard: VerificationGuard,
         token: Token,
         now: Now,
     ) {
-        let group = self.groups.get(request.group_id.as_ref()).map(|group| &**group);
+        let group = self.groups.get(request.0.group_id.as_ref()).map(|group| &**group);
         self.offsets.commit_in_transaction(request, topic_of, group, guard, token, &mut self.cx, now);
     }
 
