@@ -76,7 +76,7 @@ const ALTER_CONFIGS: Access = Access::Cluster(&[Operation::AlterConfigs]);
 const DESCRIBE: Access = Access::Cluster(&[Operation::Describe]);
 const DESCRIBE_CONFIGS: Access = Access::Cluster(&[Operation::DescribeConfigs]);
 
-/// The rows are in key order. Each API is served in the codec's stable versions, which are those of Kafka 4.3.
+/// The rows are in key order. Each API is served in the codec's stable versions, which are those of Kafka 4.4.
 #[rustfmt::skip]
 static APIS: &[Api] = {
     use Access::{Anybody, Named};
@@ -171,6 +171,7 @@ static APIS: &[Api] = {
         Api::local(ApiKey::AlterShareGroupOffsets, B, Named),
         Api::local(ApiKey::DeleteShareGroupOffsets, B, Named),
         Api::local(ApiKey::StreamsGroupTopologyDescriptionUpdate, B, Named),
+        Api::forwarded(ApiKey::UnregisterController, BC, ALTER),
     ]
 };
 

@@ -42,10 +42,12 @@ pub(crate) fn check(
         ApiKey::AlterConfigs => Preprocessed::whole(call.world.image, file_config, &call.decode(body)?),
         _ => Preprocessed::incremental(call.world.image, file_config, &call.decode(body)?),
     };
-    let concerns_node = !found.loggers.is_empty() || found.tries.is_some();
+    let concerns_node = !found.loggers.is_empty() || found.tries.is_some() || !found.refused.is_empty();
     let may_alter = concerns_node && call.authorize_cluster(Operation::AlterConfigs);
+    // The controller refuses an unauthorized client, so the broker neither tries its values nor reveals why they fail.
+    let refused = found.refused.into_iter().filter(|_| may_alter);
     let mut decided: BTreeMap<usize, ConfigResult> =
-        found.refused.into_iter().map(|(at, why)| (at, Err((ErrorCode::InvalidRequest, why)))).collect();
+        refused.map(|(at, why)| (at, Err((ErrorCode::InvalidRequest, why)))).collect();
     if !found.loggers.is_empty() {
         let request: IncrementalAlterConfigsRequest<'_> = call.decode(body)?;
         for at in found.loggers {
@@ -59,7 +61,6 @@ pub(crate) fn check(
             decided.insert(at, result);
         }
     }
-    // The controller refuses an unauthorized client, so the broker tries nothing for it.
     let (tried, trial) = found.tries.filter(|_| may_alter).unzip();
     let request = HeldRequest::new(call.cx, (frame, body_at));
     Ok((CheckedRequest { request, decided, tried: tried.unwrap_or_default() }, trial))

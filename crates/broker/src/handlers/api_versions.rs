@@ -12,6 +12,7 @@ use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::{Call, Handled};
 use crate::apis::{self, ControllerVersions};
+use crate::effect::ListenerKind;
 use crate::gateway::{Gateway, Reply, ReplyTo};
 use crate::health::{Health, Probe};
 use crate::quorum::MetadataQuorum;
@@ -56,9 +57,14 @@ pub(crate) fn handle(
     let request: ApiVersionsRequest<'_> = call.decode(body)?;
     let valid = call.version() < ApiVersionsRequest::CLIENT_SOFTWARE_NAME_SINCE
         || (software_is_valid(&request.client_software_name) && software_is_valid(&request.client_software_version));
-    if !valid {
-        let response = ApiVersionsResponse { error_code: ErrorCode::InvalidRequest.into(), ..Default::default() };
-        return Ok(call.respond(&response));
+    let refuse = |code: ErrorCode| call.respond(&ApiVersionsResponse { error_code: code.into(), ..Default::default() });
+    if !valid || request.cluster_id.is_some() != (request.node_id != -1) {
+        return Ok(refuse(ErrorCode::InvalidRequest));
+    }
+    // KIP-1242: the client's metadata are stale if they lead it to another broker. As in Kafka, controllers do not check.
+    let is_expected = |cluster_id: &str| cluster_id == call.cluster_id && request.node_id == call.world.config.node_id;
+    if call.cx.kind == ListenerKind::Broker && !request.cluster_id.as_deref().is_none_or(is_expected) {
+        return Ok(refuse(ErrorCode::RebootstrapRequired));
     }
     gateway.note_software(call.cx, &request);
     let response = api_versions(call, of_controller, gateway, quorum);

@@ -80,6 +80,7 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], access: &mut ControllerAccess
         ApiKey::ElectLeaders => run!(elect_leaders),
         ApiKey::ListPartitionReassignments => run!(list_partition_reassignments),
         ApiKey::UnregisterBroker => run!(unregister_broker),
+        ApiKey::UnregisterController => run!(unregister_controller),
         ApiKey::UpdateFeatures => update_features(call, body, access),
         key => Err(DecodeError::UnknownApiKey(key as i16)),
     }

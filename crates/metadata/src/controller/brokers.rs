@@ -378,6 +378,34 @@ impl Controller {
         ControllerResult { records, response }
     }
 
+    /// Removes the registration of a controller that is gone, so that it no longer blocks feature upgrades (KIP-1312). A
+    /// controller that still runs registers again.
+    pub fn unregister_controller(
+        &mut self,
+        request: &UnregisterControllerRequest,
+    ) -> ControllerResult<UnregisterControllerResponse<'static>> {
+        let id = request.controller_id;
+        // Tools print these messages.
+        let checked = if id == self.settings.node.node_id {
+            Err(ApiError::new(ErrorCode::InvalidRequest, "Controller cannot unregister itself while it is active."))
+        } else if !self.image.metadata_version().has_controller_unregistration() {
+            let why = "The current MetadataVersion is too old to support controller unregistration.";
+            Err(ApiError::new(ErrorCode::UnsupportedVersion, why))
+        } else if !self.image.controllers.contains_key(&id) {
+            let why = format!("Controller ID {id} is not currently registered.");
+            Err(ApiError::new(ErrorCode::ControllerIdNotRegistered, why))
+        } else {
+            Ok(())
+        };
+        if checked.is_err() {
+            let (error_code, error_message) = outcome(checked);
+            return refused(UnregisterControllerResponse { error_code, error_message, ..Default::default() });
+        }
+        let record = UnregisterControllerRecord { controller_id: id, ..Default::default() };
+        let records = self.emit(vec![MetadataRecord::UnregisterController(record)]);
+        ControllerResult { records, response: UnregisterControllerResponse::default() }
+    }
+
     /// Rejects a request that carries the epoch of an older registration.
     pub(super) fn check_broker_epoch(&self, broker: i32, epoch: i64) -> Result<(), ApiError> {
         match self.image.brokers.get(&broker) {

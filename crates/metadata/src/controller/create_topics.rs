@@ -169,7 +169,7 @@ impl Controller {
         let mut factor = None;
         for assignment in &topic.assignments {
             let number = assignment.partition_index;
-            self.check_manual_assignment(&assignment.broker_ids, factor)?;
+            self.check_manual_assignment(&assignment.broker_ids, &[], factor)?;
             factor = Some(assignment.broker_ids.len());
             if partitions.insert(number, assignment.broker_ids.clone()).is_some() {
                 let why = format!("Found multiple manual partition assignments for partition {number}");

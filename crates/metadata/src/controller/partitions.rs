@@ -55,10 +55,13 @@ impl Controller {
         }))
     }
 
-    /// `validateManualPartitionAssignment`.
+    /// `validateManualPartitionAssignment`. `current` holds the brokers that have the partition already.
+    // DIFFERS: Kafka 4.4 refuses every assignment that names a broker whose log directories are all cordoned. Zwirn
+    // accepts that broker if it has the partition already, so that a drain does not block moves of the other replicas.
     pub(super) fn check_manual_assignment(
         &self,
         replicas: &[i32],
+        current: &[i32],
         replication_factor: Option<usize>,
     ) -> Result<(), ApiError> {
         let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, why));
@@ -68,9 +71,14 @@ impl Controller {
         let mut sorted = replicas.to_vec();
         sorted.sort_unstable();
         for (i, broker) in sorted.iter().enumerate() {
-            if !self.image.brokers.contains_key(broker) {
+            let Some(registration) = self.image.brokers.get(broker) else {
                 return invalid(format!(
                     "The manual partition assignment includes broker {broker}, but no such broker is registered."
+                ));
+            };
+            if !super::placement::has_uncordoned_dir(registration) && !current.contains(broker) {
+                return invalid(format!(
+                    "The manual partition assignment includes broker {broker}, but all its log directories are cordoned."
                 ));
             }
             if i > 0 && sorted[i - 1] == *broker {
@@ -95,6 +103,7 @@ impl Controller {
     ) -> ControllerResult<CreatePartitionsResponse<'static>> {
         let mut records: Vec<Record> = Vec::new();
         let mut results = Vec::with_capacity(request.topics.len());
+        let is_excessive = self.additional_partitions(request) > RECORDS_MAX_PER_OPERATION;
         for (i, topic) in request.topics.iter().enumerate() {
             let is_same = |other: &CreatePartitionsTopic<'_>| other.name == topic.name;
             if request.topics[..i].iter().any(is_same) {
@@ -102,8 +111,11 @@ impl Controller {
             }
             let created = if request.topics[i + 1..].iter().any(is_same) {
                 Err(ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name."))
+            } else if is_excessive {
+                let why = "Excessively large number of additional partitions per request.";
+                Err(ApiError::new(ErrorCode::PolicyViolation, why))
             } else {
-                self.new_partitions(topic, records.len(), quota)
+                self.new_partitions(topic, quota)
             };
             let (error_code, error_message) = outcome(created.map(|new| records.extend(new)));
             let name = own(&topic.name);
@@ -117,10 +129,19 @@ impl Controller {
         }
     }
 
+    /// Returns the number of partitions that a request would add. A repeated topic adds none.
+    fn additional_partitions(&self, request: &CreatePartitionsRequest<'_>) -> usize {
+        let repeated = super::configs::repeated(request.topics.iter().map(|topic| topic.name.as_ref()).collect());
+        let additional =
+            request.topics.iter().filter(|topic| !repeated.contains(topic.name.as_ref())).filter_map(|wanted| {
+                usize::try_from(wanted.count).ok()?.checked_sub(self.image.topic(&wanted.name)?.partitions.len())
+            });
+        additional.sum()
+    }
+
     fn new_partitions(
         &mut self,
         wanted: &CreatePartitionsTopic<'_>,
-        records_before: usize,
         quota: &mut MutationQuota,
     ) -> Result<Vec<Record>, ApiError> {
         let topic = self.image.topic(&wanted.name).ok_or(ErrorCode::UnknownTopicOrPartition)?;
@@ -139,11 +160,6 @@ impl Controller {
             return Err(ApiError::new(ErrorCode::InvalidPartitions, why));
         }
         let additional = count - existing;
-        // DIFFERS: Kafka answers UNKNOWN_SERVER_ERROR, and the partitions up to its limit are there all the same.
-        if records_before + additional > RECORDS_MAX_PER_OPERATION {
-            let why = "Excessively large number of partitions per request.";
-            return Err(ApiError::new(ErrorCode::PolicyViolation, why));
-        }
         let factor = topic.partitions.values().next().map_or(1, |p| p.replicas.len());
         let assignments = match &wanted.assignments {
             Some(manual) if manual.len() != additional => {
@@ -155,7 +171,7 @@ impl Controller {
             }
             Some(manual) => {
                 for assignment in manual {
-                    self.check_manual_assignment(&assignment.broker_ids, Some(factor))?;
+                    self.check_manual_assignment(&assignment.broker_ids, &[], Some(factor))?;
                 }
                 manual.iter().map(|a| a.broker_ids.clone()).collect()
             }

@@ -152,13 +152,16 @@ impl Placer {
     }
 }
 
+pub(super) fn has_uncordoned_dir(broker: &crate::image::BrokerRegistration) -> bool {
+    match &broker.cordoned_log_dirs {
+        Some(cordoned) if !broker.log_dirs.is_empty() => broker.log_dirs.iter().any(|dir| !cordoned.contains(dir)),
+        _ => true,
+    }
+}
+
 /// Returns the brokers that may take new replicas. They are not shutting down and have a directory that is not cordoned
 /// (KIP-1066).
 pub(super) fn usable_brokers(image: &MetadataImage, is_shutting_down: impl Fn(i32) -> bool) -> Vec<UsableBroker> {
-    let has_uncordoned_dir = |b: &crate::image::BrokerRegistration| match &b.cordoned_log_dirs {
-        Some(cordoned) if !b.log_dirs.is_empty() => b.log_dirs.iter().any(|d| !cordoned.contains(d)),
-        _ => true,
-    };
     let usable = image.brokers.values().filter(|b| !is_shutting_down(b.id) && has_uncordoned_dir(b));
     usable.map(|b| UsableBroker { id: b.id, rack: b.rack.clone(), fenced: b.fenced }).collect()
 }

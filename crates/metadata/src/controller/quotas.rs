@@ -208,8 +208,10 @@ fn check_value(keys: &[(&str, Option<f64>)], key: &str, value: f64) -> Result<()
     let Some((_, integer_max)) = keys.iter().find(|(name, _)| *name == key) else {
         return invalid(format!("Invalid configuration key {key}"));
     };
-    // DIFFERS: Kafka stores a quota of NaN, which limits nothing and cannot be compared. Zwirn rejects it.
-    if value.is_nan() || value <= 0.0 {
+    if !value.is_finite() {
+        return invalid(format!("Quota {key} must be a finite number"));
+    }
+    if value <= 0.0 {
         return invalid(format!("Quota {key} must be greater than 0"));
     }
     match integer_max {

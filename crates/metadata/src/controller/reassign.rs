@@ -85,7 +85,7 @@ impl Controller {
         wanted: &[i32],
         may_change_factor: bool,
     ) -> Result<Option<PartitionChangeRecord>, ApiError> {
-        self.check_manual_assignment(wanted, None)?;
+        self.check_manual_assignment(wanted, &partition.replicas, None)?;
         let target = partition.replicas.iter().filter(|r| !partition.removing.contains(r)).count();
         if !may_change_factor && target != wanted.len() {
             let why = format!("The replication factor is changed from {target} to {}", wanted.len());
