@@ -23,7 +23,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     })?;
     // Removing and adding the JVM works only in a dynamic quorum.
     let jvm = directory_of(&voters(env, &cluster)?, 3)?;
-    change(env, &cluster, "a voter to go", &remove_args(&cluster, 3, &jvm), "Removed  KRaft controller 3")?;
+    change(env, &cluster, "a voter to go", &remove_args(&cluster, 3, &jvm), "Removed KRaft controller 3")?;
     change(env, &cluster, "it to come back", &add_args(&cluster, 3), "Added controller 3 with directory id")?;
     quiet(&cluster, &[3])?;
     end(cluster, &[3])?;
@@ -44,7 +44,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let all = voters(env, &cluster)?;
     expect(ids(&all) == [1, 2, 3], || format!("three voters, not {all:?}"))?;
     let ours = directory_of(&all, 3)?;
-    change(env, &cluster, "a voter to go", &remove_args(&cluster, 3, &ours), "Removed  KRaft controller 3")?;
+    change(env, &cluster, "a voter to go", &remove_args(&cluster, 3, &ours), "Removed KRaft controller 3")?;
     change(env, &cluster, "it to come back", &add_args(&cluster, 3), "Added controller 3 with directory id")?;
     quiet(&cluster, &[1, 2])?;
     end(cluster, &[1, 2])?;

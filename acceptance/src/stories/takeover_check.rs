@@ -170,7 +170,7 @@ impl Node<'_> {
         let tiered = ["topics", "--create", "--topic", "tiered", "--config", "remote.storage.enable=true"];
         self.zwirn(&tiered)?.good()?;
         let servers = &self.servers;
-        self.env.kafka("kafka.admin.ConfigCommand", &self.scram(), "")?.good()?;
+        self.env.kafka("org.apache.kafka.tools.ConfigCommand", &self.scram(), "")?.good()?;
         let acl = format!("--bootstrap-server {servers} --add --allow-principal User:a --operation Read --topic plain");
         self.env.kafka("org.apache.kafka.tools.AclCommand", &acl.split(' ').collect::<Vec<_>>(), "")?.good()?;
         let share = format!("--bootstrap-server {servers} --topic plain --group g-share --timeout-ms 5000");

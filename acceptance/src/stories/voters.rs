@@ -48,7 +48,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         &cluster,
         "the removal of a dead voter",
         &remove_args(&cluster, 1, &old),
-        "Removed  KRaft controller 1",
+        "Removed KRaft controller 1",
     )?;
     let left = voters(env, &cluster)?;
     expect(ids(&left) == [2, 3], || format!("two voters, not {left:?}"))?;

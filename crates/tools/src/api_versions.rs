@@ -8,7 +8,7 @@ use crate::props::Props;
 use crate::terminal::Terminal;
 
 pub(crate) const USAGE: Usage = Usage {
-    about: "Shows the APIs of each broker with their versions, and which of them this client would use.",
+    about: "Shows the APIs of each broker with their versions, and the newest one that this release knows too.",
     examples: &["zwirn broker-api-versions --bootstrap-server localhost:9092"],
     options: &[
         value("bootstrap-server", "The brokers to connect to, as host:port separated by commas. Required."),
@@ -33,8 +33,14 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     let bootstrap = parsed.get("bootstrap-server")?.unwrap_or_default();
     let mut client = Client::new(Settings::admin(bootstrap, &props).map_err(failed)?);
     client.refresh("describeCluster", Topics::None, false).map_err(failed)?;
-    let brokers = client.metadata.brokers.clone();
-    for (id, broker) in brokers {
+    let nodes: Vec<i32> = client.metadata.brokers.keys().copied().collect();
+    print(&mut client, &nodes, terminal);
+    Ok(())
+}
+
+/// Prints the APIs of each of these nodes, whose addresses the client knows.
+pub(crate) fn print(client: &mut Client, nodes: &[i32], terminal: &mut Terminal<'_>) {
+    for (id, broker) in client.metadata.brokers.clone().into_iter().filter(|(id, _)| nodes.contains(id)) {
         let rack = broker.rack.as_deref().unwrap_or("null");
         let name = format!("{} (id: {id} rack: {rack} isFenced: false)", broker.address);
         match client.versions(id) {
@@ -42,7 +48,6 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
             Err(error) => terminal.line(format_args!("{name} -> ERROR: {error}")),
         }
     }
-    Ok(())
 }
 
 /// Lists every known client API by key, followed by the broker's unknown ones.
@@ -53,9 +58,11 @@ fn text(versions: &Versions) -> String {
         let name = format!("\t{}({})", key.name(), key as i16);
         lines.push(match offered.get(&(key as i16)) {
             None => format!("{name}: UNSUPPORTED"),
-            Some((min, max)) => match versions.common(key) {
-                Ok(usable) => format!("{name}: {} [usable: {usable}]", range(*min, *max)),
-                Err(_) => format!("{name}: {} [unusable: {}]", range(*min, *max), too(key, *max)),
+            Some(&(min, max)) => match max.min(*key.versions().end()) {
+                usable if usable >= min.max(*key.versions().start()) => {
+                    format!("{name}: {} [usable: {usable}]", range(min, max))
+                }
+                _ => format!("{name}: {} [unusable: {}]", range(min, max), too(key, max)),
             },
         });
     }

@@ -1,5 +1,6 @@
-//! `kafka-cluster`: shows the cluster id and the nodes, and unregisters brokers.
+//! `kafka-cluster`: shows the cluster id and the nodes, and unregisters brokers and controllers.
 
+use crate::api_versions;
 use crate::argparse::{Command, Option_, Parsed, Program, flag, value};
 use crate::client::{Client, ClientError};
 use crate::quorum::connect;
@@ -12,7 +13,7 @@ const OLD_CONFIG: Option_ = value("config", "", "Old name of --command-config.")
 
 pub(crate) const PROGRAM: Program = Program {
     name: "cluster",
-    about: "Shows the cluster's id and nodes, and unregisters brokers.",
+    about: "Shows the cluster's id and nodes, and unregisters brokers and controllers.",
     examples: &[
         "zwirn cluster cluster-id --bootstrap-server localhost:9092",
         "zwirn cluster list-endpoints --bootstrap-server localhost:9092",
@@ -38,6 +39,18 @@ pub(crate) const PROGRAM: Program = Program {
             exclusive: &[&["bootstrap-server", "bootstrap-controller"]],
         },
         Command {
+            name: "unregister-controller",
+            about: "Unregister a controller that will not come back.",
+            options: &[
+                BOOTSTRAP,
+                CONTROLLER,
+                CONFIG,
+                OLD_CONFIG,
+                Option_ { required: true, ..value("id", "-i", "The controller's id.") },
+            ],
+            exclusive: &[&["bootstrap-server", "bootstrap-controller"]],
+        },
+        Command {
             name: "list-endpoints",
             about: "Show the addresses of brokers, or of controllers.",
             options: &[
@@ -47,6 +60,12 @@ pub(crate) const PROGRAM: Program = Program {
                 OLD_CONFIG,
                 flag("include-fenced-brokers", "", "Include fenced brokers."),
             ],
+            exclusive: &[&["bootstrap-server", "bootstrap-controller"]],
+        },
+        Command {
+            name: "api-versions",
+            about: "Show the API versions of each broker, or of each controller.",
+            options: &[BOOTSTRAP, CONTROLLER, CONFIG, OLD_CONFIG],
             exclusive: &[&["bootstrap-server", "bootstrap-controller"]],
         },
     ],
@@ -95,6 +114,20 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
             })?;
             terminal.line(format_args!("Broker {id} is no longer registered."));
         }
+        "unregister-controller" => {
+            let id: i32 = parsed.number("id")?.unwrap_or(-1);
+            unregister_controller(&mut client, id, terminal).map_err(|error| {
+                if error.is_unsupported_version() {
+                    terminal.line("The target cluster does not support the controller unregistration API.");
+                }
+                text(error)
+            })?;
+            terminal.line(format_args!("Controller {id} is no longer registered."));
+        }
+        "api-versions" => {
+            let nodes = client.learn_nodes().map_err(text)?;
+            api_versions::print(&mut client, &nodes, terminal);
+        }
         "list-endpoints" => {
             let fenced = parsed.has("include-fenced-brokers");
             if fenced && client.settings.controllers {
@@ -110,6 +143,17 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Logs a refusal as Kafka's admin client does.
+pub fn unregister_controller(client: &mut Client, id: i32, terminal: &mut Terminal<'_>) -> Result<(), ClientError> {
+    client.unregister_controller(id).inspect_err(|error| {
+        let what = format!(
+            "[AdminClient clientId={}] Unregister controller request for controller ID {id} failed: {error}",
+            client.settings.client_id
+        );
+        terminal.log("ERROR", &what, "org.apache.kafka.clients.admin.KafkaAdminClient");
+    })
 }
 
 fn endpoints(client: &mut Client, include_fenced: bool) -> Result<String, ClientError> {

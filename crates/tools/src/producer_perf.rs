@@ -8,7 +8,7 @@ use crate::client::producer::{Producer, Record};
 use crate::console_producer::producer_config;
 use crate::jopt::key_values;
 use crate::props::Props;
-use crate::random::{random_uuid, rng};
+use crate::random::random_uuid;
 use crate::terminal::{Terminal, wall_ms};
 
 const OPTIONS: &[Option_] = &[
@@ -20,6 +20,9 @@ const OPTIONS: &[Option_] = &[
     value("payload-file", "", "Take records at random from this file instead."),
     value("payload-delimiter", "", "The separator of the records in the file (a line end)."),
     flag("payload-monotonic", "", "The records are 0, 1, 2, …"),
+    value("key-distribution", "", "The keys: none (default), range for 0, 1, 2, … in turn, or random."),
+    value("record-key-range", "", "With --key-distribution: the keys are the numbers from 0 to below this one."),
+    value("random-seed", "", "The seed of random keys and payloads (0)."),
     many("command-property", "", "Producer configuration, one or more key=value."),
     value("command-config", "", "Producer configuration, properties file."),
     many("producer-props", "", "Old way to give producer configuration, several key=value."),
@@ -110,7 +113,44 @@ fn check(parsed: &Parsed) -> Result<(), String> {
     }
     above_zero("transaction-duration-ms", number("transaction-duration-ms")?)?;
     above_zero("reporting-interval", number("reporting-interval")?)?;
+    number("random-seed")?;
+    Keys::of(parsed)?;
     parsed.number::<f64>("throughput").map(|_| ())
+}
+
+/// The distribution of the record keys, with the number of distinct keys.
+enum Keys {
+    None,
+    Range(u32),
+    Random(u32),
+}
+
+impl Keys {
+    fn of(parsed: &Parsed) -> Result<Keys, String> {
+        let range = parsed.number::<i32>("record-key-range")?;
+        let why = match (parsed.get("key-distribution").unwrap_or("none"), range) {
+            ("none" | "range" | "random", Some(..=0)) => "--record-key-range should be greater than zero.",
+            ("none", None) => return Ok(Keys::None),
+            ("range", Some(count)) => return Ok(Keys::Range(count.unsigned_abs())),
+            ("random", Some(count)) => return Ok(Keys::Random(count.unsigned_abs())),
+            ("none", _) => "--key-distribution must be 'range' or 'random' when --record-key-range is specified.",
+            ("range" | "random", _) => "--record-key-range is required when --key-distribution is 'range' or 'random'.",
+            (other, _) => {
+                return Err(format!(
+                    "argument --key-distribution: invalid choice: '{other}' (choose from {{none,range,random}})"
+                ));
+            }
+        };
+        Err(why.to_owned())
+    }
+
+    fn next(&self, number: u64, rng: &mut fastrand::Rng) -> Option<String> {
+        match *self {
+            Keys::None => None,
+            Keys::Range(count) => Some((number % u64::from(count)).to_string()),
+            Keys::Random(count) => Some(rng.u32(..count).to_string()),
+        }
+    }
 }
 
 enum Payload {
@@ -199,7 +239,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
             "Warmup first {warmup} records. Steady state results will print after the complete test summary."
         ));
     }
-    let mut values = Values::new(payload);
+    let (keys, mut values) = (Keys::of(parsed)?, Values::new(payload, parsed.number("random-seed")?.unwrap_or(0)));
     let mut all = Stats::new(count, interval, warmup);
     let mut in_transaction: Option<Instant> = None;
     for i in 0..count {
@@ -207,13 +247,9 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
             producer.begin_transaction();
             in_transaction = Some(Instant::now());
         }
-        let record = Record {
-            topic: &topic,
-            value: Some(values.next(i)),
-            timestamp_ms: wall_ms(),
-            tag: i,
-            ..Default::default()
-        };
+        let key = keys.next(i, &mut values.rng);
+        let (key, value) = (key.as_deref().map(str::as_bytes), Some(values.next(i)));
+        let record = Record { topic: &topic, key, value, timestamp_ms: wall_ms(), tag: i, ..Default::default() };
         producer.send(&record).map_err(failed)?;
         if i % 64 == 0 {
             producer.poll(Duration::ZERO);
@@ -255,12 +291,12 @@ struct Values {
 }
 
 impl Values {
-    fn new(payload: Payload) -> Values {
+    fn new(payload: Payload, seed: i64) -> Values {
         let buffer = match payload {
             Payload::Random(size) => vec![0; size],
             _ => vec![],
         };
-        Values { payload, rng: rng(), buffer }
+        Values { payload, rng: fastrand::Rng::with_seed(seed as u64), buffer }
     }
 
     fn next(&mut self, number: u64) -> &[u8] {

@@ -48,6 +48,7 @@ pub(crate) const PROGRAM: Program = Program {
                 required("controller-id", "-i", "The controller's node.id."),
                 required("controller-directory-id", "-d", "Its directory id, as describe --replication shows it."),
                 flag("dry-run", "", "Only show what would be done."),
+                flag("unregister", "", "Also unregister the controller."),
             ],
             exclusive: &[],
         },

@@ -3,6 +3,7 @@
 use std::net::Ipv6Addr;
 use std::path::Path;
 
+use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
 use storage::MetaProperties;
 use storage::real::RealDisk;
@@ -73,11 +74,27 @@ pub fn remove(client: &mut Client, parsed: &Parsed, terminal: &mut Terminal<'_>)
     let text = parsed.get("controller-directory-id").unwrap_or_default();
     let directory_id = Uuid::parse(text).ok_or_else(|| format!("Failed to parse --controller-directory-id: {text}"))?;
     let dry_run = parsed.has("dry-run");
+    let unregisters = parsed.has("unregister");
+    let advice = format!(
+        "To unregister the controller from the cluster, run `kafka-cluster.sh unregister-controller --id {id}`."
+    );
     if !dry_run {
-        client.remove_raft_voter(id, directory_id).map_err(|error| error.exception())?;
+        client.remove_raft_voter(id, directory_id).map_err(|error| {
+            match unregisters && (error.is_unsupported_version() || error.code() == Some(ErrorCode::VoterNotFound)) {
+                true => format!("Failed to remove KRaft voter {id}: {error}. {advice}"),
+                false => error.exception(),
+            }
+        })?;
     }
-    // Kafka prints two spaces here, and scripts may match them.
     let what = if dry_run { "DRY RUN of removing" } else { "Removed" };
-    terminal.line(format_args!("{what}  KRaft controller {id} with directory id {directory_id}"));
+    terminal.line(format_args!("{what} KRaft controller {id} with directory id {directory_id}"));
+    if unregisters {
+        if !dry_run {
+            crate::cluster::unregister_controller(client, id, terminal)
+                .map_err(|error| format!("Failed to unregister controller {id}: {error}. {advice}"))?;
+        }
+        let what = if dry_run { "DRY RUN of unregistering" } else { "Unregistered" };
+        terminal.line(format_args!("{what} KRaft controller {id}"));
+    }
     Ok(())
 }

@@ -72,7 +72,27 @@ fn value_with(
         return Err(Unreadable::Broken(format!("Found an unknown record version {version} for {record_type} type")));
     }
     let json = json::message_with(layout, &mut reader, version, show_bytes).map_err(broken("value", version))?;
-    Ok((version, json))
+    Ok((version, if coordinator == Coordinator::Transaction { with_status_name(&json) } else { json }))
+}
+
+/// Replaces the number of a transaction's status with its name. An unknown number becomes a string too.
+fn with_status_name(json: &str) -> String {
+    const FIELD: &str = "\"transactionStatus\":";
+    const NAMES: [&str; 8] = [
+        "Empty",
+        "Ongoing",
+        "PrepareCommit",
+        "PrepareAbort",
+        "CompleteCommit",
+        "CompleteAbort",
+        "Dead",
+        "PrepareEpochFence",
+    ];
+    // Only numbers precede the field, so a topic's name cannot be mistaken for it.
+    let Some((before, rest)) = json.split_once(FIELD) else { return json.to_owned() };
+    let (number, after) = rest.split_at(rest.find([',', '}']).unwrap_or(rest.len()));
+    let name = number.parse().ok().and_then(|status: usize| NAMES.get(status)).unwrap_or(&number);
+    format!("{before}{FIELD}\"{name}\"{after}")
 }
 
 /// Like `value`, and also decodes the subscriptions and assignments of a classic group's members.

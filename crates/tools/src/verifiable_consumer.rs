@@ -36,6 +36,7 @@ pub(crate) const PROGRAM: Program = Program {
         value("session-timeout", "", "The session timeout in milliseconds."),
         flag("verbose", "", "Report every record."),
         flag("enable-autocommit", "", "Commit periodically instead of after every fetch."),
+        value("close-timeout", "", "How many milliseconds the last commit and the leave may each take (30000)."),
         value("reset-policy", "", "Where to begin without an offset: earliest (default), latest or none."),
         value("assignment-strategy", "", "Accepted; the range assignor is the one that is built in."),
         value("command-config", "", "Properties file for the consumer."),
@@ -48,6 +49,7 @@ struct Options {
     max: Option<u64>,
     verbose: bool,
     auto_commit: bool,
+    close_timeout: Duration,
 }
 
 pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
@@ -94,7 +96,8 @@ fn prepare(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(Options, Gro
     let member = member_config(Some(group), &props).map_err(|stop| format!("{stop:?}"))?;
     let subscribed = Subscribed::Topic(parsed.get("topic").unwrap_or_default().to_owned());
     let max: i64 = parsed.number("max-messages")?.unwrap_or(-1);
-    let options = Options { max: u64::try_from(max).ok(), verbose: parsed.has("verbose"), auto_commit };
+    let close_timeout = Duration::from_millis(parsed.number("close-timeout")?.unwrap_or(30_000));
+    let options = Options { max: u64::try_from(max).ok(), verbose: parsed.has("verbose"), auto_commit, close_timeout };
     Ok((options, GroupReader::new(settings, FetchConfig { reset, ..Default::default() }, member, subscribed)))
 }
 
@@ -127,7 +130,7 @@ fn run(options: &Options, mut reader: GroupReader, terminal: &mut Terminal<'_>) 
     if !assigned.is_empty() {
         event("partitions_revoked", &partitions(&assigned), terminal);
     }
-    reader.leave();
+    reader.leave_within(options.close_timeout);
     event("shutdown_complete", "", terminal);
     if !requested {
         // Kafka's tool prints this event on every exit.

@@ -366,6 +366,14 @@ impl Client {
         outcome(response.error_code, response.error_message.as_deref())
     }
 
+    pub fn unregister_controller(&mut self, id: i32) -> Result<(), ClientError> {
+        let build = |_: i16| UnregisterControllerRequest { controller_id: id, ..Default::default() };
+        let answer =
+            self.call("unregisterController", Target::Any, build, |response| ErrorCode::from_i16(response.error_code))?;
+        let response = answer.get()?;
+        outcome(response.error_code, response.error_message.as_deref())
+    }
+
     /// Returns the metadata quorum as its leader describes it.
     pub fn describe_quorum(&mut self) -> Result<Quorum, ClientError> {
         let build = |_: i16| describe_quorum_request();

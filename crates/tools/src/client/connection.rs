@@ -136,13 +136,15 @@ impl Connection {
         security: &Security,
     ) -> Result<Connection, ClientError> {
         let deadline = Instant::now() + timeout;
-        Connection::greet(dial(address, deadline)?, address, client_id, deadline, security)
+        Connection::greet(dial(address, deadline)?, address, None, client_id, deadline, security)
     }
 
-    /// Like `open`, on a socket that is already connected.
+    /// Like `open`, on a socket that is already connected. `expected` holds a cluster id and a node id. A broker with other
+    /// ids answers REBOOTSTRAP_REQUIRED (KIP-1242).
     pub fn greet(
         socket: TcpStream,
         address: &Address,
+        expected: Option<(&str, i32)>,
         client_id: &str,
         deadline: Instant,
         security: &Security,
@@ -160,7 +162,7 @@ impl Connection {
             has_answered: false,
             ends: None,
         };
-        connection.negotiate(deadline)?;
+        connection.negotiate(expected, deadline)?;
         if let Some(login) = &security.login {
             connection.log_in(login.clone(), (security.external.as_ref(), &address.host), deadline)?;
         }
@@ -234,7 +236,7 @@ impl Connection {
     }
 
     /// KIP-511: a broker that lacks our ApiVersions version sends a version 0 response that lists its own.
-    fn negotiate(&mut self, deadline: Instant) -> Result<(), ClientError> {
+    fn negotiate(&mut self, expected: Option<(&str, i32)>, deadline: Instant) -> Result<(), ClientError> {
         let request = |version: i16| ApiVersionsRequest {
             client_software_name: if version >= ApiVersionsRequest::CLIENT_SOFTWARE_NAME_SINCE {
                 "zwirn".into()
@@ -246,6 +248,8 @@ impl Connection {
             } else {
                 "".into()
             },
+            cluster_id: expected.map(|(cluster_id, _)| cluster_id.into()),
+            node_id: expected.map_or(-1, |(_, node_id)| node_id),
             ..Default::default()
         };
         let mut version = *ApiKey::ApiVersions.versions().end();

@@ -40,6 +40,11 @@ impl ClientError {
         }
     }
 
+    /// Whether the node lacks the API or its version, or the cluster lacks the feature level.
+    pub fn is_unsupported_version(&self) -> bool {
+        matches!(self, ClientError::Unsupported(_)) || self.code() == Some(ErrorCode::UnsupportedVersion)
+    }
+
     /// The exception that a Java client would throw, class and message.
     pub fn exception(&self) -> String {
         match self {

@@ -81,6 +81,8 @@ pub struct Settings {
     pub api_timeout: Duration,
     pub retry_backoff: Duration,
     pub security: Security,
+    /// Whether a broker must confirm the cluster id and the node id that the metadata give it.
+    pub checks_cluster: bool,
 }
 
 impl Settings {
@@ -88,6 +90,7 @@ impl Settings {
         Ok(Settings {
             bootstrap: parse_bootstrap(bootstrap)?,
             controllers: false,
+            checks_cluster: true,
             client_id: client_id.to_owned(),
             warn_as: None,
             connect_timeout: connection_timeout(),
@@ -121,6 +124,9 @@ impl Settings {
                 *field = value;
             }
         }
+        let is = |key: &str, value: &str| props.get(key).is_some_and(|set| set.trim().eq_ignore_ascii_case(value));
+        self.checks_cluster =
+            !is("metadata.cluster.check.enable", "false") && !is("metadata.recovery.strategy", "none");
         self.security = Security::new(props).map_err(ClientError::Bootstrap)?;
         Ok(())
     }
@@ -329,7 +335,15 @@ impl Client {
             self.connections.remove(&id);
             let address =
                 self.address(id).ok_or_else(|| ClientError::Network(format!("broker {id} is not in the cluster")))?;
-            let connection = self.open(id, &address)?;
+            let connection = self.open(id, &address).map_err(|error| {
+                if error.code() != Some(ErrorCode::RebootstrapRequired) {
+                    return error;
+                }
+                // The metadata are stale, so the next attempt begins at the bootstrap servers.
+                self.metadata = Default::default();
+                self.rotate();
+                ClientError::Network(format!("{address} is not broker {id} of this cluster"))
+            })?;
             self.connections.insert(id, connection);
         }
         Ok(self.connections.get_mut(&id).expect("inserted above"))
@@ -365,7 +379,13 @@ impl Client {
         deadline: Instant,
     ) -> Result<Connection, ClientError> {
         let settings = &self.settings;
-        Connection::greet(socket, address, &settings.client_id, deadline, &settings.security).inspect_err(|error| {
+        let cluster_id = self.metadata.cluster_id.as_deref().filter(|_| id >= 0 && settings.checks_cluster);
+        let expected = cluster_id.map(|cluster_id| (cluster_id, id));
+        let greeted = Connection::greet(socket, address, expected, &settings.client_id, deadline, &settings.security);
+        greeted.inspect_err(|error| {
+            if error.code() == Some(ErrorCode::RebootstrapRequired) {
+                return self.warn(&format!("Node {id} ({}) has another cluster id or node id.", shown(address)));
+            }
             let message = format!("Connection to node {id} ({}) failed authentication due to: {error}", shown(address));
             match error.is_transient() {
                 true => self.warn(&message),

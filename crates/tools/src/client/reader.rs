@@ -58,6 +58,12 @@ impl GroupReader {
         self.member.commit(&self.group, &offsets.iter().cloned().collect(), &mut self.consumer)
     }
 
+    /// Like `leave`, and gives up on each request after `timeout`.
+    pub fn leave_within(&mut self, timeout: std::time::Duration) {
+        self.consumer.client.settings.api_timeout = timeout;
+        self.leave();
+    }
+
     pub fn leave(&mut self) {
         self.member.leave(&mut self.consumer);
     }
