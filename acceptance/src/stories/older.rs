@@ -131,14 +131,10 @@ fn raise(env: &Env, older: &Older<'_>, swap: &mut Swap<'_>, side: Side, notes: &
     }
     let after = features(env, swap)?;
     expect(before != after, || format!("the levels are as before: {before}"))?;
-    if side == Side::Kafka {
-        // The log has no new record types between the two levels, so a downgrade works. The level is then raised again.
-        let lower = match older.line().as_str() {
-            "3.9" => "3.8-IV0",
-            "4.0" => "4.0-IV2",
-            "4.1" => "4.1-IV0",
-            _ => "4.2-IV0",
-        };
+    // The log has no new record types between the two levels, so a downgrade works. The level is then raised again. The
+    // last levels of 4.3 and 4.4 add records, so they cannot be lowered.
+    let lower = [("3.9", "3.8-IV0"), ("4.0", "4.0-IV2"), ("4.1", "4.1-IV0"), ("4.2", "4.2-IV0")];
+    if let Some((_, lower)) = lower.into_iter().find(|(line, _)| side == Side::Kafka && *line == older.line()) {
         env.zwirn(&["features", "--bootstrap-server", &servers, "downgrade", "--metadata", lower])?.good()?;
         let args = ["--bootstrap-server", &servers, "upgrade", "--metadata", &older.line()];
         older.tool("org.apache.kafka.tools.FeatureCommand", &args)?;

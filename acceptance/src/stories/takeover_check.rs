@@ -44,15 +44,13 @@ fn rich(port: u16, listeners: &str, classes: &str) -> String {
 
 /// The lines that the check must print for the running cluster, and for the files.
 const RUNNING: &[&str] = &[
-    "REFUSED  share groups",
-    "g-share): their consumers would stop",
+    "ok       share groups",
     "REFUSED  tiered",
     "remote.log.storage.system.enable=true: records in remote storage",
     "access control",
 ];
 const FILES: &[&str] = &[
-    "REFUSED  share groups",
-    "1 (g-share): their consumers would stop",
+    "ok       share.version",
     "REFUSED  tiered",
     "remote.log.storage.system.enable=true: records in remote storage",
     "access control",
@@ -75,7 +73,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     node.plain_life()?;
     node.rich_life()?;
     notes.push(format!(
-        "a plain node can go on, one with share groups and tiered topics is refused: {} lines",
+        "a plain node can go on, one with tiered topics is refused: {} lines",
         RUNNING.len() + FILES.len()
     ));
     node.cluster.done();
@@ -136,23 +134,27 @@ impl Node<'_> {
         refused(&self.server(&[])?, "remote.log.storage.system.enable")?;
         // The keys are removed, but the data that they produced remains.
         fs::write(&self.properties, &was).map_err(|e| e.to_string())?;
-        refused(&self.server(&[])?, "set zwirn.takeover.accept=share-groups,tiered-topics")
-            .or_else(|_| refused(&self.server(&[])?, "set zwirn.takeover.accept=tiered-topics,share-groups"))?;
+        refused(&self.server(&[])?, "set zwirn.takeover.accept=tiered-topics")?;
         self.is_untouched(&before)?;
-        let accepted = "share-groups,tiered-topics";
+        let accepted = "tiered-topics";
         self.check_files(&["--accept", accepted])?.good()?;
         fs::write(&self.properties, format!("{was}zwirn.takeover.accept={accepted}\n")).map_err(|e| e.to_string())?;
         self.start_zwirn()?;
         self.reads("plain")?;
+        self.lists_share_group()?;
         self.stop()?;
-        // Back on Apache Kafka, the share group is unchanged.
         self.start_kafka()?;
+        self.lists_share_group()?;
+        self.stop()
+    }
+
+    fn lists_share_group(&self) -> Result<(), String> {
         let list = format!("--bootstrap-server {} --list", self.servers);
         // A JVM lists no groups until its coordinator has loaded them.
         wait_until(Duration::from_secs(30), "the share group", || {
             self.env.kafka_line("consumer.group.ShareGroupCommand", &list)?.good()?.has("g-share").map(drop)
-        })?;
-        self.stop()
+        })
+        .map(drop)
     }
 
     /// Compiles the remote storage and returns its class directory.

@@ -19,7 +19,8 @@ use super::keys::Valid::{
 use super::keys::{ConfigKey, internal, key};
 use super::settings::{Setting, table};
 
-/// The Kafka features whose loss an operator can accept in `zwirn.takeover.accept`.
+/// The Kafka features whose loss an operator can accept in `zwirn.takeover.accept`. `share-groups` and `streams-groups`
+/// have no effect, and stay valid so that existing files keep working.
 pub const TAKEOVER_LOSSES: &[&str] = &[
     "assignors",
     "cruise-control",

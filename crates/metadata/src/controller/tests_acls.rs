@@ -8,7 +8,7 @@ use protocol::messages::*;
 use super::tests::{Cluster, settings};
 use crate::MetadataImage;
 
-fn topic_acl(name: &str, principal: &str) -> AclCreation<'static> {
+pub(super) fn topic_acl(name: &str, principal: &str) -> AclCreation<'static> {
     AclCreation {
         resource_type: 2,
         resource_name: name.to_owned().into(),

@@ -6,6 +6,7 @@ use protocol::messages::*;
 use protocol::wire::Uuid;
 
 use super::tests::{Cluster, settings};
+use super::tests_acls::topic_acl;
 use super::{Bootstrap, ControllerSettings};
 use crate::features::{KRAFT_VERSION, METADATA_VERSION, METADATA_VERSIONS, MetadataVersion};
 use crate::image::{MetadataDelta, MetadataImage};
@@ -194,6 +195,38 @@ fn brokers_cordon_directories_since_4_3() {
     assert_eq!(cluster.alter_config(false, of, (KEY, 0, Some("*"))), ErrorCode::InvalidConfig);
     assert_eq!(cluster.alter_config(false, of, (KEY, 3, Some("/a"))), ErrorCode::None);
     assert_eq!(cluster.alter_config(false, of, (KEY, 0, Some(""))), ErrorCode::None);
+}
+
+#[test]
+fn a_controller_is_unregistered_only_at_a_level_with_that_record() {
+    for (level, expected) in [(32, ErrorCode::UnsupportedVersion), (33, ErrorCode::None)] {
+        let mut cluster = Cluster::new(at(level));
+        for controller_id in [1, 2] {
+            let request = ControllerRegistrationRequest { controller_id, ..Default::default() };
+            let result = cluster.controller.register_controller(&request);
+            cluster.append(result.records);
+        }
+        let mut unregister = |controller_id| {
+            let request = UnregisterControllerRequest { controller_id, ..Default::default() };
+            let result = cluster.controller.unregister_controller(&request);
+            cluster.append(result.records);
+            ErrorCode::from_i16(result.response.error_code)
+        };
+        assert_eq!(unregister(1), ErrorCode::InvalidRequest, "the active controller");
+        assert_eq!(unregister(2), expected);
+        assert_eq!(cluster.committed.controllers.contains_key(&2), expected != ErrorCode::None);
+    }
+}
+
+#[test]
+fn an_acl_names_a_network_only_at_a_level_whose_nodes_apply_it() {
+    let creation = create_acls_request::AclCreation { host: "10.0.0.0/8".into(), ..topic_acl("t", "User:a") };
+    let request = CreateAclsRequest { creations: vec![creation], ..Default::default() };
+    for (level, expected) in [(31, ErrorCode::UnsupportedVersion), (32, ErrorCode::None)] {
+        let result = Cluster::new(at(level)).controller.create_acls(&request);
+        assert_eq!(ErrorCode::from_i16(result.response.results[0].error_code), expected);
+        assert_eq!(result.records.len(), usize::from(expected == ErrorCode::None));
+    }
 }
 
 #[test]

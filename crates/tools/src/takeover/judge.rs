@@ -13,12 +13,6 @@ use crate::storage::check::Report;
 /// A voter that has not caught up for this long does not help to form a majority.
 const CAUGHT_UP_WITHIN_MS: i64 = 10_000;
 
-/// Group types without a coordinator in Zwirn: the type, the name of the loss, and the consequence.
-const WITHOUT_COORDINATOR: [(&str, &str, &str); 2] = [
-    ("share", "share-groups", "their consumers would stop, and their state would stay where it is"),
-    ("streams", "streams-groups", "their members would stop; applications with group.protocol=classic go on"),
-];
-
 pub fn judge(facts: &Facts, report: &mut Report) {
     for (what, why) in &facts.unanswered {
         report.refuse(*what, format!("could not be checked: {why}"));
@@ -176,17 +170,9 @@ fn groups(facts: &Facts, report: &mut Report) {
         kinds.entry(kind).or_default().insert(&group.group_id);
     }
     for (kind, names) in kinds {
-        match WITHOUT_COORDINATOR.iter().find(|(name, ..)| *name == kind) {
-            Some((_, loss, consequence)) => {
-                let shown: Vec<&str> = names.iter().take(5).copied().collect();
-                let more = if names.len() > shown.len() { ", …" } else { "" };
-                let what = format!("{} ({}{more}): {consequence}", names.len(), shown.join(", "));
-                report.lose(loss, format!("{kind} groups"), what);
-            }
-            None if kind == "classic" || kind == "consumer" => {
-                report.ok(format!("{kind} groups"), names.len().to_string())
-            }
-            None => report.refuse(format!("{kind} groups"), format!("{}: the group type is unknown", names.len())),
+        match kind.as_str() {
+            "classic" | "consumer" | "share" | "streams" => report.ok(format!("{kind} groups"), names.len().to_string()),
+            _ => report.refuse(format!("{kind} groups"), format!("{}: the group type is unknown", names.len())),
         }
     }
 }

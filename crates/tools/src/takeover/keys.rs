@@ -74,15 +74,40 @@ const RULES: &[Rule] = &[
         Note,
         "metrics would only be available at /metrics (--http-listen)",
     ),
+    rule(
+        "group.share.persister.class.name",
+        &["org.apache.kafka.server.share.persister.DefaultStatePersister"],
+        Never,
+        "the state of share groups would be read from __share_group_state instead",
+    ),
+    rule(
+        "group.share.dlq.manager.class.name",
+        &["org.apache.kafka.server.share.dlq.DefaultShareGroupDLQManager"],
+        Note,
+        "dead letters would go to the topic in errors.deadletterqueue.topic.name",
+    ),
+    rule(
+        "group.streams.topology.description.plugin.class",
+        &[],
+        Note,
+        "topology descriptions would be neither stored nor shown",
+    ),
     rule("kafka.metrics.reporters", &[], Note, "metrics would only be available at /metrics (--http-listen)"),
 ];
 
-/// The supported assignors of consumer groups, by name and by class.
-const ASSIGNORS: [&str; 4] = [
-    "uniform",
-    "range",
-    "org.apache.kafka.coordinator.group.assignor.UniformAssignor",
-    "org.apache.kafka.coordinator.group.assignor.RangeAssignor",
+/// The supported assignors of each group type, by name and by class.
+const ASSIGNORS: [(&str, &[&str]); 3] = [
+    (
+        "group.consumer.assignors",
+        &[
+            "uniform",
+            "range",
+            "org.apache.kafka.coordinator.group.assignor.UniformAssignor",
+            "org.apache.kafka.coordinator.group.assignor.RangeAssignor",
+        ],
+    ),
+    ("group.share.assignors", &["simple", "org.apache.kafka.coordinator.group.assignor.SimpleAssignor"]),
+    ("group.streams.assignors", &["sticky", "org.apache.kafka.coordinator.group.streams.assignor.StickyTaskAssignor"]),
 ];
 
 /// `values` comes from the node's file or from DescribeConfigs.
@@ -116,18 +141,17 @@ pub fn judge(values: &BTreeMap<&str, &str>) -> Vec<Finding> {
             loss,
         });
     }
-    let unknown: Vec<&str> = get("group.consumer.assignors")
-        .split(',')
-        .map(str::trim)
-        .filter(|name| !name.is_empty() && !ASSIGNORS.contains(name))
-        .collect();
-    if !unknown.is_empty() {
-        findings.push(Finding {
-            key: "group.consumer.assignors".to_owned(),
-            verdict: Verdict::Refused,
-            detail: format!("group.consumer.assignors names {}: groups would get another assignor", unknown.join(", ")),
-            loss: Some("assignors"),
-        });
+    for (key, supported) in ASSIGNORS {
+        let names = get(key).split(',').map(str::trim);
+        let unknown: Vec<&str> = names.filter(|name| !name.is_empty() && !supported.contains(name)).collect();
+        if !unknown.is_empty() {
+            findings.push(Finding {
+                key: key.to_owned(),
+                verdict: Verdict::Refused,
+                detail: format!("{key} names {}: groups would get another assignor", unknown.join(", ")),
+                loss: Some("assignors"),
+            });
+        }
     }
     if let Some(finding) = cruise_control(get("metric.reporters")) {
         findings.retain(|other| other.key != finding.key);
@@ -206,10 +230,12 @@ mod tests {
 
     #[test]
     fn what_a_plain_node_says_is_nothing() {
-        // These are the defaults that Apache Kafka 4.3.1 reports.
+        // These are the defaults that Apache Kafka 4.4.0 reports.
         let plain = of(&[
             ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
             ("group.consumer.assignors", "uniform,range"),
+            ("group.share.assignors", "simple"),
+            ("group.streams.assignors", "sticky"),
             ("principal.builder.class", "org.apache.kafka.common.security.authenticator.DefaultKafkaPrincipalBuilder"),
             ("metric.reporters", "org.apache.kafka.common.metrics.JmxReporter"),
             ("remote.log.storage.system.enable", "false"),
@@ -260,6 +286,8 @@ mod tests {
         for (key, loss) in [
             ("principal.builder.class", "principal-builder"),
             ("group.consumer.assignors", "assignors"),
+            ("group.share.assignors", "assignors"),
+            ("group.streams.assignors", "assignors"),
             ("zookeeper.metadata.migration.enable", "zookeeper-migration"),
         ] {
             assert!(TAKEOVER_LOSSES.contains(&loss), "the key that accepts it knows its name");

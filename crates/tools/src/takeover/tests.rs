@@ -120,8 +120,8 @@ fn says(lines: &[String], wanted: &[&str]) {
 #[test]
 fn what_would_be_lost_is_refused() {
     let kinds = |kind: &'static str| lines(move |facts| facts.groups.push(group("g", kind)));
-    says(&kinds("Share"), &["REFUSED share groups: 1 (g): their consumers would stop"]);
-    says(&kinds("Streams"), &["REFUSED streams groups: 1 (g): their members would stop"]);
+    says(&kinds("Share"), &[]);
+    says(&kinds("Streams"), &[]);
     says(&kinds("Queue"), &["REFUSED queue groups: 1: the group type is unknown"]);
     // A broker before 3.8 reports no type.
     says(&kinds(""), &[]);
@@ -250,14 +250,12 @@ fn a_server_takes_over_what_it_can_serve() {
 
 #[test]
 fn a_server_refuses_what_it_would_lose() {
-    let dir = Copy::new("start-groups").with_groups();
+    let dir = Copy::new("start-tiered").with_tiered_topic();
     let why = before_start(&config(&dir, "")).unwrap_err();
-    assert!(why.contains("share groups: 1 (g-share-2)") && why.contains("streams groups: 1 (g-streams)"), "{why}");
-    assert!(why.contains("zwirn.takeover.accept=share-groups,streams-groups"), "{why}");
-    let some = config(&dir, "zwirn.takeover.accept=share-groups\n");
-    assert!(before_start(&some).unwrap_err().contains("streams groups"), "the rest is still refused");
-    let all = config(&dir, "zwirn.takeover.accept=share-groups,streams-groups\n");
-    assert!(before_start(&all).unwrap().is_some());
+    assert!(why.contains("zwirn.takeover.accept=tiered-topics"), "{why}");
+    let other = config(&dir, "zwirn.takeover.accept=share-groups,streams-groups\n");
+    assert!(before_start(&other).unwrap_err().contains("remote storage"), "the rest is still refused");
+    assert!(before_start(&config(&dir, "zwirn.takeover.accept=tiered-topics\n")).unwrap().is_some());
 
     // The key was set dynamically, so the file does not have it.
     let dir = Copy::new("start-class");

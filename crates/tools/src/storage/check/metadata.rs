@@ -13,18 +13,11 @@ use storage::real::RealDisk;
 use storage::{Disk, MetaProperties};
 
 use super::walk::{self, End, Order};
-use super::{BOOTSTRAP_CHECKPOINT, Groups, METADATA_DIR, Report, Verdict, topic_id};
+use super::{BOOTSTRAP_CHECKPOINT, METADATA_DIR, Report, Verdict, topic_id};
 use crate::terminal::timestamp;
-
-const OFFSETS_TOPIC: &str = "__consumer_offsets";
-/// Kafka creates this topic with the first share group.
-const SHARE_STATE_TOPIC: &str = "__share_group_state";
 
 /// The ZkMigrationStateRecord values for no migration and for a completed one.
 const NO_MIGRATION: [i8; 2] = [0, 3];
-
-/// These features may be finalized, but Zwirn does not implement them yet.
-const WITHOUT_USE: [&str; 2] = ["share.version", "streams.version"];
 
 /// The replayed metadata and the findings of the replay.
 pub struct Cluster {
@@ -159,7 +152,6 @@ impl Cluster {
         }
         let start = logs.first().map_or(0, |(base, ..)| *base);
         let mut applied = 0;
-        // The bootstrap snapshot precedes the log, and the first leader copies its records into the log.
         match snapshots.last() {
             Some((offset, epoch)) => {
                 self.snapshot(&dir.join(format!("{offset:020}-{epoch:010}.checkpoint")))?;
@@ -168,6 +160,8 @@ impl Cluster {
             None if start > 0 => self.refuse("metadata log", format!("begins at {start}, and there is no snapshot")),
             None => {}
         }
+        // The records of snapshot 0-0 only count until the log has its own, which another node may have formatted.
+        let formatted = (applied == 0).then(|| (std::mem::take(&mut self.image), std::mem::take(&mut self.not_understood)));
         if start > applied {
             self.refuse("metadata log", format!("begins at {start}, the latest snapshot ends at {applied}"));
         }
@@ -193,6 +187,9 @@ impl Cluster {
                 End::CutOff { at } => self.refuse(&name, format!("ends within a batch at position {at}")),
                 End::Damaged { at, why } => self.refuse(&name, format!("position {at} of {len}: {why}")),
             }
+        }
+        if let Some(formatted) = formatted.filter(|_| self.image.features.is_empty() && self.not_understood.is_empty()) {
+            (self.image, self.not_understood) = formatted;
         }
         if self.is_whole {
             let from =
@@ -300,13 +297,12 @@ impl Cluster {
     }
 
     /// Adds the report lines of the metadata directory.
-    pub fn report(&self, groups: &Groups, report: &mut Report) {
+    pub fn report(&self, report: &mut Report) {
         for line in &self.lines.lines {
             report.add(line.what.clone(), line.verdict, line.detail.clone());
         }
         self.report_features(report);
         self.report_topics(report);
-        self.report_groups(groups, report);
         let image = &self.image;
         let is_migrating = image.brokers.values().any(|broker| broker.is_migrating_zk);
         if is_migrating || !NO_MIGRATION.contains(&self.zk_migration) {
@@ -352,9 +348,6 @@ impl Cluster {
                 Some(_) if name == METADATA_VERSION => {
                     report.ok(name, format!("{level} ({})", MetadataVersion(level).name()));
                 }
-                Some(_) if WITHOUT_USE.contains(&name.as_str()) => {
-                    report.note(name, format!("{level} is kept; what it allows is not all served yet"));
-                }
                 Some(_) => report.ok(name, level.to_string()),
             }
         }
@@ -369,33 +362,6 @@ impl Cluster {
         for topic in self.image.topics.values().filter(|topic| tiered(&topic.name)) {
             let what = "has remote.storage.enable=true: records in remote storage could not be read";
             report.lose("tiered-topics", &topic.name, what);
-        }
-    }
-
-    /// Only the groups in the local partitions of `__consumer_offsets` are known.
-    fn report_groups(&self, groups: &Groups, report: &mut Report) {
-        if !groups.share.is_empty() {
-            let what =
-                format!("{}: their consumers would stop, their state would stay as it is", listed(&groups.share));
-            report.lose("share-groups", "share groups", what);
-        } else if self.image.topic(SHARE_STATE_TOPIC).is_some() {
-            let is_here = |partition: &i32| groups.partitions.contains(partition);
-            match self.image.topic(OFFSETS_TOPIC).is_none_or(|topic| topic.partitions.keys().all(is_here)) {
-                true => report.note(SHARE_STATE_TOPIC, "is kept and not used; no share group is left"),
-                false => report.lose(
-                    "share-groups",
-                    SHARE_STATE_TOPIC,
-                    "there have been share groups, and not all of __consumer_offsets is here to see whether they are \
-                     gone: ask the running cluster (takeover check --bootstrap-server)",
-                ),
-            }
-        }
-        if !groups.streams.is_empty() {
-            let what = format!(
-                "{}: their members would stop; applications with group.protocol=classic go on",
-                listed(&groups.streams)
-            );
-            report.lose("streams-groups", "streams groups", what);
         }
     }
 
@@ -448,14 +414,6 @@ impl Cluster {
             report.note(topic, format!("{count} replicas that belong here are missing, and begin empty"));
         }
     }
-}
-
-/// Returns the count and the first few names.
-fn listed(names: &BTreeSet<String>) -> String {
-    const SHOWN: usize = 5;
-    let shown: Vec<&str> = names.iter().take(SHOWN).map(String::as_str).collect();
-    let more = if names.len() > SHOWN { ", …" } else { "" };
-    format!("{} ({}{more})", names.len(), shown.join(", "))
 }
 
 /// `%020d-%010d.checkpoint`.

@@ -1,7 +1,6 @@
 //! `storage check`: reports whether Zwirn can start on these directories, which Apache Kafka may have written. It only
 //! reads, and no other process may be using the directories.
 
-mod groups;
 mod metadata;
 mod replica;
 mod walk;
@@ -15,7 +14,6 @@ use storage::quarantine::{self, Reason};
 use storage::real::RealDisk;
 use storage::{DirKind, Disk, MetaProperties, checkpoint, logs_in, parse_partition_dir};
 
-pub use self::groups::Groups;
 pub use self::metadata::Cluster;
 use crate::terminal::Terminal;
 
@@ -159,7 +157,7 @@ pub fn look(asked: &CheckInput<'_>, terminal: &mut Terminal<'_>) -> Verdict {
             owners.push((dir.clone(), meta));
         }
         if let Some((_, cluster)) = cluster.as_ref().filter(|(of, _)| of == dir) {
-            cluster.report(&Groups::read(dirs), &mut report);
+            cluster.report(&mut report);
         }
         report.accept(asked.accepted);
         worst = worst.max(report.worst());

@@ -39,12 +39,17 @@ impl Copy {
         fs::write(dir.join("partition.metadata"), "version: 0\ntopic_id: a-DaOMUyQUiG7onV6BE95g").unwrap();
     }
 
-    /// Installs the partition as recorded from Apache Kafka, with consumer groups, a share group, a deleted group and a
-    /// streams group.
-    pub(crate) fn with_groups(self) -> Copy {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let _ = fs::remove_dir_all(self.0.join(OFFSETS));
-        copy(&root.join("tests/golden/storage-check/offsets-with-groups"), &self.0.join(OFFSETS));
+    pub(crate) fn with_tiered_topic(self) -> Copy {
+        let record = ConfigRecord {
+            resource_type: 2,
+            resource_name: "disk-epochs".into(),
+            name: "remote.storage.enable".into(),
+            value: Some("true".into()),
+            ..Default::default()
+        };
+        let topic = TopicRecord { name: "disk-epochs".into(), topic_id: Uuid::ONE, ..Default::default() };
+        self.add_metadata(&MetadataRecord::Topic(topic));
+        self.change(LOG, |log| log.extend(batch(197, &MetadataRecord::Config(record).encode(0).unwrap())));
         self
     }
 
@@ -110,8 +115,8 @@ fn what_kafka_left_can_be_taken_over() {
     assert_eq!(code, 0, "{text}");
     assert!(!text.contains("REFUSED") && !text.contains("repair"), "{text}");
     assert!(text.contains("offsets 0 to 196, snapshot 173-1"), "{text}");
-    assert!(dir.line("share.version").1.starts_with("note"), "{text}");
-    assert!(dir.line("streams.version").1.starts_with("note"), "{text}");
+    assert!(dir.line("share.version").1.starts_with("ok"), "{text}");
+    assert!(dir.line("streams.version").1.starts_with("ok"), "{text}");
     assert!(dir.line("__transaction_state").1.starts_with("note"), "{text}");
     assert!(dir.line("open transaction").1.starts_with("note"), "{text}");
 }
@@ -139,24 +144,8 @@ pub(crate) fn level(name: &'static str, level: i16) -> MetadataRecord<'static> {
 }
 
 #[test]
-fn groups_without_a_coordinator_are_refused_unless_they_are_gone() {
-    let dir = Copy::new("groups").with_groups();
-    let (code, line) = dir.line("share groups");
-    assert!(code == 1 && line.starts_with("REFUSED") && line.contains("1 (g-share-2)"), "{line}");
-    let (code, line) = dir.line("streams groups");
-    assert!(code == 1 && line.starts_with("REFUSED") && line.contains("1 (g-streams)"), "{line}");
-
-    let dir = Copy::new("no-groups");
-    let (code, line) = dir.line("__share_group_state");
-    assert!(code == 0 && line.starts_with("note"), "{line}");
-    fs::remove_dir_all(dir.0.join(OFFSETS)).unwrap();
-    let (code, line) = dir.line("there have been share groups");
-    assert!(code == 1 && line.starts_with("REFUSED") && line.contains("[share-groups]"), "{line}");
-}
-
-#[test]
 fn what_the_operator_accepts_is_a_note() {
-    let dir = Copy::new("accepted").with_groups();
+    let dir = Copy::new("accepted").with_tiered_topic();
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let dirs = [dir.0.clone()];
     let look = |accepted: &[&str], out: &mut Vec<u8>, err: &mut Vec<u8>| {
@@ -164,22 +153,12 @@ fn what_the_operator_accepts_is_a_note() {
         look(&CheckInput { dirs: &dirs, node_id: Some(1), accepted: &accepted }, &mut Terminal { out, err })
     };
     assert_eq!(look(&["share-groups"], &mut out, &mut err), Verdict::Refused);
-    assert_eq!(look(&["share-groups", "streams-groups"], &mut out, &mut err), Verdict::Note);
+    assert_eq!(look(&["share-groups", "tiered-topics"], &mut out, &mut err), Verdict::Note);
 }
 
 #[test]
 fn tiered_topics_and_a_migration_are_refused() {
-    let dir = Copy::new("tiered");
-    let record = ConfigRecord {
-        resource_type: 2,
-        resource_name: "disk-epochs".into(),
-        name: "remote.storage.enable".into(),
-        value: Some("true".into()),
-        ..Default::default()
-    };
-    let topic = TopicRecord { name: "disk-epochs".into(), topic_id: Uuid::ONE, ..Default::default() };
-    dir.add_metadata(&MetadataRecord::Topic(topic));
-    dir.change(LOG, |log| log.extend(batch(197, &MetadataRecord::Config(record).encode(0).unwrap())));
+    let dir = Copy::new("tiered").with_tiered_topic();
     let (code, line) = dir.line("remote.storage.enable");
     assert!(code == 1 && line.starts_with("REFUSED") && line.contains("[tiered-topics]"), "{line}");
 
