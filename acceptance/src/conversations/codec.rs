@@ -197,11 +197,12 @@ impl Encoder<'_> {
                     Some(Node::Word(word)) => self.names.resolve(word)?,
                     Some(other) => return Err(format!("a number is needed, not {other:?}")),
                 };
-                let value = number(&word)?;
                 if name == "float64" {
-                    self.out.extend((value as f64).to_be_bytes());
+                    let value: f64 = word.parse().map_err(|e| format!("{word:?}: {e}"))?;
+                    self.out.extend(value.to_be_bytes());
                     return Ok(());
                 }
+                let value = number(&word)?;
                 let size = size_of(name).ok_or_else(|| format!("{name} is not known"))?;
                 self.out.extend(&value.to_be_bytes()[8 - size..]);
                 Ok(())

@@ -72,6 +72,7 @@ pub(crate) fn produce_rules(topic: &TopicConfig, version: i16, now: Now) -> Rule
     Rules {
         produce_version: version,
         message_bytes_max: topic.max_message_bytes.max(0) as usize,
+        decompressed_bytes_max: topic.max_decompressed_message_bytes.max(0) as usize,
         compacted: topic.cleanup_policy.compact,
         create_time: topic.message_timestamp_type == TimestampType::CreateTime,
         timestamp_before_max_ms: topic.message_timestamp_before_max_ms,

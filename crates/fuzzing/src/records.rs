@@ -51,6 +51,7 @@ fn use_all(bytes: &[u8], choice: u8) {
     let rules = Rules {
         produce_version: if choice & 0x80 != 0 { 6 } else { 12 },
         message_bytes_max: 1 << 20,
+        decompressed_bytes_max: 1 << 16,
         compacted: choice & 0x40 != 0,
         create_time: choice & 0x20 == 0,
         timestamp_before_max_ms: i64::MAX,

@@ -1,4 +1,4 @@
-//! The APIs of Kafka 4.3: their versions, headers and listeners.
+//! The APIs of Kafka 4.4: their versions, headers and listeners.
 
 use std::ops::RangeInclusive;
 
@@ -26,7 +26,7 @@ impl ApiKey {
         self.api().name
     }
 
-    /// The stable versions, which Kafka 4.3.1 advertises.
+    /// The stable versions, which Kafka 4.4.0 advertises.
     pub fn versions(self) -> RangeInclusive<i16> {
         self.api().min..=self.api().stable
     }

@@ -18,7 +18,7 @@ pub mod wire;
 #[path = "generated/enums.rs"]
 pub mod enums;
 
-/// Every message of Kafka 4.3, generated from `schema/` by `cargo xtask codegen`.
+/// Every message of Kafka 4.4, generated from `schema/` by `cargo xtask codegen`.
 ///
 /// Compare versions with the generated constants, not with numbers. `FIELD_SINCE` and `FIELD_UNTIL` are the first and the
 /// last version that carry a field, and `FIELD_NULLABLE_SINCE` is the first in which it may be null.

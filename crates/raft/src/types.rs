@@ -146,7 +146,7 @@ pub struct KRaftVersions {
 }
 
 impl KRaftVersions {
-    /// The range that both Kafka 4.3 and Zwirn support.
+    /// The range that both Kafka 4.4 and Zwirn support.
     pub const SUPPORTED: KRaftVersions = KRaftVersions { min: 0, max: 1 };
 
     pub fn contains(&self, level: i16) -> bool {

@@ -234,7 +234,7 @@ table! {
     key("max.connections", Int, Is("2147483647"), AtLeast(0), ClusterWide, Nodes, "The maximum number of connections to the node. Connections of the cluster's own nodes may exceed it. listener.name.<listener>.max.connections limits one listener.") => max_connections: i32,
     key("max.connections.per.ip", Int, Is("2147483647"), AtLeast(0), ClusterWide, Nodes, "The maximum number of connections from one IP address.") => max_connections_per_ip: i32,
     key("max.connections.per.ip.overrides", Str, Is(""), Any, ClusterWide, Nodes, "Exceptions to max.connections.per.ip, as host:number.") => max_connections_per_ip_overrides: String,
-    key("max.decompressed.message.bytes", Int, Is("2147483639"), Between(1, 2147483639), ClusterWide, Nowhere, "This limit is not implemented."),
+    key("max.decompressed.message.bytes", Int, Is("2147483639"), Between(1, 2147483639), ClusterWide, Brokers, "The default maximum size of a record in a compressed batch, after decompression."),
     key("max.incremental.fetch.session.cache.slots", Int, Is("1000"), AtLeast(0), ReadOnly, Brokers, "The maximum number of fetch sessions.") => max_incremental_fetch_session_cache_slots: i32,
     key("max.request.partition.size.limit", Int, Is("2000"), AtLeast(1), ReadOnly, Brokers, "The maximum number of partitions in one DescribeTopicPartitions response.") => max_request_partition_size_limit: i32,
     key("message.max.bytes", Int, Is("1048588"), AtLeast(0), ClusterWide, Brokers, "The default maximum size of a record batch."),

@@ -31,7 +31,7 @@ topic_table! {
     key("local.retention.bytes", Long, Is("-2"), AtLeast(-2), PerBroker, Nowhere, TIERED).inherits("log.local.retention.bytes"),
     key("local.retention.ms", Long, Is("-2"), AtLeast(-2), PerBroker, Nowhere, TIERED).inherits("log.local.retention.ms"),
     key("max.compaction.lag.ms", Long, Is("9223372036854775807"), AtLeast(1), PerBroker, Brokers, "The maximum time that a record stays ineligible for compaction.").inherits("log.cleaner.max.compaction.lag.ms") => max_compaction_lag_ms: i64,
-    key("max.decompressed.message.bytes", Int, Is("2147483639"), Between(1, 2147483639), PerBroker, Nowhere, "This limit is not implemented.").inherits("max.decompressed.message.bytes"),
+    key("max.decompressed.message.bytes", Int, Is("2147483639"), Between(1, 2147483639), PerBroker, Brokers, "The maximum size of a produced record in a compressed batch, after decompression.").inherits("max.decompressed.message.bytes") => max_decompressed_message_bytes: i32,
     key("max.message.bytes", Int, Is("1048588"), AtLeast(0), PerBroker, Brokers, "The maximum size of a record batch.").inherits("message.max.bytes") => max_message_bytes: i32,
     key("message.timestamp.after.max.ms", Long, Is("3600000"), AtLeast(0), PerBroker, Brokers, "How far a record's timestamp may be ahead of the broker's clock.").inherits("log.message.timestamp.after.max.ms") => message_timestamp_after_max_ms: i64,
     key("message.timestamp.before.max.ms", Long, Is("9223372036854775807"), AtLeast(0), PerBroker, Brokers, "How far a record's timestamp may be behind the broker's clock.").inherits("log.message.timestamp.before.max.ms") => message_timestamp_before_max_ms: i64,

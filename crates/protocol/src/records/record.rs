@@ -17,6 +17,8 @@ pub struct Record<'a> {
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
     pub headers: Headers<'a>,
+    /// The length that precedes the record in format 2.
+    pub(super) body_bytes: usize,
     /// The encoded key, value and headers.
     tail: &'a [u8],
     /// The whole message, in formats before 2.
@@ -28,7 +30,18 @@ impl<'a> Record<'a> {
         let headers = Headers { count: 0, reader: Reader::new(&[]) };
         let (key, value) = (message.key, message.value);
         let message = Some(message.bytes);
-        Record { offset, timestamp, sequence: -1, offset_delta: 0, key, value, headers, tail: &[], message }
+        Record {
+            offset,
+            timestamp,
+            sequence: -1,
+            offset_delta: 0,
+            key,
+            value,
+            headers,
+            body_bytes: 0,
+            tail: &[],
+            message,
+        }
     }
 
     /// Returns the record's own checksum and whether it is correct. Only formats 0 and 1 have one.
@@ -134,7 +147,18 @@ impl<'a> RecordIter<'a> {
             base => super::header::sequence_after(base, offset_delta.max(0)),
         };
         let offset = header.base_offset.wrapping_add(i64::from(offset_delta));
-        Ok(Record { offset, timestamp, sequence, offset_delta, key, value, headers, tail, message: None })
+        Ok(Record {
+            offset,
+            timestamp,
+            sequence,
+            offset_delta,
+            key,
+            value,
+            headers,
+            body_bytes: size,
+            tail,
+            message: None,
+        })
     }
 }
 

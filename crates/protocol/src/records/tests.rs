@@ -22,6 +22,7 @@ fn rules() -> Rules {
     Rules {
         produce_version: 12,
         message_bytes_max: 1 << 20,
+        decompressed_bytes_max: usize::MAX,
         compacted: false,
         create_time: true,
         timestamp_before_max_ms: i64::MAX,

@@ -17,6 +17,10 @@ pub struct Rules {
     pub produce_version: i16,
     /// `max.message.bytes` of the topic.
     pub message_bytes_max: usize,
+    /// `max.decompressed.message.bytes` of the topic. It applies to each record of a compressed batch.
+    // DIFFERS: Kafka also applies `max.decompressed.message.bytes` to stored records, so that a lower value stops the
+    // compaction of a partition and fails its lookups by timestamp. Zwirn applies it only to produced records.
+    pub decompressed_bytes_max: usize,
     /// `cleanup.policy` contains compact: every record needs a key.
     pub compacted: bool,
     /// `message.timestamp.type=CreateTime`: the producer's timestamps are kept and checked.
@@ -97,6 +101,8 @@ pub struct BatchSummary {
     /// The smallest record timestamp that is not negative.
     earliest: Option<i64>,
     has_keys: bool,
+    /// The size of the largest record, or 0 if the batch is not compressed.
+    decompressed_bytes: usize,
 }
 
 impl BatchSummary {
@@ -107,7 +113,9 @@ impl BatchSummary {
                 && time.saturating_sub(rules.now_ms) <= rules.timestamp_after_max_ms
         };
         let are_in_range = self.earliest.is_none_or(|earliest| is_in_range(earliest) && is_in_range(self.latest));
-        (self.has_keys || !rules.compacted) && (are_in_range || !rules.create_time)
+        (self.has_keys || !rules.compacted)
+            && (are_in_range || !rules.create_time)
+            && self.decompressed_bytes <= rules.decompressed_bytes_max
     }
 }
 
@@ -116,7 +124,7 @@ impl BatchSummary {
 pub fn inspect(bytes: &[u8], scratch: &mut Scratch) -> Option<BatchSummary> {
     let batch = Batches::new(bytes).next()?.ok().filter(|batch| !batch.header.is_old())?;
     batch.verify_crc().ok()?;
-    let mut summary = BatchSummary { latest: -1, earliest: None, has_keys: true };
+    let mut summary = BatchSummary { latest: -1, earliest: None, has_keys: true, decompressed_bytes: 0 };
     for (expected, record) in (0..).zip(batch.produced_records(scratch).ok()?) {
         let record = record.ok().filter(|record| record.offset_delta == expected)?;
         summary.latest = summary.latest.max(record.timestamp);
@@ -124,6 +132,10 @@ pub fn inspect(bytes: &[u8], scratch: &mut Scratch) -> Option<BatchSummary> {
             summary.earliest = Some(summary.earliest.map_or(record.timestamp, |time| time.min(record.timestamp)));
         }
         summary.has_keys &= record.key.is_some();
+        summary.decompressed_bytes = summary.decompressed_bytes.max(record.body_bytes);
+    }
+    if !is_compressed(&batch) {
+        summary.decompressed_bytes = 0;
     }
     Some(summary)
 }
@@ -196,13 +208,23 @@ pub fn check_size(batch_bytes: usize, rules: &Rules) -> Result<(), ValidationErr
     Err(ValidationError::new(ErrorCode::MessageTooLarge, message))
 }
 
+fn is_compressed(batch: &Batch<'_>) -> bool {
+    !matches!(batch.header.compression(), Ok(Compression::None))
+}
+
 /// Returns the largest record timestamp.
 fn check_records(batch: &Batch<'_>, rules: &Rules, scratch: &mut Scratch) -> Result<i64, ValidationError> {
     let mut code = ErrorCode::InvalidRecord;
     let mut faults = Vec::new();
     let mut last = -1;
+    let bytes_max = if is_compressed(batch) { rules.decompressed_bytes_max } else { usize::MAX };
     for (expected, record) in (0..).zip(batch.produced_records(scratch)?) {
         let record = record?;
+        if record.body_bytes > bytes_max {
+            let message =
+                format!("a record of {} bytes exceeds max.decompressed.message.bytes = {bytes_max}", record.body_bytes);
+            return Err(ValidationError::new(ErrorCode::InvalidRecord, message));
+        }
         if record.offset_delta != expected {
             return Err(ValidationError::new(ErrorCode::InvalidRecord, "offsets within the batch are not consecutive"));
         }

@@ -171,7 +171,9 @@ fn groups(facts: &Facts, report: &mut Report) {
     }
     for (kind, names) in kinds {
         match kind.as_str() {
-            "classic" | "consumer" | "share" | "streams" => report.ok(format!("{kind} groups"), names.len().to_string()),
+            "classic" | "consumer" | "share" | "streams" => {
+                report.ok(format!("{kind} groups"), names.len().to_string())
+            }
             _ => report.refuse(format!("{kind} groups"), format!("{}: the group type is unknown", names.len())),
         }
     }

@@ -161,7 +161,8 @@ impl Cluster {
             None => {}
         }
         // The records of snapshot 0-0 only count until the log has its own, which another node may have formatted.
-        let formatted = (applied == 0).then(|| (std::mem::take(&mut self.image), std::mem::take(&mut self.not_understood)));
+        let formatted =
+            (applied == 0).then(|| (std::mem::take(&mut self.image), std::mem::take(&mut self.not_understood)));
         if start > applied {
             self.refuse("metadata log", format!("begins at {start}, the latest snapshot ends at {applied}"));
         }
@@ -188,7 +189,8 @@ impl Cluster {
                 End::Damaged { at, why } => self.refuse(&name, format!("position {at} of {len}: {why}")),
             }
         }
-        if let Some(formatted) = formatted.filter(|_| self.image.features.is_empty() && self.not_understood.is_empty()) {
+        if let Some(formatted) = formatted.filter(|_| self.image.features.is_empty() && self.not_understood.is_empty())
+        {
             (self.image, self.not_understood) = formatted;
         }
         if self.is_whole {
