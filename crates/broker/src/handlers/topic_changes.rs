@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use ::metadata::controller::Controller;
+use metadata::ConfigResource;
 use protocol::error::ErrorCode;
 use protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use protocol::messages::create_topics_response::CreatableTopicResult;
@@ -97,7 +98,7 @@ pub(crate) fn alter_configs(call: &Call<'_>, body: &[u8], controller: &mut Contr
         result.response.responses.extend(denied.into_iter().map(|(kind, name, code)| {
             alter_configs_response::AlterConfigsResourceResponse {
                 error_code: code.into(),
-                error_message: Some(NOT_AUTHORIZED.into()),
+                error_message: denial_message(call, kind),
                 resource_type: kind,
                 resource_name: name.into(),
                 ..Default::default()
@@ -124,7 +125,7 @@ pub(crate) fn incremental_alter_configs(
             result.response.responses.extend(denied.into_iter().map(|(kind, name, code)| {
                 incremental_alter_configs_response::AlterConfigsResourceResponse {
                     error_code: code.into(),
-                    error_message: Some(NOT_AUTHORIZED.into()),
+                    error_message: denial_message(call, kind),
                     resource_type: kind,
                     resource_name: name.into(),
                     ..Default::default()
@@ -205,4 +206,9 @@ fn take_undeletable(
         false
     });
     denied
+}
+
+/// Kafka's brokers refuse a change of a broker's keys themselves, and give no message.
+fn denial_message(call: &Call<'_>, resource_type: i8) -> Option<Str<'static>> {
+    (resource_type != ConfigResource::BROKER || !is_checked(call.cx)).then(|| NOT_AUTHORIZED.into())
 }

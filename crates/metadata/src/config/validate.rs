@@ -74,6 +74,14 @@ pub fn validate_broker_configs(configs: &BTreeMap<String, String>, per_broker: b
     )?;
     for (name, value) in configs {
         validate_broker_config(name, value)?;
+        // A file may repeat an item of a list, but a dynamic value may not.
+        let base = synonyms::without_listener(name).unwrap_or(name);
+        let items = list(value);
+        if broker_key(base).is_some_and(|key| matches!(key.valid, Valid::ListOf(..)))
+            && items.iter().collect::<BTreeSet<_>>().len() < items.len()
+        {
+            return Err(format!("Configuration '{base}' values must not be duplicated."));
+        }
     }
     if per_broker {
         return Ok(());
