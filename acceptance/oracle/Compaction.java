@@ -230,6 +230,8 @@ public class Compaction {
             int buffer = Integer.parseInt(settings.get(IO_BYTES));
             Throttler throttler = new Throttler(Double.MAX_VALUE, Long.MAX_VALUE, "io", "bytes", clock);
             Cleaner cleaner = new Cleaner(0, map, buffer, 1 << 20, 0.9, throttler, clock, partition -> { });
+            // Kafka keeps an emptied batch that ends at the high watermark, and Zwirn one that ends where the pass does.
+            log.updateHighWatermark(offsets.firstUncleanableDirtyOffset());
             return said + " " + cleaner.doClean(found, clock.now).getKey();
         } finally {
             log.close();

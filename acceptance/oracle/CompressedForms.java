@@ -4,7 +4,7 @@ import java.nio.file.Path;
 import java.util.HexFormat;
 import org.apache.kafka.common.record.internal.CompressionType;
 import org.apache.kafka.common.record.internal.MemoryRecords;
-import org.apache.kafka.common.utils.BufferSupplier;
+import org.apache.kafka.common.utils.internals.BufferSupplier;
 
 /** Prints a copy of compressed-forms.txt whose first column says whether the consumer's record iterator reads each form. */
 public class CompressedForms {

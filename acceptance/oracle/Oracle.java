@@ -5,7 +5,6 @@ import java.io.DataInputStream;
 import java.io.DataOutputStream;
 import java.io.EOFException;
 import java.io.IOException;
-import java.lang.reflect.Field;
 import java.lang.reflect.InvocationTargetException;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
@@ -27,7 +26,6 @@ import org.apache.kafka.common.requests.AbstractRequest;
 import org.apache.kafka.common.requests.AbstractResponse;
 import org.apache.kafka.metadata.MetadataRecordSerde;
 import org.apache.kafka.server.common.ApiMessageAndVersion;
-import org.apache.kafka.storage.internals.log.AbortedTxn;
 
 /**
  * Answers what Apache Kafka's own classes make of bytes. Questions come on standard input, answers go to standard
@@ -118,7 +116,6 @@ public final class Oracle {
                 case 'G' -> generate(classes.get(index), question.getLong(), version, second, answer);
                 case 'E' -> refusal(index, question, version, second, answer);
                 case 'M' -> metadataValue(question, answer);
-                case 'A' -> abortedTxn(question, answer);
                 case 'Q' -> file(() -> StateFiles.quorumState(rest(question), second), answer);
                 case 'P' -> file(() -> StateFiles.producerSnapshot(rest(question)), answer);
                 case 'H' -> headerVersions(index, version, answer);
@@ -263,14 +260,6 @@ public final class Oracle {
         } catch (Throwable e) {
             answer.refuse(NOT_DECODED, e);
         }
-    }
-
-    /** An entry of a transaction index, which Kafka lays out by hand: the four fields, and the entry that they make. */
-    private static void abortedTxn(ByteBuffer bytes, Answer answer) throws ReflectiveOperationException {
-        AbortedTxn entry = new AbortedTxn(bytes.getLong(), bytes.getLong(), bytes.getLong(), bytes.getLong());
-        Field buffer = AbortedTxn.class.getDeclaredField("buffer");
-        buffer.setAccessible(true);
-        answer.bytes = ((ByteBuffer) buffer.get(entry)).array();
     }
 
     private static void headerVersions(short key, short version, Answer answer) throws IOException {

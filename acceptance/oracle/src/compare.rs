@@ -21,7 +21,7 @@ fn tolerated(error: &DecodeError, left: usize) -> Option<&'static str> {
         DecodeError::TagOrder(_) => Some("tags out of order or twice, which no encoder writes"),
         DecodeError::BadVarint => Some("a number of variable length with bits beyond its type, which Kafka drops"),
         DecodeError::UnsupportedVersion { .. } => {
-            Some("a metadata record of a version that 4.3 does not have, which Kafka reads as if it were its last")
+            Some("a metadata record of a version that 4.4 does not have, which Kafka reads as if it were its last")
         }
         DecodeError::TagTooShort { .. } => {
             Some("a tagged field longer than the length before it, which Kafka does not look at")

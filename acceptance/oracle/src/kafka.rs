@@ -65,11 +65,6 @@ impl Question {
         Question { op: b'M', message: 0, version: 0, second: 0, payload: bytes.to_vec() }
     }
 
-    /// An entry of a transaction index, from its four fields.
-    pub fn aborted_txn(fields: &[u8]) -> Question {
-        Question { op: b'A', message: 0, version: 0, second: 0, payload: fields.to_vec() }
-    }
-
     /// Asks Kafka to rewrite a quorum-state file for this kraft.version.
     pub fn quorum_state(kraft_version: i16, bytes: &[u8]) -> Question {
         Question { op: b'Q', message: 0, version: 0, second: kraft_version, payload: bytes.to_vec() }

@@ -26,8 +26,6 @@ use registry::{Entry, ReencodeError};
 use compare::{Findings, hex};
 use kafka::{Answer, Kafka, Question};
 
-/// Kafka does not generate the code for these messages, so they have their own comparison here.
-const NOT_GENERATED: &[&str] = &["AbortedTxn"];
 /// The number of damaged copies of each value.
 const DAMAGED_PER_VALUE: usize = 3;
 /// The number of values of one version that are exchanged at once.
@@ -102,7 +100,6 @@ fn run(args: &Args) -> Result<(), String> {
             }
         }
     }
-    aborted_txns(&mut kafka, &mut findings, args)?;
     let files = files::compare(&mut kafka, &mut findings, args.values, args.seed)?;
     let headers = header_versions(&mut kafka, &mut findings)?;
     let refusals = refusals::compare(&mut kafka, &mut findings, &subjects, args)?;
@@ -161,7 +158,7 @@ fn subjects(kafka: &Kafka, findings: &mut Findings) -> Result<Vec<Subject>, Stri
         }
         out.push(Subject { index: index as i16, entry, schema, is_metadata_record });
     }
-    for name in schemas.keys().filter(|name| !NOT_GENERATED.contains(&name.as_str())) {
+    for name in schemas.keys() {
         findings.fault(name, "is in our schema and not in Kafka's jars".to_owned());
     }
     Ok(out)
@@ -288,19 +285,6 @@ fn metadata_value(frame: &[u8]) -> Result<Vec<u8>, ReencodeError> {
     let (_, _, version) = (number()?, number()?, number()?);
     let version = i16::try_from(version).map_err(|_| ReencodeError::Decode(DecodeError::BadVarint))?;
     record.encode(version).map_err(ReencodeError::Encode)
-}
-
-fn aborted_txns(kafka: &mut Kafka, findings: &mut Findings, args: &Args) -> Result<(), String> {
-    let mut rng = Rng::with_seed(args.seed);
-    let fields: Vec<Vec<u8>> = (0..args.values).map(|_| (0..32).map(|_| rng.u8(..)).collect()).collect();
-    let questions: Vec<Question> = fields.iter().map(|fields| Question::aborted_txn(fields)).collect();
-    let entry = registry::find("AbortedTxn").ok_or("there is no AbortedTxn")?;
-    for (fields, answer) in fields.iter().zip(kafka.ask(&questions)?) {
-        // The version comes first, as in a coordinator's records.
-        let ours = entry.reencode(fields, 0).map(|bytes| [&0i16.to_be_bytes()[..], &bytes].concat());
-        findings.compare(entry.name, "v0 as an entry of a transaction index", fields, &answer, &ours);
-    }
-    Ok(())
 }
 
 /// Compares each API's headers, versions and listeners. Returns the number of API versions compared.

@@ -1,4 +1,5 @@
-//! Every message recorded from Apache Kafka 4.3.1 decodes to the recorded values and encodes to the same bytes.
+//! Every message recorded from Apache Kafka decodes to the recorded values and encodes to the same bytes. The versions that
+//! 4.4.0 added come from that release, and the rest from 4.3.1.
 
 mod support;
 
@@ -38,7 +39,7 @@ fn bodies_round_trip_and_have_the_recorded_values() {
             wrong.push(format!("{name}: {e}"));
         }
     }
-    assert_eq!(seen, 5296, "bodies recorded");
+    assert_eq!(seen, 5360, "bodies recorded");
     report(wrong, seen);
 }
 
@@ -73,8 +74,7 @@ fn defaults_are_kafkas() {
     }
     for entry in registry::all() {
         for version in entry.versions.clone() {
-            // Kafka 4.3 encodes this message, a transaction index entry, without generated code.
-            if entry.name != "AbortedTxn" && !seen.contains(&(entry.name, version)) {
+            if !seen.contains(&(entry.name, version)) {
                 wrong.push(format!("{} v{version} has no recorded default", entry.name));
             }
         }

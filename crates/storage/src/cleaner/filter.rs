@@ -26,6 +26,8 @@ pub(super) struct PassParams {
     pub producers: BTreeMap<i64, ProducerLastBatch>,
     /// The end of the range that this pass may clean. The batch that ends there is retained, even
     /// if it is empty, so that its last offset survives.
+    // DIFFERS: Kafka 4.4 keeps the header of an emptied batch only if the batch ends at the high watermark. Zwirn, like
+    // Kafka 4.3, keeps the last header of every pass. Consumers see the same records.
     pub upper_bound: i64,
     pub now_ms: i64,
     pub delete_retention_ms: i64,
