@@ -157,7 +157,7 @@ public class Compaction {
         log.roll();
         if (random.nextBoolean()) append(log, null, keys, leaderEpoch, random);
         log.flush(true);
-        log.close();
+        close(log);
         return stops + " " + log.logEndOffset();
     }
 
@@ -207,6 +207,12 @@ public class Compaction {
         producer.open = false;
     }
 
+    /** Closes a log as a broker's shutdown does, which trims the active segment's indexes. */
+    static void close(UnifiedLog log) {
+        log.prepareActiveSegmentForClose();
+        log.close();
+    }
+
     // The cleaner.
 
     /** clean DIR HIGH_WATERMARK NOW CHECKPOINT (-1 for none) SETTINGS; answers what was found and up to where it is clean. */
@@ -231,10 +237,10 @@ public class Compaction {
             Throttler throttler = new Throttler(Double.MAX_VALUE, Long.MAX_VALUE, "io", "bytes", clock);
             Cleaner cleaner = new Cleaner(0, map, buffer, 1 << 20, 0.9, throttler, clock, partition -> { });
             // Kafka keeps an emptied batch that ends at the high watermark, and Zwirn one that ends where the pass does.
-            log.updateHighWatermark(offsets.firstUncleanableDirtyOffset());
+            log.updateHighWatermark(found.firstUncleanableOffset());
             return said + " " + cleaner.doClean(found, clock.now).getKey();
         } finally {
-            log.close();
+            close(log);
         }
     }
 

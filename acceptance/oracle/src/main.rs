@@ -239,7 +239,13 @@ fn kafkas_values(
         let same = Answer::Done { bytes: bytes.clone(), left: 0 };
         findings.compare(entry.name, &format!("v{version} of Kafka's"), bytes, &same, &entry.reencode(bytes, version));
         let Answer::Done { bytes: json, .. } = answer else { return Err(format!("no JSON: {answer:?}")) };
-        let json = serde_json::from_slice(&json).map_err(|e| format!("JSON: {e}"))?;
+        let mut json: serde_json::Value = serde_json::from_slice(&json).map_err(|e| format!("JSON: {e}"))?;
+        // Kafka 4.4 renamed this field without changing its bytes.
+        if let Some(fields) = json.as_object_mut().filter(|_| entry.name == "TxnOffsetCommitRequest")
+            && let Some(value) = fields.remove("generationIdOrMemberEpoch")
+        {
+            fields.insert("generationId".to_owned(), value);
+        }
         let shown = entry.debug(bytes, version).map_err(|e| e.to_string());
         if let Err(e) = shown.and_then(|shown| shown::assert_shows(&shown, &json)) {
             findings.fault(

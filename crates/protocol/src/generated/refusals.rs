@@ -629,7 +629,6 @@ impl Refuse for DeleteGroupsRequest<'_> {
         m0.results.extend(self.groups_names.iter().map(|s1| {
             let mut m1 = delete_groups_response::DeletableGroupResult::default();
             m1.error_code = code.into();
-            if (3..=3).contains(&v) { m1.error_message = message.map(Str::Borrowed); }
             m1.group_id = Str::Borrowed(&**s1);
             m1
         }));
