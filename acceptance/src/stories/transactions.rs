@@ -137,8 +137,8 @@ fn state_topic_is_kafkas(env: &Env, cluster: &mut Cluster) -> Result<(), String>
         r#""transactionalId":"v2-a""#,
         r#""transactionalId":"fenced""#,
         r#""clientTransactionVersion":2"#,
-        r#""transactionStatus":4"#,
-        r#""transactionStatus":5"#,
+        r#""transactionStatus":"CompleteCommit""#,
+        r#""transactionStatus":"CompleteAbort""#,
         "__consumer_offsets",
     ] {
         expect(seen.contains(expected), || format!("{expected} is not in __transaction_state"))?;

@@ -50,11 +50,11 @@ pub(crate) fn print(client: &mut Client, nodes: &[i32], terminal: &mut Terminal<
     }
 }
 
-/// Lists every known client API by key, followed by the broker's unknown ones.
+/// Lists every client API and the node's other known APIs by key, followed by its unknown ones.
 fn text(versions: &Versions) -> String {
     let offered: std::collections::BTreeMap<i16, (i16, i16)> = versions.iter().collect();
     let mut lines = Vec::new();
-    for key in (0..=i16::MAX).take(256).filter_map(|key| ApiKey::try_from(key).ok()).filter(|key| key.on_broker()) {
+    for &key in ApiKey::ALL.iter().filter(|key| key.on_broker() || offered.contains_key(&(**key as i16))) {
         let name = format!("\t{}({})", key.name(), key as i16);
         lines.push(match offered.get(&(key as i16)) {
             None => format!("{name}: UNSUPPORTED"),

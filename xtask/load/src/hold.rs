@@ -48,7 +48,7 @@ fn open(node: &Node) -> Result<TcpStream, Failure> {
     let address = (node.address.host.as_str(), node.address.port);
     let stream = TcpStream::connect(address).map_err(|e| format!("{}: {e}", node.address))?;
     let kept = stream.try_clone().map_err(|e| e.to_string())?;
-    Connection::greet(stream, &node.address, CLIENT_ID, Instant::now() + PATIENCE, &Security::default())
+    Connection::greet(stream, &node.address, None, CLIENT_ID, Instant::now() + PATIENCE, &Security::default())
         .map_err(|e| e.to_string())?;
     kept.set_nonblocking(true).map_err(|e| e.to_string())?;
     Ok(kept)

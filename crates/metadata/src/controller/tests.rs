@@ -613,7 +613,8 @@ fn partitions_are_added_and_topics_deleted() {
     let fewer = "The topic t currently has 4 partition(s); 2 would not be an increase.".to_owned();
     assert_eq!(add(&mut cluster, "t", 2), (ErrorCode::InvalidPartitions, fewer));
     assert_eq!(add(&mut cluster, "nope", 2).0, ErrorCode::UnknownTopicOrPartition);
-    let why = cluster.controller.check_manual_assignment(&[1, 2, 3], Some(2)).unwrap_err().message.unwrap_or_default();
+    let why =
+        cluster.controller.check_manual_assignment(&[1, 2, 3], &[], Some(2)).unwrap_err().message.unwrap_or_default();
     assert!(why.ends_with("but the previous partitions to 2"), "{why}");
 
     let state = |name: Option<&'static str>, topic_id| delete_topics_request::DeleteTopicState {
