@@ -152,7 +152,8 @@ impl Partition {
             return Ok(result);
         }
         match source {
-            RecordSource::Log => {}
+            // The high watermark may have passed older records since the fetch was planned.
+            RecordSource::Log if self.log.knows_position(request.offset) => {}
             RecordSource::Loaded(loaded) if in_log && (request.whole_first || loaded.plan.len <= request.bytes_max) => {
                 return Ok(ReadResult { plan: Some(loaded.plan), aborted: loaded.aborted, ..result });
             }

@@ -232,7 +232,7 @@ impl World {
         let host = self.hosts.get_mut(&id).expect("a known host");
         let delay = host.slow_disk_ms.unwrap_or(usual);
         if delay >= HANGING_DISK_MS {
-            host.disk_hangs_until_ms = self.now.mono_ms + delay;
+            host.disk_hangs_until_ms = host.disk_hangs_until_ms.max(self.now.mono_ms + delay);
         }
         delay
     }

@@ -183,6 +183,11 @@ impl Log {
         self.segments.last_key_value().is_some_and(|(_, active)| active.is_hot(offset, bytes_max, now))
     }
 
+    /// Whether the active segment knows the position of an offset without a read.
+    pub fn knows_position(&self, offset: i64) -> bool {
+        self.segments.last_key_value().is_some_and(|(_, active)| active.cached_position(offset).is_some())
+    }
+
     /// Returns `None` if the log has nothing to read there.
     pub fn cold_read(&self, query: RecordQuery) -> Option<ColdRead> {
         let query = RecordQuery { upto: query.upto.min(self.written_end()), ..query };

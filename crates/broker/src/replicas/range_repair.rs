@@ -352,7 +352,8 @@ impl Replicas {
         if range.defect == Defect::LeaderEpoch && is_hopeless {
             // The records are intact, and the only evidence against the batch is a side file.
             log.release_range(range.id());
-        } else if range.defect != Defect::LeaderEpoch && round.can_refetch {
+        } else if range.defect != Defect::LeaderEpoch && round.can_refetch && is_hopeless {
+            // One round proves little: a source may have unnoticed damage in the same batch, or be repairing its own.
             if log.damage().is_none() {
                 tracing::warn!(topic, partition, file, reasons, "the damaged range cannot be repaired in place");
             }

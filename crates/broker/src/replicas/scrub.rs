@@ -21,7 +21,8 @@ use crate::status::ScrubStatus;
 
 /// A step reads about this much.
 const STEP_BYTES: u64 = 4 << 20;
-/// The scrub pauses this many times as long as its last step took, so a busy disk or CPU slows it down.
+/// The scrub pauses this many times as long as its last step took, so a busy disk or CPU slows it down. One step that
+/// met a stall must not stop it for minutes, so this pause ends after `zwirn.scrub.interval.ms` at the latest.
 const PAUSE_FACTOR: i64 = 4;
 /// The first pass waits this long, or one interval if that is shorter, because a start keeps the disks busy.
 const START_DELAY_MS: i64 = 10_000;
@@ -129,7 +130,7 @@ impl Scrub {
 /// The time from the start of a step to the start of the next one. The period takes precedence over the load.
 fn step_interval_ms(cost_bytes: u64, took_ms: i64, total_bytes: u64, config: &NodeConfig) -> i64 {
     let at_rate_ms = cost_bytes as f64 * 1000.0 / config.zwirn_scrub_bytes_per_second as f64;
-    let under_load_ms = took_ms * (1 + PAUSE_FACTOR);
+    let under_load_ms = took_ms + (took_ms * PAUSE_FACTOR).min(config.zwirn_scrub_interval_ms);
     // A pass takes at most half the period, because a byte can be written just after one pass has begun and be the last
     // one that the next pass reads.
     let latest_ms = config.zwirn_scrub_period_ms as f64 / 2.0 * cost_bytes as f64 / total_bytes.max(1) as f64;
@@ -368,6 +369,7 @@ mod tests {
         let interval_ms = |took_ms, total_bytes| step_interval_ms(STEP_BYTES, took_ms, total_bytes, &config);
         assert_eq!(interval_ms(10, 1 << 30), 2_000);
         assert_eq!(interval_ms(1_000, 1 << 30), 5_000);
+        assert_eq!(interval_ms(40_000, 1 << 30), 70_000);
         // 4 TiB are 2^20 steps in half a week.
         assert_eq!([10, 1_000].map(|took_ms| interval_ms(took_ms, 4 << 40)), [288, 288]);
     }

@@ -148,3 +148,22 @@ fn metadata_does_not_name_a_leader_that_has_just_died() {
         assert_eq!(response.brokers.len(), listed, "the dead one leaves the list after its partition's leader");
     }
 }
+
+/// The offset may be that of a record which the leader's successor has appended.
+#[test]
+fn a_leader_that_is_cut_off_does_not_call_an_offset_out_of_range() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 3);
+    cluster.run(500);
+    let leader = cluster.leader(topic);
+    let (dead, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.kill(dead);
+    cluster.run(15_000);
+    assert_eq!(cluster.fetch(leader, topic, 5).0, ErrorCode::OffsetOutOfRange);
+    cluster.start(dead);
+    cluster.run(15_000);
+    cluster.paused.extend([dead, other]);
+    cluster.run(5_000);
+    assert_eq!(cluster.fetch(leader, topic, 5).0, ErrorCode::NotLeaderOrFollower);
+}

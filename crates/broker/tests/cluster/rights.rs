@@ -82,3 +82,21 @@ fn an_acknowledged_change_holds_everywhere_despite_a_controller_failover() {
     assert_eq!(cluster.answers[&conn].len(), 1);
     assert_eq!(cluster.describe(slow, "t"), ErrorCode::TopicAuthorizationFailed);
 }
+
+#[test]
+fn a_stall_of_the_controller_does_not_use_up_the_wait_for_the_brokers() {
+    let mut cluster = unlocked(3);
+    let controller = cluster.active_controller();
+    let (slow, other) = (controller % 3 + 1, (controller + 1) % 3 + 1);
+    cluster.paused.insert(slow);
+    let conn = cluster.send(controller, ApiKey::CreateAcls, 3, &closing("t"));
+    cluster.run(50);
+    cluster.paused.extend([controller, other]);
+    cluster.run(1_100);
+    [controller, other].into_iter().for_each(|id| cluster.resume(id));
+    cluster.run(50);
+    assert!(cluster.answers[&conn].is_empty(), "one broker has not heard of it");
+    cluster.resume(slow);
+    cluster.run(100);
+    assert_eq!(cluster.answers[&conn].len(), 1);
+}

@@ -293,15 +293,20 @@ impl CleanWork {
         Ok((written, output.segment.max_timestamp))
     }
 
-    /// Removes a cleaned segment that will not be swapped in.
+    /// Has the backlog remove a cleaned segment that will not be swapped in.
     pub fn forget(&self, new: &RewrittenGroup) {
-        new.old.first().into_iter().for_each(|base| self.discard(*base));
+        for path in new.old.first().into_iter().flat_map(|base| self.cleaned_files(*base)) {
+            let _ = self.disk.remove_side_file_later(&path);
+        }
+    }
+
+    fn cleaned_files(&self, base: i64) -> [PathBuf; FILE_SUFFIXES.len()] {
+        FILE_SUFFIXES.map(|suffix| self.dir.join(file_name(base, suffix) + CLEANED))
     }
 
     /// Removes the `.cleaned` files of a group. The next start removes any that remain.
     pub(super) fn discard(&self, base: i64) {
-        for suffix in FILE_SUFFIXES {
-            let path = self.dir.join(file_name(base, suffix) + CLEANED);
+        for path in self.cleaned_files(base) {
             if self.disk.exists(&path) {
                 let _ = self.disk.remove_side_file(&path);
             }
