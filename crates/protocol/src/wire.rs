@@ -5,6 +5,7 @@
 //! does not fit its field, and [`Writer::finish`] reports it.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::fmt;
 
 use base64::Engine as _;
@@ -110,8 +111,23 @@ impl fmt::Display for EncodeError {
 impl std::error::Error for EncodeError {}
 
 /// A 16-byte id. It is printed as in Kafka: 22 characters of URL-safe base64 without padding.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Uuid(pub [u8; 16]);
+
+/// This is the order of the bytes. The derived comparison calls `memcmp`, and ids are the keys of most maps.
+impl Ord for Uuid {
+    #[inline]
+    fn cmp(&self, other: &Uuid) -> Ordering {
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+    }
+}
+
+impl PartialOrd for Uuid {
+    #[inline]
+    fn partial_cmp(&self, other: &Uuid) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl Uuid {
     pub const ZERO: Uuid = Uuid([0; 16]);
@@ -745,8 +761,9 @@ impl Writer {
 
     /// Writes the unknown tagged fields whose tags lie in `from..end`.
     pub fn raw_tags(&mut self, unknown: &UnknownTags, from: u32, end: u32) {
-        for (tag, bytes) in unknown.iter().filter(|(tag, _)| (from..end).contains(tag)) {
-            self.uvarint(tag);
+        let Some(tags) = &unknown.0 else { return };
+        for (tag, bytes) in tags.iter().filter(|(tag, _)| (from..end).contains(tag)) {
+            self.uvarint(*tag);
             self.uvarint(bytes.len() as u32);
             self.raw(bytes);
         }

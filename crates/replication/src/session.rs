@@ -338,9 +338,9 @@ impl FetchSessions {
     }
 
     /// Marks a partition as changed, and returns the sessions that contain it.
-    pub fn touch(&mut self, key: PartitionKey) -> Vec<SessionId> {
-        let ids = self.by_partition.get(&key).cloned().unwrap_or_default();
-        for id in &ids {
+    pub fn touch(&mut self, key: PartitionKey) -> &[SessionId] {
+        let ids = self.by_partition.get(&key).map_or(&[][..], Vec::as_slice);
+        for id in ids {
             if let Some(session) = self.sessions.get_mut(id) {
                 session.touch(key);
             }

@@ -258,11 +258,11 @@ fn hand_on(
     node: &mut Node,
     metrics: &mut Metrics,
 ) -> Delivery {
-    let now = clock::now();
+    let before = std::time::Instant::now();
+    let now = clock::at(before);
     match purpose {
         Purpose::Conn { id, peer, .. } => {
             let is_token = node.expects_bare_token(id);
-            let before = std::time::Instant::now();
             if !node.inspected_frame(id, frame, inspection, now) {
                 return Delivery::Retry;
             }

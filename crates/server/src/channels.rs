@@ -1,6 +1,6 @@
 //! The open connections of one thread: which of them are ready to read or write, and why the others are paused.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use broker::{ConnId, Frame, Node};
 use mio::event::Event;
 use mio::{Events, Poll, Token};
 use protocol::records::Scratch;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::channel::{Channel, Encryption, HandOn, Intake, Purpose, ReadEnd, Received};
 use crate::clock;
@@ -34,7 +35,7 @@ const STALLED_MS: i64 = 10_000;
 const CALL_WORK: u64 = 8 * 1024;
 
 pub struct Channels {
-    all: HashMap<Token, Channel>,
+    all: FxHashMap<Token, Channel>,
     /// The last pass has read into the first buffer.
     scratches: VecDeque<Arc<Vec<u8>>>,
     /// The bytes and frames of this turn, if it was interrupted to run writes.
@@ -47,7 +48,7 @@ pub struct Channels {
     /// Connections that wait for memory, with the bytes that their frame lacks and the bytes that they need now.
     starved: BTreeMap<Token, (usize, usize)>,
     /// Connections that the node or their own unsent output holds back.
-    paused: HashSet<Token>,
+    paused: FxHashSet<Token>,
     /// Connections that may have bytes to read.
     ready: VecDeque<Token>,
     /// Connections that have bytes to write.
@@ -65,14 +66,14 @@ pub type Pass = Vec<(Token, Result<(Received, Range<usize>), ReadEnd>)>;
 impl Channels {
     pub fn new(receive_bytes_max: usize) -> Channels {
         Channels {
-            all: HashMap::new(),
+            all: FxHashMap::default(),
             scratches: VecDeque::new(),
             interrupted: None,
             wire: vec![0; SCRATCH_BYTES],
             budget: Budget::new(receive_bytes_max),
             over_budget: None,
             starved: BTreeMap::new(),
-            paused: HashSet::new(),
+            paused: FxHashSet::default(),
             ready: VecDeque::new(),
             dirty: Vec::new(),
             handshaking: Vec::new(),
@@ -245,7 +246,7 @@ impl Channels {
         let scratch = Arc::get_mut(&mut scratches[0]).expect("no write uses it");
         let has_company = self.has_company;
         let mut records = has_company.then_some(&mut self.records);
-        let now_ms = clock::now().mono_ms;
+        let now_ms = clock::mono_ms();
         let (mut pass, mut filled) = (Pass::new(), 0);
         while (pass.is_empty() || has_company && scratch.len() - filled >= ROOM_BYTES_MIN)
             && let Some(token) = ready.pop_front()
@@ -294,8 +295,11 @@ impl Channels {
 
     /// Writes as much pending output as the sockets accept, without the node lock. Returns the broken connections.
     pub fn write(&mut self, metrics: &mut Metrics) -> Vec<Token> {
-        let dirty = std::mem::take(&mut self.dirty);
-        dirty.into_iter().filter(|token| !self.write_one(*token, metrics)).collect()
+        // A connection that uses up its share is listed again.
+        let count = self.dirty.len();
+        let broken = (0..count).filter_map(|at| Some(self.dirty[at]).filter(|token| !self.write_one(*token, metrics))).collect();
+        self.dirty.drain(..count);
+        broken
     }
 
     /// Returns false if the connection broke.
@@ -312,7 +316,7 @@ impl Channels {
             Ok((n, progress)) => {
                 metrics.bytes_out += n as u64;
                 if n > 0 {
-                    channel.last_active_ms = clock::now().mono_ms;
+                    channel.last_active_ms = clock::mono_ms();
                     channel.work += n as u64 + CALL_WORK;
                 }
                 match progress {

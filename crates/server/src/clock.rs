@@ -8,11 +8,24 @@ use time::UtcDateTime;
 
 /// One reading of both clocks.
 pub fn now() -> Now {
-    static START: OnceLock<Instant> = OnceLock::new();
-    // The monotonic clock starts at 1, so that a time of 0 always lies in the past.
-    let mono_ms = 1 + START.get_or_init(Instant::now).elapsed().as_millis() as i64;
+    at(Instant::now())
+}
+
+/// Adds the wall clock to a reading of the monotonic one.
+pub fn at(instant: Instant) -> Now {
+    let mono_ms = ms_of(instant);
     let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64);
     Now { mono_ms, wall_ms }
+}
+
+pub fn mono_ms() -> i64 {
+    ms_of(Instant::now())
+}
+
+/// The monotonic clock starts at 1, so that a time of 0 always lies in the past.
+fn ms_of(instant: Instant) -> i64 {
+    static START: OnceLock<Instant> = OnceLock::new();
+    1 + instant.saturating_duration_since(*START.get_or_init(|| instant)).as_millis() as i64
 }
 
 /// `2026-01-31 12:00:00,123`, as Kafka's logs have it, in UTC.

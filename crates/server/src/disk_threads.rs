@@ -63,12 +63,15 @@ impl DiskThreads {
 
     pub fn index_of(&self, path: Option<&Path>) -> usize {
         let path = path.unwrap_or(Path::new(""));
-        self.disks.iter().position(|disk| path.starts_with(&disk.root)).expect("every path begins with the empty one")
+        // Each write names its log directory, and comparing bytes is much cheaper than comparing components.
+        let same = self.disks.iter().position(|disk| path.as_os_str() == disk.root.as_os_str());
+        let below = || self.disks.iter().position(|disk| path.starts_with(&disk.root));
+        same.or_else(below).expect("every path begins with the empty one")
     }
 
     pub fn is_slow(&self, index: usize) -> bool {
         let disk = &self.disks[index];
-        disk.stalled.load(Ordering::Relaxed) > 0 || disk.slow_until_ms.load(Ordering::Relaxed) > clock::now().mono_ms
+        disk.stalled.load(Ordering::Relaxed) > 0 || disk.slow_until_ms.load(Ordering::Relaxed) > clock::mono_ms()
     }
 
     pub fn on_write_stalled(&self, index: usize) {
@@ -82,7 +85,7 @@ impl DiskThreads {
     }
 
     fn mark_slow(&self, index: usize) {
-        self.disks[index].slow_until_ms.store(clock::now().mono_ms + SLOW_FOR_MS, Ordering::Relaxed);
+        self.disks[index].slow_until_ms.store(clock::mono_ms() + SLOW_FOR_MS, Ordering::Relaxed);
     }
 
     /// Threads start on demand, because most directories never need all of theirs.

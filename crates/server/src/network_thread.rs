@@ -41,7 +41,8 @@ pub struct NetworkThread {
 /// Measures how busy a thread is.
 #[derive(Default)]
 pub struct LoadMeter {
-    woke: Option<Instant>,
+    /// The time in waits since the last sample.
+    slept: Duration,
     idle: Idle,
     /// The time and the scheduler's totals at the last sample.
     last_sample: Option<(Instant, ThreadTimes)>,
@@ -60,13 +61,8 @@ impl LoadMeter {
     /// Every wait for events goes through this.
     pub fn sleep<R>(&mut self, wait: impl FnOnce() -> R) -> R {
         let start = Instant::now();
-        if let Some(woke) = self.woke {
-            self.idle.passed(start - woke, false);
-        }
         let done = wait();
-        let woke = Instant::now();
-        self.idle.passed(woke - start, true);
-        self.woke = Some(woke);
+        self.slept += start.elapsed();
         done
     }
 
@@ -74,6 +70,7 @@ impl LoadMeter {
         let (now, spent) = (Instant::now(), platform::thread_times());
         let (since, before) = self.last_sample.replace((now, spent)).unwrap_or((now, spent));
         let share = |spent: Duration| spent.as_secs_f64() / (now - since).as_secs_f64().max(1e-3);
+        self.idle.passed(now - since, share(std::mem::take(&mut self.slept)).min(1.0));
         LoadSample {
             running: share(spent.running.saturating_sub(before.running)),
             queued: share(spent.queued.saturating_sub(before.queued)),
@@ -185,7 +182,7 @@ impl NetworkThread {
             return Duration::ZERO;
         }
         let at = self.node.shared().back_at(self.number, self.housekeeping_ms);
-        Duration::from_millis(at.saturating_sub(clock::now().mono_ms).clamp(0, HOUSEKEEPING_MS) as u64)
+        Duration::from_millis(at.saturating_sub(clock::mono_ms()).clamp(0, HOUSEKEEPING_MS) as u64)
     }
 
     /// Messages come first, because they are older than the node's new effects.
@@ -216,12 +213,8 @@ impl NetworkThread {
         }
         let now = clock::now();
         self.node.turn(now);
-        loop {
-            let effects = self.node.take_effects();
-            if effects.is_empty() {
-                break;
-            }
-            effects.into_iter().for_each(|effect| self.carry_out(effect, now));
+        while let Some(effect) = self.node.next_effect() {
+            self.carry_out(effect, now);
         }
         if !Arc::ptr_eq(&self.config, self.node.config()) {
             self.config = self.node.config().clone();
@@ -302,7 +295,7 @@ impl NetworkThread {
     }
 
     fn housekeeping(&mut self) {
-        let now_ms = clock::now().mono_ms;
+        let now_ms = clock::mono_ms();
         if now_ms < self.housekeeping_ms {
             return;
         }

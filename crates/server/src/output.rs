@@ -168,6 +168,10 @@ impl Output {
     }
 
     fn send_bytes(&self, socket: &impl AsFd) -> io::Result<usize> {
+        // Most sends have one piece, and the kernel has less to do for `send` than for `sendmsg`.
+        if let (Some(Piece::Bytes { bytes, at }), next @ (None | Some(Piece::Region { .. }))) = (self.pieces.front(), self.pieces.get(1)) {
+            return progress(rustix::net::send(socket, &bytes[*at..], send_flags(next.is_some()))?);
+        }
         let mut slices: Vec<IoSlice<'_>> = Vec::with_capacity(self.pieces.len().min(SLICES_MAX));
         let mut has_more = false;
         for piece in &self.pieces {
@@ -180,8 +184,7 @@ impl Output {
                 }
             }
         }
-        let sent = rustix::net::sendmsg(socket, &slices, &mut SendAncillaryBuffer::default(), send_flags(has_more))?;
-        if sent == 0 { Err(ErrorKind::WriteZero.into()) } else { Ok(sent) }
+        progress(rustix::net::sendmsg(socket, &slices, &mut SendAncillaryBuffer::default(), send_flags(has_more))?)
     }
 
     fn consume(&mut self, mut n: usize) {
@@ -228,6 +231,10 @@ fn send_region(socket: &impl AsFd, file: &FileRef, at: u64, left: usize, most: u
         return Err(ended_early());
     }
     Ok(sent)
+}
+
+fn progress(sent: usize) -> io::Result<usize> {
+    if sent == 0 { Err(ErrorKind::WriteZero.into()) } else { Ok(sent) }
 }
 
 fn ended_early() -> io::Error {

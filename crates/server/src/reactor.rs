@@ -220,7 +220,7 @@ impl Reactor {
         if !self.has_logged_start {
             at = at.min(self.status_at_ms);
         }
-        let now_ms = clock::now().mono_ms;
+        let now_ms = clock::mono_ms();
         Duration::from_millis(at.saturating_sub(now_ms).clamp(0, HOUSEKEEPING_MS) as u64)
     }
 
@@ -313,7 +313,7 @@ impl Reactor {
             let mut taken = 0;
             let is_internal = self.is_internal(at);
             while self.listening.open[at].waiting && taken < ACCEPTS_MAX {
-                let now_ms = clock::now().mono_ms;
+                let now_ms = clock::mono_ms();
                 let is_early = !is_internal && !self.accept_rate.allows(now_ms);
                 if is_early || !self.listening.open[at].may_accept(&self.config, now_ms) {
                     break;
@@ -363,7 +363,7 @@ impl Reactor {
         let id = ConnId(token.0 as u64);
         let purpose = Purpose::Conn { id, listener: by, peer };
         let frame_max = Limit(self.config.socket_request_max_bytes.max(0) as usize, "socket.request.max.bytes");
-        let mut channel = Channel::new(stream, purpose, frame_max, clock::now().mono_ms);
+        let mut channel = Channel::new(stream, purpose, frame_max, clock::mono_ms());
         channel.encryption = encryption;
         if !self.listening.open[at].listener.kind_is_controller {
             let sockets = &self.node.shared_ref().watchdog.sockets;
@@ -421,7 +421,7 @@ impl Reactor {
         if let Err(error) = self.workers.want_cleaners(self.config.log_cleaner_threads.max(0) as usize) {
             tracing::error!(%error, "log.cleaner.threads: the node cannot start another thread");
         }
-        self.secured.keep(&self.config, &self.workers, clock::now().mono_ms, true);
+        self.secured.keep(&self.config, &self.workers, clock::mono_ms(), true);
         self.providers.follow(&self.config);
         if let Some(Err(error)) = self.providers.are_needed().then(|| self.workers.start_login_threads()) {
             tracing::error!(%error, "the node cannot start a thread for logins");
@@ -431,7 +431,7 @@ impl Reactor {
 
     fn follow_listeners(&mut self) {
         let backlog = self.config.socket_listen_backlog_size;
-        for listener in self.listening.follow(&self.config.listeners, clock::now().mono_ms) {
+        for listener in self.listening.follow(&self.config.listeners, clock::mono_ms()) {
             self.workers.submit(Job::Listen { listener, backlog });
         }
     }
@@ -451,7 +451,7 @@ impl Reactor {
             Ok(()) => {}
             Err(error) => tracing::error!("{error}"),
         }
-        self.listening.opened(&listener, opened.is_ok(), clock::now().mono_ms);
+        self.listening.opened(&listener, opened.is_ok(), clock::mono_ms());
     }
 
     fn new_token(&mut self) -> Token {
@@ -473,14 +473,8 @@ impl Reactor {
         self.node.turn(now);
         // A request's measured time includes this turn.
         let now = clock::now();
-        loop {
-            let effects = self.node.take_effects();
-            if effects.is_empty() {
-                break;
-            }
-            for effect in effects {
-                self.carry_out(effect, now);
-            }
+        while let Some(effect) = self.node.next_effect() {
+            self.carry_out(effect, now);
         }
         self.resume_http();
         self.follow_config();
@@ -656,10 +650,10 @@ impl Reactor {
     }
 
     fn log_started(&mut self) {
-        let now_ms = clock::now().mono_ms;
-        if self.has_logged_start || now_ms < self.status_at_ms {
+        if self.has_logged_start || clock::mono_ms() < self.status_at_ms {
             return;
         }
+        let now_ms = clock::mono_ms();
         self.status_at_ms = now_ms + START_POLL_MS;
         if self.node.status().is_ready() {
             self.has_logged_start = true;
@@ -674,10 +668,10 @@ impl Reactor {
     }
 
     fn housekeeping(&mut self) {
-        let now = clock::now();
-        if now.mono_ms < self.housekeeping_ms {
+        if clock::mono_ms() < self.housekeeping_ms {
             return;
         }
+        let now = clock::now();
         self.housekeeping_ms = now.mono_ms + HOUSEKEEPING_MS;
         for open in &mut self.listening.open {
             open.waiting = true;

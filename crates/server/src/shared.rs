@@ -5,13 +5,14 @@
 //! the sum of `num.network.threads` and `num.io.threads`, as long as a processor is free. A quiet node therefore wakes
 //! no second thread for a response, and a busy node uses the spare processors.
 
-use std::collections::HashMap;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use broker::{ConnId, Effect, Frame, LinkId, Node, WorkId};
 use mio::{Token, Waker};
 use parking_lot::{Mutex, MutexGuard};
+use rustc_hash::FxHashMap;
 use storage::WriteWork;
 
 use crate::channel::{Channel, Purpose};
@@ -67,14 +68,16 @@ struct ThreadState {
 pub struct Shared {
     node: Node,
     pub watchdog: Arc<Watchdog>,
-    pub links: HashMap<LinkId, Token>,
+    pub links: FxHashMap<LinkId, Token>,
     /// The owners of the connections that the first thread has handed over.
-    owners: HashMap<Token, usize>,
+    owners: FxHashMap<Token, usize>,
     states: Vec<ThreadState>,
     /// The counts of the other threads, until the first thread collects them.
     pub metrics: Metrics,
     /// The number of threads that have not yet handled [`ThreadMessage::Finish`].
     pub unfinished: usize,
+    /// The time for which any thread has held the lock.
+    pub lock_held: Duration,
 }
 
 /// The thread that should get connections, and how much work they should amount to.
@@ -88,11 +91,12 @@ impl Shared {
         let mut shared = Shared {
             node,
             watchdog,
-            links: HashMap::new(),
-            owners: HashMap::new(),
+            links: FxHashMap::default(),
+            owners: FxHashMap::default(),
             states: Vec::new(),
             metrics: Metrics::default(),
             unfinished: 0,
+            lock_held: Duration::ZERO,
         };
         shared.add_thread(waker);
         shared
@@ -237,6 +241,9 @@ impl Shared {
 pub struct NodeLock {
     mutex: &'static Mutex<Shared>,
     held: Option<MutexGuard<'static, Shared>>,
+    locked_at: Instant,
+    /// The effects that this thread has yet to carry out. The last one comes first.
+    effects: Vec<Effect>,
     /// The writes that this thread's turns have emitted.
     pub writes: Vec<(WorkId, WriteWork)>,
 }
@@ -248,20 +255,33 @@ impl NodeLock {
     }
 
     pub fn at(mutex: &'static Mutex<Shared>) -> NodeLock {
-        NodeLock { mutex, held: Some(mutex.lock()), writes: Vec::new() }
+        NodeLock { mutex, held: Some(mutex.lock()), locked_at: Instant::now(), effects: Vec::new(), writes: Vec::new() }
     }
 
     pub fn lock(&mut self) {
-        self.held.get_or_insert_with(|| self.mutex.lock());
+        if self.held.is_none() {
+            (self.held, self.locked_at) = (Some(self.mutex.lock()), Instant::now());
+        }
     }
 
     pub fn unlock(&mut self) {
-        self.held = None;
+        if let Some(mut shared) = self.held.take() {
+            shared.lock_held += self.locked_at.elapsed();
+        }
+    }
+
+    /// Returns the node's effects in order, among them those that earlier ones have caused.
+    pub fn next_effect(&mut self) -> Option<Effect> {
+        if self.effects.is_empty() {
+            self.held.as_mut().expect(HELD).node.swap_effects(&mut self.effects);
+            self.effects.reverse();
+        }
+        self.effects.pop()
     }
 
     /// Takes the writes that this thread has to run.
     pub fn take_writes(&mut self) -> impl Iterator<Item = (WorkId, WriteWork)> {
-        let now = clock::now();
+        let now = clock::at(self.locked_at);
         while let Some(write) = self.next_write(now) {
             self.writes.push(write);
         }

@@ -91,7 +91,7 @@ pub struct ColdRead {
     dir: PathBuf,
     /// See [`Log::generation`].
     generation: Arc<()>,
-    segments: BTreeMap<i64, Segment>,
+    segments: BTreeMap<i64, Box<Segment>>,
     query: Query,
     with_headers: bool,
     /// The base offset of a segment in which the read has found damage, and an offset near it.
@@ -164,7 +164,7 @@ impl ColdRead {
 }
 
 impl Log {
-    fn cold(&self, query: Query, segments: impl Iterator<Item = Segment>) -> ColdRead {
+    fn cold(&self, query: Query, segments: impl Iterator<Item = Box<Segment>>) -> ColdRead {
         ColdRead {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
@@ -197,7 +197,7 @@ impl Log {
         let first = self.segments.range(..=query.offset).next_back().map_or(i64::MIN, |(base, _)| *base);
         // The first segment may end below the offset. The next one with records then has it.
         let with_records = self.segments.range(first..query.upto).filter(|(_, segment)| segment.size > 0).take(2);
-        let segments: Vec<Segment> = with_records.map(|(_, segment)| segment.detach(query.offset, None)).collect();
+        let segments: Vec<_> = with_records.map(|(_, segment)| segment.detach(query.offset, None)).collect();
         let until =
             segments.last().filter(|_| !query.with_aborted).map_or(i64::MAX, |last| self.segment_end(last.base_offset));
         let bases = self.segments.range(first..=until).map(|(base, _)| *base).collect();
@@ -207,7 +207,7 @@ impl Log {
 
     /// The search for the first record at or after a timestamp or, with `None`, for the one with the largest timestamp.
     pub fn cold_search(&self, timestamp: Option<i64>) -> ColdRead {
-        let written = || self.segments.range(..self.written_end()).map(|(_, segment)| segment);
+        let written = || self.segments.range(..self.written_end()).map(|(_, segment)| &**segment);
         let largest = || written().filter_map(|segment| Some(segment.max_timestamp?.timestamp)).max();
         let wanted = timestamp.or_else(largest).unwrap_or(i64::MAX);
         let may_have = |segment: &&Segment| {

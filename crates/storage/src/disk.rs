@@ -84,6 +84,11 @@ pub trait Disk: Send + Sync {
         false
     }
 
+    /// Calls `work` on up to `threads` threads, one of which is the caller's, and waits for all of them.
+    fn run_on_threads(&self, _threads: usize, work: &(dyn Fn() + Sync)) {
+        work()
+    }
+
     // Deferred changes. Without a `Backlog` they run immediately.
 
     /// A missing file is not an error.

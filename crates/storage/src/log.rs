@@ -156,7 +156,7 @@ pub struct Log {
     pub(crate) unwritten: Unwritten,
     pub(crate) dir: PathBuf,
     pub(crate) config: LogConfig,
-    pub(crate) segments: BTreeMap<i64, Segment>,
+    pub(crate) segments: BTreeMap<i64, Box<Segment>>,
     pub(crate) epochs: LeaderEpochs,
     pub(crate) producers: ProducerStates,
     pub(crate) verifications: Verifications,

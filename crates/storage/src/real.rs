@@ -132,6 +132,14 @@ impl Disk for RealDisk {
         memory::is_gone(memory, location)
     }
 
+    fn run_on_threads(&self, threads: usize, work: &(dyn Fn() + Sync)) {
+        std::thread::scope(|scope| {
+            // The other threads do the share of one that cannot start.
+            (1..threads).for_each(|n| _ = std::thread::Builder::new().name(format!("recovery-{n}")).spawn_scoped(scope, work));
+            work()
+        })
+    }
+
     fn space(&self, path: &Path) -> io::Result<(u64, u64)> {
         let stat = rustix::fs::statvfs(path)?;
         Ok((stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize))

@@ -14,7 +14,7 @@ use crate::segment::Segment;
 // enough. A segment of records without timestamps, such as old clients wrote, counts as recent
 // as its file, and Kafka then finds nothing. Here the search continues with the later segments.
 pub fn find_timestamp(
-    segments: &mut BTreeMap<i64, Segment>,
+    segments: &mut BTreeMap<i64, Box<Segment>>,
     timestamp: i64,
     log_start: i64,
 ) -> io::Result<Option<TimestampOffset>> {
@@ -37,7 +37,7 @@ pub fn find_timestamp(
 
 /// The first record with the largest timestamp (ListOffsets −3). It may be below the log start offset as long as its
 /// segment exists.
-pub fn find_latest(segments: &mut BTreeMap<i64, Segment>) -> io::Result<Option<TimestampOffset>> {
+pub fn find_latest(segments: &mut BTreeMap<i64, Box<Segment>>) -> io::Result<Option<TimestampOffset>> {
     let mut latest: Option<(Stamp, &mut Segment)> = None;
     for segment in segments.values_mut() {
         if let Some(stamp) = segment.largest_timestamp()

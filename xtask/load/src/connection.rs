@@ -2,33 +2,45 @@
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Write};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
 use floor::Inbox;
-use mio::net::TcpStream;
 use protocol::error::ErrorCode;
 use protocol::header::decode_response;
 use protocol::messages::ProduceRequest;
 
 use crate::Failure;
 use crate::figures::Latencies;
+use crate::idempotence::Producer;
+use crate::stream::Stream;
 use crate::target::PRODUCE;
 
 /// The in-flight limit per connection, which is the default of Kafka's producer.
 pub const IN_FLIGHT: usize = 5;
 
+/// An encoded request with one batch.
+pub struct PreparedRequest {
+    pub frame: Vec<u8>,
+    /// The batch's place in the frame.
+    pub batch: Range<usize>,
+    pub records: i32,
+}
+
 pub struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     /// One request for each partition that the node leads. They are sent round-robin.
-    frames: Arc<Vec<Vec<u8>>>,
+    requests: Arc<Vec<PreparedRequest>>,
     next: usize,
-    /// The bytes of the current frame that have been written.
+    producer: Option<Producer>,
+    /// The frame that is being sent, and how much of it is written.
+    frame: Vec<u8>,
     written: usize,
     /// The due times of the requests that have not been sent yet.
     pub wanted: VecDeque<Instant>,
-    /// The due times of the requests in flight.
-    pub sent: VecDeque<Instant>,
+    /// The due time and the producer epoch of each request in flight.
+    pub sent: VecDeque<(Instant, i16)>,
     inbox: Inbox,
     pub is_writable: bool,
     /// Set when a leader was not ready. The caller resets it.
@@ -37,12 +49,14 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub fn new(stream: TcpStream, frames: Arc<Vec<Vec<u8>>>, next: usize, is_floor: bool) -> Connection {
+    pub fn new(stream: Stream, requests: Arc<Vec<PreparedRequest>>, next: usize, producer: Option<Producer>, is_floor: bool) -> Connection {
         let (wanted, sent, inbox) = (VecDeque::new(), VecDeque::new(), Inbox::default());
         Connection {
             stream,
-            frames,
+            requests,
             next,
+            producer,
+            frame: Vec::new(),
             written: 0,
             wanted,
             sent,
@@ -60,24 +74,31 @@ impl Connection {
 
     /// Sends due requests until the socket would block or the in-flight limit is reached.
     pub fn write(&mut self) -> Result<(), Failure> {
-        while self.is_writable && (self.written > 0 || !self.wanted.is_empty() && self.sent.len() < IN_FLIGHT) {
-            let frame = &self.frames[self.next % self.frames.len()];
-            match self.stream.write(&frame[self.written..]) {
-                Ok(n) => {
-                    if self.written == 0 {
-                        self.sent.extend(self.wanted.pop_front());
-                    }
-                    self.written += n;
-                }
+        while self.is_writable {
+            let is_idle = self.written == self.frame.len() && !self.begin_request();
+            let result = if is_idle { self.stream.flush().map(|()| 0) } else { self.stream.write(&self.frame[self.written..]) };
+            match result {
+                Ok(_) if is_idle => break,
+                Ok(n) => self.written += n,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_writable = false,
                 Err(error) => return Err(format!("a broker closed a connection: {error}")),
             }
-            if self.written == frame.len() {
-                self.written = 0;
-                self.next += 1;
-            }
         }
         Ok(())
+    }
+
+    /// Returns false if no request is due, or too many are in flight.
+    fn begin_request(&mut self) -> bool {
+        let Some(due) = self.wanted.pop_front_if(|_| self.sent.len() < IN_FLIGHT) else { return false };
+        let partition = self.next % self.requests.len();
+        let request = &self.requests[partition];
+        self.frame.clone_from(&request.frame);
+        if let Some(producer) = &mut self.producer {
+            producer.stamp(&mut self.frame[request.batch.clone()], partition, request.records);
+        }
+        self.sent.push_back((due, self.producer.as_ref().map_or(0, Producer::epoch)));
+        (self.next, self.written) = (self.next + 1, 0);
+        true
     }
 
     /// Returns the number of responses. Unless `is_measured`, errors from a leader that is not ready are tolerated.
@@ -87,10 +108,12 @@ impl Connection {
             let has_more =
                 self.inbox.fill(&mut self.stream).map_err(|e| format!("a broker closed a connection: {e}"))?;
             while let Some(frame) = self.inbox.frame() {
+                let (due, epoch) = self.sent.pop_front().ok_or("an answer too many")?;
                 if !self.is_floor && !is_taken(frame, is_measured)? {
                     self.is_early = true;
+                    self.producer.iter_mut().for_each(|producer| producer.on_refused(epoch));
                 }
-                latencies.add(self.sent.pop_front().ok_or("an answer too many")?.elapsed());
+                latencies.add(due.elapsed());
                 count += 1;
             }
             if !has_more {
@@ -106,7 +129,8 @@ fn is_taken(frame: &[u8], is_measured: bool) -> Result<bool, Failure> {
     match ErrorCode::from_i16(code.unwrap_or(0)) {
         ErrorCode::None => Ok(true),
         // The topic is new: leaders may not know it yet, and followers may not have joined the ISR.
-        ErrorCode::NotLeaderOrFollower | ErrorCode::UnknownTopicOrPartition | ErrorCode::NotEnoughReplicas
+        // The batches behind a refused one are out of sequence.
+        ErrorCode::NotLeaderOrFollower | ErrorCode::UnknownTopicOrPartition | ErrorCode::NotEnoughReplicas | ErrorCode::OutOfOrderSequenceNumber
             if !is_measured =>
         {
             Ok(false)

@@ -13,12 +13,14 @@ mod consumer;
 mod failover;
 mod figures;
 mod hold;
+mod idempotence;
 mod idle;
 mod nodes;
 mod produce;
 mod queues;
 mod reader;
 mod rebalance;
+mod stream;
 mod target;
 mod transactions;
 
@@ -112,6 +114,8 @@ fn parse(args: &[String]) -> Result<Options, Failure> {
             "--behind" => options.load.behind = Some(value.clone()),
             "--fill" => options.load.fill_mb = number()?,
             "--nodes-are" => options.load.is_floor = value == "floor",
+            "--tls-ports" => options.load.tls_ports = value.split(',').filter_map(|port| port.parse().ok()).collect(),
+            "--tls-authority" => options.load.tls_authority = value.clone(),
             "--rate" => options.load.mb_per_second = number()? as f64,
             _ => return Err(format!("{name}: unknown")),
         }

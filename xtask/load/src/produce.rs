@@ -1,5 +1,6 @@
 //! Sends Produce requests at full speed or at a fixed rate, over many connections from one thread, with optional
-//! readers. Each request is encoded once and reused, so that the brokers are the bottleneck.
+//! readers. Each request is encoded once and reused, so that the brokers are the bottleneck. With acks=all the producers are
+//! idempotent, as Java's are by default.
 
 use std::time::{Duration, Instant};
 
@@ -42,6 +43,9 @@ pub struct Load {
     pub fill_mb: u64,
     /// Whether the nodes run the floor instead of a broker.
     pub is_floor: bool,
+    /// If set, producers use TLS on these ports, one for each node, and trust the PEM file `tls_authority`.
+    pub tls_ports: Vec<u16>,
+    pub tls_authority: String,
 }
 
 impl Default for Load {
@@ -62,6 +66,8 @@ impl Default for Load {
             behind: None,
             fill_mb: 0,
             is_floor: false,
+            tls_ports: Vec::new(),
+            tls_authority: String::new(),
         }
     }
 }

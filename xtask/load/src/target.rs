@@ -13,13 +13,16 @@ use protocol::messages::ProduceRequest;
 use protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::wire::Records;
+use tls::Session;
 use tools::client::{NewTopic, Topics};
 
 use crate::Failure;
-use crate::connection::Connection;
+use crate::connection::{Connection, PreparedRequest};
+use crate::idempotence::Producer;
 use crate::nodes::{CLIENT_ID, Node, Nodes, PATIENCE};
 use crate::produce::Load;
 use crate::reader::{Begin, Reader};
+use crate::stream::Stream;
 
 /// The last Produce version that identifies topics by name.
 pub const PRODUCE: i16 = 12;
@@ -29,7 +32,7 @@ pub struct Target<'a> {
     nodes: &'a Nodes,
     load: &'a Load,
     /// Requests, one for each partition that the node leads.
-    frames: Vec<(&'a Node, Arc<Vec<Vec<u8>>>)>,
+    frames: Vec<(&'a Node, Arc<Vec<PreparedRequest>>)>,
     /// Whether the topic was created for this load and is deleted after it.
     is_ours: bool,
     /// The batch size before compression.
@@ -66,7 +69,7 @@ impl Target<'_> {
                 topics.iter().flat_map(|(topic, leaders)| leaders.iter().map(move |(p, leader)| (topic, p, leader)));
             let led = led.filter(|(.., leader)| **leader == node.id);
             let its =
-                led.map(|(topic, index, _)| request(load, topic, *index, &batch)).collect::<Result<Vec<_>, _>>()?;
+                led.map(|(topic, index, _)| request(load, topic, *index, (&batch, batch_records))).collect::<Result<Vec<_>, _>>()?;
             if !its.is_empty() {
                 frames.push((node, Arc::new(its)));
             }
@@ -78,10 +81,25 @@ impl Target<'_> {
     pub fn producers(&self, poll: &Poll) -> Result<Vec<Connection>, Failure> {
         let connection = |i: usize| {
             let (node, frames) = &self.frames[i % self.frames.len()];
-            let stream = dial(node, poll, i)?;
-            Ok(Connection::new(stream, frames.clone(), i / self.frames.len(), self.load.is_floor))
+            let producer = (self.load.acks == -1).then(|| Producer::new(i, frames.len()));
+            let stream = self.connect_producer(node, poll, i)?;
+            Ok(Connection::new(stream, frames.clone(), i / self.frames.len(), producer, self.load.is_floor))
         };
         (0..self.load.connections).map(connection).collect()
+    }
+
+    fn connect_producer(&self, node: &Node, poll: &Poll, token: usize) -> Result<Stream, Failure> {
+        let Some((_, port)) = self.nodes.all.iter().zip(&self.load.tls_ports).find(|(of, _)| of.id == node.id) else {
+            return Ok(Stream::new(register(connect(node, node.address.port)?, poll, token)?, None));
+        };
+        let client = tls::Client::load(&|key| match key {
+            "ssl.truststore.type" => Some("PEM".to_owned()),
+            "ssl.truststore.location" => Some(self.load.tls_authority.clone()),
+            _ => None,
+        })?;
+        let mut socket = connect(node, *port)?;
+        let session = Session::connect(&client, &node.address.host, &mut socket).map_err(|e| e.to_string())?;
+        Ok(Stream::new(register(socket, poll, token)?, Some(session)))
     }
 
     /// One reader of the whole topic: a connection to each node.
@@ -91,7 +109,7 @@ impl Target<'_> {
         for node in &self.nodes.all {
             let led: Vec<i32> = leaders.iter().filter(|(_, id)| **id == node.id).map(|(index, _)| *index).collect();
             if self.load.is_floor || !led.is_empty() {
-                let stream = dial(node, poll, first + all.len())?;
+                let stream = register(connect(node, node.address.port)?, poll, first + all.len())?;
                 all.push(Reader::new(stream, if self.load.is_floor { "" } else { topic }, &led, begin)?);
             }
         }
@@ -127,9 +145,11 @@ fn leaders(nodes: &Nodes, topic: &str, count: usize) -> Result<BTreeMap<i32, i32
     }
 }
 
-fn dial(node: &Node, poll: &Poll, token: usize) -> Result<TcpStream, Failure> {
-    let address = (node.address.host.as_str(), node.address.port);
-    let stream = std::net::TcpStream::connect(address).map_err(|e| format!("{}: {e}", node.address))?;
+fn connect(node: &Node, port: u16) -> Result<std::net::TcpStream, Failure> {
+    std::net::TcpStream::connect((node.address.host.as_str(), port)).map_err(|e| format!("{}:{port}: {e}", node.address.host))
+}
+
+fn register(stream: std::net::TcpStream, poll: &Poll, token: usize) -> Result<TcpStream, Failure> {
     stream.set_nodelay(true).and_then(|()| stream.set_nonblocking(true)).map_err(|e| e.to_string())?;
     let mut stream = TcpStream::from_std(stream);
     let interest = Interest::READABLE | Interest::WRITABLE;
@@ -163,14 +183,20 @@ fn text(record: u64, length: usize) -> Vec<u8> {
     out
 }
 
-fn request(load: &Load, topic: &str, partition: i32, batch: &[u8]) -> Result<Vec<u8>, Failure> {
+fn request(load: &Load, topic: &str, partition: i32, (batch, records): (&[u8], usize)) -> Result<PreparedRequest, Failure> {
+    let prepared = |frame: Vec<u8>, trailer: usize| {
+        let end = frame.len() - trailer;
+        PreparedRequest { frame, batch: end - batch.len()..end, records: records as i32 }
+    };
     if load.is_floor {
         let kind = if load.replicas == 1 { floor::APPEND_ALONE } else { floor::APPEND };
-        return Ok(floor::request(kind, partition as u32, batch));
+        return Ok(prepared(floor::request(kind, partition as u32, batch), 0));
     }
     let data =
         PartitionProduceData { index: partition, records: Some(Records::Inline(batch.into())), ..Default::default() };
     let topic = TopicProduceData { name: topic.into(), partition_data: vec![data], ..Default::default() };
     let request = ProduceRequest { acks: load.acks, timeout_ms: 30_000, topic_data: vec![topic], ..Default::default() };
-    encode_request(ApiKey::Produce, PRODUCE, 1, Some(CLIENT_ID), &request).map_err(|e| e.to_string())
+    let frame = encode_request(ApiKey::Produce, PRODUCE, 1, Some(CLIENT_ID), &request).map_err(|e| e.to_string())?;
+    // The empty tag sections of the partition, the topic and the request follow the batch.
+    Ok(prepared(frame, 3))
 }

@@ -1,5 +1,5 @@
-//! `cargo xtask bench cores`: one node's throughput on one CPU, on two, and so on. The clients send precompressed
-//! batches, which the node has to decompress, so they use little CPU themselves.
+//! `cargo xtask bench cores`: one node's throughput on one CPU, on two, and so on, and the share of Zwirn's work that holds
+//! the node's lock. The clients send precompressed batches, which the node has to decompress, so they use little CPU themselves.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,76 +7,129 @@ use std::thread::available_parallelism;
 
 use acceptance::cluster::{Cluster, Plan};
 use acceptance::env::{Env, Side};
+use acceptance::ports::free_ports;
 use acceptance::process;
+use acceptance::stories::http_get;
 
 use super::figures::{Figure, load, load_program};
+use super::page_cache::PageCacheFiller;
 use super::warm_up::{Limits, WarmUp};
 use super::{JVM, parse_numbers, table};
 
 const USAGE: &str = "usage: cargo xtask bench cores [--seconds N] [--only kafka|zwirn] [--write]";
-const LOAD: &str = "--nodes-are brokers --topic cores --replicas 1 --acks 1 --partitions 100 --connections 200 --batch 16384 --codec gzip";
+const LOAD: &str = "--nodes-are brokers --topic cores --replicas 1 --acks 1 --partitions 100 --connections 200 --warm-up 2";
+const COMPRESSED: &str = "--batch 16384 --codec gzip";
+/// The loads whose lock share is measured, with their names on the page. The less work a request is, the larger its share.
+const LOCK_LOADS: [(&str, &str); 4] = [
+    ("16 KiB, gzip", COMPRESSED),
+    ("64 KiB", "--batch 65536"),
+    ("16 KiB", "--batch 16384"),
+    ("1 KB", "--batch 1000"),
+];
 
-/// One side's throughput in MB/s for each number of CPUs.
-pub type Speeds = Vec<(usize, f64)>;
+/// One side's figures on a number of CPUs.
+pub struct CoresSample {
+    pub cores: usize,
+    pub mb_per_second: f64,
+    /// The part of these CPUs that the clients have used, in CPUs.
+    pub client_cores: f64,
+    /// The time under the lock, as a share of the node's CPU time. Only Zwirn has it, on all CPUs.
+    pub lock_shares: Vec<(&'static str, f64)>,
+}
+
+struct Bench<'a> {
+    env: &'a Env,
+    program: &'a Path,
+    cache: PageCacheFiller,
+    seconds: u64,
+    all_cores: usize,
+}
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let numbers: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
     let mut seconds = 10;
     let sides = parse_numbers(&numbers, USAGE, &mut [("--seconds", &mut seconds)])?;
-    let env = Env::new(root)?;
-    let program = load_program(root)?;
-    let all = available_parallelism().map_err(|e| e.to_string())?.get();
-    let steps: Vec<usize> = (0..).map(|power| 1 << power).take_while(|cores| *cores <= all).collect();
+    let (env, program) = (Env::new(root)?, load_program(root)?);
+    let all_cores = available_parallelism().map_err(|e| e.to_string())?.get();
+    let bench = Bench { env: &env, program: &program, cache: PageCacheFiller::new(&env.stories)?, seconds, all_cores };
     let mut legs = Vec::new();
     for side in sides {
-        let mut speeds = Speeds::new();
-        for cores in &steps {
-            let figures = measure(&env, side, &program, *cores, seconds)?;
-            let shown: Vec<String> = figures.iter().map(|f| format!("{} {:.1} {}", f.name, f.value, f.unit)).collect();
-            println!("{}, {cores} cores: {}", side.name(), shown.join(", "));
-            let speed = figures.iter().find(|figure| figure.name == "produced" && figure.unit == "MB/s");
-            speeds.push((*cores, speed.ok_or("load did not report its speed")?.value));
+        let mut samples = Vec::new();
+        for cores in (0..).map(|power| 1 << power).take_while(|cores| *cores <= all_cores) {
+            let sample = bench.measure(side, cores)?;
+            let CoresSample { mb_per_second, client_cores, lock_shares, .. } = &sample;
+            println!("{}, {cores} cores: {mb_per_second:.0} MB/s, {client_cores:.2} cores for clients", side.name());
+            lock_shares.iter().for_each(|(name, share)| println!("    {name}: {:.1} % under the lock", share * 100.0));
+            samples.push(sample);
         }
-        legs.push((side.name(), speeds));
+        legs.push((side.name(), samples));
     }
     if args.contains(&"--write") { table::keep(root, |results| results.set_cores(&legs)) } else { Ok(()) }
 }
 
-fn measure(env: &Env, side: Side, program: &Path, cores: usize, seconds: u64) -> Result<Vec<Figure>, String> {
-    let settings = |plan: &Plan| {
-        format!("process.roles=broker,controller\n{}{}", plan.static_voters(1), plan.combined_listeners())
-    };
-    let mut cluster = Cluster::lay_out(env, &format!("cores-{}", side.name()), 1, &settings)?;
-    cluster.format_as(env, side, 1, &[])?;
-    let mut node = Command::new("taskset");
-    node.args(["--cpu-list", &format!("0-{}", cores - 1)]);
-    match (side, &env.kafka) {
-        (Side::Kafka, Ok(kafka)) => {
-            let java = kafka.java("kafka.Kafka", &JVM);
-            node.arg(java.get_program()).args(java.get_args());
+impl Bench<'_> {
+    fn measure(&self, side: Side, cores: usize) -> Result<CoresSample, String> {
+        let http = format!("127.0.0.1:{}", free_ports(1)?[0]);
+        let cluster = self.start(side, cores, &http)?;
+        if side == Side::Kafka {
+            // The load saturates the node's processors, so the JIT compiler gets only a part of one.
+            let limits = Limits { min_seconds: 180, max_seconds: 360 };
+            let window = || Figure::find(&self.window(&cluster, COMPRESSED)?, "CPU of all nodes", "s/GB");
+            println!("kafka, {cores} cores, warm-up: {}", WarmUp::run(limits, self.seconds, window)?);
         }
-        (Side::Kafka, Err(missing)) => return Err(missing.into()),
-        (Side::Zwirn, _) => {
-            node.arg(&env.binary).arg("server");
+        let figures = self.window(&cluster, COMPRESSED)?;
+        let mb_per_second = Figure::find(&figures, "produced", "MB/s")?;
+        let used_by_clients = Figure::find(&figures, "CPU of the client", "s/GB")? * mb_per_second / 1e3;
+        let client_cores = (used_by_clients - (self.all_cores - cores) as f64).max(0.0);
+        let mut lock_shares = Vec::new();
+        for (name, batches) in LOCK_LOADS.into_iter().filter(|_| side == Side::Zwirn && 2 * cores > self.all_cores) {
+            let times = || Ok::<_, String>((lock_seconds(&http)?, cluster.cpu_seconds(1).ok_or("the node has ended")?));
+            let (before, _, after) = (times()?, self.window(&cluster, batches)?, times()?);
+            lock_shares.push((name, (after.0 - before.0) / (after.1 - before.1)));
         }
+        super::end(cluster)?;
+        Ok(CoresSample { cores, mb_per_second, client_cores, lock_shares })
     }
-    cluster.start_command(1, node)?;
-    cluster.wait_for_brokers(1)?;
-    let window = || -> Result<Vec<Figure>, String> {
-        let mut command = load(program, "produce", &cluster);
-        command.args(LOAD.split(' ')).args(["--seconds", &seconds.to_string(), "--warm-up", "2"]);
-        process::output(command)?.lines().map(Figure::parse).collect()
-    };
-    if side == Side::Kafka {
-        // The load saturates the node's processors, so the JIT compiler gets only a part of one.
-        let limits = Limits { min_seconds: 180, max_seconds: 360 };
-        let warm_up = WarmUp::run(limits, seconds, || {
-            let cost = window()?.into_iter().find(|figure| figure.name == "CPU of all nodes" && figure.unit == "s/GB");
-            Ok(cost.ok_or("load did not report the CPU time")?.value)
-        })?;
-        println!("kafka, {cores} cores, warm-up: {warm_up}");
+
+    fn start(&self, side: Side, cores: usize, http: &str) -> Result<Cluster, String> {
+        let settings = |plan: &Plan| {
+            format!(
+                "process.roles=broker,controller\nlog.segment.delete.delay.ms=500\nzwirn.network.threads.min={cores}\n{}{}",
+                plan.static_voters(1),
+                plan.combined_listeners()
+            )
+        };
+        let mut cluster = Cluster::lay_out(self.env, &format!("cores-{}", side.name()), 1, &settings)?;
+        cluster.format_as(self.env, side, 1, &[])?;
+        let mut node = Command::new("taskset");
+        node.args(["--cpu-list", &format!("0-{}", cores - 1)]);
+        match (side, &self.env.kafka) {
+            (Side::Kafka, Ok(kafka)) => {
+                let java = kafka.java("kafka.Kafka", JVM);
+                node.arg(java.get_program()).args(java.get_args());
+                cluster.start_command(1, node)?;
+            }
+            (Side::Kafka, Err(missing)) => return Err(missing.into()),
+            (Side::Zwirn, _) => {
+                node.arg(&self.env.binary).arg("server");
+                cluster.start_with(1, node, &["--http-listen", http])?;
+            }
+        }
+        cluster.wait_for_brokers(1)?;
+        Ok(cluster)
     }
-    let figures = window()?;
-    super::end(cluster)?;
-    Ok(figures)
+
+    /// Returns the output of `load`.
+    fn window(&self, cluster: &Cluster, batches: &str) -> Result<String, String> {
+        self.cache.fill()?;
+        let mut command = load(self.program, "produce", cluster);
+        command.args(LOAD.split(' ')).args(batches.split(' ')).args(["--seconds", &self.seconds.to_string()]);
+        process::output(command)
+    }
+}
+
+fn lock_seconds(http: &str) -> Result<f64, String> {
+    let page = http_get(http, "/metrics")?;
+    let value = page.lines().find_map(|line| line.strip_prefix("zwirn_node_lock_held_seconds_total ")?.parse().ok());
+    value.ok_or_else(|| "the metrics lack the time under the lock".to_owned())
 }

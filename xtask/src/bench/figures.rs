@@ -26,6 +26,13 @@ impl Figure {
         };
         figure(&line.split('\t').collect::<Vec<_>>()).ok_or_else(|| format!("load printed: {line}"))
     }
+
+    /// Returns one value from the output of `load`.
+    pub fn find(output: &str, name: &str, unit: &str) -> Result<f64, String> {
+        let figures = output.lines().map(Figure::parse).collect::<Result<Vec<_>, _>>()?;
+        let found = figures.iter().find(|figure| figure.name == name && figure.unit == unit);
+        found.map(|figure| figure.value).ok_or_else(|| format!("load did not report {name} in {unit}"))
+    }
 }
 
 /// Builds the load generators and returns their directory. One build with the broker shares the dependencies.

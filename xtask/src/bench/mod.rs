@@ -9,6 +9,7 @@ mod cores;
 mod failover;
 mod figures;
 mod gray;
+mod page_cache;
 mod produce;
 mod queues;
 mod scale;
@@ -16,6 +17,7 @@ mod search;
 mod secured;
 mod sustained;
 mod table;
+mod tls_cost;
 mod warm_up;
 
 use std::path::{Path, PathBuf};
@@ -25,8 +27,20 @@ use acceptance::cluster::{Cluster, files_under};
 use acceptance::env::{Env, Side};
 use acceptance::process;
 
-/// The JVM options for all measurements of Apache Kafka.
-const JVM: [&str; 3] = ["-Xms1g", "-Xmx1g", "-XX:+UseG1GC"];
+/// The JVM options for all measurements of Apache Kafka are those of its operations guide. The guide's 6 GiB of heap are for
+/// a machine with one broker, so each of three brokers gets a third.
+const JVM: &[&str] = &[
+    "-Xms2g",
+    "-Xmx2g",
+    "-XX:MetaspaceSize=96m",
+    "-XX:+UseG1GC",
+    "-XX:MaxGCPauseMillis=20",
+    "-XX:InitiatingHeapOccupancyPercent=35",
+    "-XX:G1HeapRegionSize=16M",
+    "-XX:MinMetaspaceFreeRatio=50",
+    "-XX:MaxMetaspaceFreeRatio=80",
+    "-XX:+ExplicitGCInvokesConcurrent",
+];
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     match args {
@@ -35,6 +49,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         ["gray", rest @ ..] => gray::run(root, rest),
         ["client-timeouts", rest @ ..] => client_timeouts::run(root, rest),
         ["secured", rest @ ..] => secured::run(root, rest),
+        ["tls", rest @ ..] => tls_cost::run(root, rest),
         ["acls", rest @ ..] => acls::run(root, rest),
         ["cores", rest @ ..] => cores::run(root, rest),
         ["search", rest @ ..] => search::run(root, rest),
@@ -113,10 +128,10 @@ fn start(env: &Env, side: Side, settings: &str) -> Result<Cluster, String> {
     Ok(cluster)
 }
 
-/// Starts a node. Apache Kafka gets the benchmark's JVM options, with a 1 GiB heap.
+/// Starts a node. Apache Kafka gets the benchmark's JVM options.
 fn start_node(cluster: &mut Cluster, env: &Env, side: Side, id: i32) -> Result<(), String> {
     match (side, &env.kafka) {
-        (Side::Kafka, Ok(kafka)) => cluster.start_command(id, kafka.java("kafka.Kafka", &JVM)),
+        (Side::Kafka, Ok(kafka)) => cluster.start_command(id, kafka.java("kafka.Kafka", JVM)),
         _ => cluster.start_as(env, side, id),
     }
 }

@@ -71,34 +71,37 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
+/// The nodes use TLS with each other, and with clients on `ports`.
+pub fn start_cluster(env: &Env, side: Side, ports: &[u16]) -> Result<Cluster, String> {
+    let mut cluster = Cluster::prepare_as(env, &format!("bench-secured-{}", side.name()), &|plan| {
+        let certificates = Certificates::beside(&plan.log_dir);
+        format!(
+            "process.roles=broker,controller\n{}listeners=PLAINTEXT://127.0.0.1:{},TLS://127.0.0.1:{},\
+             CONTROLLER://127.0.0.1:{}\nlistener.security.protocol.map=PLAINTEXT:PLAINTEXT,TLS:SSL,CONTROLLER:SSL\n\
+             inter.broker.listener.name=TLS\nssl.enabled.protocols=TLSv1.3\nmin.insync.replicas=2\n\
+             log.segment.delete.delay.ms=500\n{}",
+            plan.static_voters(3),
+            plan.client_port(),
+            ports[plan.id - 1],
+            plan.controller_port(plan.id),
+            certificates.node_stores(plan.id)
+        )
+    })?;
+    let certificates = Certificates::beside(&cluster.node(1).log_dir);
+    certificates.make(env, 3)?;
+    for id in 1..=3 {
+        cluster.format_as(env, side, id, &[])?;
+        super::start_node(&mut cluster, env, side, id)?;
+    }
+    cluster.wait_for_brokers(3)?;
+    Ok(cluster)
+}
+
 impl<'a> Bench<'a> {
     fn start(env: &'a Env, kafka: &'a Kafka, side: Side, seconds: u64) -> Result<Bench<'a>, String> {
         let ports = free_ports(3)?;
-        let mut cluster = Cluster::prepare_as(env, &format!("bench-secured-{}", side.name()), &|plan| {
-            let certificates = Certificates::beside(&plan.log_dir);
-            format!(
-                "process.roles=broker,controller\n{}listeners=PLAINTEXT://127.0.0.1:{},TLS://127.0.0.1:{},\
-                 CONTROLLER://127.0.0.1:{}\nlistener.security.protocol.map=PLAINTEXT:PLAINTEXT,TLS:SSL,CONTROLLER:SSL\n\
-                 inter.broker.listener.name=TLS\nssl.enabled.protocols=TLSv1.3\nmin.insync.replicas=2\n{}",
-                plan.static_voters(3),
-                plan.client_port(),
-                ports[plan.id - 1],
-                plan.controller_port(plan.id),
-                certificates.node_stores(plan.id)
-            )
-        })?;
+        let cluster = start_cluster(env, side, &ports)?;
         let certificates = Certificates::beside(&cluster.node(1).log_dir);
-        certificates.make(env, 3)?;
-        for id in 1..=3 {
-            cluster.format_as(env, side, id, &[])?;
-            match side {
-                Side::Kafka => {
-                    cluster.start_command(id, kafka.java("kafka.Kafka", &["-Xms1g", "-Xmx1g", "-XX:+UseG1GC"]))?;
-                }
-                Side::Zwirn => cluster.start_as(env, side, id)?,
-            }
-        }
-        cluster.wait_for_brokers(3)?;
         cluster.create_topic(env, TOPIC, 3, &[])?;
         let (authority, config) = (certificates.authority_file(), cluster.dir.join("client.properties"));
         let text = format!("security.protocol=SSL\nssl.enabled.protocols=TLSv1.3\n{}", certificates.authority());

@@ -34,6 +34,7 @@ const RULES: &[Rule] = &[
         patterns: &["std::thread", "thread::spawn"],
         what: "a thread: logic runs on its caller's",
         allowed: &[
+            REAL_DISK,
             "credentials",
             "server",
             "tools",

@@ -93,6 +93,10 @@ impl Coordinators {
         runtimes_ms.min(self.markers.next_deadline()).min(asks_ms).min(self.share.next_deadline())
     }
 
+    pub fn has_outcomes(&self) -> bool {
+        !self.outcomes.is_empty()
+    }
+
     pub fn take_outcomes(&mut self) -> Vec<Outcome> {
         std::mem::take(&mut self.outcomes)
     }
@@ -112,11 +116,10 @@ impl Coordinators {
         self.share.on_role_changed(topic, partition);
     }
 
-    /// Called when the log end or the high watermark of any partition has advanced.
-    pub fn on_moved(&mut self, key: PartitionKey) {
-        self.groups.runtime.on_moved(key);
-        self.transactions.runtime.on_moved(key);
-        self.share.service.runtime.on_moved(key);
+    /// Called when the log end or the high watermark of any partition has advanced. Returns whether that is work for a
+    /// coordinator.
+    pub fn on_moved(&mut self, key: PartitionKey) -> bool {
+        self.groups.runtime.on_moved(key) || self.transactions.runtime.on_moved(key) || self.share.service.runtime.on_moved(key)
     }
 
     /// Called when the log data that a loading shard waits for is in memory.

@@ -130,11 +130,13 @@ impl<S: Shard, W> Runtime<S, W> {
         }
     }
 
-    /// Called when the log end or the high watermark of any partition has advanced.
-    pub fn on_moved(&mut self, key: PartitionKey) {
-        if self.topic == Some(key.0) {
+    /// Called when the log end or the high watermark of any partition has advanced. Returns whether it is a shard's.
+    pub fn on_moved(&mut self, key: PartitionKey) -> bool {
+        let is_shard = self.topic == Some(key.0);
+        if is_shard {
             self.touched.insert(key.1);
         }
+        is_shard
     }
 
     pub fn is_any_loading(&self) -> bool {

@@ -44,6 +44,7 @@ mod shares;
 mod start;
 mod stop;
 mod streams_topics;
+mod turn_schedule;
 mod work;
 
 use std::net::IpAddr;
@@ -76,6 +77,7 @@ use crate::request_holds::RequestHolds;
 use crate::share_partitions::SharePartitions;
 use outbound::{Loopback, Pending};
 use stop::Shutdown;
+use turn_schedule::TurnSchedule;
 use work::Tasks;
 
 pub use recording::HostFault;
@@ -114,6 +116,7 @@ pub struct Node {
     stop_check: StopCheck,
 
     tasks: Tasks,
+    schedule: TurnSchedule,
     effects: Vec<Effect>,
     rng: fastrand::Rng,
     /// The buffer that every decompression reuses.
@@ -129,6 +132,7 @@ pub struct Node {
 impl Node {
     /// Registers a new connection. `listener` is an index into the listeners of [`Node::config`].
     pub fn accepted(&mut self, conn: ConnId, listener: usize, peer: IpAddr, now: Now) {
+        self.schedule.require_full_turn();
         let kind = self.listener_kind(listener);
         let name = self.config.listeners.get(listener).map_or("", |listener| &listener.name);
         if kind == ListenerKind::Controller || name == self.config.inter_broker_listener_name {
@@ -187,6 +191,7 @@ impl Node {
 
     /// Reports that the peer closed the connection or that it broke.
     pub fn closed(&mut self, conn: ConnId, now: Now) {
+        self.schedule.require_full_turn();
         let Some(broker) = self.gateway.closed(conn) else { return };
         self.forget_waiting(conn);
         if let Some(broker) = broker {
@@ -211,6 +216,7 @@ impl Node {
     }
 
     pub fn link_down(&mut self, link: LinkId, refused: bool, now: Now) {
+        self.schedule.require_full_turn();
         self.links.down(link, refused, now);
         // Requests in the same turn must already see the broker as suspect.
         self.drain_contacts(now);
@@ -218,7 +224,9 @@ impl Node {
 
     /// Handles a response to one of this node's requests. `frame` excludes the length prefix.
     pub fn link_frame(&mut self, link: LinkId, frame: Payload<'_>, now: Now) {
-        let Some(answered) = self.links.frame(link, &frame, now, &mut self.effects) else { return };
+        let answered = self.links.frame(link, &frame, now, &mut self.effects);
+        self.schedule.on_event(answered.as_ref().is_some_and(|answered| matches!(answered.pending, Pending::Fetch { .. })));
+        let Some(answered) = answered else { return };
         let body = frame.slice(answered.body_at..frame.len());
         self.on_response(answered.pending, answered.version, body, now);
     }
@@ -228,6 +236,32 @@ impl Node {
         if self.has_failed || self.has_stopped() {
             return;
         }
+        if !self.short_turn(now) {
+            self.full_turn(now);
+        }
+        if cfg!(debug_assertions) {
+            self.check(now);
+        }
+    }
+
+    /// Returns false if the turn has to be a full one.
+    fn short_turn(&mut self, now: Now) -> bool {
+        while self.schedule.is_short_turn(now) && self.holds.is_empty() && !self.coordinators.has_outcomes() {
+            if !self.replicas.drive_traffic(&world!(self, now)) {
+                break;
+            }
+            if !self.settle_outcomes(now) {
+                self.poll_writes(now);
+                self.schedule.add_deadline(self.replicas.traffic_deadline().min(self.gateway.next_deadline()));
+                return true;
+            }
+        }
+        false
+    }
+
+    #[inline(never)]
+    fn full_turn(&mut self, now: Now) {
+        self.schedule.require_full_turn();
         self.check_clocks(now);
         self.links.tick(now, &mut self.effects);
         self.gateway.end_throttles(now, &mut self.effects);
@@ -239,7 +273,7 @@ impl Node {
         }
         // Each step may give the others work: a commit publishes a partition, which asks for an ISR change, which this
         // node as controller appends.
-        for _ in 0..ROUNDS_MAX {
+        let is_idle = (0..ROUNDS_MAX).any(|_| {
             let mut busy = self.drain_failures(now);
             busy |= self.drive_quorum(now);
             busy |= self.drive_controller(now);
@@ -248,17 +282,15 @@ impl Node {
             busy |= self.shares.is_active() && self.drive_shares(now);
             busy |= self.drive_coordinators(now);
             busy |= self.drive_peers(now);
-            if !busy {
-                break;
-            }
-        }
+            !busy
+        });
         self.drive_forwarder(now);
         self.poll_shutdown(now);
         self.poll_writes(now);
         self.poll_backlog(now);
         self.poll_recorder(now);
-        if cfg!(debug_assertions) {
-            self.check(now);
+        if is_idle && matches!(self.shutdown, Shutdown::No) {
+            self.schedule = TurnSchedule::after_full_turn(self.components_deadline(), now);
         }
     }
 
@@ -291,6 +323,10 @@ impl Node {
         if self.has_failed || self.has_stopped() {
             return i64::MAX;
         }
+        self.schedule.next_deadline().unwrap_or_else(|| self.components_deadline())
+    }
+
+    fn components_deadline(&self) -> i64 {
         let mut at =
             self.links.next_deadline().min(self.quorum.raft().next_deadline()).min(self.forwarder.next_deadline());
         at = at.min(self.controller.next_deadline());
@@ -304,6 +340,12 @@ impl Node {
 
     pub fn take_effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.effects)
+    }
+
+    /// Like [`Node::take_effects`], but the node keeps the memory of the driver's empty list.
+    pub fn swap_effects(&mut self, empty: &mut Vec<Effect>) {
+        debug_assert!(empty.is_empty());
+        std::mem::swap(&mut self.effects, empty);
     }
 
     pub fn image(&self) -> &MetadataImage {

@@ -150,6 +150,7 @@ impl Node {
 
     /// Returns `None` until the quorum's leader has answered; the driver asks again after the next turn.
     pub fn can_stop(&mut self, now: Now) -> Option<Verdict> {
+        self.schedule.require_full_turn();
         match self.stop_check.poll(&world!(self, now)) {
             Progress::Done(verdict) => return Some(verdict),
             Progress::Ask(request) => {

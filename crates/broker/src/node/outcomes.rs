@@ -3,6 +3,7 @@
 use chronicle::EventKind;
 use protocol::messages::FetchResponse;
 use protocol::time::Now;
+use replication::PartitionKey;
 
 use super::Node;
 use super::outbound::{ControllerRequest, Pending};
@@ -32,18 +33,19 @@ impl Node {
     pub(super) fn settle_outcomes(&mut self, now: Now) -> bool {
         let mut any = false;
         loop {
-            let outcomes = self.replicas.take_outcomes();
-            if outcomes.is_empty() {
-                return any;
-            }
+            let Some(mut outcomes) = self.replicas.take_outcomes() else { return any };
             any = true;
-            for outcome in outcomes {
+            for outcome in outcomes.drain(..) {
                 self.settle_outcome(outcome, now);
             }
+            self.replicas.reuse_outcomes(outcomes);
         }
     }
 
     fn settle_outcome(&mut self, outcome: replicas::Outcome, now: Now) {
+        if !outcome.is_traffic() {
+            self.schedule.require_full_turn();
+        }
         match outcome {
             replicas::Outcome::Run(task, job) => self.run(Task::Replicas(task), Work::Job(job), now),
             replicas::Outcome::Fail(message) => self.fail(message),
@@ -77,12 +79,7 @@ impl Node {
                 self.coordinators.on_role_changed(&topic, partition);
             }
             replicas::Outcome::UnreadyLeaders(brokers) => self.peers.set_unready_leaders(brokers),
-            replicas::Outcome::PartitionAdvanced(key) => {
-                self.coordinators.on_moved(key);
-                if self.shares.is_active() {
-                    self.shares.on_partition_changed(key);
-                }
-            }
+            replicas::Outcome::PartitionAdvanced(key) => self.on_partition_advanced(key),
             replicas::Outcome::BytesReplicated { topic, bytes } => {
                 self.gateway.count_replicated(topic, &self.image, bytes)
             }
@@ -94,6 +91,12 @@ impl Node {
             }
             replicas::Outcome::Send(ask) => self.ask_for_replicas(ask, now),
             replicas::Outcome::Event(what) => self.record(what, now),
+        }
+    }
+
+    fn on_partition_advanced(&mut self, key: PartitionKey) {
+        if self.coordinators.on_moved(key) | self.shares.on_partition_changed(key) {
+            self.schedule.require_full_turn();
         }
     }
 

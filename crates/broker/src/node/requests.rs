@@ -8,7 +8,7 @@ use storage::Payload;
 
 use super::Node;
 use super::outbound::ControllerRequest;
-use crate::effect::ConnId;
+use crate::effect::{ConnId, ListenerKind};
 use crate::gateway::{Context, Head, HeldRequest, Inspection, Reply, ReplyTo};
 use crate::handlers::{Handled, fetch_response};
 use crate::links::Outgoing;
@@ -61,6 +61,7 @@ impl Node {
             Ok(cx) => Context { inspection: std::mem::take(&mut self.inspection), ..cx },
             Err(why) => return self.close_connection(conn, why),
         };
+        self.schedule.on_event(cx.kind == ListenerKind::Broker && matches!(cx.reply.key, ApiKey::Produce | ApiKey::Fetch));
         let published = self.replicas.is_published().then_some(&self.image);
         match self.gateway.hold_early(&cx, (frame, body_at), published) {
             Ok(false) => {}

@@ -114,6 +114,7 @@ impl Node {
             loggers: Default::default(),
             load: Default::default(),
             stop_check: Default::default(),
+            schedule: super::TurnSchedule::FULL,
             unclean_elections: 0,
             recorder,
             scratch: Scratch::default(),

@@ -56,6 +56,7 @@ impl Node {
         if !matches!(self.shutdown, Shutdown::No) {
             return;
         }
+        self.schedule.require_full_turn();
         let controlled = self.config.controlled_shutdown_enable;
         tracing::info!(node = self.config.node_id, controlled, "shutdown begins");
         self.record(EventKind::Stopping { is_controlled: controlled }, now);

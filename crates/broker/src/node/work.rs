@@ -87,6 +87,9 @@ impl Node {
 
     /// The work of an [`Effect::Run`](crate::Effect::Run) has ended.
     pub fn done(&mut self, id: WorkId, output: Output, now: Now) {
+        if !matches!(id.0, Owner::Write(_)) {
+            self.schedule.require_full_turn();
+        }
         let (world, effects) = (&world!(self, now), &mut self.effects);
         match (id.0, output) {
             (Owner::Task(number), output) => self.on_task_done(number, output, now),
@@ -131,6 +134,7 @@ impl Node {
             if result.is_err() {
                 self.replicas.retry_writes(id, now);
             }
+            self.schedule.on_event(key.0 != raft::METADATA_TOPIC_ID && result.is_ok());
             match key.0 == raft::METADATA_TOPIC_ID {
                 true => self.quorum.on_log_written(result),
                 false => self.replicas.on_log_written(id, key, result, &world!(self, now)),

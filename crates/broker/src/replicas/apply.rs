@@ -124,7 +124,7 @@ impl Replicas {
         if changed && followed.is_some() {
             replica.partition.truncate_without_epochs(world.now)?;
         }
-        self.touched.insert(key);
+        self.touched.push(key);
         if changed {
             self.outcomes.push(Outcome::RoleChanged { topic: topic.to_owned(), partition: key.1 });
         }
@@ -171,7 +171,7 @@ impl Replicas {
         let partition = Partition::new(key, topic.to_owned(), world.config.node_id, log, high_watermark, settings);
         let mut replica = Replica::new(partition, dir, topic_config);
         replica.throttled = ThrottleState::of(world.image, world.config, topic, key.1);
-        self.all.insert(key, replica);
+        self.all.insert(key, Box::new(replica));
         if let Some(copy) = copy {
             self.resume_move(key, copy, state, world);
         }
@@ -215,7 +215,7 @@ impl Replicas {
     }
 
     /// Stops serving the replica and leaves its log on disk.
-    pub(super) fn detach_replica(&mut self, key: PartitionKey) -> Option<Replica> {
+    pub(super) fn detach_replica(&mut self, key: PartitionKey) -> Option<Box<Replica>> {
         let mut replica = self.all.remove(&key)?;
         replica.partition.log_mut().cancel_writes();
         replica.future.iter_mut().for_each(|future| future.log.cancel_writes());
@@ -224,7 +224,7 @@ impl Replicas {
         for fetcher in self.fetchers.values_mut() {
             fetcher.remove(key);
         }
-        self.touched.insert(key);
+        self.touched.push(key);
         self.outcomes.push(Outcome::RoleChanged { topic: replica.partition.topic.to_owned(), partition: key.1 });
         Some(replica)
     }
@@ -294,7 +294,7 @@ impl Replicas {
         replica.partition.log_mut().update_config(log_config);
         replica.topic_config = config;
         replica.throttled = throttled;
-        self.touched.insert(key);
+        self.touched.push(key);
     }
 
     /// Handles changed broker registrations: leaders re-evaluate the affected ISRs, and fetchers retry at once.

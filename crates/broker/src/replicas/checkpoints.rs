@@ -1,5 +1,6 @@
 //! Writes each log directory's offset checkpoint files, which the next start reads.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::PathBuf;
 
@@ -11,20 +12,21 @@ use super::{FlushOf, Replicas, World};
 impl Replicas {
     /// Returns all logs of a directory with their partition names and high watermarks. This includes unclaimed logs,
     /// because no log is claimed before the metadata is replayed.
-    fn logs_in(&self, dir: usize) -> impl Iterator<Item = ((String, i32), &Log, i64)> {
+    fn logs_in(&self, dir: usize) -> impl Iterator<Item = ((&str, i32), &Log, i64)> {
         let claimed = self.all.iter().filter_map(move |(key, replica)| {
-            let name = (replica.partition.topic.clone(), key.1);
+            let name = (replica.partition.topic.as_str(), key.1);
             replica.log_in(dir).map(|log| (name, log, replica.partition.high_watermark()))
         });
         let found = self.unclaimed.iter().flat_map(|(name, found)| found.iter().map(move |found| (name, found)));
         let found = found.filter(move |(_, found)| found.dir == dir);
-        claimed.chain(found.map(|(name, found)| (name.clone(), &found.log, found.high_watermark)))
+        claimed.chain(found.map(|(name, found)| ((name.0.as_str(), name.1), &found.log, found.high_watermark)))
     }
 
     /// High watermarks, log starts, recovery points and cleaned offsets of one directory.
     fn checkpoints(&self, index: usize) -> Checkpoints {
         let mut out = Checkpoints::default();
-        for (name, log, high_watermark) in self.logs_in(index) {
+        for ((topic, partition), log, high_watermark) in self.logs_in(index) {
+            let name = (topic.to_owned(), partition);
             out.high_watermarks.insert(name.clone(), high_watermark.min(log.end_offset()));
             out.recovery_points.insert(name.clone(), log.recovery_point());
             out.cleaned.extend(log.cleaned_upto().map(|offset| (name.clone(), offset)));
@@ -38,6 +40,19 @@ impl Replicas {
             out.log_starts.insert(name.clone(), log.log_start);
         }
         out
+    }
+
+    /// Covers everything in [`Replicas::checkpoints`], and costs an idle broker far less.
+    fn checkpoints_hash(&self, index: usize) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        for (name, log, high_watermark) in self.logs_in(index) {
+            let starts = (log.log_start_offset(), log.first_segment_base());
+            (name, high_watermark.min(log.end_offset()), log.recovery_point(), log.cleaned_upto(), starts).hash(&mut hasher);
+        }
+        for (name, log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {
+            (name, log.recovery_point, log.log_start).hash(&mut hasher);
+        }
+        hasher.finish()
     }
 
     /// Returns the directory's checkpoint files whose content has changed.
@@ -59,6 +74,10 @@ impl Replicas {
             if !self.is_online(index) || self.checkpointing.contains(&index) || lacks_log {
                 continue;
             }
+            let hash = self.checkpoints_hash(index);
+            if self.checkpoint_hashes.insert(index, hash) == Some(hash) {
+                continue;
+            }
             let changed = self.changed_checkpoints(index, &self.checkpoints(index));
             if !changed.is_empty() {
                 self.checkpointing.insert(index);
@@ -73,6 +92,7 @@ impl Replicas {
         let Err(error) = result else { return };
         let dir = self.log_dirs[index].path.clone();
         // The files may not be on disk, so the next round writes them again.
+        self.checkpoint_hashes.remove(&index);
         self.written.retain(|path, _| path.parent() != Some(&dir));
         let why = format!("{}: checkpoints cannot be written: {error}", dir.display());
         match is_full(&error) {
@@ -85,7 +105,7 @@ impl Replicas {
     /// Builds the checkpoints that are valid once the directory's logs are closed.
     pub(super) fn last_checkpoints(&mut self, index: usize) -> FlushWork {
         let mut offsets = self.checkpoints(index);
-        offsets.recovery_points.extend(self.logs_in(index).map(|(name, log, _)| (name, log.written_end())));
+        offsets.recovery_points.extend(self.logs_in(index).map(|((topic, partition), log, _)| ((topic.to_owned(), partition), log.written_end())));
         FlushWork::replace(self.disk.clone(), self.changed_checkpoints(index, &offsets))
     }
 }

@@ -28,6 +28,7 @@ impl Replicas {
         let led = self
             .all
             .values()
+            .map(Box::as_ref)
             .filter(|replica| replica.partition.is_leader() && query.has_topic(&replica.partition.topic));
         let mut out: Vec<EventKind> = led.clone().filter_map(under_min_isr).take(CONDITIONS_MAX).collect();
         out.extend(led.clone().filter_map(blocking_transaction).take(CONDITIONS_MAX));

@@ -176,7 +176,7 @@ impl Replicas {
         let Some(replica) = self.all.get_mut(&key) else { return };
         let moved = replica.partition.on_follower_fetch(read, id, log_start, broker_epoch, world.now);
         if moved || self.deletes.is_awaited(key) {
-            self.touched.insert(key);
+            self.touched.push(key);
         }
         if replica.partition.might_expand(id) {
             self.isr_candidates.insert(key);

@@ -23,15 +23,16 @@ const CONGESTION_BACKOFF_MS: i64 = 50;
 
 impl Replicas {
     pub(super) fn drive_fetchers(&mut self, world: &World<'_>) {
-        if self.fetchers.is_empty() {
-            return;
-        }
+        self.fetch_due(world);
+        self.fetchers.retain(|_, fetcher| !fetcher.is_empty() || fetcher.is_in_flight());
+    }
+
+    pub(super) fn fetch_due(&mut self, world: &World<'_>) {
         let due: Vec<i32> =
             self.fetchers.iter().filter(|(_, f)| f.next_deadline() <= world.now.mono_ms).map(|(id, _)| *id).collect();
         for leader in due {
             self.fetch_from(leader, world);
         }
-        self.fetchers.retain(|_, fetcher| !fetcher.is_empty() || fetcher.is_in_flight());
     }
 
     pub(super) fn leader_peer(&self, leader: i32, world: &World<'_>) -> Option<Peer> {
@@ -131,7 +132,6 @@ impl Replicas {
         for key in lost {
             self.ask_offset(leader, key, true, world);
         }
-        self.fetch_from(leader, world);
     }
 
     fn on_fetched(
@@ -209,7 +209,7 @@ impl Replicas {
         let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
         let partition = &replica.partition;
         if fed.appended || fed.high_watermark_moved {
-            self.touched.insert(key);
+            self.touched.push(key);
         }
         let throttle_ms = if replica.throttled.following { self.throttles.received(chunk.bytes, world.now) } else { 0 };
         replica.behind = chunk.end.saturating_sub(partition.log().end_offset()).max(0);
@@ -306,7 +306,7 @@ impl Replicas {
     }
 
     pub(super) fn resume_fetching(&mut self, leader: i32, key: PartitionKey) {
-        self.touched.insert(key);
+        self.touched.push(key);
         let may_fetch = self.may_fetch(key);
         if let Some(fetcher) = self.fetchers.get_mut(&leader).filter(|_| may_fetch) {
             fetcher.add(key);

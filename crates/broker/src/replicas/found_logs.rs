@@ -112,6 +112,7 @@ impl Replicas {
         let (checkpoints, has_recovery_points) = dir.read_checkpoints();
         let mut expected = checkpoints.recovery_points.clone();
         let listed = dir.partitions().map_err(|error| StorageError { path: root.clone(), error })?;
+        let (mut logs, mut names) = (Vec::new(), Vec::new());
         for (name, (topic, partition, kind)) in listed {
             let path = root.join(&name);
             self.pending_deletions.extend(PendingDeletion::resume(&path).map(|pending| (world.now.mono_ms, pending)));
@@ -123,7 +124,13 @@ impl Replicas {
             let log_start = checkpoints.log_starts.get(&id).copied().unwrap_or(0);
             let options =
                 OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset: log_start, now: world.now };
-            match Log::open(self.disk.clone(), &path, log_config.clone(), &options) {
+            logs.push((path, options));
+            names.push((id, is_future));
+        }
+        let opened = Log::open_all(&self.disk, &logs, &log_config, world.config.num_recovery_threads_per_data_dir as usize);
+        for (((id, is_future), (path, options)), result) in names.into_iter().zip(logs).zip(opened) {
+            let OpenOptions { recovery_point, log_start_offset: log_start, .. } = options;
+            match result {
                 Ok(mut log) => {
                     if log.has_lost_records() {
                         self.log_dirs[index].on_records_lost();
@@ -132,12 +139,8 @@ impl Replicas {
                     log.take_quarantined();
                     log.set_cleaned_upto(checkpoints.cleaned.get(&id).copied());
                     let high_watermark = checkpoints.high_watermarks.get(&id).copied().unwrap_or(0);
-                    self.unclaimed.entry(id).or_default().push(UnclaimedLog {
-                        log,
-                        dir: index,
-                        high_watermark,
-                        is_future,
-                    });
+                    let found = UnclaimedLog { log: *log, dir: index, high_watermark, is_future };
+                    self.unclaimed.entry(id).or_insert_with(|| Vec::with_capacity(1)).push(found);
                 }
                 Err(error) if has_too_many_files(&error.error) || !self.log_dirs[index].is_healthy() => {
                     return Err(error);

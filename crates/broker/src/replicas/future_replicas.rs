@@ -469,7 +469,7 @@ impl Replicas {
         tracing::info!(%topic, partition = key.1, from = %from.display(), to = %to.display(), end, "replica has moved to another log directory");
         // The records copied since the flush need another one.
         self.to_flush.insert(key);
-        self.touched.insert(key);
+        self.touched.push(key);
         self.write_checkpoints();
         for error in failed {
             self.storage_failed(error, world);

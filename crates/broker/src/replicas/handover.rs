@@ -138,7 +138,7 @@ impl Replicas {
     /// This is the fast path of [`Replicas::hold_reason`].
     pub fn accepts_appends(&self, key: PartitionKey) -> bool {
         let accepts = |replica: &Replica| replica.partition.is_leader() && !replica.is_congested();
-        self.handovers.pause_until_ms.is_none() && self.all.get(&key).is_some_and(accepts)
+        self.handovers.pause_until_ms.is_none() && self.all.get(&key).is_some_and(|replica| accepts(replica))
     }
 
     pub fn hold_reason(&self, key: PartitionKey, world: &World<'_>) -> Option<HoldReason> {
@@ -147,7 +147,7 @@ impl Replicas {
         }
         let pause_until_ms = self.handovers.pause_until_ms;
         if let Some(partition) = self.get(key).filter(|p| p.is_leader()) {
-            if self.all.get(&key).is_some_and(Replica::is_congested) {
+            if self.all.get(&key).is_some_and(|replica| replica.is_congested()) {
                 return Some(HoldReason::Congestion);
             }
             let is_paused = pause_until_ms.is_some_and(|until_ms| world.now.mono_ms < until_ms);

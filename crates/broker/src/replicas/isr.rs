@@ -142,7 +142,7 @@ impl Replicas {
         let Some(replica) = self.all.get_mut(&key) else { return };
         let isr = replica.partition.state().isr.len();
         if replica.partition.on_altered(partition_epoch, outcome, world.now) {
-            self.touched.insert(key);
+            self.touched.push(key);
         }
         self.isr_changes.count(isr, replica.partition.state().isr.len());
         self.isr_candidates.insert(key);

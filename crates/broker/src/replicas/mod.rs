@@ -88,6 +88,9 @@ pub(crate) use purgatory::{DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, 
 pub(crate) use range_repair::{REPAIR_FETCH_TIMEOUT_MS, REPAIR_REPLICA_ID};
 pub(crate) use reading::PartitionRead;
 
+/// A list that has grown beyond this is freed after its use.
+const REUSED_ENTRIES_MAX: usize = 256;
+
 /// The purpose of a job that a worker runs for the replicas.
 pub(crate) enum Task {
     Flush(FlushOf),
@@ -215,7 +218,7 @@ pub(crate) struct Replicas {
     cleaner: Cleaner,
     throttles: Throttles,
     pacer: Pacer,
-    all: BTreeMap<PartitionKey, Replica>,
+    all: BTreeMap<PartitionKey, Box<Replica>>,
     /// I/O errors that could not be handled where they occurred.
     failures: Vec<StorageError>,
     /// The logs by topic and partition. A replica usually has one, but an interrupted move leaves two.
@@ -238,7 +241,8 @@ pub(crate) struct Replicas {
     handovers: Handovers,
     quarantine: quarantine::Ledger,
     /// Partitions whose log, high watermark or role has changed since the waiting requests were last checked.
-    touched: BTreeSet<PartitionKey>,
+    /// A key may be listed more than once.
+    touched: Vec<PartitionKey>,
     /// Led partitions whose ISR may need to change.
     isr_candidates: BTreeSet<PartitionKey>,
     isr_changes: IsrChanges,
@@ -253,6 +257,8 @@ pub(crate) struct Replicas {
     written: BTreeMap<PathBuf, Vec<u8>>,
     /// Directories whose checkpoints are being written.
     checkpointing: BTreeSet<usize>,
+    /// The hash of the offsets in each directory's checkpoints.
+    checkpoint_hashes: BTreeMap<usize, u64>,
     /// The metadata has been published, and this broker serves its partitions.
     is_published: bool,
     /// The metadata has been published. Unlike `is_published`, this stays set during shutdown.
@@ -322,7 +328,7 @@ impl Replicas {
             diverged: Vec::new(),
             handovers: Handovers::default(),
             quarantine: quarantine::Ledger::default(),
-            touched: BTreeSet::new(),
+            touched: Vec::new(),
             isr_candidates: BTreeSet::new(),
             isr_changes: IsrChanges::default(),
             peers: PeerHealth::default(),
@@ -331,6 +337,7 @@ impl Replicas {
             flushes: BTreeSet::new(),
             written: BTreeMap::new(),
             checkpointing: BTreeSet::new(),
+            checkpoint_hashes: BTreeMap::new(),
             is_published: false,
             was_published: false,
             isr_check: Periodic::new(isr_check_ms, isr_check_ms, now),
@@ -363,7 +370,7 @@ impl Replicas {
 
     /// Marks a partition as changed, so that its waiting requests are checked again.
     pub fn touch(&mut self, key: PartitionKey) {
-        self.touched.insert(key);
+        self.touched.push(key);
     }
 
     /// Marks all partitions as changed, so that waiting fetches are authorized again.
@@ -409,8 +416,15 @@ impl Replicas {
         self.outcomes.push(Outcome::Run(Task::Flush(of), Job::Flush(work)));
     }
 
-    pub fn take_outcomes(&mut self) -> Vec<Outcome> {
-        std::mem::take(&mut self.outcomes)
+    pub fn take_outcomes(&mut self) -> Option<Vec<Outcome>> {
+        (!self.outcomes.is_empty()).then(|| std::mem::take(&mut self.outcomes))
+    }
+
+    /// Takes the emptied list back, which saves an allocation for each request.
+    pub fn reuse_outcomes(&mut self, empty: Vec<Outcome>) {
+        if self.outcomes.is_empty() && empty.capacity() <= REUSED_ENTRIES_MAX {
+            self.outcomes = empty;
+        }
     }
 
     /// A job of [`Outcome::Run`] has ended.
@@ -465,6 +479,24 @@ impl Replicas {
         self.poll_cleaner(world);
         self.poll_moves(world);
         busy | self.poll_assignments(world)
+    }
+
+    /// Runs the part of [`Replicas::drive`] that produce and fetch traffic needs. Returns false, and does nothing, if the rest
+    /// has urgent work too.
+    pub fn drive_traffic(&mut self, world: &World<'_>) -> bool {
+        if !self.is_published || !self.failures.is_empty() || !self.isr_candidates.is_empty() {
+            return false;
+        }
+        self.settle_touched(world);
+        self.fetch_due(world);
+        self.flush_in_background(world);
+        true
+    }
+
+    /// The earliest of the timers that traffic sets.
+    pub fn traffic_deadline(&self) -> i64 {
+        let at = self.fetchers.values().map(Fetcher::next_deadline).fold(self.next_wait_deadline(), i64::min);
+        at.min(self.flushes.first().map_or(i64::MAX, |(at_ms, _)| *at_ms)).min(self.pacer.next_deadline())
     }
 
     /// Schedules a flush if the partition's log has rolled a segment or the flush settings require one.
@@ -582,6 +614,6 @@ impl Replicas {
                 behind: p.followed_leader().map(|_| replica.behind),
             }
         };
-        self.all.iter().map(status).collect()
+        self.all.iter().map(|(key, replica)| status((key, replica))).collect()
     }
 }

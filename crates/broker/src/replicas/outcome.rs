@@ -93,3 +93,17 @@ pub(crate) enum Outcome {
     /// Whether this broker asks to be fenced, so that other brokers take over all its partitions.
     WantsFence(bool),
 }
+
+impl Outcome {
+    /// Whether produce and fetch traffic causes it, and no component but the gateway and the links is concerned.
+    pub fn is_traffic(&self) -> bool {
+        matches!(
+            self,
+            Outcome::ProduceDone(_)
+                | Outcome::Fetch(_)
+                | Outcome::PartitionAdvanced(_)
+                | Outcome::BytesReplicated { .. }
+                | Outcome::Send(PeerRequest::Fetch { .. })
+        )
+    }
+}

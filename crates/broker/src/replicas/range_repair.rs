@@ -314,7 +314,7 @@ impl Replicas {
         self.range_repairs.reschedule();
         if let Some(replica) = self.all.get_mut(&key).filter(|_| self.is_published) {
             replica.partition.log_mut().forget_range(id);
-            self.touched.insert(key);
+            self.touched.push(key);
             let dir = replica.dir;
             self.save_scrub(dir);
         }
@@ -333,7 +333,7 @@ impl Replicas {
         retry.failed_rounds = retry.failed_rounds.saturating_add(if is_sole { QUIET_ROUNDS } else { 1 });
         let is_hopeless = retry.failed_rounds >= QUIET_ROUNDS;
         self.range_repairs.reschedule();
-        self.touched.insert(key);
+        self.touched.push(key);
         let (topic, partition, log) = (replica.partition.topic.clone(), key.1, replica.partition.log_mut());
         let file = log.segment_path(range.segment).display().to_string();
         let reasons = if is_sole { "the partition has no other replica".to_owned() } else { round.failures.join(", ") };

@@ -168,7 +168,7 @@ impl Replicas {
         self.repairs.forget(key);
         self.repairs.stages.extend(stage.map(|stage| (key, stage)));
         self.sync_fetcher(key, world);
-        self.touched.insert(key);
+        self.touched.push(key);
         if can_report_lost(world) {
             self.report_directory(key);
         }

@@ -241,7 +241,7 @@ impl Replicas {
                 return true;
             }
             self.scrub.suspects.remove(&key);
-            self.touched.insert(key);
+            self.touched.push(key);
             self.check_damage(key, world);
         }
         false

@@ -21,7 +21,7 @@ struct Before {
 
 /// A replica whose log a worker has.
 pub(super) struct LentReplica {
-    pub replica: Replica,
+    pub replica: Box<Replica>,
     truncation: Truncation,
     before: Before,
     /// The result of a flush that has ended meanwhile.
@@ -32,8 +32,8 @@ impl Replicas {
     /// Begins to truncate a follower's log. The follower fetches again afterwards. If a worker has to fill the quarantine
     /// first, the follower asks its leader again, and the answer leads here once more.
     pub(super) fn truncate(&mut self, key: PartitionKey, truncation: Truncation, world: &World<'_>) {
-        let is_free = |replica: &&mut Replica| !replica.is_quarantining && !self.range_repairs.is_patching(key);
-        let Some(replica) = self.all.get_mut(&key).filter(is_free) else { return };
+        let is_patching = self.range_repairs.is_patching(key);
+        let Some(replica) = self.all.get_mut(&key).filter(|replica| !replica.is_quarantining && !is_patching) else { return };
         let log = replica.partition.log_mut();
         let before = Before { end: log.end_offset(), recovery_point: log.recovery_point(), epoch: log.latest_epoch() };
         let mut work = log.begin_truncation(truncation, world.now);
@@ -112,7 +112,7 @@ impl Replicas {
             Err(error) => self.storage_failed(error, world),
         }
         self.on_quarantined(entries, world);
-        self.touched.insert(key);
+        self.touched.push(key);
         if to < before.recovery_point {
             // The recovery point on disk is too high now.
             self.checkpoint.hurry(world.now);

@@ -125,7 +125,7 @@ impl Replicas {
         if replica.partition.log().ackable_end() == had_promised {
             return;
         }
-        self.touched.insert(key);
+        self.touched.push(key);
         self.resume_if_ackable(key);
     }
 

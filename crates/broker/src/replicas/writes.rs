@@ -129,7 +129,7 @@ impl Replicas {
             let written_end = log.written_end();
             self.resolve_produces(key, |end| (end > written_end).then_some(ErrorCode::KafkaStorageError));
         }
-        self.touched.insert(key);
+        self.touched.push(key);
         self.futures.hurry(key, world.now);
         self.resume_if_ackable(key);
         if let Some(error) = failure {

@@ -133,9 +133,10 @@ impl SharePartitions {
         std::mem::take(&mut self.outcomes)
     }
 
-    /// A partition's log, high watermark or role may have changed.
-    pub fn on_partition_changed(&mut self, partition: PartitionKey) {
+    /// A partition's log, high watermark or role may have changed. Returns whether any share partition has work.
+    pub fn on_partition_changed(&mut self, partition: PartitionKey) -> bool {
         self.due.extend(self.partitions.range((partition, 0)..=(partition, GroupId::MAX)).map(|(key, _)| *key));
+        !self.due.is_empty()
     }
 
     pub fn apply_delta(&mut self, delta: &MetadataDelta, world: &World<'_>) {

@@ -255,7 +255,7 @@ table! {
     key("num.io.threads", Int, Is("8"), AtLeast(1), ClusterWide, Nodes, "The node adds this number to num.network.threads; both kinds of thread do the same work.") => num_io_threads: i32,
     key("num.network.threads", Int, Is("3"), AtLeast(1), ClusterWide, Nodes, "Together with num.io.threads, the maximum number of threads that serve connections. The node starts another thread when the running ones are busy and a CPU is free.") => num_network_threads: i32,
     key("num.partitions", Int, Is("1"), AtLeast(1), ReadOnly, Nodes, "The partition count of a topic that is created without one.") => num_partitions: i32,
-    key("num.recovery.threads.per.data.dir", Int, Is("2"), AtLeast(1), ClusterWide, Nowhere, "A node opens its logs one after another."),
+    key("num.recovery.threads.per.data.dir", Int, Is("2"), AtLeast(1), ClusterWide, Brokers, "The number of logs in a directory that a starting node recovers at the same time.") => num_recovery_threads_per_data_dir: i32,
     key("num.replica.alter.log.dirs.threads", Int, Null, Any, ReadOnly, Brokers, "The number of replicas that are read at the same time for moves between log directories. The default is the number of directories.") => num_replica_alter_log_dirs_threads: Option<i32>,
     key("num.replica.fetchers", Int, Is("1"), AtLeast(1), ClusterWide, Nowhere, "A broker has one fetcher per leader, which fetches all of that leader's partitions."),
     key("offset.metadata.max.bytes", Int, Is("4096"), Any, ReadOnly, Brokers, "The maximum size of the metadata of a committed offset.") => offset_metadata_max_bytes: i32,

@@ -11,7 +11,7 @@ use super::node::{LogTimes, Problems, conflicts};
 use super::validate::{check, list};
 use super::{DynamicConfigs, NodeConfig, Settings, classes, relations, sasl, synonyms, tls};
 
-/// Kafka's thread pools, which one change may at most halve or double. Only the cleaner's pool exists in Zwirn.
+/// Kafka's thread pools, which one change may at most halve or double.
 const THREADS: &[&str] = &[
     "background.threads",
     "log.cleaner.threads",

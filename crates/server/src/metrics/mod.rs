@@ -129,9 +129,9 @@ impl Default for Idle {
 }
 
 impl Idle {
-    pub fn passed(&mut self, time: Duration, was_idle: bool) {
+    pub fn passed(&mut self, time: Duration, idle_share: f64) {
         let keep = (-time.as_secs_f64() / 60.0).exp();
-        self.0 = self.0 * keep + if was_idle { 1.0 - keep } else { 0.0 };
+        self.0 = self.0 * keep + idle_share * (1.0 - keep);
     }
 }
 
@@ -157,6 +157,7 @@ pub struct Facts {
     pub receive_bytes: usize,
     pub idle: f64,
     pub idle_nanos: f64,
+    pub lock_held: Duration,
     /// The growth of this node's metadata log, in records.
     pub metadata_per_second: Option<f64>,
     /// By listener.

@@ -193,6 +193,8 @@ fn network(page: &mut Page, facts: &Facts) {
             page.value(name, &labels, ending.not_after);
         }
     }
+    let help = "Time for which a network thread has held the node's lock. More cores do not help once it grows by 1 s a second.";
+    page.counter("zwirn_node_lock_held_seconds_total", help, facts.lock_held.as_secs_f64());
     page.counter("zwirn_received_bytes_total", "Bytes read from sockets.", metrics.bytes_in);
     page.counter("zwirn_sent_bytes_total", "Bytes written to sockets.", metrics.bytes_out);
 }

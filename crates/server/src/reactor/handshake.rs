@@ -29,7 +29,7 @@ impl Reactor {
             return Ok(Encryption::None);
         }
         let server = self.secured.server(listener).ok_or("the listener's keys are not loaded")?;
-        Ok(Encryption::handshaking(Session::server(server)?, clock::now().mono_ms + PATIENCE_MS))
+        Ok(Encryption::handshaking(Session::server(server)?, clock::mono_ms() + PATIENCE_MS))
     }
 
     /// Starts TLS on a newly connected link. Returns whether the link uses TLS.
@@ -57,7 +57,7 @@ impl Reactor {
         let Encryption::Handshaking { session, until_ms } = &mut channel.encryption else { return };
         // The session is queued or with a worker, and reading resumes when it returns.
         let Some(taken) = session.take() else { return };
-        *until_ms = until_ms.saturating_sub(clock::now().mono_ms);
+        *until_ms = until_ms.saturating_sub(clock::mono_ms());
         let rank = match taken.has_answered() {
             true => Rank::Answered,
             false if self.is_of_cluster(token) => Rank::OfCluster,
@@ -215,7 +215,7 @@ impl Reactor {
     pub(super) fn complain(&mut self, purpose: Purpose, why: &str) {
         let Purpose::Conn { peer, listener, .. } = purpose else { return };
         let listener = self.listening.name(listener).unwrap_or_default();
-        if let Some(unsaid) = self.complaints.may_say(listener, (peer, why), clock::now().mono_ms) {
+        if let Some(unsaid) = self.complaints.may_say(listener, (peer, why), clock::mono_ms()) {
             tracing::warn!(%peer, listener, why, unsaid, "connection closed");
             if is_worth_recording(why) {
                 self.node.report(HostFault::ConnectionRejected { listener, peer, why }, clock::now());
@@ -242,6 +242,6 @@ impl Reactor {
 fn give_back(channel: &mut Channel, session: Box<Session>) {
     if let Encryption::Handshaking { session: place, until_ms } = &mut channel.encryption {
         *place = Some(session);
-        *until_ms = until_ms.saturating_add(clock::now().mono_ms);
+        *until_ms = until_ms.saturating_add(clock::mono_ms());
     }
 }

@@ -18,7 +18,7 @@ use super::Reactor;
 
 impl Reactor {
     pub(super) fn connect(&mut self, link: LinkId, target: Target) {
-        let now_ms = clock::now().mono_ms;
+        let now_ms = clock::mono_ms();
         let deadline_ms = now_ms.saturating_add(self.config.socket_connection_setup_timeout_ms);
         let next = self.dials.begin(link, target, now_ms, deadline_ms);
         for host in self.dials.take_lookups() {
@@ -29,7 +29,7 @@ impl Reactor {
 
     pub(super) fn on_resolved(&mut self, host: &str, addresses: io::Result<Vec<SocketAddr>>) {
         let addresses = addresses.inspect_err(|error| tracing::debug!(host, %error, "the host name did not resolve"));
-        for (link, next) in self.dials.resolved(host, addresses.unwrap_or_default(), clock::now().mono_ms) {
+        for (link, next) in self.dials.resolved(host, addresses.unwrap_or_default(), clock::mono_ms()) {
             self.dial(link, next);
         }
     }
@@ -56,7 +56,7 @@ impl Reactor {
                 }
                 let purpose = Purpose::Link { id: link, connected: false };
                 let frame_max = Limit(self.config.socket_request_max_bytes.max(0) as usize, "socket.request.max.bytes");
-                self.channels.insert(token, Channel::new(stream, purpose, frame_max, clock::now().mono_ms));
+                self.channels.insert(token, Channel::new(stream, purpose, frame_max, clock::mono_ms()));
                 self.node.shared().links.insert(link, token);
             }
             DialStep::Failed { refused } => {

@@ -84,7 +84,7 @@ impl Reactor {
             true => Ok(HttpStream { stream, is_encrypted: false }),
             false => encrypted_http::begin(stream, secured.of_pages()),
         };
-        http.accept(poll.registry(), clock::now().mono_ms, begin, || {
+        http.accept(poll.registry(), clock::mono_ms(), begin, || {
             *token_next += 1;
             Token(*token_next - 1)
         });
@@ -159,6 +159,7 @@ impl Reactor {
             links: self.node.shared_ref().links.len(),
             receive_bytes: self.channels.receive_bytes(),
             idle: self.node.shared_ref().idle(),
+            lock_held: self.node.shared_ref().lock_held,
             idle_nanos: self.metrics_page.idle_time.nanos,
             metadata_per_second: self.metrics_page.growth.per_second(),
             certificates: self.secured.expiries().map(|(name, ending)| (name.to_owned(), ending.clone())).collect(),

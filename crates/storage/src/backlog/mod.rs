@@ -159,6 +159,10 @@ impl Disk for Backlog {
         self.disk.is_gone(memory, location)
     }
 
+    fn run_on_threads(&self, threads: usize, work: &(dyn Fn() + Sync)) {
+        self.disk.run_on_threads(threads, work)
+    }
+
     fn rename_later(&self, from: &Path, to: &Path, permit: Permit) -> io::Result<()> {
         self.put(Change::Rename { from: from.to_owned(), to: to.to_owned(), permit });
         Ok(())

@@ -61,11 +61,9 @@ impl Log {
             limit if limit > active => active,
             limit => self.segments.range(..=limit).next_back().map_or(active, |(base, _)| *base),
         };
-        let size = |range: &mut dyn Iterator<Item = (&i64, &Segment)>| -> u64 {
-            range.map(|(_, segment)| u64::from(segment.size)).sum()
-        };
-        let clean_bytes = size(&mut self.segments.range(..first_dirty));
-        let dirty_bytes = size(&mut self.overlapping(first_dirty.min(first_uncleanable), first_uncleanable));
+        let clean_bytes: u64 = self.segments.range(..first_dirty).map(|(_, segment)| u64::from(segment.size)).sum();
+        let dirty = self.overlapping(first_dirty.min(first_uncleanable), first_uncleanable);
+        let dirty_bytes: u64 = dirty.map(|(_, segment)| u64::from(segment.size)).sum();
         if clean_bytes + dirty_bytes == 0 {
             return Ok(None);
         }
@@ -77,7 +75,7 @@ impl Log {
 
     /// The segment that contains `from`, and the later ones that begin below `to`.
     fn overlapping(&self, from: i64, to: i64) -> impl Iterator<Item = (&i64, &Segment)> {
-        self.segments.range(self.range_of(from, to))
+        self.segments.range(self.range_of(from, to)).map(|(base, segment)| (base, &**segment))
     }
 
     fn range_of(&self, from: i64, to: i64) -> impl RangeBounds<i64> + use<> {
@@ -126,7 +124,7 @@ impl Log {
         };
         let cancelled = Arc::default();
         self.cleaning = Some(Arc::clone(&cancelled));
-        let source = |(base, segment): (&i64, &Segment)| Source { base: *base, size: segment.size };
+        let source = |segment: &Segment| Source { base: segment.base_offset, size: segment.size };
         let sources = self.segments.range(..range.first_uncleanable);
         CleanWork {
             disk: self.disk.clone(),
@@ -140,8 +138,8 @@ impl Log {
                 delete_retention_ms: self.config.delete_retention_ms,
             },
             first_dirty: range.first_dirty,
-            sources: sources.map(source).collect(),
-            later: self.segments.range(range.first_uncleanable..).map(source).collect(),
+            sources: sources.map(|(_, segment)| source(segment)).collect(),
+            later: self.segments.range(range.first_uncleanable..).map(|(_, segment)| source(segment)).collect(),
             cancelled,
             has_swapped: false,
             stats: super::CleanStats::default(),

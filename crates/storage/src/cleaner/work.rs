@@ -319,7 +319,7 @@ struct Output {
     disk: DiskRef,
     dir: PathBuf,
     config: LogConfig,
-    segment: Segment,
+    segment: Box<Segment>,
     io_bytes: usize,
     /// The buffered batches and their headers.
     bytes: Vec<u8>,

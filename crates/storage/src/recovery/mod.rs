@@ -8,8 +8,11 @@ mod producers;
 mod sealed;
 mod unflushed;
 
+use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use protocol::time::Now;
 use protocol::wire::Uuid;
@@ -73,6 +76,25 @@ impl Log {
         Ok(log)
     }
 
+    /// Opens these logs on up to `threads` threads, and returns them in the same order.
+    pub fn open_all(
+        disk: &DiskRef,
+        logs: &[(PathBuf, OpenOptions)],
+        config: &LogConfig,
+        threads: usize,
+    ) -> Vec<Result<Box<Log>, StorageError>> {
+        let (next, opened) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+        disk.run_on_threads(threads.min(logs.len()), &|| {
+            while let index = next.fetch_add(1, Ordering::Relaxed)
+                && let Some((dir, options)) = logs.get(index)
+            {
+                let log = Log::open(disk.clone(), dir, config.clone(), options).map(Box::new);
+                opened.lock().expect("not poisoned").insert(index, log);
+            }
+        });
+        opened.into_inner().expect("not poisoned").into_values().collect()
+    }
+
     fn recover(&mut self, options: &OpenOptions) -> io::Result<()> {
         let is_clean = options.evidence == Evidence::CleanShutdown;
         // A clean shutdown has synced the names of the files, if the log had any record.
@@ -114,7 +136,7 @@ impl Log {
         self.dir_is_dirty |= self.is_blank;
         self.is_parent_synced = self.recovery_point > 0;
         let active = self.active().base_offset;
-        self.segments.values_mut().filter(|s| s.size == 0 || s.base_offset != active).for_each(Segment::close);
+        self.segments.values_mut().filter(|s| s.size == 0 || s.base_offset != active).for_each(|s| s.close());
         Ok(())
     }
 

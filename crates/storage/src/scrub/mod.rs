@@ -122,7 +122,7 @@ impl Log {
     pub fn plan_suspect_check(&mut self, high_watermark: i64, mut budget: u64) -> Option<SegmentCheck> {
         while let Some((&base, &from)) = self.scrub.suspects.first_key_value() {
             let plan = |segment| self.plan_check(segment, from, high_watermark, &mut budget, ReadMode::CacheOrDisk);
-            match self.segments.get(&base).and_then(plan) {
+            match self.segments.get(&base).map(Box::as_ref).and_then(plan) {
                 Some(check) => return Some(SegmentCheck { is_suspect: true, ..check }),
                 None => self.end_suspicion(base),
             }

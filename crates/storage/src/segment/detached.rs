@@ -25,8 +25,8 @@ impl Segment {
 
     /// A copy that can search for `offset`, or for `timestamp` from there. It takes only that part of a loaded index, and
     /// it writes nothing.
-    pub(crate) fn detach(&self, offset: i64, timestamp: Option<i64>) -> Segment {
-        Segment {
+    pub(crate) fn detach(&self, offset: i64, timestamp: Option<i64>) -> Box<Segment> {
+        Box::new(Segment {
             writes: WriteQueue::discarding(self.writes.disk().clone()),
             file: self.file.clone(),
             index: self.index.excerpt(|entry| entry.offset <= offset),
@@ -34,11 +34,11 @@ impl Segment {
             age_check: None,
             tail: VecDeque::from_iter(self.cached_batch(offset).filter(|_| timestamp.is_none())),
             ..*self
-        }
+        })
     }
 
     /// Keeps what a detached copy has read. Returns whether it has rebuilt the indexes, whose files are then due.
-    pub(crate) fn adopt_indexes(&mut self, mut detached: Segment) -> bool {
+    pub(crate) fn adopt_indexes(&mut self, mut detached: Box<Segment>) -> bool {
         let is_rebuilt = detached.writes.has_discarded();
         if is_rebuilt {
             detached.index.mark_unwritten();

@@ -107,7 +107,7 @@ impl Segment {
         base_offset: i64,
         config: &LogConfig,
         now_ms: i64,
-    ) -> io::Result<Segment> {
+    ) -> io::Result<Box<Segment>> {
         Segment::create_as(writes, dir, base_offset, "", config, now_ms)
     }
 
@@ -119,13 +119,13 @@ impl Segment {
         extra_suffix: &str,
         config: &LogConfig,
         now_ms: i64,
-    ) -> io::Result<Segment> {
+    ) -> io::Result<Box<Segment>> {
         let path = dir.join(file_name(base_offset, "log") + extra_suffix);
         let file = SegmentFile::new(path, None);
         writes.submit(Write::CreateSegment(file.clone()))?;
         let index_path = dir.join(file_name(base_offset, "index") + extra_suffix);
         let time_path = dir.join(file_name(base_offset, "timeindex") + extra_suffix);
-        Ok(Segment {
+        Ok(Box::new(Segment {
             writes: writes.clone(),
             base_offset,
             file,
@@ -141,7 +141,7 @@ impl Segment {
             modified_ms: now_ms,
             tail: VecDeque::new(),
             reserved: 0,
-        })
+        }))
     }
 
     /// Opens an existing segment. Its indexes are read on demand.
@@ -152,13 +152,13 @@ impl Segment {
         len: u64,
         config: &LogConfig,
         now_ms: i64,
-    ) -> io::Result<Segment> {
+    ) -> io::Result<Box<Segment>> {
         let size = u32::try_from(len).ok().filter(|size| *size <= i32::MAX as u32).ok_or_else(|| {
             io::Error::new(io::ErrorKind::InvalidData, format!("{} exceeds 2 GiB", file_name(base_offset, "log")))
         })?;
         let index_path = dir.join(file_name(base_offset, "index"));
         let time_path = dir.join(file_name(base_offset, "timeindex"));
-        Ok(Segment {
+        Ok(Box::new(Segment {
             modified_ms: now_ms,
             writes: writes.clone(),
             base_offset,
@@ -174,7 +174,7 @@ impl Segment {
             created_ms: now_ms,
             tail: VecDeque::new(),
             reserved: 0,
-        })
+        }))
     }
 
     pub fn file(&mut self) -> io::Result<FileRef> {

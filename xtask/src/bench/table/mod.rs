@@ -13,6 +13,7 @@ use acceptance::env::Env;
 use acceptance::process::target_dir;
 
 use super::figures;
+use super::page_cache::PageCacheFiller;
 use super::warm_up::Limits;
 pub use results::{Kills, Results};
 use subject::{Peer, Subject};
@@ -34,8 +35,6 @@ pub struct Scale {
     cold_mb: u64,
     /// The partition count of the many-partitions workload.
     partitions: u32,
-    /// The memory to touch beforehand, because a virtual machine's first touch would dominate the measurement.
-    touched_bytes: u64,
 }
 
 struct Options {
@@ -64,7 +63,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let command = format!("cargo xtask bench {}", args.join(" ")).trim_end().replace(" --write", "");
     let mut results = Results::read(&dir);
     results.begin(&chosen, &command)?;
-    super::produce::touch_memory(options.scale.touched_bytes);
+    let cache = PageCacheFiller::new(&env.stories)?;
     let mut peers = vec![Peer::Kafka, Peer::Zwirn, Peer::Floor];
     if let Err(missing) = &env.kafka {
         println!("without Apache Kafka: {missing}");
@@ -76,7 +75,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     clusters.extend(std::iter::repeat_n((&others, 1), scale.rounds));
     for (workloads, rounds) in clusters {
         for peer in &peers {
-            let measured = measure(&env, &programs, *peer, workloads, rounds, scale, &mut results);
+            let measured = measure(&env, (&programs, &cache), *peer, workloads, rounds, scale, &mut results);
             // A failure keeps the figures that were measured before it.
             write(&dir, &results)?;
             measured?;
@@ -98,7 +97,7 @@ pub fn keep(root: &Path, found: impl FnOnce(&mut Results) -> Result<(), String>)
 /// Starts one cluster and measures each workload on it `rounds` times.
 fn measure(
     env: &Env,
-    programs: &Path,
+    (programs, cache): (&Path, &PageCacheFiller),
     peer: Peer,
     chosen: &[&Workload],
     rounds: usize,
@@ -111,7 +110,7 @@ fn measure(
         return Ok(());
     }
     println!("{}", peer.name());
-    let mut subject = Subject::start(env, programs, peer)?;
+    let mut subject = Subject::start(env, programs, cache, peer)?;
     if peer == Peer::Kafka {
         subject.preheat(scale.jvm_preheat)?;
     }
@@ -159,13 +158,12 @@ fn write(dir: &Path, results: &Results) -> Result<(), String> {
 
 fn parse(args: &[&str]) -> Result<Options, String> {
     let full = Scale {
-        rounds: 5,
-        seconds: 20,
+        rounds: 3,
+        seconds: 10,
         jvm_preheat: 120,
         jvm_warm_up: Limits::FULL,
         cold_mb: 8_000,
         partitions: 10_000,
-        touched_bytes: 8 << 30,
     };
     let quick = Scale {
         rounds: 1,
@@ -174,7 +172,6 @@ fn parse(args: &[&str]) -> Result<Options, String> {
         jvm_warm_up: Limits::QUICK,
         cold_mb: 1_000,
         partitions: 1_000,
-        touched_bytes: 2 << 30,
     };
     let mut options = Options { names: Vec::new(), scale: full, is_written: args.contains(&"--write") };
     if args.contains(&"--quick") {

@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use serde_json::{Map, Value};
 
+use super::super::tls_cost::TlsCost;
 use super::results::{Kills, Ratio, Results};
 use super::subject::Peer;
 use super::workloads::{Figure, WORKLOADS};
@@ -12,7 +13,7 @@ use super::workloads::{Figure, WORKLOADS};
 const HEAD: &str = "\
 # Benchmarks
 
-`cargo xtask bench --write` runs the same load against Apache Kafka 4.3.1, Zwirn and the *floor*, and generates this page. The
+`cargo xtask bench --write` runs the same load against Apache Kafka 4.4.0, Zwirn and the *floor*, and generates this page. The
 floor (`xtask/floor`) is a minimal program that verifies checksums, appends batches to files, replicates them to two followers
 and answers. It shows roughly the least that any broker needs on the machine.
 ";
@@ -21,9 +22,10 @@ const RULES: &str = "\
 ## How it is measured
 
 - Three nodes are each broker and controller, with `min.insync.replicas=2`. Neither broker flushes before it acknowledges.
-  Apache Kafka has heaps of 1 GiB and G1.
-- The client (`xtask/load`) is one native thread that sends prepared requests. Its producers are not idempotent. At a fixed
-  rate, a request's latency counts from when it was due.
+  Apache Kafka has the G1 options of its operations guide, and the three nodes share the guide's 6 GiB of heap.
+- The client (`xtask/load`) is one native thread that sends prepared requests. With `acks=all` its producers are
+  idempotent, as Java's are. At a fixed rate, a request's latency counts from when it was due.
+- The page cache is filled before each window, as it is on a broker that has run for an hour.
 - A window is `--seconds` of load on a new topic. Apache Kafka first gets 120 s of small requests. It then runs each workload
   for at least 60 s and until two consecutive windows agree within 5 % in CPU per GB produced, or until 120 s have passed.
   A JVM that runs for hours may get faster still. Zwirn and the floor warm up for one window.
@@ -43,6 +45,24 @@ const CORES: &str = "
 
 One node receives compressed batches of 16 KiB over 200 connections to 100 partitions, and has to decompress them. The
 clients run on the same machine and use a tenth as much CPU as the node.
+";
+
+const LOCK: &str = "
+Threads read, decompress, validate, write and send in parallel, and take turns with the node's lock for the rest
+(`zwirn_node_lock_held_seconds_total`). The last two columns are **predictions** by Amdahl's law. Nobody has measured them.
+
+| batches | share of the CPU time under the lock | predicted gain on 8 cores | on 32 cores |
+|---|--:|--:|--:|
+";
+
+const TLS: &str = "
+## TLS
+
+Zwirn runs the workload `steady` with and without TLS 1.3, both for producers and for replication. Each byte passes AES five
+times, at the speed that `openssl speed` measures. The figures are CPU seconds of all nodes for each GB.
+
+| plain text | TLS | AES alone | TLS without AES, relative to plain text |
+|--:|--:|--:|--:|
 ";
 
 const SUSTAINED: &str = "
@@ -115,7 +135,7 @@ pub fn page(results: &Results) -> String {
         let _ = writeln!(out, "\nThese workloads have no complete run against a warm JVM: {}.", missing.join(", "));
     }
     let _ = write!(out, "\n{RULES}");
-    out + &processors(results) + &sustained(results) + &killed_broker(results) + &many(results)
+    out + &processors(results) + &encryption(results) + &sustained(results) + &killed_broker(results) + &many(results)
 }
 
 /// Formats the results of `bench sustained`.
@@ -138,16 +158,32 @@ fn sustained(results: &Results) -> String {
 /// Formats the results of `bench cores`.
 fn processors(results: &Results) -> String {
     let Some(date) = results.cores_date() else { return String::new() };
-    let mut out = format!("{CORES}\n| processors | Kafka, MB/s | Zwirn, MB/s |\n|--:|--:|--:|\n");
+    let mut out = format!("{CORES}\n| processors | Kafka, MB/s | Zwirn, MB/s | Zwirn's gain without the clients' share |\n|--:|--:|--:|--:|\n");
     let speeds = |cores: usize| ["kafka", "zwirn"].map(|side| results.speed(side, cores));
-    let steps = (0..).map(|power| 1 << power).take_while(|cores| speeds(*cores) != [None, None]);
-    for cores in steps {
-        let [kafka, zwirn] = speeds(cores).map(number);
-        let _ = writeln!(out, "| {cores} | {kafka} | {zwirn} |");
+    for cores in (0..).map(|power| 1 << power).take_while(|cores| speeds(*cores) != [None, None]) {
+        let alone = |cores: usize| results.speed("zwirn", cores).map(|(speed, clients)| speed * cores as f64 / (cores as f64 - clients));
+        let gain = alone(cores).zip(alone(1)).map_or_else(String::new, |(speed, one)| format!("{:.2}x", speed / one));
+        let [kafka, zwirn] = speeds(cores).map(|figures| number(figures.map(|(speed, _)| speed)));
+        let _ = writeln!(out, "| {cores} | {kafka} | {zwirn} | {gain} |");
+    }
+    out += LOCK;
+    for (name, share) in results.lock_shares() {
+        let [eight, many] = [8.0, 32.0].map(|cores| times(1.0 / (share + (1.0 - share) / cores)));
+        let _ = writeln!(out, "| {name} | {:.1} % | {eight} | {many} |", share * 100.0);
     }
     out + &format!(
         "\n`cargo xtask bench cores --write` ran on {date}.\nThe machine had {}.\n",
         results.machine("cores")
+    )
+}
+
+/// Formats the results of `bench tls`.
+fn encryption(results: &Results) -> String {
+    let Some((TlsCost { plain, encrypted, aes }, date)) = results.tls() else { return String::new() };
+    format!(
+        "{TLS}| {plain:.2} | {encrypted:.2} | {aes:.2} | {:.2}x |\n\n`cargo xtask bench tls --write` ran on {date}.\nThe machine had {}.\n",
+        (encrypted - aes) / plain,
+        results.machine("tls")
     )
 }
 
@@ -189,9 +225,9 @@ fn killed_broker(results: &Results) -> String {
 }
 
 pub fn table(results: &Results) -> String {
-    let mut out = "| workload | figure | Kafka | Zwirn | floor | Zwirn ahead of Kafka | wanted | floor ahead of Zwirn \
+    let mut out = "| workload | figure | Kafka | Zwirn | floor | Zwirn ahead of Kafka | floor ahead of Zwirn \
                    | wanted |\n\
-                   |---|---|--:|--:|--:|--:|--:|--:|--:|\n"
+                   |---|---|--:|--:|--:|--:|--:|--:|\n"
         .to_owned();
     for workload in WORKLOADS {
         for figure in workload.figures {
@@ -206,16 +242,15 @@ pub fn table(results: &Results) -> String {
             let ahead = |one: Peer, other: Peer| results.ahead(workload.name, figure, one, other);
             let _ = writeln!(
                 out,
-                "| {} | {} | {} | {} | {} | {} | {} | {} | {} |",
+                "| {} | {} | {} | {} | {} | {} | {} | {} |",
                 workload.name,
                 label(figure),
                 shown(Peer::Kafka),
                 shown(Peer::Zwirn),
                 shown(Peer::Floor),
-                ratio(ahead(Peer::Zwirn, Peer::Kafka), figure.goal_kafka, |is, goal| is >= goal),
-                wanted("≥", figure.goal_kafka),
-                ratio(ahead(Peer::Floor, Peer::Zwirn), figure.goal_floor, |is, goal| is <= goal),
-                wanted("≤", figure.goal_floor),
+                ratio(ahead(Peer::Zwirn, Peer::Kafka), None),
+                ratio(ahead(Peer::Floor, Peer::Zwirn), figure.goal_floor),
+                figure.goal_floor.map_or_else(String::new, |goal| format!("≤ {}", times(goal))),
             );
         }
     }
@@ -235,17 +270,14 @@ fn number(value: Option<f64>) -> String {
     }
 }
 
-fn wanted(sign: &str, goal: Option<f64>) -> String {
-    goal.map_or_else(String::new, |goal| format!("{sign} {}", times(goal)))
-}
-
 pub fn times(ratio: f64) -> String {
-    if ratio >= 10.0 || ratio.fract() == 0.0 { format!("{ratio:.0}x") } else { format!("{ratio:.1}x") }
+    let decimals = if ratio >= 10.0 || ratio.fract() == 0.0 { 0 } else if ratio >= 2.0 { 1 } else { 2 };
+    format!("{ratio:.decimals$}x")
 }
 
-fn ratio(ratio: Option<Ratio>, goal: Option<f64>, is_reached: fn(f64, f64) -> bool) -> String {
+fn ratio(ratio: Option<Ratio>, goal_max: Option<f64>) -> String {
     let Some(ratio) = ratio else { return String::new() };
-    let missed = goal.is_some_and(|goal| !is_reached(ratio.median, goal));
+    let missed = goal_max.is_some_and(|goal| ratio.median > goal);
     let mark = if missed { " \\*" } else { "" };
     match ratio.min == ratio.max {
         true => format!("**{}**{mark}", times(ratio.median)),

@@ -6,7 +6,8 @@ use std::process::Command;
 use acceptance::process;
 use serde_json::{Map, Value, json};
 
-use super::super::cores::Speeds;
+use super::super::cores::CoresSample;
+use super::super::tls_cost::TlsCost;
 use super::super::warm_up::WarmUp;
 use super::super::{failover, figures as scale};
 use super::subject::Peer;
@@ -120,23 +121,43 @@ impl Results {
         Ok(())
     }
 
-    pub fn set_cores(&mut self, legs: &[(&str, Speeds)]) -> Result<(), String> {
+    pub fn set_cores(&mut self, legs: &[(&str, Vec<CoresSample>)]) -> Result<(), String> {
         self.open_section("cores")?;
-        for (side, speeds) in legs {
-            let speeds = speeds.iter().map(|(cores, speed)| (cores.to_string(), rounded(*speed)));
-            self.0["cores"]["mb_per_s"][side] = speeds.collect::<Map<_, _>>().into();
+        for (side, sample) in legs.iter().flat_map(|(side, samples)| samples.iter().map(move |sample| (side, sample))) {
+            self.0["cores"]["mb_per_s"][side][sample.cores.to_string()] = rounded(sample.mb_per_second);
+            self.0["cores"]["client_cores"][side][sample.cores.to_string()] = rounded(sample.client_cores);
+            if !sample.lock_shares.is_empty() {
+                self.0["cores"]["lock_shares"] = sample.lock_shares.iter().map(|(name, share)| json!([name, rounded(*share)])).collect();
+            }
         }
         self.0["cores"]["date"] = json!(today()?);
         Ok(())
     }
 
-    /// Returns a side's throughput in MB/s on this number of CPUs.
-    pub fn speed(&self, side: &str, cores: usize) -> Option<f64> {
-        self.0["cores"]["mb_per_s"][side][cores.to_string()].as_f64()
+    /// Returns a side's throughput in MB/s on this number of CPUs, and how much of them the clients have used.
+    pub fn speed(&self, side: &str, cores: usize) -> Option<(f64, f64)> {
+        let figure = |name: &str| self.0["cores"][name][side][cores.to_string()].as_f64();
+        figure("mb_per_s").zip(figure("client_cores"))
+    }
+
+    pub fn lock_shares(&self) -> impl Iterator<Item = (&str, f64)> {
+        self.0["cores"]["lock_shares"].as_array().into_iter().flatten().filter_map(|row| row[0].as_str().zip(row[1].as_f64()))
     }
 
     pub fn cores_date(&self) -> Option<&str> {
         self.0["cores"]["date"].as_str()
+    }
+
+    pub fn set_tls(&mut self, cost: &TlsCost) -> Result<(), String> {
+        self.open_section("tls")?;
+        self.0["tls"]["s_per_gb"] = [cost.plain, cost.encrypted, cost.aes].map(rounded).into();
+        self.0["tls"]["date"] = json!(today()?);
+        Ok(())
+    }
+
+    pub fn tls(&self) -> Option<(TlsCost, &str)> {
+        let cost = |at: usize| self.0["tls"]["s_per_gb"][at].as_f64();
+        Some((TlsCost { plain: cost(0)?, encrypted: cost(1)?, aes: cost(2)? }, self.0["tls"]["date"].as_str()?))
     }
 
     pub fn set_sustained(&mut self, side: &str, minutes: u64, told: &[(&str, String)]) -> Result<(), String> {

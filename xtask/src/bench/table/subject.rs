@@ -9,6 +9,7 @@ use acceptance::env::{Env, Side};
 use acceptance::ports::free_ports;
 use acceptance::process::{self, Running};
 
+use super::super::page_cache::PageCacheFiller;
 use super::super::{end, start};
 
 /// Deleted topics leave the disk at once, so that the next workload does not pay for them.
@@ -39,6 +40,7 @@ pub struct Subject<'a> {
     pub env: &'a Env,
     pub side: Side,
     load: PathBuf,
+    cache: &'a PageCacheFiller,
     pub nodes: Nodes,
 }
 
@@ -48,21 +50,14 @@ pub enum Nodes {
     Floor(Vec<(String, Running)>, PathBuf),
 }
 
-/// One line of the output of `load`.
-pub struct Measurement {
-    name: String,
-    unit: String,
-    value: f64,
-}
-
 impl Subject<'_> {
-    pub fn start<'a>(env: &'a Env, programs: &Path, peer: Peer) -> Result<Subject<'a>, String> {
+    pub fn start<'a>(env: &'a Env, programs: &Path, cache: &'a PageCacheFiller, peer: Peer) -> Result<Subject<'a>, String> {
         let side = if peer == Peer::Kafka { Side::Kafka } else { Side::Zwirn };
         let nodes = match peer {
             Peer::Floor => start_floor(&programs.join("floor"), &env.stories)?,
             _ => Nodes::Brokers(start(env, side, SETTINGS)?),
         };
-        Ok(Subject { env, side, load: programs.join("load"), nodes })
+        Ok(Subject { env, side, load: programs.join("load"), cache, nodes })
     }
 
     /// The JIT compiler counts calls, not bytes, so many small requests warm a JVM fastest.
@@ -71,8 +66,9 @@ impl Subject<'_> {
         self.load("produce", line, seconds).map(drop)
     }
 
-    /// Runs `load` with these arguments for `seconds` and returns its figures.
-    pub fn load(&self, what: &str, line: &str, seconds: u64) -> Result<Vec<Measurement>, String> {
+    /// Runs `load` with these arguments for `seconds` and returns its output.
+    pub fn load(&self, what: &str, line: &str, seconds: u64) -> Result<String, String> {
+        self.cache.fill()?;
         let (addresses, kind) = match &self.nodes {
             Nodes::Brokers(cluster) => {
                 let nodes = cluster.nodes.iter().zip(cluster.pids());
@@ -89,12 +85,7 @@ impl Subject<'_> {
         command.args(["--seconds", &seconds.to_string(), "--warm-up", "1"]).args(line.split_whitespace());
         let text = process::output(command)?;
         std::thread::sleep(SETTLE);
-        let said = |line: &str| {
-            let fields: Vec<&str> = line.split('\t').collect();
-            let [name, unit, _, value] = fields[..] else { return None };
-            Some(Measurement { name: name.to_owned(), unit: unit.to_owned(), value: value.parse().ok()? })
-        };
-        text.lines().map(|line| said(line).ok_or_else(|| format!("load printed: {line}"))).collect()
+        Ok(text)
     }
 
     pub fn cluster(&mut self) -> Result<&mut Cluster, String> {
@@ -113,11 +104,6 @@ impl Subject<'_> {
             }
         }
     }
-}
-
-pub fn value(said: &[Measurement], name: &str, unit: &str) -> Result<f64, String> {
-    let found = said.iter().find(|said| said.name == name && said.unit == unit);
-    found.map(|said| said.value).ok_or_else(|| format!("load did not report {name} in {unit}"))
 }
 
 fn start_floor(program: &Path, stories: &Path) -> Result<Nodes, String> {

@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use acceptance::env::{Side, expect, wait_until};
 use acceptance::process;
 
+use super::super::figures::Figure as LoadFigure;
 use super::super::warm_up::WarmUp;
 use super::super::{forget, start_node};
 use super::Scale;
-use super::subject::{Subject, value};
+use super::subject::Subject;
 
 pub struct Workload {
     pub name: &'static str,
@@ -35,18 +36,16 @@ pub struct Figure {
     pub what: &'static str,
     pub unit: &'static str,
     pub is_more_better: bool,
-    /// The factor by which Zwirn aims to beat Apache Kafka.
-    pub goal_kafka: Option<f64>,
     /// The largest factor by which the floor may beat Zwirn.
     pub goal_floor: Option<f64>,
 }
 
-const fn less(what: &'static str, unit: &'static str, kafka: Option<f64>, floor: Option<f64>) -> Figure {
-    Figure { what, unit, is_more_better: false, goal_kafka: kafka, goal_floor: floor }
+const fn less(what: &'static str, unit: &'static str, floor: Option<f64>) -> Figure {
+    Figure { what, unit, is_more_better: false, goal_floor: floor }
 }
 
-const fn more(what: &'static str, unit: &'static str, kafka: Option<f64>, floor: Option<f64>) -> Figure {
-    Figure { what, unit, is_more_better: true, goal_kafka: kafka, goal_floor: floor }
+const fn more(what: &'static str, unit: &'static str, floor: Option<f64>) -> Figure {
+    Figure { what, unit, is_more_better: true, goal_floor: floor }
 }
 
 const CPU: &str = "CPU of all nodes";
@@ -58,35 +57,35 @@ pub const WORKLOADS: &[Workload] = &[
     Workload {
         name: "steady",
         what: "RF=3, acks=all, 1 KB records in batches of 64 KiB, 50 MB/s to 6 partitions",
-        figures: &[less(CPU, "s/GB", Some(5.0), Some(1.5)), less(ACK_P99, "ms", None, None)],
+        figures: &[less(CPU, "s/GB", Some(1.4)), less(ACK_P99, "ms", None)],
         rate: Some(50),
         kind: Kind::Load("--partitions 6 --connections 6 --batch 65536"),
     },
     Workload {
         name: "linger",
         what: "RF=3, acks=all, 20,000 records/s to 3 partitions, in the batches that linger.ms=5 makes of them",
-        figures: &[less(CPU, "s/GB", Some(6.0), Some(2.0)), less(ACK_P99, "ms", Some(5.0), None)],
+        figures: &[less(CPU, "s/GB", Some(1.5)), less(ACK_P99, "ms", None)],
         rate: Some(20),
         kind: Kind::Load("--partitions 3 --connections 3 --batch 34000"),
     },
     Workload {
         name: "top",
         what: "RF=3, acks=all, batches of 64 KiB to 6 partitions over 12 connections, as fast as they are answered",
-        figures: &[more("produced", "MB/s", Some(4.0), Some(1.0 / 0.7)), less(CPU, "s/GB", None, None)],
+        figures: &[more("produced", "MB/s", Some(1.18)), less(CPU, "s/GB", None)],
         rate: None,
         kind: Kind::Load("--partitions 6 --connections 12 --batch 65536"),
     },
     Workload {
         name: "unreplicated",
         what: "RF=1, acks=1, batches of 64 KiB to 6 partitions over 12 connections, as fast as they are answered",
-        figures: &[more("produced in a second of CPU", "MB", Some(3.0), Some(1.0 / 0.7))],
+        figures: &[more("produced in a second of CPU", "MB", Some(1.0 / 0.7))],
         rate: None,
         kind: Kind::Load("--partitions 6 --connections 12 --batch 65536 --replicas 1 --acks 1"),
     },
     Workload {
         name: "readers",
         what: "as steady with 25 MB/s, and 8 consumers that each read everything as it comes",
-        figures: &[less(CPU, "s/GB delivered", Some(3.0), Some(1.3))],
+        figures: &[less(CPU, "s/GB delivered", Some(1.3))],
         rate: Some(25),
         kind: Kind::Load("--partitions 6 --connections 6 --batch 65536 --readers 8"),
     },
@@ -94,10 +93,10 @@ pub const WORKLOADS: &[Workload] = &[
         name: "codecs",
         what: "as steady with 25 MB/s of compressed JSON; GB are those before compression",
         figures: &[
-            less("lz4: CPU of all nodes", "s/GB", Some(3.0), None),
-            less("zstd: CPU of all nodes", "s/GB", Some(3.0), None),
-            less("snappy: CPU of all nodes", "s/GB", Some(3.0), None),
-            less("gzip: CPU of all nodes", "s/GB", Some(3.0), None),
+            less("lz4: CPU of all nodes", "s/GB", None),
+            less("zstd: CPU of all nodes", "s/GB", None),
+            less("snappy: CPU of all nodes", "s/GB", None),
+            less("gzip: CPU of all nodes", "s/GB", None),
         ],
         rate: Some(25),
         kind: Kind::Codecs("--partitions 6 --connections 6 --batch 65536"),
@@ -106,9 +105,9 @@ pub const WORKLOADS: &[Workload] = &[
         name: "cold",
         what: "RF=3, acks=all, 1,000 batches of 10 KB a second, while a consumer reads what is on disk and not in memory",
         figures: &[
-            less("acknowledged p99, nobody reads", "ms", None, None),
-            less("acknowledged p99, somebody reads", "ms", None, None),
-            more("read from disk", "MB/s", None, None),
+            less("acknowledged p99, nobody reads", "ms", None),
+            less("acknowledged p99, somebody reads", "ms", None),
+            more("read from disk", "MB/s", None),
         ],
         rate: None,
         kind: Kind::Cold,
@@ -116,7 +115,7 @@ pub const WORKLOADS: &[Workload] = &[
     Workload {
         name: "single",
         what: "RF=3, acks=all, one record of 1 KB a request, 4,000 requests/s to 1,000 partitions over 50 connections",
-        figures: &[less(CPU, "us/request", Some(6.0), Some(2.0)), less(ACK_P99, "ms", None, None)],
+        figures: &[less(CPU, "us/request", Some(1.8)), less(ACK_P99, "ms", None)],
         rate: Some(4),
         kind: Kind::Load("--partitions 1000 --connections 50 --batch 1000"),
     },
@@ -124,9 +123,9 @@ pub const WORKLOADS: &[Workload] = &[
         name: "partitions",
         what: "many partitions with three replicas each, at rest; then a node is killed, and started once it is replaced",
         figures: &[
-            less("CPU of a node at rest", "% of a core", Some(30.0), None),
-            less("memory of the largest node", "MB", Some(15.0), None),
-            less("from the start to the last replica in sync", "s", Some(50.0), None),
+            less("CPU of a node at rest", "% of a core", None),
+            less("memory of the largest node", "MB", None),
+            less("from the start to the last replica in sync", "s", None),
         ],
         rate: None,
         kind: Kind::Partitions,
@@ -158,7 +157,7 @@ impl Workload {
     pub fn warm_up(&self, subject: &Subject<'_>, scale: &Scale, rate: Option<u32>) -> Result<Vec<WarmUp>, String> {
         let mut reports = Vec::new();
         for line in self.loads(rate) {
-            let window = || value(&subject.load("produce", &line, scale.seconds)?, CPU, "s/GB");
+            let window = || LoadFigure::find(&subject.load("produce", &line, scale.seconds)?, CPU, "s/GB");
             match subject.side {
                 Side::Kafka => reports.push(WarmUp::run(scale.jvm_warm_up, scale.seconds, window)?),
                 Side::Zwirn => _ = window()?,
@@ -178,9 +177,9 @@ impl Workload {
         let mut values = Vec::new();
         for line in self.loads(rate) {
             let said = subject.load("produce", &line, scale.seconds)?;
-            let has_kept_up = value(&said, "produced", "MB/s")? >= f64::from(rate.unwrap_or(0)) * 0.95;
+            let has_kept_up = LoadFigure::find(&said, "produced", "MB/s")? >= f64::from(rate.unwrap_or(0)) * 0.95;
             for (what, unit) in &figures {
-                values.push(has_kept_up.then_some(value(&said, what, unit)?));
+                values.push(has_kept_up.then_some(LoadFigure::find(&said, what, unit)?));
             }
         }
         Ok(values)
@@ -194,7 +193,7 @@ fn cold(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<f64>, String> {
     forget(subject.cluster()?, "cold")?;
     let quiet = subject.load("produce", &format!("{COLD_PRODUCERS} --topic quiet"), scale.seconds)?;
     let read = subject.load("produce", &format!("{COLD_PRODUCERS} --topic beside --behind cold"), scale.seconds)?;
-    Ok(vec![value(&quiet, ACK_P99, "ms")?, value(&read, ACK_P99, "ms")?, value(&read, "delivered", "MB/s")?])
+    Ok(vec![LoadFigure::find(&quiet, ACK_P99, "ms")?, LoadFigure::find(&read, ACK_P99, "ms")?, LoadFigure::find(&read, "delivered", "MB/s")?])
 }
 
 fn partitions(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<f64>, String> {

@@ -11,7 +11,7 @@ use storage::LoadedRecords;
 use crate::authorization::{Requester, Rights};
 use crate::effect::ConnId;
 use crate::gateway::{QuotaClient, ReplyTo};
-use crate::replicas::{Outcome, Replicas};
+use crate::replicas::{Outcome, REUSED_ENTRIES_MAX, Replicas};
 use crate::world::World;
 
 pub(crate) enum FetchSource {
@@ -179,15 +179,15 @@ impl FetchWaits {
         self.by_session.get(&session).copied()
     }
 
-    pub fn of_partition(&self, key: PartitionKey) -> &[u64] {
-        self.by_partition.get(&key).map_or(&[], Vec::as_slice)
-    }
-
-    /// Marks a partition of a sessionless fetch as changed.
-    pub fn touch(&mut self, id: u64, key: PartitionKey) {
-        if let Some(FetchWait { source: FetchSource::Own(session), .. }) = self.waits.get_mut(&id) {
-            session.touch(key);
+    /// Marks a partition as changed in the sessionless fetches that wait for it, and returns those.
+    pub fn touch(&mut self, key: PartitionKey) -> &[u64] {
+        let ids = self.by_partition.get(&key).map_or(&[][..], Vec::as_slice);
+        for id in ids {
+            if let Some(FetchWait { source: FetchSource::Own(session), .. }) = self.waits.get_mut(id) {
+                session.touch(key);
+            }
         }
+        ids
     }
 
     pub fn due(&self, now: Now) -> Vec<u64> {
@@ -221,21 +221,23 @@ impl Replicas {
         if self.touched.is_empty() {
             return false;
         }
-        let mut fetches = BTreeSet::new();
-        for key in std::mem::take(&mut self.touched) {
+        let (mut touched, mut fetches) = (std::mem::take(&mut self.touched), Vec::new());
+        touched.sort_unstable();
+        touched.dedup();
+        for key in touched.drain(..) {
             self.note_growth(key, world.now);
             self.record_log_end(key);
             self.outcomes.push(Outcome::PartitionAdvanced(key));
             self.settle_produces(key);
             self.settle_deletes(key, world);
-            for session in self.sessions.touch(key) {
-                fetches.extend(self.fetches.of_session(session));
-            }
-            for id in self.fetches.of_partition(key).to_vec() {
-                self.fetches.touch(id, key);
-                fetches.insert(id);
-            }
+            fetches.extend(self.sessions.touch(key).iter().filter_map(|session| self.fetches.of_session(*session)));
+            fetches.extend(self.fetches.touch(key));
         }
+        if self.touched.is_empty() && touched.capacity() <= REUSED_ENTRIES_MAX {
+            self.touched = touched;
+        }
+        fetches.sort_unstable();
+        fetches.dedup();
         for id in fetches {
             self.recheck_fetch(id, world);
         }

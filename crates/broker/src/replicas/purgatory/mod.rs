@@ -86,33 +86,24 @@ impl<A: Delayed> Waits<A> {
         self.waits.insert(id, Wait { answer, parts_left: parts.len(), deadline_ms });
     }
 
-    /// Completes one part, and returns the response if that was its last part.
-    fn finish(&mut self, part: Part, end: A::End) -> Option<A> {
-        let wait = self.waits.get_mut(&part.wait).expect("parts name waits");
-        wait.answer.end(part.at, end);
-        wait.parts_left -= 1;
-        if wait.parts_left > 0 {
-            return None;
-        }
-        let wait = self.waits.remove(&part.wait).expect("found above");
-        self.deadlines.remove(&(wait.deadline_ms, part.wait));
-        Some(wait.answer)
-    }
-
     /// Checks the parts that wait for a partition. `outcome` returns the result for an offset, or `None` to keep
     /// waiting.
     pub fn settle(&mut self, key: PartitionKey, mut outcome: impl FnMut(i64) -> Option<A::End>) -> Vec<A> {
-        let Some(parts) = self.by_partition.remove(&key) else { return Vec::new() };
+        let Some(parts) = self.by_partition.get_mut(&key) else { return Vec::new() };
         let mut done = Vec::new();
-        let mut left = Vec::with_capacity(parts.len());
-        for part in parts {
-            match outcome(part.offset) {
-                Some(end) => done.extend(self.finish(part, end)),
-                None => left.push(part),
+        parts.retain(|part| {
+            let Some(end) = outcome(part.offset) else { return true };
+            let wait = self.waits.get_mut(&part.wait).expect("parts name waits");
+            wait.answer.end(part.at, end);
+            wait.parts_left -= 1;
+            if wait.parts_left == 0 {
+                self.deadlines.remove(&(wait.deadline_ms, part.wait));
+                done.extend(self.waits.remove(&part.wait).map(|wait| wait.answer));
             }
-        }
-        if !left.is_empty() {
-            self.by_partition.insert(key, left);
+            false
+        });
+        if parts.is_empty() {
+            self.by_partition.remove(&key);
         }
         done
     }

@@ -111,6 +111,9 @@ impl Replicas {
     }
 
     pub(in crate::replicas) fn settle_produces(&mut self, key: PartitionKey) {
+        if !self.has_waiting_produces(key) && !self.markers.is_awaited(key) {
+            return;
+        }
         let partition = self.all.get(&key).map(|r| &r.partition);
         let absence = self.absence(key);
         let outcome = |end: i64| match partition {
