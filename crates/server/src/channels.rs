@@ -297,7 +297,8 @@ impl Channels {
     pub fn write(&mut self, metrics: &mut Metrics) -> Vec<Token> {
         // A connection that uses up its share is listed again.
         let count = self.dirty.len();
-        let broken = (0..count).filter_map(|at| Some(self.dirty[at]).filter(|token| !self.write_one(*token, metrics))).collect();
+        let broken =
+            (0..count).filter_map(|at| Some(self.dirty[at]).filter(|token| !self.write_one(*token, metrics))).collect();
         self.dirty.drain(..count);
         broken
     }

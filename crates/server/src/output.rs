@@ -169,7 +169,9 @@ impl Output {
 
     fn send_bytes(&self, socket: &impl AsFd) -> io::Result<usize> {
         // Most sends have one piece, and the kernel has less to do for `send` than for `sendmsg`.
-        if let (Some(Piece::Bytes { bytes, at }), next @ (None | Some(Piece::Region { .. }))) = (self.pieces.front(), self.pieces.get(1)) {
+        if let (Some(Piece::Bytes { bytes, at }), next @ (None | Some(Piece::Region { .. }))) =
+            (self.pieces.front(), self.pieces.get(1))
+        {
             return progress(rustix::net::send(socket, &bytes[*at..], send_flags(next.is_some()))?);
         }
         let mut slices: Vec<IoSlice<'_>> = Vec::with_capacity(self.pieces.len().min(SLICES_MAX));

@@ -135,7 +135,8 @@ impl Disk for RealDisk {
     fn run_on_threads(&self, threads: usize, work: &(dyn Fn() + Sync)) {
         std::thread::scope(|scope| {
             // The other threads do the share of one that cannot start.
-            (1..threads).for_each(|n| _ = std::thread::Builder::new().name(format!("recovery-{n}")).spawn_scoped(scope, work));
+            (1..threads)
+                .for_each(|n| _ = std::thread::Builder::new().name(format!("recovery-{n}")).spawn_scoped(scope, work));
             work()
         })
     }

@@ -49,7 +49,13 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub fn new(stream: Stream, requests: Arc<Vec<PreparedRequest>>, next: usize, producer: Option<Producer>, is_floor: bool) -> Connection {
+    pub fn new(
+        stream: Stream,
+        requests: Arc<Vec<PreparedRequest>>,
+        next: usize,
+        producer: Option<Producer>,
+        is_floor: bool,
+    ) -> Connection {
         let (wanted, sent, inbox) = (VecDeque::new(), VecDeque::new(), Inbox::default());
         Connection {
             stream,
@@ -76,7 +82,8 @@ impl Connection {
     pub fn write(&mut self) -> Result<(), Failure> {
         while self.is_writable {
             let is_idle = self.written == self.frame.len() && !self.begin_request();
-            let result = if is_idle { self.stream.flush().map(|()| 0) } else { self.stream.write(&self.frame[self.written..]) };
+            let result =
+                if is_idle { self.stream.flush().map(|()| 0) } else { self.stream.write(&self.frame[self.written..]) };
             match result {
                 Ok(_) if is_idle => break,
                 Ok(n) => self.written += n,
@@ -130,7 +137,10 @@ fn is_taken(frame: &[u8], is_measured: bool) -> Result<bool, Failure> {
         ErrorCode::None => Ok(true),
         // The topic is new: leaders may not know it yet, and followers may not have joined the ISR.
         // The batches behind a refused one are out of sequence.
-        ErrorCode::NotLeaderOrFollower | ErrorCode::UnknownTopicOrPartition | ErrorCode::NotEnoughReplicas | ErrorCode::OutOfOrderSequenceNumber
+        ErrorCode::NotLeaderOrFollower
+        | ErrorCode::UnknownTopicOrPartition
+        | ErrorCode::NotEnoughReplicas
+        | ErrorCode::OutOfOrderSequenceNumber
             if !is_measured =>
         {
             Ok(false)

@@ -68,8 +68,9 @@ impl Target<'_> {
             let led =
                 topics.iter().flat_map(|(topic, leaders)| leaders.iter().map(move |(p, leader)| (topic, p, leader)));
             let led = led.filter(|(.., leader)| **leader == node.id);
-            let its =
-                led.map(|(topic, index, _)| request(load, topic, *index, (&batch, batch_records))).collect::<Result<Vec<_>, _>>()?;
+            let its = led
+                .map(|(topic, index, _)| request(load, topic, *index, (&batch, batch_records)))
+                .collect::<Result<Vec<_>, _>>()?;
             if !its.is_empty() {
                 frames.push((node, Arc::new(its)));
             }
@@ -146,7 +147,8 @@ fn leaders(nodes: &Nodes, topic: &str, count: usize) -> Result<BTreeMap<i32, i32
 }
 
 fn connect(node: &Node, port: u16) -> Result<std::net::TcpStream, Failure> {
-    std::net::TcpStream::connect((node.address.host.as_str(), port)).map_err(|e| format!("{}:{port}: {e}", node.address.host))
+    std::net::TcpStream::connect((node.address.host.as_str(), port))
+        .map_err(|e| format!("{}:{port}: {e}", node.address.host))
 }
 
 fn register(stream: std::net::TcpStream, poll: &Poll, token: usize) -> Result<TcpStream, Failure> {
@@ -183,7 +185,12 @@ fn text(record: u64, length: usize) -> Vec<u8> {
     out
 }
 
-fn request(load: &Load, topic: &str, partition: i32, (batch, records): (&[u8], usize)) -> Result<PreparedRequest, Failure> {
+fn request(
+    load: &Load,
+    topic: &str,
+    partition: i32,
+    (batch, records): (&[u8], usize),
+) -> Result<PreparedRequest, Failure> {
     let prepared = |frame: Vec<u8>, trailer: usize| {
         let end = frame.len() - trailer;
         PreparedRequest { frame, batch: end - batch.len()..end, records: records as i32 }

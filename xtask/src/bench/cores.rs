@@ -17,15 +17,12 @@ use super::warm_up::{Limits, WarmUp};
 use super::{JVM, parse_numbers, table};
 
 const USAGE: &str = "usage: cargo xtask bench cores [--seconds N] [--only kafka|zwirn] [--write]";
-const LOAD: &str = "--nodes-are brokers --topic cores --replicas 1 --acks 1 --partitions 100 --connections 200 --warm-up 2";
+const LOAD: &str =
+    "--nodes-are brokers --topic cores --replicas 1 --acks 1 --partitions 100 --connections 200 --warm-up 2";
 const COMPRESSED: &str = "--batch 16384 --codec gzip";
 /// The loads whose lock share is measured, with their names on the page. The less work a request is, the larger its share.
-const LOCK_LOADS: [(&str, &str); 4] = [
-    ("16 KiB, gzip", COMPRESSED),
-    ("64 KiB", "--batch 65536"),
-    ("16 KiB", "--batch 16384"),
-    ("1 KB", "--batch 1000"),
-];
+const LOCK_LOADS: [(&str, &str); 4] =
+    [("16 KiB, gzip", COMPRESSED), ("64 KiB", "--batch 65536"), ("16 KiB", "--batch 16384"), ("1 KB", "--batch 1000")];
 
 /// One side's figures on a number of CPUs.
 pub struct CoresSample {

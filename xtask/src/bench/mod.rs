@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: Apache Kafka and Zwirn one after the other, three nodes each, under the same load. `bench` alone
 //! generates docs/benchmarks.md; `bench produce`, `groups`, `transactions`, `failover`, `gray`, `client-timeouts`, `secured`,
-//! `acls`, `cores`, `queues`, `scale`, `search` and `sustained` each measure one subject in more detail.
+//! `tls`, `acls`, `cores`, `queues`, `scale`, `search` and `sustained` each measure one subject in more detail.
 
 mod acls;
 mod client_timeouts;

@@ -23,7 +23,11 @@ pub struct PageCacheFiller {
 impl PageCacheFiller {
     pub fn new(dir: &Path) -> Result<PageCacheFiller, String> {
         let path = dir.join(format!("page-cache-{}", std::process::id()));
-        let create = || fs::create_dir_all(dir).and_then(|()| File::create(&path)?.set_len(FILE_BYTES)).and_then(|()| File::open(&path));
+        let create = || {
+            fs::create_dir_all(dir)
+                .and_then(|()| File::create(&path)?.set_len(FILE_BYTES))
+                .and_then(|()| File::open(&path))
+        };
         let file = create().map_err(|e| format!("{}: {e}", path.display()))?;
         Ok(PageCacheFiller { path, file })
     }

@@ -51,8 +51,16 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     [plain, encrypted].into_iter().try_for_each(super::end)?;
     println!("plain text, s/GB: {plain_costs:.2?}\nTLS, s/GB: {encrypted_costs:.2?}");
     let median = |costs| median_of(costs).ok_or(USAGE);
-    let cost = TlsCost { plain: median(plain_costs)?, encrypted: median(encrypted_costs)?, aes: AES_PASSES * aes_seconds_per_gb()? };
-    println!("AES, s/GB: {:.2}\nTLS without AES costs {:.2} times plain text", cost.aes, (cost.encrypted - cost.aes) / cost.plain);
+    let cost = TlsCost {
+        plain: median(plain_costs)?,
+        encrypted: median(encrypted_costs)?,
+        aes: AES_PASSES * aes_seconds_per_gb()?,
+    };
+    println!(
+        "AES, s/GB: {:.2}\nTLS without AES costs {:.2} times plain text",
+        cost.aes,
+        (cost.encrypted - cost.aes) / cost.plain
+    );
     if args.contains(&"--write") { table::keep(root, |results| results.set_tls(&cost)) } else { Ok(()) }
 }
 
@@ -61,6 +69,7 @@ fn aes_seconds_per_gb() -> Result<f64, String> {
     let mut openssl = Command::new("openssl");
     openssl.args(["speed", "-mr", "-seconds", "3", "-bytes", "16384", "-evp", "aes-256-gcm"]);
     let text = process::output(openssl)?;
-    let bytes_per_second = text.lines().find_map(|line| line.strip_prefix("+F:")?.rsplit(':').next()?.parse::<f64>().ok());
+    let bytes_per_second =
+        text.lines().find_map(|line| line.strip_prefix("+F:")?.rsplit(':').next()?.parse::<f64>().ok());
     Ok(1e9 / bytes_per_second.ok_or_else(|| format!("openssl speed printed:\n{text}"))?)
 }

@@ -119,7 +119,9 @@ impl Coordinators {
     /// Called when the log end or the high watermark of any partition has advanced. Returns whether that is work for a
     /// coordinator.
     pub fn on_moved(&mut self, key: PartitionKey) -> bool {
-        self.groups.runtime.on_moved(key) || self.transactions.runtime.on_moved(key) || self.share.service.runtime.on_moved(key)
+        self.groups.runtime.on_moved(key)
+            || self.transactions.runtime.on_moved(key)
+            || self.share.service.runtime.on_moved(key)
     }
 
     /// Called when the log data that a loading shard waits for is in memory.

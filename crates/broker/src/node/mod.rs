@@ -225,7 +225,8 @@ impl Node {
     /// Handles a response to one of this node's requests. `frame` excludes the length prefix.
     pub fn link_frame(&mut self, link: LinkId, frame: Payload<'_>, now: Now) {
         let answered = self.links.frame(link, &frame, now, &mut self.effects);
-        self.schedule.on_event(answered.as_ref().is_some_and(|answered| matches!(answered.pending, Pending::Fetch { .. })));
+        self.schedule
+            .on_event(answered.as_ref().is_some_and(|answered| matches!(answered.pending, Pending::Fetch { .. })));
         let Some(answered) = answered else { return };
         let body = frame.slice(answered.body_at..frame.len());
         self.on_response(answered.pending, answered.version, body, now);

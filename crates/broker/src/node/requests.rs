@@ -61,7 +61,8 @@ impl Node {
             Ok(cx) => Context { inspection: std::mem::take(&mut self.inspection), ..cx },
             Err(why) => return self.close_connection(conn, why),
         };
-        self.schedule.on_event(cx.kind == ListenerKind::Broker && matches!(cx.reply.key, ApiKey::Produce | ApiKey::Fetch));
+        self.schedule
+            .on_event(cx.kind == ListenerKind::Broker && matches!(cx.reply.key, ApiKey::Produce | ApiKey::Fetch));
         let published = self.replicas.is_published().then_some(&self.image);
         match self.gateway.hold_early(&cx, (frame, body_at), published) {
             Ok(false) => {}

@@ -47,7 +47,8 @@ impl Replicas {
         let mut hasher = DefaultHasher::new();
         for (name, log, high_watermark) in self.logs_in(index) {
             let starts = (log.log_start_offset(), log.first_segment_base());
-            (name, high_watermark.min(log.end_offset()), log.recovery_point(), log.cleaned_upto(), starts).hash(&mut hasher);
+            (name, high_watermark.min(log.end_offset()), log.recovery_point(), log.cleaned_upto(), starts)
+                .hash(&mut hasher);
         }
         for (name, log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {
             (name, log.recovery_point, log.log_start).hash(&mut hasher);
@@ -105,7 +106,9 @@ impl Replicas {
     /// Builds the checkpoints that are valid once the directory's logs are closed.
     pub(super) fn last_checkpoints(&mut self, index: usize) -> FlushWork {
         let mut offsets = self.checkpoints(index);
-        offsets.recovery_points.extend(self.logs_in(index).map(|((topic, partition), log, _)| ((topic.to_owned(), partition), log.written_end())));
+        offsets.recovery_points.extend(
+            self.logs_in(index).map(|((topic, partition), log, _)| ((topic.to_owned(), partition), log.written_end())),
+        );
         FlushWork::replace(self.disk.clone(), self.changed_checkpoints(index, &offsets))
     }
 }

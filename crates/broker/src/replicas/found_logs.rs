@@ -127,7 +127,8 @@ impl Replicas {
             logs.push((path, options));
             names.push((id, is_future));
         }
-        let opened = Log::open_all(&self.disk, &logs, &log_config, world.config.num_recovery_threads_per_data_dir as usize);
+        let opened =
+            Log::open_all(&self.disk, &logs, &log_config, world.config.num_recovery_threads_per_data_dir as usize);
         for (((id, is_future), (path, options)), result) in names.into_iter().zip(logs).zip(opened) {
             let OpenOptions { recovery_point, log_start_offset: log_start, .. } = options;
             match result {

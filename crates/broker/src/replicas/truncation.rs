@@ -33,7 +33,9 @@ impl Replicas {
     /// first, the follower asks its leader again, and the answer leads here once more.
     pub(super) fn truncate(&mut self, key: PartitionKey, truncation: Truncation, world: &World<'_>) {
         let is_patching = self.range_repairs.is_patching(key);
-        let Some(replica) = self.all.get_mut(&key).filter(|replica| !replica.is_quarantining && !is_patching) else { return };
+        let Some(replica) = self.all.get_mut(&key).filter(|replica| !replica.is_quarantining && !is_patching) else {
+            return;
+        };
         let log = replica.partition.log_mut();
         let before = Before { end: log.end_offset(), recovery_point: log.recovery_point(), epoch: log.latest_epoch() };
         let mut work = log.begin_truncation(truncation, world.now);

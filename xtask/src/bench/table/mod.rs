@@ -165,14 +165,8 @@ fn parse(args: &[&str]) -> Result<Options, String> {
         cold_mb: 8_000,
         partitions: 10_000,
     };
-    let quick = Scale {
-        rounds: 1,
-        seconds: 3,
-        jvm_preheat: 30,
-        jvm_warm_up: Limits::QUICK,
-        cold_mb: 1_000,
-        partitions: 1_000,
-    };
+    let quick =
+        Scale { rounds: 1, seconds: 3, jvm_preheat: 30, jvm_warm_up: Limits::QUICK, cold_mb: 1_000, partitions: 1_000 };
     let mut options = Options { names: Vec::new(), scale: full, is_written: args.contains(&"--write") };
     if args.contains(&"--quick") {
         options.scale = quick;

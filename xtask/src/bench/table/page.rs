@@ -158,10 +158,14 @@ fn sustained(results: &Results) -> String {
 /// Formats the results of `bench cores`.
 fn processors(results: &Results) -> String {
     let Some(date) = results.cores_date() else { return String::new() };
-    let mut out = format!("{CORES}\n| processors | Kafka, MB/s | Zwirn, MB/s | Zwirn's gain without the clients' share |\n|--:|--:|--:|--:|\n");
+    let mut out = format!(
+        "{CORES}\n| processors | Kafka, MB/s | Zwirn, MB/s | Zwirn's gain without the clients' share |\n|--:|--:|--:|--:|\n"
+    );
     let speeds = |cores: usize| ["kafka", "zwirn"].map(|side| results.speed(side, cores));
     for cores in (0..).map(|power| 1 << power).take_while(|cores| speeds(*cores) != [None, None]) {
-        let alone = |cores: usize| results.speed("zwirn", cores).map(|(speed, clients)| speed * cores as f64 / (cores as f64 - clients));
+        let alone = |cores: usize| {
+            results.speed("zwirn", cores).map(|(speed, clients)| speed * cores as f64 / (cores as f64 - clients))
+        };
         let gain = alone(cores).zip(alone(1)).map_or_else(String::new, |(speed, one)| format!("{:.2}x", speed / one));
         let [kafka, zwirn] = speeds(cores).map(|figures| number(figures.map(|(speed, _)| speed)));
         let _ = writeln!(out, "| {cores} | {kafka} | {zwirn} | {gain} |");
@@ -271,7 +275,13 @@ fn number(value: Option<f64>) -> String {
 }
 
 pub fn times(ratio: f64) -> String {
-    let decimals = if ratio >= 10.0 || ratio.fract() == 0.0 { 0 } else if ratio >= 2.0 { 1 } else { 2 };
+    let decimals = if ratio >= 10.0 || ratio.fract() == 0.0 {
+        0
+    } else if ratio >= 2.0 {
+        1
+    } else {
+        2
+    };
     format!("{ratio:.decimals$}x")
 }
 

@@ -127,7 +127,8 @@ impl Results {
             self.0["cores"]["mb_per_s"][side][sample.cores.to_string()] = rounded(sample.mb_per_second);
             self.0["cores"]["client_cores"][side][sample.cores.to_string()] = rounded(sample.client_cores);
             if !sample.lock_shares.is_empty() {
-                self.0["cores"]["lock_shares"] = sample.lock_shares.iter().map(|(name, share)| json!([name, rounded(*share)])).collect();
+                self.0["cores"]["lock_shares"] =
+                    sample.lock_shares.iter().map(|(name, share)| json!([name, rounded(*share)])).collect();
             }
         }
         self.0["cores"]["date"] = json!(today()?);
@@ -141,7 +142,11 @@ impl Results {
     }
 
     pub fn lock_shares(&self) -> impl Iterator<Item = (&str, f64)> {
-        self.0["cores"]["lock_shares"].as_array().into_iter().flatten().filter_map(|row| row[0].as_str().zip(row[1].as_f64()))
+        self.0["cores"]["lock_shares"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|row| row[0].as_str().zip(row[1].as_f64()))
     }
 
     pub fn cores_date(&self) -> Option<&str> {

@@ -51,7 +51,12 @@ pub enum Nodes {
 }
 
 impl Subject<'_> {
-    pub fn start<'a>(env: &'a Env, programs: &Path, cache: &'a PageCacheFiller, peer: Peer) -> Result<Subject<'a>, String> {
+    pub fn start<'a>(
+        env: &'a Env,
+        programs: &Path,
+        cache: &'a PageCacheFiller,
+        peer: Peer,
+    ) -> Result<Subject<'a>, String> {
         let side = if peer == Peer::Kafka { Side::Kafka } else { Side::Zwirn };
         let nodes = match peer {
             Peer::Floor => start_floor(&programs.join("floor"), &env.stories)?,

@@ -193,7 +193,11 @@ fn cold(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<f64>, String> {
     forget(subject.cluster()?, "cold")?;
     let quiet = subject.load("produce", &format!("{COLD_PRODUCERS} --topic quiet"), scale.seconds)?;
     let read = subject.load("produce", &format!("{COLD_PRODUCERS} --topic beside --behind cold"), scale.seconds)?;
-    Ok(vec![LoadFigure::find(&quiet, ACK_P99, "ms")?, LoadFigure::find(&read, ACK_P99, "ms")?, LoadFigure::find(&read, "delivered", "MB/s")?])
+    Ok(vec![
+        LoadFigure::find(&quiet, ACK_P99, "ms")?,
+        LoadFigure::find(&read, ACK_P99, "ms")?,
+        LoadFigure::find(&read, "delivered", "MB/s")?,
+    ])
 }
 
 fn partitions(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<f64>, String> {
