@@ -92,7 +92,7 @@ impl ClusterView for World<'_> {
 
 /// Returns a lookup of a group's settings by name, with the broker's minimum, maximum and default. A group's own value
 /// is clamped to the bounds.
-pub(super) fn group_setting<'a>(world: &World<'a>, group: &str) -> impl Fn(&str, i64, i64, i64) -> i64 + use<'a> {
+pub(crate) fn group_setting<'a>(world: &World<'a>, group: &str) -> impl Fn(&str, i64, i64, i64) -> i64 + use<'a> {
     let own = world.image.configs.get(&ConfigResource { kind: config_resource_type::GROUP, name: group.to_owned() });
     move |name, min, max, default| {
         let own = own.and_then(|own| own.get(name)).and_then(|value| value.parse::<i64>().ok());

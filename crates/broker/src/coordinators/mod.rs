@@ -44,7 +44,7 @@ use too_early::TooEarly;
 use transactions::Transactions;
 use verification::Verification;
 
-pub(crate) use cluster_view::ClientClusterView;
+pub(crate) use cluster_view::{ClientClusterView, group_setting};
 pub(crate) use groups::for_version as txn_offset_commit_for_version;
 pub(crate) use outcome::Outcome;
 pub(crate) use runtime::EndMarker;

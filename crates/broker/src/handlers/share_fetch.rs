@@ -6,7 +6,6 @@ use chronicle::queues;
 use coordinator::share_partition::{
     AcknowledgeError, AcknowledgeType, Acknowledgement, AcquireLimits, Member, OffsetRange,
 };
-use metadata::features::SHARE_GROUPS;
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{
@@ -17,6 +16,7 @@ use protocol::wire::{Records, UnknownTags, Uuid};
 use replication::PartitionKey;
 use security::acl::{Operation, ResourceType};
 
+use super::share_groups::{is_enabled, is_valid_member_id};
 use super::{Call, Handled};
 use crate::authorization::Rights;
 use crate::effect::ListenerKind;
@@ -30,8 +30,8 @@ use crate::share_partitions::{
 use crate::topics::{LeaderHint, leader_hint};
 use crate::world::World;
 
-/// Kafka's limit, in UTF-16 units.
-const MEMBER_ID_MAX: usize = 36;
+/// One request's acknowledgements may change their type this often. That is more than a batch of the default size has records.
+const RANGES_MAX: usize = 1 << 20;
 /// Operators see this much of a client id.
 const CLIENT_ID_CHARS_MAX: usize = 100;
 const RECORD_LIMIT_MODE: i8 = 1;
@@ -151,14 +151,14 @@ fn identify<'a>(
     group: Option<&'a str>,
     member: Option<&'a str>,
 ) -> Result<(&'a str, &'a str), ErrorCode> {
-    if call.world.image.share_version() < SHARE_GROUPS {
+    if !is_enabled(call.world.image) {
         return Err(ErrorCode::UnsupportedVersion);
     }
     let group = group.ok_or(ErrorCode::InvalidRequest)?;
     if !rights.may(Operation::Read, ResourceType::Group, group) {
         return Err(ErrorCode::GroupAuthorizationFailed);
     }
-    let member = member.filter(|id| (1..=MEMBER_ID_MAX).contains(&id.encode_utf16().count()));
+    let member = member.filter(|id| is_valid_member_id(id));
     Ok((group, member.ok_or(ErrorCode::InvalidRequest)?))
 }
 
@@ -182,7 +182,8 @@ fn read_acknowledgements<'a>(
         }
         topic.partitions.get(&key.1).map(|_| acknowledgements).ok_or(ErrorCode::UnknownTopicOrPartition)
     };
-    let all = partitions.map(|(key, batches)| (key, check(key, to_ranges(batches, may_renew))));
+    let mut ranges_left = RANGES_MAX;
+    let all = partitions.map(|(key, batches)| (key, check(key, to_ranges(batches, may_renew, &mut ranges_left))));
     let mut all: Vec<PartitionAcknowledgements> = all.collect::<BTreeMap<_, _>>().into_iter().collect();
     // Kafka lists a partition without acknowledgements only if another one has valid ones.
     if all.iter().flat_map(|(_, result)| result).all(Vec::is_empty) {
@@ -191,8 +192,12 @@ fn read_acknowledgements<'a>(
     all
 }
 
-/// Joins the offsets that have the same type. Returns `None` if a batch is malformed.
-fn to_ranges<'a>(batches: impl Iterator<Item = RawBatch<'a>>, may_renew: bool) -> Option<Vec<Acknowledgement>> {
+/// Joins the offsets that have the same type. Returns `None` if a batch is malformed, or the request has too many ranges.
+fn to_ranges<'a>(
+    batches: impl Iterator<Item = RawBatch<'a>>,
+    may_renew: bool,
+    ranges_left: &mut usize,
+) -> Option<Vec<Acknowledgement>> {
     let (mut ranges, mut previous_last) = (Vec::new(), -1);
     for (first, last, types) in batches {
         let has_type_per_offset = last.checked_sub(first) == Some(types.len() as i64 - 1);
@@ -205,6 +210,7 @@ fn to_ranges<'a>(batches: impl Iterator<Item = RawBatch<'a>>, may_renew: bool) -
             let kind =
                 AcknowledgeType::from_code(run[0]).filter(|kind| may_renew || *kind != AcknowledgeType::Renew)?;
             let end = if types.len() == 1 { last.saturating_add(1) } else { start.saturating_add(run.len() as i64) };
+            *ranges_left = ranges_left.checked_sub(1)?;
             ranges.push(Acknowledgement { offsets: OffsetRange::new(start, end), kind });
             start = end;
         }

@@ -48,6 +48,7 @@ impl Node {
     fn release_clients(&mut self, lost: &BTreeSet<PartitionKey>, now: Now) {
         let mut keys = self.replicas.stranded_partitions(lost, &world!(self, now));
         let mut stranded = self.replicas.waiting_clients(&keys);
+        stranded.extend(self.shares.waiting_clients(&keys));
         keys.retain(|key| self.replicas.get(*key).is_some_and(|partition| partition.is_leader()));
         stranded.extend(self.holds.producers_of(&keys, &world!(self, now)));
         stranded.retain(|conn| self.gateway.is_open(*conn));

@@ -133,6 +133,10 @@ impl Recorder {
             | EventKind::MemberLeft { .. }
             | EventKind::StreamsGroupBlocked { .. }
             | EventKind::StreamsShutdown { .. }
+            | EventKind::RecordsArchived { .. }
+            | EventKind::RecordLocksExpired { .. }
+            | EventKind::ShareStateFailed { .. }
+            | EventKind::ShareSessionRefused { .. }
             | EventKind::OffsetsDropped { .. } => &mut self.clients,
             _ => &mut self.others,
         }

@@ -11,6 +11,7 @@ use security::acl::{Operation, ResourceType};
 use super::reading::{ByteBudget, ReadProgress};
 use super::{CacheKey, Delivery, RequestId, SessionRef, SharePartitions};
 use crate::authorization::Rights;
+use crate::effect::ConnId;
 use crate::replicas::Replicas;
 use crate::world::World;
 
@@ -290,6 +291,14 @@ impl SharePartitions {
         if let Some(session) = self.session_mut(&fetch.session) {
             session.fetch.take_if(|pending| *pending == id);
         }
+    }
+
+    /// Returns the connections on which a fetch waits for one of these partitions.
+    pub fn waiting_clients(&self, partitions: &BTreeSet<PartitionKey>) -> impl Iterator<Item = ConnId> {
+        let cached = self.partitions.iter().filter(|((partition, _), _)| partitions.contains(partition));
+        cached
+            .flat_map(|(_, cached)| &cached.waiters)
+            .filter_map(|id| self.requests.get(id)?.response.route.reply.to.conn())
     }
 
     /// Gives an error to the fetches that wait for a share partition.

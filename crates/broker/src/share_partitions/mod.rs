@@ -111,7 +111,15 @@ impl SharePartitions {
     }
 
     pub fn next_deadline(&self) -> i64 {
-        self.timers.first().map_or(i64::MAX, |(at_ms, _)| *at_ms)
+        match self.is_active {
+            false => i64::MAX,
+            true if self.has_work() => 0,
+            true => self.timers.first().map_or(i64::MAX, |(at_ms, _)| *at_ms),
+        }
+    }
+
+    fn has_work(&self) -> bool {
+        !(self.due.is_empty() && self.runnable.is_empty() && self.changed.is_empty())
     }
 
     /// Runs everything that is due, and returns the work for the node.
@@ -123,7 +131,7 @@ impl SharePartitions {
                 Timer::Partition(key) => _ = self.due.insert(key),
             }
         }
-        while !(self.due.is_empty() && self.runnable.is_empty() && self.changed.is_empty()) {
+        while self.has_work() {
             while let Some(key) = self.due.pop_first() {
                 self.poll_partition(key, replicas, world);
             }

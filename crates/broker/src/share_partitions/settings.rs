@@ -7,6 +7,7 @@ use metadata::features::DEAD_LETTERS;
 use protocol::enums::config_resource_type;
 use replication::Isolation;
 
+use crate::coordinators::group_setting;
 use crate::world::World;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,15 +21,12 @@ pub(super) struct GroupSettings {
 }
 
 impl GroupSettings {
-    /// A group's own number is clamped to the broker's bounds. Without one, the broker's setting applies.
     pub fn resolve(group: &str, world: &World<'_>) -> GroupSettings {
         let config = world.config;
         let resource = ConfigResource { kind: config_resource_type::GROUP, name: group.to_owned() };
         let text = |key: &str| world.image.config(&resource, key).map(str::trim);
         let flag = |key: &str, default: bool| text(key).map_or(default, |value| value.eq_ignore_ascii_case("true"));
-        let number = |key: &str, min: i64, max: i64, default: i64| {
-            text(key).and_then(|value| value.parse::<i64>().ok()).map_or(default, |value| value.max(min).min(max))
-        };
+        let number = group_setting(world, group);
         let delivery_limit = number(
             "share.delivery.count.limit",
             config.group_share_min_delivery_count_limit,
