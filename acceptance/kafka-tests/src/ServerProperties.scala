@@ -43,6 +43,10 @@ class ServerProperties(config: KafkaConfig, shared: SharedServer) {
       all.remove("principal.builder.class")
       all.setProperty("ssl.principal.mapping.rules", rules)
     }
+    // A test that switches the persister off has too few brokers for the state topic, which Zwirn always uses.
+    if (all.getProperty("group.share.persister.class.name") == "") {
+      Seq("replication.factor", "min.isr").foreach(key => all.setProperty(s"share.coordinator.state.topic.$key", "1"))
+    }
     val hasVoters = text("controller.quorum.voters").exists(!_.endsWith(":0"))
     if (!hasVoters && text("controller.quorum.bootstrap.servers").isEmpty) all.setProperty("controller.quorum.voters", voters)
     all

@@ -81,11 +81,14 @@ const CLASSES: &[&str] = &[
     "kafka.server.OffsetFetchRequestTest",
     "kafka.server.OffsetsForLeaderEpochRequestTest",
     "kafka.server.SaslApiVersionsRequestTest",
+    "kafka.server.ShareFetchAcknowledgeRequestTest",
     "kafka.server.SyncGroupRequestTest",
     "kafka.server.TxnOffsetCommitRequestTest",
     "kafka.server.WriteTxnMarkersRequestTest",
     "org.apache.kafka.clients.admin.DescribeAuthorizedOperationsTest",
     "org.apache.kafka.clients.consumer.SaslPlainPlaintextConsumerTest",
+    "org.apache.kafka.clients.consumer.ShareConsumerRackAwareTest",
+    "org.apache.kafka.clients.consumer.ShareConsumerTest",
     "org.apache.kafka.server.requests.ProduceRequestTest",
     "org.apache.kafka.tools.AclCommandTest",
     "org.apache.kafka.tools.DelegationTokenCommandTest",
@@ -109,17 +112,21 @@ const TEST_JARS: [&str; 11] = [
     "kafka-transaction-coordinator",
 ];
 /// The modules that publish their tests' helpers separately.
-const FIXTURE_JARS: [&str; 7] = [
+const FIXTURE_JARS: [&str; 8] = [
     "kafka-clients",
     "kafka-coordinator-common",
     "kafka-group-coordinator",
     "kafka-metadata",
     "kafka-raft",
+    "kafka-server",
     "kafka-server-common",
     "kafka-storage",
 ];
 /// Maven Central has these tests only up to the previous release. They run with the current release's clients.
 const CLIENT_TESTS: &str = "org.apache.kafka:kafka-clients-integration-tests";
+/// The directory of the helpers that those tests call and that the current release lacks, and the test that needs them.
+const PREVIOUS_CLASSES: &str = "previous-release-classes";
+const NEEDS_PREVIOUS_CLASSES: &str = "org.apache.kafka.clients.consumer.ShareConsumerTest";
 const MAIN_JARS: [&str; 5] =
     ["kafka_2.13", "kafka-streams", "kafka-test-common-internal-api", "kafka-test-common-runtime", "kafka-tools"];
 /// The test dependencies of Kafka's build, and a Scala compiler of the same version as Kafka's Scala library.
@@ -137,8 +144,8 @@ const OTHER_JARS: [&str; 17] = [
     "org.apache.directory.server:apacheds-protocol-shared:2.0.0-M24",
     "org.bouncycastle:bcpkix-jdk18on:1.80",
     "org.hamcrest:hamcrest:3.0",
-    "org.junit.jupiter:junit-jupiter:5.13.1",
-    "org.junit.platform:junit-platform-console:1.13.1",
+    "org.junit.jupiter:junit-jupiter:5.14.4",
+    "org.junit.platform:junit-platform-console:1.14.4",
     "org.mockito:mockito-core:5.14.2",
     "org.mockito:mockito-junit-jupiter:5.14.2",
     "org.scala-lang:scala-compiler:2.13.18",
@@ -280,6 +287,7 @@ impl Jvm {
         install::jars(&place.join("jars"), &coordinates)?;
         let libs = place.join("jars/libs/*");
         let mut class_path = format!("{}:{}", sources.join("resources").display(), libs.display());
+        compile(&sources.join("previous-release"), &libs, &place.join(PREVIOUS_CLASSES))?;
         let zwirn = match against {
             Side::Kafka => None,
             Side::Zwirn => {
@@ -311,7 +319,11 @@ impl Jvm {
         if let Some(zwirn) = &self.zwirn {
             java.arg(format!("-Dzwirn.binary={}", zwirn.display())).arg(format!("-Dzwirn.logs={}", dir.display()));
         }
-        java.args(["-cp", &self.class_path, "org.junit.platform.console.ConsoleLauncher", "execute"]);
+        let class_path = match selected.class == NEEDS_PREVIOUS_CLASSES {
+            true => format!("{}:{}", self.place.join(PREVIOUS_CLASSES).display(), self.class_path),
+            false => self.class_path.clone(),
+        };
+        java.args(["-cp", &class_path, "org.junit.platform.console.ConsoleLauncher", "execute"]);
         java.args(["--disable-banner", "--disable-ansi-colors", "--details=tree", "--reports-dir=."]);
         java.arg(format!("--select-class={}", selected.class));
         java.args(selected.methods.iter().map(|method| format!("--include-methodname=.*#{method}")));
