@@ -31,6 +31,7 @@ mod reassign;
 mod scrub;
 mod secured;
 mod shapes;
+mod share_move;
 mod slow_disk;
 mod swap;
 mod takeover_check;
@@ -94,6 +95,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story bad-batches", false, batches::story),
     ("story busy-node", false, busy::story),
     ("story consumer-groups", true, consumer_groups::story),
+    ("story share-move", true, share_move::story),
     ("story transactions", true, transactions::story),
     ("story hanging-transactions", true, hanging_transactions::story),
     ("story takeover-check", true, takeover_check::story),
@@ -110,7 +112,8 @@ const STORIES: &[(&str, bool, Story)] = &[
 ];
 
 /// These run only with `--long`, because shorter stories, `takeover` or the simulator cover the same ground.
-const LONG: [&str; 13] = [
+const LONG: [&str; 14] = [
+    "story share-move",
     "story scrub-kafka",
     "story monitoring",
     "story kubernetes",

@@ -65,6 +65,8 @@ mod scrub;
 mod sessions;
 #[path = "cluster/settings.rs"]
 mod settings;
+#[path = "cluster/share_fetch.rs"]
+mod share_fetch;
 #[path = "cluster/transactions.rs"]
 mod transactions;
 

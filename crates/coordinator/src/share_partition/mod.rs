@@ -7,6 +7,8 @@
 mod acknowledge;
 mod acquire;
 mod ranges;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
