@@ -8,6 +8,7 @@ import { join } from "node:path";
 
 import { openBrowser } from "./tests/browser.mjs";
 import { start, startCluster, startRegistry, stopAll } from "./tests/cluster.mjs";
+import { shareGroups, streamsGroups } from "./tests/groups.mjs";
 import { access, changes, commit, failure, lag, load, proxy } from "./tests/overview.mjs";
 import { decoding, fill, following, record, search } from "./tests/records.mjs";
 
@@ -23,7 +24,7 @@ try {
   await commit(cluster);
   browser = await openBrowser(base + 41, home);
   await browser.logIn(cluster.page(1), "admin", "admin");
-  for (const scenario of [search, record, decoding, following, access, proxy, lag, load, failure, changes]) {
+  for (const scenario of [search, record, decoding, following, access, proxy, lag, load, failure, shareGroups, streamsGroups, changes]) {
     const began = Date.now();
     await scenario({ browser, cluster, base, home, registryPaths });
     assert.deepEqual(await browser.scriptErrors(), []);

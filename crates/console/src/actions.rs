@@ -11,6 +11,7 @@ use tools::client::{Client, ClientError, Election, NewTopic, Resource, Topics};
 
 use crate::Response;
 use crate::api::parts;
+use crate::groups::{self, GroupType};
 use crate::request::Request;
 
 /// An error message names at most this many partitions.
@@ -200,7 +201,7 @@ fn check_results(
     if failed.is_empty() { Ok(()) } else { Err(ActionError("409 Conflict", failed.join("; "))) }
 }
 
-/// Resets offsets as `zwirn consumer-groups --reset-offsets` does. The group must be empty, because members would
+/// Resets offsets as `--reset-offsets` of the group tools does. The group must be empty, because members would
 /// overwrite the new offsets.
 fn reset(client: &mut Client, group: &str, wanted: &Map<String, Value>) -> Result<Value, ActionError> {
     let topic = wanted.get("topic").and_then(Value::as_str).ok_or("topic is missing")?;
@@ -213,13 +214,10 @@ fn reset(client: &mut Client, group: &str, wanted: &Map<String, Value>) -> Resul
         (None, None) if offset.is_some() => LATEST,
         _ => return Err("the body needs to (earliest or latest), offset, or time (in ms)".into()),
     };
-    match client.describe_group(group) {
-        Ok(described) if !matches!(described.state.as_str(), "Empty" | "Dead") => {
-            let why = format!("group {group} has {} members; stop them first", described.members.len());
-            return Err(ActionError("409 Conflict", why));
-        }
-        Err(error) if error.code() != Some(ErrorCode::GroupIdNotFound) => return Err(error.into()),
-        _ => {}
+    let found = groups::find(client, group)?;
+    if let Some((described, _)) = found.as_ref().filter(|(described, _)| described.state != "Empty") {
+        let why = format!("group {group} has {} members; stop them first", described.members.len());
+        return Err(ActionError("409 Conflict", why));
     }
     let mut offsets = ends(client, topic, &partitions, LATEST)?;
     if let Some(offset) = offset {
@@ -233,7 +231,10 @@ fn reset(client: &mut Client, group: &str, wanted: &Map<String, Value>) -> Resul
         let found = ends(client, topic, &partitions, time)?;
         offsets.extend(found.into_iter().filter(|(_, offset)| *offset >= 0));
     }
-    check_results(client.commit(group, &Committer::default(), &offsets)?)?;
+    check_results(match found {
+        Some((_, GroupType::Share)) => client.alter_share_offsets(group, &offsets)?,
+        _ => client.commit(group, &Committer::default(), &offsets)?,
+    })?;
     let done = offsets.iter().map(|((_, partition), offset)| (partition.to_string(), json!(offset)));
     Ok(json!({ "topic": topic, "offsets": done.collect::<Map<String, Value>>() }))
 }

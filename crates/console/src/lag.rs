@@ -20,10 +20,34 @@ const READ_TIME: Duration = Duration::from_secs(1);
 /// Transaction markers may precede the next record. The lookup reads past this many batches.
 const BATCHES_MAX: usize = 4;
 
-/// A group's committed offsets.
-pub type Commits = BTreeMap<TopicPartition, i64>;
+/// Where a group stands in each partition.
+pub type Positions = BTreeMap<TopicPartition, Position>;
 /// The timestamp of the first record at or after an offset, by topic id, partition and offset.
 pub type TimestampCache = BTreeMap<(Uuid, i32, i64), i64>;
+
+#[derive(Clone, Copy)]
+pub enum Position {
+    Committed(i64),
+    /// A share group may have finished records above its start offset, so its coordinator computes the lag.
+    Shared {
+        start_offset: i64,
+        lag: Option<i64>,
+    },
+}
+
+impl Position {
+    pub fn offset(self) -> i64 {
+        let (Position::Committed(offset) | Position::Shared { start_offset: offset, .. }) = self;
+        offset
+    }
+
+    fn lag(self, end: Option<i64>) -> Option<i64> {
+        match self {
+            Position::Committed(offset) => end.map(|end| end.saturating_sub(offset).max(0)),
+            Position::Shared { lag, .. } => lag,
+        }
+    }
+}
 
 #[derive(Clone, Copy, Default)]
 pub struct PartitionLag {
@@ -54,23 +78,24 @@ impl GroupLag {
 }
 
 /// Returns the lag of each group, in the same order.
-pub fn measure(session: &mut Session, groups: &[&Commits]) -> Result<Vec<GroupLag>> {
-    let partitions: BTreeSet<&TopicPartition> = groups.iter().flat_map(|commits| commits.keys()).collect();
+pub fn measure(session: &mut Session, groups: &[&Positions]) -> Result<Vec<GroupLag>> {
+    let partitions: BTreeSet<&TopicPartition> = groups.iter().flat_map(|positions| positions.keys()).collect();
     let topics: BTreeSet<&str> = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
     session.client.refresh("describeTopics", Topics::Named(&Vec::from_iter(topics)), false)?;
     let starts = offsets::look_up(&mut session.client, partitions.iter().copied().cloned(), EARLIEST);
     let ends = offsets::look_up(&mut session.client, partitions.into_iter().cloned(), LATEST);
     let (mut lags, mut reads) = (Vec::new(), Vec::new());
-    for (group, commits) in groups.iter().enumerate() {
+    for (group, positions) in groups.iter().enumerate() {
         let (mut lag, mut behind) = (GroupLag::default(), Vec::new());
-        for (key, committed) in *commits {
+        for (key, position) in *positions {
             let end = ends.get(key).copied();
-            let records = end.map(|end| end.saturating_sub(*committed).max(0));
+            let records = position.lag(end);
             lag.0.insert(key.clone(), PartitionLag { end, records, ms: records.filter(|records| *records == 0) });
-            let next = starts.get(key).map_or(*committed, |start| *start.max(committed));
-            behind.extend(
-                records.zip(end).filter(|(records, _)| *records > 0).map(|(records, end)| (-records, key, next..end)),
-            );
+            if let Some((records @ 1.., end)) = records.zip(end) {
+                // The stored start offset of a share group may still point at a finished record, so it is not used here.
+                let next = end.saturating_sub(records).max(starts.get(key).copied().unwrap_or(0));
+                behind.push((-records, key, next..end));
+            }
         }
         // Each group's worst partition is read before any group's second worst.
         behind.sort_by_key(|(records, ..)| *records);

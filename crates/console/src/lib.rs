@@ -23,7 +23,9 @@ mod records;
 mod request;
 mod schema;
 mod search;
+mod share_groups;
 mod situation;
+mod streams_groups;
 mod topics;
 
 use std::io::{Read, Write};

@@ -7,11 +7,11 @@ use protocol::records::Record;
 use serde_json::{Value, json};
 
 use crate::api::{ApiError, Result, Session};
-use crate::offsets;
 use crate::request::Request;
 use crate::schema::{self, Decoder};
 use crate::search::{self, FETCH_BYTES, Filter, LogReader, RECORDS_MAX, ReadError, TopicSource};
 use crate::topics::require_topic;
+use crate::{offsets, share_groups};
 
 /// In a list, a key, a value and all headers together are each cut after this many bytes.
 pub const PREVIEW_BYTES: usize = 16 << 10;
@@ -138,7 +138,7 @@ pub fn record_json(partition: i32, record: &Record<'_>, bytes_max: usize, decode
         }
         json
     };
-    let json = json!({
+    let mut json = json!({
         "partition": partition,
         "offset": record.offset,
         "timestamp": record.timestamp,
@@ -147,6 +147,9 @@ pub fn record_json(partition: i32, record: &Record<'_>, bytes_max: usize, decode
         "headers": headers,
         "header_count": record.headers.len(),
     });
+    if let Some(origin) = share_groups::origin(record) {
+        json["dead_letter"] = origin;
+    }
     (json, size)
 }
 

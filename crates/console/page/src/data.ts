@@ -112,6 +112,7 @@ export interface KafkaRecord {
   value: Bytes | null;
   headers: { name: string; value: Bytes | null }[];
   header_count: number;
+  dead_letter?: { topic: string; partition: number; offset: number; group: string | null; delivery_count: number | null; message: string | null };
 }
 
 export interface SearchSlice {
@@ -131,7 +132,7 @@ export interface SearchSlice {
 
 export interface Readers {
   count: number;
-  groups: { name: string; committed: number | null }[];
+  groups: { name: string; kind: string; committed: number | null; record: InFlight | DeadLetter | { state: "new" | "finished" } | null }[];
   missing: number[];
 }
 
@@ -145,6 +146,7 @@ export interface Config {
 
 export interface GroupLag {
   name: string;
+  kind: string;
   state: string;
   lag: number | null;
   lag_ms: number | null;
@@ -163,7 +165,55 @@ export interface Group extends GroupLag {
   coordinator: number;
   trend_period_ms: number;
   members: { id: string; instance: string | null; client: string; host: string; partitions: number }[];
-  partitions: { topic: string; partition: number; committed: number | null; end: number | null; lag: number | null; lag_ms: number | null; owner: string | null }[];
+  partitions: { topic: string; partition: number; committed: number | null; end: number | null; lag: number | null; lag_ms: number | null; owner: string | null; owner_count: number }[];
+  share?: Share;
+  streams?: Streams;
+}
+
+export interface RecordRange {
+  topic: string;
+  partition: number;
+  first_offset: number;
+  last_offset: number;
+  delivery_count: number;
+  client: string;
+  host: string;
+}
+
+export interface InFlight extends RecordRange {
+  state: "available" | "acquired" | "acknowledging" | "archiving";
+  delivery_limit: number;
+  member: string;
+  lock_left_ms: number;
+}
+
+export interface DeadLetter extends RecordRange {
+  state: "given-up";
+  cause: "rejected" | "released" | "lock-expired" | "session-closed";
+  at_ms: number;
+  dead_letter_topic: string | null;
+}
+
+export interface Share {
+  partitions: { topic: string; partition: number; start_offset: number; acquired: number; available: number; is_full: boolean }[];
+  in_flight: InFlight[];
+  is_truncated: boolean;
+  dead_letters: DeadLetter[];
+  dead_letter_topic: string | null;
+  missing: number[];
+}
+
+export interface TaskCopy {
+  member: string;
+  changelog_lag: number | null;
+}
+
+export interface Streams {
+  subtopologies: { id: string; sources: string[]; repartition_sources: string[]; repartition_sinks: string[]; changelogs: string[] }[];
+  missing_topics: string[];
+  members: { id: string; process: string; endpoint: string | null; has_stale_topology: boolean }[];
+  tasks: { subtopology: string; partition: number; active: TaskCopy | null; standby: TaskCopy[]; target: string | null }[];
+  task_count: number;
 }
 
 export interface Sentence {

@@ -9,6 +9,10 @@ export function link(path: (string | number)[], text: Child, parameters: Paramet
   return h("a", { href: address(path, parameters) }, text);
 }
 
+export function recordLink(topic: string, partition: number, offset: number, text: Child): HTMLElement {
+  return link(["topic", topic, "records"], text, { partition, offset, record: `${partition}:${offset}` });
+}
+
 export function button(text: string, click: (event: Event) => void, attributes: Attributes = {}): HTMLElement {
   return h("button", { type: "button", "data-key": text, click, ...attributes }, text);
 }

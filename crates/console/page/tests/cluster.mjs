@@ -12,8 +12,8 @@ import { until } from "./browser.mjs";
 const zwirn = resolve(process.env.ZWIRN ?? "../../../target/release/zwirn");
 const children = new Set();
 
-export function start(program, args, cwd) {
-  const child = spawn(program ?? zwirn, args, { cwd, stdio: "ignore" });
+export function start(program, args, cwd, output = "ignore") {
+  const child = spawn(program ?? zwirn, args, { cwd, stdio: ["ignore", output, "ignore"] });
   children.add(child.on("exit", () => children.delete(child)));
   return child;
 }
@@ -55,7 +55,7 @@ export function startProxy(port, target, gate) {
   }).listen(port, "127.0.0.1").unref();
 }
 
-const int = (bytes, value) => Buffer.from(BigInt.asUintN(8 * bytes, BigInt(value)).toString(16).padStart(2 * bytes, "0"), "hex");
+export const int = (bytes, value) => Buffer.from(BigInt.asUintN(8 * bytes, BigInt(value)).toString(16).padStart(2 * bytes, "0"), "hex");
 
 export function varint(value) {
   const bytes = [];
@@ -76,15 +76,19 @@ function batch(records) {
   return Buffer.concat([int(8, 0), int(4, body.length + 9), int(4, -1), int(1, 2), int(4, crc), body]);
 }
 
+/** Sends a request and returns the beginning of its response. */
+export async function call(port, frame) {
+  const socket = connect(port, "127.0.0.1");
+  socket.write(Buffer.concat([int(4, frame.length), frame]));
+  return (await once(socket, "data").finally(() => socket.destroy()))[0];
+}
+
 /** Sends Produce version 3 with acks=all, and returns the error code. */
 async function produce(port, topic, partition, records) {
   const data = batch(records);
   const frame = Buffer.concat([int(2, 0), int(2, 3), int(4, 1), int(2, -1), int(2, -1), int(2, -1), int(4, 30_000), int(4, 1), int(2, topic.length), Buffer.from(topic),
     int(4, 1), int(4, partition), int(4, data.length), data]);
-  const socket = connect(port, "127.0.0.1");
-  socket.write(Buffer.concat([int(4, frame.length), frame]));
-  const [response] = await once(socket, "data").finally(() => socket.destroy());
-  return response.readInt16BE(22 + topic.length);
+  return (await call(port, frame)).readInt16BE(22 + topic.length);
 }
 
 /** Starts three nodes with an authorizer and the users `admin` and `reader`. Node 3 has no schema registry. */
@@ -101,6 +105,7 @@ export async function startCluster(home, base, registryPort) {
       'listener.name.sasl_plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_admin="admin" user_reader="reader";',
       "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:ANONYMOUS;User:admin",
       "offsets.topic.num.partitions=3\nmin.insync.replicas=2\nzwirn.console.search.max.bytes.per.second=4000000",
+      "share.coordinator.state.topic.num.partitions=3\ngroup.share.max.record.lock.duration.ms=600000\ngroup.share.max.session.timeout.ms=600000",
       id === 1 ? "zwirn.console.write.enable=true" : "",
       id === 3 ? "" : `zwirn.console.schema.registry.url=http://127.0.0.1:${registryPort}\nzwirn.console.schema.registry.basic.auth.user.info=page:secret`,
     ].join("\n"));
@@ -118,5 +123,7 @@ export async function startCluster(home, base, registryPort) {
     const { leader } = (await api(`topics/${topic}`)).partitions[partition];
     return (await produce(port("plain", leader), topic, partition, records)) === 0;
   });
-  return { port, page, api, write, startNode, kill: (id) => stop(nodes[id]), tool: (line) => tool(`${line} --bootstrap-server 127.0.0.1:${port("plain", 1)}`, home) };
+  const connected = (line) => `${line} --bootstrap-server 127.0.0.1:${port("plain", 1)}`;
+  const startTool = (line) => start(null, connected(line).split(" "), home, "pipe");
+  return { port, page, api, write, startNode, startTool, kill: (id) => stop(nodes[id]), tool: (line) => tool(connected(line), home) };
 }

@@ -8,11 +8,12 @@ use protocol::messages::alter_share_group_offsets_request::{
 };
 use protocol::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic;
 use protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
+use protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup;
 use protocol::messages::*;
 
 use super::consumer::TopicPartition;
 use super::groups::{GroupDescription, GroupMember, PerPartition, by_topic, incomplete, outcome};
-use super::{Client, ClientError};
+use super::{Client, ClientError, Target};
 
 /// Where a share group stands in one partition. All values are `None` until a member has fetched from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,6 +23,17 @@ pub struct ShareOffset {
     pub leader_epoch: Option<i32>,
     /// The number of records that are neither acknowledged nor archived.
     pub lag: Option<i64>,
+}
+
+pub type ShareOffsets = BTreeMap<TopicPartition, ShareOffset>;
+
+fn offsets_request<'a>(groups: &[&'a str]) -> DescribeShareGroupOffsetsRequest<'a> {
+    let all_topics = |group: &&'a str| DescribeShareGroupOffsetsRequestGroup {
+        group_id: (*group).into(),
+        topics: None,
+        ..Default::default()
+    };
+    DescribeShareGroupOffsetsRequest { groups: groups.iter().map(all_topics).collect(), ..Default::default() }
 }
 
 impl Client {
@@ -55,18 +67,30 @@ impl Client {
         })
     }
 
-    /// Returns all partitions of a share group. A partition with an error is left out, with a warning.
-    pub fn share_offsets(&mut self, group: &str) -> Result<BTreeMap<TopicPartition, ShareOffset>, ClientError> {
-        let build = |_: i16| {
-            let all =
-                DescribeShareGroupOffsetsRequestGroup { group_id: group.into(), topics: None, ..Default::default() };
-            DescribeShareGroupOffsetsRequest { groups: vec![all], ..Default::default() }
-        };
-        let (answer, _) = self.group_call("describeShareGroupOffsets", group, build, |response| {
-            response.groups.first().map_or(ErrorCode::None, |group| ErrorCode::from_i16(group.error_code))
-        })?;
-        let response = answer.get()?;
-        let found = response.groups.first().ok_or_else(|| incomplete("DescribeShareGroupOffsets"))?;
+    /// Returns all partitions of a share group.
+    pub fn share_offsets(&mut self, group: &str) -> Result<ShareOffsets, ClientError> {
+        let (answer, _) = self.group_call(
+            "describeShareGroupOffsets",
+            group,
+            |_| offsets_request(&[group]),
+            |response| response.groups.first().map_or(ErrorCode::None, |group| ErrorCode::from_i16(group.error_code)),
+        )?;
+        self.offsets_of(answer.get()?.groups.first().ok_or_else(|| incomplete("DescribeShareGroupOffsets"))?)
+    }
+
+    /// Asks a coordinator once for the offsets of several groups. A group with an error is left out.
+    pub fn share_offsets_at(
+        &mut self,
+        node: i32,
+        groups: &[&str],
+    ) -> Result<BTreeMap<String, ShareOffsets>, ClientError> {
+        let answer = self.once(Target::Broker(node), |_| offsets_request(groups))?;
+        let found = answer.get()?.groups;
+        Ok(found.iter().filter_map(|group| Some((group.group_id.to_string(), self.offsets_of(group).ok()?))).collect())
+    }
+
+    /// A partition with an error is left out, with a warning.
+    fn offsets_of(&self, found: &DescribeShareGroupOffsetsResponseGroup<'_>) -> Result<ShareOffsets, ClientError> {
         outcome(found.error_code, found.error_message.as_deref())?;
         let mut offsets = BTreeMap::new();
         for (topic, p) in found.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |p| (topic, p))) {

@@ -1,14 +1,16 @@
-// Consumer groups and their lag.
+// Groups of every type and their lag.
 
 import * as actions from "../actions";
 import { live } from "../api";
 import type { Group, GroupLag, Groups, Why } from "../data";
 import { Child, h, svg, update } from "../dom";
-import { count, duration, number } from "../format";
+import { clientAt, count, duration, number } from "../format";
 import { visitor } from "../header";
 import { Route, target } from "../route";
-import { Column, link, loaded, nameFilter, note, notice, Sorting, table } from "../widgets";
+import { Column, link, loaded, nameFilter, note, notice, recordLink, Sorting, table } from "../widgets";
 import { timeline } from "./events";
+import { shareDetails } from "./share";
+import { streamsDetails } from "./streams";
 
 type Row = Groups["groups"][0];
 type PartitionRow = Group["partitions"][0];
@@ -26,6 +28,11 @@ function lag(group: GroupLag): string {
   return (group.is_partial && group.lag !== null ? "≥\u00a0" : "") + number(group.lag);
 }
 
+/** Marks the groups that are not consumer groups. */
+function kind(group: GroupLag): Child {
+  return /^(share|streams)$/i.test(group.kind) && h("span", { class: "tag" }, group.kind.toLowerCase());
+}
+
 /** The chart starts at zero, so that a steady lag looks flat. */
 function trend(samples: number[] | null, periodMs: number): Child {
   if (!samples || samples.length < 2) return h("span", { class: "quiet", title: "The trend needs two samples." }, "–");
@@ -41,10 +48,10 @@ function trend(samples: number[] | null, periodMs: number): Child {
 
 function lagColumns(periodMs: number): Column<Row>[] {
   return [
-    { head: "Group", style: "grow", cell: (group) => link(["group", group.name], group.name), order: (group) => group.name },
+    { head: "Group", style: "grow", cell: (group) => [link(["group", group.name], group.name), " ", kind(group)], order: (group) => group.name },
     { head: "Lag", style: "number", cell: lag, order: (group) => group.lag ?? -1 },
     { head: "Behind by", style: "number", cell: (group) => delay(group.lag_ms), order: (group) => group.lag_ms ?? -1 },
-    { head: "Trend", cell: (group) => trend(group.trend, periodMs) },
+    { head: "Trend", cell: (group) => !/^share$/i.test(group.kind) && trend(group.trend, periodMs) },
   ];
 }
 
@@ -90,22 +97,32 @@ export function groupsView(main: HTMLElement, { query }: Route, signal: AbortSig
 }
 
 function groupDetails(group: Group, sorting: Sorting): Child {
-  const clients = new Map(group.members.map((member) => [member.id, `${member.instance ?? member.client} at ${member.host.replace(/^\//, "")}`]));
-  const next = ({ topic, partition, committed, lag }: PartitionRow): Child =>
-    lag ? link(["topic", topic, "records"], number(committed), { partition, offset: committed, record: `${partition}:${committed}` }) : number(committed);
+  const clients = new Map(group.members.map((member) => [member.id, clientAt(member.instance ?? member.client, member.host)]));
+  const { share, streams } = group;
+  const atLeader = new Map(share?.partitions.map((row) => [`${row.topic}-${row.partition}`, row]));
+  const next = ({ topic, partition, committed, lag, end }: PartitionRow): Child => {
+    // A leader is ahead of the start offset that the share coordinator has stored.
+    const offset = atLeader.get(`${topic}-${partition}`)?.start_offset ?? (share && lag === 0 ? end : committed);
+    return lag && offset !== null ? recordLink(topic, partition, offset, number(offset)) : number(offset);
+  };
+  const owner = (row: PartitionRow): Child =>
+    (!row.owner ? h("span", { class: "quiet" }, "none") : row.owner_count > 1 ? count(row.owner_count, "member") : clients.get(row.owner) ?? row.owner);
   const columns: Column<PartitionRow>[] = [
     { head: "Partition", style: "grow", cell: (row) => link(["topic", row.topic], `${row.topic}-${row.partition}`), order: (row) => row.topic },
-    { head: "Consumer", style: "optional", cell: (row) => (row.owner ? clients.get(row.owner) ?? row.owner : h("span", { class: "quiet" }, "none")) },
-    { head: "Committed", style: "number", cell: next },
+    { head: "Consumer", style: "optional", cell: owner },
+    { head: share ? "Start" : "Committed", style: "number", cell: next },
     { head: "End", style: "number optional", cell: (row) => number(row.end) },
     { head: "Lag", style: "number", cell: (row) => number(row.lag), order: (row) => row.lag ?? -1 },
     { head: "Behind by", style: "number", cell: (row) => delay(row.lag_ms), order: (row) => row.lag_ms ?? -1 },
   ];
   const figure = (name: string, value: Child): HTMLElement => h("div", {}, h("dt", {}, name), h("dd", {}, value));
   return [
-    h("dl", { class: "figures" }, figure("Lag", lag(group)), figure("Behind by", delay(group.lag_ms)), figure("Trend", trend(group.trend, group.trend_period_ms)),
-      figure("State", group.state), figure("Members", number(group.members.length)), figure("Coordinator", link(["node", group.coordinator], `Node ${group.coordinator}`))),
+    h("dl", { class: "figures" }, figure("Lag", lag(group)), figure("Behind by", delay(group.lag_ms)),
+      share ? figure("Held", share.missing.length > 0 ? "–" : number(share.partitions.reduce((sum, row) => sum + row.acquired, 0))) : figure("Trend", trend(group.trend, group.trend_period_ms)),
+      figure("Type", group.kind), figure("State", group.state), figure("Members", number(group.members.length)), figure("Coordinator", link(["node", group.coordinator], `Node ${group.coordinator}`))),
     group.partitions.length > 0 && table(columns, group.partitions, (row) => ({ "data-key": `${row.topic}-${row.partition}` }), sorting),
+    share && shareDetails(group, share),
+    streams && streamsDetails(group, streams),
   ];
 }
 

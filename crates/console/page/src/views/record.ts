@@ -7,6 +7,7 @@ import { Child, h, update } from "../dom";
 import { ago, count, localTime, number, sentence, timeZone } from "../format";
 import { address, target } from "../route";
 import { button, facts, link, loaded, note, notice } from "../widgets";
+import { deadLetterOrigin, recordState } from "./share";
 
 const HEADERS_MAX = 200;
 
@@ -21,8 +22,8 @@ function description(bytes: Bytes): string {
 }
 
 function readBy(readers: Readers, offset: number): Child {
-  const groups = readers.groups.map(({ name, committed }) => h("li", { "data-key": name }, link(["group", name], name), " ",
-    committed !== null && committed > offset ? "has read it" : h("span", { class: "warn" }, "not yet")));
+  const groups = readers.groups.map((group) => h("li", { "data-key": group.name }, link(["group", group.name], group.name), " ",
+    /^share$/i.test(group.kind) ? recordState(group) : group.committed !== null && group.committed > offset ? "has read it" : h("span", { class: "warn" }, "not yet")));
   return [
     groups.length > 0 ? h("ul", { class: "plain" }, groups) : "No group has committed offsets for this topic.",
     readers.missing.length > 0 && note(`The groups of broker ${readers.missing.join(", ")} are missing.`),
@@ -39,7 +40,7 @@ function details(topic: string, record: KafkaRecord, readers: Result<Readers>): 
     ["Key", [inline(key), " ", key?.schema_id !== undefined && h("span", { class: "quiet" }, `${description(key)} `), sameKey]],
     headers.length > 0 && ["Headers", h("ul", { class: "plain" }, headers.slice(0, HEADERS_MAX).map(header), more > 0 && h("li", {}, `and ${number(more)} more`))],
     ["Read by", loaded(readers, (found) => readBy(found, record.offset))],
-    ["Value", value ? description(value) : "null (a tombstone)"],
+    ["Value", value ? description(value) : record.dead_letter ? "null" : "null (a tombstone)"],
   ]);
 }
 
@@ -64,7 +65,7 @@ export function showRecord(place: HTMLElement, topic: string, id: string, signal
   };
   const url = location.origin + location.pathname + address(["topic", topic, "records"], { partition, offset, record: id });
   const tools = h("div", { class: "tools" });
-  const draw = (): void => update(top, loaded(record, (found) => details(topic, found, readers)));
+  const draw = (): void => update(top, loaded(record, (found) => [deadLetterOrigin(found), details(topic, found, readers)]));
   place.replaceChildren(
     h("div", { class: "title" }, h("h2", {}, `${topic}-${partition}, offset ${offset}`), button("Close", close)), tools, top, bottom);
   void once<KafkaRecord>(target(["topics", topic, "records", partition, offset ?? ""]), signal, (result) => {
@@ -80,7 +81,7 @@ export function showRecord(place: HTMLElement, topic: string, id: string, signal
       button("CSV", () => save("csv"), { class: "download", title: "Download this record as CSV" }), status);
     update(bottom, found.value && valueView(found.value));
   });
-  void once<Readers>(target(["topics", topic, "groups"], { partition }), signal, (result) => {
+  void once<Readers>(target(["topics", topic, "groups"], { partition, offset }), signal, (result) => {
     readers = result;
     draw();
   });

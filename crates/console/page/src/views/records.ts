@@ -62,6 +62,12 @@ function preview(bytes: Bytes | null): Child {
   return [tag && h("span", { class: "tag" }, tag), h("code", {}, visible(text.slice(0, PREVIEW_CHARACTERS)))];
 }
 
+/** A dead letter has no value unless its group copies records, so its origin stands in. */
+function valuePreview({ value, dead_letter: origin }: KafkaRecord): Child {
+  if (!origin) return preview(value);
+  return [h("span", { class: "tag" }, "dead letter"), " ", value ? preview(value) : `${origin.topic}-${origin.partition}, offset ${origin.offset}`];
+}
+
 function progress(search: Search, isFiltered: boolean): Child {
   const { last, searched, records } = search;
   if (!last) return search.isRunning ? h("span", { class: "loading" }, "Searching…") : !search.error && "The search was stopped.";
@@ -113,7 +119,7 @@ const COLUMNS: Column<KafkaRecord>[] = [
   { head: "Offset", style: "number", cell: (record) => h("button", { class: "link", "aria-label": `Open partition ${record.partition}, offset ${record.offset}` }, number(record.offset)) },
   { head: "Time", cell: (record) => h("time", { title: `${localTime(record.timestamp)} ${timeZone}` }, clock(record.timestamp)) },
   { head: "Key", style: "key", cell: (record) => preview(record.key) },
-  { head: "Value", style: "grow clip", cell: (record) => preview(record.value) },
+  { head: "Value", style: "grow clip", cell: valuePreview },
 ];
 
 function showResults(place: HTMLElement, topic: string, query: Query, signal: AbortSignal): void {
