@@ -53,9 +53,13 @@ pub fn drain(nodes: &Nodes, topic: &str, count: usize, time: Duration) -> Result
     admin.refresh("the topic", Topics::Named(&[topic]), false).map_err(text)?;
     let partitions = admin.metadata.topics.get(topic).into_iter().flat_map(|topic| topic.partitions.keys());
     let ends: Vec<_> = partitions.map(|partition| ((topic.to_owned(), *partition), LATEST)).collect();
+    let partitions = ends.len();
     let ends = admin.offsets(&ends, false).into_values().map(|end| end.map(|end| end.offset as u64));
     // The last records would keep only a few consumers busy.
     let backlog = ends.sum::<Result<u64, _>>().map_err(text)? / 10 * 9;
+    if backlog == 0 {
+        return Err(format!("the topic {topic} has no backlog"));
+    }
     let (records, bytes) = (AtomicU64::new(0), AtomicU64::new(0));
     let (mut elapsed, mut cpu) = (Duration::ZERO, Duration::ZERO);
     while elapsed < time {
@@ -66,7 +70,9 @@ pub fn drain(nodes: &Nodes, topic: &str, count: usize, time: Duration) -> Result
         std::thread::scope(|scope| {
             let threads: Vec<_> = (0..count).map(|_| scope.spawn(|| pass.run(join(nodes, &group, topic)))).collect();
             pass.phases.wait();
-            std::thread::sleep(SETTLE);
+            if count > 1 && partitions > 1 {
+                std::thread::sleep(SETTLE);
+            }
             let (before, start) = (nodes.cpu(), Instant::now());
             pass.phases.wait();
             pass.phases.wait();

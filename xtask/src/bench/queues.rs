@@ -35,7 +35,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         bench.fill(&env, backlog_mb)?;
         // Zwirn needs only its internal topics, which one window creates.
         let limits = match side {
-            Side::Kafka => Limits { min_seconds: warm_up, max_seconds: warm_up * 3 / 2 },
+            Side::Kafka => Limits { min_seconds: warm_up, max_seconds: warm_up * 4 / 3 },
             Side::Zwirn => Limits { min_seconds: 1, max_seconds: 1 },
         };
         let window = WINDOW_SECONDS.min(limits.min_seconds);
@@ -71,7 +71,7 @@ impl Bench<'_> {
             let topic = format!("--topic jobs-{partitions} --partitions {partitions} --replicas 1");
             self.load(
                 "produce",
-                &format!("{topic} --connections {partitions} --warm-up 0 --seconds 600 --fill {megabytes}"),
+                &format!("{topic} --connections {partitions} --warm-up 1 --seconds 600 --fill {megabytes}"),
             )?;
         }
         self.cluster.create_topic(env, "held", 1, &[])?;
