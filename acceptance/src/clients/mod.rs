@@ -96,7 +96,16 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
 
 /// Runs the clients of [`EVERY_TIME`] in their short form.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
-    let lines = play(root, Side::Zwirn, Size::Short, PARTS, &chosen(&EVERY_TIME)?)?;
+    stage_of(root, PARTS, &EVERY_TIME)
+}
+
+/// Runs the share consumers of the older Java clients.
+pub fn older_queues_stage(root: &Path) -> Result<Outcome, String> {
+    stage_of(root, "queue", &["java-4.3", "java-4.2"])
+}
+
+fn stage_of(root: &Path, parts: &str, names: &[&str]) -> Result<Outcome, String> {
+    let lines = play(root, Side::Zwirn, Size::Short, parts, &chosen(names)?)?;
     print_table(&lines);
     outcome(lines.iter().map(|line| (line.row.name, line.in_short(), line.result.as_ref().err())), Vec::new())
 }

@@ -96,9 +96,17 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
 }
 
 pub fn stage(root: &Path) -> Result<Outcome, String> {
+    stage_of(root, &SHORT)
+}
+
+pub fn share_stage(root: &Path) -> Result<Outcome, String> {
+    stage_of(root, &["share-groups"])
+}
+
+fn stage_of(root: &Path, names: &[&str]) -> Result<Outcome, String> {
     let env = Env::new(root)?;
     match &env.kafka {
-        Ok(_) => compare(root, &env, None, &SHORT).map(Outcome::Note),
+        Ok(_) => compare(root, &env, None, names).map(Outcome::Note),
         Err(missing) => Ok(Outcome::Skipped(missing.clone())),
     }
 }

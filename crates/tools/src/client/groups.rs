@@ -163,6 +163,14 @@ impl Client {
                 }
                 Err(error) => error,
             };
+            // The tools of Kafka print this message. A client without warnings, such as the page's, keeps the plain one.
+            if let (Some(code @ ErrorCode::GroupAuthorizationFailed), Some(_)) = (error.code(), &self.settings.warn_as)
+            {
+                let key = format!("CoordinatorKey(idValue='{key}', type=GROUP)");
+                let message =
+                    format!("FindCoordinator request for groupId `{key}` failed due to authorization failure");
+                return Err(ClientError::Server { code, message });
+            }
             if !error.is_transient() {
                 return Err(error);
             }

@@ -293,6 +293,11 @@ impl ShareConsumer {
             self.results.push(AcknowledgeResult { partition: id.1, acknowledgements, error });
         }
         match errors {
+            Err(error) if error.code() == Some(ErrorCode::ShareSessionLimitReached) => {
+                self.client
+                    .warn(&format!("Broker {leader} has reached group.share.max.share.sessions. The consumer waits."));
+                self.back_off();
+            }
             // The errors of a lost session are retriable, and the next poll opens a new session.
             Err(error) if error.is_transient() => self.back_off(),
             Err(error) => return Err(error),
