@@ -5,7 +5,13 @@ import sys
 import threading
 import traceback
 
-from confluent_kafka import AcknowledgeType, KafkaException, ShareConsumer, TopicPartition, libversion
+from confluent_kafka import (
+    AcknowledgeType,
+    KafkaException,
+    ShareConsumer,
+    TopicPartition,
+    libversion,
+)
 
 GIVEN = dict(arg.split("=", 1) for arg in sys.argv[1:])
 OUTPUT = threading.Lock()
