@@ -266,20 +266,10 @@ pub struct ShareCoordinatorStatus {
     pub rebalances: u64,
     /// The share partitions in WriteShareGroupState requests.
     pub writes: u64,
-    /// The number of those requests, and the sum and the maximum of their durations.
-    pub write_requests: u64,
-    pub write_ms_sum: i64,
-    pub write_ms_max: i64,
+    /// The recent durations of those requests.
+    pub write_latency: LatencySample,
     /// The offset to which each partition of `__share_group_state` was last pruned.
     pub pruned_offsets: BTreeMap<i32, i64>,
-}
-
-impl ShareCoordinatorStatus {
-    pub(crate) fn note_write_latency(&mut self, ms: i64) {
-        self.write_requests += 1;
-        self.write_ms_sum += ms;
-        self.write_ms_max = self.write_ms_max.max(ms);
-    }
 }
 
 /// Cluster-wide counts from the metadata (Kafka's `KafkaController` metrics).

@@ -11,17 +11,27 @@ const PENDING_MAX: usize = 1_024;
 
 /// The current window and the one before it.
 #[derive(Debug, Default)]
-pub(crate) struct Windows([LatencySample; 2]);
+pub(crate) struct Windows {
+    samples: [LatencySample; 2],
+    end_ms: i64,
+}
 
 impl Windows {
-    fn record(&mut self, ms: i64) {
-        let current = &mut self.0[0];
+    pub fn tick(&mut self, now_ms: i64) {
+        if now_ms >= self.end_ms {
+            self.end_ms = now_ms + WINDOW_MS;
+            self.samples = [LatencySample::default(), self.samples[0]];
+        }
+    }
+
+    pub fn record(&mut self, ms: i64) {
+        let current = &mut self.samples[0];
         *current =
             LatencySample { count: current.count + 1, sum_ms: current.sum_ms + ms, max_ms: current.max_ms.max(ms) };
     }
 
     pub fn recent(&self) -> LatencySample {
-        let [a, b] = self.0;
+        let [a, b] = self.samples;
         LatencySample { count: a.count + b.count, sum_ms: a.sum_ms + b.sum_ms, max_ms: a.max_ms.max(b.max_ms) }
     }
 }
@@ -30,7 +40,6 @@ impl Windows {
 pub(crate) struct Latencies {
     pub commits: Windows,
     pub elections: Windows,
-    window_end_ms: i64,
     /// The last offset and the time of each append that is not committed yet.
     pending: VecDeque<(i64, i64)>,
     /// When this voter lost its leader, if it has none.
@@ -39,12 +48,8 @@ pub(crate) struct Latencies {
 
 impl Latencies {
     pub fn tick(&mut self, now_ms: i64) {
-        if now_ms >= self.window_end_ms {
-            self.window_end_ms = now_ms + WINDOW_MS;
-            for Windows(samples) in [&mut self.commits, &mut self.elections] {
-                *samples = [LatencySample::default(), samples[0]];
-            }
-        }
+        self.commits.tick(now_ms);
+        self.elections.tick(now_ms);
     }
 
     pub fn on_append(&mut self, offset_last: i64, now_ms: i64) {

@@ -24,6 +24,7 @@ use crate::effect::ConnId;
 use crate::gateway::ReplyTo;
 use crate::status::LatencySample;
 use latency::Latencies;
+pub(crate) use latency::Windows;
 use replay::Replay;
 
 pub(crate) use notes::Note;

@@ -118,6 +118,29 @@ impl<'a> Rows<'a> {
         self.broker(facts, |_| groups().count());
     }
 
+    /// Counts the groups for each value of a label.
+    fn groups_by(
+        &mut self,
+        facts: &'a Facts,
+        label: &'static str,
+        values: &[&'static str],
+        value_of: fn(&broker::GroupStatus) -> Option<&'static str>,
+    ) {
+        for value in values.iter().filter(|_| facts.node.broker.is_some()) {
+            let count = facts.groups.iter().filter(|group| value_of(group) == Some(value)).count();
+            self.with(vec![(label, (*value).into())], count);
+        }
+    }
+
+    fn pruned_offsets(&mut self, facts: &'a Facts) {
+        for (partition, offset) in &facts.share_coordinator.pruned_offsets {
+            self.with(
+                vec![("topic", "__share_group_state".into()), ("partition", partition.to_string().into())],
+                *offset,
+            );
+        }
+    }
+
     fn listeners(&mut self, facts: &'a Facts, value: impl Fn(&super::ListenerFacts) -> Option<f64>) {
         for listener in &facts.listeners {
             if let Some(value) = value(listener) {
@@ -200,6 +223,13 @@ pub const BEANS: &[Bean] = beans! {
     "server" "raft-channel-metrics" "response-total" Sensor "Responses from other members of the metadata quorum." |f, out| out.one(f.node.quorum.channel.responses);
     "server" "raft-channel-metrics" "outgoing-byte-total" Sensor "Bytes of requests to other members of the metadata quorum." |f, out| out.one(f.node.quorum.channel.bytes_out);
     "server" "raft-channel-metrics" "incoming-byte-total" Sensor "Bytes of responses from other members of the metadata quorum." |f, out| out.one(f.node.quorum.channel.bytes_in);
+    "server" "group-coordinator-metrics" "group-count" Sensor "Groups that this broker coordinates, by protocol." |f, out| out.groups_by(f, "protocol", &["classic", "consumer", "share", "streams"], |group| Some(group.kind));
+    "server" "group-coordinator-metrics" "share-group-count" Sensor "Share groups that this broker coordinates, by state." |f, out| out.groups_by(f, "state", &["Empty", "Stable", "Dead"], |group| (group.kind == "share").then_some(group.state));
+    "server" "group-coordinator-metrics" "share-group-rebalance-count" Sensor "Group epochs that heartbeats of share groups have bumped." |f, out| out.broker(f, |_| f.share_coordinator.rebalances as usize);
+    "server" "share-coordinator-metrics" "write-total" Sensor "Writes of a share partition's state that this share coordinator has received." |f, out| out.broker(f, |_| f.share_coordinator.writes as usize);
+    "server" "share-coordinator-metrics" "write-latency-avg" Sensor "Average ms until such a write is committed; NaN without recent writes." |f, out| f.node.broker.iter().for_each(|_| out.average(f.share_coordinator.write_latency));
+    "server" "share-coordinator-metrics" "write-latency-max" Sensor "Longest recent time until such a write was committed, in ms; NaN without recent writes." |f, out| f.node.broker.iter().for_each(|_| out.maximum(f.share_coordinator.write_latency));
+    "server" "share-coordinator-metrics" "last-pruned-offset" Sensor "The offset below which the share coordinator has last deleted a partition of its topic." |f, out| out.pruned_offsets(f);
     "server" "broker-metadata-metrics" "last-applied-record-offset" Sensor "Last offset of the metadata log that this broker has applied." |f, out| out.broker_offset(f);
     "server" "KafkaServer" "BrokerState" Gauge "1 starting, 2 recovery, 3 running, 6 shutting down, 7 shut down." |f, out| out.maybe(f.node.broker.as_ref().map(|b| broker_state(b.state)));
     "server" "KafkaServer" "linux-disk-read-bytes" Gauge "Bytes that this process has read from disk." |f, out| out.maybe(f.process.disk_read);
@@ -310,7 +340,10 @@ pub const ABSENT: &[(&str, &str)] = &[
         "kafka_server_socket_server_metrics_listener_NAME_networkprocessor_N_*",
         "The exporter's example rules put these labels into the name. Use the labels `listener` and `networkProcessor`.",
     ),
-    ("The rate attributes of meters, such as OneMinuteRate", "Apply `rate()` to the count."),
+    (
+        "The rate attributes of meters, such as OneMinuteRate, and the coordinators' write-rate and rebalance rates",
+        "Apply `rate()` to the count.",
+    ),
     (
         "kafka.server KafkaRequestHandlerPool ControlPlaneRequestHandlerAvgIdlePercent",
         "Use RequestHandlerAvgIdlePercent.",

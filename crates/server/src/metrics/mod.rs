@@ -151,6 +151,7 @@ pub struct Facts {
     /// Only a controller has this.
     pub cluster: Option<ClusterStatus>,
     pub groups: Vec<GroupStatus>,
+    pub share_coordinator: broker::ShareCoordinatorStatus,
     pub metrics: Metrics,
     pub listeners: Vec<ListenerFacts>,
     pub links: usize,

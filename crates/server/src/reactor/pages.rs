@@ -154,6 +154,7 @@ impl Reactor {
             log_ins: self.node.log_ins().clone(),
             cluster: self.config.roles.controller.then(|| self.node.cluster_status()),
             groups: self.node.group_status(),
+            share_coordinator: self.node.share_coordinator_status(),
             metrics: self.metrics.clone(),
             listeners: listeners.collect(),
             links: self.node.shared_ref().links.len(),

@@ -17,6 +17,7 @@ pub(crate) use self::messages::parse_request as parse_state_request;
 pub(crate) use self::offsets::EndOffsetsQuery;
 use super::Coordinators;
 use crate::planted::PlantedRuntimeFaults;
+use crate::quorum::Windows;
 use crate::replicas::Replicas;
 use crate::status::ShareCoordinatorStatus;
 use crate::world::World;
@@ -27,6 +28,7 @@ pub(super) struct Share {
     operations: operations::Operations,
     descriptions: offsets::Descriptions,
     status: ShareCoordinatorStatus,
+    write_latency: Windows,
     /// Whether a shard or a call has ever existed. Until then a turn skips this module.
     is_used: bool,
 }
@@ -39,6 +41,7 @@ impl Share {
             operations: operations::Operations::default(),
             descriptions: offsets::Descriptions::default(),
             status: ShareCoordinatorStatus::default(),
+            write_latency: Windows::default(),
             is_used: false,
         }
     }
@@ -74,7 +77,8 @@ impl Coordinators {
     }
 
     pub fn share_status(&self) -> ShareCoordinatorStatus {
-        let mut status = self.share.status.clone();
+        let mut status =
+            ShareCoordinatorStatus { write_latency: self.share.write_latency.recent(), ..self.share.status.clone() };
         status.pruned_offsets.retain(|partition, _| self.share.service.runtime.peek(*partition).is_some());
         status
     }

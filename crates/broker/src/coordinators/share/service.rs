@@ -105,6 +105,7 @@ impl Coordinators {
                 self.share.status.pruned_offsets.insert(partition, offset);
             }
         }
+        self.share.write_latency.tick(world.now.mono_ms);
         self.answer_state_requests(Some(world.now));
         busy
     }
@@ -124,7 +125,7 @@ impl Coordinators {
                 continue;
             }
             if let Some(now) = now.filter(|_| pending.reply.key == ApiKey::WriteShareGroupState) {
-                self.share.status.note_write_latency(now.mono_ms - pending.since_ms);
+                self.share.write_latency.record(now.mono_ms - pending.since_ms);
             }
             self.outcomes.push(Outcome::Respond(pending.reply, encode_response(pending.reply, &pending.results)));
             requests.remove(&id);
