@@ -226,7 +226,11 @@ impl<'a> Clients<'a> {
         let joined = self.joins.range((member.as_str(), 0)..(member.as_str(), at)).next_back();
         let was_member_long_enough =
             joined.is_none_or(|(_, at)| entry.at_ms - self.all[*at].at_ms >= *poll_interval_ms);
-        let interval = format!("max.poll.interval.ms ({})", duration(*poll_interval_ms));
+        // A share consumer does not send its interval.
+        let interval = match *poll_interval_ms {
+            ..0 => "max.poll.interval.ms".to_owned(),
+            ms => format!("max.poll.interval.ms ({})", duration(ms)),
+        };
         let text = match reason.as_str() {
             _ if reason.contains(POLL_TIMEOUT_REASON) => {
                 format!(" It had stopped polling for longer than {interval}. {POLL_HINT}")

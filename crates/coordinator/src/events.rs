@@ -56,7 +56,7 @@ pub struct RebalanceEvent {
     pub client: ClientInfo,
     /// The member's action, for example "joined".
     pub cause: &'static str,
-    /// The member's rebalance timeout, which consumers set to their `max.poll.interval.ms`.
+    /// The member's rebalance timeout, which consumers set to their `max.poll.interval.ms`, or −1 in a share group.
     pub poll_interval_ms: i64,
 }
 
