@@ -82,6 +82,8 @@ const CLASSES: &[&str] = &[
     "kafka.server.OffsetsForLeaderEpochRequestTest",
     "kafka.server.SaslApiVersionsRequestTest",
     "kafka.server.ShareFetchAcknowledgeRequestTest",
+    "kafka.server.ShareGroupDescribeRequestTest",
+    "kafka.server.ShareGroupHeartbeatRequestTest",
     "kafka.server.SyncGroupRequestTest",
     "kafka.server.TxnOffsetCommitRequestTest",
     "kafka.server.WriteTxnMarkersRequestTest",

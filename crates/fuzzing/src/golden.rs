@@ -156,7 +156,18 @@ pub fn metadata_records() -> Vec<Vec<u8>> {
 
 /// The keys and values of records from `__consumer_offsets`.
 pub fn group_records() -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
+    keyed_records(CONSUMER_OFFSETS)
+}
+
+/// The keys and values of records from `__share_group_state`.
+pub fn share_state_records() -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
+    keyed_records(include_bytes!(
+        "../../tools/tests/golden/internal-topics/__share_group_state-1/00000000000000000000.log"
+    ))
+}
+
+fn keyed_records(log: &[u8]) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
     let mut out = Vec::new();
-    records(CONSUMER_OFFSETS, |key, value| out.push((key.unwrap_or_default().to_vec(), value.map(<[u8]>::to_vec))));
+    records(log, |key, value| out.push((key.unwrap_or_default().to_vec(), value.map(<[u8]>::to_vec))));
     out
 }

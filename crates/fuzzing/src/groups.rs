@@ -1,6 +1,7 @@
-//! Loads a group coordinator from arbitrary records. The input is `([key len u16][key][has value
+//! Loads a group coordinator or a share coordinator from arbitrary records. The input is `([key len u16][key][has value
 //! u8][value len u16][value])*`.
 
+use coordinator::share_state::{ShareStateConfig, ShareStateShard};
 use coordinator::{ClusterView, GroupConfig, GroupSettings, GroupShard, Shard, StreamsSettings, Token};
 use protocol::time::Now;
 use protocol::wire::Uuid;
@@ -58,18 +59,14 @@ impl ClusterView for OneTopic {
 
 pub fn run(data: &[u8]) {
     BOUND.enforce(data.len(), || {
-        let mut input = Input::new(data);
         let mut shard = GroupShard::new(GroupConfig::default(), 1, NOW);
-        while !input.is_empty() {
-            let key = input.sized();
-            let value = (input.u8() != 0).then(|| input.sized());
-            let _ = shard.replay(None, key, value, NOW);
-        }
+        replay(&mut shard, data);
         shard.on_loaded(&OneTopic, NOW);
         shard.check();
         for listed in shard.list() {
             shard.describe(&listed.group);
             shard.describe_consumer(&listed.group, &OneTopic);
+            let _ = shard.describe_share(&listed.group, &OneTopic);
             shard.describe_streams(&listed.group, &OneTopic);
         }
         let mut now = NOW;
@@ -92,6 +89,33 @@ pub fn run(data: &[u8]) {
     });
 }
 
+/// Loads a share coordinator, and runs its periodic work.
+pub fn run_share_state(data: &[u8]) {
+    BOUND.enforce(data.len(), || {
+        let config = ShareStateConfig {
+            updates_per_snapshot: 1,
+            write_timeout_ms: 1,
+            prune_interval_ms: 0,
+            cold_snapshot_interval_ms: 0,
+            planted: Default::default(),
+        };
+        let mut shard = ShareStateShard::new(config, NOW);
+        replay(&mut shard, data);
+        shard.check();
+        shard.tick(&OneTopic, NOW);
+        shard.check();
+    });
+}
+
+fn replay(shard: &mut impl Shard, data: &[u8]) {
+    let mut input = Input::new(data);
+    while !input.is_empty() {
+        let key = input.sized();
+        let value = (input.u8() != 0).then(|| input.sized());
+        let _ = shard.replay(None, key, value, NOW);
+    }
+}
+
 fn commit(shard: &mut GroupShard, now: Now) {
     for output in shard.take_outputs() {
         if let coordinator::Output::Write(ticket, records) = output {
@@ -106,9 +130,17 @@ fn commit(shard: &mut GroupShard, now: Now) {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
+    seeds_of(golden::group_records())
+}
+
+pub fn share_state_seeds() -> Vec<Vec<u8>> {
+    seeds_of(golden::share_state_records())
+}
+
+fn seeds_of(records: Vec<(Vec<u8>, Option<Vec<u8>>)>) -> Vec<Vec<u8>> {
     let mut all = Output::default();
     let mut out = Vec::new();
-    for (key, value) in golden::group_records() {
+    for (key, value) in records {
         let mut one = Output::default();
         one.sized(&key);
         match value {

@@ -35,8 +35,8 @@ pub const SHARE_STATE_TOPIC: &str = "__share_group_state";
 pub struct PlantedShareStateFaults {
     /// The log is pruned up to its end, including the snapshots that are still needed.
     pub prune_live_snapshots: bool,
-    /// A write moves the start offset past its own batches, whatever their state is.
-    pub skip_written_batches: bool,
+    /// Loading ignores the updates after a snapshot.
+    pub skip_updates: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,15 +52,16 @@ pub struct ShareStateConfig {
     pub planted: PlantedShareStateFaults,
 }
 
-/// Invariant: no state needs the log below `prunable`, once the write that it names is committed.
+/// Invariant: no committed state needs the log below `prunable`.
 pub struct ShareStateShard {
     config: ShareStateConfig,
     states: BTreeMap<SharePartitionKey, PartitionState>,
     writes: Writes,
     /// The next record is at this offset or above it.
     position: i64,
-    /// An offset to which the log start may move, and the write that must be committed first.
-    prunable: Option<(i64, Option<Ticket>)>,
+    /// The first offset that was needed at the last pruning, and the write that must be committed before that holds.
+    next_prunable: Option<(i64, Option<Ticket>)>,
+    prunable: Option<i64>,
     prune_due_ms: i64,
     cold_snapshot_due_ms: i64,
 }
@@ -76,6 +77,7 @@ impl ShareStateShard {
             states: BTreeMap::new(),
             writes: Writes::default(),
             position: 0,
+            next_prunable: None,
             prunable: None,
             prune_due_ms: now.mono_ms + config.prune_interval_ms,
             cold_snapshot_due_ms: now.mono_ms + config.cold_snapshot_interval_ms,
@@ -186,11 +188,8 @@ impl ShareStateShard {
 
     fn write(&mut self, key: &SharePartitionKey, write: &StateWrite, now: Now) {
         let state = &self.states[key];
-        let (mut start_offset, delivery_complete_count) =
+        let (start_offset, delivery_complete_count) =
             write.progress_after(state.start_offset, state.delivery_complete_count);
-        if self.config.planted.skip_written_batches {
-            start_offset = write.batches.iter().map(|batch| batch.last_offset + 1).fold(start_offset, i64::max);
-        }
         let batches = batches::combine(&[], &write.batches, start_offset);
         let update = Update { leader_epoch: state.leader_epoch, start_offset, delivery_complete_count, batches };
         self.update(key, &update, now);
@@ -226,7 +225,16 @@ impl ShareStateShard {
 
     /// Returns an offset below which the owner should delete the log's records.
     pub fn take_prunable_offset(&mut self) -> Option<i64> {
-        self.prunable.take_if(|(_, waits_for)| waits_for.is_none()).map(|(offset, _)| offset)
+        self.prunable.take()
+    }
+
+    // DIFFERS: Kafka prunes `__share_group_state` up to the latest snapshots, which may not be on a disk yet. Zwirn keeps
+    // the records that they replace for one more interval, so that a power loss cannot take both.
+    fn prune(&mut self) {
+        let needed = self.states.values().map(|state| state.needed_offset);
+        let needed = needed.filter(|_| !self.config.planted.prune_live_snapshots).min().unwrap_or(self.position);
+        let previous = self.next_prunable.replace((needed, self.writes.last_uncommitted()));
+        self.prunable = previous.filter(|(_, waits_for)| waits_for.is_none()).map(|(offset, _)| offset);
     }
 
     /// Rewrites the old snapshots, which would otherwise keep the log from being pruned. An idle shard writes nothing.
@@ -261,7 +269,7 @@ impl Shard for ShareStateShard {
                 Some(value) => self.states.entry(key).or_default().apply_snapshot(&value, self.position),
                 None => drop(self.states.remove(&key)),
             }
-        } else if let Some(value) = record.value()? {
+        } else if let Some(value) = record.value()?.filter(|_| !self.config.planted.skip_updates) {
             // The log may start between a snapshot and its updates. A later snapshot or tombstone then replaces them.
             let pruned = PartitionState { start_offset: -1, needed_offset: self.position, ..PartitionState::default() };
             self.states.entry(key).or_insert(pruned).apply_update(&Update::from_value(&value));
@@ -284,7 +292,7 @@ impl Shard for ShareStateShard {
 
     fn on_committed(&mut self, ticket: Ticket, _: Now) {
         self.writes.on_committed(ticket);
-        if let Some((_, waits_for)) = &mut self.prunable {
+        if let Some((_, waits_for)) = &mut self.next_prunable {
             waits_for.take_if(|last| *last <= ticket);
         }
     }
@@ -312,9 +320,7 @@ impl Shard for ShareStateShard {
         }
         if now.mono_ms >= self.prune_due_ms {
             self.prune_due_ms = now.mono_ms + self.config.prune_interval_ms;
-            let needed = self.states.values().map(|state| state.needed_offset);
-            let needed = needed.filter(|_| !self.config.planted.prune_live_snapshots).min();
-            self.prunable = Some((needed.unwrap_or(self.position), self.writes.last_uncommitted()));
+            self.prune();
         }
     }
 

@@ -1,1 +1,269 @@
-//! Tests of the share coordinator.
+//! Tests of the share coordinator, observed through its responses and through a successor that replays its log.
+
+use protocol::records::{Batches, Scratch};
+
+use super::batches::combine;
+use super::*;
+use crate::records::Record;
+use crate::tests::TestCluster;
+
+const INTERVAL_MS: i64 = 60_000;
+const CONFIG: ShareStateConfig = ShareStateConfig {
+    updates_per_snapshot: 3,
+    write_timeout_ms: 5_000,
+    prune_interval_ms: INTERVAL_MS,
+    cold_snapshot_interval_ms: INTERVAL_MS,
+    planted: PlantedShareStateFaults { prune_live_snapshots: false, skip_updates: false },
+};
+
+struct Harness {
+    shard: ShareStateShard,
+    cluster: TestCluster,
+    topic: Uuid,
+    now: Now,
+    log: Vec<Record>,
+    log_start: usize,
+    uncommitted: Vec<Ticket>,
+}
+
+impl Harness {
+    fn new() -> Self {
+        let (mut cluster, now) = (TestCluster::default(), Now { mono_ms: 0, wall_ms: 1_700_000_000_000 });
+        let (topic, shard) = (cluster.put(1, "t", 3), ShareStateShard::new(CONFIG, now));
+        Self { shard, cluster, topic, now, log: Vec::new(), log_start: 0, uncommitted: Vec::new() }
+    }
+
+    /// Appends the writes without committing them, prunes the log, and returns the responses.
+    fn drain(&mut self) -> Vec<Result<StateResponse, ErrorCode>> {
+        self.shard.check();
+        let mut responses = Vec::new();
+        for output in self.shard.take_outputs() {
+            match output {
+                Output::Respond(_, result) => responses.push(result.map_err(|error| error.code)),
+                Output::Write(ticket, records) => {
+                    self.log.extend(records);
+                    self.shard.on_position(self.log.len() as i64);
+                    self.uncommitted.push(ticket);
+                }
+                Output::WriteInTransaction(..) => unreachable!("the share coordinator has no transactions"),
+            }
+        }
+        self.log_start = self.shard.take_prunable_offset().map_or(self.log_start, |offset| offset as usize);
+        responses
+    }
+
+    fn commit(&mut self) -> Vec<Result<StateResponse, ErrorCode>> {
+        let mut responses = self.drain();
+        std::mem::take(&mut self.uncommitted).into_iter().for_each(|ticket| self.shard.on_committed(ticket, self.now));
+        responses.extend(self.drain());
+        responses
+    }
+
+    fn send(&mut self, partition: i32, request: StateRequest) {
+        let key = SharePartitionKey { group: "g".into(), topic: self.topic, partition };
+        self.shard.handle(&key, &request, &self.cluster, Token(0), self.now);
+    }
+
+    fn call(&mut self, partition: i32, request: StateRequest) -> Result<StateResponse, ErrorCode> {
+        self.send(partition, request);
+        self.commit().pop().expect("the request is answered")
+    }
+
+    fn read(&mut self, partition: i32, leader_epoch: i32) -> (i64, Vec<StateBatch>) {
+        match self.call(partition, StateRequest::Read { leader_epoch }) {
+            Ok(StateResponse::State(state)) => (state.start_offset, state.batches),
+            other => panic!("the read returned {other:?}"),
+        }
+    }
+
+    fn advance(&mut self, ms: i64) {
+        self.now = Now { mono_ms: self.now.mono_ms + ms, wall_ms: self.now.wall_ms + ms };
+        self.shard.tick(&self.cluster, self.now);
+    }
+
+    fn pass_intervals(&mut self, count: usize) {
+        for _ in 0..count {
+            self.advance(INTERVAL_MS);
+            self.commit();
+        }
+    }
+
+    fn fail_over(&mut self) {
+        self.shard = ShareStateShard::new(CONFIG, self.now);
+        for (offset, record) in self.log.iter().enumerate().skip(self.log_start) {
+            self.shard.on_position(offset as i64);
+            self.shard.replay(None, &record.key, record.value.as_deref(), self.now).expect("own records");
+        }
+        self.shard.on_position(self.log.len() as i64);
+    }
+}
+
+fn batch(first_offset: i64, last_offset: i64, delivery_state: i8, delivery_count: i16) -> StateBatch {
+    StateBatch { first_offset, last_offset, delivery_state, delivery_count }
+}
+
+fn initialize(state_epoch: i32, start_offset: i64) -> StateRequest {
+    StateRequest::Initialize { state_epoch, start_offset }
+}
+
+fn write(leader_epoch: i32, start_offset: i64, batches: &[StateBatch]) -> StateWrite {
+    StateWrite { state_epoch: 1, leader_epoch, start_offset, delivery_complete_count: 0, batches: batches.to_vec() }
+}
+
+fn random_batches(rng: &mut fastrand::Rng) -> Vec<StateBatch> {
+    (0..rng.usize(0..5)).map(|_| batch(rng.i64(0..20), rng.i64(0..20), rng.i8(0..3), rng.i16(1..3))).collect()
+}
+
+#[test]
+fn combined_batches_have_the_strongest_state_of_each_offset() {
+    let mut rng = fastrand::Rng::with_seed(1);
+    let at = |batches: &[StateBatch], offset: i64| {
+        let covering = batches.iter().filter(|batch| (batch.first_offset..=batch.last_offset).contains(&offset));
+        covering.map(|batch| (batch.delivery_count, batch.delivery_state)).max()
+    };
+    for _ in 0..2_000 {
+        let (stored, added, start) = (random_batches(&mut rng), random_batches(&mut rng), rng.i64(-1..8));
+        let combined = combine(&stored, &added, start);
+        for offset in 0..20 {
+            let expected = at(&stored, offset).max(at(&added, offset)).filter(|_| offset >= start);
+            assert_eq!(at(&combined, offset), expected, "offset {offset} of {stored:?} and {added:?} from {start}");
+        }
+        for pair in combined.windows(2) {
+            assert!(pair[0].last_offset < pair[1].first_offset);
+            assert_ne!(at(&combined, pair[0].last_offset), at(&combined, pair[0].last_offset + 1), "{pair:?} is split");
+        }
+    }
+    let extreme = [batch(i64::MIN, i64::MAX, 0, 1)];
+    assert_eq!(combine(&extreme, &extreme, -1), extreme);
+}
+
+#[test]
+fn merged_writes_store_the_same_as_separate_ones() {
+    let mut rng = fastrand::Rng::with_seed(2);
+    for _ in 0..300 {
+        let mut random_write = || StateWrite {
+            delivery_complete_count: rng.i32(0..4),
+            ..write(0, rng.i64(-1..6), &random_batches(&mut rng))
+        };
+        let writes = vec![random_write(), random_write(), random_write()];
+        let mut merged = writes[1].clone();
+        merged.merge(&writes[2]);
+        let [separate, merged] = [writes.clone(), vec![writes[0].clone(), merged]].map(|writes| {
+            let mut h = Harness::new();
+            h.call(0, initialize(1, -1)).unwrap();
+            writes.into_iter().for_each(|write| drop(h.call(0, StateRequest::Write(write))));
+            (h.read(0, 0), h.call(0, StateRequest::ReadSummary))
+        });
+        assert_eq!(separate, merged);
+    }
+}
+
+#[test]
+fn no_response_reveals_an_uncommitted_record() {
+    let mut h = Harness::new();
+    h.send(0, initialize(1, 5));
+    h.send(0, StateRequest::ReadSummary);
+    assert_eq!(h.drain(), []);
+    assert_eq!(h.commit().len(), 2);
+    h.send(0, StateRequest::Write(write(0, 6, &[])));
+    h.drain();
+    h.advance(CONFIG.write_timeout_ms);
+    assert_eq!(h.commit(), [Err(ErrorCode::CoordinatorNotAvailable)], "the late commit is not answered again");
+}
+
+#[test]
+fn a_read_fences_the_previous_leader_at_every_later_coordinator() {
+    let mut h = Harness::new();
+    h.call(0, initialize(1, 0)).unwrap();
+    h.read(0, 4);
+    h.pass_intervals(3);
+    assert!(h.log_start > 0);
+    h.fail_over();
+    assert_eq!(h.call(0, StateRequest::Write(write(3, 9, &[]))), Err(ErrorCode::FencedLeaderEpoch));
+    h.call(0, initialize(2, 0)).unwrap();
+    assert_eq!(h.call(0, StateRequest::Write(write(4, 9, &[]))), Err(ErrorCode::FencedStateEpoch));
+}
+
+#[test]
+fn a_late_copy_of_an_initialization_undoes_nothing() {
+    let mut h = Harness::new();
+    h.call(0, initialize(1, -1)).unwrap();
+    h.call(0, StateRequest::Write(write(0, 7, &[batch(8, 9, 2, 1)]))).unwrap();
+    h.call(0, initialize(1, -1)).unwrap();
+    assert_eq!(h.read(0, 0), (7, vec![batch(8, 9, 2, 1)]));
+    // A 4.4.0 group coordinator alters offsets without a new state epoch.
+    h.call(0, initialize(1, 3)).unwrap();
+    assert_eq!(h.read(0, 0), (3, vec![]));
+}
+
+#[test]
+fn a_pruned_log_rebuilds_busy_cold_and_deleted_partitions() {
+    let mut h = Harness::new();
+    (0..3).for_each(|partition| drop(h.call(partition, initialize(1, 0))));
+    h.call(0, StateRequest::Write(write(0, 2, &[batch(4, 4, 0, 2)]))).unwrap();
+    for offset in 0..30 {
+        h.call(1, StateRequest::Write(write(0, offset, &[batch(offset + 2, offset + 2, 2, 1)]))).unwrap();
+        let _ = h.call(2, if offset == 20 { StateRequest::Delete } else { StateRequest::Write(write(0, offset, &[])) });
+        if offset % 2 == 0 {
+            h.pass_intervals(1);
+        }
+        if offset % 7 == 6 {
+            h.fail_over();
+        }
+    }
+    assert!(h.log.len() - h.log_start < 20, "{} of {} records are pruned", h.log_start, h.log.len());
+    h.fail_over();
+    assert_eq!((h.read(0, 0), h.read(1, 0)), ((2, vec![batch(4, 4, 0, 2)]), (29, vec![batch(29, 31, 2, 1)])));
+    assert_eq!(h.call(2, StateRequest::Read { leader_epoch: 0 }), Err(ErrorCode::InvalidRequest));
+    h.pass_intervals(2);
+    let idle = h.log.len();
+    h.pass_intervals(3);
+    assert_eq!((h.log.len(), h.log_start), (idle, idle - 2), "an idle coordinator keeps one snapshot for each key");
+}
+
+#[test]
+fn the_log_is_not_pruned_up_to_an_uncommitted_snapshot() {
+    let mut h = Harness::new();
+    h.call(0, initialize(1, 0)).unwrap();
+    h.send(0, initialize(2, 5));
+    for _ in 0..3 {
+        h.drain();
+        h.advance(INTERVAL_MS);
+    }
+    assert_eq!(h.log_start, 0);
+}
+
+#[test]
+fn the_state_of_a_topic_that_was_deleted_during_a_failover_is_removed() {
+    let mut h = Harness::new();
+    h.call(0, initialize(1, 0)).unwrap();
+    h.cluster.topics.clear();
+    h.fail_over();
+    h.pass_intervals(3);
+    assert_eq!((h.log.len(), h.log_start, h.shard.states.len()), (2, 2, 0));
+}
+
+/// Apache Kafka 4.3.1 wrote the file: an initialization, an update, a cold snapshot and a tombstone.
+#[test]
+fn the_same_requests_write_the_same_bytes_as_kafka() {
+    let file =
+        include_bytes!("../../../tools/tests/golden/internal-topics/__share_group_state-1/00000000000000000000.log");
+    let (mut expected, mut scratch) = (Vec::new(), Scratch::default());
+    for batch in Batches::new(file).map(|batch| batch.expect("whole")) {
+        let records = batch.records(&mut scratch).expect("readable").map(|record| record.expect("whole"));
+        expected.extend(records.map(|r| Record { key: r.key.expect("keyed").into(), value: r.value.map(Into::into) }));
+    }
+    let (mut h, key) = (Harness::new(), SharePartitionKey::parse("g-share:ZC06D1kVR0aMNAyLwTnyrg:0").expect("a key"));
+    h.cluster.topics.insert(key.topic, h.cluster.topics[&h.topic].clone());
+    h.now.wall_ms = 1_795_409_907_927;
+    let batches = [(0, 3, 2), (4, 4, 4), (5, 5, 2), (6, 6, 0), (7, 8, 2), (9, 9, 4)];
+    let batches = batches.map(|(first, last, state)| batch(first, last, state, 1));
+    let update = StateWrite { state_epoch: 2, delivery_complete_count: 9, ..write(0, 0, &batches) };
+    for request in [initialize(2, -1), StateRequest::Read { leader_epoch: 0 }, StateRequest::Write(update)] {
+        h.shard.handle(&key, &request, &h.cluster, Token(0), h.now);
+    }
+    h.advance(551_475);
+    h.shard.handle(&key, &StateRequest::Delete, &h.cluster, Token(0), h.now);
+    h.commit();
+    assert_eq!(h.log, expected);
+}

@@ -14,6 +14,7 @@ mod assignors;
 mod cluster;
 mod consumer;
 mod seeded;
+mod share;
 mod streams;
 
 pub(crate) use cluster::TestCluster;

@@ -3,6 +3,9 @@
 //!
 //! The calls of one key take effect in order, because only the first one is sent. The writes that wait behind it are
 //! merged. A call is sent in the turn in which it becomes the first, together with those of the group's other keys.
+//!
+//! DIFFERS: with an empty `group.share.persister.class.name`, Kafka stores no state of share partitions. Zwirn always
+//! stores it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
