@@ -38,6 +38,8 @@ fn computing() -> Vec<Stage> {
             simulate(root, &["--seeds", SIMULATOR_SEEDS])?;
             // The runs from this seed on lose brokers, which the controller replaces.
             simulate(root, &["--seeds", "8", "--from", "9000000"])?;
+            // Those from this seed on have a share group.
+            simulate(root, &["--seeds", "8", "--from", "8000000"])?;
             simulate(root, &["--causes"])?;
             Ok(Outcome::Note(format!("{SIMULATOR_SEEDS} seeds")))
         }),

@@ -22,6 +22,7 @@ use crate::network::{CLIENT_PORT, INTERNAL_PORT};
 use crate::producer::Producer;
 use crate::reader::Reader;
 use crate::reassigner::Reassigner;
+use crate::share::ShareClient;
 use crate::transactor::Transactor;
 use crate::worker::Worker;
 
@@ -97,6 +98,7 @@ pub enum Role {
     AclAdmin(Box<AclAdmin>),
     AclProbe(AclProbe),
     FlipReader(FlipReader),
+    Share(Box<ShareClient>),
 }
 
 impl Role {
@@ -108,6 +110,7 @@ impl Role {
             Role::Transactor(_) => vec![LEDGER],
             Role::Reader(reader) => vec![reader.topic],
             Role::Worker(_) => vec![TOPIC, OUTPUT],
+            Role::Share(client) => client.topics(),
         }
     }
 
@@ -136,6 +139,7 @@ impl Role {
             Role::Reader(reader) => Ok(reader.next_request(metadata_cache)),
             Role::Transactor(transactor) => transactor.next_request(metadata_cache, now, checkers),
             Role::Worker(worker) => worker.next_request(metadata_cache, now, checkers),
+            Role::Share(client) => client.next_request(metadata_cache, now, checkers),
         }
     }
 
@@ -151,6 +155,7 @@ impl Role {
             Role::Worker(worker) => worker.on_response(reply, checkers),
             Role::AclAdmin(acl_admin) => acl_admin.on_response(reply.key, frame, now, checkers),
             Role::AclProbe(acl_probe) => acl_probe.on_response(reply, checkers),
+            Role::Share(client) => client.on_response(reply, checkers),
             Role::FlipReader(_) => {
                 checkers.scrub.on_fetched(reply.node, reply.sent_ms, frame, &mut checkers.violations);
                 Ok(())
@@ -163,6 +168,7 @@ impl Role {
         match self {
             Role::Transactor(transactor) => transactor.on_lost(now),
             Role::Worker(worker) => worker.on_lost(now),
+            Role::Share(client) => client.on_lost(),
             _ => {}
         }
     }
@@ -192,7 +198,7 @@ impl MetadataCache {
         self.topics.get(topic).map_or(Uuid::ZERO, |entry| entry.id)
     }
 
-    fn leader(&self, topic: &str, partition: i32) -> Option<i32> {
+    pub fn leader(&self, topic: &str, partition: i32) -> Option<i32> {
         self.topics.get(topic)?.leaders.get(&partition).copied()
     }
 }

@@ -9,7 +9,7 @@ use protocol::records::{Batches, Scratch};
 use crate::checkers::Checkers;
 use crate::client::{ClientRequest, MetadataCache, TOPIC, To, decoded, frame};
 
-const FETCH_VERSION: i16 = 17;
+pub const FETCH_VERSION: i16 = 17;
 
 pub struct Consumer {
     pub partition: i32,
@@ -24,25 +24,7 @@ impl Consumer {
     }
 
     pub fn next_request(&mut self, metadata_cache: &MetadataCache) -> ClientRequest {
-        let partition = FetchPartition {
-            partition: self.partition,
-            fetch_offset: self.position,
-            current_leader_epoch: -1,
-            partition_max_bytes: 4_000,
-            ..Default::default()
-        };
-        let topic =
-            FetchTopic { topic_id: metadata_cache.topic_id(TOPIC), partitions: vec![partition], ..Default::default() };
-        let request = FetchRequest {
-            max_wait_ms: 100,
-            min_bytes: 1,
-            max_bytes: 10_000,
-            session_epoch: -1,
-            topics: vec![topic],
-            ..Default::default()
-        };
-        let frame = frame(ApiKey::Fetch, FETCH_VERSION, &request);
-        ClientRequest::new(To::Leader(TOPIC, self.partition), ApiKey::Fetch, frame)
+        fetch_request((TOPIC, self.partition), self.position, metadata_cache)
     }
 
     pub fn on_response(&mut self, frame: &[u8], checkers: &mut Checkers) -> Result<(), String> {
@@ -88,4 +70,26 @@ impl Consumer {
         }
         Ok(())
     }
+}
+
+pub fn fetch_request((name, index): (&'static str, i32), offset: i64, metadata_cache: &MetadataCache) -> ClientRequest {
+    let partition = FetchPartition {
+        partition: index,
+        fetch_offset: offset,
+        current_leader_epoch: -1,
+        partition_max_bytes: 4_000,
+        ..Default::default()
+    };
+    let topic =
+        FetchTopic { topic_id: metadata_cache.topic_id(name), partitions: vec![partition], ..Default::default() };
+    let request = FetchRequest {
+        max_wait_ms: 100,
+        min_bytes: 1,
+        max_bytes: 10_000,
+        session_epoch: -1,
+        topics: vec![topic],
+        ..Default::default()
+    };
+    let frame = frame(ApiKey::Fetch, FETCH_VERSION, &request);
+    ClientRequest::new(To::Leader(name, index), ApiKey::Fetch, frame)
 }

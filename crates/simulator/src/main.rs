@@ -26,6 +26,7 @@ mod producer;
 mod reader;
 mod reassigner;
 mod replacement;
+mod share;
 mod simulation;
 mod trace;
 mod transaction;

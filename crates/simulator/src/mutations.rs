@@ -35,6 +35,7 @@ const PLAIN_LOGS: fn(&Plan) -> bool = |plan| plan.has_records && !plan.reassignm
 const TRANSACTIONS: fn(&Plan) -> bool = |plan| plan.extra == Extra::Transactions;
 const GROUPS: fn(&Plan) -> bool = |plan| plan.extra == Extra::Groups;
 const LOOP: fn(&Plan) -> bool = |plan| plan.extra == Extra::Loop;
+const SHARE: fn(&Plan) -> bool = |plan| plan.extra == Extra::Share;
 
 pub const MUTATIONS: &[Mutation] = &[
     Mutation::new("high-watermark-ignores-isr", 20, |m| m.replication.high_watermark_ignores_isr = true),
@@ -63,6 +64,11 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::of(GROUPS, "load-to-high-watermark", 40, |m| m.runtime.load_to_high_watermark = true),
     Mutation::of(LOOP, "lose-transactional-offsets", 20, |m| m.groups.lose_transactional_offsets = true),
     Mutation::of(LOOP, "tell-unstable-offsets", 40, |m| m.groups.return_unstable_offsets = true),
+    Mutation::of(SHARE, "expire-locks-early", 10, |m| m.share_partitions.expire_locks_early = true),
+    Mutation::of(SHARE, "skip-stored-gaps", 20, |m| m.share_partitions.skip_stored_gaps = true),
+    Mutation::of(SHARE, "skip-dead-letters", 5, |m| m.share_partitions.skip_dead_letters = true),
+    Mutation::of(SHARE, "skip-share-updates", 20, |m| m.share_state.skip_updates = true),
+    Mutation::of(SHARE, "prune-live-snapshots", 10, |m| m.share_state.prune_live_snapshots = true),
     Mutation::of(Plan::replaces_brokers, "replace-after-return", 24, |m| m.replacement.keep_timer = true),
     Mutation::of(Plan::replaces_brokers, "replace-many-brokers", 8, |m| m.replacement.ignore_max_brokers = true),
     Mutation::of(Plan::has_authorizer, "written-is-heard", 20, |m| m.raft.written_counts_as_known = true),

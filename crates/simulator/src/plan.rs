@@ -12,6 +12,7 @@ use crate::producer::Producer;
 use crate::reader::{Isolation, Reader};
 use crate::reassigner::Reassigner;
 use crate::replacement;
+use crate::share;
 use crate::simulation::{self, NODES, RECOVERY_MS};
 use crate::transactor::Transactor;
 use crate::worker::Worker;
@@ -31,6 +32,7 @@ pub enum Extra {
     Transactions,
     Groups,
     Loop,
+    Share,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -58,16 +60,18 @@ impl Plan {
             // These runs have the plain workload of seed 17.
             return Plan { seed, ..Plan::of(17) };
         }
-        let has_records = !seed.is_multiple_of(4);
+        let is_share = share::SEEDS.contains(&seed);
+        let has_records = is_share || !seed.is_multiple_of(4);
         let extra = match seed / 4 % 4 {
+            _ if is_share => Extra::Share,
             _ if !has_records => Extra::None,
             0 => Extra::None,
             1 => Extra::Transactions,
             2 => Extra::Groups,
             _ => Extra::Loop,
         };
-        // The input of a transactional loop must have no gaps.
-        let is_compacted = seed % 4 == 2 && extra != Extra::Loop;
+        // The input of a transactional loop or a share group must have no gaps.
+        let is_compacted = seed % 4 == 2 && extra != Extra::Loop && !is_share;
         let reassignments = has_records && seed.is_multiple_of(2);
         let has_long_client_timeouts = reassignments && !(seed / 4).is_multiple_of(3);
         let is_flushed = has_records && !reassignments && (seed / 4).is_multiple_of(3);
@@ -87,7 +91,8 @@ impl Plan {
 
     /// The drill that runs before the random faults. The runs with a drill take turns.
     pub fn drill(&self) -> Option<Drill> {
-        let has_drill = self.has_default_timeouts() && self.has_records && !self.reassignments;
+        let has_drill =
+            self.has_default_timeouts() && self.has_records && !self.reassignments && self.extra != Extra::Share;
         // Three of every 14 seeds have one.
         let number = self.seed / 14 * 3 + self.seed % 7 / 2;
         has_drill.then(|| DRILLS[number as usize % DRILLS.len()])
@@ -100,7 +105,7 @@ impl Plan {
 
     /// Nodes use an authorizer, and the ACLs change constantly.
     pub fn has_authorizer(&self) -> bool {
-        self.has_sasl() && self.seed.is_multiple_of(9) && !self.replaces_brokers()
+        self.has_sasl() && self.seed.is_multiple_of(9) && !self.replaces_brokers() && self.extra != Extra::Share
     }
 
     /// The controller replaces absent brokers, and [`replacement`] injects the faults.
@@ -156,7 +161,7 @@ impl Plan {
         let seed = self.seed;
         let creator = match self.extra {
             _ if !self.has_records => Creator::for_many_topics(seed),
-            Extra::None => Creator::for_topics(vec![TOPIC], self.is_compacted),
+            Extra::None | Extra::Share => Creator::for_topics(vec![TOPIC], self.is_compacted),
             Extra::Transactions => Creator::for_topics(vec![TOPIC, LEDGER], self.is_compacted),
             Extra::Groups | Extra::Loop => Creator::for_topics(vec![TOPIC, OUTPUT], self.is_compacted),
         };
@@ -184,6 +189,7 @@ impl Plan {
             Extra::Transactions => self.add_transactors(world),
             Extra::Groups => self.add_members(world),
             Extra::Loop => self.add_loops(world),
+            Extra::Share => share::add_clients(world, seed),
         }
     }
 

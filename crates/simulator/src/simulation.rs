@@ -11,6 +11,7 @@ use crate::drills;
 use crate::faults::Faults;
 use crate::plan::{LOOP_GROUP, Plan};
 use crate::replacement;
+use crate::share;
 use crate::world::World;
 
 pub const NODES: i32 = 3;
@@ -75,7 +76,7 @@ pub fn run(seed: u64, planted: PlantedFaults, is_printed: bool) -> Outcome {
         acknowledged: acknowledged(&world),
         metadata_batches: world.checkers.quorum.count(),
         transactions: world.checkers.transactions.committed(),
-        commits: world.checkers.groups.commits,
+        commits: world.checkers.groups.commits + world.checkers.share.completed(),
         sim_ms: world.now.mono_ms - start,
         violations: world.checkers.violations,
     }
@@ -151,6 +152,7 @@ fn recover(world: &mut World, recovery_ms: i64) {
             Role::Transactor(transactor) => transactor.is_draining = true,
             Role::Worker(worker) => worker.is_draining = true,
             Role::AclAdmin(acl_admin) => acl_admin.is_draining = true,
+            Role::Share(client) => client.drain(),
             Role::Consumer(_) | Role::Reader(_) | Role::AclProbe(_) | Role::FlipReader(_) => {}
         }
     }
@@ -170,6 +172,7 @@ fn recover(world: &mut World, recovery_ms: i64) {
     let violations = &mut world.checkers.violations;
     world.checkers.acknowledged.finish(violations);
     world.checkers.transactions.finish();
+    world.checkers.share.finish();
     world.checkers.collect();
     if world.checkers.acknowledged.is_compacted {
         world.check_compaction();
@@ -220,7 +223,7 @@ fn find_unfinished(world: &World) -> Option<String> {
             _ => {}
         }
     }
-    find_unfinished_group(world).or_else(|| find_unfinished_node(world))
+    find_unfinished_group(world).or_else(|| share::find_unfinished(world)).or_else(|| find_unfinished_node(world))
 }
 
 /// Returns a problem unless every partition has one owner and the loops have processed all their

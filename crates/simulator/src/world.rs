@@ -186,7 +186,9 @@ impl World {
         for id in 1..=nodes {
             let disk = MemDisk::default();
             testing::format(&disk, CLUSTER_ID, id, &[DATA_DIR]);
-            let text = properties(id, nodes, &Plan::of(seed)) + &crate::replacement::settings(seed);
+            let text = properties(id, nodes, &Plan::of(seed))
+                + &crate::replacement::settings(seed)
+                + &crate::share::settings(seed);
             let (config, _) = NodeConfig::from_text(&text, "server.properties", &[]).expect("a valid configuration");
             world.checkers.evacuations.explicit_session_ms = Some(explicit_session_ms(&config)).filter(|ms| *ms > 0);
             let host = Host {
@@ -331,6 +333,7 @@ impl World {
             self.checkers.leaders.check(&status, &mut self.checkers.violations);
             self.checkers.evacuations.check(node, &status, now.mono_ms, &mut self.checkers.violations);
             self.checkers.scrub.check(&status, now.mono_ms, &mut self.checkers.violations);
+            self.checkers.share.observe(&status, now.mono_ms);
             self.checkers.acls.check(&status, host.incarnation, now.mono_ms);
             if self.trace.is_printed {
                 let view = view(node, &status);

@@ -40,6 +40,8 @@ pub struct PlantedSharePartitionFaults {
     pub skip_stored_gaps: bool,
     /// Locks expire after half of their duration.
     pub expire_locks_early: bool,
+    /// Records at the delivery limit are archived without a dead letter.
+    pub skip_dead_letters: bool,
 }
 
 /// The states that the share coordinator stores, with their codes.

@@ -13,6 +13,7 @@ pub mod quorum;
 pub mod replacements;
 pub mod replicas;
 pub mod scrub;
+pub mod share;
 pub mod transactions;
 
 #[derive(Default)]
@@ -26,6 +27,7 @@ pub struct Checkers {
     pub quorum: quorum::QuorumRecords,
     pub replicas: replicas::Replicas,
     pub scrub: scrub::Scrub,
+    pub share: share::ShareGroup,
     pub acls: acls::Acls,
     pub transactions: transactions::Transactions,
     pub violations: Vec<String>,
@@ -40,6 +42,7 @@ impl Checkers {
     pub fn collect(&mut self) {
         self.violations.extend(self.groups.take_violations());
         self.violations.extend(self.pipeline.take_violations());
+        self.violations.extend(self.share.take_violations());
         self.violations.extend(self.transactions.take_violations());
     }
 }

@@ -43,6 +43,10 @@ impl Replicas {
                 if next > partition.high_watermark {
                     return;
                 }
+                // A share coordinator moves the log start within a segment.
+                if next <= partition.log_start {
+                    continue;
+                }
                 if base < expected || (base > expected && !is_compacted) {
                     violations.push(format!("{topic}-{number} on node {id} continues at {base}, expected {expected}"));
                     return;
