@@ -138,7 +138,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
 
 /// Takes over one node and hands it back, with a kill in between. A busy JVM logs harmless errors in ever new forms, so
 /// this stage only prints them. The long rounds require an explanation. The nodes run the previous release of Kafka,
-/// because the story `swap` covers the current one.
+/// because the stories `voters`, `kraft-version` and `takeover-check` use the current one.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
     if let Err(missing) = Kafka::get(root).and_then(|_| Kafka::of_version(root, PREVIOUS_KAFKA_VERSION)) {
         return Ok(Outcome::Skipped(missing));
