@@ -58,6 +58,8 @@ pub struct BrokerStatus {
     pub damaged_replicas: usize,
     /// Internal topics that cannot be created, with the reason: groups or transactions do not work without them.
     pub topics_waited_for: Vec<(String, String)>,
+    /// The group epochs that heartbeats of streams groups have bumped.
+    pub streams_rebalances: u64,
     /// Directories that take no new replicas.
     pub cordoned_dirs: usize,
     /// The online directories.

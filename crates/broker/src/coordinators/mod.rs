@@ -67,6 +67,8 @@ pub(crate) struct Coordinators {
     producer_ids: ProducerIds,
     remote_offsets: RemoteOffsets,
     too_early: TooEarly,
+    /// The group epochs that heartbeats of streams groups have bumped.
+    pub streams_rebalances: u64,
 }
 
 impl Coordinators {
@@ -83,6 +85,7 @@ impl Coordinators {
             producer_ids: ProducerIds::default(),
             remote_offsets: RemoteOffsets::default(),
             too_early: TooEarly::default(),
+            streams_rebalances: 0,
         }
     }
 

@@ -81,7 +81,9 @@ pub(crate) fn heartbeat(
     };
     let heartbeat =
         StreamsHeartbeat { request: &request, version: call.version(), size: body.len(), client, create_topics };
-    shard.streams_heartbeat(heartbeat, &world, token, world.now);
+    if shard.streams_heartbeat(heartbeat, &world, token, world.now) {
+        coordinators.streams_rebalances += 1;
+    }
     if request.member_epoch == member_epoch::LEAVE {
         gateway.note_departure(call.cx, &request.member_id, None, world.now);
     }

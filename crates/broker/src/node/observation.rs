@@ -18,6 +18,7 @@ impl Node {
         let broker = self.registration.broker().map(|broker| BrokerStatus {
             topics_waited_for: self.topic_creation.waited_for(&self.image),
             shares: self.shares.status(),
+            streams_rebalances: self.coordinators.streams_rebalances,
             ..self.replicas.status(broker, &self.config)
         });
         NodeStatus {

@@ -562,6 +562,7 @@ impl Replicas {
             scrub: self.scrub_status(),
             offline_replicas: self.offline.replicas.len(),
             topics_waited_for: Vec::new(),
+            streams_rebalances: 0,
             cordoned_dirs: config.log_dirs.iter().filter(|dir| config.is_cordoned(dir)).count(),
             dirs: dirs.collect(),
             waiting: Waiting {

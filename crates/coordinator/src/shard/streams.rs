@@ -16,13 +16,16 @@ use crate::records::Record;
 use crate::streams::{self, Change, StreamsGroup, StreamsHeartbeat};
 
 impl GroupShard {
+    /// Returns whether a member that joins or stays has bumped the group epoch.
     pub fn streams_heartbeat(
         &mut self,
         mut heartbeat: StreamsHeartbeat<'_>,
         cluster: &dyn ClusterView,
         token: Token,
         now: Now,
-    ) {
+    ) -> bool {
+        let request = heartbeat.request;
+        let epoch_before = self.streams_epoch(&request.group_id);
         let mut records = Vec::new();
         let result = streams::validate_heartbeat(heartbeat.request, heartbeat.size)
             .and_then(|()| self.route_streams_heartbeat(&mut heartbeat, cluster, &mut records, now));
@@ -35,6 +38,12 @@ impl GroupShard {
             ..Default::default()
         });
         self.cx.respond_when_committed(token, Response::StreamsHeartbeat(Box::new(response)));
+        request.member_epoch >= 0 && self.streams_epoch(&request.group_id) != epoch_before
+    }
+
+    fn streams_epoch(&self, id: &str) -> Option<i32> {
+        let Group::Streams(group) = self.groups.get(id)? else { return None };
+        Some(group.metadata.epoch)
     }
 
     fn route_streams_heartbeat(

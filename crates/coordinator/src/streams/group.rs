@@ -68,6 +68,9 @@ pub(crate) struct StreamsMember {
     pub revoke_until_ms: Option<i64>,
     /// The member was loaded from the log, so its endpoint information epoch comes from another coordinator.
     pub needs_endpoints: bool,
+    /// The member may have missed a response that changed its tasks. Its next epoch cannot show that if the change kept
+    /// the epoch, so this stays set until the member reports the assigned tasks.
+    pub has_unconfirmed_tasks: bool,
 }
 
 impl StreamsMember {

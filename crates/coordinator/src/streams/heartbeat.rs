@@ -72,6 +72,7 @@ impl StreamsGroup {
         }
         let member = self.members.get_mut(id).expect("the member was added above");
         member.session_end_ms = now.mono_ms + settings.session_timeout_ms;
+        member.has_unconfirmed_tasks |= (1..member.current.epoch).contains(&request.member_epoch);
         task_offsets.into_iter().for_each(|offsets| member.task_offsets = offsets);
         task_end_offsets.into_iter().for_each(|offsets| member.task_end_offsets = offsets);
 
@@ -226,9 +227,11 @@ impl StreamsGroup {
         let step = ReconcileStep { group: self, member_id, member, owned, share_tasks: cx.config.planted.share_tasks };
         let Some(next) = step.next() else { return false };
         let tasks_changed = next.assigned != member.current.assigned;
+        let keeps_epoch = next.epoch == member.current.epoch;
         self.make(Change::CurrentAssignment(member_id.to_owned(), Some(next)), records);
         if let Some(member) = self.members.get_mut(member_id) {
             member.restart_revoke_timer(now.mono_ms);
+            member.has_unconfirmed_tasks |= tasks_changed && keeps_epoch;
         }
         tasks_changed
     }

@@ -58,6 +58,7 @@ impl StreamsGroup {
             member.session_end_ms = now.mono_ms + session_timeout_ms;
             member.restart_revoke_timer(now.mono_ms);
             member.needs_endpoints = true;
+            member.has_unconfirmed_tasks = true;
         }
     }
 }

@@ -51,18 +51,21 @@ impl StreamsGroup {
     ) -> StreamsGroupHeartbeatResponse<'static> {
         let (request, id) = (heartbeat.request, heartbeat.request.member_id.as_ref());
         let topics_status = self.topics_status(heartbeat, settings, cx);
+        let member = self.members.get_mut(id).expect("the sender is a member");
         // DIFFERS: a member gets the endpoints in its first response from a new coordinator. Kafka only compares the
         // endpoint information epoch, which restarts at 0 and can match the member's by chance.
-        let is_reloaded = self.members.get_mut(id).is_some_and(|member| std::mem::take(&mut member.needs_endpoints));
-        let sends_endpoints = is_reloaded || request.endpoint_information_epoch != self.endpoint_epoch;
+        let sends_endpoints =
+            std::mem::take(&mut member.needs_endpoints) || request.endpoint_information_epoch != self.endpoint_epoch;
+        // DIFFERS: a streams member that may have missed a response gets its tasks again if it reports other ones. Kafka
+        // sends them only in the response that changes them. If that is lost, the member never starts or revokes them.
+        let mut sends_tasks = request.member_epoch == 0 || progress.tasks_changed;
+        if let Some(owned) = progress.owned.filter(|_| member.has_unconfirmed_tasks) {
+            let assigned = member.current.assigned.iter().map(|(task, held)| (task, held.role));
+            member.has_unconfirmed_tasks = !owned.iter().map(|(task, role)| (task, *role)).eq(assigned);
+            sends_tasks |= member.has_unconfirmed_tasks;
+        }
         let member = &self.members[id];
         let assigned = &member.current.assigned;
-        // DIFFERS: a streams member gets its tasks again whenever it reports other ones. Kafka sends them only in the
-        // response that changes them. If that response is lost, the member never starts or revokes those tasks.
-        let is_out_of_step = progress.owned.is_some_and(|owned| {
-            !owned.iter().map(|(task, role)| (task, *role)).eq(assigned.iter().map(|(task, held)| (task, held.role)))
-        });
-        let sends_tasks = request.member_epoch == 0 || progress.tasks_changed || is_out_of_step;
         let ids = |role| sends_tasks.then(|| task_ids!(response::TaskIds, assigned, role));
         let delayed =
             |delay| (status::ASSIGNMENT_DELAYED, format!("Assignment delayed due to the configured {delay}."));

@@ -231,6 +231,7 @@ pub const BEANS: &[Bean] = beans! {
     "server" "share-coordinator-metrics" "write-latency-max" Sensor "Longest recent time until such a write was committed, in ms; NaN without recent writes." |f, out| f.node.broker.iter().for_each(|_| out.maximum(f.share_coordinator.write_latency));
     "server" "share-coordinator-metrics" "last-pruned-offset" Sensor "The offset below which the share coordinator has last deleted a partition of its topic." |f, out| out.pruned_offsets(f);
     "server" "broker-metadata-metrics" "last-applied-record-offset" Sensor "Last offset of the metadata log that this broker has applied." |f, out| out.broker_offset(f);
+    "server" "group-coordinator-metrics" "streams-group-rebalance-count" Sensor "Group epochs that heartbeats of streams groups have bumped." |f, out| out.broker(f, |b| b.streams_rebalances as usize);
     "server" "KafkaServer" "BrokerState" Gauge "1 starting, 2 recovery, 3 running, 6 shutting down, 7 shut down." |f, out| out.maybe(f.node.broker.as_ref().map(|b| broker_state(b.state)));
     "server" "KafkaServer" "linux-disk-read-bytes" Gauge "Bytes that this process has read from disk." |f, out| out.maybe(f.process.disk_read);
     "server" "KafkaServer" "linux-disk-write-bytes" Gauge "Bytes that this process has written to disk." |f, out| out.maybe(f.process.disk_written);
