@@ -16,7 +16,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Node};
 use crate::env::{Env, Side};
 use crate::process::target_dir;
 use crate::secured;
@@ -67,6 +67,11 @@ fn read(path: &Path) -> Result<String, String> {
 
 pub fn schema(root: &Path) -> Result<Schema, String> {
     Ok(Schema::parse(&read(&root.join("crates/protocol/schema/rpc.txt"))?))
+}
+
+/// Runs one step of a conversation on a node and ignores the response.
+pub fn send(root: &Path, node: &Node, step: &str) -> Result<(), String> {
+    conversation::hold(&script::parse("request", step)?, &schema(root)?, &Rules::default(), node).1
 }
 
 /// Returns the rules for the fields that may differ between any two clusters.

@@ -1,10 +1,13 @@
 //! Runs both tools against one Apache Kafka broker.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use super::compare::{difference, masked, mixed, secrets, shape, silence};
 use super::{class, ours, words};
+use crate::cluster::Node;
+use crate::conversations;
 use crate::env::{Env, TOOL_MAX};
 use crate::process::{Output, Running, finish};
 
@@ -16,11 +19,13 @@ pub struct Alone<'b> {
     before: Vec<Vec<String>>,
     stdin: String,
     pub same: usize,
+    /// The repository and the broker, for `request`.
+    pub requests: Option<(&'b Path, &'b Node)>,
 }
 
 impl<'b> Alone<'b> {
     pub fn new(env: &'b Env, words: Vec<(&'static str, String)>) -> Self {
-        Alone { env, words, before: vec![], stdin: String::new(), same: 0 }
+        Alone { env, words, before: vec![], stdin: String::new(), same: 0, requests: None }
     }
 
     pub fn line(&mut self, line: &str) -> Result<(), String> {
@@ -87,6 +92,11 @@ impl<'b> Alone<'b> {
     }
 
     fn ours(&self, words: &[String]) -> Result<Output, String> {
-        ours(self.env, words, &self.stdin)
+        let Some((_, step)) = words.split_first().filter(|(name, _)| *name == "request") else {
+            return ours(self.env, words, &self.stdin);
+        };
+        let (root, node) = self.requests.ok_or("a request needs a broker that this command has started")?;
+        conversations::send(root, node, &step.join(" "))?;
+        Ok(Output { command: words.join(" "), code: Some(0), stdout: String::new(), stderr: String::new() })
     }
 }

@@ -5,7 +5,8 @@
 //! address and `$C` the controller's. In an ordinary file, both tools use one Apache Kafka broker. `prepare` runs
 //! Zwirn's tool once. `before` runs it before each side of the next case. `stdin "text"` is the next case's input.
 //! `same` compares every word. `like` treats all numbers as equal, which suits measurements. `wait 2` waits two
-//! seconds. `cut 2` runs Zwirn's tool and kills it after two seconds.
+//! seconds. `cut 2` runs Zwirn's tool and kills it after two seconds. After `prepare` and `before`, `request` and a
+//! step of a conversation take the place of a tool.
 //!
 //! In a file that starts with `locked`, the broker requires a login. The properties `$A` are an administrator's, `$U`
 //! those of a user without rights, and `$W` have a wrong password. `mixed` and `agree` are described below. `secrets`
@@ -74,6 +75,8 @@ const CLASSES: &[(&str, &str)] = &[
     ("share-consumer-perf-test", "ShareConsumerPerformance"),
     ("share-groups", "consumer.group.ShareGroupCommand"),
     ("storage", "kafka.tools.StorageTool"),
+    ("streams-application-reset", "StreamsResetter"),
+    ("streams-groups", "streams.StreamsGroupCommand"),
     ("topics", "TopicCommand"),
     ("transactions", "TransactionsCommand"),
     ("verifiable-consumer", "VerifiableConsumer"),
@@ -175,6 +178,7 @@ fn compare(root: &Path, env: &Env, broker: Option<String>, names: &[&str]) -> Re
         };
         let address = broker.or(cluster.as_ref().map(Cluster::bootstrap)).unwrap_or_default();
         let mut alone = Alone::new(env, vec![("$B", address)]);
+        alone.requests = cluster.as_ref().map(|cluster| (root, cluster.node(1)));
         for cases in cases.iter().filter(shared) {
             play(cases, &mut faults, |line| alone.line(line));
         }

@@ -49,6 +49,8 @@ mod share_consumer_perf;
 mod share_groups;
 pub mod storage;
 mod stored_records;
+mod streams_application_reset;
+mod streams_groups;
 pub mod syntax;
 mod takeover;
 pub mod terminal;
@@ -140,6 +142,20 @@ pub const TOOLS: &[Tool] = &[
         "show share groups and their lag, and reset start offsets",
         Jopt(&share_groups::USAGE),
         share_groups::main,
+    ),
+    tool(
+        "streams-groups",
+        "kafka-streams-groups",
+        "show Kafka Streams groups and their tasks, and reset offsets",
+        Jopt(&streams_groups::USAGE),
+        streams_groups::main,
+    ),
+    tool(
+        "streams-application-reset",
+        "kafka-streams-application-reset",
+        "make a Kafka Streams application process its input again",
+        Jopt(&streams_application_reset::USAGE),
+        streams_application_reset::main,
     ),
     tool("groups", "kafka-groups", "list groups of every type", Jopt(&groups::USAGE), groups::main),
     tool(

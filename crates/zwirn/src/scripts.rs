@@ -46,6 +46,8 @@ const CLASSES: &[(&str, &str)] = &[
     ("ShareConsumerPerformance", "share-consumer-perf-test"),
     ("ShareGroupCommand", "share-groups"),
     ("StorageTool", "storage"),
+    ("StreamsGroupCommand", "streams-groups"),
+    ("StreamsResetter", "streams-application-reset"),
     ("TopicCommand", "topics"),
     ("TransactionsCommand", "transactions"),
     ("VerifiableConsumer", "verifiable-consumer"),

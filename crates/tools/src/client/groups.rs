@@ -428,6 +428,22 @@ impl Client {
         Ok(out)
     }
 
+    /// Makes a member of a classic group leave.
+    pub fn remove_member(&mut self, group: &str, member: &str, instance: Option<&str>) -> Result<(), ClientError> {
+        let build = |version: i16| {
+            let request = LeaveGroupRequest { group_id: group.into(), ..Default::default() };
+            if version < LeaveGroupRequest::MEMBERS_SINCE {
+                return LeaveGroupRequest { member_id: member.into(), ..request };
+            }
+            let (member_id, group_instance_id) = (member.into(), instance.map(Into::into));
+            let identity = leave_group_request::MemberIdentity { member_id, group_instance_id, ..Default::default() };
+            LeaveGroupRequest { members: vec![identity], ..request }
+        };
+        let (answer, _) = self.group_call("leaveGroup", group, build, |r| ErrorCode::from_i16(r.error_code))?;
+        let response = answer.get()?;
+        outcome(response.members.first().map_or(response.error_code, |member| member.error_code), None)
+    }
+
     pub fn delete_group(&mut self, group: &str) -> Result<(), ClientError> {
         let build = |_: i16| DeleteGroupsRequest { groups_names: vec![group.into()], ..Default::default() };
         let (answer, _) = self.group_call("deleteConsumerGroups", group, build, |response| {

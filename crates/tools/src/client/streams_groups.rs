@@ -1,10 +1,12 @@
-//! The admin call that describes a streams group.
+//! The admin calls for streams groups.
 
+use protocol::enums::member_epoch;
 use protocol::error::ErrorCode;
-use protocol::messages::StreamsGroupDescribeRequest;
 use protocol::messages::streams_group_describe_response::{
-    Assignment, Member, Subtopology, TaskIds, TaskOffset, TopicInfo,
+    Assignment, DescribedGroup, Member, Subtopology, TaskIds, TaskOffset, TopicInfo, TopologyDescriptionNode,
 };
+use protocol::messages::{StreamsGroupDescribeRequest, StreamsGroupHeartbeatRequest};
+use protocol::wire::Str;
 
 use super::consumer::TopicPartition;
 use super::groups::{CoordinatorKind, incomplete, outcome};
@@ -75,9 +77,78 @@ impl StreamsGroupDescription {
     }
 }
 
+/// The processor nodes of a topology (KIP-1331). Only a plug-in of an Apache Kafka broker stores them.
+pub enum TopologyDescription {
+    Available { subtopologies: Vec<(String, Vec<TopologyNode>)>, global_stores: Vec<Vec<TopologyNode>> },
+    NotStored,
+    Failed,
+}
+
+pub struct TopologyNode {
+    pub name: String,
+    pub kind: i8,
+    pub source_topics: Vec<String>,
+    pub sink_topic: Option<String>,
+    pub stores: Vec<String>,
+    pub successors: Vec<String>,
+}
+
+impl TopologyNode {
+    pub const SOURCE: i8 = 1;
+    pub const SINK: i8 = 3;
+}
+
+/// The `TopologyDescriptionStatus` of a broker that could not fetch the description.
+const DESCRIPTION_FAILED: i8 = 2;
+
 impl Client {
     pub fn describe_streams_group(&mut self, group: &str) -> Result<StreamsGroupDescription, ClientError> {
-        let build = |_: i16| StreamsGroupDescribeRequest { group_ids: vec![group.into()], ..Default::default() };
+        self.streams_group_call(group, false, |found, coordinator| {
+            let subtopologies = found.topology.iter().flat_map(|topology| topology.subtopologies.iter().flatten());
+            StreamsGroupDescription {
+                group_id: group.to_owned(),
+                state: found.group_state.to_string(),
+                coordinator,
+                group_epoch: found.group_epoch,
+                assignment_epoch: found.assignment_epoch,
+                topology_epoch: found.topology.as_ref().map_or(-1, |topology| topology.epoch),
+                assignor: found.assignor_name.as_deref().map(str::to_owned),
+                subtopologies: subtopologies.map(subtopology).collect(),
+                members: found.members.iter().map(member).collect(),
+            }
+        })
+    }
+
+    pub fn streams_topology_description(&mut self, group: &str) -> Result<TopologyDescription, ClientError> {
+        self.streams_group_call(group, true, |found, _| match &found.topology_description {
+            Some(all) => TopologyDescription::Available {
+                subtopologies: (all.subtopologies.iter())
+                    .map(|one| (one.subtopology_id.to_string(), one.nodes.iter().map(node).collect()))
+                    .collect(),
+                global_stores: all
+                    .global_stores
+                    .iter()
+                    .map(|one| vec![node(&one.source), node(&one.processor)])
+                    .collect(),
+            },
+            None if found.topology_description_status == DESCRIPTION_FAILED => TopologyDescription::Failed,
+            None => TopologyDescription::NotStored,
+        })
+    }
+
+    /// `read` gets the described group and its coordinator.
+    fn streams_group_call<T>(
+        &mut self,
+        group: &str,
+        with_description: bool,
+        read: impl FnOnce(&DescribedGroup<'_>, i32) -> T,
+    ) -> Result<T, ClientError> {
+        let build = |version: i16| StreamsGroupDescribeRequest {
+            group_ids: vec![group.into()],
+            include_topology_description: with_description
+                && version >= StreamsGroupDescribeRequest::INCLUDE_TOPOLOGY_DESCRIPTION_SINCE,
+            ..Default::default()
+        };
         let (answer, coordinator) =
             self.coordinator_call("describeStreamsGroups", CoordinatorKind::Group, group, build, |response| {
                 response.groups.first().map_or(ErrorCode::None, |group| ErrorCode::from_i16(group.error_code))
@@ -85,18 +156,35 @@ impl Client {
         let response = answer.get()?;
         let found = response.groups.first().ok_or_else(|| incomplete("StreamsGroupDescribe"))?;
         outcome(found.error_code, found.error_message.as_deref())?;
-        let subtopologies = found.topology.iter().flat_map(|topology| topology.subtopologies.iter().flatten());
-        Ok(StreamsGroupDescription {
-            group_id: group.to_owned(),
-            state: found.group_state.to_string(),
-            coordinator,
-            group_epoch: found.group_epoch,
-            assignment_epoch: found.assignment_epoch,
-            topology_epoch: found.topology.as_ref().map_or(-1, |topology| topology.epoch),
-            assignor: found.assignor_name.as_deref().map(str::to_owned),
-            subtopologies: subtopologies.map(subtopology).collect(),
-            members: found.members.iter().map(member).collect(),
-        })
+        Ok(read(found, coordinator))
+    }
+
+    /// Sends the heartbeat with which the member would leave.
+    pub fn remove_streams_member(&mut self, group: &str, member: &str) -> Result<(), ClientError> {
+        let build = |_: i16| StreamsGroupHeartbeatRequest {
+            group_id: group.into(),
+            member_id: member.into(),
+            member_epoch: member_epoch::LEAVE,
+            ..Default::default()
+        };
+        let (answer, _) =
+            self.coordinator_call("streamsGroupHeartbeat", CoordinatorKind::Group, group, build, |response| {
+                ErrorCode::from_i16(response.error_code)
+            })?;
+        let response = answer.get()?;
+        outcome(response.error_code, response.error_message.as_deref())
+    }
+}
+
+fn node(found: &TopologyDescriptionNode<'_>) -> TopologyNode {
+    let names = |names: &[Str<'_>]| names.iter().map(ToString::to_string).collect();
+    TopologyNode {
+        name: found.name.to_string(),
+        kind: found.node_type,
+        source_topics: names(&found.source_topics),
+        sink_topic: found.sink_topic.as_deref().map(str::to_owned),
+        stores: names(&found.stores),
+        successors: names(&found.successors),
     }
 }
 

@@ -93,6 +93,19 @@ impl Failure {
         Failure::Failed(exception.clone(), Some(format!("java.lang.RuntimeException: {exception}")))
     }
 
+    /// Prints the failure and returns the exit code. `kind` names the type of group.
+    pub fn report(self, usage: &Usage, kind: &str, terminal: &mut Terminal<'_>) -> u8 {
+        match self {
+            Failure::Usage(text) => Stop::Usage(text).report(usage, terminal),
+            Failure::Refused(text) => Stop::Message(text).report(usage, terminal),
+            Failure::Failed(message, exception) => {
+                group_error(&format!("Executing {kind} group command failed due to {message}"), terminal);
+                terminal.error(exception.unwrap_or(message));
+                0
+            }
+        }
+    }
+
     pub fn of_stop(stop: Stop) -> Failure {
         match stop {
             Stop::Usage(text) | Stop::Message(text) => Failure::Usage(text),
@@ -132,25 +145,19 @@ pub fn run_command(
     terminal: &mut Terminal<'_>,
     command: fn(&Parsed, &mut Client, &mut Terminal<'_>) -> Result<(), Failure>,
 ) -> u8 {
-    let result = connect(parsed).and_then(|mut client| {
-        let timeout_ms: Option<u64> = parsed.number("timeout")?;
-        client.settings.api_timeout = Duration::from_millis(timeout_ms.unwrap_or(30_000));
-        Ok(client)
-    });
-    let mut client = match result {
-        Ok(client) => client,
-        Err(stop) => return stop.report(usage, terminal),
-    };
-    match command(parsed, &mut client, terminal) {
-        Ok(()) => 0,
-        Err(Failure::Usage(text)) => Stop::Usage(text).report(usage, terminal),
-        Err(Failure::Refused(text)) => Stop::Message(text).report(usage, terminal),
-        Err(Failure::Failed(message, exception)) => {
-            group_error(&format!("Executing {kind} group command failed due to {message}"), terminal);
-            terminal.error(exception.unwrap_or(message));
-            0
+    match connect_with_timeout(parsed) {
+        Ok(mut client) => {
+            command(parsed, &mut client, terminal).map_or_else(|e| e.report(usage, kind, terminal), |()| 0)
         }
+        Err(stop) => stop.report(usage, terminal),
     }
+}
+
+/// Returns an admin client whose calls end after `--timeout`.
+pub fn connect_with_timeout(parsed: &Parsed) -> Result<Client, Stop> {
+    let mut client = connect(parsed)?;
+    client.settings.api_timeout = Duration::from_millis(parsed.number("timeout")?.unwrap_or(30_000));
+    Ok(client)
 }
 
 /// Prints an error to stdout in this tool's format.
@@ -342,7 +349,7 @@ pub fn partitions_of(text: &str) -> Result<(&str, Option<Vec<i32>>), Stop> {
     Ok((topic, Some(partitions)))
 }
 
-fn delete_offsets(
+pub fn delete_offsets(
     group: &str,
     topics: &[String],
     client: &mut Client,

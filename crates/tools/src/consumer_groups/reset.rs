@@ -111,7 +111,14 @@ pub fn reset(parsed: &Parsed, group: &str, client: &mut Client, terminal: &mut T
     let partitions = scope(parsed, group, client)?;
     let mut plan = plan(parsed, group, &partitions, committed_offsets, client, terminal)?;
     partition_order(&mut plan, |((topic, partition), _)| (topic, *partition));
-    if parsed.has("execute") && !plan.is_empty() {
+    if parsed.has("execute") {
+        commit(group, &plan, client)?;
+    }
+    Ok(plan)
+}
+
+pub fn commit(group: &str, plan: &Plan, client: &mut Client) -> Result<(), Failure> {
+    if !plan.is_empty() {
         let offsets: BTreeMap<TopicPartition, i64> = plan.iter().cloned().collect();
         let results = client.commit(group, &Committer::default(), &offsets).map_err(Failure::plain)?;
         let failed: Vec<String> = results
@@ -125,7 +132,7 @@ pub fn reset(parsed: &Parsed, group: &str, client: &mut Client, terminal: &mut T
             return Err(Failure::plain(ClientError::Server { code, message: text }));
         }
     }
-    Ok(plan)
+    Ok(())
 }
 
 /// Returns the partitions that the options select.
@@ -196,7 +203,7 @@ fn check_topics(partitions: &[TopicPartition], path: &str, client: &mut Client) 
 }
 
 /// Every partition has to exist and to have a leader before anything is changed.
-fn all_valid(partitions: &[TopicPartition], client: &mut Client) -> Result<(), Failure> {
+pub fn all_valid(partitions: &[TopicPartition], client: &mut Client) -> Result<(), Failure> {
     let mut topics: Vec<&str> = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
     topics.sort_unstable();
     topics.dedup();
@@ -289,7 +296,7 @@ pub fn plan(
     Err(Failure::Usage(text))
 }
 
-fn offsets(partitions: &[TopicPartition], timestamp: i64, client: &mut Client) -> Result<Plan, Failure> {
+pub fn offsets(partitions: &[TopicPartition], timestamp: i64, client: &mut Client) -> Result<Plan, Failure> {
     let wanted: Vec<(TopicPartition, i64)> = partitions.iter().map(|key| (key.clone(), timestamp)).collect();
     let mut out = Vec::new();
     for (key, result) in client.offsets(&wanted, false) {
