@@ -36,6 +36,8 @@ fn computing() -> Vec<Stage> {
         Stage::new("compaction", compaction::stage),
         Stage::new("simulator", |root| {
             simulate(root, &["--seeds", SIMULATOR_SEEDS])?;
+            // The runs from this seed on have a streams group.
+            simulate(root, &["--seeds", "6", "--from", "7000000"])?;
             // The runs from this seed on lose brokers, which the controller replaces.
             simulate(root, &["--seeds", "8", "--from", "9000000"])?;
             // Those from this seed on have a share group.

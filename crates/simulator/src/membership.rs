@@ -1,4 +1,6 @@
-//! A group member of either protocol. It joins, sends heartbeats, revokes partitions and leaves.
+//! A member of a consumer group or a streams group. It joins, sends heartbeats, revokes partitions and leaves.
+
+pub mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,6 +50,8 @@ pub enum Protocol {
     Consumer,
     /// The consumer protocol with a regular expression as the subscription.
     Pattern,
+    /// The streams protocol (KIP-1071).
+    Streams,
 }
 
 impl Protocol {
@@ -93,6 +97,7 @@ pub struct Membership {
     sends_all_fields: bool,
     next_heartbeat_ms: i64,
     is_finding_coordinator: bool,
+    pub streams: streams::StreamsState,
 }
 
 impl Membership {
@@ -115,6 +120,7 @@ impl Membership {
             sends_all_fields: true,
             next_heartbeat_ms: 0,
             is_finding_coordinator: false,
+            streams: Default::default(),
         };
         member.begin_incarnation();
         member
@@ -166,6 +172,7 @@ impl Membership {
             checkers.groups.on_released(&(self.group.clone(), partition), &self.owner);
         }
         self.target.clear();
+        self.streams.standby.clear();
     }
 
     /// The coordinator has removed the member from the group.
@@ -209,6 +216,7 @@ impl Membership {
         }
         let (key, frame) = match self.protocol.is_classic() {
             true => self.classic_request(changes, checkers),
+            false if self.protocol == Protocol::Streams => self.streams_heartbeat(changes, checkers),
             false => self.consumer_heartbeat(metadata_cache, changes, checkers),
         };
         let mut client_request = ClientRequest::new(to, key, frame);
@@ -234,6 +242,7 @@ impl Membership {
         self.next_heartbeat_ms = reply.now.mono_ms + HEARTBEAT_MS;
         match reply.key {
             ApiKey::ConsumerGroupHeartbeat => self.on_consumer_heartbeat(reply, checkers),
+            ApiKey::StreamsGroupHeartbeat => self.on_streams_heartbeat(reply, checkers),
             ApiKey::JoinGroup => self.on_joined(reply, checkers),
             ApiKey::SyncGroup => self.on_synced(reply, checkers),
             ApiKey::Heartbeat => {

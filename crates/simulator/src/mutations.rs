@@ -61,6 +61,7 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::of(TRANSACTIONS, "forget-prepared", 40, |m| m.transactions.forget_prepared = true),
     Mutation::of(GROUPS, "share-partitions", 20, |m| m.groups.share_partitions = true),
     Mutation::of(GROUPS, "answer-commits-early", 40, |m| m.groups.answer_commits_early = true),
+    Mutation::of(Plan::has_streams, "share-tasks", 12, |m| m.groups.share_tasks = true),
     Mutation::of(GROUPS, "load-to-high-watermark", 40, |m| m.runtime.load_to_high_watermark = true),
     Mutation::of(LOOP, "lose-transactional-offsets", 20, |m| m.groups.lose_transactional_offsets = true),
     Mutation::of(LOOP, "tell-unstable-offsets", 40, |m| m.groups.return_unstable_offsets = true),

@@ -7,7 +7,7 @@ use crate::client::{Client, LEDGER, OUTPUT, PARTITIONS, Role, TOPIC};
 use crate::consumer::Consumer;
 use crate::creator::Creator;
 use crate::drills::{DRILLS, Drill};
-use crate::membership::{Membership, Protocol};
+use crate::membership::{Membership, Protocol, streams};
 use crate::producer::Producer;
 use crate::reader::{Isolation, Reader};
 use crate::reassigner::Reassigner;
@@ -56,6 +56,11 @@ pub struct Plan {
 
 impl Plan {
     pub fn of(seed: u64) -> Self {
+        if streams::SEEDS.contains(&seed) {
+            // These runs take turns with the plans that have group members or transactional loops.
+            let number = seed - streams::SEEDS.start;
+            return Plan { seed, ..Plan::of(number / 6 * 16 + [9, 13, 10, 14, 11, 15][number as usize % 6]) };
+        }
         if replacement::SEEDS.contains(&seed) {
             // These runs have the plain workload of seed 17.
             return Plan { seed, ..Plan::of(17) };
@@ -105,7 +110,12 @@ impl Plan {
 
     /// Nodes use an authorizer, and the ACLs change constantly.
     pub fn has_authorizer(&self) -> bool {
-        self.has_sasl() && self.seed.is_multiple_of(9) && !self.replaces_brokers() && self.extra != Extra::Share
+        self.has_sasl() && self.seed.is_multiple_of(9) && !self.has_streams() && !self.replaces_brokers() && self.extra != Extra::Share
+    }
+
+    /// The group members and the transactional loops form a streams group.
+    pub fn has_streams(&self) -> bool {
+        streams::SEEDS.contains(&self.seed)
     }
 
     /// The controller replaces absent brokers, and [`replacement`] injects the faults.
@@ -217,6 +227,7 @@ impl Plan {
     fn membership(&self, name: usize, group: &str) -> Membership {
         // All classic members must use the same rebalance protocol.
         let protocol = match (self.uses_new_protocol(name), self.choice(2, 2)) {
+            _ if self.has_streams() => Protocol::Streams,
             (true, _) if self.choice(3 + name as u64, 3) == 0 => Protocol::Pattern,
             (true, _) => Protocol::Consumer,
             (false, 0) => Protocol::Cooperative,
@@ -224,7 +235,9 @@ impl Plan {
         };
         let is_static = (self.seed / 4 + name as u64).is_multiple_of(3);
         let instance = is_static.then(|| format!("instance-{name}"));
-        Membership::new(format!("{group}-{name}"), group, TOPIC, protocol, instance)
+        let mut membership = Membership::new(format!("{group}-{name}"), group, TOPIC, protocol, instance);
+        membership.streams.process = format!("process-{}", name % 2);
+        membership
     }
 
     fn add_members(&self, world: &mut World) {

@@ -9,6 +9,7 @@ use crate::bit_flips;
 use crate::client::{Client, PARTITIONS, Role, TOPIC};
 use crate::drills;
 use crate::faults::Faults;
+use crate::membership::{Protocol, streams};
 use crate::plan::{LOOP_GROUP, Plan};
 use crate::replacement;
 use crate::share;
@@ -252,7 +253,11 @@ fn find_unfinished_group(world: &World) -> Option<String> {
             return Some(format!("the partitions of {group} belong to {owned:?}"));
         }
     }
-    None
+    let members = world.clients.iter().filter_map(|client| match &client.role {
+        Role::Worker(worker) if worker.membership.protocol == Protocol::Streams => Some(&worker.membership),
+        _ => None,
+    });
+    streams::find_unfinished(&members.collect::<Vec<_>>())
 }
 
 fn find_unfinished_node(world: &World) -> Option<String> {

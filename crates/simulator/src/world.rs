@@ -188,7 +188,8 @@ impl World {
             testing::format(&disk, CLUSTER_ID, id, &[DATA_DIR]);
             let text = properties(id, nodes, &Plan::of(seed))
                 + &crate::replacement::settings(seed)
-                + &crate::share::settings(seed);
+                + &crate::share::settings(seed)
+                + &crate::membership::streams::settings(seed);
             let (config, _) = NodeConfig::from_text(&text, "server.properties", &[]).expect("a valid configuration");
             world.checkers.evacuations.explicit_session_ms = Some(explicit_session_ms(&config)).filter(|ms| *ms > 0);
             let host = Host {
