@@ -8,6 +8,7 @@ mod queue;
 mod queue_ledger;
 mod rows;
 mod run;
+pub mod streams;
 
 use std::path::Path;
 use std::time::Instant;
@@ -21,14 +22,14 @@ use rows::{ROWS, Row};
 use run::{Run, Size};
 
 /// Each program runs the parts that its client supports.
-const PARTS: &str = "ledger,consumer,shapes,admin,transactions,streams,connect,queue";
+const PARTS: &str = "ledger,consumer,shapes,admin,transactions,streams,streams-group,connect,queue";
 /// The clients that CI runs.
 const EVERY_TIME: [&str; 3] = ["java", "librdkafka", "franz-go"];
 
 const USAGE: &str = "\
 usage: cargo xtask clients [--against zwirn|kafka] [--short] [--parts LIST] [NAME]...
   parts: ledger, consumer (the ledger with group.protocol=consumer), shapes, admin, transactions, streams, connect,
-  queue (share consumers)";
+  streams-group (group.protocol=streams), queue (share consumers)";
 
 /// The result of one client.
 struct Line<'a> {

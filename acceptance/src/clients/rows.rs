@@ -90,10 +90,10 @@ pub const ROWS: &[Row] = &[
         name: "streams",
         dir: "java",
         how: Toolchain::Java {
-            sources: &["Streams.java", "Ledger.java", "Beats.java"],
+            sources: &["Streams.java", "StreamsInstance.java", "Ledger.java", "Beats.java"],
             jars: &["org.apache.kafka:kafka-streams:4.4.0", install::SLF4J],
         },
-        parts: "streams",
+        parts: "streams,streams-group",
     },
     Row {
         name: "connect",

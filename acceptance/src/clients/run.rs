@@ -22,7 +22,8 @@ const SHARE_STATE: &str = "__share_group_state";
 /// protocol learn of an assignment only with a heartbeat, every 5 s by default.
 const SETTINGS: &str = "group.initial.rebalance.delay.ms=500\ngroup.consumer.heartbeat.interval.ms=1000\n\
                         group.consumer.min.heartbeat.interval.ms=1000\ngroup.share.heartbeat.interval.ms=1000\n\
-                        group.share.min.heartbeat.interval.ms=1000\nshare.coordinator.state.topic.num.partitions=6\n";
+                        group.share.min.heartbeat.interval.ms=1000\nshare.coordinator.state.topic.num.partitions=6\n\
+                        group.streams.heartbeat.interval.ms=1000\ngroup.streams.min.heartbeat.interval.ms=1000\n";
 
 #[derive(Clone, Copy)]
 pub enum Size {
