@@ -33,6 +33,7 @@ mod secured;
 mod shapes;
 mod share_move;
 mod slow_disk;
+mod streams_groups;
 mod swap;
 mod takeover_check;
 mod tls;
@@ -96,6 +97,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story busy-node", false, busy::story),
     ("story consumer-groups", true, consumer_groups::story),
     ("story share-move", true, share_move::story),
+    ("story streams-groups", true, streams_groups::story),
     ("story transactions", true, transactions::story),
     ("story hanging-transactions", true, hanging_transactions::story),
     ("story takeover-check", true, takeover_check::story),
@@ -112,8 +114,9 @@ const STORIES: &[(&str, bool, Story)] = &[
 ];
 
 /// These run only with `--long`, because shorter stories, `takeover` or the simulator cover the same ground.
-const LONG: [&str; 14] = [
+const LONG: [&str; 15] = [
     "story share-move",
+    "story streams-groups",
     "story scrub-kafka",
     "story monitoring",
     "story kubernetes",
