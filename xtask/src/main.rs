@@ -82,6 +82,8 @@ usage: cargo xtask <command>
                           measures one node's throughput with one CPU, with two, and so on
   bench queues [--seconds N] [--backlog MB] [--warm-up SECONDS] [--only kafka|zwirn]
                           share consumers: throughput, CPU, and redelivery after a consumer dies
+  bench streams [--session SECONDS] [--only kafka|zwirn]
+                          the time until a Kafka Streams application works again after a member or a broker dies
   bench scale [--partitions N] [--connections N] [--groups N] [--only kafka|zwirn] [--write]
                           measures idle cost, starts, a killed node and a rolling restart at that scale
   bench search [--megabytes N] [--people N] [--seconds N] [--rounds N]

@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: Apache Kafka and Zwirn one after the other, three nodes each, under the same load. `bench` alone
 //! generates docs/benchmarks.md; `bench produce`, `groups`, `transactions`, `failover`, `gray`, `client-timeouts`, `secured`,
-//! `tls`, `acls`, `cores`, `queues`, `scale`, `search` and `sustained` each measure one subject in more detail.
+//! `tls`, `acls`, `cores`, `queues`, `scale`, `search`, `streams` and `sustained` each measure one subject in more detail.
 
 mod acls;
 mod client_timeouts;
@@ -15,6 +15,7 @@ mod queues;
 mod scale;
 mod search;
 mod secured;
+mod streams;
 mod sustained;
 mod table;
 mod tls_cost;
@@ -54,6 +55,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         ["cores", rest @ ..] => cores::run(root, rest),
         ["search", rest @ ..] => search::run(root, rest),
         ["queues", rest @ ..] => queues::run(root, rest),
+        ["streams", rest @ ..] => streams::run(root, rest),
         ["scale", rest @ ..] => scale::run(root, rest),
         ["sustained", rest @ ..] => sustained::run(root, rest),
         [what @ ("groups" | "transactions"), rest @ ..] => coordinators::run(root, what, rest),
