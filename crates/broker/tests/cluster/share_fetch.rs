@@ -135,7 +135,6 @@ impl Cluster {
         let frame = encode_request(ApiKey::ShareFetch, 2, 7, Some(&consumer.member), &request).expect("encodes");
         consumer.epoch += 1;
         self.send_frame(consumer.broker, consumer.conn, frame[4..].to_vec());
-        self.settle();
     }
 
     fn take_share_fetch(&mut self, consumer: &Consumer) -> Option<Fetched> {
@@ -174,6 +173,7 @@ impl Cluster {
     }
 
     fn disconnect(&mut self, consumer: &Consumer) {
+        self.settle();
         let now = self.now;
         self.node(consumer.broker).expect("it runs").closed(consumer.conn, now);
         self.settle();
@@ -223,11 +223,13 @@ fn waiting_consumers_get_records_in_the_order_in_which_they_came() {
     let mut consumers: Vec<Consumer> =
         (0..1_000).map(|number| cluster.share_consumer(&format!("m{number}"), topic)).collect();
     consumers.iter_mut().for_each(|consumer| cluster.send_share_fetch(consumer, 1, &[], 600_000));
+    cluster.settle();
     for (offset, consumer) in (0..20).zip(&mut consumers) {
         cluster.append(topic, offset);
         assert_eq!(cluster.take_share_fetch(consumer).expect("it is its turn").acquired, [(offset, offset, 1)]);
         cluster.send_share_fetch(consumer, 1, &[(offset, offset, ACCEPT)], 600_000);
     }
+    cluster.settle();
     assert_eq!(cluster.queue_report(1).partitions[0].waiting_fetches, 1_000);
 }
 
@@ -271,6 +273,7 @@ fn a_new_leader_delivers_only_what_was_not_accepted() {
         assert_eq!(cluster.share_fetch(&mut first, 6, &[]).acquired, [(0, 5, 1)]);
         assert_eq!(cluster.share_fetch(&mut first, 1, &[(1, 2, ACCEPT), (4, 4, RELEASE)]).acquired, [(4, 4, 2)]);
         cluster.send_share_fetch(&mut first, 1, &[], 60_000);
+        cluster.settle();
         let now = cluster.now;
         match is_killed {
             true => cluster.kill(first.broker),
@@ -302,7 +305,7 @@ fn old_segments_are_read_by_workers_and_damaged_batches_are_withheld() {
 }
 
 #[test]
-fn dead_letters_outlast_an_outage_of_their_topic_and_never_block_the_group_for_good() {
+fn dead_letters_outlast_an_outage_of_their_topic_and_of_their_leader() {
     let (mut cluster, topic) = queue(3, 6, &[]);
     let keys = [("errors.deadletterqueue.topic.name", "dlq.t"), ("errors.deadletterqueue.copy.record.enable", "true")];
     cluster.set_configs(GROUP, "g", &keys);
@@ -321,23 +324,51 @@ fn dead_letters_outlast_an_outage_of_their_topic_and_never_block_the_group_for_g
 
     cluster.set_configs(TOPIC, "dlq.t", &[("min.insync.replicas", "3")]);
     let follower = consumer.broker % 3 + 1;
-    for (offset, outage_ms) in [(3, 60_000), (4, 125_000)] {
-        cluster.kill(follower);
-        cluster.run(3_000);
-        assert_eq!(cluster.share_fetch(&mut consumer, 1, &[(offset, offset, REJECT)]).acknowledge_error, 0);
-        cluster.share_fetch(&mut consumer, 0, &[]);
-        cluster.run(15_000);
-        cluster.expect_diagnosis("to the dead-letter topic yet: its leader answers NOT_ENOUGH_REPLICAS");
-        cluster.run(outage_ms - 15_000);
-        cluster.start(follower);
-        cluster.run(6_000);
-        assert_eq!(cluster.dead_letters(), ["0", "2", "3"].map(letter));
-        assert_eq!(cluster.queue_report(consumer.broker).partitions[0].start_offset, offset + 1);
-        cluster.append(topic, offset + 3);
-        consumer = cluster.share_consumer("a", topic);
-        cluster.share_fetch(&mut consumer, 9, &[]);
-    }
-    cluster.expect_told(&group(), &["archived failed records without dead letters, at offset 4 of t-0"]);
+    cluster.kill(follower);
+    cluster.run(3_000);
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[(3, 3, REJECT)]).acknowledge_error, 0);
+    cluster.run(10_000);
+    cluster.expect_diagnosis("offset 3 to the dead-letter topic yet: its leader answers NOT_ENOUGH_REPLICAS");
+
+    // The next leader finds the record in the state archiving.
+    cluster.kill(consumer.broker);
+    [follower, consumer.broker].into_iter().for_each(|id| cluster.start(id));
+    cluster.run(15_000);
+    let mut consumer = cluster.share_consumer("a", topic);
+    assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).acquired, [(4, 5, 1)]);
+    cluster.run(1_000);
+    assert_eq!(cluster.dead_letters(), ["0", "2", "3"].map(letter));
+}
+
+#[test]
+fn a_dead_letter_topic_that_cannot_be_written_holds_the_group_back_only_once() {
+    let (mut cluster, topic) = queue(1, 3, &[]);
+    cluster.restart_with(&format!("{SETTINGS}default.replication.factor=3\n"), |_| {});
+    cluster.set_configs(GROUP, "g", &[("errors.deadletterqueue.topic.name", "dlq.t")]);
+    let mut consumer = cluster.share_consumer("a", topic);
+    cluster.share_fetch(&mut consumer, 1, &[]);
+    cluster.share_fetch(&mut consumer, 1, &[(0, 0, REJECT)]);
+    cluster.share_fetch(&mut consumer, 1, &[(1, 1, ACCEPT)]);
+    let start_after = |cluster: &mut Cluster, ms| {
+        cluster.run(ms);
+        cluster.queue_report(1).partitions[0].start_offset
+    };
+    assert_eq!([start_after(&mut cluster, 110_000), start_after(&mut cluster, 15_000)], [0, 2]);
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(2, 2, 2)]);
+    cluster.share_fetch(&mut consumer, 1, &[(2, 2, REJECT)]);
+    assert_eq!(start_after(&mut cluster, 0), 3);
+    cluster.expect_told(&group(), &["without dead letters, at offsets 0 to 2 of t-0", "That happened to 2 records"]);
+}
+
+/// UNSUPPORTED_VERSION would end a consumer that reconnects.
+#[test]
+fn a_broker_that_starts_holds_fetches_until_it_knows_the_cluster() {
+    let (mut cluster, topic) = queue(1, 1, &[]);
+    cluster.kill(1);
+    cluster.start(1);
+    let mut consumer = Consumer { member: "a".to_owned(), topic, broker: 1, conn: cluster.connect(1, 0), epoch: 0 };
+    let error = ErrorCode::from_i16(cluster.share_fetch(&mut consumer, 1, &[]).error);
+    assert!(matches!(error, ErrorCode::None | ErrorCode::NotLeaderOrFollower), "{error:?}");
 }
 
 #[test]
