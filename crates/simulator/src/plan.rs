@@ -110,7 +110,11 @@ impl Plan {
 
     /// Nodes use an authorizer, and the ACLs change constantly.
     pub fn has_authorizer(&self) -> bool {
-        self.has_sasl() && self.seed.is_multiple_of(9) && !self.has_streams() && !self.replaces_brokers() && self.extra != Extra::Share
+        self.has_sasl()
+            && self.seed.is_multiple_of(9)
+            && !self.has_streams()
+            && !self.replaces_brokers()
+            && self.extra != Extra::Share
     }
 
     /// The group members and the transactional loops form a streams group.
