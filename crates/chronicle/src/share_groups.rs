@@ -207,6 +207,7 @@ fn describe_range(event: &EventKind) -> Option<String> {
             " Client {client} at {host} holds {place} in delivery {count} of {limit}, and its lock expires in {}.",
             duration(*lock_left_ms)
         ),
+        RangeState::Available if *count == 0 => format!(" No member has fetched {place} yet."),
         RangeState::Available => format!(" No member has fetched {place} after {count} of {limit} deliveries."),
         RangeState::Acknowledging => format!(" The acknowledgement of {place} waits for the share coordinator."),
         RangeState::Archiving if obstacle.is_empty() => {
