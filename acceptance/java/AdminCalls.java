@@ -187,6 +187,7 @@ public class AdminCalls {
         call("updateFeatures", "unknown", () -> get(admin.updateFeatures(Map.of("no.feature", new FeatureUpdate((short) 1, FeatureUpdate.UpgradeType.UPGRADE)), new UpdateFeaturesOptions()).all()));
         call("describeMetadataQuorum", "", () -> get(admin.describeMetadataQuorum().quorumInfo()).voters().size());
         call("unregisterBroker", "unknown", () -> get(admin.unregisterBroker(77).all()));
+        call("unregisterController", "unknown", () -> get(admin.unregisterController(77).all()));
         call("addRaftVoter", "", () -> get(admin.addRaftVoter(7, Uuid.fromString("AAAAAAAAAAAAAAAAAAAABw"), Set.of(new RaftVoterEndpoint("CONTROLLER", "127.0.0.1", 1))).all()));
         call("removeRaftVoter", "", () -> get(admin.removeRaftVoter(7, Uuid.fromString("AAAAAAAAAAAAAAAAAAAABw")).all()));
     }
