@@ -1,8 +1,9 @@
 //! `cargo xtask test`: everything CI runs.
 
 use std::path::Path;
+use std::process::Command;
 
-use acceptance::process::cargo;
+use acceptance::process::{self, cargo, target_dir};
 use acceptance::stages::{Outcome, Stage};
 use acceptance::{
     chaos, clients, compaction, conversations, damage, dump_log, kafka_tests, oracle, page, random_conversations,
@@ -14,7 +15,7 @@ use crate::{codegen, deny, fuzz, hot_paths, lanes, lint, package, platforms, tid
 
 const USAGE: &str = "usage: cargo xtask test [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]";
 
-/// Each seed takes a quarter of a second.
+/// Each seed takes about a second.
 const SIMULATOR_SEEDS: &str = "100";
 
 /// The CPU-bound stages. Those that find a mistake soonest come first.
@@ -59,16 +60,23 @@ fn computing() -> Vec<Stage> {
     ]
 }
 
+/// Builds both release binaries. The simulator alone selects other features of some dependencies, and the broker would be
+/// compiled a second time.
+pub fn build_release(root: &Path) -> Result<(), String> {
+    cargo(root, &["build", "--quiet", "--release", "-p", "zwirn", "-p", "simulator"])
+}
+
 fn simulate(root: &Path, args: &[&str]) -> Result<(), String> {
-    cargo(root, &[&["run", "--quiet", "--release", "-p", "simulator", "--"], args].concat())
+    build_release(root)?;
+    let mut simulator = Command::new(target_dir(root).join("release/simulator"));
+    simulator.args(args).current_dir(root);
+    process::run(simulator)
 }
 
 /// The stages that mostly wait for processes, the longest first. All of them need the release binary.
 fn waiting() -> Vec<Stage> {
     let mut stages = vec![
-        Stage::new("release build", |root| {
-            cargo(root, &["build", "--quiet", "--release", "-p", "zwirn", "-p", "simulator"])
-        }),
+        Stage::new("release build", build_release),
         Stage::new("chaos", chaos::stage).long(),
         Stage::new("clients", clients::stage),
         Stage::new("older share consumers", clients::older_queues_stage).long(),

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use acceptance::missing::require;
-use acceptance::process::{self, cargo, target_dir};
+use acceptance::process::{self, target_dir};
 use acceptance::stages::Outcome;
 
 const COUNTS: &str = "xtask/instructions.txt";
@@ -35,7 +35,7 @@ pub fn run(root: &Path, is_written: bool) -> Result<(), String> {
 }
 
 fn check(root: &Path, is_written: bool) -> Result<String, String> {
-    cargo(root, &["build", "--quiet", "--release", "-p", "simulator"])?;
+    crate::ci::build_release(root)?;
     let file = root.join(COUNTS);
     let known = std::fs::read_to_string(&file).unwrap_or_default();
     let known = |path: &str| known.lines().find_map(|line| line.strip_prefix(path)?.trim().parse::<f64>().ok());
