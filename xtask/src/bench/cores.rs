@@ -12,7 +12,6 @@ use acceptance::process;
 use acceptance::stories::http_get;
 
 use super::figures::{Figure, load, load_program};
-use super::page_cache::PageCacheFiller;
 use super::warm_up::{Limits, WarmUp};
 use super::{JVM, parse_numbers, table};
 
@@ -37,7 +36,6 @@ pub struct CoresSample {
 struct Bench<'a> {
     env: &'a Env,
     program: &'a Path,
-    cache: PageCacheFiller,
     seconds: u64,
     all_cores: usize,
 }
@@ -48,7 +46,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let sides = parse_numbers(&numbers, USAGE, &mut [("--seconds", &mut seconds)])?;
     let (env, program) = (Env::new(root)?, load_program(root)?);
     let all_cores = available_parallelism().map_err(|e| e.to_string())?.get();
-    let bench = Bench { env: &env, program: &program, cache: PageCacheFiller::new(&env.stories)?, seconds, all_cores };
+    let bench = Bench { env: &env, program: &program, seconds, all_cores };
     let mut legs = Vec::new();
     for side in sides {
         let mut samples = Vec::new();
@@ -118,7 +116,6 @@ impl Bench<'_> {
 
     /// Returns the output of `load`.
     fn window(&self, cluster: &Cluster, batches: &str) -> Result<String, String> {
-        self.cache.fill()?;
         let mut command = load(self.program, "produce", cluster);
         command.args(LOAD.split(' ')).args(batches.split(' ')).args(["--seconds", &self.seconds.to_string()]);
         process::output(command)

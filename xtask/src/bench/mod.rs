@@ -9,7 +9,6 @@ mod cores;
 mod failover;
 mod figures;
 mod gray;
-mod page_cache;
 mod produce;
 mod queues;
 mod scale;

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Instant;
 
 use acceptance::cluster::Cluster;
 use acceptance::env::{Env, Side};
@@ -54,10 +55,10 @@ fn measure(env: &Env, side: Side, kafka: &Kafka, seconds: u64) -> Result<Vec<(&'
     create_topic(kafka, &cluster.bootstrap())?;
     // Both get the same warm-up; a JVM needs it.
     produce(kafka, &cluster, FIXED_RATE * seconds, Some(FIXED_RATE))?;
-    let (cache, mut out) = (super::page_cache::PageCacheFiller::new(&env.stories)?, Vec::new());
+    let mut out = Vec::new();
     let loads = [("fixed", FIXED_RATE * seconds, Some(FIXED_RATE)), ("top", TOP_RATE_GUESS * seconds, None)];
     for (load, records, rate) in loads {
-        cache.fill()?;
+        touch_memory(3 * records * RECORD_BYTES + (1 << 30));
         let before = cpu_seconds(&cluster)?;
         let mut leg = produce(kafka, &cluster, records, rate)?;
         leg.cpu_s_per_gb = (cpu_seconds(&cluster)? - before) / ((records * RECORD_BYTES) as f64 / 1e9);
@@ -105,6 +106,17 @@ fn parse_result(line: &str, records: u64) -> Option<Leg> {
     (sent == records).then_some(leg)
 }
 
+/// Touches and frees memory, because a virtual machine's first touch of a page would dominate the measurement.
+pub fn touch_memory(bytes: u64) {
+    let available = fs::read_to_string("/proc/meminfo").ok().and_then(|text| field_kb(&text, "MemAvailable:"));
+    let bytes = bytes.min(available.unwrap_or(0) * 1024 / 10 * 7);
+    let start = Instant::now();
+    let mut pages = vec![0u8; bytes as usize];
+    pages.iter_mut().step_by(4096).for_each(|byte| *byte = 1);
+    std::hint::black_box(&pages);
+    println!("    touched {} MB in {:.1} s", bytes / 1_000_000, start.elapsed().as_secs_f64());
+}
+
 /// User and system time of the nodes so far.
 fn cpu_seconds(cluster: &Cluster) -> Result<f64, String> {
     let all: Option<f64> = cluster.nodes.iter().map(|node| cluster.cpu_seconds(node.id)).sum();
@@ -121,7 +133,7 @@ fn rss_mb_max(cluster: &Cluster) -> Result<f64, String> {
     Ok(max as f64 * 1024.0 / 1e6)
 }
 
-pub fn field_kb(text: &str, name: &str) -> Option<u64> {
+fn field_kb(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }
 

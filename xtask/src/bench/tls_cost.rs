@@ -10,7 +10,6 @@ use acceptance::process;
 use acceptance::secured::Certificates;
 
 use super::figures::{Figure, load, load_program};
-use super::page_cache::PageCacheFiller;
 use super::{median_of, parse_numbers, secured, table};
 
 const USAGE: &str = "usage: cargo xtask bench tls [--rounds N] [--seconds N] [--write]";
@@ -30,7 +29,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let (mut rounds, mut seconds) = (3, 8);
     parse_numbers(&numbers, USAGE, &mut [("--rounds", &mut rounds), ("--seconds", &mut seconds)])?;
     let (env, program) = (Env::new(root)?, load_program(root)?);
-    let cache = PageCacheFiller::new(&env.stories)?;
+    super::produce::touch_memory(4 << 30);
     let ports = free_ports(3)?;
     let plain = super::start(&env, Side::Zwirn, "min.insync.replicas=2\nlog.segment.delete.delay.ms=500\n")?;
     let encrypted = secured::start_cluster(&env, Side::Zwirn, &ports)?;
@@ -38,7 +37,6 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let ports = ports.iter().map(u16::to_string).collect::<Vec<_>>().join(",");
     let tls = ["--tls-ports", &ports, "--tls-authority", &authority.to_string_lossy()];
     let window = |cluster: &Cluster, more: &[&str]| -> Result<f64, String> {
-        cache.fill()?;
         let mut command = load(&program, "produce", cluster);
         command.args(LOAD.split(' ')).args(["--seconds", &seconds.to_string()]).args(more);
         Figure::find(&process::output(command)?, "CPU of all nodes", "s/GB")

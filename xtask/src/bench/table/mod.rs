@@ -13,7 +13,6 @@ use acceptance::env::Env;
 use acceptance::process::target_dir;
 
 use super::figures;
-use super::page_cache::PageCacheFiller;
 use super::warm_up::Limits;
 pub use results::{Kills, Results};
 use subject::{Peer, Subject};
@@ -63,7 +62,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let command = format!("cargo xtask bench {}", args.join(" ")).trim_end().replace(" --write", "");
     let mut results = Results::read(&dir);
     results.begin(&chosen, &command)?;
-    let cache = PageCacheFiller::new(&env.stories)?;
+    super::produce::touch_memory(4 << 30);
     let mut peers = vec![Peer::Kafka, Peer::Zwirn, Peer::Floor];
     if let Err(missing) = &env.kafka {
         println!("without Apache Kafka: {missing}");
@@ -75,7 +74,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     clusters.extend(std::iter::repeat_n((&others, 1), scale.rounds));
     for (workloads, rounds) in clusters {
         for peer in &peers {
-            let measured = measure(&env, (&programs, &cache), *peer, workloads, rounds, scale, &mut results);
+            let measured = measure(&env, &programs, *peer, workloads, rounds, scale, &mut results);
             // A failure keeps the figures that were measured before it.
             write(&dir, &results)?;
             measured?;
@@ -97,7 +96,7 @@ pub fn keep(root: &Path, found: impl FnOnce(&mut Results) -> Result<(), String>)
 /// Starts one cluster and measures each workload on it `rounds` times.
 fn measure(
     env: &Env,
-    (programs, cache): (&Path, &PageCacheFiller),
+    programs: &Path,
     peer: Peer,
     chosen: &[&Workload],
     rounds: usize,
@@ -110,7 +109,7 @@ fn measure(
         return Ok(());
     }
     println!("{}", peer.name());
-    let mut subject = Subject::start(env, programs, cache, peer)?;
+    let mut subject = Subject::start(env, programs, peer)?;
     if peer == Peer::Kafka {
         subject.preheat(scale.jvm_preheat)?;
     }

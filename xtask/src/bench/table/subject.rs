@@ -9,7 +9,6 @@ use acceptance::env::{Env, Side};
 use acceptance::ports::free_ports;
 use acceptance::process::{self, Running};
 
-use super::super::page_cache::PageCacheFiller;
 use super::super::{end, start};
 
 /// Deleted topics leave the disk at once, so that the next workload does not pay for them.
@@ -40,7 +39,6 @@ pub struct Subject<'a> {
     pub env: &'a Env,
     pub side: Side,
     load: PathBuf,
-    cache: &'a PageCacheFiller,
     pub nodes: Nodes,
 }
 
@@ -51,18 +49,13 @@ pub enum Nodes {
 }
 
 impl Subject<'_> {
-    pub fn start<'a>(
-        env: &'a Env,
-        programs: &Path,
-        cache: &'a PageCacheFiller,
-        peer: Peer,
-    ) -> Result<Subject<'a>, String> {
+    pub fn start<'a>(env: &'a Env, programs: &Path, peer: Peer) -> Result<Subject<'a>, String> {
         let side = if peer == Peer::Kafka { Side::Kafka } else { Side::Zwirn };
         let nodes = match peer {
             Peer::Floor => start_floor(&programs.join("floor"), &env.stories)?,
             _ => Nodes::Brokers(start(env, side, SETTINGS)?),
         };
-        Ok(Subject { env, side, load: programs.join("load"), cache, nodes })
+        Ok(Subject { env, side, load: programs.join("load"), nodes })
     }
 
     /// The JIT compiler counts calls, not bytes, so many small requests warm a JVM fastest.
@@ -73,7 +66,6 @@ impl Subject<'_> {
 
     /// Runs `load` with these arguments for `seconds` and returns its output.
     pub fn load(&self, what: &str, line: &str, seconds: u64) -> Result<String, String> {
-        self.cache.fill()?;
         let (addresses, kind) = match &self.nodes {
             Nodes::Brokers(cluster) => {
                 let nodes = cluster.nodes.iter().zip(cluster.pids());
