@@ -43,7 +43,7 @@ impl Group {
     }
 }
 
-/// What a group has in addition to its members and offsets.
+/// The type of a group, with the details that only this type has.
 pub enum GroupType {
     Consumer,
     Share,

@@ -18,7 +18,7 @@ pub enum ShardEvent {
         group: String,
         topics: Vec<String>,
     },
-    /// A streams group cannot assign tasks until somebody fixes its topics or permissions.
+    /// A streams group cannot assign tasks until an operator fixes its topics or permissions.
     StreamsGroupNotReady {
         group: String,
         reason: String,

@@ -59,7 +59,7 @@ impl FetchPartition {
     }
 }
 
-/// What a share partition can give to a fetch now.
+/// The availability of a share partition's records for a fetch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Supply {
     Loading,

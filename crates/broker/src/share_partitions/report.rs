@@ -1,4 +1,4 @@
-//! What operators see of the share partitions: events and conditions for `zwirn why`, the page's view, and metrics.
+//! Reports on the share partitions: events and conditions for `zwirn why`, the page's view, and metrics.
 
 use chronicle::queues::{DeadLetter, DeadLetterCause, QueuePartition, QueueReport, RangeState, RecordRange};
 use chronicle::{EventKind, Query, Repeats, STALLED_MS};

@@ -12,7 +12,7 @@ use crate::gateway::{QuotaClient, ReplyTo};
 use crate::replicas::Replicas;
 use crate::world::World;
 
-/// What the encoding of a response needs from its request.
+/// The fields of a request that are needed to encode its response.
 pub(crate) struct ResponseRoute {
     pub reply: ReplyTo,
     pub listener: Option<usize>,

@@ -74,7 +74,7 @@ impl NamedPartitions {
     }
 }
 
-/// What the group knows about its state at the share coordinators. The intention to create or delete state is committed
+/// The group's record of its state at the share coordinators. The intention to create or delete state is committed
 /// before they are asked, so that no state is forgotten.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct StatePartitions {

@@ -43,7 +43,7 @@ enum Purpose {
     DeleteGroup,
 }
 
-/// What the shard must do after a step.
+/// The shard's next action after a step of an operation.
 pub(crate) enum Progress {
     Respond(Response),
     /// The group has no state left, so the shard can delete it.

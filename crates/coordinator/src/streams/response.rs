@@ -32,7 +32,7 @@ pub(super) mod status {
     pub const MISSING_CLIENT_TAGS_SINCE: i16 = 1;
 }
 
-/// What a heartbeat reported and achieved.
+/// The tasks that a heartbeat reported, and the changes that it caused.
 pub(super) struct Progress {
     pub owned: Option<OwnedTasks>,
     pub tasks_changed: bool,

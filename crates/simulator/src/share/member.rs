@@ -18,7 +18,7 @@ use crate::coordinators::{self, CoordinatorFinder};
 const VERSION: i16 = 1;
 const PAUSE_MS: i64 = 4_000;
 
-/// What a consumer's fetcher learns from its heartbeats.
+/// The membership that a consumer's heartbeats pass on to its fetcher.
 pub struct Identity {
     pub member_id: String,
     pub assigned: Vec<i32>,

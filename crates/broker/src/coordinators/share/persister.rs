@@ -30,7 +30,7 @@ const BACKOFF_MAX_MS: i64 = 1_000;
 /// one, so more of them would only be smaller.
 const REQUESTS_IN_FLIGHT_MAX: usize = 4;
 
-/// Who gets the result of a call.
+/// The component that receives the result of a call.
 #[derive(Clone, Copy)]
 pub(super) enum Caller {
     PartitionRead(u64),
