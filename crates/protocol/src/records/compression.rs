@@ -2,6 +2,8 @@
 
 use std::io::{self, Read, Write};
 
+use zstd::zstd_safe::{DCtx, ResetDirective};
+
 use super::{RecordError, gzip, lz4};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,6 +56,28 @@ pub struct Scratch {
     buf: Vec<u8>,
     /// Holds one lz4 block, which is at most 4 MiB.
     block: Vec<u8>,
+    zstd: ZstdContext,
+}
+
+/// zstd's decoder state, which includes a window of megabytes.
+#[derive(Default)]
+struct ZstdContext(Option<DCtx<'static>>);
+
+impl std::fmt::Debug for ZstdContext {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ZstdContext")
+    }
+}
+
+impl ZstdContext {
+    fn decode(&mut self, bytes: &[u8], max: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
+        let mut context = self.0.take().unwrap_or_default();
+        let result = read_bounded(zstd::stream::read::Decoder::with_context(bytes, &mut context), max, out);
+        if context.sizeof() <= SCRATCH_KEPT_MAX && context.reset(ResetDirective::SessionOnly).is_ok() {
+            self.0 = Some(context);
+        }
+        result
+    }
 }
 
 /// `Lenient` decodes everything that `Strict` accepts, to the same bytes.
@@ -106,7 +130,7 @@ pub(super) fn unpack<'s>(
         Compression::None => out.extend_from_slice(bytes.get(..max).unwrap_or(bytes)),
         Compression::Gzip => gzip::decode(bytes, strictness, max, out)?,
         Compression::Lz4 => lz4::decode(bytes, strictness, max, &mut scratch.block, out)?,
-        Compression::Zstd => read_bounded(zstd::stream::read::Decoder::with_buffer(bytes).map_err(broken)?, max, out)?,
+        Compression::Zstd => scratch.zstd.decode(bytes, max, out)?,
         Compression::Snappy => unsnap(bytes, strictness, max, out)?,
     }
     Ok(out)

@@ -1,9 +1,7 @@
 //! Decodes a series of gzip members. Trailing bytes that do not begin a member are ignored, as in Java.
 
 use flate2::bufread::GzDecoder;
-use miniz_oxide::inflate::TINFLStatus;
-use miniz_oxide::inflate::core::inflate_flags::TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF;
-use miniz_oxide::inflate::core::{DecompressorOxide, decompress};
+use zlib_rs::{Inflate, InflateFlush, Status};
 
 use super::RecordError;
 use super::compression::{EMPTY_STREAMS_MAX, Strictness, broken, check_limit, read_bounded};
@@ -11,7 +9,8 @@ use super::compression::{EMPTY_STREAMS_MAX, Strictness, broken, check_limit, rea
 /// A member begins with two magic bytes and the number of the deflate method.
 const MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 /// The output buffer grows by this many bytes at a time.
-const GROWTH: usize = 16 << 10;
+const GROWTH: usize = 32 << 10;
+const WINDOW_BITS: u8 = 15;
 
 pub(super) fn decode(
     mut rest: &[u8],
@@ -23,7 +22,7 @@ pub(super) fn decode(
     loop {
         match strictness {
             Strictness::Strict => empty_members += usize::from(strict_member(&mut rest, max, out)? == 0),
-            Strictness::Lenient => read_bounded(GzDecoder::new(&mut rest), max, out)?,
+            Strictness::Lenient => lenient_member(&mut rest, max, out)?,
         }
         if empty_members > EMPTY_STREAMS_MAX {
             return Err(broken("the gzip stream has too many empty members"));
@@ -34,31 +33,38 @@ pub(super) fn decode(
     }
 }
 
-/// Appends one member to `out` and returns its length.
-///
-/// Java's zlib rejects a match that reaches back before the member's start. flate2 reads zeros there from its ring buffer,
-/// so this function inflates directly into `out`.
+/// zlib rejects a match that reaches back before the member's start. flate2, which is slower, reads zeros there.
+fn lenient_member(rest: &mut &[u8], max: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
+    let (member, start) = (*rest, out.len());
+    if strict_member(rest, max, out).is_ok() {
+        return Ok(());
+    }
+    *rest = member;
+    out.truncate(start);
+    read_bounded(GzDecoder::new(rest), max, out)
+}
+
+/// Appends one member to `out` and returns its length. It accepts what Java's zlib accepts.
 fn strict_member(rest: &mut &[u8], max: usize, out: &mut Vec<u8>) -> Result<usize, RecordError> {
     match *rest {
         // Clients write this header, which has no optional fields.
         [0x1f, 0x8b, 8, 0, _, _, _, _, _, _, body @ ..] => *rest = body,
         _ => _ = GzDecoder::new(&mut *rest).header().ok_or_else(|| broken("the gzip header is invalid"))?,
     }
-    let (start, mut len, mut state) = (out.len(), 0, DecompressorOxide::new());
+    let (start, mut len, mut state) = (out.len(), 0, Inflate::new(false, WINDOW_BITS));
     loop {
         out.resize(start + len + GROWTH, 0);
-        let member = out.get_mut(start..).unwrap_or_default();
-        let (status, read, written) =
-            decompress(&mut state, rest, member, len, TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF);
-        *rest = rest.get(read..).unwrap_or_default();
-        len += written;
+        let input = rest.get(state.total_in() as usize..).unwrap_or_default();
+        let status = state.decompress(input, out.get_mut(start + len..).unwrap_or_default(), InflateFlush::NoFlush);
+        len = state.total_out() as usize;
         check_limit(start + len, max)?;
         match status {
-            TINFLStatus::Done => break,
-            TINFLStatus::HasMoreOutput => {}
+            Ok(Status::StreamEnd) => break,
+            Ok(_) if start + len == out.len() => {}
             _ => return Err(broken("the gzip data is malformed or cut off")),
         }
     }
+    *rest = rest.get(state.total_in() as usize..).unwrap_or_default();
     out.truncate(start + len);
     let mut crc = flate2::Crc::new();
     crc.update(out.get(start..).unwrap_or_default());

@@ -230,6 +230,18 @@ fn strict_decoding_bounds_empty_streams_and_the_output() {
 }
 
 #[test]
+fn a_batch_that_is_cut_off_does_not_affect_the_next() {
+    let plain: Vec<u8> = (0..65_536u32).flat_map(|n| (n / 7).to_le_bytes()).collect();
+    let mut scratch = Scratch::default();
+    for (codec, _) in CODECS {
+        let mut packed = Vec::new();
+        compression::compress(codec, None, &plain, &mut packed).expect("a vector takes everything");
+        assert!(compression::decompress(codec, &packed[..packed.len() / 2], plain.len(), &mut scratch).is_err());
+        assert!(compression::decompress(codec, &packed, plain.len(), &mut scratch).is_ok_and(|out| out == plain));
+    }
+}
+
+#[test]
 fn patches_leave_the_crc_valid() {
     let mut bytes = WALKTHROUGH.to_vec();
     set_base_offset(&mut bytes, 1234);
