@@ -114,7 +114,7 @@ impl ConsumerGroup {
     ) -> Result<(Self, ConsumerGroupHeartbeatResponse<'static>), Refusal> {
         let id = member_id(request, cx);
         let mut group = match classic.as_deref() {
-            Some(classic) if !classic.is_empty() => Self::upgrade(classic, cluster, &cx.config)?,
+            Some(classic) if !classic.is_empty() => Self::upgrade(classic, cluster, &cx.config, now)?,
             _ => Self::new(&request.group_id),
         };
         let update = group.validate_member(request, id, client, &cx.config)?;

@@ -29,6 +29,7 @@ impl ConsumerGroup {
         classic: &ClassicGroup,
         cluster: &dyn ClusterView,
         config: &GroupConfig,
+        now: Now,
     ) -> Result<Self, Refusal> {
         let group_id = classic.id.as_str();
         let cannot = |why: &str| {
@@ -68,7 +69,8 @@ impl ConsumerGroup {
             group.set_current(id, current);
             group.target.insert(id.clone(), assigned);
             if let Some(new) = group.members.get_mut(id) {
-                new.session_end_ms = member.session_end_ms;
+                // A member that waits for its JoinGroup response has no running session.
+                new.session_end_ms = now.mono_ms + member.session_timeout_ms;
             }
         }
         group.metadata_hash = group.current_metadata_hash(cluster);

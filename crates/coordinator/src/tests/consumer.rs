@@ -537,6 +537,23 @@ fn a_classic_group_in_its_first_join_phase_can_be_upgraded() {
 }
 
 #[test]
+fn a_member_that_was_joining_during_an_upgrade_expires_with_its_session() {
+    let mut b = harness();
+    b.cluster.put(1, "t", 4);
+    let token = b.join_classic("", None, &Owned::new());
+    let classic = b.joined(token).member_id.into_owned();
+    let token = b.join_classic(&classic, None, &Owned::new());
+    assert!(b.answer(token).is_none(), "it waits for others");
+    let mut new = Client::new("new", &["t"]);
+    for _ in 0..15 {
+        assert_eq!(b.send_heartbeat(&mut new), ErrorCode::None);
+        new.apply_assignment();
+        b.advance(1_000);
+    }
+    assert_eq!(new.owned.len(), 4);
+}
+
+#[test]
 fn the_migration_policy_can_forbid_an_upgrade() {
     let mut b = harness_with(GroupConfig { migration: MigrationPolicy::Downgrade, ..GroupConfig::default() });
     b.cluster.put(1, "t", 4);
