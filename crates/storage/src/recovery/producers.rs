@@ -89,17 +89,25 @@ impl Log {
             txn_index::truncate(&*self.disk, &path, from.max(base))?;
             let segment = self.segments.get_mut(&base).expect("listed above");
             let mut at = u64::from(if from > base { segment.position_of(from)? } else { 0 });
-            let mut scanner = segment.scanner()?;
+            let (mut scanner, size) = (segment.scanner()?, u64::from(segment.size));
             if segment.is_retired() {
                 segment.close();
             }
-            while let Some(header) = scanner.header_at(at)? {
+            let mut search_from = at;
+            loop {
+                // A damaged length leads to no header. The scrub repairs that batch, and the later ones must count now.
+                let found = match scanner.header_at(at)? {
+                    Some(header) => Some((at, header)),
+                    None if at == size => None,
+                    None => scanner.next_intact(search_from)?,
+                };
+                let Some((position, header)) = found else { break };
                 // Records may be deleted up to the middle of a batch.
                 if header.last_offset() >= from && header.has_producer_id() {
-                    let marker = if header.is_control() { scanner.bytes_at(at, header.size())? } else { &[] };
+                    let marker = if header.is_control() { scanner.bytes_at(position, header.size())? } else { &[] };
                     self.note_producer(&header, marker)?;
                 }
-                at += header.size() as u64;
+                (search_from, at) = (position + 1, position + header.size() as u64);
             }
         }
         self.producers.end_offset = self.next_offset;

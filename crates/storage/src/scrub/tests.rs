@@ -179,3 +179,21 @@ fn logs_that_kafka_wrote_have_no_findings() {
         assert!(scrub(&mut open(&crate::tests::golden(name).0, false), 1_000).is_empty(), "{name}");
     }
 }
+
+#[test]
+fn a_damaged_length_does_not_hide_later_producers_from_a_replay() {
+    for mask in [0x01, 0x10, 0x80] {
+        let disk = MemDisk::new();
+        let mut log = open(&disk, false);
+        for producer_id in 0..3 {
+            let spec = BatchSpec { producer_id, producer_epoch: 0, base_sequence: 0, ..BatchSpec::default() };
+            let mut batch = BatchBuilder::new(spec);
+            batch.append(NOW.wall_ms, None, Some(b"value"), &[]);
+            log.append_as_leader(&mut batch.build(), 0, AppendOrigin::Internal, NOW).expect("accepted");
+        }
+        log.flush_now().expect("memory");
+        disk.flip_bits(&log.segment_path(0), 11, mask);
+        log.recover_producers(0, NOW).expect("memory");
+        assert!([1, 2].iter().all(|id| log.producers().entries().contains_key(id)), "{mask:#x}");
+    }
+}
