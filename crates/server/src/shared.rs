@@ -72,6 +72,8 @@ pub struct Shared {
     /// The owners of the connections that the first thread has handed over.
     owners: FxHashMap<Token, usize>,
     states: Vec<ThreadState>,
+    /// The processors that this process may use. A thread beyond them would preempt the holder of the lock.
+    processors: usize,
     /// The counts of the other threads, until the first thread collects them.
     pub metrics: Metrics,
     /// The number of threads that have not yet handled [`ThreadMessage::Finish`].
@@ -94,6 +96,7 @@ impl Shared {
             links: FxHashMap::default(),
             owners: FxHashMap::default(),
             states: Vec::new(),
+            processors: std::thread::available_parallelism().map_or(usize::MAX, usize::from),
             metrics: Metrics::default(),
             unfinished: 0,
             lock_held: Duration::ZERO,
@@ -214,7 +217,8 @@ impl Shared {
         let config = self.node.config();
         let wanted = config.num_network_threads.saturating_add(config.num_io_threads).max(1) as usize;
         let anyway = config.zwirn_network_threads_min.max(1) as usize;
-        let threads_max = if sample.queued > CROWDED { self.states.len().max(anyway).min(wanted) } else { wanted };
+        let useful = if sample.queued > CROWDED { self.states.len() } else { self.processors };
+        let threads_max = useful.max(anyway).min(wanted);
         let busy = sample.running + sample.queued;
         let state = &mut self.states[thread];
         (state.work, state.busy, state.idle) = (work, busy, sample.idle);

@@ -309,6 +309,20 @@ fn hold_produce(
     coordinators.verify_produce(held, question, &call.world);
 }
 
+/// Numbers distinct keys from 0. Most requests have one key, which needs no allocation.
+#[derive(Default)]
+struct Numbering<K> {
+    first: Option<K>,
+    others: BTreeMap<K, usize>,
+}
+
+impl<K: Ord + Copy> Numbering<K> {
+    fn of(&mut self, key: K) -> usize {
+        let next = self.others.len() + 1;
+        if *self.first.get_or_insert(key) == key { 0 } else { *self.others.entry(key).or_insert(next) }
+    }
+}
+
 /// Locates each partition's records in the frame and resolves the topics.
 fn split(
     call: &Call<'_>,
@@ -319,23 +333,21 @@ fn split(
     let by_id = call.version() >= TopicProduceData::TOPIC_ID_SINCE;
     let rights = call.rights();
     let mut targets: Vec<Target> = Vec::with_capacity(request.topic_data.len());
-    let mut pieces: Vec<PartitionRecords> = Vec::new();
+    let mut pieces = Vec::with_capacity(request.topic_data.iter().map(|data| data.partition_data.len()).sum());
     // Repeated topics are merged. If a partition is named twice, the last batch wins.
-    let mut topics_at: BTreeMap<(&str, Uuid), usize> = BTreeMap::new();
-    let mut pieces_at: BTreeMap<(usize, i32), usize> = BTreeMap::new();
+    let (mut topic_numbers, mut piece_numbers) = (Numbering::default(), Numbering::default());
     // The response omits a topic without partitions.
     for data in request.topic_data.iter().filter(|data| !data.partition_data.is_empty()) {
-        let topic = *topics_at.entry((data.name.as_ref(), data.topic_id)).or_insert_with(|| {
+        let topic = topic_numbers.of((data.name.as_ref(), data.topic_id));
+        if topic == targets.len() {
             targets.push(target(call, data, by_id, &rights, replicas));
-            targets.len() - 1
-        });
+        }
         for part in &data.partition_data {
             let bytes = part.records.as_ref().map_or(&[][..], |r| r.bytes());
             let (start, len) = place_in(frame, bytes);
             let inspected = call.cx.inspection.at(start, len);
             let piece = PartitionRecords { topic, partition: part.index, start, len, inspected };
-            let at = *pieces_at.entry((topic, part.index)).or_insert(pieces.len());
-            match pieces.get_mut(at) {
+            match pieces.get_mut(piece_numbers.of((topic, part.index))) {
                 Some(same) => *same = piece,
                 None => pieces.push(piece),
             }
