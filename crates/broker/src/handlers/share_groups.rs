@@ -240,7 +240,7 @@ pub(crate) fn delete_offsets(
     let admitted = admit(call, Operation::Delete, &request.group_id, replicas);
     match admitted.and_then(|()| coordinators.member_call(&request.group_id, call.cx.reply, body, &world)) {
         Ok((shard, token)) => shard.delete_share_offsets(&request, &may_read, &world, token),
-        Err(code) => return Ok(call.refuse(&request, code)),
+        Err(code) => return call.refuse_raw(body, code, error_message(code)),
     }
     Ok(Reply::Later)
 }
