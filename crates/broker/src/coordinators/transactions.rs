@@ -71,7 +71,7 @@ pub(crate) struct Transactions {
     add_next: u64,
     adds: BTreeMap<u64, PendingAdd>,
     /// Whether another broker may have become the coordinator without this one's knowledge.
-    is_cut_off: bool,
+    may_be_replaced: bool,
 }
 
 impl Transactions {
@@ -89,7 +89,7 @@ impl Transactions {
             version: 0,
             add_next: 0,
             adds: BTreeMap::new(),
-            is_cut_off: false,
+            may_be_replaced: false,
         }
     }
 
@@ -193,13 +193,13 @@ impl Coordinators {
         }
     }
 
-    pub fn set_cut_off(&mut self, is_cut_off: bool) {
-        self.transactions.is_cut_off = is_cut_off;
+    pub fn set_may_be_replaced(&mut self, may_be_replaced: bool) {
+        self.transactions.may_be_replaced = may_be_replaced;
     }
 
     /// Replaces an error that may come from outdated state.
-    // DIFFERS: a Kafka coordinator that is cut off denies the transactions that its successor has begun, and their
-    // producers fail. Here it makes them look for the coordinator again.
+    // DIFFERS: a Kafka coordinator that is cut off or was frozen denies the transactions that its successor has begun,
+    // and their producers fail. Here it makes them look for the coordinator again.
     pub fn unless_outdated(&self, code: ErrorCode) -> ErrorCode {
         match code {
             ErrorCode::InvalidTxnState
@@ -207,7 +207,7 @@ impl Coordinators {
             | ErrorCode::ProducerFenced
             | ErrorCode::InvalidProducerEpoch
             | ErrorCode::InvalidProducerIdMapping
-                if self.transactions.is_cut_off =>
+                if self.transactions.may_be_replaced =>
             {
                 ErrorCode::CoordinatorNotAvailable
             }

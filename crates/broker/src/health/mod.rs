@@ -29,7 +29,7 @@ use crate::status::HealthStatus;
 use crate::world::{State, World};
 use disk_test::{Comparison, DiskTest, NOTABLE_MS};
 use lost_leaderships::LostLeaderships;
-use monitors::Monitors;
+use monitors::{Monitors, STALL_MS};
 use probe::Answer;
 
 pub(crate) use monitors::Target;
@@ -79,6 +79,15 @@ pub(crate) struct PeerHealth {
     pub silent: BTreeSet<i32>,
     /// Those of them that may have taken over from this broker, which does not reach the controller either.
     pub out_of_touch: BTreeSet<i32>,
+    /// This broker has just stalled, and has had no time to learn what the others did meanwhile.
+    pub has_stalled: bool,
+}
+
+impl PeerHealth {
+    /// Whether another broker may have taken over from this one without its knowledge.
+    pub fn may_be_replaced(&self) -> bool {
+        self.has_stalled || !self.out_of_touch.is_empty()
+    }
 }
 
 #[derive(Default)]
@@ -111,6 +120,11 @@ impl Health {
 
     pub fn next_deadline(&self) -> i64 {
         self.due_ms.unwrap_or(0)
+    }
+
+    /// Whether this node has stalled since its last tick.
+    pub fn is_overdue(&self, now: Now) -> bool {
+        self.due_ms.is_some_and(|due_ms| now.mono_ms - due_ms >= STALL_MS)
     }
 
     /// Looks for new peers at once.
@@ -242,6 +256,7 @@ impl Health {
             evacuated: self.evacuations.iter().filter(|e| e.is_held(now)).map(|e| (e.broker, e.scope)).collect(),
             silent: silent().map(|o| o.broker).collect(),
             out_of_touch: silent().filter(|_| is_unheard).filter(may_run).map(|o| o.broker).collect(),
+            has_stalled: self.monitors.has_just_stalled(now),
         };
         (peers != self.peers).then(|| {
             self.peers.clone_from(&peers);

@@ -16,7 +16,9 @@ const SILENCE_MIN_MS: i64 = 1_000;
 const SILENCE_MAX_MS: i64 = 6_000;
 const JITTER_FACTOR: i64 = 3;
 /// A tick that is this late means that this node has stalled. It then restarts its peers' silence timers.
-const STALL_MS: i64 = 500;
+pub(super) const STALL_MS: i64 = 500;
+/// Within this time after a stall, a node has either caught up with the metadata or found that it is cut off.
+const CATCH_UP_MS: i64 = 2_000;
 /// The interval of the probes to a peer that has not shown that it takes part.
 const RETRY_MS: i64 = 2_000;
 /// A peer's complaint about this node counts after this time. A complaint about a past stall ends sooner.
@@ -58,7 +60,7 @@ pub(super) struct Monitors {
     all: BTreeMap<Target, Monitor>,
     lateness: Jitter,
     /// The end of this node's last stall.
-    stalled_ms: i64,
+    stalled_ms: Option<i64>,
 }
 
 impl Monitors {
@@ -68,7 +70,12 @@ impl Monitors {
 
     /// The time for which this node has run without a stall.
     pub fn awake_ms(&self, now: Now) -> i64 {
-        now.mono_ms - self.stalled_ms
+        now.mono_ms - self.stalled_ms.unwrap_or(0)
+    }
+
+    /// A node without peers has missed nothing.
+    pub fn has_just_stalled(&self, now: Now) -> bool {
+        !self.all.is_empty() && self.stalled_ms.is_some_and(|at_ms| now.mono_ms - at_ms < CATCH_UP_MS)
     }
 
     /// This node runs `late_ms` after it was due.
@@ -78,7 +85,7 @@ impl Monitors {
             self.lateness.record(late_ms, now);
         }
         if late_ms >= STALL_MS {
-            self.stalled_ms = now.mono_ms;
+            self.stalled_ms = Some(now.mono_ms);
             for monitor in self.all.values_mut() {
                 monitor.unanswered_since_ms = monitor.unanswered_since_ms.map(|_| now.mono_ms);
                 monitor.answer.iter_mut().for_each(|answer| answer.disk_delays.clear());

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use chronicle::EventKind;
+use coordinator::transactions::TRANSACTIONS_TOPIC;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::PartitionKey;
@@ -29,13 +30,11 @@ impl Node {
                 Outcome::Report => self.registration.hurry(),
                 Outcome::TestDisks => self.flush(Task::DiskTest, self.replicas.disk_test(&self.config), now),
                 Outcome::QuorumLeaderSilent(leader) => self.quorum.on_leader_silent(leader, now),
-                Outcome::Peers(peers) => {
-                    self.coordinators.set_cut_off(!peers.out_of_touch.is_empty());
-                    self.replicas.set_peer_health(peers);
-                }
+                Outcome::Peers(peers) => self.replicas.set_peer_health(peers),
                 Outcome::ReleaseClients { lost } => self.release_clients(&lost, now),
             }
         }
+        self.coordinators.set_may_be_replaced(self.replicas.may_be_replaced(TRANSACTIONS_TOPIC, &world!(self, now)));
     }
 
     /// The wait of the oldest write in each log directory that an acknowledgement depends on.

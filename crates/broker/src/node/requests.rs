@@ -53,6 +53,10 @@ impl Node {
     }
 
     fn take_frame(&mut self, conn: ConnId, head: Head, payload: Payload<'_>, now: Now) {
+        if self.health.is_overdue(now) {
+            // The requests that arrived during a stall come before the turn that would notice it.
+            self.drive_health(now);
+        }
         let (frame, body_at) = (payload.bytes(), head.body_at);
         if self.gateway.ends_login(conn, &head, frame.get(body_at..).unwrap_or_default(), &world!(self, now)) {
             return;

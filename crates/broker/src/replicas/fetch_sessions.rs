@@ -27,6 +27,11 @@ impl Replicas {
     ) -> Result<(FetchSource, bool), ErrorCode> {
         let by_id = version >= FetchTopic::TOPIC_ID_SINCE;
         let is_follower = matches!(reader, Reader::Follower { .. });
+        if let Reader::Follower { id, .. } = reader
+            && world.image.brokers.contains_key(&id)
+        {
+            self.fetch_ends_ms.insert(id, world.now.mono_ms + i64::from(request.max_wait_ms.max(0)));
+        }
         let id = SessionId(request.session_id);
         if request.session_epoch > 0 {
             self.sessions.resume(id, request.session_epoch, by_id, world.now)?;

@@ -18,6 +18,8 @@ use crate::world::World;
 
 /// A broker writes this file to compare its disks with a peer's. Nothing reads it.
 const DISK_TEST_FILE: &str = "zwirn-disk-test";
+/// A follower's next fetch is overdue this long after the wait of its last one has ended.
+const FETCH_OVERDUE_MS: i64 = 200;
 
 /// Whether the controller would refuse to let the follower join. It may admit one to replace a member that is evacuated
 /// too, so the leader asks in that case.
@@ -31,6 +33,16 @@ fn is_evacuated(peers: &PeerHealth, id: i32, state: &image::Partition) -> bool {
 }
 
 impl Replicas {
+    /// Whether another broker may lead one of this broker's partitions of a topic by now. A successor stops fetching before
+    /// it takes over, so an overdue fetch shows that sooner than the probes do.
+    pub fn may_be_replaced(&self, topic: &str, world: &World<'_>) -> bool {
+        let is_overdue =
+            |id: &i32| self.fetch_ends_ms.get(id).is_some_and(|ms| world.now.mono_ms - ms > FETCH_OVERDUE_MS);
+        let partitions = world.image.topic(topic).into_iter().flat_map(|topic| topic.partitions.values());
+        let mut led = partitions.filter(|partition| partition.leader == world.config.node_id);
+        self.peers.may_be_replaced() || led.any(|partition| partition.isr.iter().any(is_overdue))
+    }
+
     pub fn set_peer_health(&mut self, peers: PeerHealth) {
         if peers.evacuated != self.peers.evacuated {
             // An idle partition gets no fetch that would let its follower join.

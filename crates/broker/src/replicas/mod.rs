@@ -247,6 +247,8 @@ pub(crate) struct Replicas {
     isr_candidates: BTreeSet<PartitionKey>,
     isr_changes: IsrChanges,
     peers: PeerHealth,
+    /// The time at which the wait of each follower's latest fetch ends.
+    fetch_ends_ms: BTreeMap<i32, i64>,
     /// Log directories of deleted partitions, and when to remove them.
     pending_deletions: Vec<(i64, PendingDeletion)>,
     /// Partitions to flush, for example because they have rolled a segment.
@@ -332,6 +334,7 @@ impl Replicas {
             isr_candidates: BTreeSet::new(),
             isr_changes: IsrChanges::default(),
             peers: PeerHealth::default(),
+            fetch_ends_ms: BTreeMap::new(),
             pending_deletions: Vec::new(),
             to_flush: BTreeSet::new(),
             flushes: BTreeSet::new(),

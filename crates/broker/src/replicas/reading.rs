@@ -96,10 +96,11 @@ impl Replicas {
         };
         let mut state = match replica.partition.read(&request, wait.reader, source) {
             Ok(state) => state,
-            // DIFFERS: A Kafka leader that was replaced while it is cut off answers OFFSET_OUT_OF_RANGE to a reader of
-            // its successor's records, which then resets its position. Zwirn sends that reader to the current leader.
+            // DIFFERS: A Kafka leader that was replaced while it was cut off or frozen answers OFFSET_OUT_OF_RANGE to a
+            // reader of its successor's records, which then resets its position. Zwirn sends that reader to the current
+            // leader.
             Err(ReadFailure::Code(ErrorCode::OffsetOutOfRange))
-                if entry.offset > replica.partition.log().end_offset() && !self.peers.out_of_touch.is_empty() =>
+                if entry.offset > replica.partition.log().end_offset() && self.peers.may_be_replaced() =>
             {
                 return Err(ErrorCode::NotLeaderOrFollower);
             }

@@ -167,3 +167,18 @@ fn a_leader_that_is_cut_off_does_not_call_an_offset_out_of_range() {
     cluster.run(5_000);
     assert_eq!(cluster.fetch(leader, topic, 5).0, ErrorCode::NotLeaderOrFollower);
 }
+
+#[test]
+fn a_leader_that_has_just_stalled_does_not_call_an_offset_out_of_range() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 3);
+    cluster.run(500);
+    let leader = cluster.leader(topic);
+    cluster.paused.insert(leader);
+    cluster.run(800);
+    cluster.resume(leader);
+    assert_eq!(cluster.fetch(leader, topic, 5).0, ErrorCode::NotLeaderOrFollower);
+    cluster.run(3_000);
+    assert_eq!(cluster.fetch(leader, topic, 5).0, ErrorCode::OffsetOutOfRange);
+}
