@@ -102,7 +102,7 @@ fn flip(world: &mut World, plan: &Plan, (node, partition, offset): (i32, i32, i6
     let batch = batches(world, node, partition).into_iter().find(|(base_offset, ..)| *base_offset == offset);
     let Some((_, path, position, mut bytes)) = batch else { return false };
     // The checksum does not cover these two fields, so group members and new replicas would accept the batch.
-    let is_read_again = plan.reassignments || matches!(plan.extra, Extra::Groups | Extra::Loop);
+    let is_read_again = plan.reassignments || matches!(plan.extra, Extra::Groups | Extra::Loop | Extra::Share);
     let at = match world.rng.u32(0..4) {
         0 if !is_read_again => world.rng.usize(BASE_OFFSET),
         1 if !is_read_again && may_hit_epoch => world.rng.usize(LEADER_EPOCH),

@@ -505,6 +505,11 @@ impl Membership {
             // A member that another instance has replaced, or is replacing, rejoins without an id.
             error => return self.on_error(error, checkers),
         }
+        // A static member stays in the group when it misses a generation, whose leader may give its partitions away. A real
+        // consumer has dropped them by then, because it has exceeded max.poll.interval.ms.
+        if response.generation_id > self.epoch + 1 {
+            self.release_all(checkers);
+        }
         self.must_rejoin = false;
         self.epoch = response.generation_id;
         self.member_id = response.member_id.clone().into_owned();

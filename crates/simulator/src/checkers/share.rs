@@ -86,10 +86,11 @@ impl ShareGroup {
         epochs.clone().min().zip(epochs.max())
     }
 
-    /// Called for every response that shows that the session still existed.
+    /// Called for every response that shows that the session still existed. A request from the millisecond of the breach
+    /// proves nothing, because it may have closed the session first.
     pub fn on_session_alive(&mut self, exchange: &Exchange<'_>) {
         let key = (exchange.member.to_owned(), exchange.session);
-        if self.suspicions.get(&key).is_some_and(|(since_ms, _)| *since_ms <= exchange.sent_ms) {
+        if self.suspicions.get(&key).is_some_and(|(since_ms, _)| *since_ms < exchange.sent_ms) {
             self.violations.extend(self.suspicions.remove(&key).map(|(_, breach)| breach));
         }
     }

@@ -124,7 +124,8 @@ impl Membership {
         if let (Some(active), Some(standby)) = (&response.active_tasks, &response.standby_tasks) {
             let before = std::mem::replace(&mut self.streams.standby, partitions(standby));
             self.target = partitions(active);
-            must_revoke = !before.is_subset(&self.streams.standby);
+            // A standby task that becomes active is not revoked.
+            must_revoke = before.difference(&self.streams.standby).any(|task| !self.target.contains(task));
             if self.owned.is_subset(&self.target) {
                 self.owned = self.target.clone();
                 (self.sends_all_fields, self.next_heartbeat_ms) = (true, reply.now.mono_ms);
