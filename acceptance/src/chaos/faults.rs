@@ -28,6 +28,8 @@ struct NodeLocks {
     disks: Mutex<()>,
     /// The node has had a disk fault that allows it to exit with an error.
     may_exit: AtomicBool,
+    /// A disk was full since the last check.
+    was_full: AtomicBool,
 }
 
 pub struct Injector<'a> {
@@ -53,6 +55,14 @@ impl<'a> Injector<'a> {
 
     /// Restarts the nodes that have exited because of a disk fault. Any other exit is a finding.
     pub fn restart_exited_nodes(&self) -> Result<(), String> {
+        // A new disk that is full at the start takes no lock file. It is offline, and the node's log asks for a restart.
+        let lacks_lock = |id: &i32| self.testbed.disks(*id).iter().any(|disk| !disk.backing.join(".lock").exists());
+        for id in
+            NODES.into_iter().filter(|id| self.locks(*id).was_full.swap(false, Ordering::Relaxed)).filter(lacks_lock)
+        {
+            self.kill(id)?;
+            self.testbed.start_node(id)?;
+        }
         for id in NODES.into_iter().filter(|id| self.testbed.has_exited(*id)) {
             self.kill(id)?;
             let may_exit = self.locks(id).may_exit.swap(false, Ordering::Relaxed);
@@ -160,6 +170,7 @@ impl<'a> Injector<'a> {
         if is_restarted || mode == DiskMode::Full && fault.disk == 0 {
             self.locks(id).may_exit.store(true, Ordering::Relaxed);
         }
+        self.locks(id).was_full.fetch_or(mode == DiskMode::Full, Ordering::Relaxed);
         self.testbed.note(&format!("disk {} of node {id} is {mode:?}", fault.disk));
         disk.set_mode(mode);
         sleep(fault.duration);
