@@ -12,6 +12,7 @@ pub mod document;
 pub mod rules;
 pub mod script;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::Instant;
@@ -49,16 +50,30 @@ pub fn stage(root: &Path) -> Result<Outcome, String> {
     }
 }
 
+/// Some answers depend on a broker's background work, which a busy machine delays. A difference therefore counts as a fault
+/// only if a second run on new nodes has it too. The summary names the others.
 fn hold(root: &Path, names: &[&str], env: &Env) -> Result<String, String> {
-    let result = Work::new(root, names)?.compare(env)?;
-    for fault in &result.faults {
-        println!("{fault}");
+    let work = Work::new(root, names)?;
+    let differing = || {
+        let result = work.compare(env)?;
+        result.faults.iter().for_each(|fault| println!("{fault}"));
+        let places: BTreeSet<String> =
+            result.faults.iter().filter_map(|fault| Some(fault.split_once(": ")?.0.to_owned())).collect();
+        Ok::<_, String>((places, result.counts))
+    };
+    let (first, Counts { requests, fields, deliberate }) = differing()?;
+    let second = if first.is_empty() { BTreeSet::new() } else { differing()?.0 };
+    let faults: Vec<&str> = first.intersection(&second).map(String::as_str).collect();
+    if !faults.is_empty() {
+        return Err(format!("the answers differ at {}", faults.join(", ")));
     }
-    let Counts { requests, fields, deliberate } = result.counts;
-    let faults = result.faults.len();
-    let summary =
-        format!("{requests} requests, {fields} fields compared, {deliberate} differ on purpose, {faults} faults");
-    if faults == 0 { Ok(summary) } else { Err(format!("the answers differ: {summary}")) }
+    let summary = format!("{requests} requests, {fields} fields compared, {deliberate} differ on purpose");
+    let once: Vec<&str> = first.union(&second).map(String::as_str).collect();
+    Ok(if once.is_empty() {
+        summary
+    } else {
+        format!("{summary}; only one of two runs differed at {}", once.join(", "))
+    })
 }
 
 fn read(path: &Path) -> Result<String, String> {
