@@ -84,6 +84,7 @@ fn waiting() -> Vec<Stage> {
         Stage::new("takeover", takeover::stage),
         Stage::new("tools", tools::stage),
         Stage::new("share tools", tools::share_stage).long(),
+        Stage::new("streams tools", tools::streams_stage).long(),
         Stage::new("conversations", conversations::stage),
         Stage::new("kafka tests", kafka_tests::stage),
         Stage::new("random conversations", random_conversations::stage),

@@ -106,6 +106,10 @@ pub fn share_stage(root: &Path) -> Result<Outcome, String> {
     stage_of(root, &["share-groups"])
 }
 
+pub fn streams_stage(root: &Path) -> Result<Outcome, String> {
+    stage_of(root, &["streams"])
+}
+
 fn stage_of(root: &Path, names: &[&str]) -> Result<Outcome, String> {
     let env = Env::new(root)?;
     match &env.kafka {
