@@ -78,7 +78,7 @@ usage: cargo xtask <command>
                           measures the cost of TLS, and how a thousand simultaneous connects affect other clients
   bench tls [--seconds N] [--rounds N] [--write]
                           compares Zwirn's CPU over TLS with that of plain text plus AES
-  bench cores [--seconds N] [--only kafka|zwirn] [--write]
+  bench cores [--seconds N] [--rounds N] [--only kafka|zwirn] [--write]
                           measures one node's throughput with one CPU, with two, and so on
   bench queues [--seconds N] [--backlog MB] [--warm-up SECONDS] [--only kafka|zwirn]
                           share consumers: throughput, CPU, and redelivery after a consumer dies

@@ -7,6 +7,7 @@ use std::time::Instant;
 use mio::net::TcpStream;
 use mio::{Interest, Poll, Token};
 use protocol::api::ApiKey;
+use protocol::enums::list_offsets_timestamp;
 use protocol::error::ErrorCode;
 use protocol::header::encode_request;
 use protocol::messages::ProduceRequest;
@@ -129,7 +130,7 @@ impl Target<'_> {
     }
 }
 
-/// Waits until `count` partitions have a leader and returns the leaders.
+/// Waits until `count` partitions have a leader that serves them, and returns the leaders.
 fn leaders(nodes: &Nodes, topic: &str, count: usize) -> Result<BTreeMap<i32, i32>, Failure> {
     let (start, mut admin) = (Instant::now(), nodes.admin()?);
     loop {
@@ -138,6 +139,10 @@ fn leaders(nodes: &Nodes, topic: &str, count: usize) -> Result<BTreeMap<i32, i32
         let led = known.into_iter().flatten().map(|(index, partition)| (*index, partition.leader));
         let led: BTreeMap<i32, i32> = led.filter(|(_, leader)| nodes.all.iter().any(|n| n.id == *leader)).collect();
         if led.len() >= count {
+            // The metadata names a leader before that broker has opened its log.
+            let ends: Vec<_> =
+                led.keys().map(|index| ((topic.to_owned(), *index), list_offsets_timestamp::LATEST)).collect();
+            admin.offsets(&ends, false).into_values().try_for_each(|end| end.map(drop)).map_err(|e| e.to_string())?;
             return Ok(led);
         }
         if start.elapsed() > PATIENCE {

@@ -13,9 +13,9 @@ use acceptance::stories::http_get;
 
 use super::figures::{Figure, load, load_program};
 use super::warm_up::{Limits, WarmUp};
-use super::{JVM, parse_numbers, table};
+use super::{JVM, median_of, parse_numbers, table};
 
-const USAGE: &str = "usage: cargo xtask bench cores [--seconds N] [--only kafka|zwirn] [--write]";
+const USAGE: &str = "usage: cargo xtask bench cores [--seconds N] [--rounds N] [--only kafka|zwirn] [--write]";
 const LOAD: &str =
     "--nodes-are brokers --topic cores --replicas 1 --acks 1 --partitions 100 --connections 200 --warm-up 2";
 const COMPRESSED: &str = "--batch 16384 --codec gzip";
@@ -37,53 +37,74 @@ struct Bench<'a> {
     env: &'a Env,
     program: &'a Path,
     seconds: u64,
+    rounds: u64,
     all_cores: usize,
 }
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let numbers: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
-    let mut seconds = 10;
-    let sides = parse_numbers(&numbers, USAGE, &mut [("--seconds", &mut seconds)])?;
+    let (mut seconds, mut rounds) = (5, 5);
+    let sides = parse_numbers(&numbers, USAGE, &mut [("--seconds", &mut seconds), ("--rounds", &mut rounds)])?;
     let (env, program) = (Env::new(root)?, load_program(root)?);
     let all_cores = available_parallelism().map_err(|e| e.to_string())?.get();
-    let bench = Bench { env: &env, program: &program, seconds, all_cores };
+    let bench = Bench { env: &env, program: &program, seconds, rounds, all_cores };
     let mut legs = Vec::new();
     for side in sides {
-        let mut samples = Vec::new();
-        for cores in (0..).map(|power| 1 << power).take_while(|cores| *cores <= all_cores) {
-            let sample = bench.measure(side, cores)?;
-            let CoresSample { mb_per_second, client_cores, lock_shares, .. } = &sample;
+        let samples = bench.measure(side)?;
+        for CoresSample { cores, mb_per_second, client_cores, lock_shares } in &samples {
             println!("{}, {cores} cores: {mb_per_second:.0} MB/s, {client_cores:.2} cores for clients", side.name());
             lock_shares.iter().for_each(|(name, share)| println!("    {name}: {:.1} % under the lock", share * 100.0));
-            samples.push(sample);
         }
         legs.push((side.name(), samples));
     }
-    if args.contains(&"--write") { table::keep(root, |results| results.set_cores(&legs)) } else { Ok(()) }
+    let command = format!("cargo xtask bench cores {}", args.join(" "));
+    if args.contains(&"--write") { table::keep(root, |results| results.set_cores(&legs, &command)) } else { Ok(()) }
 }
 
 impl Bench<'_> {
-    fn measure(&self, side: Side, cores: usize) -> Result<CoresSample, String> {
-        let http = format!("127.0.0.1:{}", free_ports(1)?[0]);
-        let cluster = self.start(side, cores, &http)?;
-        if side == Side::Kafka {
-            // The load saturates the node's processors, so the JIT compiler gets only a part of one.
-            let limits = Limits { min_seconds: 180, max_seconds: 360 };
-            let window = || Figure::find(&self.window(&cluster, COMPRESSED)?, "CPU of all nodes", "s/GB");
-            println!("kafka, {cores} cores, warm-up: {}", WarmUp::run(limits, self.seconds, window)?);
+    /// Starts a node for each number of CPUs. They take turns, so that a change in the machine's speed affects all of them.
+    fn measure(&self, side: Side) -> Result<Vec<CoresSample>, String> {
+        let mut nodes = Vec::new();
+        for cores in (0..).map(|power| 1 << power).take_while(|cores| *cores <= self.all_cores) {
+            let http = format!("127.0.0.1:{}", free_ports(1)?[0]);
+            let cluster = self.start(side, cores, &http)?;
+            if side == Side::Kafka {
+                // The load saturates the node's processors, so the JIT compiler gets only a part of one.
+                let limits = Limits { min_seconds: 180, max_seconds: 360 };
+                let window = || Figure::find(&self.window(&cluster, COMPRESSED)?, "CPU of all nodes", "s/GB");
+                println!("kafka, {cores} cores, warm-up: {}", WarmUp::run(limits, self.seconds, window)?);
+            }
+            nodes.push((cores, http, cluster, Vec::new()));
         }
-        let figures = self.window(&cluster, COMPRESSED)?;
-        let mb_per_second = Figure::find(&figures, "produced", "MB/s")?;
-        let used_by_clients = Figure::find(&figures, "CPU of the client", "s/GB")? * mb_per_second / 1e3;
-        let client_cores = (used_by_clients - (self.all_cores - cores) as f64).max(0.0);
-        let mut lock_shares = Vec::new();
-        for (name, batches) in LOCK_LOADS.into_iter().filter(|_| side == Side::Zwirn && 2 * cores > self.all_cores) {
-            let times = || Ok::<_, String>((lock_seconds(&http)?, cluster.cpu_seconds(1).ok_or("the node has ended")?));
-            let (before, _, after) = (times()?, self.window(&cluster, batches)?, times()?);
-            lock_shares.push((name, (after.0 - before.0) / (after.1 - before.1)));
+        for _ in 0..self.rounds {
+            for (.., cluster, windows) in &mut nodes {
+                windows.push(self.window(cluster, COMPRESSED)?);
+            }
         }
-        super::end(cluster)?;
-        Ok(CoresSample { cores, mb_per_second, client_cores, lock_shares })
+        let mut samples = Vec::new();
+        for (cores, http, cluster, windows) in nodes {
+            let median = |name: &str, unit: &str| {
+                let all = windows.iter().map(|figures| Figure::find(figures, name, unit)).collect::<Result<_, _>>()?;
+                median_of(all).ok_or_else(|| USAGE.to_owned())
+            };
+            let mb_per_second = median("produced", "MB/s")?;
+            let used_by_clients = median("CPU of the client", "s/GB")? * mb_per_second / 1e3;
+            let client_cores = (used_by_clients - (self.all_cores - cores) as f64).max(0.0);
+            let has_lock = side == Side::Zwirn && 2 * cores > self.all_cores;
+            let lock_shares = if has_lock { self.lock_shares(&cluster, &http)? } else { Vec::new() };
+            super::end(cluster)?;
+            samples.push(CoresSample { cores, mb_per_second, client_cores, lock_shares });
+        }
+        Ok(samples)
+    }
+
+    fn lock_shares(&self, cluster: &Cluster, http: &str) -> Result<Vec<(&'static str, f64)>, String> {
+        let times = || Ok::<_, String>((lock_seconds(http)?, cluster.cpu_seconds(1).ok_or("the node has ended")?));
+        let share = |(name, batches)| {
+            let (before, _, after) = (times()?, self.window(cluster, batches)?, times()?);
+            Ok((name, (after.0 - before.0) / (after.1 - before.1)))
+        };
+        LOCK_LOADS.into_iter().map(share).collect()
     }
 
     fn start(&self, side: Side, cores: usize, http: &str) -> Result<Cluster, String> {
@@ -94,7 +115,7 @@ impl Bench<'_> {
                 plan.combined_listeners()
             )
         };
-        let mut cluster = Cluster::lay_out(self.env, &format!("cores-{}", side.name()), 1, &settings)?;
+        let mut cluster = Cluster::lay_out(self.env, &format!("cores-{}-{cores}", side.name()), 1, &settings)?;
         cluster.format_as(self.env, side, 1, &[])?;
         let mut node = Command::new("taskset");
         node.args(["--cpu-list", &format!("0-{}", cores - 1)]);
@@ -116,7 +137,9 @@ impl Bench<'_> {
 
     /// Returns the output of `load`.
     fn window(&self, cluster: &Cluster, batches: &str) -> Result<String, String> {
-        let mut command = load(self.program, "produce", cluster);
+        // A client with the usual priority would preempt the holder of the node's lock, which a remote one cannot do.
+        let mut command = Command::new("chrt");
+        command.args(["--idle", "0"]).arg(self.program).args(load(self.program, "produce", cluster).get_args());
         command.args(LOAD.split(' ')).args(batches.split(' ')).args(["--seconds", &self.seconds.to_string()]);
         process::output(command)
     }

@@ -1,5 +1,5 @@
-//! `cargo xtask bench [NAME…]` generates the benchmark page. Apache Kafka, Zwirn and the floor run the same workloads,
-//! one cluster at a time.
+//! `cargo xtask bench [NAME…]` generates the benchmark page. Apache Kafka, Zwirn and the floor take turns with the same
+//! workloads, so that a change in the machine's speed affects all of them.
 
 mod page;
 mod plot;
@@ -21,6 +21,9 @@ use workloads::{WORKLOADS, Workload};
 const USAGE: &str = "\
 usage: cargo xtask bench [NAME]... [--quick] [--rounds N] [--seconds N] [--partitions N] [--write]
        cargo xtask bench page      regenerates docs/benchmarks.md from the stored figures";
+/// Apache Kafka repeats this many windows of a workload in which it has missed the rate. The others repeat none.
+const KAFKA_REPEATS: u32 = 2;
+
 /// The durations and sizes of a run.
 pub struct Scale {
     rounds: usize,
@@ -61,25 +64,25 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let dir = if options.is_written { root.join("docs") } else { target_dir(root).join("bench") };
     let command = format!("cargo xtask bench {}", args.join(" ")).trim_end().replace(" --write", "");
     let mut results = Results::read(&dir);
-    results.begin(&chosen, &command)?;
     super::produce::touch_memory(4 << 30);
     let mut peers = vec![Peer::Kafka, Peer::Zwirn, Peer::Floor];
     if let Err(missing) = &env.kafka {
         println!("without Apache Kafka: {missing}");
         peers.retain(|peer| *peer != Peer::Kafka);
     }
-    let (repeatable, others): (Vec<&Workload>, Vec<_>) = chosen.iter().partition(|workload| workload.is_repeatable());
-    let scale = &options.scale;
-    let mut clusters = vec![(&repeatable, scale.rounds)];
-    clusters.extend(std::iter::repeat_n((&others, 1), scale.rounds));
-    for (workloads, rounds) in clusters {
-        for peer in &peers {
-            let measured = measure(&env, &programs, *peer, workloads, rounds, scale, &mut results);
-            // A failure keeps the figures that were measured before it.
-            write(&dir, &results)?;
-            measured?;
-        }
+    let start = |peer: &Peer| Subject::start(&env, &programs, *peer);
+    let mut subjects = peers.iter().map(start).collect::<Result<Vec<_>, _>>()?;
+    if let Some(kafka) = subjects.iter().find(|subject| subject.peer == Peer::Kafka) {
+        kafka.preheat(options.scale.jvm_preheat)?;
     }
+    for workload in chosen {
+        results.begin(workload, &command)?;
+        measure(workload, &mut subjects, &options.scale, &mut results)
+            .map_err(|e| format!("{}: {e}", workload.name))?;
+        // A later failure keeps these figures.
+        write(&dir, &results)?;
+    }
+    subjects.into_iter().try_for_each(Subject::end)?;
     println!("\n{}", page::table(&results));
     println!("{}", dir.join("benchmarks.md").display());
     Ok(())
@@ -93,51 +96,58 @@ pub fn keep(root: &Path, found: impl FnOnce(&mut Results) -> Result<(), String>)
     write(&dir, &results)
 }
 
-/// Starts one cluster and measures each workload on it `rounds` times.
-fn measure(
-    env: &Env,
-    programs: &Path,
-    peer: Peer,
-    chosen: &[&Workload],
-    rounds: usize,
-    scale: &Scale,
-    results: &mut Results,
-) -> Result<(), String> {
-    let chosen: Vec<&&Workload> =
-        chosen.iter().filter(|workload| peer != Peer::Floor || workload.has_floor()).collect();
-    if chosen.is_empty() {
+/// Measures all rounds of a workload. Apache Kafka is the first subject, if it takes part.
+fn measure(workload: &Workload, all: &mut [Subject<'_>], scale: &Scale, results: &mut Results) -> Result<(), String> {
+    let mut subjects: Vec<_> = all.iter_mut().filter(|one| one.peer != Peer::Floor || workload.has_floor()).collect();
+    let mut rate = workload.rate;
+    for subject in &subjects {
+        for warm_up in workload.warm_up(subject, scale, rate)? {
+            note_warm_up(workload, warm_up.to_string(), results);
+        }
+    }
+    if !workload.is_interleaved() {
+        // Apache Kafka comes last, because its idle partitions would take CPU from Zwirn's rounds.
+        for subject in subjects.iter_mut().rev() {
+            for figures in workload.run_all_rounds(subject, scale)? {
+                record(workload, subject.peer, figures.into_iter().map(Some).collect(), results);
+            }
+        }
         return Ok(());
     }
-    println!("{}", peer.name());
-    let mut subject = Subject::start(env, programs, peer)?;
-    if peer == Peer::Kafka {
-        subject.preheat(scale.jvm_preheat)?;
-    }
-    for workload in chosen {
-        let failed = |e: String| format!("{}: {e}", workload.name);
-        let mut rate = results.rate(workload.name).or(workload.rate);
-        for warm_up in workload.warm_up(&subject, scale, rate).map_err(failed)? {
-            println!("    {:<12} warm-up: {warm_up}", workload.name);
-            results.add_warm_up(workload.name, &warm_up);
-        }
-        for _ in 0..rounds {
-            let mut figures = workload.run(&mut subject, scale, rate).map_err(failed)?;
-            if results.rate(workload.name).is_none() {
-                // Ratios need a rate that both sides sustain. The first side measured sets it for all.
-                while let Some(less) = rate.map(|rate| rate / 2).filter(|rate| *rate > 0 && figures.contains(&None)) {
-                    rate = Some(less);
-                    figures = workload.run(&mut subject, scale, rate).map_err(failed)?;
+    let mut repeats = 0;
+    for round in 0..scale.rounds {
+        for subject in &subjects {
+            let mut figures = workload.run_round(subject, scale, rate)?;
+            while subject.peer == Peer::Kafka && figures.contains(&None) {
+                match rate.filter(|rate| round == 0 && *rate > 1) {
+                    _ if repeats < KAFKA_REPEATS => repeats += 1,
+                    // Ratios need a rate that both sides sustain.
+                    Some(too_high) => (rate, repeats) = (Some(too_high / 2), 0),
+                    None => break,
                 }
-                results.set_rate(workload.name, rate);
+                figures = workload.run_round(subject, scale, rate)?;
             }
-            for (figure, value) in workload.figures.iter().zip(figures) {
-                let shown = value.map_or_else(|| "too slow".to_owned(), |value| format!("{value:.2}"));
-                println!("    {:<12} {:<45} {shown:>10} {}", workload.name, figure.what, figure.unit);
-                results.add(workload.name, figure, peer, value);
-            }
+            record(workload, subject.peer, figures, results);
         }
     }
-    subject.end()
+    if repeats > 0 {
+        note_warm_up(workload, format!("repeated rounds: {repeats}"), results);
+    }
+    results.set_rate(workload.name, rate);
+    Ok(())
+}
+
+fn note_warm_up(workload: &Workload, text: String, results: &mut Results) {
+    println!("{:<12} kafka  {text}", workload.name);
+    results.add_warm_up(workload.name, text);
+}
+
+fn record(workload: &Workload, peer: Peer, values: Vec<Option<f64>>, results: &mut Results) {
+    for (figure, value) in workload.figures.iter().zip(values) {
+        let shown = value.map_or_else(|| "too slow".to_owned(), |value| format!("{value:.2}"));
+        println!("{:<12} {:<6} {:<45} {shown:>10} {}", workload.name, peer.name(), figure.what, figure.unit);
+        results.add(workload.name, figure, peer, value);
+    }
 }
 
 fn write(dir: &Path, results: &Results) -> Result<(), String> {

@@ -28,12 +28,12 @@ const RULES: &str = "\
 - A window is `--seconds` of load on a new topic. Apache Kafka first gets 120 s of small requests. It then runs each workload
   for at least 60 s and until two consecutive windows agree within 5 % in CPU per GB produced, or until 120 s have passed.
   A JVM that runs for hours may get faster still. Zwirn and the floor warm up for one window.
-- A round is one more window on the same cluster; `cold` and `partitions` get a new cluster for each round. Kafka runs first,
-  then Zwirn, then the floor, so a change in the machine's speed affects the ratios.
+- All three clusters run throughout. In each round they get one window in turn, while the others are idle. In `cold` and
+  `partitions`, Zwirn runs all its rounds first.
 - Figures are medians of the rounds. *Ahead* is the ratio of the medians, followed by the smallest and largest ratio of any
   two rounds. A range that includes 1 shows no lead.
-- If Apache Kafka does not sustain a workload's rate, the rate is halved for all. *Too slow* means that a cluster missed the
-  rate in some round; that row has no ratio.
+- Apache Kafka may repeat two rounds of a workload in which it misses the rate. If it keeps missing it in the first round, the
+  rate is halved for all. *Too slow* means that a cluster missed the rate all the same; that row has no ratio.
 - CPU is the user and system time of all three nodes. GB and MB are powers of ten.
 - *Wanted* is Zwirn's goal, and `*` marks a missed goal. An empty cell was not measured.
 - `--quick` only tests the harness: its JVM is still cold, which overstates Zwirn's lead several times.
@@ -43,7 +43,7 @@ const CORES: &str = "
 ## More processors
 
 One node receives compressed batches of 16 KiB over 200 connections to 100 partitions, and has to decompress them. The
-clients run on the same machine and use a tenth as much CPU as the node.
+clients run on the same machine, and only while a processor is idle. The figures are medians of rounds in which the nodes take turns.
 ";
 
 const LOCK: &str = "
@@ -100,7 +100,7 @@ nodes, and from 15 idle nodes:
 - **Replication peers.** An idle node spends 0.07 % of a core on each broker that it shares partitions with. A thousand
   such brokers cost two thirds of a core.
 - **Metadata responses.** A partition takes 42 bytes of a response, so each request for all topics returns 42 MB.
-- **Memory.** A partition takes 0.4 KB on every node, or 0.4 GB for a million. A replica takes 6 KB more on its broker.
+- **Memory.** A partition takes 0.4 KB on every node, or 0.4 GB for a million. A replica takes 5 KB more on its broker.
 - **The controller** scans all partitions when a broker joins or leaves. The metadata log takes 70 bytes per partition.
 ";
 
@@ -156,7 +156,7 @@ fn sustained(results: &Results) -> String {
 
 /// Formats the results of `bench cores`.
 fn processors(results: &Results) -> String {
-    let Some(date) = results.cores_date() else { return String::new() };
+    let Some((command, date)) = results.cores_source() else { return String::new() };
     let mut out = format!(
         "{CORES}\n| processors | Kafka, MB/s | Zwirn, MB/s | Zwirn's gain without the clients' share |\n|--:|--:|--:|--:|\n"
     );
@@ -174,10 +174,7 @@ fn processors(results: &Results) -> String {
         let [eight, many] = [8.0, 32.0].map(|cores| times(1.0 / (share + (1.0 - share) / cores)));
         let _ = writeln!(out, "| {name} | {:.1} % | {eight} | {many} |", share * 100.0);
     }
-    out + &format!(
-        "\n`cargo xtask bench cores --write` ran on {date}.\nThe machine had {}.\n",
-        results.machine("cores")
-    )
+    out + &format!("\n`{command}` ran on {date}.\nThe machine had {}.\n", results.machine("cores"))
 }
 
 /// Formats the results of `bench tls`.

@@ -8,7 +8,6 @@ use serde_json::{Map, Value, json};
 
 use super::super::cores::CoresSample;
 use super::super::tls_cost::TlsCost;
-use super::super::warm_up::WarmUp;
 use super::super::{failover, figures as scale};
 use super::subject::Peer;
 use super::workloads::{Figure, Workload};
@@ -82,13 +81,10 @@ impl Results {
         Ok(())
     }
 
-    /// Discards the earlier results of these workloads.
-    pub fn begin(&mut self, workloads: &[&Workload], command: &str) -> Result<(), String> {
+    /// Discards the earlier results of the workload.
+    pub fn begin(&mut self, workload: &Workload, command: &str) -> Result<(), String> {
         self.open_section("workloads")?;
-        let date = today()?;
-        for workload in workloads {
-            self.0["workloads"][workload.name] = json!({ "command": command, "date": date, "figures": {} });
-        }
+        self.0["workloads"][workload.name] = json!({ "command": command, "date": today()?, "figures": {} });
         Ok(())
     }
 
@@ -121,7 +117,7 @@ impl Results {
         Ok(())
     }
 
-    pub fn set_cores(&mut self, legs: &[(&str, Vec<CoresSample>)]) -> Result<(), String> {
+    pub fn set_cores(&mut self, legs: &[(&str, Vec<CoresSample>)], command: &str) -> Result<(), String> {
         self.open_section("cores")?;
         for (side, sample) in legs.iter().flat_map(|(side, samples)| samples.iter().map(move |sample| (side, sample))) {
             self.0["cores"]["mb_per_s"][side][sample.cores.to_string()] = rounded(sample.mb_per_second);
@@ -131,6 +127,7 @@ impl Results {
                     sample.lock_shares.iter().map(|(name, share)| json!([name, rounded(*share)])).collect();
             }
         }
+        self.0["cores"]["command"] = json!(command);
         self.0["cores"]["date"] = json!(today()?);
         Ok(())
     }
@@ -149,8 +146,9 @@ impl Results {
             .filter_map(|row| row[0].as_str().zip(row[1].as_f64()))
     }
 
-    pub fn cores_date(&self) -> Option<&str> {
-        self.0["cores"]["date"].as_str()
+    /// Returns the command and date of the measurement.
+    pub fn cores_source(&self) -> Option<(&str, &str)> {
+        self.0["cores"]["command"].as_str().zip(self.0["cores"]["date"].as_str())
     }
 
     pub fn set_tls(&mut self, cost: &TlsCost) -> Result<(), String> {
@@ -208,8 +206,8 @@ impl Results {
         push(values, value.map_or(Value::Null, rounded));
     }
 
-    pub fn add_warm_up(&mut self, workload: &str, warm_up: &WarmUp) {
-        push(&mut self.0["workloads"][workload]["warm_ups"], json!(warm_up.to_string()));
+    pub fn add_warm_up(&mut self, workload: &str, warm_up: String) {
+        push(&mut self.0["workloads"][workload]["warm_ups"], json!(warm_up));
     }
 
     pub fn warm_ups(&self, workload: &str) -> Vec<&str> {

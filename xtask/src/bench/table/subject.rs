@@ -37,6 +37,7 @@ impl Peer {
 
 pub struct Subject<'a> {
     pub env: &'a Env,
+    pub peer: Peer,
     pub side: Side,
     load: PathBuf,
     pub nodes: Nodes,
@@ -55,7 +56,7 @@ impl Subject<'_> {
             Peer::Floor => start_floor(&programs.join("floor"), &env.stories)?,
             _ => Nodes::Brokers(start(env, side, SETTINGS)?),
         };
-        Ok(Subject { env, side, load: programs.join("load"), nodes })
+        Ok(Subject { env, peer, side, load: programs.join("load"), nodes })
     }
 
     /// The JIT compiler counts calls, not bytes, so many small requests warm a JVM fastest.

@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use acceptance::cluster::Cluster;
 use acceptance::env::{Side, expect, wait_until};
 use acceptance::process;
 
@@ -121,7 +122,7 @@ pub const WORKLOADS: &[Workload] = &[
     },
     Workload {
         name: "partitions",
-        what: "many partitions with three replicas each, at rest; then a node is killed, and started once it is replaced",
+        what: "many partitions with three replicas each, at rest; then a node is killed, and started once it has left the ISRs",
         figures: &[
             less("CPU of a node at rest", "% of a core", None),
             less("memory of the largest node", "MB", None),
@@ -137,8 +138,8 @@ impl Workload {
         matches!(self.kind, Kind::Load(_))
     }
 
-    /// Whether a round leaves the cluster as it found it, so that the next round can use the same one.
-    pub fn is_repeatable(&self) -> bool {
+    /// Whether a round leaves its cluster idle, so that the clusters can take turns.
+    pub fn is_interleaved(&self) -> bool {
         matches!(self.kind, Kind::Load(_) | Kind::Codecs(_))
     }
 
@@ -166,13 +167,21 @@ impl Workload {
         Ok(reports)
     }
 
-    /// Returns the workload's figures, with `None` where the nodes could not sustain the rate.
-    pub fn run(&self, subject: &mut Subject<'_>, scale: &Scale, rate: Option<u32>) -> Result<Vec<Option<f64>>, String> {
+    /// Returns the figures of each round of a workload that is not interleaved.
+    pub fn run_all_rounds(&self, subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<Vec<f64>>, String> {
+        if matches!(self.kind, Kind::Cold) { cold(subject, scale) } else { partitions(subject, scale) }
+    }
+
+    /// Returns the figures of an interleaved workload, with `None` where the nodes could not sustain the rate.
+    pub fn run_round(
+        &self,
+        subject: &Subject<'_>,
+        scale: &Scale,
+        rate: Option<u32>,
+    ) -> Result<Vec<Option<f64>>, String> {
         let figures: Vec<(&str, &str)> = match self.kind {
-            Kind::Load(_) => self.figures.iter().map(|figure| (figure.what, figure.unit)).collect(),
             Kind::Codecs(_) => vec![(CPU, "s/GB")],
-            Kind::Cold => return Ok(cold(subject, scale)?.into_iter().map(Some).collect()),
-            Kind::Partitions => return Ok(partitions(subject, scale)?.into_iter().map(Some).collect()),
+            _ => self.figures.iter().map(|figure| (figure.what, figure.unit)).collect(),
         };
         let mut values = Vec::new();
         for line in self.loads(rate) {
@@ -186,23 +195,28 @@ impl Workload {
     }
 }
 
-fn cold(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<f64>, String> {
+fn cold(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<Vec<f64>>, String> {
     let fill = format!("--topic cold --partitions 3 --connections 6 --batch 65536 --fill {}", scale.cold_mb);
     subject.load("produce", &format!("{fill} --replicas 1 --acks 1"), 600)?;
     process::run(Command::new("sync"))?;
-    forget(subject.cluster()?, "cold")?;
-    let quiet = subject.load("produce", &format!("{COLD_PRODUCERS} --topic quiet"), scale.seconds)?;
-    let read = subject.load("produce", &format!("{COLD_PRODUCERS} --topic beside --behind cold"), scale.seconds)?;
-    Ok(vec![
-        LoadFigure::find(&quiet, ACK_P99, "ms")?,
-        LoadFigure::find(&read, ACK_P99, "ms")?,
-        LoadFigure::find(&read, "delivered", "MB/s")?,
-    ])
+    let mut rounds = Vec::new();
+    for _ in 0..scale.rounds {
+        forget(subject.cluster()?, "cold")?;
+        let quiet = subject.load("produce", &format!("{COLD_PRODUCERS} --topic quiet"), scale.seconds)?;
+        let read = subject.load("produce", &format!("{COLD_PRODUCERS} --topic beside --behind cold"), scale.seconds)?;
+        rounds.push(vec![
+            LoadFigure::find(&quiet, ACK_P99, "ms")?,
+            LoadFigure::find(&read, ACK_P99, "ms")?,
+            LoadFigure::find(&read, "delivered", "MB/s")?,
+        ]);
+    }
+    let servers = subject.cluster()?.bootstrap();
+    subject.env.zwirn(&["topics", "--bootstrap-server", &servers, "--delete", "--topic", "cold"])?.good()?;
+    Ok(rounds)
 }
 
-fn partitions(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<f64>, String> {
+fn partitions(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<Vec<f64>>, String> {
     const LIMIT: Duration = Duration::from_secs(300);
-    const VICTIM: i32 = 2;
     let (env, side) = (subject.env, subject.side);
     let cluster = subject.cluster()?;
     // Kafka's controller accepts at most 10,000 records at once.
@@ -212,28 +226,35 @@ fn partitions(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<f64>, Stri
         let args = ["topics", "--bootstrap-server", &servers, "--create", "--topic", topic, "--partitions", &count];
         env.zwirn(&[&args[..], &["--replication-factor", "3"]].concat())?.good()?;
     }
-    let in_sync = |cluster: &acceptance::cluster::Cluster| {
-        topics.iter().try_for_each(|topic| cluster.wait_for_isr(topic, 3, LIMIT).map(drop))
-    };
+    let in_sync =
+        |cluster: &Cluster| topics.iter().try_for_each(|topic| cluster.wait_for_isr(topic, 3, LIMIT).map(drop));
     in_sync(cluster)?;
     // A JVM goes on compiling the code that created the partitions.
     std::thread::sleep(Duration::from_secs(if side == Side::Kafka { scale.jvm_warm_up.max_seconds } else { 3 }));
-    let cpu = |cluster: &acceptance::cluster::Cluster| -> Result<f64, String> {
+    let cpu = |cluster: &Cluster| -> Result<f64, String> {
         let all: Option<f64> = (1..=3).map(|id| cluster.cpu_seconds(id)).sum();
         all.ok_or_else(|| "a node has ended".to_owned())
     };
-    let (start, before) = (Instant::now(), cpu(cluster)?);
-    std::thread::sleep(Duration::from_secs(scale.seconds.max(5)));
-    let at_rest = (cpu(cluster)? - before) / 3.0 / start.elapsed().as_secs_f64() * 100.0;
-    let memory = (1..=3).filter_map(|id| cluster.resident_mb(id)).max().unwrap_or(0) as f64;
-    cluster.kill(VICTIM)?;
-    wait_until(LIMIT, "new leaders", || {
-        let leads = |topic: &String| Ok(cluster.metadata(topic)?.partitions.iter().any(|p| p.leader == VICTIM));
-        let left = topics.iter().map(leads).collect::<Result<Vec<bool>, String>>()?;
-        expect(!left.contains(&true), || "the killed node still leads".to_owned())
-    })?;
-    let start = Instant::now();
-    start_node(cluster, env, side, VICTIM)?;
-    in_sync(cluster)?;
-    Ok(vec![at_rest, memory, start.elapsed().as_secs_f64()])
+    let mut rounds = Vec::new();
+    for _ in 0..scale.rounds {
+        let (start, before) = (Instant::now(), cpu(cluster)?);
+        std::thread::sleep(Duration::from_secs(scale.seconds.max(5)));
+        let at_rest = (cpu(cluster)? - before) / 3.0 / start.elapsed().as_secs_f64() * 100.0;
+        rounds.push(vec![at_rest, (1..=3).filter_map(|id| cluster.resident_mb(id)).max().unwrap_or(0) as f64]);
+    }
+    // The restarts come last, because each leaves a cold JVM behind.
+    for (figures, victim) in rounds.iter_mut().zip((1..=3).cycle()) {
+        cluster.kill(victim)?;
+        wait_until(LIMIT, "smaller ISRs", || {
+            let is_in =
+                |topic: &String| Ok(cluster.metadata(topic)?.partitions.iter().any(|p| p.isr.contains(&victim)));
+            let left = topics.iter().map(is_in).collect::<Result<Vec<bool>, String>>()?;
+            expect(!left.contains(&true), || "the killed node is still in an ISR".to_owned())
+        })?;
+        let start = Instant::now();
+        start_node(cluster, env, side, victim)?;
+        in_sync(cluster)?;
+        figures.push(start.elapsed().as_secs_f64());
+    }
+    Ok(rounds)
 }
