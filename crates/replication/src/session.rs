@@ -83,8 +83,10 @@ impl FetchSession {
             Some((rank, known)) => {
                 if !known.has_same_parameters(&entry) {
                     // A reader that has moved back or changed its leader epoch has discarded the
-                    // last response.
-                    let was_processed = entry.offset >= known.offset && entry.leader_epoch == known.leader_epoch;
+                    // last response. A truncation of an epoch without records moves back only its last epoch.
+                    let was_processed = entry.offset >= known.offset
+                        && entry.last_fetched_epoch >= known.last_fetched_epoch
+                        && entry.leader_epoch == known.leader_epoch;
                     let sent = if was_processed { (known.sent_high_watermark, known.sent_log_start) } else { (-1, -1) };
                     *known = SessionEntry { sent_high_watermark: sent.0, sent_log_start: sent.1, ..entry };
                 }

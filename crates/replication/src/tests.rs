@@ -305,6 +305,8 @@ fn a_follower_that_truncates_gets_the_high_watermark_again() {
     assert_eq!(sent_after(&mut session, on), Some((20, 0)), "the follower has advanced");
     let back = SessionEntry { offset: 18, last_fetched_epoch: 1, ..entry };
     assert_eq!(sent_after(&mut session, back), Some((-1, -1)), "the follower has truncated");
+    let back = SessionEntry { last_fetched_epoch: 0, ..back };
+    assert_eq!(sent_after(&mut session, back), Some((-1, -1)), "it has dropped an epoch without records");
     let later = SessionEntry { leader_epoch: 4, ..back };
     assert_eq!(sent_after(&mut session, later), Some((-1, -1)), "it follows in another epoch");
 }
