@@ -135,6 +135,9 @@ fn default_message(code: ErrorCode) -> String {
         }
         ErrorCode::DelegationTokenAuthorizationFailed => "Delegation Token authorization failed.".to_owned(),
         ErrorCode::DelegationTokenExpired => "Delegation Token is expired.".to_owned(),
+        ErrorCode::GroupSubscribedToTopic => {
+            "Deleting offsets of a topic is forbidden while the consumer group is actively subscribed to it.".to_owned()
+        }
         code => format!("the broker answered {} ({})", code.name(), code as i16),
     }
 }
