@@ -54,6 +54,8 @@ const ORDINARY: &[&str] = &[
     "in UPDATE_RAFT_VOTER response",
     "assignments failed; global error",
     "handling request RequestHeader(apiKey=ASSIGN_REPLICAS_TO_DIRS",
+    // Apache Kafka cannot upgrade a classic group that is in its first join phase.
+    "topicPartitions=[]) hit an unexpected exception: No value present",
     // A killed follower delays these until a JVM controller has waited for its session to expire.
     "failed due to CoordinatorWriteEvent",
     // These appear on an overloaded machine.
