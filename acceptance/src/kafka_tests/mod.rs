@@ -25,8 +25,8 @@ const USAGE: &str = "usage: cargo xtask kafka-tests [--against zwirn|kafka] [--o
 const EVERY_TIME: [&str; 2] = ["DelegationTokenCommandTest", "DescribeAuthorizedOperationsTest"];
 
 /// These run without `--only`: all of core's tests of single requests, administration, transactions, the group
-/// coordinator's log, logins, TLS, ACLs and delegation tokens. The list omits classes that need tiered
-/// storage, and those whose brokers load a Java class that
+/// coordinator's log, logins, TLS, ACLs and delegation tokens. The list omits classes that need a missing
+/// feature, and those whose brokers load a Java class that
 /// `acceptance/kafka-tests/src/Doors.scala` cannot replace: GroupAuthorizerIntegrationTest,
 /// GroupEndToEndAuthorizationTest, SaslPlainSslEndToEndAuthorizationTest, SslAdminIntegrationTest,
 /// AlterUserScramCredentialsRequestTest and DescribeUserScramCredentialsRequestNotAuthorizedTest.
