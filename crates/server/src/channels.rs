@@ -17,7 +17,7 @@ use crate::clock;
 use crate::frame::Budget;
 use crate::metrics::Metrics;
 use crate::network_thread::LoadMeter;
-use crate::output::Progress;
+use crate::output::{Progress, RegionCopy};
 use crate::shared::NodeLock;
 
 const SCRATCH_BYTES: usize = 256 * 1024;
@@ -42,6 +42,7 @@ pub struct Channels {
     interrupted: Option<(usize, usize)>,
     /// The buffer for encrypted bytes.
     wire: Vec<u8>,
+    copy: RegionCopy,
     budget: Budget,
     /// The one frame that may exceed the budget, so that at least one connection makes progress.
     over_budget: Option<Token>,
@@ -70,6 +71,7 @@ impl Channels {
             scratches: VecDeque::new(),
             interrupted: None,
             wire: vec![0; SCRATCH_BYTES],
+            copy: RegionCopy::default(),
             budget: Budget::new(receive_bytes_max),
             over_budget: None,
             starved: BTreeMap::new(),
@@ -297,14 +299,22 @@ impl Channels {
     pub fn write(&mut self, metrics: &mut Metrics) -> Vec<Token> {
         // A connection that uses up its share is listed again.
         let count = self.dirty.len();
-        let broken =
-            (0..count).filter_map(|at| Some(self.dirty[at]).filter(|token| !self.write_one(*token, metrics))).collect();
+        let broken = (0..count)
+            .filter_map(|at| Some(self.dirty[at]).filter(|token| !self.write_channel(*token, metrics)))
+            .collect();
         self.dirty.drain(..count);
+        self.copy.invalidate();
         broken
     }
 
+    /// Writes what the socket of a closing connection still accepts.
+    pub fn write_one(&mut self, token: Token, metrics: &mut Metrics) {
+        self.write_channel(token, metrics);
+        self.copy.invalidate();
+    }
+
     /// Returns false if the connection broke.
-    pub fn write_one(&mut self, token: Token, metrics: &mut Metrics) -> bool {
+    fn write_channel(&mut self, token: Token, metrics: &mut Metrics) -> bool {
         let Some(channel) = self.all.get_mut(&token) else { return true };
         if matches!(channel.encryption, Encryption::Handshaking { .. }) {
             self.handshaking.push(token);
@@ -313,7 +323,7 @@ impl Channels {
         if channel.write_blocked || matches!(channel.purpose, Purpose::Link { connected: false, .. }) {
             return true;
         }
-        match channel.write(&mut self.wire) {
+        match channel.write(&mut self.wire, &mut self.copy) {
             Ok((n, progress)) => {
                 metrics.bytes_out += n as u64;
                 if n > 0 {

@@ -1,9 +1,10 @@
 //! A socket's output queue. Frames leave in order: their bytes in few vectored writes, and their file regions by
-//! sendfile.
+//! sendfile. Output that fits one packet leaves in one call, with its regions copied.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::os::fd::AsFd;
+use std::sync::Arc;
 
 use broker::Frame;
 use rustix::net::SendAncillaryBuffer;
@@ -16,6 +17,9 @@ use crate::platform::{send_flags, sendfile};
 const SLICES_MAX: usize = 64;
 /// Queued bytes are merged into one buffer up to this size.
 const GATHER_BYTES_MAX: usize = 16 * 1024;
+/// The kernel passes this much through its network stack as one packet. sendfile would split a response into two or three,
+/// and each of them wakes the reader. That costs more than a copy.
+const PACKET_BYTES: usize = 64 * 1024;
 /// One connection's share of a turn, so that a fast reader does not delay others.
 const TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The share is smaller with TLS, because encryption takes longer.
@@ -38,6 +42,43 @@ pub enum Progress {
     Blocked,
     /// The turn's share is used up, but the socket would take more.
     More,
+}
+
+/// A thread's copy of the file regions of its last short output. The followers and consumers of the same records share one read.
+#[derive(Default)]
+pub struct RegionCopy {
+    regions: Vec<(FileRef, u64, usize)>,
+    bytes: Vec<u8>,
+}
+
+impl RegionCopy {
+    /// This must follow each round of writes, because a log may be truncated and written again before the next one.
+    pub fn invalidate(&mut self) {
+        self.regions.clear();
+    }
+
+    /// Returns the bytes of all regions among `pieces`, in order. They must fit [`PACKET_BYTES`].
+    fn load(&mut self, pieces: &VecDeque<Piece>) -> io::Result<&[u8]> {
+        let wanted = pieces.iter().filter_map(|piece| match piece {
+            Piece::Region { file, at, left } => Some((file, *at, *left)),
+            Piece::Bytes { .. } => None,
+        });
+        let identity = |(file, at, len): (&FileRef, u64, usize)| (Arc::as_ptr(file).addr(), at, len);
+        let loaded = self.regions.iter().map(|(file, at, len)| identity((file, *at, *len)));
+        if !loaded.eq(wanted.clone().map(identity)) {
+            self.invalidate();
+            self.bytes.resize(PACKET_BYTES, 0);
+            let mut filled = 0;
+            for (file, at, len) in wanted {
+                if file.read_at(&mut self.bytes[filled..filled + len], at)? < len {
+                    return Err(ended_early());
+                }
+                self.regions.push((file.clone(), at, len));
+                filled += len;
+            }
+        }
+        Ok(&self.bytes)
+    }
 }
 
 #[derive(Default)]
@@ -92,11 +133,12 @@ impl Output {
     }
 
     /// Writes as much as the socket takes, and returns the number of bytes. An error ends the connection.
-    pub fn write(&mut self, socket: impl AsFd) -> io::Result<(usize, Progress)> {
+    pub fn write(&mut self, socket: impl AsFd, copy: &mut RegionCopy) -> io::Result<(usize, Progress)> {
         let mut written = 0;
         while written < TURN_BYTES_MAX {
             let sent = match self.pieces.front() {
                 None => return Ok((written, Progress::Empty)),
+                Some(_) if self.is_one_packet() => self.send_copied(&socket, copy),
                 Some(Piece::Bytes { .. }) => self.send_bytes(&socket),
                 Some(Piece::Region { file, at, left }) => {
                     send_region(&socket, file, *at, *left, TURN_BYTES_MAX - written)
@@ -165,6 +207,21 @@ impl Output {
             self.consume(n);
         }
         Ok(filled)
+    }
+
+    /// Whether the output has several pieces, and one call can send all of them in one packet.
+    fn is_one_packet(&self) -> bool {
+        (2..=SLICES_MAX).contains(&self.pieces.len()) && self.bytes <= PACKET_BYTES
+    }
+
+    fn send_copied(&self, socket: &impl AsFd, copy: &mut RegionCopy) -> io::Result<usize> {
+        let mut copied = copy.load(&self.pieces)?;
+        let slices = self.pieces.iter().map(|piece| match piece {
+            Piece::Bytes { bytes, at } => IoSlice::new(&bytes[*at..]),
+            Piece::Region { left, .. } => IoSlice::new(copied.split_off(..*left).expect("each region was loaded")),
+        });
+        let slices: Vec<IoSlice<'_>> = slices.collect();
+        progress(rustix::net::sendmsg(socket, &slices, &mut SendAncillaryBuffer::default(), send_flags(false))?)
     }
 
     fn send_bytes(&self, socket: &impl AsFd) -> io::Result<usize> {
@@ -245,7 +302,6 @@ fn ended_early() -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read;
     use std::os::unix::net::UnixStream;
 
     use broker::Region;
@@ -268,31 +324,58 @@ mod tests {
                 .open(&dir.join("segment"), OpenMode::Truncate(storage::disposal::TEST_PERMIT))
                 .expect("a new file");
             file.write_at(&mut [IoSlice::new(b"0123456789")], 0).expect("room");
-            let mut output = Output::default();
-            output.push(Frame { bytes: b"first".to_vec(), ..Frame::default() });
             let region = |at, len| Region { file: file.clone(), at, len };
-            output.push(Frame {
-                bytes: b"abcdef".to_vec(),
-                splices: vec![
-                    Splice { at: 2, len: 3, id: 0 },
-                    Splice { at: 2, len: 1, id: 1 },
-                    Splice { at: 6, len: 2, id: 2 },
-                ],
-                regions: vec![region(4, 3), region(0, 1), region(8, 2)],
-            });
-            assert_eq!(output.bytes(), 17);
-            let (ours, mut theirs) = UnixStream::pair().expect("a pair");
-            if is_sendfile_refused {
-                // Linux answers EINVAL if the destination of sendfile has this flag.
-                rustix::fs::fcntl_setfl(&ours, rustix::fs::OFlags::APPEND).expect("an open socket");
-                assert!(sendfile(&ours, &file, 0, 1).is_none());
+            // The long tail keeps the second output from being sent as one packet.
+            for tail in [String::new(), "x".repeat(PACKET_BYTES)] {
+                let mut output = Output::default();
+                output.push(Frame { bytes: b"first".to_vec(), ..Frame::default() });
+                output.push(Frame {
+                    bytes: b"abcdef".to_vec(),
+                    splices: vec![
+                        Splice { at: 2, len: 3, id: 0 },
+                        Splice { at: 2, len: 1, id: 1 },
+                        Splice { at: 6, len: 2, id: 2 },
+                    ],
+                    regions: vec![region(4, 3), region(0, 1), region(8, 2)],
+                });
+                output.push_bytes(tail.clone().into_bytes());
+                let (ours, theirs) = UnixStream::pair().expect("a pair");
+                if is_sendfile_refused {
+                    // Linux answers EINVAL if the destination of sendfile has this flag.
+                    rustix::fs::fcntl_setfl(&ours, rustix::fs::OFlags::APPEND).expect("an open socket");
+                    assert!(sendfile(&ours, &file, 0, 1).is_none());
+                }
+                let reader = std::thread::spawn(|| io::read_to_string(theirs).expect("read"));
+                let written = output.write(&ours, &mut RegionCopy::default()).expect("written");
+                assert_eq!(written, (17 + tail.len(), Progress::Empty));
+                drop(ours);
+                assert_eq!(reader.join().expect("no panic"), format!("firstab4560cdef89{tail}"));
             }
-            assert_eq!(output.write(&ours).expect("written"), (17, Progress::Empty));
-            drop(ours);
-            let mut read = String::new();
-            theirs.read_to_string(&mut read).expect("read");
-            assert_eq!(read, "firstab4560cdef89");
         }
         std::fs::remove_dir_all(dir).expect("ours");
+    }
+
+    #[test]
+    fn a_copy_serves_only_its_own_regions_until_it_is_invalidated() {
+        let (disk, mut copy) = (MemDisk::default(), RegionCopy::default());
+        let [a, b] = ["/a", "/b"].map(|path| disk.open(path.as_ref(), OpenMode::Create).unwrap());
+        let put = |file: &FileRef, text: &str| file.write_at(&mut [IoSlice::new(text.as_bytes())], 0).unwrap();
+        let sent = |copy: &mut RegionCopy, file: &FileRef, at, len| {
+            let (mut output, (ours, theirs)) = (Output::default(), UnixStream::pair().unwrap());
+            let (splices, regions) = (vec![Splice { at: 1, len, id: 0 }], vec![Region { file: file.clone(), at, len }]);
+            output.push(Frame { bytes: b"<>".to_vec(), splices, regions });
+            output.write(ours, copy).and_then(|_| io::read_to_string(theirs)).map_err(|error| error.kind())
+        };
+        put(&a, "0123");
+        put(&b, "abcd");
+        for (file, at, len, text) in [(&a, 0, 2, "<01>"), (&a, 1, 2, "<12>"), (&a, 1, 3, "<123>"), (&b, 1, 3, "<bcd>")]
+        {
+            assert_eq!(sent(&mut copy, file, at, len).unwrap(), text);
+        }
+        put(&b, "ABCD");
+        assert_eq!(sent(&mut copy, &b, 1, 3).unwrap(), "<bcd>");
+        copy.invalidate();
+        assert_eq!(sent(&mut copy, &b, 1, 3).unwrap(), "<BCD>");
+        assert_eq!(sent(&mut copy, &b, 2, 3), Err(ErrorKind::UnexpectedEof));
     }
 }
