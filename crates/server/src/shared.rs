@@ -72,6 +72,8 @@ pub struct Shared {
     /// The owners of the connections that the first thread has handed over.
     owners: FxHashMap<Token, usize>,
     states: Vec<ThreadState>,
+    /// These threads are woken after the node is unlocked. Before that they would only wait for the lock.
+    wakeups: Vec<Arc<Waker>>,
     /// The processors that this process may use. A thread beyond them would preempt the holder of the lock.
     processors: usize,
     /// The counts of the other threads, until the first thread collects them.
@@ -96,6 +98,7 @@ impl Shared {
             links: FxHashMap::default(),
             owners: FxHashMap::default(),
             states: Vec::new(),
+            wakeups: Vec::new(),
             processors: std::thread::available_parallelism().map_or(usize::MAX, usize::from),
             metrics: Metrics::default(),
             unfinished: 0,
@@ -161,8 +164,7 @@ impl Shared {
     pub fn wake(&mut self, thread: usize) {
         let state = &mut self.states[thread];
         if std::mem::take(&mut state.is_asleep) {
-            // If this fails, the thread still wakes up for its next housekeeping.
-            let _ = state.waker.wake();
+            self.wakeups.push(state.waker.clone());
         }
     }
 
@@ -269,8 +271,13 @@ impl NodeLock {
     }
 
     pub fn unlock(&mut self) {
-        if let Some(mut shared) = self.held.take() {
-            shared.lock_held += self.locked_at.elapsed();
+        let Some(mut shared) = self.held.take() else { return };
+        shared.lock_held += self.locked_at.elapsed();
+        let wakeups = std::mem::take(&mut shared.wakeups);
+        drop(shared);
+        for waker in wakeups {
+            // If this fails, the thread still wakes up for its next housekeeping.
+            let _ = waker.wake();
         }
     }
 

@@ -13,6 +13,7 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
 use protocol::wire::Uuid;
+use rustc_hash::FxHashMap;
 
 use crate::Log;
 use crate::disk::{Disk, DiskRef, FileRef, OpenMode};
@@ -77,7 +78,7 @@ pub(crate) struct Witness {
     path: Option<PathBuf>,
     location: String,
     file: Option<FileRef>,
-    slots: BTreeMap<LogKey, (usize, LogEnd)>,
+    slots: FxHashMap<LogKey, (usize, LogEnd)>,
     free: Vec<usize>,
 }
 

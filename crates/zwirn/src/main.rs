@@ -25,6 +25,9 @@ use std::process::ExitCode;
 use crate::say::{complain, say};
 use tools::terminal::Terminal;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     // This sets environment variables, so it must run before any other thread starts.
     if let Err(why) = tools::apply_jvm_options(&|name| std::env::var(name).ok()) {

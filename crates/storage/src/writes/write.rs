@@ -75,19 +75,21 @@ impl Records {
     pub fn add(&mut self, head: &[u8], body: Payload<'_>, reserve: Option<u64>, queued_bytes: u64) {
         self.len += (head.len() + body.len()) as u64;
         self.reserve = self.reserve.max(reserve);
-        self.copy(head);
         let divisor = if queued_bytes < PROMPT_BYTES_MAX { SHARE_DIVISOR } else { 2 };
         match body.place().filter(|(buffer, _)| body.len() >= buffer.len() / divisor) {
-            Some((buffer, range)) => self.parts.push(Part::Shared(buffer.clone(), range)),
-            None => self.copy(&body),
+            Some((buffer, range)) => {
+                self.copy([head, &[]]);
+                self.parts.push(Part::Shared(buffer.clone(), range));
+            }
+            None => self.copy([head, &body]),
         }
     }
 
-    fn copy(&mut self, bytes: &[u8]) {
+    fn copy(&mut self, pieces: [&[u8]; 2]) {
         match self.parts.last_mut() {
-            _ if bytes.is_empty() => {}
-            Some(Part::Copied(last)) => last.extend_from_slice(bytes),
-            _ => self.parts.push(Part::Copied(bytes.to_vec())),
+            _ if pieces.iter().all(|piece| piece.is_empty()) => {}
+            Some(Part::Copied(last)) => pieces.iter().for_each(|piece| last.extend_from_slice(piece)),
+            _ => self.parts.push(Part::Copied(pieces.concat())),
         }
     }
 

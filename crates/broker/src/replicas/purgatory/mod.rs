@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::time::Now;
 use replication::PartitionKey;
+use rustc_hash::FxHashMap;
 
 pub(crate) use delete_records::{DeleteWait, NO_LOW_WATERMARK};
 pub(crate) use fetch::{FetchSource, FetchWait, FetchWaits};
@@ -42,14 +43,14 @@ struct Part {
 /// Invariants: each part refers to an existing wait, and each wait has `parts_left` parts.
 pub(crate) struct Waits<A> {
     next: u64,
-    waits: BTreeMap<u64, Wait<A>>,
-    by_partition: BTreeMap<PartitionKey, Vec<Part>>,
+    waits: FxHashMap<u64, Wait<A>>,
+    by_partition: FxHashMap<PartitionKey, Vec<Part>>,
     deadlines: BTreeSet<(i64, u64)>,
 }
 
 impl<A> Default for Waits<A> {
     fn default() -> Self {
-        Self { next: 0, waits: BTreeMap::new(), by_partition: BTreeMap::new(), deadlines: BTreeSet::new() }
+        Self { next: 0, waits: FxHashMap::default(), by_partition: FxHashMap::default(), deadlines: BTreeSet::new() }
     }
 }
 
@@ -73,7 +74,9 @@ impl<A: Delayed> Waits<A> {
     }
 
     pub fn keys(&self) -> Vec<PartitionKey> {
-        self.by_partition.keys().copied().collect()
+        let mut keys: Vec<PartitionKey> = self.by_partition.keys().copied().collect();
+        keys.sort_unstable();
+        keys
     }
 
     pub fn add(&mut self, answer: A, parts: &[(PartitionKey, (usize, usize), i64)], deadline_ms: i64) {
@@ -137,7 +140,7 @@ impl<A: Delayed> Waits<A> {
         let mut parts: BTreeMap<u64, usize> = BTreeMap::new();
         self.by_partition.values().flatten().for_each(|part| *parts.entry(part.wait).or_default() += 1);
         let expected = self.waits.iter().map(|(id, wait)| (*id, wait.parts_left));
-        assert!(parts.into_iter().eq(expected), "each request waits for as many parts as it has left");
+        assert_eq!(parts, expected.collect(), "each request waits for as many parts as it has left");
         assert_eq!(self.deadlines.len(), self.waits.len(), "each request has one deadline");
     }
 }
