@@ -35,6 +35,11 @@ impl Periodic {
         self.due_ms = self.due_ms.min(now.mono_ms + HURRY_MS);
     }
 
+    /// Runs the task at this time at the latest, but not sooner than [`Periodic::hurry`] would.
+    fn run_by(&mut self, due_ms: i64, now: Now) {
+        self.due_ms = self.due_ms.min(due_ms.max(now.mono_ms + HURRY_MS));
+    }
+
     /// Returns whether the task is due, and if so schedules the next run one period from now.
     pub fn is_due(&mut self, now: Now) -> bool {
         let is_due = now.mono_ms >= self.due_ms;
@@ -154,6 +159,9 @@ impl Replicas {
             if let Err(error) = pending.finish(&*self.disk) {
                 tracing::warn!(path = %pending.path().display(), %error, "a deleted partition's directory cannot be removed");
             }
+        }
+        if let Some(due_ms) = self.pending_deletions.iter().map(|(due_ms, _)| *due_ms).min() {
+            self.checkpoint.run_by(due_ms, world.now);
         }
         let (mut failed, mut entries) = (Vec::new(), Vec::new());
         for replica in self.all.values_mut() {
