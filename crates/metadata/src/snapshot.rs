@@ -194,7 +194,7 @@ mod tests {
             partition_epoch: 9,
         };
         image.topic_ids.insert("t".to_owned(), id);
-        let topic = Topic { name: "t".to_owned(), id, partitions: [(0, partition)].into() };
+        let topic = Topic { name: "t".to_owned(), id, partitions: [(0, Box::new(partition))].into() };
         image.topics.insert(id, topic);
         image.configs.insert(ConfigResource::topic("t"), [("retention.ms".to_owned(), "1".to_owned())].into());
         image.quotas.insert(vec![("user".to_owned(), None)], [("producer_byte_rate".to_owned(), 5.0)].into());

@@ -83,16 +83,14 @@ impl Partition {
         };
         let local = self.local;
         let Role::Leader(leader) = &mut self.role else { return None };
-        let epoch_of =
-            |id: i32| if id == local { -1 } else { leader.followers.get(&id).map_or(-1, |f| f.broker_epoch) };
+        let epoch_of = |id: i32| if id == local { -1 } else { leader.follower(id).map_or(-1, |f| f.broker_epoch) };
         if is_new {
             proposal.broker_epochs =
                 proposal.isr.iter().map(|id| broker_epoch(*id).unwrap_or_else(|| epoch_of(*id))).collect();
         }
         let isr = proposal.isr.iter().copied().zip(proposal.broker_epochs.iter().copied()).collect();
         let leaving = self.state.isr.iter().filter(|id| is_new && !proposal.isr.contains(id));
-        let lagging =
-            leaving.filter_map(|id| Some(leader.followers.get(id)?.lagging(*id, end, leader.since_ms(), now)));
+        let lagging = leaving.filter_map(|id| Some(leader.follower(*id)?.lagging(end, leader.since_ms(), now)));
         let lagging = lagging.collect();
         leader.pending = Some(PendingIsr { in_flight: true, ..proposal });
         let (leader_epoch, partition_epoch) = (self.state.leader_epoch, self.state.partition_epoch);
@@ -103,8 +101,8 @@ impl Partition {
         let Role::Leader(leader) = &self.role else { return None };
         let joining: Vec<i32> = leader
             .followers
-            .keys()
-            .copied()
+            .iter()
+            .map(|follower| follower.id)
             .filter(|id| !self.state.isr.contains(id) && self.may_join(*id, end, broker_epoch))
             .collect();
         if !joining.is_empty() {
@@ -114,13 +112,13 @@ impl Partition {
             return Some(PendingIsr { isr, is_expand: true, in_flight: false, broker_epochs: Vec::new() });
         }
         let lag = self.settings.lag_time_max_ms;
-        let lagging = |id: &i32| leader.followers.get(id).is_some_and(|f| !f.is_caught_up(end, lag, now));
+        let lagging = |id: &i32| leader.follower(*id).is_some_and(|f| !f.is_caught_up(end, lag, now));
         let (leaving, staying): (Vec<i32>, Vec<i32>) = self.state.isr.iter().copied().partition(|id| lagging(id));
         if leaving.is_empty() {
             return None;
         }
         for id in &leaving {
-            let follower = leader.followers.get(id).copied().unwrap_or_default();
+            let follower = leader.follower(*id).copied().unwrap_or_default();
             tracing::warn!(topic = %self.topic, partition = self.key.1, follower = id, follower_end = follower.log_end, leader_end = end, silent_ms = now.mono_ms.saturating_sub(follower.last_caught_up_ms), lag_time_max_ms = lag, "shrinking the ISR: a follower has fallen behind");
         }
         Some(PendingIsr { isr: staying, is_expand: false, in_flight: false, broker_epochs: Vec::new() })
@@ -130,7 +128,7 @@ impl Partition {
     /// broker epoch. A fetch from before a restart proves nothing about its disk.
     fn may_join(&self, id: i32, end: i64, broker_epoch: &dyn Fn(i32) -> Option<i64>) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let Some(follower) = leader.followers.get(&id) else { return false };
+        let Some(follower) = leader.follower(id) else { return false };
         if follower.log_end < 0 {
             return false;
         }

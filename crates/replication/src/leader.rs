@@ -1,8 +1,6 @@
 //! The leader's state: the position of each follower, and the high watermark that follows from
 //! them.
 
-use std::collections::BTreeMap;
-
 use protocol::time::Now;
 
 use crate::isr::{LaggingFollower, PendingIsr};
@@ -13,6 +11,7 @@ use crate::read::ReadRequest;
 /// (rule 3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Follower {
+    pub id: i32,
     /// −1 until it has fetched in this epoch, and again once the leader has discarded its position.
     pub log_end: i64,
     pub log_start: i64,
@@ -29,7 +28,8 @@ pub struct Follower {
 pub struct Leader {
     /// The start offset of this leader's epoch.
     pub(crate) epoch_start: i64,
-    pub(crate) followers: BTreeMap<i32, Follower>,
+    /// They are sorted by id.
+    pub(crate) followers: Vec<Follower>,
     pub(crate) pending: Option<PendingIsr>,
     pub(crate) retry_ms: i64,
     since_ms: i64,
@@ -37,7 +37,7 @@ pub struct Leader {
 
 impl Leader {
     pub(crate) fn new(epoch_start: i64, now: Now) -> Self {
-        Self { epoch_start, followers: BTreeMap::new(), pending: None, retry_ms: i64::MIN, since_ms: now.mono_ms }
+        Self { epoch_start, followers: Vec::new(), pending: None, retry_ms: i64::MIN, since_ms: now.mono_ms }
     }
 
     /// Starts a new epoch. ISR members count as caught up now, so that none is removed before it
@@ -45,8 +45,8 @@ impl Leader {
     pub(crate) fn reset_followers(&mut self, state: &PartitionState, local: i32, end: i64, now: Now) {
         self.followers.clear();
         self.set_replicas(state, local, now);
-        for (id, follower) in &mut self.followers {
-            follower.last_fetch_leader_end = if state.isr.contains(id) { end } else { 0 };
+        for follower in &mut self.followers {
+            follower.last_fetch_leader_end = if state.isr.contains(&follower.id) { end } else { 0 };
         }
     }
 
@@ -54,35 +54,41 @@ impl Leader {
     /// first fetch. A member that has left must fetch again before it can rejoin (rule 7).
     pub(crate) fn admit(&mut self, before: &[i32], isr: &[i32], now: Now) {
         for id in before.iter().filter(|id| !isr.contains(id)) {
-            if let Some(follower) = self.followers.get_mut(id) {
+            if let Some(follower) = self.follower_mut(*id) {
                 follower.log_end = -1;
             }
         }
         for id in isr.iter().filter(|id| !before.contains(id)) {
-            if let Some(follower) = self.followers.get_mut(id) {
+            if let Some(follower) = self.follower_mut(*id) {
                 follower.last_caught_up_ms = follower.last_caught_up_ms.max(now.mono_ms);
             }
         }
     }
 
     pub(crate) fn set_replicas(&mut self, state: &PartitionState, local: i32, now: Now) {
-        self.followers.retain(|id, _| state.replicas.contains(id));
-        for id in state.replicas.iter().filter(|id| **id != local) {
-            let caught_up = if state.isr.contains(id) { now.mono_ms } else { i64::MIN };
-            self.followers.entry(*id).or_insert(Follower {
+        self.followers.retain(|follower| state.replicas.contains(&follower.id));
+        for &id in state.replicas.iter().filter(|id| **id != local) {
+            let Err(at) = self.followers.binary_search_by_key(&id, |follower| follower.id) else { continue };
+            let follower = Follower {
+                id,
                 log_end: -1,
                 log_start: -1,
-                last_caught_up_ms: caught_up,
+                last_caught_up_ms: if state.isr.contains(&id) { now.mono_ms } else { i64::MIN },
                 last_fetch_leader_end: 0,
                 last_fetch_ms: i64::MIN,
                 broker_epoch: -1,
                 keeps_up: false,
-            });
+            };
+            self.followers.insert(at, follower);
         }
     }
 
-    pub fn followers(&self) -> &BTreeMap<i32, Follower> {
-        &self.followers
+    pub(crate) fn follower(&self, id: i32) -> Option<&Follower> {
+        self.followers.iter().find(|follower| follower.id == id)
+    }
+
+    fn follower_mut(&mut self, id: i32) -> Option<&mut Follower> {
+        self.followers.iter_mut().find(|follower| follower.id == id)
     }
 
     pub fn since_ms(&self) -> i64 {
@@ -121,10 +127,10 @@ impl Follower {
     }
 
     /// Describes a follower that is about to leave the ISR.
-    pub(crate) fn lagging(&self, id: i32, leader_end: i64, since_ms: i64, now: Now) -> LaggingFollower {
+    pub(crate) fn lagging(&self, leader_end: i64, since_ms: i64, now: Now) -> LaggingFollower {
         let has_fetched = self.last_fetch_ms > i64::MIN;
         LaggingFollower {
-            id,
+            id: self.id,
             log_end: (self.log_end >= 0).then_some(self.log_end),
             leader_end,
             behind_ms: now.mono_ms - self.last_caught_up_ms.max(since_ms),
@@ -158,7 +164,7 @@ impl Partition {
             return false;
         }
         let Role::Leader(leader) = &mut self.role else { return false };
-        let Some(follower) = leader.followers.get_mut(&id) else { return false };
+        let Some(follower) = leader.follower_mut(id) else { return false };
         let before = follower.log_end;
         follower.on_fetch(request.offset, log_start, end, broker_epoch, now);
         before != request.offset && self.maybe_advance()
@@ -166,7 +172,7 @@ impl Partition {
 
     /// Whether this replica leads and does not know the follower's log end.
     pub fn is_position_unknown(&self, id: i32) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.followers.get(&id).is_some_and(|f| f.log_end < 0))
+        matches!(&self.role, Role::Leader(leader) if leader.follower(id).is_some_and(|f| f.log_end < 0))
     }
 
     /// Rule 7: discards the position of each follower outside the ISR that has stopped fetching or whose log is offline.
@@ -175,7 +181,8 @@ impl Partition {
         let Role::Leader(leader) = &mut self.role else { return false };
         let proposed = leader.pending.as_ref().map_or(&[][..], |pending| &pending.isr);
         let mut any = false;
-        for (id, follower) in &mut leader.followers {
+        for follower in &mut leader.followers {
+            let id = &follower.id;
             if follower.log_end < 0 || self.state.isr.contains(id) || proposed.contains(id) {
                 continue;
             }
@@ -190,7 +197,7 @@ impl Partition {
     pub(crate) fn before_append(&mut self, now: Now) {
         let end = self.log.written_end();
         if let Role::Leader(leader) = &mut self.role {
-            leader.followers.values_mut().for_each(|f| f.on_leader_append(end, now));
+            leader.followers.iter_mut().for_each(|f| f.on_leader_append(end, now));
         }
     }
 
@@ -198,7 +205,7 @@ impl Partition {
     /// (KIP-107). Returns `None` unless this replica leads.
     pub fn low_watermark(&self, is_alive: impl Fn(i32) -> bool) -> Option<i64> {
         let Role::Leader(leader) = &self.role else { return None };
-        let others = leader.followers.iter().filter(|(id, _)| is_alive(**id)).map(|(_, f)| f.log_start);
+        let others = leader.followers.iter().filter(|f| is_alive(f.id)).map(|f| f.log_start);
         Some(others.fold(self.log.log_start_offset(), i64::min))
     }
 
@@ -207,9 +214,8 @@ impl Partition {
     pub fn nearest_follower(&self, offset: i64, is_near: impl Fn(i32) -> bool) -> Option<i32> {
         let Role::Leader(leader) = &self.role else { return None };
         let has_offset = |f: &Follower| f.log_end >= offset && (0..=offset).contains(&f.log_start);
-        let near =
-            leader.followers.iter().filter(|(id, f)| self.state.isr.contains(id) && has_offset(f) && is_near(**id));
-        near.max_by_key(|(id, f)| (f.log_end, f.last_caught_up_ms, **id)).map(|(id, _)| *id)
+        let near = leader.followers.iter().filter(|f| self.state.isr.contains(&f.id) && has_offset(f) && is_near(f.id));
+        near.max_by_key(|f| (f.log_end, f.last_caught_up_ms, f.id)).map(|f| f.id)
     }
 
     pub fn is_replica(&self, id: i32) -> bool {
@@ -227,8 +233,8 @@ impl Partition {
                 return false;
             }
             let joining = leader.pending.as_ref().filter(|p| p.is_expand).map_or(&[][..], |p| &p.isr);
-            for (id, follower) in &leader.followers {
-                let in_sync = self.state.isr.contains(id) || joining.contains(id);
+            for follower in &leader.followers {
+                let in_sync = self.state.isr.contains(&follower.id) || joining.contains(&follower.id);
                 if in_sync {
                     to = to.min(follower.log_end);
                 }

@@ -15,6 +15,8 @@ use tracing_subscriber::fmt::MakeWriter;
 
 /// The buffer for a stalled reader. It holds about ten thousand lines, more than a start with many partitions logs.
 const WAITING_BYTES_MAX: usize = 1024 * 1024;
+/// The writer thread collects lines for this long after each write, so that a burst of lines does not wake it for each one.
+const COLLECT_TIME: Duration = Duration::from_millis(1);
 /// How long an exiting process waits for its last lines to be written.
 pub const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -113,8 +115,11 @@ impl Lines {
         } else {
             waiting.text.extend_from_slice(line);
         }
+        let is_asleep = !waiting.is_writing;
         drop(waiting);
-        self.changed.notify_all();
+        if is_asleep {
+            self.changed.notify_all();
+        }
     }
 
     /// Waits for lines, and returns them with the number of lines dropped after them.
@@ -167,6 +172,7 @@ impl<W: Write> Writer<W> {
         loop {
             let (text, dropped) = lines.take();
             LOST.fetch_add(self.write(&text, dropped), Ordering::Relaxed);
+            std::thread::sleep(COLLECT_TIME);
         }
     }
 

@@ -240,7 +240,7 @@ fn heal(world: &mut World) {
 /// The partitions of the producers' topic as one node knows them.
 fn partitions(world: &World, id: i32) -> Vec<Partition> {
     let topic = world.hosts[&id].node.as_ref().and_then(|node| node.image().topic(TOPIC));
-    topic.iter().flat_map(|topic| topic.partitions.values().cloned()).collect()
+    topic.iter().flat_map(|topic| topic.partitions.values().map(|p| (**p).clone())).collect()
 }
 
 fn consumer_positions(world: &World) -> Vec<i64> {

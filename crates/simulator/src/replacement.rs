@@ -78,7 +78,7 @@ impl Run<'_> {
     fn partitions(&self) -> Vec<Partition> {
         let nodes = self.world.hosts.values().filter_map(|host| host.node.as_ref());
         let topic = nodes.max_by_key(|node| node.status().metadata_offset).and_then(|node| node.image().topic(TOPIC));
-        topic.into_iter().flat_map(|topic| topic.partitions.values().cloned()).collect()
+        topic.into_iter().flat_map(|topic| topic.partitions.values().map(|p| (**p).clone())).collect()
     }
 
     fn is_healthy(&self, without: Option<i32>) -> bool {

@@ -2,7 +2,7 @@
 //! `leader-epoch-checkpoint`.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 
 use crate::checkpoint;
 use crate::disk::DiskRef;
@@ -28,7 +28,7 @@ pub struct EpochEnd {
 #[derive(Clone)]
 pub struct LeaderEpochs {
     disk: DiskRef,
-    path: PathBuf,
+    path: Box<Path>,
     entries: Vec<EpochEntry>,
     /// The file was replaced since the last flush.
     is_dirty: bool,
@@ -36,8 +36,9 @@ pub struct LeaderEpochs {
 
 impl LeaderEpochs {
     /// A missing or damaged file gives no entries, and recovery reads them from the batches.
-    pub fn open(disk: DiskRef, dir: &std::path::Path) -> LeaderEpochs {
-        let mut epochs = LeaderEpochs { disk, path: dir.join(FILE), entries: Vec::new(), is_dirty: false };
+    pub fn open(disk: DiskRef, dir: &Path) -> LeaderEpochs {
+        let mut epochs =
+            LeaderEpochs { disk, path: dir.join(FILE).as_path().into(), entries: Vec::new(), is_dirty: false };
         if let Err(error) = epochs.load() {
             tracing::warn!(%error, "the leader epochs cannot be read and are rebuilt from the batches");
         }
@@ -107,8 +108,8 @@ impl LeaderEpochs {
     }
 
     /// The file's path, if the log's next flush must sync it.
-    pub(crate) fn unsynced(&self) -> Option<&std::path::Path> {
-        self.is_dirty.then_some(&self.path)
+    pub(crate) fn unsynced(&self) -> Option<&Path> {
+        self.is_dirty.then_some(&*self.path)
     }
 
     pub(crate) fn on_flush_begun(&mut self) {
@@ -172,8 +173,8 @@ impl LeaderEpochs {
     }
 
     /// The log's directory was renamed.
-    pub(crate) fn moved_to(&mut self, dir: &std::path::Path) {
-        self.path = dir.join(FILE);
+    pub(crate) fn moved_to(&mut self, dir: &Path) {
+        self.path = dir.join(FILE).into();
     }
 
     /// Drops all entries and removes the file before it returns.

@@ -6,7 +6,7 @@
 //! plausibility check is rebuilt from the segment.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 use crate::checkpoint::is_full;
@@ -86,7 +86,7 @@ impl IndexEntry for Stamp {
 }
 
 pub struct Index<E> {
-    path: PathBuf,
+    path: Box<Path>,
     base_offset: i64,
     entries: Vec<E>,
     written: usize,
@@ -96,16 +96,16 @@ pub struct Index<E> {
 }
 
 impl<E: IndexEntry> Index<E> {
-    pub fn create(writes: &Arc<WriteQueue>, path: PathBuf, base_offset: i64, bytes_max: u64) -> io::Result<Self> {
+    pub fn create(writes: &Arc<WriteQueue>, path: &Path, base_offset: i64, bytes_max: u64) -> io::Result<Self> {
         let entries_max = (bytes_max as usize / E::SIZE).max(1);
-        writes.submit(Write::ResizeIndex { path: path.clone(), keep: 0, len: (entries_max * E::SIZE) as u64 })?;
-        Ok(Self { path, base_offset, entries: Vec::new(), written: 0, entries_max, is_loaded: true })
+        writes.submit(Write::ResizeIndex { path: path.to_owned(), keep: 0, len: (entries_max * E::SIZE) as u64 })?;
+        Ok(Self { path: path.into(), base_offset, entries: Vec::new(), written: 0, entries_max, is_loaded: true })
     }
 
     /// Creates an index for an existing file without reading it.
-    pub fn unloaded(path: PathBuf, base_offset: i64, bytes_max: u64) -> Self {
+    pub fn unloaded(path: &Path, base_offset: i64, bytes_max: u64) -> Self {
         let entries_max = (bytes_max as usize / E::SIZE).max(1);
-        Self { path, base_offset, entries: Vec::new(), written: 0, entries_max, is_loaded: false }
+        Self { path: path.into(), base_offset, entries: Vec::new(), written: 0, entries_max, is_loaded: false }
     }
 
     /// A copy with the last few entries for which `is_before` holds. The copy of an unloaded index reads the whole file.
@@ -174,8 +174,8 @@ impl<E: IndexEntry> Index<E> {
     }
 
     /// The log's directory was renamed.
-    pub fn moved_to(&mut self, dir: &std::path::Path) {
-        self.path = dir.join(self.path.file_name().unwrap_or_default());
+    pub fn moved_to(&mut self, dir: &Path) {
+        self.path = dir.join(self.path.file_name().unwrap_or_default()).into();
     }
 
     /// Drops all entries. A file that cannot be opened is removed, so that a new one can take its place.
@@ -224,7 +224,7 @@ impl<E: IndexEntry> Index<E> {
             entry.encode(self.base_offset, &mut bytes);
         }
         let at = (self.written * E::SIZE) as u64;
-        match writes.submit(Write::IndexEntries { path: self.path.clone(), at, bytes }) {
+        match writes.submit(Write::IndexEntries { path: self.path.to_path_buf(), at, bytes }) {
             // The entries stay pending. The batch is already in the segment, so its append must not
             // fail.
             Err(error) if is_full(&error) => return Ok(()),
@@ -241,13 +241,13 @@ impl<E: IndexEntry> Index<E> {
         }
         self.write(writes)?;
         let len = (self.written * E::SIZE) as u64;
-        writes.submit(Write::ResizeIndex { path: self.path.clone(), keep: len, len })
+        writes.submit(Write::ResizeIndex { path: self.path.to_path_buf(), keep: len, len })
     }
 
     /// Pads the file to its active length again.
     pub fn unseal(&mut self, writes: &Arc<WriteQueue>) -> io::Result<()> {
         let (keep, len) = ((self.written * E::SIZE) as u64, (self.entries_max.max(self.written) * E::SIZE) as u64);
-        writes.submit(Write::ResizeIndex { path: self.path.clone(), keep, len })
+        writes.submit(Write::ResizeIndex { path: self.path.to_path_buf(), keep, len })
     }
 
     /// Keeps the prefix of entries for which `keep` holds, in memory only.

@@ -205,12 +205,11 @@ pub struct Log {
     pub(crate) snapshot_bytes: u64,
     pub(crate) interim_snapshot: Option<i64>,
     /// The producer state as of the previous interim snapshot step.
-    pub(crate) earlier_producers: Option<ProducerStates>,
+    pub(crate) earlier_producers: Option<Box<ProducerStates>>,
     /// The cleaner's last pass has compacted everything below this offset.
     pub(crate) cleaned_upto: Option<i64>,
     /// The cancellation flag of the running cleaner pass.
     pub(crate) cleaning: Option<Arc<AtomicBool>>,
-    pub(crate) scratch: Scratch,
 }
 
 impl Log {
@@ -356,7 +355,7 @@ impl Log {
         let (verification, has_sequence) = match origin {
             AppendOrigin::Internal => return Ok(SequenceCheck::Next),
             AppendOrigin::Marker { transaction_version } => {
-                let (_, coordinator_epoch) = self.marker_of(batch).ok_or(ErrorCode::CorruptMessage)?;
+                let (_, coordinator_epoch) = Log::marker_of(batch).ok_or(ErrorCode::CorruptMessage)?;
                 self.producers.check_marker(header, coordinator_epoch, transaction_version)?;
                 return Ok(SequenceCheck::Next);
             }
@@ -470,7 +469,7 @@ impl Log {
         if header.is_transactional() {
             self.verifications.settle(header);
         }
-        let marker = if header.is_control() { self.marker_of(batch) } else { None };
+        let marker = if header.is_control() { Log::marker_of(batch) } else { None };
         let Some(aborted) = self.producers.update(header, marker) else { return Ok(()) };
         self.unwritten_aborts.push(aborted);
         self.active_aborts.push(aborted);
@@ -489,9 +488,10 @@ impl Log {
         Ok(())
     }
 
-    fn marker_of(&mut self, batch: &[u8]) -> Option<(ControlRecordType, i32)> {
+    fn marker_of(batch: &[u8]) -> Option<(ControlRecordType, i32)> {
         let batch = Batch::parse(batch).ok()?;
-        let record = batch.records(&mut self.scratch).ok()?.next()?.ok()?;
+        let mut scratch = Scratch::default();
+        let record = batch.records(&mut scratch).ok()?.next()?.ok()?;
         let kind = ControlRecordType::parse(record.key?)?;
         let epoch = record.value?.get(2..6)?.first_chunk().map(|b| i32::from_be_bytes(*b))?;
         matches!(kind, ControlRecordType::Abort | ControlRecordType::Commit).then_some((kind, epoch))
@@ -558,7 +558,7 @@ impl Log {
         // A snapshot keeps one batch per producer, and a replay keeps five. Writing the state of
         // the previous step makes recovery replay the batches that an active producer may still
         // retry.
-        let Some(earlier) = self.earlier_producers.replace(self.producers.clone()) else { return Ok(()) };
+        let Some(earlier) = self.earlier_producers.replace(Box::new(self.producers.clone())) else { return Ok(()) };
         self.write_snapshot(&earlier)?;
         self.remove_interim_snapshot()?;
         self.interim_snapshot = Some(earlier.end_offset);
@@ -695,7 +695,6 @@ impl Log {
             earlier_producers: None,
             cleaned_upto: None,
             cleaning: None,
-            scratch: Scratch::default(),
         }
     }
 }

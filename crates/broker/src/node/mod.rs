@@ -95,6 +95,8 @@ pub struct Node {
     cluster_id: String,
     image: MetadataImage,
     delta: MetadataDelta,
+    /// Committed records wait for the next turn.
+    is_replay_due: bool,
 
     gateway: Gateway,
     links: Links<Pending>,
@@ -264,6 +266,7 @@ impl Node {
     fn full_turn(&mut self, now: Now) {
         self.schedule.require_full_turn();
         self.check_clocks(now);
+        self.replay_if_due(now);
         self.links.tick(now, &mut self.effects);
         self.gateway.end_throttles(now, &mut self.effects);
         self.gateway.free_stuck_producers(now, &mut self.effects);
@@ -328,6 +331,9 @@ impl Node {
     }
 
     fn components_deadline(&self) -> i64 {
+        if self.is_replay_due {
+            return i64::MIN;
+        }
         let mut at =
             self.links.next_deadline().min(self.quorum.raft().next_deadline()).min(self.forwarder.next_deadline());
         at = at.min(self.controller.next_deadline());

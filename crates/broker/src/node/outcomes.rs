@@ -288,11 +288,9 @@ impl Node {
                 self.peers.on_contact(&peer, contact, self.quorum.raft(), &world!(self, now));
             }
             Outcome::Flush(of, work) => self.flush(Task::Quorum(of), work, now),
-            Outcome::Committed => match self.quorum.replay(&mut self.image, &mut self.delta) {
-                Ok(()) => self.on_image_changed(now),
-                Err(why) => self.fail(why),
-            },
+            Outcome::Committed => self.on_committed(now),
             Outcome::LeaderChanged { leader, epoch, is_me } => {
+                self.replay_if_due(now);
                 self.record(EventKind::QuorumLeader { leader: leader.unwrap_or(-1), epoch }, now);
                 self.on_quorum_leader(leader, epoch, is_me, now);
             }

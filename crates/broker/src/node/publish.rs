@@ -10,7 +10,30 @@ use super::Node;
 use crate::registration::lifecycle::State;
 use crate::settings;
 
+/// Applying this many records takes milliseconds.
+const LARGE_COMMIT_RECORDS: i64 = 500;
+
 impl Node {
+    /// The active controller applies a large commit in its next turn. The other nodes then learn of the commit first and
+    /// apply it at the same time, instead of afterwards.
+    pub(super) fn on_committed(&mut self, now: Now) {
+        let unapplied = self.quorum.raft().high_watermark().unwrap_or(0) - self.quorum.applied();
+        self.is_replay_due = true;
+        if unapplied < LARGE_COMMIT_RECORDS || !self.controller.is_active() {
+            self.replay_if_due(now);
+        }
+    }
+
+    pub(super) fn replay_if_due(&mut self, now: Now) {
+        if !std::mem::take(&mut self.is_replay_due) {
+            return;
+        }
+        match self.quorum.replay(&mut self.image, &mut self.delta) {
+            Ok(()) => self.on_image_changed(now),
+            Err(why) => self.fail(why),
+        }
+    }
+
     /// Runs after new records were applied to the image.
     pub(super) fn on_image_changed(&mut self, now: Now) {
         if self.has_failed {

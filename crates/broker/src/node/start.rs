@@ -121,6 +121,7 @@ impl Node {
             inspection: Inspection::default(),
             shutdown: Shutdown::No,
             has_failed: false,
+            is_replay_due: false,
             cluster_id,
             file_config: config.clone(),
             config,

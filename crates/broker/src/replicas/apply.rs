@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 
 use metadata::config::TopicConfig;
 use metadata::{ConfigResource, MetadataDelta, image};
@@ -20,14 +21,13 @@ impl Replicas {
         for key in keys {
             let Some(topic) = world.image.topics.get(&key.0) else { continue };
             let Some(state) = topic.partitions.get(&key.1) else { continue };
-            let (name, state) = (topic.name.clone(), state.clone());
-            self.track_leader_change(key, &state, world);
+            self.track_leader_change(key, state, world);
             if self.truncating.contains_key(&key) {
                 continue;
             }
             if !state.replicas.contains(&world.config.node_id) {
                 self.remove_replica(key, Deletion::Reassigned, world);
-            } else if let Err(error) = self.apply_partition(key, &name, &state, world) {
+            } else if let Err(error) = self.apply_partition(key, &topic.name, state, world) {
                 // A replica without a log is offline, whatever the error. One with a log fails with its directory.
                 if !self.all.contains_key(&key) {
                     self.offline.replicas.insert(key);
@@ -179,10 +179,10 @@ impl Replicas {
     }
 
     /// Caches the last topic's configuration, because the partitions of a topic usually arrive together.
-    fn config_of_new(&mut self, topic: &str, world: &World<'_>) -> TopicConfig {
+    fn config_of_new(&mut self, topic: &str, world: &World<'_>) -> Arc<TopicConfig> {
         let last = &mut self.new.config;
         if last.as_ref().is_none_or(|(name, _)| name != topic) {
-            *last = Some((topic.to_owned(), settings::topic_config(world.image, world.config, topic)));
+            *last = Some((topic.to_owned(), Arc::new(settings::topic_config(world.image, world.config, topic))));
         }
         last.as_ref().expect("set above").1.clone()
     }
@@ -292,7 +292,7 @@ impl Replicas {
             future.log.update_config(log_config.clone());
         }
         replica.partition.log_mut().update_config(log_config);
-        replica.topic_config = config;
+        replica.topic_config = Arc::new(config);
         replica.throttled = throttled;
         self.touched.push(key);
     }

@@ -140,7 +140,7 @@ struct Replica {
     partition: Partition,
     /// Index into the node's log directories.
     dir: usize,
-    topic_config: TopicConfig,
+    topic_config: Arc<TopicConfig>,
     throttled: ThrottleState,
     /// The lag in records as of the last fetch response.
     behind: i64,
@@ -163,7 +163,7 @@ struct Replica {
 }
 
 impl Replica {
-    pub fn new(partition: Partition, dir: usize, topic_config: TopicConfig) -> Self {
+    pub fn new(partition: Partition, dir: usize, topic_config: Arc<TopicConfig>) -> Self {
         let flushed_segments = partition.log().segment_count();
         let throttled = ThrottleState::default();
         Self {

@@ -1,6 +1,7 @@
 //! Replicas whose logs do not exist yet. Workers create the logs, and requests wait for them in `request_holds`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use metadata::config::TopicConfig;
 use metadata::{MetadataImage, image};
@@ -23,7 +24,7 @@ pub(crate) struct NewReplicas {
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
     /// The cached configuration of the most recent new replica's topic.
-    pub config: Option<(String, TopicConfig)>,
+    pub config: Option<(String, Arc<TopicConfig>)>,
 }
 
 impl NewReplicas {

@@ -182,3 +182,21 @@ fn a_leader_that_has_just_stalled_does_not_call_an_offset_out_of_range() {
     cluster.run(3_000);
     assert_eq!(cluster.fetch(leader, topic, 5).0, ErrorCode::OffsetOutOfRange);
 }
+
+/// The controller applies such a commit one turn after it has announced it.
+#[test]
+fn a_failover_of_many_partitions_reaches_every_node() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let controller = cluster.active_controller();
+    let topic = cluster.create_topic(controller, "t", 600, 3);
+    let victim = controller % 3 + 1;
+    cluster.run(100);
+    cluster.kill(victim);
+    cluster.run(100);
+    for id in cluster.ids() {
+        let partitions = &cluster.node(id).unwrap().image().topics[&topic].partitions;
+        let moved = partitions.values().filter(|p| p.has_leader() && !p.isr.contains(&victim));
+        assert_eq!(moved.count(), 600, "node {id}");
+    }
+}

@@ -10,24 +10,55 @@ use super::partition_change::{Election, PartitionChange};
 use super::{ApiError, Controller, ControllerResult, RECORDS_MAX_PER_OPERATION, Record, outcome, own, refused};
 use crate::image::Partition;
 
+/// The part of a topic's configuration that partition changes depend on.
+#[derive(Clone, Copy)]
+struct ElectionRules {
+    topic: Uuid,
+    min_isr: usize,
+    election: Election,
+}
+
 impl Controller {
     pub(super) fn partitions<'a>(
         &'a self,
         wanted: impl Fn(&Partition) -> bool + 'a,
     ) -> impl Iterator<Item = (Uuid, i32, &'a Partition)> {
-        let all = self.image.topics.values().flat_map(|t| t.partitions.iter().map(|(n, p)| (t.id, *n, p)));
+        let all = self.image.topics.values().flat_map(|t| t.partitions.iter().map(|(n, p)| (t.id, *n, &**p)));
         all.filter(move |(_, _, p)| wanted(p))
     }
 
     /// Starts a change from the partition's current state. It allows unclean elections if the topic does.
     pub(super) fn change<'a>(&'a self, topic: Uuid, number: i32, partition: &'a Partition) -> PartitionChange<'a> {
-        let mut change = PartitionChange::new(&self.image, topic, number, partition, self.effective_min_isr(topic));
+        self.change_by(self.election_rules(topic), (topic, number, partition))
+    }
+
+    /// Like [`Controller::change`], but it resolves a topic's configuration once for all its partitions.
+    fn changes<'a>(
+        &'a self,
+        partitions: impl Iterator<Item = (Uuid, i32, &'a Partition)>,
+    ) -> impl Iterator<Item = PartitionChange<'a>> {
+        let mut last: Option<ElectionRules> = None;
+        partitions.map(move |partition @ (topic, ..)| {
+            last.take_if(|rules| rules.topic != topic);
+            self.change_by(*last.get_or_insert_with(|| self.election_rules(topic)), partition)
+        })
+    }
+
+    fn election_rules(&self, topic: Uuid) -> ElectionRules {
+        let name = self.image.topics.get(&topic).map_or("", |t| t.name.as_str());
+        let election = if self.unclean_election_is_enabled(name) { Election::Unclean } else { Election::Online };
+        ElectionRules { topic, min_isr: self.effective_min_isr(topic), election }
+    }
+
+    fn change_by<'a>(
+        &'a self,
+        rules: ElectionRules,
+        (topic, number, partition): (Uuid, i32, &'a Partition),
+    ) -> PartitionChange<'a> {
+        let mut change = PartitionChange::new(&self.image, topic, number, partition, rules.min_isr);
         change.recovery = Some(&self.recovery);
         change.unfit = self.evacuations.unfit_leaders(partition, false);
-        let name = self.image.topics.get(&topic).map_or("", |t| t.name.as_str());
-        if self.unclean_election_is_enabled(name) {
-            change.election = Election::Unclean;
-        }
+        change.election = rules.election;
         change
     }
 
@@ -36,12 +67,11 @@ impl Controller {
         partitions: impl Iterator<Item = (Uuid, i32, &'a Partition)>,
         adjust: impl Fn(&mut PartitionChange<'a>),
     ) -> Vec<Record> {
-        let changes = partitions.filter_map(|(topic, number, partition)| {
-            let mut change = self.change(topic, number, partition);
+        let records = self.changes(partitions).filter_map(|mut change| {
             adjust(&mut change);
             change.build().map(MetadataRecord::PartitionChange)
         });
-        changes.collect()
+        records.collect()
     }
 
     /// Removes the broker from every ISR and moves its leaderships.
@@ -125,8 +155,7 @@ impl Controller {
 
     /// Elects leaders for leaderless partitions whose topic allows unclean elections.
     pub(super) fn unclean_elections(&self, elections_max: usize) -> Vec<Record> {
-        let changes = self.partitions(|p| !p.has_leader()).filter_map(|(topic, number, partition)| {
-            let change = self.change(topic, number, partition);
+        let changes = self.changes(self.partitions(|p| !p.has_leader())).filter_map(|change| {
             let is_wanted = change.election == Election::Unclean;
             change.build().filter(|_| is_wanted).map(MetadataRecord::PartitionChange)
         });

@@ -167,7 +167,7 @@ impl Cluster {
     }
 
     pub fn partition(&self, topic: &str) -> Partition {
-        self.committed.topic(topic).expect("topic").partitions[&0].clone()
+        *self.committed.topic(topic).expect("topic").partitions[&0].clone()
     }
 
     pub fn alter_isr(&mut self, topic: &str, isr: &[i32]) -> ErrorCode {
