@@ -50,7 +50,12 @@ pub const TOOL_MAX: Duration = Duration::from_secs(90);
 
 impl Env {
     pub fn new(root: &Path) -> Result<Env, String> {
-        let binary = release_binary(root)?;
+        Env::of_profile(root, "release")
+    }
+
+    /// Uses the binary of this Cargo profile.
+    pub fn of_profile(root: &Path, profile: &str) -> Result<Env, String> {
+        let binary = binary_of(root, profile)?;
         let stories = target_dir(root).join("stories");
         Ok(Env { binary, kafka: Kafka::get(root), stories, jvm: Mutex::new(None), skips: Mutex::default() })
     }
@@ -127,13 +132,17 @@ impl Env {
     }
 }
 
-/// Builds the release binary, unless `ZWIRN_BINARY` names another that understands the same commands.
 pub fn release_binary(root: &Path) -> Result<PathBuf, String> {
+    binary_of(root, "release")
+}
+
+/// Builds the binary, unless `ZWIRN_BINARY` names another that understands the same commands.
+fn binary_of(root: &Path, profile: &str) -> Result<PathBuf, String> {
     let binary = match std::env::var_os("ZWIRN_BINARY") {
         Some(binary) => PathBuf::from(binary),
         None => {
-            cargo(root, &["build", "--quiet", "--release", "-p", "zwirn"])?;
-            target_dir(root).join("release/zwirn")
+            cargo(root, &["build", "--quiet", "--profile", profile, "-p", "zwirn"])?;
+            target_dir(root).join(profile).join("zwirn")
         }
     };
     binary.canonicalize().map_err(|e| format!("{}: {e}", binary.display()))

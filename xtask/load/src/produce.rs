@@ -13,8 +13,8 @@ use crate::nodes::{Nodes, PATIENCE, own_cpu};
 use crate::reader::{Begin, Reader};
 use crate::target::Target;
 
-/// The backlog from topic creation is drained before the measurement, for at most this long.
-const CATCH_UP_MAX: Duration = Duration::from_secs(15);
+/// The backlog from topic creation is drained before the measurement, for at most this many warm-up periods.
+const CATCH_UP_PERIODS: u32 = 5;
 /// The pacing interval.
 const TICK: Duration = Duration::from_millis(1);
 
@@ -140,7 +140,7 @@ impl Run<'_> {
             let now = Instant::now();
             if now >= self.begins && self.before.is_none() {
                 let is_late = self.load.mb_per_second > 0.0 && self.producers.iter().any(Connection::is_late);
-                if is_late && now < start + self.load.warm_up + CATCH_UP_MAX {
+                if is_late && now < start + self.load.warm_up * (1 + CATCH_UP_PERIODS) {
                     self.begins = now + TICK;
                 } else {
                     self.begin_to_measure(now)?;

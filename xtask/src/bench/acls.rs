@@ -4,7 +4,6 @@
 use std::fs;
 use std::path::Path;
 
-use acceptance::env::Env;
 use acceptance::process;
 use acceptance::secured::{self, PLAIN};
 
@@ -13,7 +12,7 @@ use super::figures::{Figure, load, load_program, print_table};
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let options = Options::parse(args, 10)?;
-    let (env, program) = (Env::new(root)?, load_program(root)?);
+    let (env, program) = (super::environment(root)?, load_program(root)?);
     let mut legs = Vec::new();
     options.each_leg(|_, side| {
         println!("{}:", side.name());

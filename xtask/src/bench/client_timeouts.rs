@@ -41,7 +41,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let mut rounds = 1;
     let sides = super::parse_numbers(args, USAGE, &mut [("--rounds", &mut rounds)])?;
     check_prerequisites().map_err(|missing| format!("the benchmark cannot run: {}", String::from(missing)))?;
-    let env = Env::new(root)?;
+    let env = super::environment(root)?;
     let install = |name| match clients::program(root, &env, name) {
         Ok(program) => Ok((name, program)),
         Err(clients::Failure::Skipped(missing)) => Err(String::from(missing)),

@@ -20,7 +20,7 @@ const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\noff
 
 pub fn run(root: &Path, what: &str, args: &[&str]) -> Result<(), String> {
     let options = Options::parse(args, 10)?;
-    let env = Env::new(root)?;
+    let env = super::environment(root)?;
     let program = load_program(root)?;
     let mut legs: Vec<(&'static str, Vec<Figure>)> = Vec::new();
     options.each_leg(|round, side| {

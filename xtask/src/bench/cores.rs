@@ -45,7 +45,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let numbers: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
     let (mut seconds, mut rounds) = (5, 5);
     let sides = parse_numbers(&numbers, USAGE, &mut [("--seconds", &mut seconds), ("--rounds", &mut rounds)])?;
-    let (env, program) = (Env::new(root)?, load_program(root)?);
+    let (env, program) = (super::environment(root)?, load_program(root)?);
     let all_cores = available_parallelism().map_err(|e| e.to_string())?.get();
     let bench = Bench { env: &env, program: &program, seconds, rounds, all_cores };
     let mut legs = Vec::new();

@@ -69,7 +69,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let is_written = args.contains(&"--write");
     let args: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
     let options = parse(&args)?;
-    let env = Env::new(root)?;
+    let env = super::environment(root)?;
     let mut programs = Vec::new();
     for client in &options.clients {
         match clients::program(root, &env, client) {

@@ -6,7 +6,7 @@ use std::process::Command;
 use acceptance::cluster::Cluster;
 use acceptance::process::{cargo, target_dir};
 
-use super::median_of;
+use super::{PROFILE, median_of};
 
 pub struct Figure {
     pub name: String,
@@ -37,8 +37,8 @@ impl Figure {
 
 /// Builds the load generators and returns their directory. One build with the broker shares the dependencies.
 pub fn programs(root: &Path) -> Result<PathBuf, String> {
-    cargo(root, &["build", "--quiet", "--release", "-p", "zwirn", "-p", "load", "-p", "floor"])?;
-    Ok(target_dir(root).join("release"))
+    cargo(root, &["build", "--quiet", "--profile", PROFILE, "-p", "zwirn", "-p", "load", "-p", "floor"])?;
+    Ok(target_dir(root).join(PROFILE))
 }
 
 pub fn load_program(root: &Path) -> Result<PathBuf, String> {

@@ -52,7 +52,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let rows: Vec<&Row> = ROWS.iter().filter(|row| names.is_empty() || names.contains(&row.name)).collect();
     expect(rows.len() >= names.len(), || format!("{USAGE}\nThe faults are {}.", ROWS.map(|row| row.name).join(", ")))?;
     check_prerequisites().map_err(|missing| format!("the benchmark cannot run: {}", String::from(missing)))?;
-    let env = Env::new(root)?;
+    let env = super::environment(root)?;
     if !is_isolated() {
         sides.iter().try_for_each(|side| env.server(*side).map(drop))?;
         return run_isolated(&env, &[&["bench", "gray"], args].concat());

@@ -42,6 +42,13 @@ const JVM: &[&str] = &[
     "-XX:+ExplicitGCInvokesConcurrent",
 ];
 
+/// Benchmarks measure the binary that the packages contain.
+const PROFILE: &str = "dist";
+
+fn environment(root: &Path) -> Result<Env, String> {
+    Env::of_profile(root, PROFILE)
+}
+
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     match args {
         ["produce", rest @ ..] => produce::run(root, rest),

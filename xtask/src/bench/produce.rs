@@ -36,7 +36,7 @@ struct Leg {
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let options = Options::parse(args, 20)?;
-    let env = Env::new(root)?;
+    let env = super::environment(root)?;
     let kafka = env.kafka.as_ref().map_err(|missing| format!("the load generator is Apache Kafka's: {missing}"))?;
     let mut legs: Vec<(&str, &str, Leg)> = Vec::new();
     options.each_leg(|round, side| {

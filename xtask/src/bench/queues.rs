@@ -28,7 +28,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let (mut seconds, mut backlog_mb, mut warm_up) = (5, 1_000, Limits::FULL.min_seconds);
     let mut numbers = [("--seconds", &mut seconds), ("--backlog", &mut backlog_mb), ("--warm-up", &mut warm_up)];
     let sides = super::parse_numbers(args, USAGE, &mut numbers)?;
-    let (env, program) = (Env::new(root)?, load_program(root)?);
+    let (env, program) = (super::environment(root)?, load_program(root)?);
     let mut legs = Vec::new();
     for side in sides {
         let bench = Bench { program: &program, cluster: super::start(&env, side, SETTINGS)? };

@@ -38,7 +38,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let is_written = args.contains(&"--write");
     let args: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
     let sides = super::parse_numbers(&args, USAGE, known)?;
-    let (env, program) = (Env::new(root)?, load_program(root)?);
+    let (env, program) = (super::environment(root)?, load_program(root)?);
     let mut legs = Vec::new();
     for side in sides {
         println!("{}: {partitions} partitions, {connections} connections, {groups} groups", side.name());

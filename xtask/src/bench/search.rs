@@ -32,7 +32,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         ("--rounds", &mut rounds),
     ];
     super::parse_numbers(args, USAGE, &mut flags)?;
-    let (env, pages) = (Env::new(root)?, free_ports(3)?);
+    let (env, pages) = (super::environment(root)?, free_ports(3)?);
     let listen = |id: usize| format!("zwirn.http.listen=127.0.0.1:{}\n", pages[id - 1]);
     let cluster = Cluster::serving(&env, Side::Zwirn, "bench-search", 3, &|plan| listen(plan.id))?;
     let batches = (megabytes * 1_000_000).div_ceil(PARTITIONS * BATCH_RECORDS * RECORD_BYTES as u64);

@@ -23,7 +23,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         "auto.create.topics.enable=false\ngroup.streams.session.timeout.ms={session_ms}\n\
          group.streams.min.session.timeout.ms={session_ms}\ngroup.streams.max.session.timeout.ms={session_ms}\n"
     );
-    let env = Env::new(root)?;
+    let env = super::environment(root)?;
     let application = Application::install(root, &env)?;
     let mut legs = Vec::new();
     for side in sides {

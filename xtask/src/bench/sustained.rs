@@ -56,7 +56,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let mut minutes = 30;
     let numbers: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
     let sides = super::parse_numbers(&numbers, USAGE, &mut [("--minutes", &mut minutes)])?;
-    let (env, program) = (Env::new(root)?, load_program(root)?);
+    let (env, program) = (super::environment(root)?, load_program(root)?);
     for side in sides {
         let cluster = super::start(&env, side, SETTINGS)?;
         cluster.create_topic(&env, STREAM, STREAM_PARTITIONS, &STREAM_CONFIG)?;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use acceptance::cluster::Cluster;
-use acceptance::env::{Env, Side};
+use acceptance::env::Side;
 use acceptance::ports::free_ports;
 use acceptance::process;
 use acceptance::secured::Certificates;
@@ -28,7 +28,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let numbers: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
     let (mut rounds, mut seconds) = (3, 8);
     parse_numbers(&numbers, USAGE, &mut [("--rounds", &mut rounds), ("--seconds", &mut seconds)])?;
-    let (env, program) = (Env::new(root)?, load_program(root)?);
+    let (env, program) = (super::environment(root)?, load_program(root)?);
     super::produce::touch_memory(4 << 30);
     let ports = free_ports(3)?;
     let plain = super::start(&env, Side::Zwirn, "min.insync.replicas=2\nlog.segment.delete.delay.ms=500\n")?;

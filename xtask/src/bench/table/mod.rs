@@ -9,7 +9,6 @@ mod workloads;
 
 use std::path::{Path, PathBuf};
 
-use acceptance::env::Env;
 use acceptance::process::target_dir;
 
 use super::figures;
@@ -59,7 +58,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let options = parse(args)?;
     let is_chosen = |w: &&Workload| options.names.is_empty() || options.names.iter().any(|name| name == w.name);
     let chosen: Vec<&Workload> = WORKLOADS.iter().filter(is_chosen).collect();
-    let env = Env::new(root)?;
+    let env = super::environment(root)?;
     let programs = figures::programs(root)?;
     let dir = if options.is_written { root.join("docs") } else { target_dir(root).join("bench") };
     let command = format!("cargo xtask bench {}", args.join(" ")).trim_end().replace(" --write", "");
@@ -72,7 +71,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     }
     let start = |peer: &Peer| Subject::start(&env, &programs, *peer);
     let mut subjects = peers.iter().map(start).collect::<Result<Vec<_>, _>>()?;
-    if let Some(kafka) = subjects.iter().find(|subject| subject.peer == Peer::Kafka) {
+    if let Some(kafka) = subjects.iter_mut().find(|subject| subject.peer == Peer::Kafka) {
         kafka.preheat(options.scale.jvm_preheat)?;
     }
     for workload in chosen {
@@ -100,7 +99,8 @@ pub fn keep(root: &Path, found: impl FnOnce(&mut Results) -> Result<(), String>)
 fn measure(workload: &Workload, all: &mut [Subject<'_>], scale: &Scale, results: &mut Results) -> Result<(), String> {
     let mut subjects: Vec<_> = all.iter_mut().filter(|one| one.peer != Peer::Floor || workload.has_floor()).collect();
     let mut rate = workload.rate;
-    for subject in &subjects {
+    for subject in &mut subjects {
+        workload.create_topic(subject)?;
         for warm_up in workload.warm_up(subject, scale, rate)? {
             note_warm_up(workload, warm_up.to_string(), results);
         }
@@ -116,7 +116,7 @@ fn measure(workload: &Workload, all: &mut [Subject<'_>], scale: &Scale, results:
     }
     let mut repeats = 0;
     for round in 0..scale.rounds {
-        for subject in &subjects {
+        for subject in &mut subjects {
             let mut figures = workload.run_round(subject, scale, rate)?;
             while subject.peer == Peer::Kafka && figures.contains(&None) {
                 match rate.filter(|rate| round == 0 && *rate > 1) {
@@ -134,7 +134,7 @@ fn measure(workload: &Workload, all: &mut [Subject<'_>], scale: &Scale, results:
         note_warm_up(workload, format!("repeated rounds: {repeats}"), results);
     }
     results.set_rate(workload.name, rate);
-    Ok(())
+    subjects.into_iter().try_for_each(|subject| workload.delete_topic(subject))
 }
 
 fn note_warm_up(workload: &Workload, text: String, results: &mut Results) {
@@ -168,7 +168,7 @@ fn write(dir: &Path, results: &Results) -> Result<(), String> {
 fn parse(args: &[&str]) -> Result<Options, String> {
     let full = Scale {
         rounds: 3,
-        seconds: 10,
+        seconds: 6,
         jvm_preheat: 120,
         jvm_warm_up: Limits::FULL,
         cold_mb: 8_000,

@@ -25,7 +25,10 @@ const RULES: &str = "\
   Apache Kafka has the G1 options of its operations guide, and the three nodes share the guide's 6 GiB of heap.
 - The client (`xtask/load`) is one native thread that sends prepared requests. With `acks=all` its producers are
   idempotent, as Java's are. At a fixed rate, a request's latency counts from when it was due.
-- A window is `--seconds` of load on a new topic. Apache Kafka first gets 120 s of small requests. It then runs each workload
+- Zwirn and the floor are built with the profile `dist`, like the packages.
+- A window is 6 s of load (`--seconds`) on a new topic; the windows of `single` share one. The next window begins after
+  the topic's files are deleted and all dirty pages are written.
+- Apache Kafka first gets 120 s of small requests. It then runs each workload
   for at least 60 s and until two consecutive windows agree within 5 % in CPU per GB produced, or until 120 s have passed.
   A JVM that runs for hours may get faster still. Zwirn and the floor warm up for one window.
 - All three clusters run throughout. In each round they get one window in turn, while the others are idle. In `cold` and

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use acceptance::cluster::Cluster;
-use acceptance::env::{Env, Side};
+use acceptance::env::{Env, Side, expect, wait_until};
 use acceptance::ports::free_ports;
 use acceptance::process::{self, Running};
 
@@ -14,7 +14,9 @@ use super::super::{end, start};
 /// Deleted topics leave the disk at once, so that the next workload does not pay for them.
 const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\nauto.create.topics.enable=false\n\
                         log.segment.delete.delay.ms=500\n";
-const SETTLE: Duration = Duration::from_millis(1_200);
+/// By this time every broker has heard of a topic's deletion.
+const SETTLE: Duration = Duration::from_millis(600);
+const DELETION_MAX: Duration = Duration::from_secs(180);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peer {
@@ -39,7 +41,7 @@ pub struct Subject<'a> {
     pub env: &'a Env,
     pub peer: Peer,
     pub side: Side,
-    load: PathBuf,
+    programs: PathBuf,
     pub nodes: Nodes,
 }
 
@@ -56,17 +58,17 @@ impl Subject<'_> {
             Peer::Floor => start_floor(&programs.join("floor"), &env.stories)?,
             _ => Nodes::Brokers(start(env, side, SETTINGS)?),
         };
-        Ok(Subject { env, peer, side, load: programs.join("load"), nodes })
+        Ok(Subject { env, peer, side, programs: programs.to_owned(), nodes })
     }
 
     /// The JIT compiler counts calls, not bytes, so many small requests warm a JVM fastest.
-    pub fn preheat(&self, seconds: u64) -> Result<(), String> {
+    pub fn preheat(&mut self, seconds: u64) -> Result<(), String> {
         let line = "--topic preheat --partitions 6 --connections 6 --batch 4096 --rate 8 --readers 1";
         self.load("produce", line, seconds).map(drop)
     }
 
     /// Runs `load` with these arguments for `seconds` and returns its output.
-    pub fn load(&self, what: &str, line: &str, seconds: u64) -> Result<String, String> {
+    pub fn load(&mut self, what: &str, line: &str, seconds: u64) -> Result<String, String> {
         let (addresses, kind) = match &self.nodes {
             Nodes::Brokers(cluster) => {
                 let nodes = cluster.nodes.iter().zip(cluster.pids());
@@ -78,12 +80,38 @@ impl Subject<'_> {
                 (nodes.iter().enumerate().map(node).collect::<Vec<_>>(), "floor")
             }
         };
-        let mut command = Command::new(&self.load);
+        let mut command = Command::new(self.programs.join("load"));
         command.arg(what).args(["--nodes", &addresses.join(","), "--nodes-are", kind]);
         command.args(["--seconds", &seconds.to_string(), "--warm-up", "1"]).args(line.split_whitespace());
         let text = process::output(command)?;
-        std::thread::sleep(SETTLE);
+        self.settle()?;
         Ok(text)
+    }
+
+    /// Removes what a window has left behind. Its dirty pages would make the kernel throttle the next cluster's writes, and
+    /// its deletion would take that cluster's processors.
+    pub fn settle(&mut self) -> Result<(), String> {
+        match &mut self.nodes {
+            Nodes::Brokers(cluster) => {
+                std::thread::sleep(SETTLE);
+                wait_until(DELETION_MAX, "the removal of deleted logs", || {
+                    let dirs = cluster.nodes.iter().flat_map(|node| std::fs::read_dir(&node.log_dir)).flatten();
+                    let left = dirs.flatten().filter(|dir| dir.path().to_string_lossy().ends_with("-delete")).count();
+                    expect(left == 0, || format!("{left} are left"))
+                })?;
+            }
+            Nodes::Floor(nodes, dir) => {
+                end_floor(std::mem::take(nodes), dir)?;
+                self.nodes = start_floor(&self.programs.join("floor"), &self.env.stories)?;
+            }
+        }
+        process::run(Command::new("sync"))
+    }
+
+    /// Runs `zwirn topics` against a cluster of brokers. The floor has no topics.
+    pub fn topics(&self, line: &str) -> Result<(), String> {
+        let Nodes::Brokers(cluster) = &self.nodes else { return Ok(()) };
+        self.env.line(&format!("topics --bootstrap-server {} {line}", cluster.bootstrap()))?.good().map(drop)
     }
 
     pub fn cluster(&mut self) -> Result<&mut Cluster, String> {
@@ -96,12 +124,14 @@ impl Subject<'_> {
     pub fn end(self) -> Result<(), String> {
         match self.nodes {
             Nodes::Brokers(cluster) => end(cluster),
-            Nodes::Floor(nodes, dir) => {
-                drop(nodes);
-                std::fs::remove_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))
-            }
+            Nodes::Floor(nodes, dir) => end_floor(nodes, &dir),
         }
     }
+}
+
+fn end_floor(nodes: Vec<(String, Running)>, dir: &Path) -> Result<(), String> {
+    drop(nodes);
+    std::fs::remove_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))
 }
 
 fn start_floor(program: &Path, stories: &Path) -> Result<Nodes, String> {

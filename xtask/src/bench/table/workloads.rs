@@ -1,11 +1,9 @@
 //! The benchmark workloads and Zwirn's goals for them.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use acceptance::cluster::Cluster;
 use acceptance::env::{Side, expect, wait_until};
-use acceptance::process;
 
 use super::super::figures::Figure as LoadFigure;
 use super::super::warm_up::WarmUp;
@@ -26,6 +24,8 @@ pub struct Workload {
 enum Kind {
     /// The arguments of `load produce`. The floor runs this workload too.
     Load(&'static str),
+    /// Like `Load`, on one topic of this many partitions that all windows share. Creating it takes longer than a window.
+    SharedTopic(u32, &'static str),
     /// Like `Load`, once per codec. The floor is left out because it does not decompress batches.
     Codecs(&'static str),
     Cold,
@@ -118,7 +118,7 @@ pub const WORKLOADS: &[Workload] = &[
         what: "RF=3, acks=all, one record of 1 KB a request, 4,000 requests/s to 1,000 partitions over 50 connections",
         figures: &[less(CPU, "us/request", Some(1.8)), less(ACK_P99, "ms", None)],
         rate: Some(4),
-        kind: Kind::Load("--partitions 1000 --connections 50 --batch 1000"),
+        kind: Kind::SharedTopic(1_000, "--connections 50 --batch 1000"),
     },
     Workload {
         name: "partitions",
@@ -135,12 +135,12 @@ pub const WORKLOADS: &[Workload] = &[
 
 impl Workload {
     pub fn has_floor(&self) -> bool {
-        matches!(self.kind, Kind::Load(_))
+        matches!(self.kind, Kind::Load(_) | Kind::SharedTopic(..))
     }
 
     /// Whether a round leaves its cluster idle, so that the clusters can take turns.
     pub fn is_interleaved(&self) -> bool {
-        matches!(self.kind, Kind::Load(_) | Kind::Codecs(_))
+        matches!(self.kind, Kind::Load(_) | Kind::SharedTopic(..) | Kind::Codecs(_))
     }
 
     /// The arguments of each `load produce` that the workload measures.
@@ -148,18 +148,33 @@ impl Workload {
         let at_rate = rate.map_or_else(String::new, |rate| format!(" --rate {rate}"));
         match self.kind {
             Kind::Load(line) => vec![format!("{line}{at_rate} --topic {}", self.name)],
+            Kind::SharedTopic(count, line) => {
+                vec![format!("{line}{at_rate} --partitions {count} --topic {}", self.name)]
+            }
             Kind::Codecs(line) => CODECS.map(|codec| format!("{line}{at_rate} --codec {codec} --topic {codec}")).into(),
             Kind::Cold => vec![format!("{COLD_PRODUCERS} --topic quiet")],
             Kind::Partitions => Vec::new(),
         }
     }
 
+    pub fn create_topic(&self, subject: &Subject<'_>) -> Result<(), String> {
+        let Kind::SharedTopic(count, _) = self.kind else { return Ok(()) };
+        subject.topics(&format!("--create --topic {} --partitions {count}", self.name))
+    }
+
+    pub fn delete_topic(&self, subject: &mut Subject<'_>) -> Result<(), String> {
+        let Kind::SharedTopic(..) = self.kind else { return Ok(()) };
+        subject.topics(&format!("--delete --topic {}", self.name))?;
+        subject.settle()
+    }
+
     /// Apache Kafka runs each load until its cost is stable. Native nodes run it once and have no report.
-    pub fn warm_up(&self, subject: &Subject<'_>, scale: &Scale, rate: Option<u32>) -> Result<Vec<WarmUp>, String> {
+    pub fn warm_up(&self, subject: &mut Subject<'_>, scale: &Scale, rate: Option<u32>) -> Result<Vec<WarmUp>, String> {
         let mut reports = Vec::new();
         for line in self.loads(rate) {
-            let window = || LoadFigure::find(&subject.load("produce", &line, scale.seconds)?, CPU, "s/GB");
-            match subject.side {
+            let side = subject.side;
+            let mut window = || LoadFigure::find(&subject.load("produce", &line, scale.seconds)?, CPU, "s/GB");
+            match side {
                 Side::Kafka => reports.push(WarmUp::run(scale.jvm_warm_up, scale.seconds, window)?),
                 Side::Zwirn => _ = window()?,
             }
@@ -175,7 +190,7 @@ impl Workload {
     /// Returns the figures of an interleaved workload, with `None` where the nodes could not sustain the rate.
     pub fn run_round(
         &self,
-        subject: &Subject<'_>,
+        subject: &mut Subject<'_>,
         scale: &Scale,
         rate: Option<u32>,
     ) -> Result<Vec<Option<f64>>, String> {
@@ -198,7 +213,6 @@ impl Workload {
 fn cold(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<Vec<f64>>, String> {
     let fill = format!("--topic cold --partitions 3 --connections 6 --batch 65536 --fill {}", scale.cold_mb);
     subject.load("produce", &format!("{fill} --replicas 1 --acks 1"), 600)?;
-    process::run(Command::new("sync"))?;
     let mut rounds = Vec::new();
     for _ in 0..scale.rounds {
         forget(subject.cluster()?, "cold")?;
@@ -210,22 +224,20 @@ fn cold(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<Vec<f64>>, Strin
             LoadFigure::find(&read, "delivered", "MB/s")?,
         ]);
     }
-    let servers = subject.cluster()?.bootstrap();
-    subject.env.zwirn(&["topics", "--bootstrap-server", &servers, "--delete", "--topic", "cold"])?.good()?;
+    subject.topics("--delete --topic cold")?;
+    subject.settle()?;
     Ok(rounds)
 }
 
 fn partitions(subject: &mut Subject<'_>, scale: &Scale) -> Result<Vec<Vec<f64>>, String> {
     const LIMIT: Duration = Duration::from_secs(300);
-    let (env, side) = (subject.env, subject.side);
-    let cluster = subject.cluster()?;
     // Kafka's controller accepts at most 10,000 records at once.
     let topics: Vec<String> = (0..10).map(|i| format!("many-{i}")).collect();
-    let (servers, count) = (cluster.bootstrap(), (scale.partitions / 10).max(1).to_string());
     for topic in &topics {
-        let args = ["topics", "--bootstrap-server", &servers, "--create", "--topic", topic, "--partitions", &count];
-        env.zwirn(&[&args[..], &["--replication-factor", "3"]].concat())?.good()?;
+        subject.topics(&format!("--create --topic {topic} --partitions {}", (scale.partitions / 10).max(1)))?;
     }
+    let (env, side) = (subject.env, subject.side);
+    let cluster = subject.cluster()?;
     let in_sync =
         |cluster: &Cluster| topics.iter().try_for_each(|topic| cluster.wait_for_isr(topic, 3, LIMIT).map(drop));
     in_sync(cluster)?;
