@@ -358,7 +358,8 @@ mod tests {
     #[test]
     fn a_copy_serves_only_its_own_regions_until_it_is_invalidated() {
         let (disk, mut copy) = (MemDisk::default(), RegionCopy::default());
-        let [a, b] = ["/a", "/b"].map(|path| disk.open(path.as_ref(), OpenMode::Create).unwrap());
+        disk.create_dir_all("/x".as_ref()).unwrap();
+        let [a, b] = ["/x/a", "/x/b"].map(|path| disk.open(path.as_ref(), OpenMode::Create).unwrap());
         let put = |file: &FileRef, text: &str| file.write_at(&mut [IoSlice::new(text.as_bytes())], 0).unwrap();
         let sent = |copy: &mut RegionCopy, file: &FileRef, at, len| {
             let (mut output, (ours, theirs)) = (Output::default(), UnixStream::pair().unwrap());
