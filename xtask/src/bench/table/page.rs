@@ -28,9 +28,9 @@ const RULES: &str = "\
 - Zwirn and the floor are built with the profile `dist`, like the packages.
 - A window is 6 s of load (`--seconds`) on a new topic; the windows of `single` share one. The next window begins after
   the topic's files are deleted and all dirty pages are written.
-- Apache Kafka first gets 120 s of small requests. It then runs each workload
-  for at least 60 s and until two consecutive windows agree within 5 % in CPU per GB produced, or until 120 s have passed.
-  A JVM that runs for hours may get faster still. Zwirn and the floor warm up for one window.
+- Apache Kafka first gets 120 s of small requests. It then runs each workload for at least 60 s and until two consecutive
+  windows agree within 5 % in CPU per GB produced, or until 120 s have passed. A JVM that runs for hours may get faster still.
+  Zwirn warms up for one window. The floor cannot delete data, so it restarts after each window.
 - All three clusters run throughout. In each round they get one window in turn, while the others are idle. In `cold` and
   `partitions`, Zwirn runs all its rounds first.
 - Figures are medians of the rounds. *Ahead* is the ratio of the medians, followed by the smallest and largest ratio of any
@@ -40,6 +40,9 @@ const RULES: &str = "\
 - CPU is the user and system time of all three nodes. GB and MB are powers of ten.
 - *Wanted* is Zwirn's goal, and `*` marks a missed goal. An empty cell was not measured.
 - `--quick` only tests the harness: its JVM is still cold, which overstates Zwirn's lead several times.
+
+At the fixed rates a node sleeps between requests and wakes with cold processor caches. A byte then costs several times as
+much as in `top`. Most of Zwirn's distance from the floor is the protocol's code, spread over hundreds of functions.
 ";
 
 const CORES: &str = "
@@ -103,7 +106,7 @@ nodes, and from 15 idle nodes:
 - **Replication peers.** An idle node spends 0.07 % of a core on each broker that it shares partitions with. A thousand
   such brokers cost two thirds of a core.
 - **Metadata responses.** A partition takes 42 bytes of a response, so each request for all topics returns 42 MB.
-- **Memory.** A partition takes 0.4 KB on every node, or 0.4 GB for a million. A replica takes 5 KB more on its broker.
+- **Memory.** A partition takes 0.3 KB on every node, or 0.3 GB for a million. A replica takes 4 KB more on its broker.
 - **The controller** scans all partitions when a broker joins or leaves. The metadata log takes 70 bytes per partition.
 ";
 
