@@ -219,6 +219,12 @@ impl Cluster {
         response.topics[0].topic_id
     }
 
+    fn delete_topic(&mut self, id: i32, name: &'static str) {
+        let topics = vec![DeleteTopicState { name: Some(name.into()), ..Default::default() }];
+        let request = DeleteTopicsRequest { topics, timeout_ms: 5_000, ..Default::default() };
+        self.ask(id, ApiKey::DeleteTopics, 6, &request);
+    }
+
     fn produce(&mut self, id: i32, topic: Uuid, value: &str) -> (ErrorCode, i64) {
         self.produce_any(id, (topic, 0), None, value)
     }
@@ -890,9 +896,7 @@ fn a_full_directory_refuses_appends_until_space_is_freed() {
     cluster.run_until_ready();
     assert_eq!(cluster.produce_to(1, (topic, part), &value).0, ErrorCode::KafkaStorageError);
     assert_eq!(cluster.log_dirs(1)["/more"].0, ErrorCode::None);
-    let doomed = DeleteTopicState { name: Some("large".into()), ..Default::default() };
-    let request = DeleteTopicsRequest { topics: vec![doomed], timeout_ms: 5_000, ..Default::default() };
-    cluster.ask(1, ApiKey::DeleteTopics, 6, &request);
+    cluster.delete_topic(1, "large");
     cluster.run(70_000);
     assert_eq!(cluster.produce_to(1, (topic, part), &value), (ErrorCode::None, 1));
 }
@@ -915,9 +919,7 @@ fn a_node_with_a_full_disk_can_be_recovered() {
     cluster.start(1);
     cluster.run_until_ready();
     assert_eq!(cluster.fetch(1, kept, 0), (ErrorCode::None, vec!["a".to_owned()]));
-    let doomed = DeleteTopicState { name: Some("t".into()), ..Default::default() };
-    let request = DeleteTopicsRequest { topics: vec![doomed], timeout_ms: 5_000, ..Default::default() };
-    cluster.ask(1, ApiKey::DeleteTopics, 6, &request);
+    cluster.delete_topic(1, "t");
     cluster.run(70_000);
     assert_eq!(cluster.produce(1, kept, "b"), (ErrorCode::None, 1));
 }

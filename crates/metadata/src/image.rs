@@ -139,7 +139,7 @@ impl Partition {
 pub struct Topic {
     pub name: String,
     pub id: Uuid,
-    /// The boxes save a third of the memory, because the map's nodes are only half full.
+    /// The boxes save memory, because ascending keys leave the map's nodes half empty.
     pub partitions: BTreeMap<i32, Box<Partition>>,
 }
 

@@ -338,6 +338,7 @@ mod tests {
                     ],
                     regions: vec![region(4, 3), region(0, 1), region(8, 2)],
                 });
+                assert_eq!(output.bytes(), 17);
                 output.push_bytes(tail.clone().into_bytes());
                 let (ours, theirs) = UnixStream::pair().expect("a pair");
                 if is_sendfile_refused {

@@ -32,10 +32,10 @@ impl Periodic {
     }
 
     pub fn hurry(&mut self, now: Now) {
-        self.due_ms = self.due_ms.min(now.mono_ms + HURRY_MS);
+        self.run_by(now.mono_ms, now);
     }
 
-    /// Runs the task at this time at the latest, but not sooner than [`Periodic::hurry`] would.
+    /// Runs the task at this time at the latest, but never moves it closer than [`HURRY_MS`].
     fn run_by(&mut self, due_ms: i64, now: Now) {
         self.due_ms = self.due_ms.min(due_ms.max(now.mono_ms + HURRY_MS));
     }

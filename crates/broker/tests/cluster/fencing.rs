@@ -183,7 +183,37 @@ fn a_leader_that_has_just_stalled_does_not_call_an_offset_out_of_range() {
     assert_eq!(cluster.fetch(leader, topic, 5).0, ErrorCode::OffsetOutOfRange);
 }
 
-/// The controller applies such a commit one turn after it has announced it.
+#[test]
+fn the_controller_applies_only_a_large_commit_in_a_later_turn() {
+    for (num_partitions, late_turns) in [(400, 0), (600, 1)] {
+        let mut cluster = Cluster::new(1);
+        cluster.run_until_ready();
+        cluster.run(100);
+        let topic = CreatableTopic { name: "t".into(), num_partitions, replication_factor: 1, ..Default::default() };
+        let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, ..Default::default() };
+        let frame = encode_request(ApiKey::CreateTopics, 7, 7, None, &request).unwrap();
+        let (conn, now) = (cluster.connect(1, 0), cluster.now);
+        let node = cluster.node(1).unwrap();
+        assert!(node.frame(conn, frame[4..].into(), now));
+        let mut late = 0;
+        for _ in 0..10 {
+            node.turn(now);
+            let status = node.status();
+            if status.metadata_offset + 1 < status.quorum.high_watermark {
+                late += 1;
+                assert!(node.next_deadline() <= now.mono_ms);
+            }
+            for effect in node.take_effects() {
+                if let broker::Effect::Run { id, work: broker::Work::Job(job) } = effect {
+                    node.done(id, job.run(), now);
+                }
+            }
+        }
+        assert_eq!(late, late_turns, "{num_partitions} partitions");
+        assert!(node.image().topic("t").is_some());
+    }
+}
+
 #[test]
 fn a_failover_of_many_partitions_reaches_every_node() {
     let mut cluster = Cluster::new(3);

@@ -97,9 +97,7 @@ fn a_topic_that_is_created_again_gets_none_of_the_old_one_s_queued_writes() {
     cluster.hang_disk(1, "/more");
     cluster.send_record(1, (topic, sick), b"stale");
     cluster.settle();
-    let doomed = DeleteTopicState { name: Some("t".into()), ..Default::default() };
-    let request = DeleteTopicsRequest { topics: vec![doomed], timeout_ms: 5_000, ..Default::default() };
-    cluster.ask(1, ApiKey::DeleteTopics, 6, &request);
+    cluster.delete_topic(1, "t");
     let topic = cluster.create_topic(1, "t", 2, 1);
     cluster.release_disks();
     cluster.run(500);

@@ -53,9 +53,7 @@ fn the_requester_of_a_change_is_named() {
     let request = AlterPartitionReassignmentsRequest { topics: vec![moved], timeout_ms: 5_000, ..Default::default() };
     cluster.ask(other, ApiKey::AlterPartitionReassignments, 0, &request);
     cluster.run(1_000);
-    let doomed = DeleteTopicState { name: Some("t".into()), ..Default::default() };
-    let request = DeleteTopicsRequest { topics: vec![doomed], timeout_ms: 5_000, ..Default::default() };
-    cluster.ask(other, ApiKey::DeleteTopics, 6, &request);
+    cluster.delete_topic(other, "t");
     cluster.run(500);
     cluster.expect_told(
         &topic("t"),

@@ -192,11 +192,9 @@ fn a_stop_is_controlled_unless_the_settings_say_no() {
 fn a_deleted_log_leaves_the_disk_after_its_delay_and_before_the_next_checkpoint() {
     let mut cluster = Cluster::new(1);
     cluster.run_until_ready();
-    let topic_id = cluster.create_topic_with(1, "t", 1, 1, &[("file.delete.delay.ms", "1000")]);
+    cluster.create_topic_with(1, "t", 1, 1, &[("file.delete.delay.ms", "1000")]);
     cluster.run(100);
-    let doomed = DeleteTopicState { name: None, topic_id, ..Default::default() };
-    let request = DeleteTopicsRequest { topics: vec![doomed], timeout_ms: 5_000, ..Default::default() };
-    cluster.ask(1, ApiKey::DeleteTopics, 6, &request);
+    cluster.delete_topic(1, "t");
     for (ms, is_kept) in [(900, true), (200, false)] {
         cluster.run(ms);
         let paths = cluster.members[&1].disk.paths();

@@ -41,8 +41,8 @@ const RULES: &str = "\
 - *Wanted* is Zwirn's goal, and `*` marks a missed goal. An empty cell was not measured.
 - `--quick` only tests the harness: its JVM is still cold, which overstates Zwirn's lead several times.
 
-At the fixed rates a node sleeps between requests and wakes with cold processor caches. A byte then costs several times as
-much as in `top`. Most of Zwirn's distance from the floor is the protocol's code, spread over hundreds of functions.
+At the fixed rates a node sleeps between requests and wakes with cold processor caches. A byte then costs more than
+in `top`. Most of Zwirn's distance from the floor is the protocol's code, spread over hundreds of functions.
 ";
 
 const CORES: &str = "

@@ -106,8 +106,8 @@ pub const WORKLOADS: &[Workload] = &[
         name: "cold",
         what: "RF=3, acks=all, 1,000 batches of 10 KB a second, while a consumer reads what is on disk and not in memory",
         figures: &[
-            less("acknowledged p99, nobody reads", "ms", None),
-            less("acknowledged p99, somebody reads", "ms", None),
+            less("acknowledged p99 without a consumer", "ms", None),
+            less("acknowledged p99 with a cold consumer", "ms", None),
             more("read from disk", "MB/s", None),
         ],
         rate: None,
