@@ -10,7 +10,7 @@ use rustix::net::{AddressFamily, SocketType};
 use super::answer::{self, IdOrder};
 use super::codec::{Names, Schema, Value};
 use super::rules::Rules;
-use super::script::{self, Listener, Script, What};
+use super::script::{self, Listener, Nodes, Script, What};
 use crate::cluster::Node;
 
 /// No response takes this long.
@@ -19,6 +19,8 @@ const AWAIT_MAX: Duration = Duration::from_secs(20);
 /// A response that takes longer was held back, and not merely slow.
 const WAITED_FROM: Duration = Duration::from_millis(700);
 const ANSWER_BYTES_MAX: i32 = 100 << 20;
+/// A failure shows this much of the last response. The transcript has all of it.
+const SHOWN_WORDS_MAX: usize = 40;
 
 /// A response and the request that it belongs to.
 pub struct Exchange {
@@ -43,6 +45,7 @@ pub fn hold(script: &Script, schema: &Schema, rules: &Rules, node: &Node) -> (Ve
         schema,
         rules,
         node,
+        nodes: script.nodes,
         listener: Listener::Broker,
         streams: BTreeMap::new(),
         who: String::new(),
@@ -57,6 +60,8 @@ pub fn hold(script: &Script, schema: &Schema, rules: &Rules, node: &Node) -> (Ve
     for (step, said) in script.steps.iter().enumerate() {
         if let Err(why) = conversation.step(step, said) {
             let last = conversation.said.last().map(Exchange::shown).unwrap_or_default();
+            // One line holds everything, because CI's summary shows only the first.
+            let last = last.split_whitespace().take(SHOWN_WORDS_MAX).collect::<Vec<_>>().join(" ");
             return (
                 conversation.said,
                 Err(format!("{}; the last answer was to {last}", script::Wrong(said.line, why))),
@@ -70,6 +75,7 @@ struct Conversation<'a> {
     schema: &'a Schema,
     rules: &'a Rules,
     node: &'a Node,
+    nodes: Nodes,
     listener: Listener,
     /// The connections by name, and the current one.
     streams: BTreeMap<String, TcpStream>,
@@ -117,15 +123,16 @@ impl Conversation<'_> {
             What::As(who) => self.who.clone_from(who),
             What::Take(who) => self.take(who)?,
             What::PauseMs(ms) => std::thread::sleep(Duration::from_millis(*ms)),
-            What::Await(topics) => topics.iter().try_for_each(|topic| self.until(topic, true))?,
-            What::Gone(topics) => topics.iter().try_for_each(|topic| self.until(topic, false))?,
+            What::Await(topics) => self.await_topics(topics, true)?,
+            What::Gone(topics) => self.await_topics(topics, false)?,
+            What::Published => self.await_publication()?,
             What::Frame(bytes) => {
                 let whole = [&(bytes.len() as i32).to_be_bytes()[..], bytes].concat();
                 self.raw(number, step.line, &whole)?;
             }
             What::Bytes(bytes) => self.raw(number, step.line, bytes)?,
             What::Request(request) => self.request(number, step.line, request)?,
-            What::Settle(request, wanted) => self.settle(request, wanted)?,
+            What::Settle(request, wanted) => self.settle((number, step.line), request, wanted)?,
         }
         Ok(())
     }
@@ -320,6 +327,29 @@ impl Conversation<'_> {
         }
     }
 
+    fn await_topics(&mut self, topics: &[String], wanted: bool) -> Result<(), String> {
+        topics.iter().try_for_each(|topic| self.until(topic, wanted))?;
+        // An authorizer may refuse the marker.
+        if self.nodes == Nodes::Open { self.await_publication() } else { Ok(()) }
+    }
+
+    /// Kafka shows a metadata change in its responses before it hands the change to its coordinators and other parts.
+    /// It finishes one batch of changes before it shows the next, so this sets a marker and removes it again. The marker
+    /// may share a batch with earlier changes, but its removal cannot.
+    fn await_publication(&mut self) -> Result<(), String> {
+        const GROUP: &str = "ResourceType:32 ResourceName:publication-marker";
+        const KEY: &str = "share.auto.offset.reset";
+        let describe = format!("DescribeConfigs 4 {{Resources:[{{{GROUP} ConfigurationKeys:[{KEY}]}}]}}");
+        for (change, value) in [("Value:earliest", "earliest"), ("ConfigOperation:1 Value:null", "latest")] {
+            let steps = format!(
+                "settle IncrementalAlterConfigs 1 {{Resources:[{{{GROUP} Configs:[{{Name:{KEY} {change}}}]}}]}}\n\
+                 until Results[0].Configs[0].Value={value} {describe}"
+            );
+            script::parse("published", &steps)?.steps.iter().try_for_each(|step| self.step(0, step))?;
+        }
+        Ok(())
+    }
+
     /// Polls until the topic exists and its leaders respond, or until it is gone. `name/3` has three partitions.
     fn until(&mut self, topic: &str, wanted: bool) -> Result<(), String> {
         let started = Instant::now();
@@ -354,20 +384,31 @@ impl Conversation<'_> {
         }
     }
 
-    fn settle(&mut self, request: &script::Request, (path, wanted): &(String, String)) -> Result<(), String> {
+    /// Only a response that never becomes the wanted one is recorded.
+    fn settle(
+        &mut self,
+        (step, line): (usize, usize),
+        request: &script::Request,
+        (path, wanted): &(String, String),
+    ) -> Result<(), String> {
         let version = *self.versions(request)?.first().ok_or("no version")?;
         let started = Instant::now();
         let is_there = |answer: &Value| {
             let found = find(answer, path).or_else(|| find(answer, &format!("Responses[0].{path}")));
             found.as_ref() == Some(wanted)
         };
-        while !is_there(&self.ask_for(&request.api, version, &request.body)?) {
+        loop {
+            let answer = self.ask_for(&request.api, version, &request.body)?;
+            if is_there(&answer) {
+                return Ok(());
+            }
             if started.elapsed() > AWAIT_MAX {
+                let lines = answer::lines(&request.api, &answer, self.rules, &mut self.seen);
+                self.said.push(Exchange { step, line, api: request.api.clone(), version: version.to_string(), lines });
                 return Err(format!("{} goes on without {path}={wanted}", request.api));
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        Ok(())
     }
 
     fn ask(&mut self, api: &str, version: i16, body: &str) -> Result<Value, String> {

@@ -143,7 +143,7 @@ impl Work {
             ["quick"] => scripts.retain(|script| !script.is_slow),
             _ => scripts.retain(|script| names.contains(&script.name.as_str())),
         }
-        scripts.sort_by_key(|script| script.nodes);
+        scripts.sort_by_key(|script| (script.nodes, script.is_slow));
         let dir = target_dir(root).join("conversations");
         fs::create_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
         Ok(Work { dir, schema, rules, scripts })
@@ -152,7 +152,13 @@ impl Work {
     /// Runs the script on both nodes in parallel and saves both transcripts.
     fn compare(&self, env: &Env) -> Result<Compared, String> {
         let (theirs, ours) = std::thread::scope(|scope| {
-            let theirs = scope.spawn(|| self.talk_to(env, Side::Kafka));
+            // A race in Kafka can end its conversation early, which says nothing about Zwirn. Zwirn gets no second try.
+            let theirs = scope.spawn(|| {
+                self.talk_to(env, Side::Kafka).or_else(|why| {
+                    println!("    {why}; Apache Kafka starts over on a new node");
+                    self.talk_to(env, Side::Kafka)
+                })
+            });
             let ours = scope.spawn(|| self.talk_to(env, Side::Zwirn));
             (theirs.join(), ours.join())
         });
@@ -174,7 +180,8 @@ impl Work {
         let mut failed = Ok(());
         for script in &self.scripts {
             let cluster = match cluster.take() {
-                Some((nodes, same)) if nodes == script.nodes => cluster.insert((nodes, same)),
+                // Groups that earlier scripts left behind would expire during a slow script, sooner on one node.
+                Some((nodes, same)) if nodes == script.nodes && !script.is_slow => cluster.insert((nodes, same)),
                 before => {
                     before.into_iter().for_each(|(_, cluster): (Nodes, Cluster)| cluster.done());
                     let serving = |more: &str, settings: &str| {

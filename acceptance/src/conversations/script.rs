@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! title What the steps below are about
-//! slow                 anywhere: the script is left out of CI
+//! slow                 anywhere: the script is left out of CI, and runs on new nodes
 //! locked               anywhere: the script runs against nodes that authorize requests
 //! secured              anywhere: the nodes also require a login
 //! unasked A request that is left out because Kafka mishandles it, and what each broker does with it
@@ -12,6 +12,8 @@
 //!   differs Topics.ErrorCode the reason for the difference
 //!   lacks Topics.Configs the reason why Kafka returns more
 //! await a-2 a-3/5      the topics are in the metadata, with a leader; the second has five partitions
+//! published            every part of the broker has applied the metadata changes so far; on nodes without an authorizer,
+//!                      `await` and `gone` include this
 //! until ErrorCode=62 API 2 {…}   asked until the answer has that; `settle` until there is no error
 //! as b                 from here on another connection is used, until another name comes or nothing behind `as`
 //! from 127.0.0.2 127.0.0.3   from here on each request comes from each of these addresses; nothing behind `from` ends it
@@ -74,6 +76,8 @@ pub enum What {
     /// Waits until the topics exist.
     Await(Vec<String>),
     Gone(Vec<String>),
+    /// Waits until every part of the broker has applied the metadata changes so far.
+    Published,
     /// Repeats the request until the response has this value at this path.
     Settle(Request, (String, String)),
     PauseMs(u64),
@@ -176,6 +180,7 @@ fn parse_step(lines: &[&str]) -> Result<What, String> {
         "from" => What::From(words()),
         "await" => What::Await(words()),
         "gone" => What::Gone(words()),
+        "published" => What::Published,
         "pause" => What::PauseMs(tail.parse().map_err(|_| "pause takes milliseconds")?),
         "new" => What::New,
         "as" => What::As(tail.to_owned()),
