@@ -7,7 +7,7 @@
 use std::fs;
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::SocketAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -51,6 +51,39 @@ pub fn send_flags(has_more: bool) -> SendFlags {
         return if has_more { SendFlags::NOSIGNAL | SendFlags::MORE } else { SendFlags::NOSIGNAL };
     }
     SendFlags::empty()
+}
+
+/// A timerfd.
+#[cfg_attr(not(target_os = "linux"), allow(dead_code))]
+pub struct KernelTimer(OwnedFd);
+
+impl KernelTimer {
+    /// Returns `None` if the system has no such timer.
+    pub fn new() -> io::Result<Option<KernelTimer>> {
+        #[cfg(target_os = "linux")]
+        if uses_linux_calls() {
+            use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
+
+            return Ok(Some(KernelTimer(timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?)));
+        }
+        Ok(None)
+    }
+
+    pub fn set(&self, after: Duration) {
+        #[cfg(target_os = "linux")]
+        {
+            use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
+
+            // A time of zero would stop the timer.
+            let it_value = after.max(Duration::from_nanos(1)).try_into().expect("the seconds fit 63 bits");
+            let time = Itimerspec { it_value, it_interval: Timespec::default() };
+            timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &time).expect("the timer and the time are valid");
+        }
+    }
+
+    pub fn wait(&self) {
+        rustix::io::retry_on_intr(|| rustix::io::read(&self.0, &mut [0; 8])).expect("the timer is valid");
+    }
 }
 
 /// Parses the address of a Unix socket: a path, or `@name` in Linux's abstract namespace.

@@ -4,31 +4,35 @@
 //! would cost more than the write. During each write the loop's state lies in a slot. If the write does not return, the
 //! watchdog gives that state to a new thread, and the directory's later writes go to its own threads.
 //!
+//! The watchdog sleeps until an alarm. Loops that write keep postponing it, so a healthy node wakes it only twice a second.
+//!
 //! A loop can still stall elsewhere. The watchdog then closes the clients' connections, so that they look for the new
 //! leaders instead of waiting for their own timeouts.
 
 use std::collections::VecDeque;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{io, thread};
 
 use broker::{Job, Output, WorkId};
 use parking_lot::Mutex;
 use storage::WriteWork;
 
+use crate::alarm::Alarm;
 use crate::client_sockets::ClientSockets;
 use crate::disk_threads::DiskThreads;
 use crate::shared::NodeLock;
 use crate::{clock, logging};
 
-/// The watchdog looks at the slots this often while loops are writing. It replaces a thread at the second look.
-const TICK: Duration = Duration::from_millis(10);
-/// After this many ticks without a write, the watchdog ticks only every [`IDLE_TICK`].
-const IDLE_AFTER_TICKS: u32 = 3;
-const IDLE_TICK: Duration = Duration::from_millis(500);
+/// The watchdog replaces a thread whose write has taken this long, at the latest after twice this time.
+const WRITE_MS_MAX: i64 = 10;
+/// The watchdog checks this often that the loops go round.
+const SAMPLE_MS: i64 = 500;
+/// While a loop is stalled, the watchdog closes new connections this often.
+const STALLED_SAMPLE_MS: i64 = 10;
 /// A loop that has not gone round for this long has stalled. By then the cluster has moved the node's leaderships.
 const STALL: Duration = Duration::from_secs(3);
 /// A new thread gets the stack size of the main thread.
@@ -47,27 +51,36 @@ struct LoopState {
     outputs: Vec<(WorkId, Output)>,
 }
 
+/// A loop whose thread is in a write.
+struct ParkedLoop {
+    write: u64,
+    begun_ms: i64,
+    disk: usize,
+    state: LoopState,
+}
+
 struct Slot {
     name: String,
-    /// The state during a write, with the number and the disk of that write.
-    parked: Mutex<Option<(u64, usize, LoopState)>>,
+    parked: Mutex<Option<ParkedLoop>>,
     writes: AtomicU64,
     steps: AtomicU64,
 }
 
 pub struct Watchdog {
+    /// This lock also orders the settings of the alarm.
     slots: Mutex<Vec<Arc<Slot>>>,
     disks: Arc<DiskThreads>,
     pub sockets: Arc<ClientSockets>,
-    thread: OnceLock<thread::Thread>,
-    is_idle: AtomicBool,
+    alarm: Alarm,
+    /// The alarm comes in time for every write that begins before this time.
+    covered_until_ms: AtomicI64,
+    next_sample_ms: AtomicI64,
     exit: Sender<ExitCode>,
 }
 
 /// The watchdog's last view of a slot.
 #[derive(Clone, Copy, Default)]
 struct Sample {
-    writes: u64,
     steps: u64,
     stalled: Duration,
 }
@@ -76,11 +89,11 @@ impl Watchdog {
     /// The receiver gets the exit code, from whichever thread runs the first loop at the end.
     pub fn start(disks: Arc<DiskThreads>) -> io::Result<(Arc<Watchdog>, Receiver<ExitCode>)> {
         let (exit, exited) = channel();
-        let (slots, sockets, thread, is_idle) = Default::default();
-        let watchdog = Arc::new(Watchdog { slots, disks, sockets, thread, is_idle, exit });
+        let (slots, sockets, covered_until_ms, next_sample_ms) = Default::default();
+        let alarm = Alarm::new()?;
+        let watchdog = Arc::new(Watchdog { slots, disks, sockets, alarm, covered_until_ms, next_sample_ms, exit });
         let own = watchdog.clone();
-        let handle = thread::Builder::new().name("watchdog".to_owned()).spawn(move || own.watch())?;
-        watchdog.thread.get_or_init(|| handle.thread().clone());
+        thread::Builder::new().name("watchdog".to_owned()).spawn(move || own.watch())?;
         Ok((watchdog, exited))
     }
 
@@ -125,14 +138,15 @@ impl Watchdog {
             self.disks.submit(id, Job::Write(work));
             return Some(state);
         }
-        let number = slot.writes.fetch_add(1, Ordering::SeqCst) + 1;
-        *slot.parked.lock() = Some((number, disk, state));
-        if self.is_idle.load(Ordering::SeqCst) && self.is_idle.swap(false, Ordering::SeqCst) {
-            self.thread.get().into_iter().for_each(thread::Thread::unpark);
+        let write = slot.writes.fetch_add(1, Ordering::Relaxed);
+        let begun_ms = clock::mono_ms();
+        *slot.parked.lock() = Some(ParkedLoop { write, begun_ms, disk, state });
+        if begun_ms >= self.covered_until_ms.load(Ordering::SeqCst) {
+            self.set_alarm();
         }
         let output = Output::Write(work.run());
-        let parked = slot.parked.lock().take_if(|(own, ..)| *own == number);
-        let Some((_, _, mut state)) = parked else {
+        let parked = slot.parked.lock().take_if(|parked| parked.write == write);
+        let Some(ParkedLoop { mut state, .. }) = parked else {
             self.disks.on_stalled_write_done(disk, id, output);
             return None;
         };
@@ -140,50 +154,63 @@ impl Watchdog {
         Some(state)
     }
 
+    /// Sets the alarm for the oldest running write, or for the next sample if that comes first.
+    fn set_alarm(&self) {
+        let slots = self.slots.lock();
+        // A write that begins after this line either shows below or sets the alarm itself.
+        self.covered_until_ms.store(0, Ordering::SeqCst);
+        let oldest_ms = slots.iter().filter_map(|slot| Some(slot.parked.lock().as_ref()?.begun_ms)).min();
+        let sample_ms = self.next_sample_ms.load(Ordering::Relaxed);
+        let due_ms = oldest_ms.map_or(sample_ms, |begun_ms| sample_ms.min(begun_ms + 2 * WRITE_MS_MAX));
+        self.alarm.set(Duration::from_millis((due_ms - clock::mono_ms()).max(0) as u64));
+        self.covered_until_ms.store(oldest_ms.map_or(0, |begun_ms| begun_ms + WRITE_MS_MAX), Ordering::SeqCst);
+    }
+
     fn watch(self: Arc<Self>) {
-        let (mut samples, mut quiet_ticks, mut was_stalled) = (Vec::<Sample>::new(), 0, false);
+        let (mut samples, mut sampled_ms, mut is_stalled) = (Vec::new(), clock::mono_ms(), false);
         loop {
-            let before = Instant::now();
-            match quiet_ticks > IDLE_AFTER_TICKS && !was_stalled {
-                true => thread::park_timeout(IDLE_TICK),
-                false => thread::sleep(TICK),
+            let (now_ms, slots) = (clock::mono_ms(), self.slots.lock().clone());
+            slots.iter().for_each(|slot| self.replace_if_stalled(slot, now_ms));
+            if now_ms >= self.next_sample_ms.load(Ordering::Relaxed) {
+                // A pause of the whole process says nothing about the loops.
+                let passed = Duration::from_millis((now_ms - sampled_ms).min(SAMPLE_MS) as u64);
+                is_stalled = self.sample(&slots, &mut samples, passed, is_stalled);
+                sampled_ms = now_ms;
+                let interval_ms = if is_stalled { STALLED_SAMPLE_MS } else { SAMPLE_MS };
+                self.next_sample_ms.store(now_ms + interval_ms, Ordering::Relaxed);
             }
-            // A pause of the whole process says nothing about the loops.
-            let passed = before.elapsed().min(IDLE_TICK);
-            // A write that begins after this line either shows below or wakes this thread.
-            self.is_idle.store(quiet_ticks >= IDLE_AFTER_TICKS, Ordering::SeqCst);
-            quiet_ticks = (quiet_ticks + 1).min(IDLE_AFTER_TICKS + 1);
-            let slots = self.slots.lock().clone();
-            samples.resize(slots.len(), Sample::default());
-            for (slot, last) in slots.iter().zip(&mut samples) {
-                let (writes, steps) = (slot.writes.load(Ordering::SeqCst), slot.steps.load(Ordering::Relaxed));
-                if self.replace_if_stalled(slot, *last) || writes != last.writes {
-                    quiet_ticks = 0;
-                }
-                let stalled = if steps == last.steps { last.stalled + passed } else { Duration::ZERO };
-                *last = Sample { writes, steps, stalled };
-            }
-            let stalled = slots.iter().zip(&samples).find(|(_, sample)| sample.stalled >= STALL);
-            match (stalled, was_stalled) {
-                (Some((slot, _)), false) => tracing::error!(
-                    thread = slot.name,
-                    "an event loop has not run for {STALL:?}, so the node closes its clients' connections and they look for other brokers; check the disks"
-                ),
-                (None, true) => tracing::warn!("all event loops run again, and the node accepts clients"),
-                _ => {}
-            }
-            was_stalled = stalled.is_some();
-            if was_stalled {
-                self.sockets.close_all();
-            }
+            self.set_alarm();
+            self.alarm.wait();
         }
     }
 
-    /// Replaces the slot's thread if it is in the same write as at the last look. Returns whether it is in a write.
-    fn replace_if_stalled(self: &Arc<Self>, slot: &Arc<Slot>, last: Sample) -> bool {
+    /// Returns whether a loop has stalled, and then closes the clients' connections.
+    fn sample(&self, slots: &[Arc<Slot>], samples: &mut Vec<Sample>, passed: Duration, was_stalled: bool) -> bool {
+        samples.resize(slots.len(), Sample::default());
+        for (slot, last) in slots.iter().zip(samples.iter_mut()) {
+            let steps = slot.steps.load(Ordering::Relaxed);
+            *last = Sample { steps, stalled: if steps == last.steps { last.stalled + passed } else { Duration::ZERO } };
+        }
+        let stalled = slots.iter().zip(samples).find(|(_, sample)| sample.stalled >= STALL);
+        match (&stalled, was_stalled) {
+            (Some((slot, _)), false) => tracing::error!(
+                thread = slot.name,
+                "an event loop has not run for {STALL:?}, so the node closes its clients' connections and they look for other brokers; check the disks"
+            ),
+            (None, true) => tracing::warn!("all event loops run again, and the node accepts clients"),
+            _ => {}
+        }
+        if stalled.is_some() {
+            self.sockets.close_all();
+        }
+        stalled.is_some()
+    }
+
+    fn replace_if_stalled(self: &Arc<Self>, slot: &Arc<Slot>, now_ms: i64) {
         let mut parked = slot.parked.lock();
-        let Some((_, disk, state)) = parked.take_if(|(number, ..)| *number == last.writes) else {
-            return parked.is_some();
+        let Some(ParkedLoop { disk, state, .. }) = parked.take_if(|parked| now_ms - parked.begun_ms >= WRITE_MS_MAX)
+        else {
+            return;
         };
         self.disks.on_write_stalled(disk);
         drop(parked);
@@ -192,7 +219,6 @@ impl Watchdog {
         if let Err(error) = successor.spawn(move || watchdog.drive(&slot, state)) {
             logging::end(&format!("a write has stalled, and the node cannot start a thread in its place: {error}"));
         }
-        true
     }
 }
 
