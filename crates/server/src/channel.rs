@@ -18,7 +18,7 @@ use crate::clock;
 use crate::frame::{Budget, Delivery, FrameError, FrameReader, Limit, Room, frames};
 use crate::logging;
 use crate::metrics::Metrics;
-use crate::output::{Output, Progress, RegionCopy};
+use crate::output::{Output, Progress, Staging};
 
 /// Above this much unsent output, the node stops reading from the peer until the peer reads its responses.
 const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -124,10 +124,10 @@ impl Channel {
     }
 
     /// Writes as much as the socket accepts; see `Output::write`.
-    pub fn write(&mut self, wire: &mut [u8], copy: &mut RegionCopy) -> io::Result<(usize, Progress)> {
+    pub fn write(&mut self, staging: &mut Staging<'_>) -> io::Result<(usize, Progress)> {
         match &mut self.encryption {
-            Encryption::Session(session) => self.output.write_encrypted(&mut self.stream, session, wire),
-            _ => self.output.write(&self.stream, copy),
+            Encryption::Session(session) => self.output.write_encrypted(&mut self.stream, session, staging),
+            _ => self.output.write(&self.stream, staging),
         }
     }
 

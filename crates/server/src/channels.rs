@@ -17,7 +17,7 @@ use crate::clock;
 use crate::frame::Budget;
 use crate::metrics::Metrics;
 use crate::network_thread::LoadMeter;
-use crate::output::{Progress, RegionCopy};
+use crate::output::{Progress, Staging};
 use crate::shared::NodeLock;
 
 const SCRATCH_BYTES: usize = 256 * 1024;
@@ -40,9 +40,8 @@ pub struct Channels {
     scratches: VecDeque<Arc<Vec<u8>>>,
     /// The bytes and frames of this turn, if it was interrupted to run writes.
     interrupted: Option<(usize, usize)>,
-    /// The buffer for encrypted bytes.
+    /// Reads use this buffer for encrypted bytes, and writes for their [`Staging`].
     wire: Vec<u8>,
-    copy: RegionCopy,
     budget: Budget,
     /// The one frame that may exceed the budget, so that at least one connection makes progress.
     over_budget: Option<Token>,
@@ -70,8 +69,7 @@ impl Channels {
             all: FxHashMap::default(),
             scratches: VecDeque::new(),
             interrupted: None,
-            wire: vec![0; SCRATCH_BYTES],
-            copy: RegionCopy::default(),
+            wire: vec![0; SCRATCH_BYTES.max(Staging::BYTES)],
             budget: Budget::new(receive_bytes_max),
             over_budget: None,
             starved: BTreeMap::new(),
@@ -298,23 +296,25 @@ impl Channels {
     /// Writes as much pending output as the sockets accept, without the node lock. Returns the broken connections.
     pub fn write(&mut self, metrics: &mut Metrics) -> Vec<Token> {
         // A connection that uses up its share is listed again.
-        let count = self.dirty.len();
+        let (count, mut wire) = (self.dirty.len(), std::mem::take(&mut self.wire));
+        let mut staging = Staging::new(&mut wire);
         let broken = (0..count)
-            .filter_map(|at| Some(self.dirty[at]).filter(|token| !self.write_channel(*token, metrics)))
+            .filter_map(|at| Some(self.dirty[at]).filter(|token| !self.write_channel(*token, &mut staging, metrics)))
             .collect();
         self.dirty.drain(..count);
-        self.copy.invalidate();
+        self.wire = wire;
         broken
     }
 
     /// Writes what the socket of a closing connection still accepts.
     pub fn write_one(&mut self, token: Token, metrics: &mut Metrics) {
-        self.write_channel(token, metrics);
-        self.copy.invalidate();
+        let mut wire = std::mem::take(&mut self.wire);
+        self.write_channel(token, &mut Staging::new(&mut wire), metrics);
+        self.wire = wire;
     }
 
     /// Returns false if the connection broke.
-    fn write_channel(&mut self, token: Token, metrics: &mut Metrics) -> bool {
+    fn write_channel(&mut self, token: Token, staging: &mut Staging<'_>, metrics: &mut Metrics) -> bool {
         let Some(channel) = self.all.get_mut(&token) else { return true };
         if matches!(channel.encryption, Encryption::Handshaking { .. }) {
             self.handshaking.push(token);
@@ -323,7 +323,7 @@ impl Channels {
         if channel.write_blocked || matches!(channel.purpose, Purpose::Link { connected: false, .. }) {
             return true;
         }
-        match channel.write(&mut self.wire, &mut self.copy) {
+        match channel.write(staging) {
             Ok((n, progress)) => {
                 metrics.bytes_out += n as u64;
                 if n > 0 {

@@ -13,7 +13,7 @@ use mio::{Interest, Registry, Token};
 
 use crate::http_head::{self, RequestHead};
 use crate::ip_family::IpPreference;
-use crate::output::{Output, Progress, RegionCopy};
+use crate::output::{Output, Progress, Staging};
 use crate::sockets;
 
 const CONNECTIONS_MAX: usize = 64;
@@ -219,7 +219,7 @@ impl Client {
             self.output.push_bytes(render(&reply, with_body));
         }
         loop {
-            match self.output.write(&self.stream, &mut RegionCopy::default()) {
+            match self.output.write(&self.stream, &mut Staging::new(&mut [])) {
                 Ok((_, Progress::More)) => {}
                 Ok((_, Progress::Blocked)) => return Step::Wait,
                 Ok((_, Progress::Empty)) | Err(_) => return Step::Close,

@@ -26,6 +26,10 @@ const TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
 const TURN_ENCRYPTED_BYTES_MAX: usize = 1024 * 1024;
 /// This is four full TLS records.
 const ENCRYPT_BYTES: usize = 64 * 1024;
+/// Plaintext lies here in the [`Staging`] buffer, half a page from where large allocations begin. rustls copies it to 5 bytes
+/// behind the start of such an allocation. AMD's Zen 4 copies 20 times slower if the destination's position within its page
+/// is just behind that of the source.
+const PLAINTEXT_AT: usize = PACKET_BYTES + 2048;
 /// The size of one read when sendfile is not available.
 const COPY_BYTES: usize = 64 * 1024;
 
@@ -44,17 +48,19 @@ pub enum Progress {
     More,
 }
 
-/// A thread's copy of the file regions of its last short output. The followers and consumers of the same records share one read.
-#[derive(Default)]
-pub struct RegionCopy {
+/// A thread's buffer for one round of writes. It keeps the file regions of the last short output, so that the followers and
+/// consumers of the same records share one read. A log may be truncated and written again between two rounds.
+pub struct Staging<'a> {
     regions: Vec<(FileRef, u64, usize)>,
-    bytes: Vec<u8>,
+    bytes: &'a mut [u8],
 }
 
-impl RegionCopy {
-    /// This must follow each round of writes, because a log may be truncated and written again before the next one.
-    pub fn invalidate(&mut self) {
-        self.regions.clear();
+impl Staging<'_> {
+    pub const BYTES: usize = PLAINTEXT_AT + ENCRYPT_BYTES;
+
+    /// File regions and TLS need [`Staging::BYTES`]; other output needs none.
+    pub fn new(bytes: &mut [u8]) -> Staging<'_> {
+        Staging { regions: Vec::new(), bytes }
     }
 
     /// Returns the bytes of all regions among `pieces`, in order. They must fit [`PACKET_BYTES`].
@@ -66,8 +72,7 @@ impl RegionCopy {
         let identity = |(file, at, len): (&FileRef, u64, usize)| (Arc::as_ptr(file).addr(), at, len);
         let loaded = self.regions.iter().map(|(file, at, len)| identity((file, *at, *len)));
         if !loaded.eq(wanted.clone().map(identity)) {
-            self.invalidate();
-            self.bytes.resize(PACKET_BYTES, 0);
+            self.regions.clear();
             let mut filled = 0;
             for (file, at, len) in wanted {
                 if file.read_at(&mut self.bytes[filled..filled + len], at)? < len {
@@ -77,7 +82,7 @@ impl RegionCopy {
                 filled += len;
             }
         }
-        Ok(&self.bytes)
+        Ok(self.bytes)
     }
 }
 
@@ -133,13 +138,15 @@ impl Output {
     }
 
     /// Writes as much as the socket takes, and returns the number of bytes. An error ends the connection.
-    pub fn write(&mut self, socket: impl AsFd, copy: &mut RegionCopy) -> io::Result<(usize, Progress)> {
+    pub fn write(&mut self, socket: impl AsFd, staging: &mut Staging<'_>) -> io::Result<(usize, Progress)> {
         let mut written = 0;
         while written < TURN_BYTES_MAX {
             let sent = match self.pieces.front() {
                 None => return Ok((written, Progress::Empty)),
-                Some(_) if self.is_one_packet() => self.send_copied(&socket, copy),
-                Some(Piece::Bytes { .. }) => self.send_bytes(&socket),
+                Some(_) if self.is_one_packet() => {
+                    staging.load(&self.pieces).and_then(|copied| self.send(&socket, copied))
+                }
+                Some(Piece::Bytes { .. }) => self.send(&socket, &[]),
                 Some(Piece::Region { file, at, left }) => {
                     send_region(&socket, file, *at, *left, TURN_BYTES_MAX - written)
                 }
@@ -162,9 +169,9 @@ impl Output {
         &mut self,
         socket: &mut (impl AsFd + Write),
         session: &mut Session,
-        wire: &mut [u8],
+        staging: &mut Staging<'_>,
     ) -> io::Result<(usize, Progress)> {
-        let mut written = 0;
+        let (plaintext, mut written) = (&mut staging.bytes[PLAINTEXT_AT..Staging::BYTES], 0);
         loop {
             match session.flush(socket) {
                 Ok(()) => {}
@@ -177,8 +184,8 @@ impl Output {
             if written >= TURN_ENCRYPTED_BYTES_MAX {
                 return Ok((written, Progress::More));
             }
-            let n = self.gather(&mut wire[..ENCRYPT_BYTES])?;
-            session.write(&wire[..n])?;
+            let n = self.gather(plaintext)?;
+            session.write(&plaintext[..n])?;
             written += n;
         }
     }
@@ -214,36 +221,25 @@ impl Output {
         (2..=SLICES_MAX).contains(&self.pieces.len()) && self.bytes <= PACKET_BYTES
     }
 
-    fn send_copied(&self, socket: &impl AsFd, copy: &mut RegionCopy) -> io::Result<usize> {
-        let mut copied = copy.load(&self.pieces)?;
-        let slices = self.pieces.iter().map(|piece| match piece {
-            Piece::Bytes { bytes, at } => IoSlice::new(&bytes[*at..]),
-            Piece::Region { left, .. } => IoSlice::new(copied.split_off(..*left).expect("each region was loaded")),
+    /// Sends the pieces in front of the first region that `copied` does not hold.
+    fn send(&self, socket: &impl AsFd, mut copied: &[u8]) -> io::Result<usize> {
+        let mut parts = self.pieces.iter().take(SLICES_MAX).map_while(|piece| match piece {
+            Piece::Bytes { bytes, at } => Some(&bytes[*at..]),
+            Piece::Region { left, .. } => copied.split_off(..*left),
         });
-        let slices: Vec<IoSlice<'_>> = slices.collect();
-        progress(rustix::net::sendmsg(socket, &slices, &mut SendAncillaryBuffer::default(), send_flags(false))?)
-    }
-
-    fn send_bytes(&self, socket: &impl AsFd) -> io::Result<usize> {
-        // Most sends have one piece, and the kernel has less to do for `send` than for `sendmsg`.
-        if let (Some(Piece::Bytes { bytes, at }), next @ (None | Some(Piece::Region { .. }))) =
-            (self.pieces.front(), self.pieces.get(1))
-        {
-            return progress(rustix::net::send(socket, &bytes[*at..], send_flags(next.is_some()))?);
-        }
-        let mut slices: Vec<IoSlice<'_>> = Vec::with_capacity(self.pieces.len().min(SLICES_MAX));
-        let mut has_more = false;
-        for piece in &self.pieces {
-            match piece {
-                Piece::Bytes { bytes, at } if slices.len() < SLICES_MAX => slices.push(IoSlice::new(&bytes[*at..])),
-                // The next piece should share a packet with these bytes.
-                _ => {
-                    has_more = true;
-                    break;
-                }
+        // A further piece should share a packet with these.
+        let flags = |count: usize| send_flags(count < self.pieces.len());
+        let first = parts.next().expect("the first piece is in memory");
+        let sent = match parts.next() {
+            // Most sends have one piece, and the kernel has less to do for `send` than for `sendmsg`.
+            None => rustix::net::send(socket, first, flags(1))?,
+            Some(second) => {
+                let mut slices = Vec::with_capacity(self.pieces.len().min(SLICES_MAX));
+                slices.extend([first, second].into_iter().chain(parts).map(IoSlice::new));
+                rustix::net::sendmsg(socket, &slices, &mut SendAncillaryBuffer::default(), flags(slices.len()))?
             }
-        }
-        progress(rustix::net::sendmsg(socket, &slices, &mut SendAncillaryBuffer::default(), send_flags(has_more))?)
+        };
+        if sent == 0 { Err(ErrorKind::WriteZero.into()) } else { Ok(sent) }
     }
 
     fn consume(&mut self, mut n: usize) {
@@ -290,10 +286,6 @@ fn send_region(socket: &impl AsFd, file: &FileRef, at: u64, left: usize, most: u
         return Err(ended_early());
     }
     Ok(sent)
-}
-
-fn progress(sent: usize) -> io::Result<usize> {
-    if sent == 0 { Err(ErrorKind::WriteZero.into()) } else { Ok(sent) }
 }
 
 fn ended_early() -> io::Error {
@@ -347,7 +339,7 @@ mod tests {
                     assert!(sendfile(&ours, &file, 0, 1).is_none());
                 }
                 let reader = std::thread::spawn(|| io::read_to_string(theirs).expect("read"));
-                let written = output.write(&ours, &mut RegionCopy::default()).expect("written");
+                let written = output.write(&ours, &mut Staging::new(&mut vec![0; Staging::BYTES])).expect("written");
                 assert_eq!(written, (17 + tail.len(), Progress::Empty));
                 drop(ours);
                 assert_eq!(reader.join().expect("no panic"), format!("firstab4560cdef89{tail}"));
@@ -357,12 +349,13 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_serves_only_its_own_regions_until_it_is_invalidated() {
-        let (disk, mut copy) = (MemDisk::default(), RegionCopy::default());
+    fn a_copy_serves_only_its_own_regions_and_its_own_round() {
+        let (disk, mut buffer) = (MemDisk::default(), vec![0; Staging::BYTES]);
+        let mut copy = Staging::new(&mut buffer);
         disk.create_dir_all("/x".as_ref()).unwrap();
         let [a, b] = ["/x/a", "/x/b"].map(|path| disk.open(path.as_ref(), OpenMode::Create).unwrap());
         let put = |file: &FileRef, text: &str| file.write_at(&mut [IoSlice::new(text.as_bytes())], 0).unwrap();
-        let sent = |copy: &mut RegionCopy, file: &FileRef, at, len| {
+        let sent = |copy: &mut Staging<'_>, file: &FileRef, at, len| {
             let (mut output, (ours, theirs)) = (Output::default(), UnixStream::pair().unwrap());
             let (splices, regions) = (vec![Splice { at: 1, len, id: 0 }], vec![Region { file: file.clone(), at, len }]);
             output.push(Frame { bytes: b"<>".to_vec(), splices, regions });
@@ -376,7 +369,7 @@ mod tests {
         }
         put(&b, "ABCD");
         assert_eq!(sent(&mut copy, &b, 1, 3).unwrap(), "<bcd>");
-        copy.invalidate();
+        let mut copy = Staging::new(&mut buffer);
         assert_eq!(sent(&mut copy, &b, 1, 3).unwrap(), "<BCD>");
         assert_eq!(sent(&mut copy, &b, 2, 3), Err(ErrorKind::UnexpectedEof));
     }
