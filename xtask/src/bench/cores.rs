@@ -141,7 +141,9 @@ impl Bench<'_> {
         let mut command = Command::new("chrt");
         command.args(["--idle", "0"]).arg(self.program).args(load(self.program, "produce", cluster).get_args());
         command.args(LOAD.split(' ')).args(batches.split(' ')).args(["--seconds", &self.seconds.to_string()]);
-        process::output(command)
+        let figures = process::output(command)?;
+        super::settle(cluster)?;
+        Ok(figures)
     }
 }
 

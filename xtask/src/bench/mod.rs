@@ -22,9 +22,10 @@ mod warm_up;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use acceptance::cluster::{Cluster, files_under};
-use acceptance::env::{Env, Side};
+use acceptance::env::{Env, Side, expect, wait_until};
 use acceptance::process;
 
 /// The JVM options for all measurements of Apache Kafka are those of its operations guide. The guide's 6 GiB of heap are for
@@ -47,6 +48,19 @@ const PROFILE: &str = "dist";
 
 fn environment(root: &Path) -> Result<Env, String> {
     Env::of_profile(root, PROFILE)
+}
+
+/// Waits for what a window has left behind. Its dirty pages would make the kernel throttle the next window's writes, and the
+/// deletion of its topic would take processors from that window.
+fn settle(cluster: &Cluster) -> Result<(), String> {
+    // By then every broker has heard of the deletion.
+    std::thread::sleep(Duration::from_millis(600));
+    wait_until(Duration::from_secs(180), "the removal of deleted logs", || {
+        let dirs = cluster.nodes.iter().flat_map(|node| std::fs::read_dir(&node.log_dir)).flatten();
+        let left = dirs.flatten().filter(|dir| dir.path().to_string_lossy().ends_with("-delete")).count();
+        expect(left == 0, || format!("{left} are left"))
+    })?;
+    process::run(Command::new("sync"))
 }
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {

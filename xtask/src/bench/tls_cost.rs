@@ -26,7 +26,7 @@ pub struct TlsCost {
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let numbers: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
-    let (mut rounds, mut seconds) = (3, 8);
+    let (mut rounds, mut seconds) = (7, 6);
     parse_numbers(&numbers, USAGE, &mut [("--rounds", &mut rounds), ("--seconds", &mut seconds)])?;
     let (env, program) = (super::environment(root)?, load_program(root)?);
     super::produce::touch_memory(4 << 30);
@@ -39,7 +39,9 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let window = |cluster: &Cluster, more: &[&str]| -> Result<f64, String> {
         let mut command = load(&program, "produce", cluster);
         command.args(LOAD.split(' ')).args(["--seconds", &seconds.to_string()]).args(more);
-        Figure::find(&process::output(command)?, "CPU of all nodes", "s/GB")
+        let figures = process::output(command)?;
+        super::settle(cluster)?;
+        Figure::find(&figures, "CPU of all nodes", "s/GB")
     };
     let (mut plain_costs, mut encrypted_costs) = (Vec::new(), Vec::new());
     for _ in 0..rounds {

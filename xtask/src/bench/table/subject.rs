@@ -5,18 +5,15 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use acceptance::cluster::Cluster;
-use acceptance::env::{Env, Side, expect, wait_until};
+use acceptance::env::{Env, Side};
 use acceptance::ports::free_ports;
 use acceptance::process::{self, Running};
 
-use super::super::{end, start};
+use super::super::{end, settle, start};
 
 /// Deleted topics leave the disk at once, so that the next workload does not pay for them.
 const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\nauto.create.topics.enable=false\n\
                         log.segment.delete.delay.ms=500\n";
-/// By this time every broker has heard of a topic's deletion.
-const SETTLE: Duration = Duration::from_millis(600);
-const DELETION_MAX: Duration = Duration::from_secs(180);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peer {
@@ -88,24 +85,16 @@ impl Subject<'_> {
         Ok(text)
     }
 
-    /// Removes what a window has left behind. Its dirty pages would make the kernel throttle the next cluster's writes, and
-    /// its deletion would take that cluster's processors.
+    /// Removes what a window has left behind. The floor cannot delete data, so it starts anew.
     pub fn settle(&mut self) -> Result<(), String> {
         match &mut self.nodes {
-            Nodes::Brokers(cluster) => {
-                std::thread::sleep(SETTLE);
-                wait_until(DELETION_MAX, "the removal of deleted logs", || {
-                    let dirs = cluster.nodes.iter().flat_map(|node| std::fs::read_dir(&node.log_dir)).flatten();
-                    let left = dirs.flatten().filter(|dir| dir.path().to_string_lossy().ends_with("-delete")).count();
-                    expect(left == 0, || format!("{left} are left"))
-                })?;
-            }
+            Nodes::Brokers(cluster) => settle(cluster),
             Nodes::Floor(nodes, dir) => {
                 end_floor(std::mem::take(nodes), dir)?;
                 self.nodes = start_floor(&self.programs.join("floor"), &self.env.stories)?;
+                process::run(Command::new("sync"))
             }
         }
-        process::run(Command::new("sync"))
     }
 
     /// Runs `zwirn topics` against a cluster of brokers. The floor has no topics.
