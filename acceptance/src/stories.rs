@@ -15,6 +15,7 @@ mod dev;
 mod disks;
 mod drain;
 mod faults;
+mod gates;
 mod hanging_transactions;
 mod kafka_tools;
 mod kerberos;
@@ -39,6 +40,7 @@ mod takeover_check;
 mod tls;
 mod transactions;
 mod voters;
+mod watchdog;
 mod why;
 
 use std::path::Path;
@@ -80,6 +82,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story disk-full", false, disks::full),
     ("story disk-full-kafka", true, disks::full_among_jvms),
     ("story slow-disk", false, slow_disk::story),
+    ("story watchdog", false, watchdog::story),
     ("story disk-gone", false, disks::gone),
     ("story disk-gone-kafka", true, disks::gone_among_jvms),
     ("story admin", true, admin::story),

@@ -1,51 +1,19 @@
 //! Blocks an fsync and checks that work which needs no fsync continues.
 
-use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
-use super::cluster::Cluster;
+use super::gates::{self, Gate};
 use super::{Env, batches, expect, wait_until, wire};
 use crate::missing::require;
-use crate::process::output;
 
 const SOON: Duration = Duration::from_secs(30);
-/// These wrappers of C library calls block as long as a gate file exists.
-const GATE: &str = r#"
-#define _GNU_SOURCE
-#include <dlfcn.h>
-#include <stdlib.h>
-#include <unistd.h>
-#define GATED(name) int name(int fd) { \
-    static int (*next)(int); \
-    if (!next) next = dlsym(RTLD_NEXT, #name); \
-    while (access(getenv("STORY_GATE"), F_OK) == 0) usleep(1000); \
-    return next(fd); }
-GATED(fsync)
-GATED(fdatasync)
-"#;
 
 pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     if let Err(missing) = require(&["cc"]) {
         env.skip_story(missing);
         return Ok(());
     }
-    let mut cluster = Cluster::prepare(env, "slow-disk", "")?;
-    let (source, library, gate) = (cluster.dir.join("gate.c"), cluster.dir.join("gate.so"), cluster.dir.join("gate"));
-    fs::write(&source, GATE).map_err(|e| e.to_string())?;
-    let mut cc = Command::new("cc");
-    cc.args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl");
-    output(cc)?;
-    for id in 1..=3 {
-        cluster.format(env, id, &[])?;
-        let mut server = Command::new(&env.binary);
-        server.arg("server");
-        if id == 2 {
-            server.env("LD_PRELOAD", &library).env("STORY_GATE", &gate);
-        }
-        cluster.start_command(id, server)?;
-    }
-    cluster.wait_for_brokers(3)?;
+    let mut cluster = gates::start_cluster(env, "slow-disk")?;
     let servers = cluster.bootstrap();
     let create = |line: &str| {
         env.line(&format!("topics --bootstrap-server {servers} --create --topic {line}"))?.good().map(drop)
@@ -62,7 +30,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let port = cluster.node(2).port;
     let produce = move |topic: &str| wire::produce(port, topic, &batches::with_value(b"x"));
 
-    fs::write(&gate, "").map_err(|e| e.to_string())?;
+    let gate = Gate::close(&cluster, "fsync")?;
     create("many --partitions 300 --replication-factor 2")?;
     env.line(&format!("topics --bootstrap-server {servers} --delete --topic many"))?.good()?;
     let flushed = std::thread::spawn(move || produce("flushed"));
@@ -73,7 +41,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     // The node records an fsync that takes a second or more.
     std::thread::sleep(Duration::from_millis(1_500));
     expect(!flushed.is_finished(), || "a record is acknowledged that is not on the disk".to_owned())?;
-    fs::remove_file(&gate).map_err(|e| e.to_string())?;
+    gate.open()?;
     let answer = flushed.join().map_err(|_| "the producer panicked")??;
     expect(answer == (0, 0), || format!("once the disk is back: {answer:?}"))?;
     cluster.wait_for_isr("usual", 3, SOON)?;
