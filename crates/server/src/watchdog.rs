@@ -184,7 +184,7 @@ impl Watchdog {
         }
     }
 
-    /// Returns whether a loop has stalled, and then closes the clients' connections.
+    /// Closes the clients' connections if a loop has stalled, and returns whether one has.
     fn sample(&self, slots: &[Arc<Slot>], samples: &mut Vec<Sample>, passed: Duration, was_stalled: bool) -> bool {
         samples.resize(slots.len(), Sample::default());
         for (slot, last) in slots.iter().zip(samples.iter_mut()) {

@@ -50,8 +50,8 @@ fn environment(root: &Path) -> Result<Env, String> {
     Env::of_profile(root, PROFILE)
 }
 
-/// Waits for what a window has left behind. Its dirty pages would make the kernel throttle the next window's writes, and the
-/// deletion of its topic would take processors from that window.
+/// Waits until the brokers have deleted the last window's logs, and then syncs. Otherwise dirty pages would throttle the next
+/// window's writes, and the deletion would take CPU from it.
 fn settle(cluster: &Cluster) -> Result<(), String> {
     // By then every broker has heard of the deletion.
     std::thread::sleep(Duration::from_millis(600));

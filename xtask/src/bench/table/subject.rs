@@ -85,7 +85,7 @@ impl Subject<'_> {
         Ok(text)
     }
 
-    /// Removes what a window has left behind. The floor cannot delete data, so it starts anew.
+    /// Clears the last window's data and dirty pages. The floor cannot delete data, so this restarts it.
     pub fn settle(&mut self) -> Result<(), String> {
         match &mut self.nodes {
             Nodes::Brokers(cluster) => settle(cluster),
