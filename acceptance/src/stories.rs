@@ -29,6 +29,7 @@ mod older;
 mod producer;
 mod quarantine;
 mod reassign;
+mod releases;
 mod scrub;
 mod secured;
 mod shapes;
@@ -46,6 +47,7 @@ mod why;
 use std::path::Path;
 
 pub use disks::http_get;
+pub use releases::record_release;
 
 use crate::cluster;
 use crate::env::{Env, Side, expect, wait_until};
@@ -111,6 +113,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story dev", false, dev::story),
     ("story dev-secure", false, dev::secure),
     ("story quarantine", false, quarantine::story),
+    ("story releases", false, releases::story),
     ("story scrub", false, scrub::story),
     ("story scrub-kafka", true, scrub::among_jvms),
     ("story why", false, why::story),

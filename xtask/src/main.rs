@@ -59,6 +59,7 @@ usage: cargo xtask <command>
                           combines process, network, disk and clock faults, and checks every record; needs root
   swap [--steps N] [--seed N]
                           swaps nodes between Apache Kafka and Zwirn at random while a producer writes
+  record-release NAME     stores directories that the binary has written, on which the story releases starts later binaries
   takeover [--versions X,…] [--minutes M] [--seed N] [--only ROUND] [--control]
                           migrates a live Apache Kafka cluster to Zwirn and back, node by node, under load
   bench [NAME]... [--quick] [--rounds N] [--seconds N] [--partitions N] [--write]
@@ -123,6 +124,7 @@ fn main() -> ExitCode {
         ["damage", ref rest @ ..] => damage::run(&root, rest),
         ["chaos", ref rest @ ..] => chaos::run(&root, rest),
         ["swap", ref rest @ ..] => stories::swap(&root, rest),
+        ["record-release", name] => stories::record_release(&root, name),
         ["takeover", ref rest @ ..] => takeover::run(&root, rest),
         ["bench", ref rest @ ..] => bench::run(&root, rest),
         _ => Err(USAGE.to_owned()),
