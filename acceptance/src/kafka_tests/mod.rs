@@ -183,15 +183,19 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         Side::Kafka => KnownFailures::default(),
     };
     println!("{:<56} {:>6} {:>6} {:>10} {:>7}", "class", "passed", "failed", "not for us", "seconds");
-    let mut failed = 0;
+    let (mut failed, mut all, mut is_whole_suite) = (0, Vec::new(), only.is_empty());
     for selected in &selection {
         let started = Instant::now();
         let tests = jvm.run(selected);
         failed += print_class(&selected.class, &tests, &known, started.elapsed().as_secs());
+        is_whole_suite &= tests.is_ok();
+        all.extend(tests.unwrap_or_default());
     }
+    let stale = check_stale(&known, &all, is_whole_suite);
     if failed == 0 {
-        return Ok(());
+        return stale;
     }
+    stale.unwrap_or_else(|why| println!("{why}"));
     Err(format!("{failed} failed; what the nodes and the tests said is in {}", jvm.place.join("runs").display()))
 }
 
@@ -204,13 +208,22 @@ pub fn stage(root: &Path) -> Result<stages::Outcome, String> {
     let known = KnownFailures::read(&root.join(KNOWN))?;
     let mut passed = 0;
     for selected in selection(&EVERY_TIME) {
-        let results = Results::of(&jvm.run(&selected)?, &known);
+        let tests = jvm.run(&selected)?;
+        let results = Results::of(&tests, &known);
         if !results.failures.is_empty() {
             return Err(results.failures.join("\n"));
         }
+        check_stale(&known, &tests, false)?;
         passed += results.passed;
     }
     Ok(stages::Outcome::Note(format!("{passed} tests")))
+}
+
+fn check_stale(known: &KnownFailures, tests: &[Test], is_whole_suite: bool) -> Result<(), String> {
+    match &known.stale(tests, is_whole_suite)[..] {
+        [] => Ok(()),
+        stale => Err(format!("remove these entries from {KNOWN}, because they no longer fail: {}", stale.join(", "))),
+    }
 }
 
 /// Returns one entry per class, because each runs in its own JVM. The names in [`CLASSES`] need no package.

@@ -77,11 +77,27 @@ impl KnownFailures {
 
     /// Returns the reason if the list names the test, in any repetition, or a text that its failure contains.
     pub fn reason(&self, test: &Test) -> Option<&str> {
-        let Outcome::Failed { text, .. } = &test.outcome else { return None };
-        let name = test.name.split('[').next().unwrap_or_default();
-        let is_this = |what: &str| if what.contains('#') { what == name } else { text.contains(what) };
-        self.0.iter().find(|(what, _)| is_this(what)).map(|(_, reason)| reason.as_str())
+        self.0.iter().find(|(what, _)| explains(what, test)).map(|(_, reason)| reason.as_str())
     }
+
+    /// Returns the entries that explain no failure although their test has passed. If `tests` is the whole suite, that
+    /// includes texts and the names of tests that do not exist. A reason with "sometimes" marks a test that may pass.
+    pub fn stale(&self, tests: &[Test], is_whole_suite: bool) -> Vec<&str> {
+        let has_passed = |what: &str| tests.iter().any(|test| test.outcome == Outcome::Passed && method(test) == what);
+        let is_stale = |what: &&str| (is_whole_suite || has_passed(what)) && !tests.iter().any(|t| explains(what, t));
+        let certain = self.0.iter().filter(|(_, reason)| !reason.contains("sometimes"));
+        certain.map(|(what, _)| what.as_str()).filter(is_stale).collect()
+    }
+}
+
+/// Returns a test's name without the repetition.
+fn method(test: &Test) -> &str {
+    test.name.split('[').next().unwrap_or_default()
+}
+
+fn explains(entry: &str, test: &Test) -> bool {
+    let Outcome::Failed { text, .. } = &test.outcome else { return false };
+    if entry.contains('#') { entry == method(test) } else { text.contains(entry) }
 }
 
 #[cfg(test)]
@@ -123,5 +139,13 @@ Caused by: NOT-IN-THIS-JVM Log.roll
         assert_eq!(reason("# why\nSomeTest#testBad  as it is"), Some("as it is".to_owned()));
         assert_eq!(reason("NOT-IN-THIS-JVM  inside"), Some("inside".to_owned()));
         assert_eq!(reason("SomeTest#testB  another\nSTREAMS  only printed"), None);
+    }
+
+    #[test]
+    fn an_entry_that_explains_no_failure_is_stale() {
+        let text = "SomeTest#testGood  a\nSomeTest#testBad  b\nOther#test  c\nNO-SUCH-TEXT  d\nOther#racy  sometimes";
+        let known = KnownFailures::parse(text).expect("well formed");
+        assert_eq!(known.stale(&tests(XML), false), ["SomeTest#testGood"]);
+        assert_eq!(known.stale(&tests(XML), true), ["SomeTest#testGood", "Other#test", "NO-SUCH-TEXT"]);
     }
 }
