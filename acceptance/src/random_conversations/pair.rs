@@ -14,13 +14,14 @@ use crate::conversations::conversation::{Exchange, find, read_frame};
 use crate::conversations::rules::Rules;
 use crate::conversations::script::{self, What};
 
-/// A request without a response by then is waiting for another request.
-const PROMPT: Duration = Duration::from_millis(60);
-/// The time to wait for one side once the other has responded.
-const LATE: Duration = Duration::from_secs(8);
+/// A coordinator holds back the responses to these requests until other members have sent theirs.
+const HELD_APIS: [&str; 2] = ["JoinGroup", "SyncGroup"];
+/// After this time without a response to one of them, a fence decides whether the response is held back.
+const PROMPT: Duration = Duration::from_millis(20);
+/// The limit for a response that must come.
+const LATE: Duration = Duration::from_secs(30);
 /// The limit for transient states, such as a loading coordinator or an ending transaction.
-const PASSING_MAX: Duration = Duration::from_secs(2);
-const SETTLE_MAX: Duration = Duration::from_secs(20);
+const SETTLE_MAX: Duration = Duration::from_secs(30);
 /// These rules apply only to random conversations, and take precedence over the common ones.
 const RULES: &str = include_str!("../../random-conversations.txt");
 /// The number of differences that are shown per response.
@@ -67,12 +68,16 @@ pub struct Pair {
     /// The prefix of the conversation's names.
     conversation: String,
     story: Vec<String>,
+    /// The responses of both sides that the conversation has compared.
+    transcript: Transcript,
     correlation_id: i32,
     pub asked: usize,
 }
 
 /// The responses of Kafka and of Zwirn.
 pub type Answers = [Value; 2];
+/// The compared responses of one conversation, without its name.
+pub type Transcript = Vec<[Exchange; 2]>;
 
 impl Pair {
     pub fn new(speech: Speech, ports: [u16; 2]) -> Pair {
@@ -90,6 +95,7 @@ impl Pair {
             due: BTreeMap::new(),
             conversation: String::new(),
             story: Vec::new(),
+            transcript: Vec::new(),
             correlation_id: 0,
             asked: 0,
         }
@@ -132,6 +138,7 @@ impl Pair {
         conversation.clone_into(&mut self.conversation);
         self.due.clear();
         self.story.clear();
+        self.transcript.clear();
         for side in &mut self.sides {
             side.streams.clear();
             side.names.variables.clear();
@@ -142,6 +149,18 @@ impl Pair {
 
     pub fn story(&self) -> String {
         self.story.join("\n")
+    }
+
+    pub fn take_transcript(&mut self) -> Transcript {
+        std::mem::take(&mut self.transcript)
+    }
+
+    /// Whether `first` ended with two different responses, and Kafka has since given all of Zwirn's responses from `first`.
+    pub fn kafka_has_matched(&self, first: &Transcript) -> bool {
+        let is_same = |theirs, ours| compare::differences(theirs, ours, &self.speech.rules, &mut 0).is_empty();
+        first.last().is_some_and(|[theirs, ours]| !is_same(theirs, ours))
+            && self.transcript.len() >= first.len()
+            && self.transcript.iter().zip(first).all(|([theirs, _], [_, ours])| is_same(theirs, ours))
     }
 
     pub fn is_busy(&self, client: u64) -> bool {
@@ -189,12 +208,12 @@ impl Pair {
     /// Sends a request to both sides and compares the responses. Returns `None` if both hold theirs back.
     pub fn ask(&mut self, client: u64, api: &str, version: i16, body: &str) -> Result<Option<Answers>, Fault> {
         self.story.push(format!("  {client}: {api} {version} {body}"));
-        let Some(mut answers) = self.both(client, (api, version), body, PROMPT).map_err(Fault::Broken)? else {
+        let Some(mut answers) = self.both_unless_held(client, (api, version), body).map_err(Fault::Broken)? else {
             return Ok(None);
         };
         let started = Instant::now();
         for side in SIDES {
-            while passes(&answers, side) && started.elapsed() < PASSING_MAX {
+            while passes(&answers, side) && started.elapsed() < SETTLE_MAX {
                 std::thread::sleep(Duration::from_millis(5));
                 answers[side] = self.again(side, client, (api, version), body).map_err(Fault::Broken)?;
             }
@@ -247,10 +266,8 @@ impl Pair {
         if self.due.is_empty() {
             return Ok(out);
         }
-        // A coordinator sends everything that it has decided before it responds to this request.
-        let fence = "{GroupId:fence GenerationIdOrMemberEpoch:-1 Topics:[{Name:la Partitions:[{PartitionIndex:0 CommittedOffset:5}]}]}";
-        self.both(99, ("OffsetCommit", 7), fence, LATE).map_err(Fault::Broken)?;
-        let mut wait = Duration::from_millis(15);
+        self.fence().map_err(Fault::Broken)?;
+        let mut wait = PROMPT;
         for client in self.due.keys().copied().collect::<Vec<_>>() {
             if let Some(answers) = self.take(client, wait).map_err(Fault::Broken)? {
                 let due = self.due.remove(&client).ok_or_else(|| Fault::Broken("nothing is due".to_owned()))?;
@@ -284,9 +301,42 @@ impl Pair {
         // Ids break ties, and those of classic members are random.
         let is_random = |(id, _): &(String, Vec<String>)| !id.starts_with('B');
         if targets.iter().any(is_random) || shares(targets) == shares(our_targets) {
-            return Err(Fault::Parts);
+            return Err(Fault::Parts(super::TIE));
         }
         Err(Fault::Differs(format!("    other shares: Kafka {targets:?}, Zwirn {our_targets:?}")))
+    }
+
+    /// Returns once both coordinators have handled the earlier requests of all connections, and have sent the responses
+    /// that they do not hold back. A node reads its ready connections in any order, so the first round trip may overtake
+    /// such a request, and the second may overtake its response.
+    fn fence(&mut self) -> Result<(), String> {
+        const FENCE: u64 = 99;
+        let topics = "[{Name:la Partitions:[{PartitionIndex:0 CommittedOffset:5}]}]";
+        let commit = format!("{{GroupId:fence GenerationIdOrMemberEpoch:-1 Topics:{topics}}}");
+        for _ in 0..3 {
+            self.both(FENCE, ("OffsetCommit", 7), &commit, LATE)?.ok_or("no answer to OffsetCommit")?;
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if both sides hold the response back. A slow machine does not look like that.
+    fn both_unless_held(&mut self, client: u64, what: (&str, i16), body: &str) -> Result<Option<Answers>, String> {
+        if !HELD_APIS.contains(&what.0) {
+            return self.both(client, what, body, LATE)?.map(Some).ok_or_else(|| format!("no answer to {}", what.0));
+        }
+        // The fence does not cover a connection that a node has yet to accept.
+        if !self.sides[KAFKA].streams.contains_key(&client) {
+            self.both(client, ("ApiVersions", 0), "{}", LATE)?.ok_or("no answer to ApiVersions")?;
+        }
+        if let Some(answers) = self.both(client, what, body, PROMPT)? {
+            return Ok(Some(answers));
+        }
+        self.fence()?;
+        let answers = self.take(client, PROMPT)?;
+        if answers.is_some() {
+            self.due.remove(&client);
+        }
+        Ok(answers)
     }
 
     fn both(&mut self, client: u64, what: (&str, i16), body: &str, wait: Duration) -> Result<Option<Answers>, String> {
@@ -337,6 +387,7 @@ impl Pair {
             said.push(Exchange { step: 0, api: api.to_owned(), version: version.to_string(), line: 0, lines });
         }
         let differences = compare::differences(&said[0], &said[1], &self.speech.rules, &mut 0);
+        self.transcript.push(SIDES.map(|side| without_name(&said[side], &self.conversation)));
         if differences.is_empty() {
             let short = |(path, value): &(String, String)| {
                 let path = path.strip_prefix(api).unwrap_or(path).trim_start_matches('.');
@@ -440,6 +491,12 @@ impl Side {
             _ => value.clone(),
         }
     }
+}
+
+/// Each replay of a seed has another name.
+fn without_name(said: &Exchange, name: &str) -> Exchange {
+    let lines = said.lines.iter().map(|(path, value)| (path.replace(name, ""), value.replace(name, ""))).collect();
+    Exchange { lines, api: said.api.clone(), version: said.version.clone(), ..*said }
 }
 
 /// Returns the target assignment of a described group, by partition.
