@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Compared;
 use super::answer::ELEMENTS;
 use super::conversation::Exchange;
 use super::rules::{self, Rules};
 use super::script::{Differs, Script, What};
+use super::{Compared, Fault};
 
 /// This stands for a field that only the other node returned.
 const MISSING: &str = "nothing";
@@ -14,6 +14,7 @@ const MISSING: &str = "nothing";
 const SHOWN_MAX: usize = 8;
 
 pub fn script(script: &Script, theirs: &[Exchange], ours: &[Exchange], rules: &Rules, result: &mut Compared) {
+    let place = |step: usize| format!("{}.txt:{}", script.name, script.steps[step].line);
     let mut seen = BTreeSet::new();
     // A difference that occurs in several versions is reported once.
     let mut told: Vec<(usize, Vec<String>, Vec<String>)> = Vec::new();
@@ -49,13 +50,13 @@ pub fn script(script: &Script, theirs: &[Exchange], ours: &[Exchange], rules: &R
         if more > 0 {
             lines.push(format!("    … and {more} more"));
         }
-        let line = script.steps[step].line;
-        result.faults.push(format!("{}.txt:{line}: {}\n{}", script.name, request.join(" "), lines.join("\n")));
+        let text = format!("{}\n{}", request.join(" "), lines.join("\n"));
+        result.faults.push(Fault { place: place(step), text });
     }
     for (number, step) in script.steps.iter().enumerate() {
         let What::Request(request) = &step.what else { continue };
         for (_, rule) in request.differs.iter().enumerate().filter(|(i, _)| !seen.contains(&(number, *i))) {
-            result.faults.push(format!("{}.txt:{}: {} does not differ any more", script.name, step.line, rule.path));
+            result.faults.push(Fault { place: place(number), text: format!("{} does not differ any more", rule.path) });
         }
     }
 }

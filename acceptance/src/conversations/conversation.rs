@@ -14,10 +14,8 @@ use super::script::{self, Listener, Nodes, Script, What};
 use crate::cluster::Node;
 
 /// No response takes this long.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
-const AWAIT_MAX: Duration = Duration::from_secs(20);
-/// A response that takes longer was held back, and not merely slow.
-const WAITED_FROM: Duration = Duration::from_millis(700);
+const ANSWER_MAX: Duration = Duration::from_secs(30);
+const AWAIT_MAX: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_MAX: i32 = 100 << 20;
 /// A failure shows this much of the last response. The transcript has all of it.
 const SHOWN_WORDS_MAX: usize = 40;
@@ -173,7 +171,7 @@ impl Conversation<'_> {
             }
             let started = Instant::now();
             let heard = self.exchange(&whole, request.is_quiet)?;
-            self.on_answer(&due, heard, started.elapsed() >= WAITED_FROM)?;
+            self.on_answer(&due, heard, started.elapsed())?;
         }
         Ok(())
     }
@@ -186,10 +184,10 @@ impl Conversation<'_> {
         let started = Instant::now();
         let heard = self.read(stream);
         self.who = now;
-        self.on_answer(&due, heard, started.elapsed() >= WAITED_FROM)
+        self.on_answer(&due, heard, started.elapsed())
     }
 
-    fn on_answer(&mut self, due: &Due, heard: Reception, waited: bool) -> Result<(), String> {
+    fn on_answer(&mut self, due: &Due, heard: Reception, took: Duration) -> Result<(), String> {
         let request = &due.request;
         let mut lines = Vec::new();
         if let Reception::Frame(frame) = &heard {
@@ -206,6 +204,8 @@ impl Conversation<'_> {
             }
         }
         if request.is_timed {
+            // A broker's timer may fire slightly early.
+            let waited = took >= max_wait(request).ok_or("a timed request needs MaxWaitMs")?.mul_f64(0.9);
             lines.push(("time".to_owned(), if waited { "waited for" } else { "at once" }.to_owned()));
         }
         let from = self.who.parse::<Ipv4Addr>().map(|address| format!(" from {address}")).unwrap_or_default();
@@ -395,7 +395,7 @@ impl Conversation<'_> {
         let started = Instant::now();
         let is_there = |answer: &Value| {
             let found = find(answer, path).or_else(|| find(answer, &format!("Responses[0].{path}")));
-            found.as_ref() == Some(wanted)
+            found.is_some_and(|found| wanted.strip_prefix('~').map_or(found == *wanted, |part| found.contains(part)))
         };
         loop {
             let answer = self.ask_for(&request.api, version, &request.body)?;
@@ -427,6 +427,12 @@ impl Conversation<'_> {
             _ => Err(format!("no answer to {api}")),
         }
     }
+}
+
+fn max_wait(request: &script::Request) -> Option<Duration> {
+    let script::Node::Struct(fields) = &request.body else { return None };
+    let script::Node::Word(ms) = &fields.iter().find(|(name, _)| name == "MaxWaitMs")?.1 else { return None };
+    ms.parse().ok().map(Duration::from_millis)
 }
 
 /// The standard library cannot choose a connection's source address.

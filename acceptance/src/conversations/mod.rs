@@ -12,7 +12,6 @@ pub mod document;
 pub mod rules;
 pub mod script;
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::Instant;
@@ -29,6 +28,9 @@ use rules::Rules;
 use script::{Nodes, Script};
 
 const SCRIPTS: &str = "acceptance/conversations";
+
+/// The number of times that Apache Kafka may run the scripts. Zwirn runs them once.
+const KAFKA_RUNS_MAX: usize = 3;
 
 /// Retention must not delete old records, however long a run takes.
 const RETENTION: &str = "log.retention.ms=-1\n";
@@ -50,29 +52,35 @@ pub fn stage(root: &Path) -> Result<Outcome, String> {
     }
 }
 
-/// Some answers depend on a broker's background work, which a busy machine delays. A difference therefore counts as a fault
-/// only if a second run on new nodes has it too. The summary names the others.
+/// Each of Zwirn's responses must match one that Kafka gave to the same request. After a difference only Kafka runs again,
+/// which shows whether its own responses vary. The summary names the places where they did.
 fn hold(root: &Path, names: &[&str], env: &Env) -> Result<String, String> {
     let work = Work::new(root, names)?;
-    let differing = || {
-        let result = work.compare(env)?;
-        result.faults.iter().for_each(|fault| println!("{fault}"));
-        let places: BTreeSet<String> =
-            result.faults.iter().filter_map(|fault| Some(fault.split_once(": ")?.0.to_owned())).collect();
-        Ok::<_, String>((places, result.counts))
-    };
-    let (first, Counts { requests, fields, deliberate }) = differing()?;
-    let second = if first.is_empty() { BTreeSet::new() } else { differing()?.0 };
-    let faults: Vec<&str> = first.intersection(&second).map(String::as_str).collect();
-    if !faults.is_empty() {
-        return Err(format!("the answers differ at {}", faults.join(", ")));
+    let (theirs, ours) = std::thread::scope(|scope| {
+        let theirs = scope.spawn(|| work.talk_to_kafka(env, 1));
+        let ours = work.talk_to(env, Side::Zwirn, "zwirn");
+        (theirs.join(), ours)
+    });
+    let (theirs, ours) = (theirs.map_err(|_| "Kafka's conversation ended with a panic")??, ours?);
+    let mut result = work.compare(&theirs, &ours);
+    let mut varying = Vec::new();
+    for run in 2..=KAFKA_RUNS_MAX {
+        if result.faults.is_empty() {
+            break;
+        }
+        result.faults.iter().for_each(|fault| println!("{}: {}", fault.place, fault.text));
+        varying.extend(result.excuse_by(&work.compare(&work.talk_to_kafka(env, run)?, &ours)));
     }
+    if !result.faults.is_empty() {
+        let places: Vec<&str> = result.faults.iter().map(|fault| fault.place.as_str()).collect();
+        return Err(format!("the answers differ at {}", places.join(", ")));
+    }
+    let Counts { requests, fields, deliberate } = result.counts;
     let summary = format!("{requests} requests, {fields} fields compared, {deliberate} differ on purpose");
-    let once: Vec<&str> = first.union(&second).map(String::as_str).collect();
-    Ok(if once.is_empty() {
+    Ok(if varying.is_empty() {
         summary
     } else {
-        format!("{summary}; only one of two runs differed at {}", once.join(", "))
+        format!("{summary}; Kafka's own answers vary at {}", varying.join(", "))
     })
 }
 
@@ -131,7 +139,25 @@ pub struct Counts {
 #[derive(Default)]
 pub struct Compared {
     pub counts: Counts,
-    pub faults: Vec<String>,
+    pub faults: Vec<Fault>,
+}
+
+/// An undeclared difference, or a declared one that does not occur.
+pub struct Fault {
+    /// The script and the line.
+    pub place: String,
+    pub text: String,
+}
+
+impl Compared {
+    /// `other` compares the same run of Zwirn with another run of Kafka. This removes the faults at the places where that
+    /// run matches, and returns those places.
+    fn excuse_by(&mut self, other: &Compared) -> Vec<String> {
+        let is_excused = |fault: &mut Fault| other.faults.iter().all(|again| again.place != fault.place);
+        let mut places: Vec<String> = self.faults.extract_if(.., is_excused).map(|fault| fault.place).collect();
+        places.dedup();
+        places
+    }
 }
 
 impl Work {
@@ -149,31 +175,26 @@ impl Work {
         Ok(Work { dir, schema, rules, scripts })
     }
 
-    /// Runs the script on both nodes in parallel and saves both transcripts.
-    fn compare(&self, env: &Env) -> Result<Compared, String> {
-        let (theirs, ours) = std::thread::scope(|scope| {
-            // A race in Kafka can end its conversation early, which says nothing about Zwirn. Zwirn gets no second try.
-            let theirs = scope.spawn(|| {
-                self.talk_to(env, Side::Kafka).or_else(|why| {
-                    println!("    {why}; Apache Kafka starts over on a new node");
-                    self.talk_to(env, Side::Kafka)
-                })
-            });
-            let ours = scope.spawn(|| self.talk_to(env, Side::Zwirn));
-            (theirs.join(), ours.join())
-        });
-        let failed = |_| "a conversation ended with a panic".to_owned();
-        let (theirs, ours) = (theirs.map_err(failed)??, ours.map_err(failed)??);
+    fn compare(&self, theirs: &[Vec<Exchange>], ours: &[Vec<Exchange>]) -> Compared {
         let mut result = Compared::default();
-        for (script, (theirs, ours)) in self.scripts.iter().zip(theirs.iter().zip(&ours)) {
+        for (script, (theirs, ours)) in self.scripts.iter().zip(theirs.iter().zip(ours)) {
             compare::script(script, theirs, ours, &self.rules, &mut result);
         }
-        Ok(result)
+        result
     }
 
-    fn talk_to(&self, env: &Env, side: Side) -> Result<Vec<Vec<Exchange>>, String> {
+    /// A race in Kafka can end its conversation early, which says nothing about Zwirn.
+    fn talk_to_kafka(&self, env: &Env, run: usize) -> Result<Vec<Vec<Exchange>>, String> {
+        let name = format!("kafka-{run}");
+        self.talk_to(env, Side::Kafka, &name).or_else(|why| {
+            println!("    {why}; Apache Kafka starts over on a new node");
+            self.talk_to(env, Side::Kafka, &name)
+        })
+    }
+
+    /// Runs the scripts on new nodes, and saves the transcript under `name`.
+    fn talk_to(&self, env: &Env, side: Side, name: &str) -> Result<Vec<Vec<Exchange>>, String> {
         let started = Instant::now();
-        let name = side.name();
         let mut cluster = None;
         let mut all = Vec::new();
         let mut transcript = String::new();
@@ -213,5 +234,22 @@ impl Work {
         failed?;
         cluster.into_iter().for_each(|(_, cluster)| cluster.done());
         Ok(all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn compared(places: &[&str]) -> Compared {
+        let faults = places.iter().map(|&place| Fault { place: place.to_owned(), text: String::new() }).collect();
+        Compared { faults, ..Compared::default() }
+    }
+
+    #[test]
+    fn a_difference_is_excused_only_where_another_run_of_kafka_matches_zwirn() {
+        let mut first = compared(&["a.txt:1", "a.txt:2"]);
+        assert_eq!(first.excuse_by(&compared(&["a.txt:2", "a.txt:3"])), ["a.txt:1"]);
+        assert_eq!(first.faults.iter().map(|fault| &fault.place).collect::<Vec<_>>(), ["a.txt:2"]);
     }
 }

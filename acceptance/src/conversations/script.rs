@@ -14,7 +14,9 @@
 //! await a-2 a-3/5      the topics are in the metadata, with a leader; the second has five partitions
 //! published            every part of the broker has applied the metadata changes so far; on nodes without an authorizer,
 //!                      `await` and `gone` include this
-//! until ErrorCode=62 API 2 {…}   asked until the answer has that; `settle` until there is no error
+//! until ErrorCode=62 API 2 {…}   asked until the answer has that; `settle` until there is no error; with `=~`,
+//!                      until the field contains the text
+//! timed Fetch 12 {…}   the comparison includes whether the answer took the request's MaxWaitMs
 //! as b                 from here on another connection is used, until another name comes or nothing behind `as`
 //! from 127.0.0.2 127.0.0.3   from here on each request comes from each of these addresses; nothing behind `from` ends it
 //! send JoinGroup 9 {…} the answer is read later,
