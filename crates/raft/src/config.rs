@@ -93,14 +93,7 @@ impl QuorumConfig {
 /// Returns the settings of the metadata log from `metadata.log.segment.bytes` and `metadata.log.segment.ms`. Retention
 /// is off, because snapshots determine what is deleted (Kafka's `KafkaRaftLog.createLog`).
 pub fn metadata_log_config(segment_bytes: u64, segment_ms: i64) -> LogConfig {
-    LogConfig {
-        segment_bytes,
-        segment_ms,
-        retention_ms: -1,
-        retention_bytes: -1,
-        reserve: false,
-        ..LogConfig::default()
-    }
+    LogConfig { segment_bytes, segment_ms, retention_ms: -1, retention_bytes: -1, ..LogConfig::default() }
 }
 
 /// Bugs that the simulator and this crate's tests switch on to prove that a checker detects them. A real node has all

@@ -36,9 +36,6 @@ pub struct LogConfig {
     pub timestamp_type: TimestampType,
     /// `producer.id.expiration.ms`
     pub producer_expiration_ms: i64,
-    /// Whether to preallocate blocks beyond the end of the active segment. That pays off only for
-    /// busy logs.
-    pub reserve: bool,
 }
 
 impl Default for LogConfig {
@@ -62,7 +59,6 @@ impl Default for LogConfig {
             flush_messages: i64::MAX,
             timestamp_type: TimestampType::CreateTime,
             producer_expiration_ms: 86_400_000,
-            reserve: true,
         }
     }
 }

@@ -37,6 +37,8 @@ pub struct DirEntry {
     /// Only the name is known, as for a link to a volume that is not mounted.
     pub is_unreachable: bool,
     pub len: u64,
+    /// The disk space that the file takes, or 0 if that is unknown.
+    pub allocated_bytes: u64,
     /// The file's modification time.
     pub modified_ms: i64,
 }
@@ -178,8 +180,10 @@ pub trait DiskFile: Send + Sync {
     fn set_len(&self, len: u64, permit: Permit) -> io::Result<()>;
     /// Syncs the data and the metadata needed to read it (fdatasync).
     fn sync(&self) -> io::Result<()>;
-    /// Reserves blocks up to `end` without changing the length. This is a hint and may do nothing.
-    fn preallocate(&self, end: u64) -> io::Result<()>;
+    /// Frees the blocks beyond the end of a file that nobody is writing. Its bytes and its modification time stay.
+    fn release_blocks(&self) -> io::Result<()> {
+        Ok(())
+    }
     /// Whether reading what was just written cannot wait for a device or a server.
     fn is_local(&self) -> bool {
         true

@@ -404,6 +404,7 @@ impl Disk for MemDisk {
                 is_dir: false,
                 is_unreachable: tree.is_unreachable(file),
                 len: contents.len,
+                allocated_bytes: 0,
                 modified_ms: contents.modified_ms,
             });
         }
@@ -414,6 +415,7 @@ impl Disk for MemDisk {
                     is_dir: !tree.is_unreachable(dir),
                     is_unreachable: tree.is_unreachable(dir),
                     len: 0,
+                    allocated_bytes: 0,
                     modified_ms: 0,
                 });
             }
@@ -554,10 +556,6 @@ impl DiskFile for MemFile {
         self.disk.tree().record_blocking(FSYNC, Path::new("a file"));
         self.contents().sync();
         Ok(())
-    }
-
-    fn preallocate(&self, _end: u64) -> io::Result<()> {
-        self.disk.check(&self.path, Op::Write)
     }
 
     fn is_in_memory(&self, _at: u64, _len: u64) -> bool {

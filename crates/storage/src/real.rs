@@ -6,7 +6,7 @@ mod platform;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -66,7 +66,8 @@ impl Disk for RealDisk {
             };
             let modified = meta.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
             let modified_ms = i64::try_from(modified.as_millis()).unwrap_or(i64::MAX);
-            out.push(DirEntry { name, is_dir: meta.is_dir(), is_unreachable: false, len: meta.len(), modified_ms });
+            let (is_dir, len, allocated_bytes) = (meta.is_dir(), meta.len(), meta.blocks().saturating_mul(512));
+            out.push(DirEntry { name, is_dir, is_unreachable: false, len, allocated_bytes, modified_ms });
         }
         out.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(out)
@@ -199,12 +200,13 @@ impl DiskFile for RealFile {
         platform::sync_data(&self.file)
     }
 
-    fn preallocate(&self, end: u64) -> io::Result<()> {
-        let len = self.len()?;
-        if end > len {
-            platform::reserve(&self.file, len, end - len);
-        }
-        Ok(())
+    fn release_blocks(&self) -> io::Result<()> {
+        let meta = self.file.metadata()?;
+        let modified = meta.modified()?;
+        // Only the file's owner may set its time. For anyone else the first call fails, before the time has changed.
+        self.file.set_modified(modified)?;
+        self.file.set_len(meta.len())?;
+        self.file.set_modified(modified)
     }
 
     fn is_local(&self) -> bool {

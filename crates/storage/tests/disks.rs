@@ -85,7 +85,7 @@ fn reading_and_writing(disk: &dyn Disk, dir: &Path) {
     assert_eq!(file.read_at(&mut all, 6).expect("a file"), 0);
     assert_eq!(file.read_at(&mut all, 100).expect("a file"), 0);
     file.sync().expect("a file");
-    file.preallocate(1 << 16).expect("a file");
+    file.release_blocks().expect("a file");
     assert_eq!(file.len().expect("a file"), 6);
     disk.write_atomically(&dir.join("file"), b"new").expect("free space");
     assert_eq!(disk.read(&dir.join("file")).expect("a file"), b"new");

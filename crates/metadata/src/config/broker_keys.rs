@@ -216,7 +216,7 @@ table! {
     key("log.message.timestamp.after.max.ms", Long, Is("3600000"), AtLeast(0), ClusterWide, Brokers, "How far a record's timestamp may be ahead of the broker's clock."),
     key("log.message.timestamp.before.max.ms", Long, Is("9223372036854775807"), AtLeast(0), ClusterWide, Brokers, "How far a record's timestamp may be behind the broker's clock."),
     key("log.message.timestamp.type", Str, Is("CreateTime"), OneOf(&["CreateTime", "LogAppendTime"]), ClusterWide, Brokers, "Whether a record keeps the producer's timestamp or gets the time of its append."),
-    key("log.preallocate", Boolean, Is("false"), Any, ClusterWide, Nowhere, "The broker always reserves some blocks ahead of a log, but never a whole segment, so that idle topics use no disk space."),
+    key("log.preallocate", Boolean, Is("false"), Any, ClusterWide, Nowhere, "A segment file grows with its records, and the broker reserves no disk space ahead of them."),
     key("log.remote.copy.lag.bytes", Long, Is("-1"), AtLeast(-1), ClusterWide, Nowhere, TIERED),
     key("log.remote.copy.lag.ms", Long, Is("0"), AtLeast(-1), ClusterWide, Nowhere, TIERED),
     key("log.retention.bytes", Long, Is("-1"), Any, ClusterWide, Brokers, "The size above which a partition's oldest segments are deleted; -1 means no limit."),

@@ -39,7 +39,7 @@ topic_table! {
     key("min.cleanable.dirty.ratio", Double, Is("0.5"), Between(0, 1), PerBroker, Brokers, "The fraction of a log that must be uncompacted before the cleaner compacts it.").inherits("log.cleaner.min.cleanable.ratio") => min_cleanable_dirty_ratio: f64,
     key("min.compaction.lag.ms", Long, Is("0"), AtLeast(0), PerBroker, Brokers, "The minimum time that a record stays uncompacted.").inherits("log.cleaner.min.compaction.lag.ms") => min_compaction_lag_ms: i64,
     key("min.insync.replicas", Int, Is("1"), AtLeast(1), PerBroker, Nodes, "With fewer in-sync replicas than this, the leader refuses acks=all and the high watermark stops.").inherits("min.insync.replicas") => min_insync_replicas: i32,
-    key("preallocate", Boolean, Is("false"), Any, PerBroker, Nowhere, "The broker always reserves some blocks ahead of a log, but never a whole segment, so that idle topics use no disk space.").inherits("log.preallocate"),
+    key("preallocate", Boolean, Is("false"), Any, PerBroker, Nowhere, "A segment file grows with its records, and the broker reserves no disk space ahead of them.").inherits("log.preallocate"),
     key("remote.copy.lag.bytes", Long, Is("-1"), AtLeast(-1), PerBroker, Nowhere, TIERED).inherits("log.remote.copy.lag.bytes"),
     key("remote.copy.lag.ms", Long, Is("0"), AtLeast(-1), PerBroker, Nowhere, TIERED).inherits("log.remote.copy.lag.ms"),
     key("remote.log.copy.disable", Boolean, Is("false"), Any, PerBroker, Nowhere, TIERED),

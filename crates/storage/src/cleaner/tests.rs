@@ -378,9 +378,6 @@ impl DiskFile for DyingFile {
     fn sync(&self) -> io::Result<()> {
         self.0.sync()
     }
-    fn preallocate(&self, end: u64) -> io::Result<()> {
-        self.0.preallocate(end)
-    }
     fn raw_fd(&self) -> Option<i32> {
         None
     }

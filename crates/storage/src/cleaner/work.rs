@@ -331,7 +331,7 @@ impl Output {
     fn create(work: &CleanWork, base: i64) -> io::Result<Output> {
         // A full time index would lose its last entry, which holds the segment's largest timestamp.
         let index_bytes = work.config.index_bytes.saturating_mul(2).saturating_add(64);
-        let config = LogConfig { reserve: false, index_bytes, ..work.config.clone() };
+        let config = LogConfig { index_bytes, ..work.config.clone() };
         let segment = Segment::create_as(&WriteQueue::new(work.disk.clone()), &work.dir, base, CLEANED, &config, 0)?;
         Ok(Output {
             disk: work.disk.clone(),

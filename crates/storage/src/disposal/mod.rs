@@ -135,7 +135,7 @@ fn rename_segment(disk: &dyn Disk, dir: &Path, base: i64, from: &str, to: &str) 
     })
 }
 
-/// Drops what lies beyond the last append to a segment: reserved blocks, or a part of a write that has just failed.
+/// Drops what lies beyond the last append to a segment: a part of a write that has just failed.
 pub(crate) fn trim_to_appended(file: &dyn DiskFile, appended_bytes: u32) -> io::Result<()> {
     file.set_len(u64::from(appended_bytes), PERMIT)
 }

@@ -33,15 +33,6 @@ pub fn sync_all(file: &File) -> io::Result<()> {
     }
 }
 
-/// Reserves disk space without changing the file's length. This is only a hint: writes work without it.
-#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
-pub fn reserve(file: &File, at: u64, len: u64) {
-    #[cfg(target_os = "linux")]
-    if uses_linux_calls() {
-        let _ = rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, at, len);
-    }
-}
-
 /// Whether the byte at `at` can be read without waiting. Systems and file systems without `RWF_NOWAIT` cannot tell.
 #[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
 pub fn is_cached(file: &File, at: u64) -> Option<bool> {

@@ -150,6 +150,7 @@ impl Log {
             }
             let mut segment = Segment::open(&self.writes, &self.dir, base, file.len, &self.config, now_ms)?;
             segment.modified_ms = file.modified_ms;
+            segment.release_reserved_blocks(file);
             self.segments.insert(base, segment);
         }
         for suffix in &FILE_SUFFIXES[1..] {

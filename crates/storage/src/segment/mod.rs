@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use protocol::records::{BatchHeader, HEADER_LEN, MESSAGE_LEN_MIN, crc32c};
 
-use crate::disk::{Disk, FileRef};
+use crate::disk::{DirEntry, Disk, FileRef, OpenMode};
 use crate::disposal::Piece;
 use crate::index::{Index, Position, Stamp};
 use crate::retention::AgeCheck;
@@ -23,14 +23,8 @@ pub use cached_batches::CachedBatch;
 /// The number of latest batches whose positions are cached, for followers and for consumers near
 /// the log end.
 const TAIL_MAX: usize = 4096;
-/// Blocks are preallocated beyond the end in steps of this size, which saves a fifth of the cost of
-/// an append.
-/// DIFFERS: Kafka's `preallocate` extends a new segment's file to its full size, which reserves no
-/// blocks on Linux. Here blocks are reserved in steps, because whole segments would let idle topics
-/// fill a disk that was large enough for Kafka.
-const RESERVE_BYTES: u64 = 16 << 20;
-/// Preallocation starts once a segment has reached this size.
-const RESERVE_FROM: u64 = 1 << 20;
+/// A file system may need this much beyond a file's length, for its last block and its extent tree.
+const BLOCK_SLACK_BYTES: u64 = 64 << 10;
 
 /// The largest timestamp of a batch whose records have no timestamps.
 const NO_TIMESTAMP: i64 = -1;
@@ -77,7 +71,6 @@ pub struct Segment {
     /// The time of the last write. It serves as the age of records without a timestamp.
     pub modified_ms: i64,
     tail: VecDeque<TailBatch>,
-    reserved: u64,
 }
 
 /// The files of a segment, in the order in which Kafka renames them. The last one often does not
@@ -112,6 +105,8 @@ impl Segment {
     }
 
     /// Creates a segment whose file names end with `extra_suffix`.
+    // DIFFERS: With `preallocate`, Kafka extends a new segment's file to its full size, which reserves no blocks on Linux.
+    // Here the setting has no effect, and the file grows with its batches.
     pub fn create_as(
         writes: &Arc<WriteQueue>,
         dir: &Path,
@@ -140,7 +135,6 @@ impl Segment {
             created_ms: now_ms,
             modified_ms: now_ms,
             tail: VecDeque::new(),
-            reserved: 0,
         }))
     }
 
@@ -173,8 +167,18 @@ impl Segment {
             age_check: None,
             created_ms: now_ms,
             tail: VecDeque::new(),
-            reserved: 0,
         }))
+    }
+
+    /// Frees the blocks beyond the end of the file, which `entry` describes. Release 336474b6 reserved up to 16 MiB there, and
+    /// did not free them after a crash. The listing shows such blocks, so other segments cost no system call.
+    pub(crate) fn release_reserved_blocks(&self, entry: &DirEntry) {
+        if entry.allocated_bytes > entry.len.saturating_add(BLOCK_SLACK_BYTES)
+            && let Err(error) =
+                self.disk().open(self.path(), OpenMode::ReadWrite).and_then(|file| file.release_blocks())
+        {
+            tracing::warn!(segment = %self.path().display(), %error, "cannot free the blocks beyond the end of the segment");
+        }
     }
 
     pub fn file(&mut self) -> io::Result<FileRef> {
@@ -212,12 +216,7 @@ impl Segment {
         batches: &[BatchHeader],
         config: &LogConfig,
     ) -> io::Result<()> {
-        let end = u64::from(self.size) + (head.len() + body.len()) as u64;
-        let reserve = (config.reserve && end > self.reserved && end > RESERVE_FROM).then(|| {
-            self.reserved = (end + RESERVE_BYTES).min(config.segment_bytes.max(end));
-            self.reserved
-        });
-        self.writes.append((&self.file, self.size), (head, body), reserve).inspect_err(|_| self.reserved = 0)?;
+        self.writes.append((&self.file, self.size), (head, body))?;
         for header in batches {
             self.note(header, config)?;
         }
@@ -277,13 +276,7 @@ impl Segment {
             self.time_index.maybe_append(&self.writes, max)?;
         }
         self.index.seal(&self.writes)?;
-        self.time_index.seal(&self.writes)?;
-        if self.reserved > u64::from(self.size) {
-            let (file, len, modified_ms) = (self.file.clone(), self.size, self.modified_ms);
-            self.writes.submit(Write::TrimSegment { file, len, modified_ms })?;
-            self.reserved = 0;
-        }
-        Ok(())
+        self.time_index.seal(&self.writes)
     }
 
     /// Drops the position cache, because the segment is no longer active.
@@ -592,7 +585,7 @@ impl Segment {
     /// it. Returns the offset after its last batch.
     pub fn reopen(&mut self, size: u32, end_offset: i64) -> io::Result<i64> {
         self.load_index().and_then(|()| self.load_time_index())?;
-        (self.size, self.reserved, self.age_check) = (size, 0, None);
+        (self.size, self.age_check) = (size, None);
         self.tail.retain(|b| b.at < size);
         self.index.truncate(|e| e.offset < end_offset && e.at < size);
         self.time_index.truncate(|e| e.offset < end_offset);

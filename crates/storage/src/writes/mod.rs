@@ -109,12 +109,11 @@ impl WriteQueue {
         self: &Arc<Self>,
         (file, at): (&Arc<SegmentFile>, u32),
         (head, body): (&[u8], crate::Payload<'_>),
-        reserve: Option<u64>,
     ) -> io::Result<()> {
         let queued = self.owner.get().map_or(0, |(directory, _)| directory.queued_bytes());
         if !self.is_deferred() {
             let mut records = Records::new(file, at);
-            records.add(head, body, reserve, queued);
+            records.add(head, body, queued);
             return self.submit(Write::Records(records));
         }
         let add = |waiting: &mut VecDeque<Write>| {
@@ -122,7 +121,7 @@ impl WriteQueue {
                 waiting.push_back(Write::Records(Records::new(file, at)));
             }
             if let Some(Write::Records(last)) = waiting.back_mut() {
-                last.add(head, body, reserve, queued);
+                last.add(head, body, queued);
             }
         };
         self.enqueue(add, (head.len() + body.len()) as u64);

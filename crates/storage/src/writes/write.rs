@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use crate::Payload;
-use crate::checkpoint::is_full;
 use crate::disk::{Disk, FileRef, OpenMode};
 use crate::disposal::{self, Deletion, SideFiles};
 use crate::txn_index::{self, AbortedTxn};
@@ -60,21 +59,18 @@ pub(crate) struct Records {
     at: u32,
     parts: Vec<Part>,
     len: u64,
-    /// Blocks are preallocated up to this position first.
-    reserve: Option<u64>,
     /// The log end that these batches complete.
     pub end_offset: Option<i64>,
 }
 
 impl Records {
     pub fn new(file: &Arc<SegmentFile>, at: u32) -> Records {
-        Records { file: file.clone(), at, parts: Vec::new(), len: 0, reserve: None, end_offset: None }
+        Records { file: file.clone(), at, parts: Vec::new(), len: 0, end_offset: None }
     }
 
     /// `queued_bytes` is the length of the directory's queue.
-    pub fn add(&mut self, head: &[u8], body: Payload<'_>, reserve: Option<u64>, queued_bytes: u64) {
+    pub fn add(&mut self, head: &[u8], body: Payload<'_>, queued_bytes: u64) {
         self.len += (head.len() + body.len()) as u64;
-        self.reserve = self.reserve.max(reserve);
         let divisor = if queued_bytes < PROMPT_BYTES_MAX { SHARE_DIVISOR } else { 2 };
         match body.place().filter(|(buffer, _)| body.len() >= buffer.len() / divisor) {
             Some((buffer, range)) => {
@@ -95,11 +91,6 @@ impl Records {
 
     fn write(&self, disk: &dyn Disk) -> io::Result<()> {
         let file = self.file.open(disk)?;
-        match self.reserve.map_or(Ok(()), |end| file.preallocate(end)) {
-            // The disk may still have enough free space for these batches.
-            Err(error) if is_full(&error) => {}
-            reserved => reserved?,
-        }
         let slices = self.parts.iter().map(|part| match part {
             Part::Copied(bytes) => IoSlice::new(bytes),
             Part::Shared(buffer, range) => IoSlice::new(&buffer[range.clone()]),
@@ -117,12 +108,6 @@ pub(crate) enum Write {
     CreateSegment(Arc<SegmentFile>),
     /// Deletes a segment that lies below the log start offset.
     DeleteSegment(Arc<SegmentFile>),
-    /// Releases the preallocated blocks of a sealed segment, and keeps its modification time.
-    TrimSegment {
-        file: Arc<SegmentFile>,
-        len: u32,
-        modified_ms: i64,
-    },
     /// Closing a file can wait for the disk too.
     Close {
         _file: Arc<SegmentFile>,
@@ -159,10 +144,6 @@ impl Write {
             Write::End(_) | Write::Close { .. } => Ok(()),
             Write::CreateSegment(file) => file.create(disk),
             Write::DeleteSegment(file) => disposal::delete_segment_now(disk, &file.path, Deletion::BelowLogStart),
-            Write::TrimSegment { file, len, modified_ms } => {
-                disposal::trim_to_appended(&**file.open(disk)?, *len)?;
-                disk.set_modified(&file.path, *modified_ms)
-            }
             Write::IndexEntries { path, at, bytes } => {
                 disk.open(path, OpenMode::Create)?.write_at(&mut [IoSlice::new(bytes)], *at)
             }
@@ -181,9 +162,7 @@ impl Write {
     pub fn unopened_path(&self) -> Option<&Path> {
         match self {
             Write::Records(Records { file, .. }) => file.opened().is_none().then_some(&file.path),
-            Write::CreateSegment(file) | Write::DeleteSegment(file) | Write::TrimSegment { file, .. } => {
-                Some(&file.path)
-            }
+            Write::CreateSegment(file) | Write::DeleteSegment(file) => Some(&file.path),
             Write::IndexEntries { path, .. }
             | Write::ResizeIndex { path, .. }
             | Write::Abort { path, .. }

@@ -165,10 +165,6 @@ impl DiskFile for RemoteFile {
         Ok(())
     }
 
-    fn preallocate(&self, _: u64) -> io::Result<()> {
-        Ok(())
-    }
-
     fn raw_fd(&self) -> Option<i32> {
         None
     }
