@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use crate::disk::{DiskRef, OpenMode};
 use crate::log::{OutOfRange, ReadPlan, TimestampOffset};
 use crate::retention::AgeCheck;
 use crate::segment::{Segment, file_name};
+use crate::times::TimeSearch;
 use crate::txn_index::{self, AbortedTxn};
 use crate::{Log, times};
 
@@ -81,7 +83,8 @@ enum Query {
     /// A timestamp of `None` selects the record with the largest one.
     Timestamp {
         timestamp: Option<i64>,
-        log_start: i64,
+        /// From the log start to the written end.
+        offsets: Range<i64>,
     },
     Age(Arc<AgeCheck>),
 }
@@ -151,8 +154,14 @@ impl ColdRead {
                 }
                 Ok(ReadAnswer::Nothing)
             }
-            Query::Timestamp { timestamp: Some(timestamp), log_start } => {
-                times::find_timestamp(&mut self.segments, *timestamp, *log_start).map(ReadAnswer::Offset)
+            Query::Timestamp { timestamp: Some(timestamp), offsets } => {
+                match times::find_timestamp(&mut self.segments, *timestamp, offsets.clone())? {
+                    TimeSearch::Complete(found) => Ok(ReadAnswer::Offset(found)),
+                    TimeSearch::Damaged { segment, offset } => {
+                        self.damage = Some((segment, offset));
+                        Ok(ReadAnswer::Nothing)
+                    }
+                }
             }
             Query::Timestamp { timestamp: None, .. } => times::find_latest(&mut self.segments).map(ReadAnswer::Offset),
             Query::Age(check) => {
@@ -195,6 +204,12 @@ impl Log {
             return None;
         }
         let first = self.segments.range(..=query.offset).next_back().map_or(i64::MIN, |(base, _)| *base);
+        if self.is_withheld(query.offset) {
+            // The search for the end of a large damaged range is too expensive to repeat for every retry.
+            let (bases, unwritten_aborts) = Default::default();
+            let read = self.cold(Query::Records { query, bases, unwritten_aborts }, std::iter::empty());
+            return Some(ColdRead { damage: Some((first, query.offset)), ..read });
+        }
         // The first segment may end below the offset. The next one with records then has it.
         let with_records = self.segments.range(first..query.upto).filter(|(_, segment)| segment.size > 0).take(2);
         let segments: Vec<_> = with_records.map(|(_, segment)| segment.detach(query.offset, None)).collect();
@@ -203,6 +218,11 @@ impl Log {
         let bases = self.segments.range(first..=until).map(|(base, _)| *base).collect();
         let unwritten_aborts = self.unwritten_aborts.clone();
         Some(self.cold(Query::Records { query, bases, unwritten_aborts }, segments.into_iter()))
+    }
+
+    fn is_withheld(&self, offset: i64) -> bool {
+        let nothing = ReadPlan { file: None, at: u64::MAX, len: 0, base_offset: offset, loaded: None };
+        self.withhold_damage(self.base_of_segment(offset), offset, nothing).is_err()
     }
 
     /// The search for the first record at or after a timestamp or, with `None`, for the one with the largest timestamp.
@@ -217,7 +237,7 @@ impl Log {
             Some(timestamp) => segment.detach(segment.time_index.floor(timestamp).unwrap_or(0), Some(timestamp)),
             None => segment.detach(segment.max_timestamp.map_or(0, |max| max.offset), None),
         });
-        self.cold(Query::Timestamp { timestamp, log_start: self.log_start }, segments)
+        self.cold(Query::Timestamp { timestamp, offsets: self.log_start..self.written_end() }, segments)
     }
 
     pub(crate) fn cold_age(&self, base: i64, check: Arc<AgeCheck>) -> ColdRead {

@@ -1,5 +1,10 @@
 //! Sequential reads of a file of batches that may be damaged anywhere.
 
+mod resync;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
@@ -7,11 +12,10 @@ use protocol::records::{Batch, BatchHeader, HEADER_LEN};
 
 use crate::disk::FileRef;
 
+pub(crate) use resync::Step;
+
 /// The read-ahead starts small, because most scans look at a few headers, and doubles with each read.
 const READ_BYTES: Range<usize> = 8 << 10..256 << 10;
-/// A search for the next intact batch ends once failed checksums have covered the file this many times. Without a bound,
-/// a file full of false headers would take quadratic time.
-const WASTED_PASSES_MAX: u64 = 8;
 
 /// Where a scan takes its bytes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +35,10 @@ pub struct Scanner {
     buffer: Vec<u8>,
     buffer_at: u64,
     read_bytes: usize,
+    /// The size of the false batches whose checksums the searches have computed.
     wasted_bytes: u64,
+    /// The positions of runs that the last search has confirmed. They spare the next searches their lookahead.
+    confirmed_runs: BTreeSet<u64>,
 }
 
 /// A summary of the intact batches in a file range. Offsets, epochs and the timestamp are −1 if there are none.
@@ -68,8 +75,8 @@ pub(crate) struct Walk {
 
 impl Scanner {
     pub fn new(file: FileRef, end: u64) -> Scanner {
-        let (mode, read_bytes) = (ReadMode::Cache, READ_BYTES.start);
-        Scanner { file, mode, end, buffer: Vec::new(), buffer_at: 0, read_bytes, wasted_bytes: 0 }
+        let (mode, read_bytes, confirmed_runs) = (ReadMode::Cache, READ_BYTES.start, BTreeSet::new());
+        Scanner { file, mode, end, buffer: Vec::new(), buffer_at: 0, read_bytes, wasted_bytes: 0, confirmed_runs }
     }
 
     /// A scanner for a caller that reads every byte, and that shares `file` with no other thread.
@@ -155,28 +162,6 @@ impl Scanner {
             None => true,
         };
         Ok(is_short && self.next_intact(from)?.is_none())
-    }
-
-    /// Finds the first batch with a valid checksum at or after a position, skipping damaged bytes.
-    pub fn next_intact(&mut self, from: u64) -> io::Result<Option<(u64, BatchHeader)>> {
-        for at in from..self.end {
-            let Some(header) = self.header_at(at)? else { continue };
-            // Almost any run of small numbers looks like a message of format 0 or 1.
-            let is_plausible = !header.is_old()
-                && (0..0x80).contains(&header.attributes)
-                && (-1..=header.last_offset_delta).contains(&header.records_count.saturating_sub(1));
-            if at > from && !is_plausible {
-                continue;
-            }
-            if self.has_valid_checksum(at, &header)? {
-                return Ok(Some((at, header)));
-            }
-            self.wasted_bytes += header.size() as u64;
-            if self.wasted_bytes > WASTED_PASSES_MAX * self.end {
-                break;
-            }
-        }
-        Ok(None)
     }
 
     /// Summarizes everything from a position on, and counts the bytes of the intact batches.

@@ -2,37 +2,75 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 
 use protocol::records::{Batch, BatchHeader, Scratch};
 
 use crate::index::Stamp;
 use crate::log::TimestampOffset;
+use crate::scan::Step;
 use crate::segment::Segment;
 
-/// The first record at or after a timestamp.
+/// The result of a search by timestamp.
+pub enum TimeSearch {
+    Complete(Option<TimestampOffset>),
+    /// Damaged bytes may have held the record. They begin at this offset of this segment.
+    Damaged {
+        segment: i64,
+        offset: i64,
+    },
+}
+
+/// The first record at or after a timestamp. The search passes over damaged bytes, and fails only if the wanted time lies
+/// between those of the intact records around them.
 // DIFFERS: A lookup by timestamp in Kafka searches only the first segment that is recent
 // enough. A segment of records without timestamps, such as old clients wrote, counts as recent
 // as its file, and Kafka then finds nothing. Here the search continues with the later segments.
 pub fn find_timestamp(
     segments: &mut BTreeMap<i64, Box<Segment>>,
     timestamp: i64,
-    log_start: i64,
-) -> io::Result<Option<TimestampOffset>> {
+    Range { start: log_start, end: written_end }: Range<i64>,
+) -> io::Result<TimeSearch> {
     for segment in segments.values_mut() {
         if segment.largest_timestamp().is_none_or(|max| max.timestamp < timestamp) {
             continue;
         }
-        let mut candidate = segment.batch_at_timestamp(timestamp)?;
-        while let Some((at, header)) = candidate {
-            let is_match = |record: (i64, i64)| record.0 >= timestamp && record.1 >= log_start;
-            if let Some(found) = record_in(segment, at, &header, is_match)? {
-                return Ok(Some(found));
-            }
-            // A batch that compaction has emptied keeps the timestamp of its former records.
-            candidate = segment.batch_at_timestamp_from(at.saturating_add(header.size() as u32), timestamp)?;
+        let (mut here, mut scanner) = (segment.boundary_before_timestamp(timestamp)?, segment.scanner()?);
+        // This is set while no intact record has followed the damage.
+        let mut damage = None;
+        while here.at < u64::from(segment.size) && here.offset < written_end {
+            here = match scanner.step(here, segment.offset_limit())? {
+                Step::Damaged(_, to) => {
+                    let found = TimeSearch::Damaged { segment: segment.base_offset, offset: here.offset };
+                    damage = (to.offset > log_start).then_some(found);
+                    to
+                }
+                // A batch that compaction has emptied keeps the timestamp of its former records.
+                Step::Intact(header) if header.max_timestamp >= timestamp => {
+                    let at = here.at as u32;
+                    if let Some(damage) = damage.take()
+                        && let Some(first) = record_in(segment, at, &header, |_| true)?
+                        && first.timestamp > timestamp
+                    {
+                        return Ok(damage);
+                    }
+                    let is_match = |record: (i64, i64)| record.0 >= timestamp && record.1 >= log_start;
+                    if let Some(found) = record_in(segment, at, &header, is_match)? {
+                        return Ok(TimeSearch::Complete(Some(found)));
+                    }
+                    here.after(&header)
+                }
+                Step::Intact(header) => {
+                    damage = None;
+                    here.after(&header)
+                }
+            };
+        }
+        if let Some(damage) = damage {
+            return Ok(damage);
         }
     }
-    Ok(None)
+    Ok(TimeSearch::Complete(None))
 }
 
 /// The first record with the largest timestamp (ListOffsets −3). It may be below the log start offset as long as its

@@ -39,7 +39,7 @@ impl CleanWork {
             let path = self.dir.join(file_name(source.base, "log"));
             let index = txn_index::read(&*self.disk, &path.with_extension("txnindex")).unwrap_or_default();
             let mut scanner = Scanner::new(self.disk.open(&path, OpenMode::Read)?, u64::from(source.size));
-            let mut at = 0;
+            let mut at = u64::from(source.from);
             while at < u64::from(source.size) && (is_cleaned || !first_offsets.is_empty()) {
                 if self.cancelled.load(Ordering::Relaxed) {
                     return Err(io::ErrorKind::Interrupted.into());
@@ -73,7 +73,7 @@ impl CleanWork {
                 }
                 at += header.size() as u64;
             }
-            throttle(at);
+            throttle(at - u64::from(source.from));
         }
         Ok(UncommittedTransactions { aborted, undecided: first_offsets })
     }

@@ -124,7 +124,7 @@ impl Log {
         };
         let cancelled = Arc::default();
         self.cleaning = Some(Arc::clone(&cancelled));
-        let source = |segment: &Segment| Source { base: segment.base_offset, size: segment.size };
+        let source = |segment: &Segment| Source { base: segment.base_offset, from: 0, size: segment.size };
         let sources = self.segments.range(..range.first_uncleanable);
         CleanWork {
             disk: self.disk.clone(),
@@ -137,6 +137,7 @@ impl Log {
                 now_ms: now.wall_ms,
                 delete_retention_ms: self.config.delete_retention_ms,
             },
+            log_start: self.log_start,
             first_dirty: range.first_dirty,
             sources: sources.map(|(_, segment)| source(segment)).collect(),
             later: self.segments.range(range.first_uncleanable..).map(|(_, segment)| source(segment)).collect(),

@@ -1,6 +1,7 @@
-//! Reads a sealed segment from its start, in pieces of whole batches.
+//! Reads a sealed segment in pieces of whole batches.
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 
 use protocol::records::{Batch, Batches, HEADER_LEN, RecordError};
@@ -20,10 +21,17 @@ pub(super) struct SegmentReader {
 }
 
 impl SegmentReader {
-    pub fn open(disk: &DiskRef, path: PathBuf, size: u32, piece_bytes: usize) -> io::Result<SegmentReader> {
+    pub fn open(disk: &DiskRef, path: PathBuf, bytes: Range<u32>, piece_bytes: usize) -> io::Result<SegmentReader> {
         let file = disk.open(&path, OpenMode::Read)?;
         let piece_bytes = piece_bytes.max(PIECE_BYTES_MIN);
-        Ok(SegmentReader { file, path, size: u64::from(size), at: 0, piece_bytes, buf: Vec::new() })
+        Ok(SegmentReader {
+            file,
+            path,
+            size: u64::from(bytes.end),
+            at: u64::from(bytes.start),
+            piece_bytes,
+            buf: Vec::new(),
+        })
     }
 
     /// Returns one or more whole batches, or `None` at the end of the segment.

@@ -18,6 +18,8 @@ use crate::LogConfig;
 use crate::disk::{DiskRef, OpenMode};
 use crate::disposal::SideFiles;
 use crate::index::Stamp;
+use crate::scan::{Scanner, Step};
+use crate::scrub::Boundary;
 use crate::segment::{CLEANED, FILE_SUFFIXES, Segment, file_name};
 use crate::txn_index::{self, AbortedTxn};
 use crate::writes::WriteQueue;
@@ -65,6 +67,8 @@ pub struct RewrittenGroup {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Source {
     pub base: i64,
+    /// The pass reads from this position on.
+    pub from: u32,
     pub size: u32,
 }
 
@@ -74,6 +78,7 @@ pub struct CleanWork {
     pub(super) config: LogConfig,
     pub(super) limits: CleanLimits,
     pub(super) params: PassParams,
+    pub(super) log_start: i64,
     pub(super) first_dirty: i64,
     /// The segments that may be cleaned.
     pub(super) sources: Vec<Source>,
@@ -148,7 +153,38 @@ impl CleanWork {
         Ok(CleanStep::Rewritten(RewrittenGroup { old, size, max_timestamp }))
     }
 
+    /// Makes the pass begin behind the damaged bytes that lie below the log start offset. A user has deleted those records.
+    fn skip_deleted_damage(&mut self, throttle: &mut dyn FnMut(u64)) -> io::Result<()> {
+        let mut next_base = self.params.upper_bound;
+        for source in self.sources.iter_mut().rev() {
+            let end_offset = std::mem::replace(&mut next_base, source.base);
+            if source.base >= self.log_start {
+                continue;
+            }
+            let file = self.disk.open(&self.dir.join(file_name(source.base, "log")), OpenMode::Read)?;
+            let mut scanner = Scanner::new(file, u64::from(source.size));
+            let mut here = Boundary { at: 0, offset: source.base };
+            while here.at < u64::from(source.size) && here.offset < self.log_start {
+                if self.cancelled.load(Ordering::Relaxed) {
+                    return Err(io::ErrorKind::Interrupted.into());
+                }
+                let next = match scanner.step(here, end_offset)? {
+                    Step::Intact(header) => here.after(&header),
+                    Step::Damaged(_, to) if to.offset > self.log_start => break,
+                    Step::Damaged(_, to) => {
+                        source.from = to.at as u32;
+                        to
+                    }
+                };
+                throttle(next.at - here.at);
+                here = next;
+            }
+        }
+        Ok(())
+    }
+
     fn read_dirty_section(&mut self, throttle: &mut dyn FnMut(u64)) -> io::Result<Pass> {
+        self.skip_deleted_damage(throttle)?;
         let UncommittedTransactions { aborted, undecided } = self.uncommitted_transactions(throttle)?;
         let (from, end) = (self.first_dirty, self.params.upper_bound);
         // DIFFERS: If the offset map fills up in the middle of a segment, Kafka's next pass treats
@@ -203,7 +239,7 @@ impl CleanWork {
         each: &mut dyn FnMut(&Batch<'_>) -> io::Result<bool>,
     ) -> io::Result<()> {
         let path = self.dir.join(file_name(source.base, "log"));
-        let mut reader = SegmentReader::open(&self.disk, path, source.size, self.limits.io_bytes)?;
+        let mut reader = SegmentReader::open(&self.disk, path, source.from..source.size, self.limits.io_bytes)?;
         let mut bases = self.sources.iter().chain(&self.later).map(|other| other.base);
         let mut offsets = source.base..bases.find(|base| *base > source.base).unwrap_or(i64::MAX);
         while let Some(piece) = reader.next_piece()? {

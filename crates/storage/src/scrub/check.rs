@@ -1,8 +1,6 @@
 //! Verifies a part of a segment file on a worker, and bounds each damaged range by the intact batches around it.
 //!
-//! A batch's checksum covers neither its base offset, its length nor its leader epoch. A wrong length fails the checksum
-//! anyway. A wrong base offset makes the batch overlap a neighbour, unless it lands in a gap that compaction has left.
-//! Leader epochs are compared with the log's epoch cache.
+//! A batch's checksum does not cover its leader epoch, which is therefore compared with the log's epoch cache.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,14 +10,10 @@ use protocol::records::{BatchHeader, crc32c};
 
 use crate::EpochEntry;
 use crate::disk::{DiskRef, OpenMode};
-use crate::scan::{ReadMode, Scanner};
+use crate::scan::{ReadMode, Scanner, Step};
 
 /// A repair holds its range in memory. A larger range is fetched again with the rest of the log.
 pub const RANGE_BYTES_MAX: u64 = 64 << 20;
-/// A larger batch is read only if a header follows it, because a damaged length can ask for the whole file.
-const UNCONFIRMED_BYTES_MAX: usize = 4 << 20;
-/// The search for the next intact batch ends after this many false headers. A record's value can hold any number of them.
-const FALSE_HEADERS_MAX: u32 = 64;
 /// A check ends early after this many findings.
 const FINDINGS_MAX: usize = 64;
 
@@ -35,6 +29,11 @@ pub struct Boundary {
 impl Boundary {
     pub(super) fn start_of(segment: i64) -> Boundary {
         Boundary { at: 0, offset: segment }
+    }
+
+    /// The other end of the batch that begins here.
+    pub(crate) fn after(self, header: &BatchHeader) -> Boundary {
+        Boundary { at: self.at + header.size() as u64, offset: header.next_offset() }
     }
 }
 
@@ -121,13 +120,6 @@ impl CheckResult {
     }
 }
 
-/// The result of looking at one batch.
-enum Verdict {
-    Intact(BatchHeader),
-    /// The next intact batch probably begins at the position, if there is one.
-    Damaged(Defect, Option<u64>),
-}
-
 impl SegmentCheck {
     pub fn path(&self) -> &Path {
         &self.path
@@ -141,18 +133,18 @@ impl SegmentCheck {
 
     fn walk(&self, here: &mut Boundary, ranges: &mut Vec<DamagedRange>) -> io::Result<()> {
         let file = self.disk.open(&self.path, OpenMode::Read)?;
-        let mut scanner = Scanner::with_mode(file.clone(), self.end.at, self.mode);
+        let mut scanner = Scanner::with_mode(file, self.end.at, self.mode);
         while here.at < self.stop_at && here.offset < self.stop_offset && ranges.len() < FINDINGS_MAX {
-            let (defect, to) = match self.inspect(&mut scanner, *here)? {
-                Verdict::Intact(header) => {
-                    let after = Boundary { at: here.at + header.size() as u64, offset: header.next_offset() };
+            let (defect, to) = match scanner.step(*here, self.end.offset)? {
+                Step::Intact(header) => {
+                    let after = here.after(&header);
                     if has_listed_epoch(&header, &self.epochs) {
                         *here = after;
                         continue;
                     }
                     (Defect::LeaderEpoch, after)
                 }
-                Verdict::Damaged(defect, hint) => (defect, self.find_end(&mut scanner, *here, hint, file.len()?)?),
+                Step::Damaged(defect, to) => (defect, to),
             };
             // Bytes above the high watermark may not be in the file yet.
             if to.offset <= self.high_watermark {
@@ -170,52 +162,6 @@ impl SegmentCheck {
             *here = to;
         }
         Ok(())
-    }
-
-    fn inspect(&self, scanner: &mut Scanner, here: Boundary) -> io::Result<Verdict> {
-        let Some(header) = scanner.header_at(here.at)? else { return Ok(Verdict::Damaged(Defect::Header, None)) };
-        let after = here.at + header.size() as u64;
-        if header.size() > UNCONFIRMED_BYTES_MAX && after < self.end.at && scanner.header_at(after)?.is_none() {
-            return Ok(Verdict::Damaged(Defect::Header, None));
-        }
-        if !scanner.has_valid_checksum(here.at, &header)? {
-            return Ok(Verdict::Damaged(Defect::Checksum, Some(after)));
-        }
-        if header.base_offset < here.offset || header.next_offset() > self.end.offset {
-            return Ok(Verdict::Damaged(Defect::Offset, Some(after)));
-        }
-        if header.base_offset > here.offset
-            && let Some(next) = scanner.header_at(after)?.filter(|next| next.base_offset < header.next_offset())
-        {
-            // Behind a real gap, either of the two overlapping batches may be the damaged one.
-            let has_no_gap = next.base_offset == here.offset + (header.next_offset() - header.base_offset);
-            return Ok(Verdict::Damaged(Defect::Offset, Some(after + if has_no_gap { 0 } else { next.size() as u64 })));
-        }
-        Ok(Verdict::Intact(header))
-    }
-
-    /// Finds the first intact batch behind the damage at `from`, or returns the end.
-    fn find_end(&self, scanner: &mut Scanner, from: Boundary, hint: Option<u64>, len: u64) -> io::Result<Boundary> {
-        let search = from.at + 1..self.end.at.min(len).min(from.at + RANGE_BYTES_MAX);
-        let mut false_headers = 0;
-        for at in hint.into_iter().chain(search) {
-            if at == self.end.at || false_headers == FALSE_HEADERS_MAX {
-                break;
-            }
-            let is_plausible =
-                |header: &BatchHeader| header.base_offset > from.offset && header.next_offset() <= self.end.offset;
-            // Almost any run of small numbers looks like a message of format 0 or 1.
-            let has_format = |header: &BatchHeader| !header.is_old() || Some(at) == hint;
-            let Some(header) = scanner.header_at(at)?.filter(is_plausible).filter(has_format) else { continue };
-            let after = at + header.size() as u64;
-            let is_continued = after == self.end.at
-                || scanner.header_at(after)?.is_some_and(|next| next.base_offset >= header.next_offset());
-            if is_continued && scanner.has_valid_checksum(at, &header)? {
-                return Ok(Boundary { at, offset: header.base_offset });
-            }
-            false_headers += 1;
-        }
-        Ok(self.end)
     }
 }
 

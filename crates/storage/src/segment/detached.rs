@@ -64,10 +64,28 @@ impl Segment {
         kept_bytes_max: usize,
         mut headers: Option<&mut Vec<BatchHeader>>,
     ) -> io::Result<(Option<ReadPlan>, Option<i64>)> {
-        let TailBatch { base_offset, at: from, .. } = match self.locate(query.offset)? {
-            Ok(first) => first,
-            Err(at) => return Ok((None, (at < self.size).then_some(query.offset))),
-        };
+        let mut loaded = (None, None);
+        if let Ok(first) = self.locate(query.offset)? {
+            loaded = self.load_from(first, query, next_base, kept_bytes_max, headers.as_deref_mut())?;
+            if !matches!(loaded, (None, Some(_))) {
+                return Ok(loaded);
+            }
+        }
+        // A damaged header may have claimed the offset, or its length may have led to the segment's end.
+        match self.locate_verified(query.offset, next_base)? {
+            Ok(first) => self.load_from(first, query, next_base, kept_bytes_max, headers),
+            Err(at) => Ok((None, (at < self.size).then_some(query.offset).or(loaded.1))),
+        }
+    }
+
+    fn load_from(
+        &mut self,
+        TailBatch { base_offset, at: from, .. }: TailBatch,
+        query: &RecordQuery,
+        next_base: i64,
+        kept_bytes_max: usize,
+        mut headers: Option<&mut Vec<BatchHeader>>,
+    ) -> io::Result<(Option<ReadPlan>, Option<i64>)> {
         let (file, mut scanner) = (self.file()?, self.scanner()?);
         let is_kept = query.with_bytes || file.raw_fd().is_none() || !file.knows_memory();
         let bytes_max = if is_kept { kept_bytes_max.min(query.bytes_max as usize) } else { query.bytes_max as usize };

@@ -2,6 +2,7 @@
 
 mod cached_batches;
 mod detached;
+mod search;
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,7 +15,8 @@ use crate::disk::{DirEntry, Disk, FileRef, OpenMode};
 use crate::disposal::Piece;
 use crate::index::{Index, Position, Stamp};
 use crate::retention::AgeCheck;
-use crate::scan::Scanner;
+use crate::scan::{Scanner, Step};
+use crate::scrub::Boundary;
 use crate::writes::{SegmentFile, Write, WriteQueue};
 use crate::{LogConfig, Payload, ReadPlan};
 
@@ -345,62 +347,6 @@ impl Segment {
         self.cached_position(upto).unwrap_or(self.size).saturating_sub(start)
     }
 
-    /// Finds the first batch whose last offset is at or above `offset`. If there is none, `Err`
-    /// holds the position where the search ended, which is the segment's end or a damaged place.
-    fn locate(&mut self, offset: i64) -> io::Result<Result<TailBatch, u32>> {
-        if self.tail.front().is_some_and(|first| first.base_offset <= offset) {
-            return Ok(self.cached_batch(offset).ok_or(self.size));
-        }
-        if self.size == 0 {
-            return Ok(Err(0));
-        }
-        self.load_index()?;
-        let (mut at, mut next) = self.search_start(offset)?;
-        let (mut expected, mut disorder_at, mut previous) = (self.base_offset, None, None);
-        while let Some(header) = next {
-            let end = at.saturating_add(header.size() as u32);
-            if header.base_offset < expected {
-                disorder_at.get_or_insert(at);
-            } else if header.last_offset() >= offset {
-                // The checksum does not cover base offsets, so the neighbours have to confirm a gap.
-                let is_gap = header.base_offset > offset;
-                if is_gap && self.header_at(end)?.is_some_and(|next| next.base_offset < header.next_offset()) {
-                    disorder_at.get_or_insert(at);
-                }
-                if let Some((at, header)) = previous.filter(|_| is_gap)
-                    && !self.scanner()?.has_valid_checksum(u64::from(at), &header)?
-                {
-                    disorder_at.get_or_insert(at);
-                }
-                let batch = TailBatch {
-                    base_offset: header.base_offset,
-                    next_offset: header.next_offset(),
-                    at,
-                    written_seconds: 0,
-                };
-                return Ok(disorder_at.filter(|_| is_gap).map_or(Ok(batch), Err));
-            }
-            previous = Some((at, header));
-            (at, expected, next) = (end, expected.max(header.next_offset()), self.header_at(end)?);
-        }
-        Ok(Err(disorder_at.unwrap_or(at)))
-    }
-
-    /// The nearest index position before an offset that the batch there confirms, and the header of
-    /// that batch.
-    fn search_start(&mut self, offset: i64) -> io::Result<(u32, Option<BatchHeader>)> {
-        let mut candidate = self.index.floor_entry(offset);
-        while let Some(entry) = candidate {
-            candidate = self.index.floor_entry(entry.offset - 1);
-            // Older followers of Apache Kafka index a run of batches by its first position and its last offset.
-            let offsets = candidate.map_or(self.base_offset, |before| before.offset + 1)..=entry.offset;
-            if let Some(header) = self.header_at(entry.at)?.filter(|header| offsets.contains(&header.last_offset())) {
-                return Ok((entry.at, Some(header)));
-            }
-        }
-        Ok((0, self.header_at(0)?))
-    }
-
     pub fn last_batch(&mut self) -> io::Result<Option<BatchHeader>> {
         self.load_index()?;
         let (mut at, mut last) = self.search_start(i64::MAX)?;
@@ -427,15 +373,23 @@ impl Segment {
         if is_loaded { Ok(()) } else { self.rebuild_indexes() }
     }
 
-    /// Rebuilds both indexes from the batch headers.
+    /// Rebuilds both indexes from the intact batches.
     pub fn rebuild_indexes(&mut self) -> io::Result<()> {
         tracing::warn!(segment = %self.path().display(), "the indexes are missing or do not match the segment, and are rebuilt");
         let (size, config, mut scanner) = (self.size, LogConfig::default(), self.scanner()?);
         let tail = std::mem::take(&mut self.tail);
         let was_deferred = self.writes.set_deferred(false);
         let rebuilt = self.forget().and_then(|()| {
-            while let Some(header) = scanner.header_at(u64::from(self.size))? {
-                self.note(&header, &config)?;
+            let mut here = Boundary { at: 0, offset: self.base_offset };
+            while here.at < u64::from(size) {
+                here = match scanner.step(here, self.offset_limit())? {
+                    Step::Intact(header) => self.note(&header, &config).map(|()| here.after(&header))?,
+                    Step::Damaged(_, to) => {
+                        // The first batch behind the damage gets an entry, so that later searches start there.
+                        (self.size, self.bytes_since_index) = (to.at as u32, u32::MAX);
+                        to
+                    }
+                };
             }
             Ok(())
         });
@@ -447,7 +401,7 @@ impl Segment {
 
     /// Where a truncation to `offset` cuts the file. It takes the whole segment if damage hides the place.
     pub fn cut_position(&mut self, offset: i64) -> io::Result<u32> {
-        Ok(self.locate(offset)?.map_or_else(|at| if at < self.size { 0 } else { at }, |batch| batch.at))
+        Ok(self.locate_by_headers(offset)?.map_or_else(|at| if at < self.size { 0 } else { at }, |batch| batch.at))
     }
 
     /// The position of `offset`'s batch, or the segment's end.
@@ -516,28 +470,6 @@ impl Segment {
             }
             _ => len,
         }
-    }
-
-    /// Finds the first batch whose largest timestamp is at or above `timestamp`, using the time
-    /// index.
-    pub fn batch_at_timestamp(&mut self, timestamp: i64) -> io::Result<Option<(u32, BatchHeader)>> {
-        self.load_time_index()?;
-        let at = match self.time_index.floor(timestamp) {
-            Some(offset) => self.position_of(offset)?,
-            None => 0,
-        };
-        self.batch_at_timestamp_from(at, timestamp)
-    }
-
-    /// Like [`Segment::batch_at_timestamp`], but starts at a position.
-    pub fn batch_at_timestamp_from(&mut self, mut at: u32, timestamp: i64) -> io::Result<Option<(u32, BatchHeader)>> {
-        while let Some(header) = self.header_at(at)? {
-            if header.max_timestamp >= timestamp {
-                return Ok(Some((at, header)));
-            }
-            at = at.saturating_add(header.size() as u32);
-        }
-        Ok(None)
     }
 
     pub(crate) fn knows_largest_timestamp(&self) -> bool {
