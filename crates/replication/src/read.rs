@@ -153,7 +153,7 @@ impl Partition {
         }
         match source {
             // The high watermark may have passed older records since the fetch was planned.
-            RecordSource::Log if self.log.knows_position(request.offset) => {}
+            RecordSource::Log if self.log.knows_position(request.offset) && self.knows_aborts(request) => {}
             RecordSource::Loaded(loaded) if in_log && (request.whole_first || loaded.plan.len <= request.bytes_max) => {
                 return Ok(ReadResult { plan: Some(loaded.plan), aborted: loaded.aborted, ..result });
             }
@@ -173,9 +173,14 @@ impl Partition {
     /// Whether a worker has to read the records for this request first.
     pub fn is_cold(&self, request: &ReadRequest, reader: Reader, now: Now) -> bool {
         (self.log.log_start_offset()..self.readable_end(request.isolation)).contains(&request.offset)
-            && !self.log.is_hot(request.offset, request.bytes_max, now)
+            && !(self.log.is_hot(request.offset, request.bytes_max, now) && self.knows_aborts(request))
             && self.check_reader(reader, request.leader_epoch).is_ok()
             && !self.diverges(request)
+    }
+
+    /// Whether the log has the aborted transactions in memory that this request needs.
+    fn knows_aborts(&self, request: &ReadRequest) -> bool {
+        request.isolation != Isolation::Committed || self.log.knows_aborts(request.offset)
     }
 
     pub fn cold_read(&self, request: &ReadRequest) -> Option<ColdRead> {

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use protocol::records::BatchHeader;
 use protocol::time::Now;
 
+use crate::aborts::{AbortSearch, Obstacle};
 use crate::disk::{DiskRef, OpenMode};
 use crate::log::{OutOfRange, ReadPlan, TimestampOffset};
 use crate::retention::AgeCheck;
-use crate::segment::{Segment, file_name};
+use crate::segment::Segment;
 use crate::times::TimeSearch;
-use crate::txn_index::{self, AbortedTxn};
+use crate::txn_index::AbortedTxn;
 use crate::{Log, times};
 
 /// A range up to this size is copied into the response, which is cheaper than a system call of its own.
@@ -69,7 +70,7 @@ pub struct LoadedRecords {
 pub enum ReadAnswer {
     Records(LoadedRecords),
     Offset(Option<TimestampOffset>),
-    /// The read has only loaded indexes, or the log has changed meanwhile.
+    /// The read has only loaded indexes or searched for a marker, or the log has changed meanwhile.
     Nothing,
 }
 
@@ -78,7 +79,7 @@ enum Query {
         query: RecordQuery,
         /// The base offsets of the segments from the first detached one on.
         bases: Vec<i64>,
-        unwritten_aborts: Vec<AbortedTxn>,
+        aborts: Option<Box<AbortSearch>>,
     },
     /// A timestamp of `None` selects the record with the largest one.
     Timestamp {
@@ -99,6 +100,8 @@ pub struct ColdRead {
     with_headers: bool,
     /// The base offset of a segment in which the read has found damage, and an offset near it.
     damage: Option<(i64, i64)>,
+    /// The first batch belongs to a transaction whose marker may be lost.
+    lacks_marker: bool,
     answer: io::Result<ReadAnswer>,
 }
 
@@ -126,21 +129,33 @@ impl ColdRead {
     }
 
     fn run(&mut self) -> io::Result<ReadAnswer> {
-        match &self.query {
-            Query::Records { query, bases, unwritten_aborts } => {
+        match &mut self.query {
+            Query::Records { query, bases, aborts } => {
                 let next_base = |base: i64| bases.iter().copied().find(|next| *next > base).unwrap_or(i64::MAX);
                 for (&base, segment) in &mut self.segments {
                     let mut headers = Vec::new();
-                    let wanted = self.with_headers.then_some(&mut headers);
-                    let (plan, damaged_at) = segment.load(query, next_base(base), KEPT_BYTES_MAX, wanted)?;
+                    let mut accept = |at: u64, header: &BatchHeader, bytes: &[u8]| {
+                        let is_accepted = aborts.as_mut().is_none_or(|aborts| aborts.note(at, header, bytes));
+                        if is_accepted && self.with_headers {
+                            headers.push(*header);
+                        }
+                        is_accepted
+                    };
+                    let (plan, damaged_at) = segment.load(query, next_base(base), KEPT_BYTES_MAX, &mut accept)?;
                     self.damage = damaged_at.map(|offset| (base, offset));
-                    let Some(plan) = plan else { if damaged_at.is_some() { break } else { continue } };
+                    let Some(mut plan) = plan else { if damaged_at.is_some() { break } else { continue } };
                     let mut aborted = Vec::new();
-                    if query.with_aborted {
-                        let files = bases.iter().filter(|of| **of >= base);
-                        let files = files.map(|base| self.dir.join(file_name(*base, "txnindex")));
-                        let range = query.offset..query.upto.min(next_base(base));
-                        aborted = txn_index::collect(&*self.disk, files, unwritten_aborts, range)?;
+                    if let Some(aborts) = aborts {
+                        let found = aborts.finish(&*self.disk, base, query.offset..query.upto.min(next_base(base)))?;
+                        aborted = found.list;
+                        if let Some((end, obstacle)) = found.limit {
+                            plan.len = (end - plan.at) as u32;
+                            self.lacks_marker = obstacle != Obstacle::Distance;
+                            self.damage = obstacle.damage().or(self.damage.filter(|_| plan.len > 0));
+                        }
+                    }
+                    if plan.len == 0 {
+                        break;
                     }
                     let (offset, generation) = (query.offset, self.generation.clone());
                     return Ok(ReadAnswer::Records(LoadedRecords {
@@ -182,12 +197,13 @@ impl Log {
             query,
             with_headers: false,
             damage: None,
+            lacks_marker: false,
             answer: Ok(ReadAnswer::Nothing),
         }
     }
 
-    /// Whether [`Log::read`] and [`Log::aborted_transactions`] can serve an offset from memory. That holds for the latest
-    /// batches of the active segment, which this process has checked when it appended or recovered them.
+    /// Whether [`Log::read`] can serve an offset from memory. That holds for the latest batches of the active segment, which
+    /// this process has checked when it appended or recovered them. See also [`Log::knows_aborts`].
     pub fn is_hot(&self, offset: i64, bytes_max: u32, now: Now) -> bool {
         self.segments.last_key_value().is_some_and(|(_, active)| active.is_hot(offset, bytes_max, now))
     }
@@ -206,18 +222,16 @@ impl Log {
         let first = self.segments.range(..=query.offset).next_back().map_or(i64::MIN, |(base, _)| *base);
         if self.is_withheld(query.offset) {
             // The search for the end of a large damaged range is too expensive to repeat for every retry.
-            let (bases, unwritten_aborts) = Default::default();
-            let read = self.cold(Query::Records { query, bases, unwritten_aborts }, std::iter::empty());
+            let read = self.cold(Query::Records { query, bases: Vec::new(), aborts: None }, std::iter::empty());
             return Some(ColdRead { damage: Some((first, query.offset)), ..read });
         }
         // The first segment may end below the offset. The next one with records then has it.
         let with_records = self.segments.range(first..query.upto).filter(|(_, segment)| segment.size > 0).take(2);
         let segments: Vec<_> = with_records.map(|(_, segment)| segment.detach(query.offset, None)).collect();
-        let until =
-            segments.last().filter(|_| !query.with_aborted).map_or(i64::MAX, |last| self.segment_end(last.base_offset));
+        let until = segments.last().map_or(i64::MAX, |last| self.segment_end(last.base_offset));
         let bases = self.segments.range(first..=until).map(|(base, _)| *base).collect();
-        let unwritten_aborts = self.unwritten_aborts.clone();
-        Some(self.cold(Query::Records { query, bases, unwritten_aborts }, segments.into_iter()))
+        let aborts = query.with_aborted.then(|| Box::new(self.abort_search(first)));
+        Some(self.cold(Query::Records { query, bases, aborts }, segments.into_iter()))
     }
 
     fn is_withheld(&self, offset: i64) -> bool {
@@ -278,7 +292,7 @@ impl Log {
             self.note_damage(base, &format!("is damaged near offset {offset}"));
         }
         match read.answer {
-            Ok(ReadAnswer::Nothing) if read.damage.is_some() => Err(OutOfRange::Damaged),
+            Ok(ReadAnswer::Nothing) if read.damage.is_some() || read.lacks_marker => Err(OutOfRange::Damaged),
             Ok(ReadAnswer::Records(mut records)) => {
                 records.plan = self.withhold_damage(records.segment, records.offset, records.plan)?;
                 records.plan.loaded.iter_mut().for_each(|bytes| bytes.truncate(records.plan.len as usize));

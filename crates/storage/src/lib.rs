@@ -3,6 +3,7 @@
 //! Start at [`Log`]: one replica's segments, indexes, leader epochs and producer state. [`LogDir`] is an entry of
 //! `log.dirs` with its lock, identity and checkpoints.
 
+mod aborts;
 mod backlog;
 pub mod checkpoint;
 mod cleaner;

@@ -16,6 +16,7 @@ use protocol::records::{
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
+use crate::aborts::{ActiveAborts, ColdAborts};
 use crate::checkpoint::is_full;
 use crate::cold::LoadedRecords;
 use crate::damage::Damage;
@@ -26,7 +27,7 @@ use crate::producers::{ProducerStates, SequenceCheck};
 use crate::quarantine::Entry;
 use crate::scrub::ScrubState;
 use crate::segment::{Segment, file_name};
-use crate::txn_index::{self, AbortedTxn};
+use crate::txn_index::AbortedTxn;
 use crate::verification::{Guard, Verification, Verifications};
 use crate::writes::{Unwritten, Write, WriteQueue};
 use crate::{LogConfig, Payload};
@@ -184,8 +185,8 @@ pub struct Log {
     pub(crate) was_written: bool,
     /// Aborted transactions that a full disk has kept out of their index so far.
     pub(crate) unwritten_aborts: Vec<AbortedTxn>,
-    /// The aborted transactions whose markers are in the active segment, in order.
-    pub(crate) active_aborts: Vec<AbortedTxn>,
+    pub(crate) active_aborts: ActiveAborts,
+    pub(crate) cold_aborts: ColdAborts,
     pub(crate) damage: Option<Damage>,
     pub(crate) scrub: ScrubState,
     pub(crate) has_lost_records: bool,
@@ -472,7 +473,7 @@ impl Log {
         let marker = if header.is_control() { Log::marker_of(batch) } else { None };
         let Some(aborted) = self.producers.update(header, marker) else { return Ok(()) };
         self.unwritten_aborts.push(aborted);
-        self.active_aborts.push(aborted);
+        self.active_aborts.list.push(aborted);
         // The marker is in the segment already, so a full disk must not fail its append.
         self.write_aborts().or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) })
     }
@@ -488,7 +489,7 @@ impl Log {
         Ok(())
     }
 
-    fn marker_of(batch: &[u8]) -> Option<(ControlRecordType, i32)> {
+    pub(crate) fn marker_of(batch: &[u8]) -> Option<(ControlRecordType, i32)> {
         let batch = Batch::parse(batch).ok()?;
         let mut scratch = Scratch::default();
         let record = batch.records(&mut scratch).ok()?.next()?.ok()?;
@@ -528,7 +529,7 @@ impl Log {
         let segment = Segment::create(&self.writes, &self.dir, base_offset, &self.config, now.wall_ms);
         let segment = segment.map_err(|e| self.failed(e))?;
         self.segments.insert(base_offset, segment);
-        self.active_aborts = Vec::new();
+        self.active_aborts.clear();
         self.dir_is_dirty = true;
         self.snapshot_bytes = self.size;
         self.on_rolled(sealed).map_err(|e| self.failed(e))?;
@@ -633,17 +634,6 @@ impl Log {
         self.segments.range(offset.saturating_add(1)..).next().map_or(i64::MAX, |(base, _)| *base)
     }
 
-    /// The aborted transactions that overlap a range, for a read_committed fetch. Those of the active segment are in memory.
-    pub fn aborted_transactions(&self, from: i64, upto: i64) -> Result<Vec<AbortedTxn>, StorageError> {
-        let first = self.segments.range(..=from).next_back().map_or(from, |(base, _)| *base);
-        if self.segments.keys().next_back() == Some(&first) {
-            let later = &self.active_aborts[self.active_aborts.partition_point(|txn| txn.last_offset < from)..];
-            return Ok(later.iter().filter(|txn| txn.first_offset < upto).copied().collect());
-        }
-        let files = self.segments.range(first..).map(|(base, _)| self.dir.join(file_name(*base, "txnindex")));
-        txn_index::collect(&*self.disk, files, &self.unwritten_aborts, from..upto).map_err(|e| self.failed(e))
-    }
-
     pub fn check(&self) {
         assert!(self.log_start <= self.next_offset, "{}: the log start is beyond the log end", self.dir.display());
         assert!(
@@ -659,7 +649,8 @@ impl Log {
         Log {
             writes: WriteQueue::new(disk.clone()),
             unwritten: Unwritten::default(),
-            active_aborts: Vec::new(),
+            active_aborts: ActiveAborts::default(),
+            cold_aborts: ColdAborts::default(),
             disk,
             dir,
             config,

@@ -1,14 +1,16 @@
 //! The index of a segment's aborted transactions (`.txnindex`), which read_committed consumers must
-//! skip.
+//! skip. It is a cache; see [`crate::aborts`].
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use crate::disk::{Disk, OpenMode};
 use crate::disposal::SideFiles;
 
 const ENTRY_LEN: usize = 34;
+/// Each entry stands for a batch and a marker of 139 bytes or more, and a segment has at most 2 GiB.
+const FILE_BYTES_MAX: u64 = 512 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AbortedTxn {
@@ -44,10 +46,14 @@ impl AbortedTxn {
 }
 
 pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<AbortedTxn>> {
+    read_head(disk, path, FILE_BYTES_MAX)
+}
+
+fn read_head(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<Vec<AbortedTxn>> {
     if !disk.exists(path) {
         return Ok(Vec::new());
     }
-    let bytes = disk.read(path)?;
+    let bytes = disk.read_head(path, bytes_max.min(FILE_BYTES_MAX) as usize)?;
     Ok(bytes
         .chunks_exact(ENTRY_LEN)
         .filter_map(AbortedTxn::decode)
@@ -55,23 +61,25 @@ pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<AbortedTxn>> {
         .collect())
 }
 
-/// The aborted transactions that overlap a range. `files` begins with that of the range's segment.
-pub fn collect(
+/// The entries that overlap a range. `segments` has the path and the size of each segment from that of the range on. An index
+/// that cannot be read counts as lost.
+pub fn collect<'a>(
     disk: &dyn Disk,
-    files: impl Iterator<Item = PathBuf>,
+    segments: impl Iterator<Item = (&'a Path, u64)>,
     unwritten: &[AbortedTxn],
     range: Range<i64>,
-) -> io::Result<Vec<AbortedTxn>> {
+) -> Vec<AbortedTxn> {
     let mut found = Vec::new();
-    for path in files {
-        let entries = read(disk, &path)?;
+    for (segment, size) in segments {
+        // An entry is smaller than its marker.
+        let entries = read_head(disk, &segment.with_extension("txnindex"), size).unwrap_or_default();
         found.extend(entries.iter().filter(|txn| txn.overlaps(&range)));
         if entries.iter().any(|txn| txn.last_stable_offset >= range.end) {
             break;
         }
     }
     found.extend(unwritten.iter().filter(|txn| txn.overlaps(&range)));
-    Ok(found)
+    found
 }
 
 /// The first aborted transaction creates the file.
@@ -89,6 +97,7 @@ pub fn truncate(disk: &dyn Disk, path: &Path, end_offset: i64) -> io::Result<()>
     // The entries are in the order of their markers. The file is shortened in place, so a crash cannot take earlier ones.
     let is_kept =
         |entry: &&[u8]| AbortedTxn::decode(entry).is_some_and(|txn| (1..end_offset).contains(&txn.last_offset));
-    let len = (disk.read(path)?.chunks_exact(ENTRY_LEN).take_while(is_kept).count() * ENTRY_LEN) as u64;
+    let bytes = disk.read_head(path, FILE_BYTES_MAX as usize)?;
+    let len = (bytes.chunks_exact(ENTRY_LEN).take_while(is_kept).count() * ENTRY_LEN) as u64;
     disk.resize_side_file(path, len, len)
 }

@@ -360,6 +360,9 @@ impl Replicas {
             log.give_up_range(range);
             return self.check_damage(key, world);
         }
+        if is_hopeless {
+            log.declare_unrepairable(range.from.offset..range.to.offset);
+        }
         if is_hopeless && !was_reported {
             tracing::error!(
                 topic,

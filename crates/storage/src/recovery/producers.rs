@@ -44,10 +44,8 @@ impl Log {
         self.earlier_producers = None;
         self.producers = states;
         self.restore_recent_batches()?;
-        self.replay_producers()?;
-        let path = dir.join(file_name(self.active().base_offset, "txnindex"));
-        self.active_aborts = [txn_index::read(&*self.disk, &path)?, self.unwritten_aborts.clone()].concat();
-        Ok(())
+        self.begin_abort_replay();
+        self.replay_producers()
     }
 
     // DIFFERS: After a restart Kafka knows only the last batch of each producer, because a snapshot

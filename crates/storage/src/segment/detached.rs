@@ -55,6 +55,7 @@ impl Segment {
     }
 
     /// Reads and verifies whole batches. Returns them, if there are any, and an offset near the damage that has ended them.
+    /// `accept` gets each batch with its position, and can end the read before it.
     // DIFFERS: Kafka sends a segment's bytes unchecked, so consumers and followers get a damaged batch. Here older records
     // are verified before they are sent.
     pub(crate) fn load(
@@ -62,18 +63,18 @@ impl Segment {
         query: &RecordQuery,
         next_base: i64,
         kept_bytes_max: usize,
-        mut headers: Option<&mut Vec<BatchHeader>>,
+        accept: &mut impl FnMut(u64, &BatchHeader, &[u8]) -> bool,
     ) -> io::Result<(Option<ReadPlan>, Option<i64>)> {
         let mut loaded = (None, None);
         if let Ok(first) = self.locate(query.offset)? {
-            loaded = self.load_from(first, query, next_base, kept_bytes_max, headers.as_deref_mut())?;
+            loaded = self.load_from(first, query, next_base, kept_bytes_max, accept)?;
             if !matches!(loaded, (None, Some(_))) {
                 return Ok(loaded);
             }
         }
         // A damaged header may have claimed the offset, or its length may have led to the segment's end.
         match self.locate_verified(query.offset, next_base)? {
-            Ok(first) => self.load_from(first, query, next_base, kept_bytes_max, headers),
+            Ok(first) => self.load_from(first, query, next_base, kept_bytes_max, accept),
             Err(at) => Ok((None, (at < self.size).then_some(query.offset).or(loaded.1))),
         }
     }
@@ -84,7 +85,7 @@ impl Segment {
         query: &RecordQuery,
         next_base: i64,
         kept_bytes_max: usize,
-        mut headers: Option<&mut Vec<BatchHeader>>,
+        accept: &mut impl FnMut(u64, &BatchHeader, &[u8]) -> bool,
     ) -> io::Result<(Option<ReadPlan>, Option<i64>)> {
         let (file, mut scanner) = (self.file()?, self.scanner()?);
         let is_kept = query.with_bytes || file.raw_fd().is_none() || !file.knows_memory();
@@ -109,13 +110,13 @@ impl Segment {
                 damage = Some(expected);
                 break;
             }
-            if header.base_offset >= query.upto {
+            let bytes = scanner.bytes_at(at, header.size())?;
+            if header.base_offset >= query.upto || !accept(at, &header, bytes) {
                 break;
             }
             if is_kept || end - from <= u64::from(COPY_BYTES_MAX) {
-                kept.extend_from_slice(scanner.bytes_at(at, header.size())?);
+                kept.extend_from_slice(bytes);
             }
-            headers.iter_mut().for_each(|headers| headers.push(header));
             (at, expected) = (end, header.next_offset());
         }
         let len = (at - from) as u32;

@@ -73,6 +73,8 @@ pub struct Segment {
     /// The time of the last write. It serves as the age of records without a timestamp.
     pub modified_ms: i64,
     tail: VecDeque<TailBatch>,
+    /// The offset after the last transactional batch that this process has noted.
+    transactions_end: i64,
 }
 
 /// The files of a segment, in the order in which Kafka renames them. The last one often does not
@@ -137,6 +139,7 @@ impl Segment {
             created_ms: now_ms,
             modified_ms: now_ms,
             tail: VecDeque::new(),
+            transactions_end: 0,
         }))
     }
 
@@ -169,6 +172,7 @@ impl Segment {
             age_check: None,
             created_ms: now_ms,
             tail: VecDeque::new(),
+            transactions_end: 0,
         }))
     }
 
@@ -232,6 +236,9 @@ impl Segment {
             self.first_timestamp = Some(header.max_timestamp);
         }
         self.note_time(header);
+        if header.is_transactional() {
+            self.transactions_end = last + 1;
+        }
         if self.bytes_since_index > config.index_interval_bytes {
             if let Some(max) = self.max_timestamp {
                 self.time_index.maybe_append(&self.writes, max)?;
@@ -332,6 +339,11 @@ impl Segment {
     fn cached_batch(&self, offset: i64) -> Option<TailBatch> {
         self.tail.front().filter(|first| first.base_offset <= offset)?;
         self.tail.get(self.tail.partition_point(|b| b.next_offset <= offset)).copied()
+    }
+
+    /// The offset from which on the position cache has no transactional batch, or `None` if it is empty.
+    pub(crate) fn without_transactions_from(&self) -> Option<i64> {
+        self.tail.front().map(|first| first.base_offset.max(self.transactions_end))
     }
 
     /// The position of an offset's batch, if the position cache covers the offset.

@@ -1,0 +1,230 @@
+//! What a `read_committed` consumer sees when `.txnindex` files or markers are lost.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use protocol::records::{BatchBuilder, BatchSpec, Batches, ControlRecordType, end_txn_marker};
+use protocol::time::Now;
+
+use super::*;
+use crate::mem::MemDisk;
+use crate::quarantine::Reason;
+use crate::{
+    AppendOrigin, ColdRead, Evidence, LoadedRecords, LogConfig, OpenOptions, OutOfRange, ReadAnswer, RecordQuery,
+};
+
+const DIR: &str = "/logs/t-0";
+const NOW: Now = Now { mono_ms: 0, wall_ms: 1_700_000_000_000 };
+
+fn open(disk: &MemDisk) -> Log {
+    let evidence = Evidence::CleanShutdown;
+    let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: 0, now: NOW };
+    disk.create_dir_all(Path::new(DIR)).expect("memory");
+    Log::open(Arc::new(disk.clone()), Path::new(DIR), LogConfig::default(), &options).expect("opens")
+}
+
+fn append(log: &mut Log, batch: Vec<u8>) -> i64 {
+    log.append_as_leader(&batch, 0, AppendOrigin::Internal, NOW).expect("accepted").first_offset
+}
+
+fn write(log: &mut Log, producer_id: i64, bytes: usize) -> i64 {
+    let transactional = producer_id >= 0;
+    let mut batch =
+        BatchBuilder::new(BatchSpec { producer_id, producer_epoch: 0, transactional, ..BatchSpec::default() });
+    batch.append(NOW.wall_ms, None, Some(&vec![7; bytes]), &[]);
+    append(log, batch.build())
+}
+
+fn end(log: &mut Log, producer_id: i64, commits: bool) -> i64 {
+    let kind = if commits { ControlRecordType::Commit } else { ControlRecordType::Abort };
+    append(log, end_txn_marker(producer_id, 0, kind, 0, NOW.wall_ms))
+}
+
+fn roll(log: &mut Log) {
+    log.roll(log.end_offset(), NOW).expect("memory");
+}
+
+fn cold_read(log: &mut Log, offset: i64, bytes_max: u32) -> Result<LoadedRecords, OutOfRange> {
+    let query = RecordQuery { offset, upto: i64::MAX, bytes_max, with_aborted: true, with_bytes: true };
+    let mut reads = [log.cold_read(query).expect("in range")];
+    ColdRead::run_all(&mut reads);
+    let [read] = reads;
+    log.finish_read(read)
+        .map(|answer| if let ReadAnswer::Records(records) = answer { records } else { panic!("{offset}") })
+}
+
+/// Reads as a consumer does. Returns the offsets of the records that it sees, and the offset at which it ends or fails.
+fn consume(log: &mut Log, mut offset: i64, bytes_max: u32) -> (Vec<i64>, i64) {
+    let mut seen = Vec::new();
+    while offset < log.end_offset() {
+        let (plan, mut aborted) = if log.is_hot(offset, bytes_max, NOW) && log.knows_aborts(offset) {
+            let plan = log.read(offset, bytes_max, true, None).expect("in memory");
+            (plan, log.aborted_transactions(offset, i64::MAX).expect("in memory"))
+        } else {
+            let Ok(records) = cold_read(log, offset, bytes_max) else { break };
+            (records.plan, records.aborted)
+        };
+        let mut hidden = BTreeSet::new();
+        for batch in Batches::new(&plan.bytes().expect("memory")).flatten() {
+            let header = batch.header;
+            let begun = aborted.extract_if(.., |txn| txn.first_offset <= header.last_offset());
+            hidden.extend(begun.map(|txn| txn.producer_id));
+            match Marker::parse(&header, batch.bytes) {
+                Some(marker) => _ = marker.is_abort && hidden.remove(&header.producer_id),
+                None if header.is_transactional() && hidden.contains(&header.producer_id) => {}
+                None => seen.push(header.base_offset),
+            }
+            offset = header.next_offset();
+        }
+    }
+    (seen, offset)
+}
+
+/// Writes overlapping transactions of four producers into several segments, and returns the committed offsets.
+fn fill(log: &mut Log, seed: u64) -> Vec<i64> {
+    let (mut rng, mut open, mut committed) = (fastrand::Rng::with_seed(seed), vec![Vec::new(); 4], Vec::new());
+    for step in 0..124 {
+        let id = if step < 120 { rng.usize(0..4) } else { step - 120 };
+        if step >= 120 || rng.u32(0..4) == 0 {
+            let commits = rng.bool();
+            end(log, id as i64, commits);
+            committed.extend(std::mem::take(&mut open[id]).into_iter().filter(|_| commits));
+        } else if rng.u32(0..5) == 0 {
+            committed.push(write(log, -1, 10));
+        } else {
+            open[id].push(write(log, id as i64, rng.usize(0..200)));
+        }
+        if step % 32 == 31 {
+            roll(log);
+        }
+    }
+    committed.sort_unstable();
+    committed
+}
+
+fn index_paths(log: &Log) -> Vec<PathBuf> {
+    log.segments.values().map(|segment| segment.path().with_extension("txnindex")).collect()
+}
+
+#[test]
+fn a_lost_short_foreign_or_wrong_index_changes_nothing_that_a_consumer_sees() {
+    for (seed, fault, restarts) in (0..40).map(|n| (n, n % 4, n % 8 < 4)) {
+        let (disk, foreign) = (MemDisk::new(), MemDisk::new());
+        fill(&mut open(&foreign), seed + 100);
+        let mut log = open(&disk);
+        let committed = fill(&mut log, seed);
+        log.close().expect("memory");
+        for path in index_paths(&log) {
+            let mut bytes = disk.read(&path).unwrap_or_default();
+            match fault {
+                0 => _ = disk.remove_file(&path),
+                1 => disk.put(path, &bytes[..bytes.len() / 2]),
+                2 => disk.put(&path, &foreign.read(&path).unwrap_or_default()),
+                _ => {
+                    bytes.chunks_exact_mut(34).for_each(|entry| entry[9 + 8 * (seed as usize % 3)] ^= 2);
+                    disk.put(path, &bytes);
+                }
+            }
+        }
+        let mut log = if restarts { open(&disk) } else { log };
+        for (from, bytes_max) in [(0, 1), (0, 700), (50, 1 << 20), (110, 1 << 20)] {
+            let expected = Vec::from_iter(committed.iter().copied().filter(|offset| *offset >= from));
+            assert_eq!(consume(&mut log, from, bytes_max).0, expected, "seed {seed}, from {from}, {bytes_max} bytes");
+        }
+    }
+}
+
+#[test]
+fn a_read_lists_exactly_the_entries_of_an_intact_index() {
+    for seed in 0..4 {
+        let mut log = open(&MemDisk::new());
+        fill(&mut log, seed);
+        for (offset, bytes_max) in (0..log.end_offset()).flat_map(|offset| [(offset, 1), (offset, 1_000)]) {
+            let listed = log.aborted_transactions(offset, log.segment_end(offset)).expect("memory");
+            assert_eq!(
+                cold_read(&mut log, offset, bytes_max).expect("intact").aborted,
+                listed,
+                "seed {seed}: {offset}"
+            );
+        }
+    }
+}
+
+#[test]
+fn after_a_restart_only_batches_before_a_transactional_one_need_a_worker() {
+    let disk = MemDisk::new();
+    let mut log = open(&disk);
+    write(&mut log, -1, 10);
+    log.close().expect("memory");
+    let mut log = open(&disk);
+    assert!(log.knows_aborts(0));
+    write(&mut log, 1, 10);
+    end(&mut log, 1, false);
+    write(&mut log, -1, 10);
+    log.close().expect("memory");
+    let log = open(&disk);
+    assert_eq!([1, 3].map(|offset| log.knows_aborts(offset)), [false, true]);
+}
+
+/// A plain record, a transaction's record, its marker alone in a segment, and the producer's next transaction.
+fn with_lone_marker(commits: bool, next_commits: bool) -> (MemDisk, Log) {
+    let disk = MemDisk::new();
+    let mut log = open(&disk);
+    write(&mut log, -1, 10);
+    write(&mut log, 1, 10);
+    roll(&mut log);
+    end(&mut log, 1, commits);
+    roll(&mut log);
+    write(&mut log, 1, 10);
+    end(&mut log, 1, next_commits);
+    roll(&mut log);
+    (disk, log)
+}
+
+#[test]
+fn a_reader_waits_for_a_lost_marker_until_nobody_can_repair_it() {
+    for (commits, next_commits, is_missing) in (0..8).map(|n| (n & 1 > 0, n & 2 > 0, n & 4 > 0)) {
+        let (disk, mut log) = with_lone_marker(commits, next_commits);
+        let case = format!("commits: {commits}, the next commits: {next_commits}, is missing: {is_missing}");
+        let path = log.segment_path(2);
+        if is_missing {
+            disk.remove_file(&path).expect("it exists");
+            assert!(log.forget_missing_segments());
+        } else {
+            // This bit is the marker's type.
+            disk.flip_bits(&path, 69, 1);
+            assert_eq!(consume(&mut log, 0, 1 << 20), (vec![0], if commits { 1 } else { 2 }), "{case}");
+            assert!(log.has_suspects(), "{case}");
+        }
+        let _ = disk.remove_file(&path.with_extension("txnindex"));
+        assert_eq!(consume(&mut log, 0, 1 << 20), (vec![0], 1), "{case}");
+        assert!(matches!(cold_read(&mut log, 1, 1), Err(OutOfRange::Damaged)), "{case}");
+        log.declare_unrepairable(2..3);
+        assert!(consume(&mut log, 0, 1 << 20).0.starts_with(&[0, 1]), "no entry aborts it; {case}");
+        disk.remove_file(&log.segment_path(3).with_extension("txnindex")).ok();
+        assert_eq!(consume(&mut log, 0, 1 << 20).0.contains(&1), next_commits, "the next marker decides; {case}");
+    }
+}
+
+#[test]
+fn long_overlapping_transactions_cost_one_scan_until_the_log_is_rewritten() {
+    let mut log = open(&MemDisk::new());
+    let mut committed = Vec::new();
+    for step in 0..400 {
+        // Each transaction spans 100 steps.
+        if step < 300 {
+            committed.extend(Some(write(&mut log, step, 1_000)).filter(|_| step % 2 == 0));
+        }
+        if step >= 100 {
+            end(&mut log, step - 100, step % 2 == 0);
+        }
+    }
+    roll(&mut log);
+    assert_eq!(consume(&mut log, 0, 1).0, committed);
+    let cache = log.cold_aborts.cache.get().expect("a read has used it").clone();
+    assert!(cache.lock().expect("not poisoned").scanned_bytes <= log.size_bytes());
+    // Offset 101 has committed the first transaction, and now aborts it.
+    log.truncate_to(101, Reason::Diverged, NOW).expect("memory");
+    end(&mut log, 0, false);
+    assert_eq!(cold_read(&mut log, 0, 1).expect("intact").aborted.len(), 1);
+}
