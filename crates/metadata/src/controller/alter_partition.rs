@@ -8,7 +8,7 @@ use protocol::messages::*;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use super::{Controller, ControllerResult, refused};
+use super::{Controller, ControllerResult, Impairment, refused};
 use crate::image::Partition;
 
 impl Controller {
@@ -62,8 +62,10 @@ impl Controller {
         if let Err(error) = self.check_alteration(broker, partition, proposal, isr) {
             return refusal(error);
         }
-        if isr.iter().any(|r| !partition.isr.contains(&r.broker_id) && self.is_kept_out(r.broker_id, topic, partition))
-        {
+        // The last fetch of a follower with a full disk may still be waiting at its leader.
+        let is_full = |id: i32| self.reports.has(id, (topic, number), Impairment::FullDisk);
+        let mut joining = isr.iter().map(|r| r.broker_id).filter(|id| !partition.isr.contains(id));
+        if joining.any(|id| is_full(id) || self.is_kept_out(id, topic, partition)) {
             return refusal(ErrorCode::IneligibleReplica);
         }
         let mut change = self.change(topic, number, partition);

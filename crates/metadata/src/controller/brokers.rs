@@ -6,6 +6,7 @@ use protocol::messages::*;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
+use super::completeness::IncompleteReplicas;
 use super::{ApiError, Controller, ControllerResult, Record, outcome, own, refused};
 use crate::features::{KRAFT_VERSION, METADATA_VERSION};
 
@@ -17,10 +18,6 @@ enum ControlState {
     ControlledShutdown,
     ShutdownNow,
 }
-
-/// A Zwirn-specific tagged field of BrokerRegistration. It lists the broker's incarnations that lost no writes although
-/// they did not record a clean shutdown. Kafka ignores the field.
-pub const INTACT_INCARNATIONS_TAG: u32 = 0x5a57;
 
 impl ControlState {
     fn is_fenced(self) -> bool {
@@ -47,10 +44,7 @@ impl Controller {
         let mut record = register_broker_record(request, self.image.metadata_version().has_directories());
         let mut records: Vec<Record> = Vec::new();
         let is_same = same.is_some();
-        // A broker proves that it lost no acknowledged records by sending the epoch that it stored at a clean shutdown
-        // (KIP-966), or by listing its previous incarnation as intact.
-        let is_clean = existing
-            .is_some_and(|b| b.epoch == request.previous_broker_epoch || is_listed_as_intact(request, b.incarnation));
+        let incomplete = IncompleteReplicas::of(request, &self.image);
         let is_restart = existing.is_some() && !is_same;
         match same {
             Some(old) => {
@@ -60,7 +54,7 @@ impl Controller {
             }
             None => {
                 record.broker_epoch = offset_next;
-                records = self.replicas_restarted(broker, is_clean, &record.log_dirs);
+                records = self.replicas_restarted(broker, &incomplete, &record.log_dirs);
                 self.postpone_unclean_elections(now);
             }
         }
@@ -76,7 +70,7 @@ impl Controller {
         }
         let records = self.emit(records);
         if is_restart {
-            self.note_restart(broker, is_clean);
+            self.note_restart(broker, incomplete);
         }
         tracing::info!(broker, epoch = broker_epoch, amended = is_same, "broker registered");
         ControllerResult { records, response: BrokerRegistrationResponse { broker_epoch, ..Default::default() } }
@@ -158,6 +152,7 @@ impl Controller {
         self.sessions.record_heartbeat(broker, now);
         self.replacement.on_heartbeat(request);
         let is_first = self.store_log_ends(request, now);
+        let has_new_report = self.store_replica_report(request);
         let current = self.control_state(broker);
         let next = self.next_control_state(current, request);
         let mut records = Vec::new();
@@ -174,6 +169,8 @@ impl Controller {
         encoded.extend(self.emit(directories));
         let elections = self.recovery_elections(broker, is_first);
         encoded.extend(self.emit(elections));
+        encoded.extend(self.act_on_replica_report(broker, has_new_report));
+        self.log_recovery_waits(now);
         let end_offset = offset_next + encoded.len() as i64 - 1;
         let session = self.sessions.get_mut(broker).expect("a registered broker has a session");
         session.metadata_offset = request.current_metadata_offset;
@@ -192,7 +189,7 @@ impl Controller {
             is_caught_up,
             is_fenced: next.is_fenced(),
             should_shut_down: next == ControlState::ShutdownNow,
-            unknown_tags: self.evacuation_tags(now),
+            unknown_tags: self.add_damaged_peers(request, self.evacuation_tags(now)),
             ..Default::default()
         };
         ControllerResult { records: encoded, response }
@@ -212,14 +209,15 @@ impl Controller {
     fn next_control_state(&self, current: ControlState, request: &BrokerHeartbeatRequest) -> ControlState {
         let broker = request.broker_id;
         let session = self.sessions.get(broker).expect("a registered broker has a session");
+        let want_fence = self.grants_fence(request);
         match current {
             ControlState::Fenced if request.want_shut_down => ControlState::ShutdownNow,
             ControlState::Fenced => {
                 let is_caught_up = request.current_metadata_offset >= session.register_offset;
-                if !request.want_fence && is_caught_up { ControlState::Unfenced } else { ControlState::Fenced }
+                if !want_fence && is_caught_up { ControlState::Unfenced } else { ControlState::Fenced }
             }
-            ControlState::Unfenced if request.want_fence && request.want_shut_down => ControlState::ShutdownNow,
-            ControlState::Unfenced if request.want_fence => ControlState::Fenced,
+            ControlState::Unfenced if want_fence && request.want_shut_down => ControlState::ShutdownNow,
+            ControlState::Unfenced if want_fence => ControlState::Fenced,
             ControlState::Unfenced if request.want_shut_down => {
                 if self.has_leaderships(broker) {
                     ControlState::ControlledShutdown
@@ -337,7 +335,7 @@ impl Controller {
         records.push(MetadataRecord::UnregisterBroker(record));
         self.sessions.remove(broker);
         let records = self.emit(records);
-        self.note_restart(broker, false);
+        self.note_restart(broker, IncompleteReplicas::All);
         let response = UnregisterBrokerResponse { error_message: None, ..Default::default() };
         ControllerResult { records, response }
     }
@@ -444,10 +442,4 @@ fn register_broker_record(
         log_dirs: if has_directories { request.log_dirs.clone() } else { Vec::new() },
         ..Default::default()
     }
-}
-
-/// Whether the broker reports that this incarnation lost no writes.
-fn is_listed_as_intact(request: &BrokerRegistrationRequest<'_>, incarnation: Uuid) -> bool {
-    let named = request.unknown_tags.iter().find(|(tag, _)| *tag == INTACT_INCARNATIONS_TAG);
-    named.is_some_and(|(_, ids)| ids.chunks(16).any(|id| id == incarnation.0))
 }

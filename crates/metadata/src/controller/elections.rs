@@ -6,6 +6,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::*;
 use protocol::wire::Uuid;
 
+use super::completeness::IncompleteReplicas;
 use super::partition_change::{Election, PartitionChange};
 use super::{ApiError, Controller, ControllerResult, RECORDS_MAX_PER_OPERATION, Record, outcome, own, refused};
 use crate::image::Partition;
@@ -33,7 +34,7 @@ impl Controller {
     }
 
     /// Like [`Controller::change`], but it resolves a topic's configuration once for all its partitions.
-    fn changes<'a>(
+    pub(super) fn changes<'a>(
         &'a self,
         partitions: impl Iterator<Item = (Uuid, i32, &'a Partition)>,
     ) -> impl Iterator<Item = PartitionChange<'a>> {
@@ -57,6 +58,7 @@ impl Controller {
     ) -> PartitionChange<'a> {
         let mut change = PartitionChange::new(&self.image, topic, number, partition, rules.min_isr);
         change.recovery = Some(&self.recovery);
+        change.reports = Some(&self.reports);
         change.unfit = self.evacuations.unfit_leaders(partition, false);
         change.election = rules.election;
         change
@@ -97,17 +99,22 @@ impl Controller {
         self.updates(self.partitions(|p| !p.has_leader()), |change| change.unfenced = Some(broker))
     }
 
-    /// A new incarnation of the broker registers with these directories. After an unclean shutdown it may lack records that
-    /// it has acknowledged, so it leaves the ELR as well as the ISR (rule 16).
-    pub(super) fn replicas_restarted(&self, broker: i32, is_clean: bool, directories: &[Uuid]) -> Vec<Record> {
+    /// A new incarnation of the broker registers with these directories. An incomplete replica may lack records that it
+    /// has acknowledged, so it leaves the ELR as well as the ISR (rule 16).
+    pub(super) fn replicas_restarted(
+        &self,
+        broker: i32,
+        incomplete: &IncompleteReplicas,
+        directories: &[Uuid],
+    ) -> Vec<Record> {
         let before = self.image.brokers.get(&broker).map_or(&[][..], |b| &b.log_dirs);
         let lacks_directory = before.iter().any(|directory| !directories.contains(directory));
         self.updates(self.partitions(|p| p.isr.contains(&broker) || p.elr.contains(&broker)), |change| {
             change.isr.retain(|r| *r != broker);
             change.fenced = Some(broker);
-            match is_clean {
-                true => change.election = Election::Online,
-                false => change.unclean = Some(broker),
+            match incomplete.contains(change.key()) {
+                true => change.unclean = Some(broker),
+                false => change.election = Election::Online,
             }
             // A replica that is assigned to the missing directory cannot lead until the directory returns or the broker
             // assigns another one. A replica without an assignment may have been in that directory, too.

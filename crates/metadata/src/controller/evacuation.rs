@@ -345,7 +345,10 @@ impl Controller {
                     let is_active = self.image.brokers.get(id).is_some_and(|b| b.is_active() && is_online(b));
                     *id != broker && is_active && partition.isr.contains(id) && !state.is_sick(*id, partition)
                 };
-                let rank = |id: &i32| (suspects.contains(id), state.covering(*id, partition).count());
+                let rank = |id: &i32| {
+                    let impairment = self.reports.worst(*id, (topic, number));
+                    (suspects.contains(id), impairment, state.covering(*id, partition).count())
+                };
                 partition.replicas.iter().copied().filter(is_well).min_by_key(rank)?
             }
         };

@@ -13,6 +13,7 @@ mod activation;
 mod alter_partition;
 mod brokers;
 mod capacity;
+mod completeness;
 mod configs;
 mod create_topics;
 mod diagnosis;
@@ -27,6 +28,7 @@ mod preprocess;
 mod quotas;
 mod reassign;
 mod replacement;
+mod replica_reports;
 mod scram;
 mod sessions;
 mod tokens;
@@ -48,6 +50,8 @@ mod tests_recovery;
 #[cfg(test)]
 mod tests_replacement;
 #[cfg(test)]
+mod tests_reports;
+#[cfg(test)]
 mod tests_tokens;
 
 use std::sync::Arc;
@@ -58,8 +62,8 @@ use protocol::time::Now;
 use protocol::wire::{Str, Uuid};
 
 pub use activation::Bootstrap;
-pub use brokers::INTACT_INCARNATIONS_TAG;
 pub use capacity::CapacityReport;
+pub use completeness::{INTACT_INCARNATIONS_TAG, LossReport};
 pub use diagnosis::Finding;
 use evacuation::Evacuations;
 pub use evacuation::{EvacuationStep, PlantedEvacuationFaults, Restraint};
@@ -68,6 +72,8 @@ pub use preprocess::Preprocessed;
 pub use quotas::{Bucket, MutationQuota};
 use replacement::Replacement;
 pub use replacement::{PlantedReplacementFaults, ReplacementNotice, ReplacementStatus};
+use replica_reports::ReplicaReports;
+pub use replica_reports::{DamagedPeers, Impairment, ReplicaReport};
 use sessions::Sessions;
 use tokens::{TOKENS_MAX_PER_SWEEP, TokenIndex};
 pub use topics::topic_name_error;
@@ -125,6 +131,7 @@ pub struct Controller {
     image: MetadataImage,
     sessions: Sessions,
     recovery: UncleanRecovery,
+    reports: ReplicaReports,
     evacuations: Evacuations,
     replacement: Replacement,
     rng: fastrand::Rng,
@@ -149,6 +156,7 @@ impl Controller {
         let mut controller = Controller {
             sessions: Sessions::activate(&image, settings.node.broker_session_timeout_ms, now),
             recovery: UncleanRecovery::default(),
+            reports: ReplicaReports::default(),
             evacuations: Evacuations::default(),
             replacement: Replacement::default(),
             image,

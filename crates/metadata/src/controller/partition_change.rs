@@ -5,13 +5,14 @@ use protocol::enums::leader_recovery_state;
 use protocol::messages::PartitionChangeRecord;
 use protocol::wire::Uuid;
 
-use super::unclean_recovery::{Candidates, UncleanRecovery};
+use super::replica_reports::{Impairment, ReplicaReports};
+use super::unclean_recovery::{Candidates, PartitionKey, UncleanRecovery};
 use crate::features::MetadataVersion;
 use crate::image::{DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, LEADER_UNCHANGED, MetadataImage, NO_LEADER, Partition};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Election {
-    /// Elects the first replica if it is eligible, and otherwise behaves like `Online`.
+    /// Elects the first replica if it is eligible and no other is less impaired, and otherwise behaves like `Online`.
     Preferred,
     /// Keeps an eligible leader. Otherwise it elects the first live replica of the ISR, or else of the ELR.
     Online,
@@ -49,6 +50,8 @@ pub(super) struct PartitionChange<'a> {
     replaced: Option<i32>,
     /// Without it the change elects only from the ISR and the ELR.
     pub recovery: Option<&'a UncleanRecovery>,
+    /// Without them no replica counts as impaired.
+    pub reports: Option<&'a ReplicaReports>,
 }
 
 impl<'a> PartitionChange<'a> {
@@ -81,7 +84,37 @@ impl<'a> PartitionChange<'a> {
             unfit: Vec::new(),
             replaced: None,
             recovery: None,
+            reports: None,
         }
+    }
+
+    pub fn key(&self) -> PartitionKey {
+        (self.topic, self.number)
+    }
+
+    pub fn is_leader(&self, replica: i32) -> bool {
+        self.partition.leader == replica
+    }
+
+    /// The other ISR members that could lead now and are not evacuated.
+    pub fn successors(&self, replica: i32) -> impl Iterator<Item = i32> {
+        self.isr.iter().copied().filter(move |r| *r != replica && self.is_eligible(*r) && !self.unfit.contains(r))
+    }
+
+    fn impairment(&self, replica: i32) -> Option<Impairment> {
+        self.reports?.worst(replica, self.key())
+    }
+
+    fn is_damaged(&self, replica: i32) -> bool {
+        self.reports.is_some_and(|reports| reports.is_damaged(replica, self.key()))
+    }
+
+    /// Rule 23: whether a replica that is to leave the ISR may have the only intact copy of a record. A remaining replica
+    /// may be damaged until its broker has sent a heartbeat to this controller.
+    fn would_drop_intact_copy(&self, remaining: &[i32]) -> bool {
+        let is_unknown = |r: i32| self.reports.is_some_and(|reports| !reports.is_known(r));
+        remaining.iter().any(|r| self.is_damaged(*r) || is_unknown(*r))
+            && self.isr.iter().any(|r| !remaining.contains(r) && !self.is_damaged(*r))
     }
 
     /// Rule 16: the replica's log may be a new, empty one. The replica loses its place in the ISR, in the ELR and as the
@@ -173,6 +206,9 @@ impl<'a> PartitionChange<'a> {
         if self.is_isr_suspect() || !isr.iter().all(|r| self.is_log_online(*r)) {
             return;
         }
+        if self.would_drop_intact_copy(&isr) {
+            return;
+        }
         // If the replication factor decreases, all remaining replicas must be in sync first, or the ISR would shrink
         // needlessly.
         if self.adding.len() < self.removing.len() && replicas.iter().any(|r| !isr.contains(r)) {
@@ -238,16 +274,17 @@ impl<'a> PartitionChange<'a> {
     /// Returns the new leader and whether electing it may lose records.
     fn candidate(&self) -> (i32, bool) {
         let preferred = self.replicas.first().filter(|r| self.election == Election::Preferred && self.is_eligible(**r));
-        if let Some(preferred) = preferred.filter(|r| !self.unfit.contains(r)) {
+        let eligible = || self.replicas.iter().copied().filter(|r| self.is_eligible(*r));
+        let rank = |r: &i32| (self.unfit.contains(r), self.impairment(*r));
+        let is_best = |r: &&i32| !self.unfit.contains(r) && eligible().all(|other| rank(r) <= rank(&other));
+        if let Some(preferred) = preferred.filter(is_best) {
             return (*preferred, false);
         }
         if self.is_eligible(self.partition.leader) {
             return (self.partition.leader, false);
         }
-        if let Some(online) =
-            self.replicas.iter().filter(|r| self.is_eligible(**r)).min_by_key(|r| self.unfit.contains(r))
-        {
-            return (*online, false);
+        if let Some(online) = eligible().min_by_key(rank) {
+            return (online, false);
         }
         self.unclean_candidate().map_or((NO_LEADER, false), |replica| (replica, !self.isr.contains(&replica)))
     }
@@ -287,6 +324,7 @@ impl<'a> PartitionChange<'a> {
         };
         let candidates = Candidates {
             available: self.replicas.iter().copied().filter(|r| self.is_acceptable(*r)).collect(),
+            damaged: self.replicas.iter().copied().filter(|r| self.is_damaged(*r)).collect(),
             is_any_absent: self.replicas.iter().any(|r| self.image.brokers.contains_key(r) && !self.is_acceptable(*r)),
             last_leader: last_leader.filter(|last| self.replaced != Some(*last)),
         };

@@ -94,6 +94,7 @@ impl Controller {
         let min_isr = self.effective_min_isr(topic);
         let mut change = PartitionChange::new(&self.image, topic, number, partition, min_isr);
         change.recovery = Some(&self.recovery);
+        change.reports = Some(&self.reports);
         let dropped = droppable(partition, wanted, min_isr);
         change.isr.retain(|r| !dropped.contains(r));
         let mut removing = partition.replicas.clone();

@@ -12,12 +12,12 @@ use crate::image::{DIRECTORY_LOST, NO_LEADER};
 
 const NEW_DIRECTORY: Uuid = Uuid([200; 16]);
 
-fn directory(broker: i32) -> Uuid {
+pub(super) fn directory(broker: i32) -> Uuid {
     Uuid([100 + broker as u8; 16])
 }
 
 /// Returns a cluster with the topic `t`, and the replicas of its partition. The first replica leads.
-fn with_topic<const N: usize>(has_elr: bool, min_isr: &str) -> (Cluster, [i32; N]) {
+pub(super) fn with_topic<const N: usize>(has_elr: bool, min_isr: &str) -> (Cluster, [i32; N]) {
     let mut cluster = Cluster::of_three();
     if !has_elr {
         let off = FeatureLevelRecord { name: "eligible.leader.replicas.version".into(), ..Default::default() };

@@ -3,12 +3,13 @@
 //! DIFFERS: Kafka elects the last leader as soon as it returns, even with an empty disk, and the other replicas truncate
 //! their logs to match. Here brokers report the log ends of leaderless partitions, and the most complete log wins.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord};
 use protocol::time::Now;
 use protocol::wire::{UnknownTags, Uuid};
 
+use super::completeness::IncompleteReplicas;
 use super::partition_change::Election;
 use super::{Controller, Record};
 use crate::image::Partition;
@@ -18,8 +19,11 @@ const LOG_ENDS_TAG: u32 = 0x5a57;
 const REPORT_BYTES: usize = 36;
 /// After an unclean shutdown, the last leader waits this long for absent replicas.
 pub(super) const RECOVERY_TIMEOUT_MS: i64 = 5 * 60_000;
+/// The interval at which the controller logs the elections that still wait, and the most that it names each time.
+const REMINDER_MS: i64 = 60_000;
+const REMINDERS_MAX: usize = 10;
 
-type PartitionKey = (Uuid, i32);
+pub(super) type PartitionKey = (Uuid, i32);
 
 /// The greater of two log ends belongs to the more complete log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,6 +82,8 @@ enum LogState {
 pub(super) struct Candidates {
     /// These replicas can lead now. They are in assignment order.
     pub available: Vec<i32>,
+    /// These replicas report damage.
+    pub damaged: Vec<i32>,
     /// A registered broker has a replica that is not available.
     pub is_any_absent: bool,
     /// `None` if the last leader is unknown or its log was replaced.
@@ -89,16 +95,22 @@ pub(super) struct Candidates {
 pub(super) struct UncleanRecovery {
     /// The reports in each broker's latest heartbeat, or `None` if it lacked the tagged field.
     reports: BTreeMap<i32, Option<BTreeMap<PartitionKey, StoredReport>>>,
-    /// These brokers last registered after an unclean shutdown.
-    unclean_brokers: BTreeSet<i32>,
+    /// The replicas that may have lost records before each broker's last registration.
+    incomplete: BTreeMap<i32, IncompleteReplicas>,
     /// Without ELR the last ISR member stays in the ISR after an unclean shutdown. The value is the leader epoch in which
     /// that happened.
     suspect_isrs: BTreeMap<PartitionKey, i32>,
+    reminder_at_ms: i64,
 }
 
 impl UncleanRecovery {
     pub fn is_isr_suspect(&self, key: PartitionKey, partition: &Partition) -> bool {
         self.suspect_isrs.get(&key) == Some(&partition.leader_epoch)
+    }
+
+    /// Whether the broker's latest heartbeat lacked the field that Zwirn always sends.
+    pub fn runs_kafka(&self, broker: i32) -> bool {
+        matches!(self.reports.get(&broker), Some(None))
     }
 
     pub fn forget_report(&mut self, broker: i32, key: PartitionKey) {
@@ -115,14 +127,14 @@ impl UncleanRecovery {
         match self.report(broker, key, leader_epoch) {
             Some(stored) if stored.report.end.offset > 0 => LogState::EndsAt(stored.report.end),
             Some(_) => LogState::Empty,
-            None if matches!(self.reports.get(&broker), Some(None)) => LogState::Unknown,
+            None if self.runs_kafka(broker) => LogState::Unknown,
             None => LogState::Pending,
         }
     }
 
     /// Rule 17: returns whether the controller knows enough to elect [`UncleanRecovery::best`] without an operator.
     pub fn can_decide(&self, key: PartitionKey, leader_epoch: i32, candidates: &Candidates) -> bool {
-        let Candidates { available, is_any_absent, last_leader } = candidates;
+        let Candidates { available, is_any_absent, last_leader, .. } = candidates;
         let state = |broker: &i32| self.log_state(*broker, key, leader_epoch);
         let count = |wanted: LogState| available.iter().filter(|r| state(r) == wanted).count();
         let has_all = !is_any_absent && (available.len() == 1 || count(LogState::Pending) == 0);
@@ -146,8 +158,9 @@ impl UncleanRecovery {
         };
         let rank = |broker: &i32| {
             // Of two logs with the same end, the one that was shut down uncleanly may be damaged further down.
-            let is_intact = matches!(state(*broker), LogState::EndsAt(_)) && !self.unclean_brokers.contains(broker);
-            (state(*broker), is_intact, Some(*broker) == last)
+            let is_unclean = self.incomplete.get(broker).is_some_and(|replicas| replicas.contains(key));
+            let is_intact = matches!(state(*broker), LogState::EndsAt(_)) && !is_unclean;
+            (state(*broker), !candidates.damaged.contains(broker), is_intact, Some(*broker) == last)
         };
         candidates.available.iter().copied().rev().filter(may_win).max_by_key(rank)
     }
@@ -155,20 +168,55 @@ impl UncleanRecovery {
 
 impl Controller {
     /// The image shows that the broker's registration was replaced or removed.
-    pub(super) fn note_restart(&mut self, broker: i32, is_clean: bool) {
+    pub(super) fn note_restart(&mut self, broker: i32, incomplete: IncompleteReplicas) {
+        self.reports.forget(broker);
         let (image, recovery) = (&self.image, &mut self.recovery);
         recovery.reports.remove(&broker);
         recovery
             .suspect_isrs
             .retain(|key, epoch| image.partition(key.0, key.1).is_some_and(|p| p.leader_epoch == *epoch));
-        if is_clean {
-            recovery.unclean_brokers.remove(&broker);
+        if incomplete.is_empty() {
+            recovery.incomplete.remove(&broker);
             return;
         }
-        recovery.unclean_brokers.insert(broker);
         for topic in image.topics.values() {
             let suspects = topic.partitions.iter().filter(|(_, p)| p.isr == [broker] && p.replicas.len() > 1);
-            recovery.suspect_isrs.extend(suspects.map(|(number, p)| ((topic.id, *number), p.leader_epoch)));
+            let suspects = suspects.map(|(number, p)| ((topic.id, *number), p.leader_epoch));
+            recovery.suspect_isrs.extend(suspects.filter(|(key, _)| incomplete.contains(*key)));
+        }
+        recovery.incomplete.insert(broker, incomplete);
+    }
+
+    /// Returns the partitions that have a running replica, but no leader because none is known to be complete.
+    fn recovery_waits(&self) -> BTreeMap<PartitionKey, &Partition> {
+        let reported = self.recovery.reports.values().flatten().flat_map(BTreeMap::keys);
+        let waiting = reported.filter_map(|key| {
+            let p = self.image.partition(key.0, key.1).filter(|p| !p.has_leader())?;
+            ((p.isr.is_empty() && p.elr.is_empty()) || self.recovery.is_isr_suspect(*key, p)).then_some((*key, p))
+        });
+        waiting.collect()
+    }
+
+    /// The number of partitions whose unclean recovery waits.
+    pub fn partitions_awaiting_recovery(&self) -> usize {
+        self.recovery_waits().len()
+    }
+
+    /// Some of these waits end only when an operator acts, so the controller keeps reporting them.
+    pub(super) fn log_recovery_waits(&mut self, now: Now) {
+        if now.mono_ms < self.recovery.reminder_at_ms {
+            return;
+        }
+        self.recovery.reminder_at_ms = now.mono_ms + REMINDER_MS;
+        let waits = self.recovery_waits();
+        for (key, p) in waits.iter().take(REMINDERS_MAX) {
+            let has_report = |r: &i32| self.recovery.report(*r, *key, p.leader_epoch).is_some();
+            let awaited: Vec<i32> =
+                p.replicas.iter().copied().filter(|r| !self.image.is_active_broker(*r) || !has_report(r)).collect();
+            tracing::error!(
+                topic = %self.image.topics[&key.0].name, partition = key.1, ?awaited, waiting_partitions = waits.len(),
+                "the partition has no leader, because no replica is known to be complete. Bring the awaited replicas back, or run an unclean election and accept the loss of records that only they have"
+            );
         }
     }
 

@@ -1,0 +1,224 @@
+//! Acts on the damaged and full replicas that brokers list in their heartbeats (rules 23 and 26).
+//!
+//! Each heartbeat replaces the broker's previous report, so a condition that has passed needs no request of its own. The
+//! reports are not in the metadata log; a new controller receives them with the next heartbeats.
+//!
+//! DIFFERS: a Kafka controller does not learn that a log is damaged. A Zwirn controller moves the leadership to an undamaged
+//! replica, and keeps an undamaged replica that a reassignment would remove until the others are repaired.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord};
+use protocol::wire::{UnknownTags, Uuid};
+
+use super::partition_change::{Election, PartitionChange};
+use super::unclean_recovery::PartitionKey;
+use super::{Controller, Record};
+use crate::image::Partition;
+
+/// A tagged field of BrokerHeartbeat, which Kafka ignores. The request holds a [`ReplicaReport`], and the response holds
+/// [`DamagedPeers`].
+const REPLICA_REPORT_TAG: u32 = 0x5a5a;
+/// An entry has a topic id, a partition, and a condition or a broker.
+const ENTRY_BYTES: usize = 24;
+/// Further entries of a response are ignored.
+const PEERS_MAX: usize = 100_000;
+
+/// A condition that makes a replica a worse leader, from the mildest to the worst. The numbers are sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Impairment {
+    /// The log has damaged ranges that may be repaired in place.
+    DamagedRanges = 1,
+    /// The replica's directory is full, and the replica asks to leave the ISR.
+    FullDisk = 2,
+    /// The log lacks records and has to be rebuilt.
+    DamagedLog = 3,
+}
+
+impl Impairment {
+    const WORST_FIRST: [Impairment; 3] = [Impairment::DamagedLog, Impairment::FullDisk, Impairment::DamagedRanges];
+}
+
+/// A broker's impaired replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaReport(pub BTreeSet<(PartitionKey, Impairment)>);
+
+impl ReplicaReport {
+    /// Appends the report to a heartbeat's other tagged fields, whose tags are lower.
+    pub fn add_to(&self, tags: UnknownTags) -> UnknownTags {
+        tags.and(REPLICA_REPORT_TAG, &encode(self.0.iter().map(|(key, impairment)| (*key, *impairment as i32))))
+    }
+
+    fn partitions_with(&self, wanted: Impairment) -> impl Iterator<Item = PartitionKey> {
+        self.0.iter().filter(move |(_, impairment)| *impairment == wanted).map(|(key, _)| *key)
+    }
+}
+
+/// The damaged replicas of the partitions that a broker hosts, as partition and broker.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DamagedPeers(pub BTreeSet<(PartitionKey, i32)>);
+
+impl DamagedPeers {
+    /// Reads a heartbeat response. Returns `None` if the controller ignores replica reports.
+    pub fn decode(tags: &UnknownTags) -> Option<DamagedPeers> {
+        Some(DamagedPeers(entries(tags)?.take(PEERS_MAX).collect()))
+    }
+}
+
+fn encode(entries: impl Iterator<Item = (PartitionKey, i32)>) -> Vec<u8> {
+    let entry = |((topic, number), value): (PartitionKey, i32)| {
+        topic.0.into_iter().chain(number.to_be_bytes()).chain(value.to_be_bytes())
+    };
+    entries.flat_map(entry).collect()
+}
+
+fn entries(tags: &UnknownTags) -> Option<impl Iterator<Item = (PartitionKey, i32)>> {
+    let (_, bytes) = tags.iter().find(|(tag, _)| *tag == REPLICA_REPORT_TAG)?;
+    Some(bytes.chunks(ENTRY_BYTES).filter_map(|entry| {
+        let int = |at: usize| Some(i32::from_be_bytes(*entry.get(at..)?.first_chunk()?));
+        Some(((Uuid(*entry.first_chunk()?), int(16)?), int(20)?))
+    }))
+}
+
+/// The report in each broker's latest heartbeat. It is empty for a broker that runs Apache Kafka.
+#[derive(Default)]
+pub(super) struct ReplicaReports(BTreeMap<i32, ReplicaReport>);
+
+impl ReplicaReports {
+    pub fn forget(&mut self, broker: i32) {
+        self.0.remove(&broker);
+    }
+
+    /// Whether the broker has sent a heartbeat to this controller.
+    pub fn is_known(&self, broker: i32) -> bool {
+        self.0.contains_key(&broker)
+    }
+
+    pub fn has(&self, broker: i32, key: PartitionKey, impairment: Impairment) -> bool {
+        self.0.get(&broker).is_some_and(|report| report.0.contains(&(key, impairment)))
+    }
+
+    pub fn is_damaged(&self, broker: i32, key: PartitionKey) -> bool {
+        self.has(broker, key, Impairment::DamagedLog) || self.has(broker, key, Impairment::DamagedRanges)
+    }
+
+    /// Elections prefer the replica with the least result.
+    pub fn worst(&self, broker: i32, key: PartitionKey) -> Option<Impairment> {
+        Impairment::WORST_FIRST.into_iter().find(|impairment| self.has(broker, key, *impairment))
+    }
+}
+
+impl Controller {
+    /// Stores a heartbeat's report, and returns whether it differs from the previous one. It keeps only the broker's own
+    /// replicas, so the image bounds its size.
+    pub(super) fn store_replica_report(&mut self, request: &BrokerHeartbeatRequest) -> bool {
+        let broker = request.broker_id;
+        let check = |(key, code): (PartitionKey, i32)| {
+            self.image.partition(key.0, key.1).filter(|p| p.replicas.contains(&broker))?;
+            Some((key, Impairment::WORST_FIRST.into_iter().find(|known| *known as i32 == code)?))
+        };
+        let report = ReplicaReport(entries(&request.unknown_tags).into_iter().flatten().filter_map(check).collect());
+        let has_changed = self.reports.0.get(&broker) != Some(&report);
+        self.reports.0.insert(broker, report);
+        has_changed
+    }
+
+    /// Appends [`DamagedPeers`] to the tagged fields of the response, if the heartbeat had a report.
+    pub(super) fn add_damaged_peers(&self, request: &BrokerHeartbeatRequest, tags: UnknownTags) -> UnknownTags {
+        if entries(&request.unknown_tags).is_none() {
+            return tags;
+        }
+        let damaged = self.reports.0.iter().flat_map(|(broker, report)| {
+            let entries = report.0.iter().filter(|(_, impairment)| *impairment != Impairment::FullDisk);
+            entries.map(|(key, _)| (*key, *broker))
+        });
+        let is_hosted = |key: &PartitionKey| {
+            self.image.partition(key.0, key.1).is_some_and(|p| p.replicas.contains(&request.broker_id))
+        };
+        tags.and(REPLICA_REPORT_TAG, &encode(damaged.filter(|(key, _)| is_hosted(key)).take(PEERS_MAX)))
+    }
+
+    /// Carries out what the broker's stored report calls for. Each step sees the records of the one before.
+    pub(super) fn act_on_replica_report(&mut self, broker: i32, has_changed: bool) -> Vec<Vec<u8>> {
+        let mut encoded = self.emit(self.full_disk_records(broker));
+        encoded.extend(self.emit(self.damaged_leader_records(broker)));
+        if has_changed {
+            encoded.extend(self.emit(self.reassignment_records(broker)));
+        }
+        encoded
+    }
+
+    fn reported(&self, broker: i32, impairment: Impairment) -> impl Iterator<Item = (Uuid, i32, &Partition)> {
+        let keys = self.reports.0.get(&broker).into_iter().flat_map(move |report| report.partitions_with(impairment));
+        keys.filter_map(|(topic, number)| Some((topic, number, self.image.partition(topic, number)?)))
+    }
+
+    /// Rule 26: whether the partition does without this replica. A damaged log is no substitute for an undamaged one.
+    fn has_substitute(&self, broker: i32, change: &PartitionChange<'_>) -> bool {
+        let has = |replica: i32, impairment| self.reports.has(replica, change.key(), impairment);
+        change.successors(broker).any(|other| {
+            let is_worse = has(other, Impairment::DamagedLog) && !has(broker, Impairment::DamagedLog);
+            // A full follower is about to leave the ISR, so moving the leadership to it gains nothing.
+            !is_worse && !(change.is_leader(broker) && has(other, Impairment::FullDisk))
+        })
+    }
+
+    /// Rule 26: removes the broker's full replicas from the ISRs that do without them. They have lost nothing, so they
+    /// enter the ELR like any other replica that falls behind.
+    fn full_disk_records(&self, broker: i32) -> Vec<Record> {
+        let in_sync = self.reported(broker, Impairment::FullDisk).filter(|(.., p)| p.isr.contains(&broker));
+        let granted = self.changes(in_sync).filter(|change| self.has_substitute(broker, change));
+        let records = granted.filter_map(|mut change| {
+            change.isr.retain(|r| *r != broker);
+            change.fenced = Some(broker);
+            online_election(change)
+        });
+        records.collect()
+    }
+
+    /// Rule 23: moves leaderships away from the broker's damaged logs. They stay in the ISR.
+    fn damaged_leader_records(&self, broker: i32) -> Vec<Record> {
+        let led = self.reported(broker, Impairment::DamagedLog).filter(|(.., p)| p.leader == broker);
+        let records = self.changes(led).filter_map(|mut change| {
+            let key = change.key();
+            let is_better = |r: &i32| self.reports.is_known(*r) && !self.reports.has(*r, key, Impairment::DamagedLog);
+            let better: Vec<i32> = change.successors(broker).filter(is_better).collect();
+            if better.is_empty() {
+                return None;
+            }
+            change.unfit = change.isr.iter().copied().filter(|r| !better.contains(r)).collect();
+            change.fenced = Some(broker);
+            tracing::warn!(topic = %self.image.topics[&key.0].name, partition = key.1, broker, "the leader's log is damaged, so another in-sync replica takes over");
+            online_election(change)
+        });
+        records.collect()
+    }
+
+    /// Completes the reassignments that waited for the broker's report or for the end of its damage.
+    fn reassignment_records(&self, broker: i32) -> Vec<Record> {
+        let waiting = self.partitions(|p| !p.removing.is_empty() && p.has_leader() && p.isr.contains(&broker));
+        self.changes(waiting).filter_map(online_election).collect()
+    }
+
+    /// Rule 26: whether the controller follows a heartbeat's `want_fence`. A Zwirn broker sets it for a full disk.
+    ///
+    /// DIFFERS: a Kafka controller fences every broker that asks for it. A Zwirn controller does not fence a Zwirn broker
+    /// that has the last replica that can serve a partition.
+    pub(super) fn grants_fence(&self, request: &BrokerHeartbeatRequest) -> bool {
+        let broker = request.broker_id;
+        if !request.want_fence || self.recovery.runs_kafka(broker) {
+            return request.want_fence;
+        }
+        let hosted = || self.partitions(|p| p.replicas.contains(&broker));
+        // A broker with a report leaves the ISRs one by one. It needs the fence only because a leader that runs Apache
+        // Kafka waits for a recently in-sync follower unless that is fenced.
+        let is_useful = entries(&request.unknown_tags).is_none()
+            || hosted().any(|(.., p)| p.isr.iter().any(|r| self.recovery.runs_kafka(*r)));
+        is_useful && self.changes(hosted()).all(|change| self.has_substitute(broker, &change))
+    }
+}
+
+fn online_election(mut change: PartitionChange<'_>) -> Option<Record> {
+    change.election = Election::Online;
+    change.build().map(MetadataRecord::PartitionChange)
+}

@@ -1,0 +1,118 @@
+//! The controller's reactions to incomplete, damaged and full replicas that brokers report.
+
+use protocol::error::ErrorCode;
+use protocol::messages::ElectLeadersRequest;
+use protocol::wire::UnknownTags;
+
+use super::Impairment::{self, DamagedLog, DamagedRanges, FullDisk};
+use super::tests::Cluster;
+use super::tests_recovery::{directory, with_topic};
+use super::{LogEndReport, LossReport, ReplicaReport};
+use crate::image::NO_LEADER;
+
+impl Cluster {
+    /// Sends a Zwirn broker's heartbeat about `t`, and returns the leader. A full broker also asks to be fenced.
+    fn impair(&mut self, broker: i32, impairment: Option<Impairment>) -> i32 {
+        let report = ReplicaReport(impairment.map(|it| ((self.committed.topic_ids["t"], 0), it)).into_iter().collect());
+        self.heartbeat(broker, |r| {
+            r.unknown_tags = report.add_to(LogEndReport::encode_all([]));
+            r.want_fence = impairment == Some(FullDisk);
+        });
+        self.partition("t").leader
+    }
+
+    fn elect_preferred(&mut self) -> i32 {
+        let request = ElectLeadersRequest { election_type: 0, topic_partitions: None, ..Default::default() };
+        let result = self.controller.elect_leaders(&request);
+        self.append(result.records);
+        self.partition("t").leader
+    }
+
+    fn restart_with_loss(&mut self, broker: i32, report: &LossReport) -> i32 {
+        self.incarnations += 1;
+        let mut request = Self::registration(broker, self.incarnations, -1);
+        request.unknown_tags = report.add_to(UnknownTags::default());
+        self.register(&request).expect("registered");
+        self.impair(broker, None)
+    }
+}
+
+#[test]
+fn only_the_reported_replicas_count_as_incomplete() {
+    for has_elr in [true, false] {
+        for case in 0..5 {
+            let (mut cluster, [leader, follower]) = with_topic(has_elr, "2");
+            cluster.kill(follower);
+            cluster.kill(leader);
+            let mut report = LossReport { broker_epoch: cluster.epoch(leader), ..Default::default() };
+            report.named_partitions.insert(("other".to_owned(), 0));
+            match case {
+                0 => {}
+                1 => report.named_partitions.extend([("t".to_owned(), 0)]),
+                2 => report.partitions.extend([(cluster.committed.topic_ids["t"], 0)]),
+                3 => report.directories.extend([directory(leader)]),
+                _ => report.broker_epoch -= 1,
+            }
+            let expected = if case == 0 { leader } else { NO_LEADER };
+            assert_eq!(cluster.restart_with_loss(leader, &report), expected, "{has_elr} {case}");
+        }
+    }
+}
+
+#[test]
+fn one_of_two_full_replicas_stays_and_the_other_remains_eligible() {
+    for leader_asks_first in [true, false] {
+        let (mut cluster, [leader, follower]) = with_topic(true, "2");
+        let (first, second) = if leader_asks_first { (leader, follower) } else { (follower, leader) };
+        cluster.impair(first, None);
+        cluster.impair(second, None);
+        assert_eq!(cluster.impair(first, Some(FullDisk)), second);
+        assert_eq!(cluster.impair(second, Some(FullDisk)), second);
+        assert_eq!((cluster.partition("t").isr, cluster.partition("t").elr), (vec![second], vec![first]));
+        assert_eq!(cluster.alter_isr("t", &[second, first]), ErrorCode::IneligibleReplica);
+        // The refused request is granted once the other replica is back.
+        cluster.impair(first, None);
+        assert_eq!(cluster.alter_isr("t", &[second, first]), ErrorCode::None);
+        assert_eq!(cluster.impair(second, Some(FullDisk)), first);
+        cluster.kill(first);
+        assert_eq!(cluster.partition("t").leader, second);
+    }
+}
+
+#[test]
+fn a_full_broker_is_fenced_only_while_a_kafka_broker_serves_its_partitions() {
+    let (mut cluster, [kafka, full]) = with_topic(true, "2");
+    cluster.impair(full, Some(FullDisk));
+    assert!(cluster.committed.brokers[&full].fenced);
+    cluster.kill(kafka);
+    assert_eq!(cluster.impair(full, Some(FullDisk)), full);
+}
+
+#[test]
+fn a_damaged_replica_leads_only_if_no_other_can() {
+    let (mut cluster, [a, b, c]) = with_topic(true, "2");
+    cluster.impair(b, Some(DamagedRanges));
+    assert_eq!(cluster.impair(a, Some(DamagedRanges)), a);
+    assert_eq!(cluster.impair(a, Some(DamagedLog)), c);
+    assert_eq!((cluster.elect_preferred(), cluster.partition("t").isr.len()), (c, 3));
+    cluster.impair(a, None);
+    assert_eq!(cluster.elect_preferred(), a);
+    for broker in [b, c, a] {
+        assert_eq!(cluster.impair(broker, Some(DamagedLog)), a);
+    }
+    cluster.kill(a);
+    assert_eq!(cluster.partition("t").leader, b);
+}
+
+#[test]
+fn a_reassignment_keeps_the_undamaged_replica_until_the_repair() {
+    for damage in [DamagedRanges, DamagedLog] {
+        let (mut cluster, [stays, leaves]) = with_topic(true, "1");
+        cluster.impair(stays, Some(damage));
+        cluster.reassign("t", Some(&[stays]));
+        cluster.impair(stays, Some(damage));
+        assert_eq!(cluster.partition("t").removing, [leaves]);
+        assert_eq!(cluster.impair(stays, None), stays);
+        assert_eq!(cluster.partition("t").replicas, [stays]);
+    }
+}
