@@ -34,6 +34,14 @@ groups:
           summary: "{{ $value }} partition(s) have no leader and cannot be read or written"
           action: Restart the brokers that hold their replicas. kafka-topics.sh --describe --unavailable-partitions lists the partitions.
 
+      - alert: KafkaElectionWaits
+        expr: max(zwirn_partitions_awaiting_recovery) > 0
+        for: 6m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partition(s) have no leader because no replica is known to be complete"
+          action: zwirn why names the replicas that the election waits for. Bring them back, or run an unclean election.
+
       - alert: KafkaPartitionsUnderMinIsr
         expr: sum(kafka_server_replicamanager_underminisrpartitioncount) > 0
         for: 30s
@@ -64,6 +72,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has damaged records that no other replica can supply"
           action: The broker's log names the file and each replica's answer. See docs/scrub.md.
+
+      - alert: KafkaReplicaDamaged
+        expr: zwirn_damaged_replicas > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} damaged replica(s), and reassignments of their partitions may wait"
+          action: zwirn why names the partitions, and the broker's log says what the repair waits for.
 
       - alert: KafkaSegmentUnreadable
         expr: increase(zwirn_scrub_read_errors_total[1h]) > 0

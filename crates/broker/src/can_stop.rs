@@ -4,8 +4,10 @@
 use std::collections::BTreeSet;
 
 use chronicle::stop::{ClusterState, HostedPartition, Verdict, judge};
+use metadata::controller::DamagedPeers;
 use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, describe_quorum_request as request};
 use protocol::time::Now;
+use protocol::wire::Uuid;
 
 use crate::settings;
 use crate::world::World;
@@ -35,10 +37,10 @@ pub(crate) enum Progress {
 }
 
 impl StopCheck {
-    pub fn poll(&mut self, world: &World<'_>) -> Progress {
+    pub fn poll(&mut self, damaged: &DamagedPeers, world: &World<'_>) -> Progress {
         let now_ms = world.now.mono_ms;
         if self.at_ms.is_some_and(|at_ms| now_ms - at_ms <= FRESH_MS) {
-            return Progress::Done(judge(&self.facts(world)));
+            return Progress::Done(judge(&self.facts(damaged, world)));
         }
         match self.asked_ms {
             Some(asked_ms) if now_ms - asked_ms >= RESPONSE_TIMEOUT_MS => {
@@ -75,7 +77,7 @@ impl StopCheck {
         };
     }
 
-    fn facts(&self, world: &World<'_>) -> ClusterState {
+    fn facts(&self, damaged: &DamagedPeers, world: &World<'_>) -> ClusterState {
         let node = world.config.node_id;
         let (mut partitions, mut offline_replicas) = (Vec::new(), BTreeSet::new());
         for topic in world.image.topics.values() {
@@ -100,7 +102,11 @@ impl StopCheck {
                 min_isr: usize::try_from(min_isr).unwrap_or(1),
             }));
         }
+        let named = |((topic, number), broker): &((Uuid, i32), i32)| {
+            Some((world.image.topics.get(topic)?.name.clone(), *number, *broker))
+        };
         ClusterState {
+            damaged_replicas: damaged.0.iter().filter_map(named).collect(),
             node,
             is_known: true,
             partitions,

@@ -18,6 +18,8 @@ pub struct NodeStatus {
     /// Whether this node is the active controller. Winning the election is not enough: it must have activated.
     pub active_controller: bool,
     pub replacement: metadata::controller::ReplacementStatus,
+    /// Partitions whose unclean recovery waits. Only the active controller counts them.
+    pub partitions_awaiting_recovery: usize,
     /// Last offset of the metadata log that this node has applied and published; −1 before the first.
     pub metadata_offset: i64,
     pub connections: usize,

@@ -2,7 +2,7 @@
 //! module joins those of different nodes: a partition's leader knows that a transaction blocks it, and the coordinator knows
 //! whose transaction that is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::clients::Clients;
 use crate::event::EventKind;
@@ -29,7 +29,9 @@ pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
     let kinds = [
         scope.quorum().into_iter().collect(),
         scope.fenced_brokers(),
+        scope.leaderless(),
         scope.under_min_isr(),
+        scope.damaged_replicas(),
         scope.transactions(),
         crate::streams::diagnose(all, subject),
         crate::groups::diagnose(all, subject),
@@ -120,6 +122,48 @@ impl Scope<'_> {
             format!("Now broker {id} is fenced and serves no clients. {hint}")
         };
         fenced.iter().filter(is_wanted).map(line).collect()
+    }
+
+    fn leaderless(&self) -> Vec<String> {
+        let mut groups: BTreeMap<(&[i32], &[i32]), BTreeSet<String>> = BTreeMap::new();
+        for entry in self.all {
+            if let EventKind::NoLeader { topic, partition, eligible, absent } = &entry.event.kind
+                && absent.iter().chain([&entry.node]).any(|node| self.covers(*node, topic, Some(*partition)))
+            {
+                groups.entry((eligible, absent)).or_default().insert(format!("{topic}-{partition}"));
+            }
+        }
+        let line = |((eligible, absent), names): ((&[i32], &[i32]), BTreeSet<String>)| {
+            let wait = match (eligible, absent) {
+                ([], []) => "no replica is known to be complete, and the controller cannot compare the logs".to_owned(),
+                ([], _) => {
+                    format!("no replica is known to be complete, so the election waits for {}", broker_list(absent))
+                }
+                _ => format!("the election waits for a complete replica, on {}", broker_list(eligible)),
+            };
+            format!(
+                "Now no broker leads {}: {wait}. `zwirn leader-election --election-type unclean` ends the wait, but can lose \
+                 acknowledged records.",
+                abbreviated(&Vec::from_iter(names))
+            )
+        };
+        groups.into_iter().map(line).collect()
+    }
+
+    fn damaged_replicas(&self) -> Vec<String> {
+        let line = |entry: &MergedEvent| {
+            let EventKind::DamagedReplica { topic, partition, delays_reassignment } = &entry.event.kind else {
+                return None;
+            };
+            let effect = if *delays_reassignment { ", and its reassignment waits for the repair" } else { "" };
+            self.covers(entry.node, topic, Some(*partition)).then(|| {
+                format!(
+                    "Now {topic}-{partition} is damaged on broker {}{effect}. That broker's log names the file.",
+                    entry.node
+                )
+            })
+        };
+        self.all.iter().filter_map(line).collect()
     }
 
     fn under_min_isr(&self) -> Vec<String> {

@@ -122,6 +122,11 @@ events! {
     IdleThrottle = 107 { topic: String, bytes_per_s: i64, out_of_sync: i32 }
     /// A client looked up a topic or a group on this broker and did not come to the advertised address.
     StrandedClient = 108 { client: String, host: String, listener: String, address: String, topic: String, group: String, ago_ms: i64 }
+    /// The node has a replica of a partition without a leader. `eligible` are the replicas that are known to be complete, and
+    /// `absent` are those that are down or offline.
+    NoLeader = 117 { topic: String, partition: i32, eligible: Vec<i32>, absent: Vec<i32> }
+    /// The node's replica is damaged. A reassignment that removes other replicas waits for the repair.
+    DamagedReplica = 118 { topic: String, partition: i32, delays_reassignment: bool }
 
     // Only the recording node knows these events.
 

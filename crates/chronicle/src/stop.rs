@@ -32,6 +32,8 @@ pub struct ClusterState {
     pub live_brokers: Vec<i32>,
     /// The replicas that their brokers cannot serve, as topic, partition and broker.
     pub offline_replicas: BTreeSet<(String, i32, i32)>,
+    /// The replicas whose logs are damaged, in the same form.
+    pub damaged_replicas: BTreeSet<(String, i32, i32)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +44,8 @@ pub struct Verdict {
     pub offline: Vec<(String, i32)>,
     /// These partitions would reject writes with acks=all.
     pub under_min_isr: Vec<(String, i32)>,
+    /// These partitions would have only damaged in-sync replicas.
+    pub only_damaged: Vec<(String, i32)>,
     /// The number of remaining voters and the majority, if the quorum would lose its majority.
     pub quorum: Option<(usize, usize)>,
     /// The verdict as text, followed by the remedies.
@@ -83,6 +87,10 @@ pub fn judge(cluster: &ClusterState) -> Verdict {
         let needed = hosted.min_isr.min(hosted.replicas.len());
         let name = (hosted.topic.clone(), hosted.partition);
         let is_in_isr = hosted.isr.contains(&node);
+        let is_damaged = |id: &i32| cluster.damaged_replicas.contains(&(hosted.topic.clone(), hosted.partition, *id));
+        if left > 0 && is_in_isr && hosted.isr.iter().all(|id| is_damaged(id) != (*id == node)) {
+            verdict.only_damaged.push(name.clone());
+        }
         if left == 0 && is_in_isr {
             verdict.offline.push(name);
         } else if left < needed && is_in_isr {
@@ -100,7 +108,9 @@ pub fn judge(cluster: &ClusterState) -> Verdict {
     if cluster.voters.contains(&node) && cluster.voters.len() > 1 && left < majority {
         verdict.quorum = Some((left, majority));
     }
-    verdict.may_stop = verdict.offline.is_empty() && verdict.under_min_isr.is_empty() && verdict.quorum.is_none();
+    verdict.may_stop =
+        [&verdict.offline, &verdict.under_min_isr, &verdict.only_damaged].iter().all(|all| all.is_empty())
+            && verdict.quorum.is_none();
     verdict.lines = lines(&verdict, cluster, lacks_spare_replica, out_of_sync);
     verdict
 }
@@ -153,6 +163,10 @@ fn lines(
     if !verdict.under_min_isr.is_empty() {
         let (count, names) = named(&verdict.under_min_isr);
         out.push(format!("{count} would be under min.insync.replicas and reject writes with acks=all: {names}"));
+    }
+    if !verdict.only_damaged.is_empty() {
+        let (count, names) = named(&verdict.only_damaged);
+        out.push(format!("{count} would have only damaged in-sync replicas; wait for their repair: {names}"));
     }
     if let Some((left, majority)) = verdict.quorum {
         let left = if left == 1 { "1 controller".to_owned() } else { format!("{left} controllers") };
@@ -233,6 +247,11 @@ mod tests {
             "{:?}",
             judge(&state).lines
         );
+        let mut state = with(vec![hosted(&three, &three, 2)], &three);
+        state.damaged_replicas.insert(("t".to_owned(), 0, 1));
+        assert!(judge(&state).may_stop);
+        state.damaged_replicas.insert(("t".to_owned(), 0, 3));
+        assert!(!judge(&state).may_stop);
         let verdict = judge(&with(vec![hosted(&[2], &[2], 1)], &three));
         assert_eq!((verdict.may_stop, verdict.offline.len()), (false, 1));
         // The replica is already out of sync, so the partition does not depend on it.

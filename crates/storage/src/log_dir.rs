@@ -17,6 +17,10 @@ use crate::witness::{BootNote, LogEnd, LogKey, Witness};
 const LOCK: &str = ".lock";
 pub const META_PROPERTIES: &str = "meta.properties";
 const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";
+/// This replaces the clean shutdown mark if some logs were offline and could not be closed. Its first line is the broker
+/// epoch, and each further line names one of those logs. Apache Kafka ignores it.
+const PARTIAL_SHUTDOWN: &str = ".zwirn_partial_shutdown";
+const PARTIAL_SHUTDOWN_BYTES_MAX: usize = 1 << 20;
 const BOOT_ID: &str = ".zwirn_boot_id";
 /// The broker has formatted the directory itself, which may be the mount point of a disk that is not mounted.
 const UNCONFIRMED: &str = "zwirn-unconfirmed-disk";
@@ -183,6 +187,16 @@ pub fn logs_in(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
     Ok(logs)
 }
 
+/// The registration under which a directory was last written. Every log that recovery finds no fault with still has all
+/// those writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LastUse {
+    /// This is −1 if it is unknown.
+    pub broker_epoch: i64,
+    /// See [`BootNote::incarnations`].
+    pub incarnations: Vec<Uuid>,
+}
+
 /// A log directory of this process, locked until dropped.
 pub struct LogDir {
     disk: DiskRef,
@@ -196,6 +210,10 @@ pub struct LogDir {
     /// The record of the previous process, if one has used the directory since the machine booted.
     /// All its writes are then intact, flushed or not.
     pub same_boot: Option<BootNote>,
+    /// [`LogDir::on_records_lost`] does not change it.
+    pub last_use: LastUse,
+    /// The logs that were offline at the last shutdown, if that shutdown closed all others.
+    pub unclosed_logs: Option<Vec<(String, i32)>>,
     witness: Witness,
     _lock: Box<dyn Send + Sync>,
 }
@@ -273,17 +291,36 @@ impl LogDir {
         }
         let id = meta.directory_id.expect("checked above");
         let (witness, same_boot) = Witness::of(&disk, path, id);
-        let path = path.to_owned();
-        Ok(LogDir { disk, path, id, meta, was_clean, clean_broker_epoch, same_boot, witness, _lock: lock })
+        let partial = read_partial_mark(&*disk, path).filter(|_| !was_clean);
+        let broker_epoch = match (&partial, &same_boot) {
+            _ if was_clean => clean_broker_epoch,
+            (Some((epoch, _)), _) => *epoch,
+            (None, note) => note.as_ref().map_or(-1, |note| note.broker_epoch),
+        };
+        let incarnations = same_boot.as_ref().map(|note| note.incarnations.clone()).unwrap_or_default();
+        Ok(LogDir {
+            disk,
+            path: path.to_owned(),
+            id,
+            meta,
+            was_clean,
+            clean_broker_epoch,
+            same_boot,
+            last_use: LastUse { broker_epoch, incarnations },
+            unclosed_logs: partial.map(|(_, logs)| logs),
+            witness,
+            _lock: lock,
+        })
     }
 
     /// Removes the clean shutdown mark.
     pub fn mark_in_use(&self) -> Result<(), DirError> {
-        if !self.was_clean {
-            return Ok(());
+        let marks = [CLEAN_SHUTDOWN, PARTIAL_SHUTDOWN].map(|name| self.path.join(name));
+        for mark in marks.iter().filter(|mark| self.disk.exists(mark)) {
+            let removed = self.disk.remove_side_file(mark).and_then(|()| self.disk.sync_dir(&self.path));
+            removed.map_err(|error| DirError::Io(self.path.clone(), error))?;
         }
-        let removed = self.disk.remove_side_file(&self.path.join(CLEAN_SHUTDOWN));
-        removed.and_then(|()| self.disk.sync_dir(&self.path)).map_err(|error| DirError::Io(self.path.clone(), error))
+        Ok(())
     }
 
     /// The broker epoch of the last writes to the directory if none of them can have been lost, and
@@ -318,6 +355,16 @@ impl LogDir {
         let broker_epoch = if broker_epoch < 0 { self.intact_broker_epoch() } else { broker_epoch };
         let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}}}");
         (self.path.join(CLEAN_SHUTDOWN), text.into_bytes())
+    }
+
+    /// The path and content of the mark for a shutdown that has closed all logs but these.
+    pub fn partial_mark<'a>(
+        &self,
+        broker_epoch: i64,
+        unclosed: impl Iterator<Item = &'a (String, i32)>,
+    ) -> (PathBuf, Vec<u8>) {
+        let names: String = unclosed.map(|(topic, partition)| partition_dir(topic, *partition) + "\n").collect();
+        (self.path.join(PARTIAL_SHUTDOWN), format!("{broker_epoch}\n{names}end\n").into_bytes())
     }
 
     fn write_clean_mark(&mut self, broker_epoch: i64) -> io::Result<()> {
@@ -373,6 +420,7 @@ impl LogDir {
     }
 
     /// Records are missing, so the broker must not tell the controller that nothing was lost since its last epoch.
+    /// Only this process knows which logs are affected. If it ends before it has registered, the next start doubts all.
     pub fn on_records_lost(&mut self) {
         (self.clean_broker_epoch, self.same_boot) = (-1, None);
         self.witness.forget();
@@ -417,10 +465,24 @@ impl LogDir {
         self.witness.note_log(key, reached)
     }
 
+    /// Records that a log went offline and may have lost writes. The witness stays valid for the other logs.
+    pub fn note_offline_log(&mut self, key: LogKey) -> io::Result<()> {
+        self.witness.note_log(key, Some(LogEnd::UNKNOWN))
+    }
+
     /// Invalidates the witness, because writes may be lost even if the machine stays up.
     pub fn forget_notes(&mut self) {
         self.witness.forget();
     }
+}
+
+/// Returns the broker epoch and the logs of [`PARTIAL_SHUTDOWN`], or `None` unless the whole file is valid.
+fn read_partial_mark(disk: &dyn Disk, dir: &Path) -> Option<(i64, Vec<(String, i32)>)> {
+    let bytes = disk.read_head(&dir.join(PARTIAL_SHUTDOWN), PARTIAL_SHUTDOWN_BYTES_MAX).ok()?;
+    let mut lines = std::str::from_utf8(&bytes).ok()?.strip_suffix("\nend\n")?.lines();
+    let broker_epoch = lines.next()?.parse().ok()?;
+    let logs = lines.map(|name| parse_partition_dir(name).map(|(topic, partition, _)| (topic, partition)));
+    Some((broker_epoch, logs.collect::<Option<_>>()?))
 }
 
 /// Parses `{"version":0,"brokerEpoch":N}`. Any other content means that the epoch is unknown, but

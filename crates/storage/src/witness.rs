@@ -38,6 +38,9 @@ pub struct LogEnd {
 }
 
 impl LogEnd {
+    /// No log includes this end, so the next start treats the log as incomplete.
+    pub(crate) const UNKNOWN: LogEnd = LogEnd { end_offset: i64::MAX, epoch: i32::MAX };
+
     pub fn of(log: &Log) -> LogEnd {
         let end_offset = log.written_end();
         LogEnd { end_offset, epoch: log.epochs().epoch_at(end_offset - 1).unwrap_or(-1) }
@@ -62,11 +65,11 @@ pub struct BootNote {
 }
 
 impl BootNote {
-    /// Returns a log that is missing or shorter than recorded, which means that some of the
-    /// directory was restored from a copy.
-    pub fn missing(&self, found: &BTreeMap<LogKey, LogEnd>) -> Option<LogKey> {
+    /// Returns the logs that are missing or shorter than recorded. They were restored from a copy,
+    /// or went offline.
+    pub fn missing(&self, found: &BTreeMap<LogKey, LogEnd>) -> Vec<LogKey> {
         let is_intact = |key, recorded| found.get(key).is_some_and(|found| found.includes(recorded));
-        self.logs.iter().find(|(key, recorded)| !is_intact(key, **recorded)).map(|(key, _)| *key)
+        self.logs.iter().filter(|(key, recorded)| !is_intact(key, **recorded)).map(|(key, _)| *key).collect()
     }
 }
 
@@ -132,6 +135,8 @@ impl Witness {
                 self.slots.insert(key, (at, log_end));
                 slot(key, log_end)
             }
+            // An offline log is not served, but it is still in the directory.
+            None if known.is_some_and(|(_, recorded)| recorded == LogEnd::UNKNOWN) => return Ok(()),
             None => {
                 self.slots.remove(&key);
                 self.free.push(at);
@@ -245,7 +250,7 @@ mod tests {
         // The process may have died before it recorded its last write. A log with an older epoch is
         // missing records even if it is longer.
         let missing = [found(3, 9), found(4, 12), found(3, 8), found(2, 12)].map(|found| note.missing(&found));
-        assert_eq!(missing, [None, None, Some(key(2)), Some(key(2))]);
+        assert_eq!(missing, [vec![], vec![], vec![key(2)], vec![key(2)]]);
 
         assert_eq!(Witness::of(&disk, dir, Uuid([2; 16])).1, None, "a directory that was reformatted");
         let path = disk.witness_path(dir).expect("memory");

@@ -70,6 +70,10 @@ impl ActiveController {
         self.term.as_ref().map(|term| term.replacement_status()).unwrap_or_default()
     }
 
+    pub fn partitions_awaiting_recovery(&self) -> usize {
+        self.term.as_ref().map_or(0, |term| term.partitions_awaiting_recovery())
+    }
+
     /// The quorum's epoch, if this node is the active controller.
     pub fn epoch(&self) -> Option<i32> {
         self.term.as_ref().map(|term| term.epoch)

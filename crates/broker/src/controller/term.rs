@@ -194,6 +194,10 @@ impl Term {
         self.controller.replacement_status()
     }
 
+    pub fn partitions_awaiting_recovery(&self) -> usize {
+        self.controller.partitions_awaiting_recovery()
+    }
+
     pub fn fence_dead_broker(&mut self, broker: i32, quorum: &mut MetadataQuorum, now: Now) {
         let records = self.controller.broker_died(broker, now);
         let before = self.last_offset;

@@ -89,6 +89,9 @@ impl Node {
             replicas::Outcome::WantsFence(is_wanted) => {
                 self.registration.broker_mut().into_iter().for_each(|broker| broker.want_fence(is_wanted));
             }
+            replicas::Outcome::ReportChanged => {
+                self.registration.broker_mut().into_iter().for_each(|broker| broker.on_report_changed());
+            }
             replicas::Outcome::Send(ask) => self.ask_for_replicas(ask, now),
             replicas::Outcome::Event(what) => self.record(what, now),
         }

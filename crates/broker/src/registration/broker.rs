@@ -1,6 +1,6 @@
 //! Builds the broker requests that [`super::lifecycle::Lifecycle`] schedules, and handles the controller's responses.
 
-use metadata::controller::LogEndReport;
+use metadata::controller::{DamagedPeers, LogEndReport};
 use metadata::health::{Evacuation, HEALTH_TAG};
 use protocol::error::ErrorCode;
 use protocol::messages::{BrokerHeartbeatResponse, BrokerRegistrationRequest, BrokerRegistrationResponse};
@@ -29,6 +29,7 @@ impl Registration {
                     request.unknown_tags = request.unknown_tags.and(HEALTH_TAG, &report.encode(world.now));
                 }
                 request.unknown_tags = replicas.capacity_report(world).add_to(request.unknown_tags);
+                request.unknown_tags = replicas.replica_report().add_to(request.unknown_tags);
                 (Request::Heartbeat, Outgoing::new(request))
             }
         };
@@ -40,10 +41,13 @@ impl Registration {
             listeners_and_features!(broker_registration_request, world.config.advertised_listeners);
         let lifecycle = self.broker.as_ref().expect("only brokers register");
         let dirs = replicas.registered_dirs(world);
-        let unknown_tags = match dirs.incarnations.is_empty() {
+        let mut unknown_tags = match dirs.incarnations.is_empty() {
             true => UnknownTags::default(),
             false => UnknownTags::one(metadata::INTACT_INCARNATIONS_TAG, &dirs.incarnations),
         };
+        if let Some(report) = replicas.loss_report(world.config).filter(|_| lifecycle.broker_epoch < 0) {
+            unknown_tags = report.add_to(unknown_tags);
+        }
         let previous_broker_epoch = match lifecycle.broker_epoch {
             -1 => dirs.intact_broker_epoch,
             own => own,
@@ -134,12 +138,15 @@ impl Registration {
         }
     }
 
-    pub(super) fn on_heartbeat(&mut self, response: &BrokerHeartbeatResponse, now: Now) {
+    pub(super) fn on_heartbeat(&mut self, response: &BrokerHeartbeatResponse, replicas: &mut Replicas, now: Now) {
         let Some(lifecycle) = &mut self.broker else { return };
         let before = lifecycle.state;
         lifecycle.on_heartbeat(response, now);
         if response.error_code == 0 {
             self.outcomes.push(Outcome::Evacuations(Evacuation::decode_all(&response.unknown_tags, now)));
+            let peers = DamagedPeers::decode(&response.unknown_tags);
+            replicas.set_reports_ignored(peers.is_none());
+            self.damaged_peers = peers.unwrap_or_default();
         }
         if before != State::Running && lifecycle.state == State::Running {
             // Scripts written for Kafka wait for this exact text.

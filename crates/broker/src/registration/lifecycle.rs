@@ -45,6 +45,8 @@ pub struct Lifecycle {
     offline_dirs: Vec<Uuid>,
     /// This broker asks to be fenced, so that other brokers serve its partitions.
     wants_fence: bool,
+    /// The heartbeat in flight has outdated content, so the next one follows at once.
+    is_outdated: bool,
     /// This is set while registrations are refused because a broker with the same id has an open session.
     conflict: Option<IdConflict>,
 }
@@ -70,6 +72,7 @@ impl Lifecycle {
             refresh_wanted: false,
             offline_dirs: Vec::new(),
             wants_fence: false,
+            is_outdated: false,
             conflict: None,
         }
     }
@@ -83,7 +86,7 @@ impl Lifecycle {
         if self.in_flight || now.mono_ms < self.next_ms || self.state == State::Released {
             return None;
         }
-        self.in_flight = true;
+        (self.in_flight, self.is_outdated) = (true, false);
         match self.state {
             State::Registering if self.shutdown_wanted => {
                 // The broker never registered, so it needs no controlled shutdown.
@@ -149,13 +152,19 @@ impl Lifecycle {
         if !self.offline_dirs.contains(&id) {
             self.offline_dirs.push(id);
         }
+        self.on_report_changed();
+    }
+
+    /// The heartbeat's content has changed. The controller learns that at once, also if a heartbeat is in flight.
+    pub fn on_report_changed(&mut self) {
+        self.is_outdated = true;
         self.hurry();
     }
 
     pub fn want_fence(&mut self, is_wanted: bool) {
         if self.wants_fence != is_wanted {
             self.wants_fence = is_wanted;
-            self.hurry();
+            self.on_report_changed();
         }
     }
 
@@ -203,7 +212,7 @@ impl Lifecycle {
     pub fn on_heartbeat(&mut self, response: &BrokerHeartbeatResponse, now: Now) {
         self.in_flight = false;
         self.heard_ms = now.mono_ms;
-        self.next_ms = now.mono_ms + self.heartbeat_interval_ms;
+        self.next_ms = now.mono_ms + if self.is_outdated { 0 } else { self.heartbeat_interval_ms };
         match ErrorCode::from_i16(response.error_code) {
             ErrorCode::None => {}
             ErrorCode::NotController => {

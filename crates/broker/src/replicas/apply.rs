@@ -30,7 +30,7 @@ impl Replicas {
             } else if let Err(error) = self.apply_partition(key, &topic.name, state, world) {
                 // A replica without a log is offline, whatever the error. One with a log fails with its directory.
                 if !self.all.contains_key(&key) {
-                    self.offline.replicas.insert(key);
+                    self.restrictions.set_offline(key);
                 }
                 self.failures.push(error);
             }
@@ -39,9 +39,9 @@ impl Replicas {
 
     /// Retries the offline replicas. A log that could not be created on a full disk may fit now.
     pub(super) fn reopen_replicas(&mut self, world: &World<'_>) {
-        if !self.offline.replicas.is_empty() {
+        let keys: Vec<PartitionKey> = self.restrictions.offline().collect();
+        if !keys.is_empty() {
             self.new.forget();
-            let keys: Vec<PartitionKey> = self.offline.replicas.iter().copied().collect();
             self.apply_partitions(keys, world);
             self.make_logs(world);
         }
@@ -90,16 +90,16 @@ impl Replicas {
         let is_new = !self.all.contains_key(&key);
         if is_new {
             if self.may_be_offline(key, topic, state, world) || self.hold_offline(key, topic, state, world) {
-                self.offline.replicas.insert(key);
+                self.restrictions.set_offline(key);
                 return Ok(());
             }
             if !self.open_replica(key, topic, state, world)? {
                 return Ok(());
             }
-            self.offline.replicas.remove(&key);
-            self.refill_if_replaced(key, state, world);
+            self.restrictions.clear(key);
         }
         let local = world.config.node_id;
+        self.update_refilling(key, state, is_new, local);
         // With several log directories, the controller does not know which one this broker chose.
         let dir = self.directory_to_report(key).unwrap_or(Uuid::ZERO);
         if state.directory_of(local) != Some(dir) && world.image.metadata_version().has_directories() {
@@ -204,8 +204,10 @@ impl Replicas {
     }
 
     pub(super) fn remove_replica(&mut self, key: PartitionKey, reason: Deletion, world: &World<'_>) {
-        self.offline.replicas.remove(&key);
-        let Some(replica) = self.detach_replica(key) else { return };
+        let Some(replica) = self.detach_replica(key) else {
+            // A replica that a worker has is removed when it returns.
+            return self.restrictions.clear(key);
+        };
         let delay_ms = replica.topic_config.file_delete_delay_ms;
         tracing::info!(topic = %replica.partition.topic, partition = key.1, ?reason, "replica is removed");
         if let Some(future) = replica.future {
@@ -220,7 +222,8 @@ impl Replicas {
         replica.partition.log_mut().cancel_writes();
         replica.future.iter_mut().for_each(|future| future.log.cancel_writes());
         self.futures.forget(key);
-        self.repairs.forget(key);
+        self.restrictions.clear(key);
+        self.update_damage_report(key);
         for fetcher in self.fetchers.values_mut() {
             fetcher.remove(key);
         }

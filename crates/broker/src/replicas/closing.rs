@@ -56,10 +56,13 @@ impl Replicas {
     }
 
     pub fn write_marks(&mut self, world: &World<'_>) {
-        // An offline log was not closed, so the next start has to recover it.
-        let is_closed = |dir: &usize| self.is_online(*dir) && self.offline.logs.values().all(|log| log.dir != *dir);
-        for dir in (0..self.log_dirs.len()).filter(is_closed).collect::<Vec<_>>() {
-            let mark = self.log_dirs[dir].clean_mark(world.broker_epoch());
+        for dir in (0..self.log_dirs.len()).filter(|dir| self.is_online(*dir)).collect::<Vec<_>>() {
+            // An offline log was not closed, so the next start has to recover it.
+            let unclosed = || self.offline.logs.iter().filter(|(_, log)| log.dir == dir).map(|(name, _)| name);
+            let mark = match unclosed().next() {
+                None => self.log_dirs[dir].clean_mark(world.broker_epoch()),
+                Some(_) => self.log_dirs[dir].partial_mark(world.broker_epoch(), unclosed()),
+            };
             self.flush(FlushOf::Mark(dir), FlushWork::replace(self.disk.clone(), vec![mark]));
         }
     }

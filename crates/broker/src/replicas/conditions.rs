@@ -1,7 +1,8 @@
-//! Reports what is wrong with the partitions that this broker leads, for `zwirn why`.
+//! Reports what is wrong with the partitions of this broker, for `zwirn why`.
 
 use chronicle::{EventKind, Query};
 use metadata::image::Topic;
+use replication::PartitionKey;
 
 use super::{Replica, Replicas, World};
 use crate::settings::dynamic_configs;
@@ -33,6 +34,11 @@ impl Replicas {
         let mut out: Vec<EventKind> = led.clone().filter_map(under_min_isr).take(CONDITIONS_MAX).collect();
         out.extend(led.clone().filter_map(blocking_transaction).take(CONDITIONS_MAX));
         out.extend(led.map(partition_end).take(CONDITIONS_MAX));
+        let is_wanted = |key: &PartitionKey| self.get(*key).is_some_and(|partition| query.has_topic(&partition.topic));
+        let leaderless = self.leaderless_log_ends().map(|report| report.partition).filter(is_wanted);
+        out.extend(leaderless.filter_map(|key| no_leader(key, world)).take(CONDITIONS_MAX));
+        let damaged = self.damage_reports().map(|(key, _)| key).filter(is_wanted);
+        out.extend(damaged.filter_map(|key| damaged_replica(key, world)).take(CONDITIONS_MAX));
         let configs = dynamic_configs(world.image, world.config);
         let rate = |side: &str| {
             let rate: i64 = configs.get(format!("{side}.replication.throttled.rate").as_str())?.trim().parse().ok()?;
@@ -58,6 +64,25 @@ impl Replicas {
         let is_idle = !partitions.clone().any(|partition| partition.is_reassigning());
         is_idle.then(|| EventKind::IdleThrottle { topic: topic.name.clone(), bytes_per_s, out_of_sync })
     }
+}
+
+fn no_leader((id, partition): PartitionKey, world: &World<'_>) -> Option<EventKind> {
+    let (topic, state) = (world.image.topics.get(&id)?.name.clone(), world.image.partition(id, partition)?);
+    let is_absent = |id: &i32| {
+        world.image.brokers.get(id).is_some_and(|b| !b.is_active() || !b.has_online(state.directory_of(*id)))
+    };
+    // Without ELR, an available ISR member that does not lead may have lost records.
+    let eligible = state.isr.iter().chain(&state.elr).copied().filter(is_absent).collect();
+    let absent = state.replicas.iter().copied().filter(is_absent).collect();
+    Some(EventKind::NoLeader { topic, partition, eligible, absent })
+}
+
+fn damaged_replica((id, partition): PartitionKey, world: &World<'_>) -> Option<EventKind> {
+    let (topic, state) = (world.image.topics.get(&id)?.name.clone(), world.image.partition(id, partition)?);
+    let local = world.config.node_id;
+    let delays_reassignment =
+        !state.removing.is_empty() && !state.removing.contains(&local) && state.isr.contains(&local);
+    Some(EventKind::DamagedReplica { topic, partition, delays_reassignment })
 }
 
 fn under_min_isr(replica: &Replica) -> Option<EventKind> {

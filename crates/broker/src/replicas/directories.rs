@@ -1,14 +1,16 @@
 //! Describes this broker's log directories for its registration, its heartbeats and DescribeLogDirs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use metadata::config::NodeConfig;
+use metadata::controller::LossReport;
 use protocol::error::ErrorCode;
 use protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use protocol::wire::Uuid;
+use replication::PartitionKey;
 use storage::LogDir;
 
 use super::{Replicas, World};
@@ -21,7 +23,44 @@ pub(crate) struct RegisteredDirs {
     pub incarnations: Vec<u8>,
 }
 
+/// The logs in which the start found that records may be missing.
+#[derive(Default)]
+pub(super) struct IncompleteLogs {
+    pub keys: BTreeSet<PartitionKey>,
+    /// A log that is gone or unreadable has only a name.
+    pub names: BTreeSet<(String, i32)>,
+}
+
 impl Replicas {
+    /// Rule 16: returns the replicas that may have lost records since the last registration that a directory remembers. It is
+    /// valid until this process has registered. Returns `None` if nothing was lost, or if no directory remembers one.
+    pub fn loss_report(&self, config: &NodeConfig) -> Option<LossReport> {
+        let last_use = |index: &usize| &self.log_dirs[*index].last_use;
+        let broker_epoch = self.online_dirs(config).map(|index| last_use(&index).broker_epoch).max()?;
+        // Any other directory is new, has failed, or was missing when the broker last ran.
+        let (current, outdated): (Vec<usize>, Vec<usize>) = self.online_dirs(config).partition(|index| {
+            last_use(index).broker_epoch == broker_epoch
+                && (broker_epoch >= 0 || !last_use(index).incarnations.is_empty())
+        });
+        let mut incarnations: BTreeSet<Uuid> = last_use(current.first()?).incarnations.iter().copied().collect();
+        incarnations.retain(|id| current.iter().all(|index| last_use(index).incarnations.contains(id)));
+        let mut named_partitions = self.incomplete.names.clone();
+        // The controller may know another directory for a log, and the original of a future log may have been anywhere.
+        for (name, found) in self.unclaimed.iter().filter(|_| !outdated.is_empty()) {
+            if found.iter().any(|found| found.is_future || outdated.contains(&found.dir)) {
+                named_partitions.insert(name.clone());
+            }
+        }
+        let has_loss = !outdated.is_empty() || !named_partitions.is_empty() || !self.incomplete.keys.is_empty();
+        has_loss.then(|| LossReport {
+            broker_epoch,
+            incarnations,
+            directories: outdated.iter().map(|index| self.log_dirs[*index].id).collect(),
+            partitions: self.incomplete.keys.clone(),
+            named_partitions,
+        })
+    }
+
     pub fn registered_dirs(&self, world: &World<'_>) -> RegisteredDirs {
         let dirs = self.online_dirs(world.config).map(|index| &self.log_dirs[index]);
         // KIP-966: if all directories record the same last epoch, no data was lost.

@@ -1,5 +1,5 @@
-//! Free disk space. The broker refuses client records before a disk is completely full. It hands the partitions of a
-//! full directory to other in-sync replicas, and keeps serving reads for partitions that have none.
+//! Free disk space. The broker refuses client records before a disk is completely full. It asks the controller to hand
+//! the partitions of a full directory to other in-sync replicas, and keeps serving reads of those that have none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,10 +9,11 @@ use chronicle::EventKind;
 use metadata::config::TopicConfig;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
-use replication::{Fetcher, Partition, PartitionKey};
+use replication::{Partition, PartitionKey};
 use storage::{Disk, LogDir};
 
-use super::{Outcome, Replica, Replicas, World};
+use super::availability::can_report_lost;
+use super::{Outcome, Replicas, World};
 use crate::status::DirStatus;
 
 /// A full disk is logged at most once in this interval, although thousands of appends may fail.
@@ -67,8 +68,8 @@ pub(crate) struct DiskSpace {
     dirs: BTreeMap<usize, DirSpace>,
     noticed_ms: Option<i64>,
     measure_ms: i64,
-    /// Replicas in full directories that other brokers lead for now. They are reported to the controller as lost.
-    suspended: BTreeSet<PartitionKey>,
+    /// The controller runs Apache Kafka or an earlier release.
+    are_reports_ignored: bool,
     /// The full directories that have been reported to the recorder.
     reported: BTreeSet<usize>,
 }
@@ -120,11 +121,6 @@ impl DiskSpace {
         self.dirs.get(&index).is_some_and(|space| space.refused > 0)
     }
 
-    /// Returns whether the replica is suspended because its directory is full. A suspended replica does not fetch.
-    pub fn is_suspended(&self, key: PartitionKey) -> bool {
-        self.suspended.contains(&key)
-    }
-
     pub fn next_deadline(&self) -> i64 {
         if self.dirs.values().any(|space| space.refused > 0) { self.measure_ms } else { i64::MAX }
     }
@@ -148,9 +144,6 @@ impl Replicas {
         let Some(replica) = self.all.get(&key) else { return Err(self.missing(key, by_id, world.image)) };
         if !self.is_published || !replica.partition.is_leader() {
             return Err(ErrorCode::NotLeaderOrFollower);
-        }
-        if self.repairs.is_withdrawn(key) {
-            return Err(ErrorCode::KafkaStorageError);
         }
         let path = &self.log_dirs[replica.dir].path;
         if !self.space.has_space(replica.dir, len) {
@@ -208,63 +201,47 @@ impl Replicas {
         self.space.dirs.entry(index).or_default().update(space, self.queues[index].writes.queued_bytes());
         if is_periodic && self.is_published && self.is_online(index) {
             self.reclaim_quarantine_space(index, self.space.dirs[&index].shortfall(), world);
-            self.suspend_full_replicas(world);
+            self.update_full_replicas(world);
         }
     }
 
-    fn suspend_full_replicas(&mut self, world: &World<'_>) {
-        let online: BTreeSet<usize> = self.online_dirs(world.config).collect();
-        let full: BTreeSet<usize> = online.iter().copied().filter(|index| self.space.is_full(*index)).collect();
-        for index in full.difference(&self.space.reported) {
-            let dir = self.log_dirs[*index].path.display().to_string();
-            self.outcomes.push(Outcome::Event(EventKind::DirectoryFull { dir }));
-        }
-        self.space.reported = full;
-        let is_full = |replica: &Replica| online.contains(&replica.dir) && self.space.is_full(replica.dir);
-        let in_full = self.all.iter().filter(|(_, replica)| is_full(replica)).map(|(key, _)| *key);
-        let suspended: BTreeSet<PartitionKey> = in_full.filter(|key| is_served_elsewhere(*key, world)).collect();
-        let before = std::mem::replace(&mut self.space.suspended, suspended);
-        let suspended = &self.space.suspended;
-        if before == *suspended {
+    /// Records whether the active controller acts on replica reports, as its last heartbeat response shows.
+    pub fn set_reports_ignored(&mut self, are_ignored: bool) {
+        self.space.are_reports_ignored = are_ignored;
+    }
+
+    /// Rule 26: finds the replicas in full directories. They stop fetching, and the heartbeats ask for them to leave the ISR.
+    fn update_full_replicas(&mut self, world: &World<'_>) {
+        let dirs: BTreeSet<usize> = self.online_dirs(world.config).filter(|index| self.space.is_full(*index)).collect();
+        if dirs.is_empty() && self.space.reported.is_empty() {
             return;
         }
-        match (before.is_empty(), suspended.is_empty()) {
-            (true, _) => {
-                tracing::warn!(
-                    partitions = suspended.len(),
-                    "no free space; other brokers serve these partitions for now"
-                )
-            }
-            (_, true) => tracing::info!(partitions = before.len(), "free space is available; replication resumes"),
-            _ => {}
+        for index in dirs.difference(&self.space.reported) {
+            let dir = self.log_dirs[*index].path.display().to_string();
+            tracing::warn!(
+                dir,
+                "no free space; the broker asks the controller to move partitions to other in-sync replicas"
+            );
+            self.outcomes.push(Outcome::Event(EventKind::DirectoryFull { dir }));
         }
-        let can_tell = world.image.metadata_version().has_directories();
-        // Apache Kafka leaders keep waiting for a recently in-sync replica unless its broker is fenced. Also, before
-        // metadata.version 3.7 a broker cannot report single partitions.
-        let is_needed = can_tell && suspended.len() < self.all.len();
-        self.outcomes.push(Outcome::WantsFence(!suspended.is_empty() && !is_needed));
-        for key in before.symmetric_difference(suspended).copied().collect::<Vec<_>>() {
-            self.sync_fetcher(key, world);
-            if can_tell {
-                self.report_directory(key);
-            }
+        for index in self.space.reported.difference(&dirs).filter(|index| self.is_online(**index)) {
+            tracing::info!(dir = %self.log_dirs[*index].path.display(), "free space is available; replication resumes");
         }
-    }
-
-    pub(super) fn may_fetch(&self, key: PartitionKey) -> bool {
-        !self.space.is_suspended(key) && !self.repairs.is_withdrawn(key)
-    }
-
-    pub(super) fn sync_fetcher(&mut self, key: PartitionKey, world: &World<'_>) {
-        let is_suspended = !self.may_fetch(key);
-        let Some(leader) = self.get(key).and_then(Partition::followed_leader) else { return };
-        match self.fetchers.get_mut(&leader) {
-            Some(fetcher) if is_suspended => fetcher.remove(key),
-            None if is_suspended => {}
-            _ => {
-                let new = || Fetcher::new(world.config.node_id);
-                self.fetchers.entry(leader).or_insert_with(new).add(key);
-            }
+        // Any other controller takes a single replica out of the ISR only if it is lost, and leaves the decision to the broker.
+        let uses_lost = self.space.are_reports_ignored && can_report_lost(world);
+        let lent = self.truncating.iter().map(|(key, lent)| (key, &lent.replica));
+        let in_full = self.all.iter().chain(lent).filter(|(_, replica)| dirs.contains(&replica.dir));
+        let full: BTreeMap<PartitionKey, bool> =
+            in_full.map(|(key, _)| (*key, uses_lost && is_served_elsewhere(*key, world))).collect();
+        // Apache Kafka leaders keep waiting for a recently in-sync replica unless its broker is fenced. A fence is also the only
+        // request that such a controller understands before metadata.version 3.7. It must not cost any partition its leader.
+        let needs_fence = full.len() >= self.all.len() || (self.space.are_reports_ignored && !uses_lost);
+        let wants_fence =
+            !full.is_empty() && needs_fence && self.all.keys().all(|key| is_served_elsewhere(*key, world));
+        self.outcomes.push(Outcome::WantsFence(wants_fence));
+        self.space.reported = dirs;
+        if self.set_full_replicas(full, world) {
+            self.outcomes.push(Outcome::ReportChanged);
         }
     }
 }

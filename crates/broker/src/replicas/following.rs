@@ -288,9 +288,7 @@ impl Replicas {
             return;
         };
         let end = replica.partition.log().end_offset();
-        if self.repairs.is_withdrawn(key) && !asks_latest {
-            self.cut_damage(key, part.offset, world);
-        } else if asks_latest && part.offset < end {
+        if asks_latest && part.offset < end {
             // An unclean election chose a leader with a shorter log.
             tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_end = part.offset, "the leader's log is shorter; truncating to its end offset");
             let reason = replica.partition.divergence_reason(part.offset);

@@ -18,23 +18,34 @@ use crate::settings;
 
 impl Replicas {
     /// Loads a directory's logs and checks that they contain everything that the last process wrote since the machine
-    /// booted. If they do not, an older copy was restored, and the directory is recovered as after a power loss.
+    /// booted. If one does not, the directory is recovered as after a power loss.
     fn load_checked(&mut self, index: usize, world: &World<'_>) -> Result<(), StorageError> {
+        let note = self.log_dirs[index].same_boot.clone();
         self.load_logs(index, world)?;
-        let found = self.log_ends_in(index);
-        let Some(dir) = self.log_dirs.get_mut(index) else { return Ok(()) };
-        let Some((topic, partition)) = dir.same_boot.as_ref().and_then(|note| note.missing(&found)) else {
-            return Ok(());
-        };
-        tracing::warn!(dir = %dir.path.display(), %topic, partition, "written records are missing; the directory may have been restored from an older copy");
+        let missing =
+            |replicas: &Self| note.as_ref().map_or(Vec::new(), |note| note.missing(&replicas.log_ends_in(index)));
+        let keys = missing(self);
+        let Some((topic, partition)) = keys.first() else { return Ok(()) };
+        let dir = &mut self.log_dirs[index];
+        tracing::warn!(dir = %dir.path.display(), %topic, partition, logs = keys.len(), "written records may be missing; the log was offline or has been restored from an older copy");
         dir.on_records_lost();
+        self.incomplete.keys.extend(keys);
         if dir.was_clean {
             return Ok(());
         }
         for found in self.unclaimed.values_mut() {
             found.retain(|found| found.dir != index);
         }
-        self.load_logs(index, world)
+        self.load_logs(index, world)?;
+        let keys = missing(self);
+        self.incomplete.keys.extend(keys);
+        Ok(())
+    }
+
+    /// Notes that one log may lack acknowledged records (rule 16).
+    fn on_records_lost(&mut self, index: usize, name: (String, i32)) {
+        self.log_dirs[index].on_records_lost();
+        self.incomplete.names.insert(name);
     }
 
     /// A directory whose logs cannot be opened goes offline. The node fails to start if it is the last directory or
@@ -108,7 +119,9 @@ impl Replicas {
     fn load_logs(&mut self, index: usize, world: &World<'_>) -> Result<(), StorageError> {
         let log_config = settings::log_config(&settings::topic_config(world.image, world.config, ""), world.config);
         let dir = &self.log_dirs[index];
-        let (root, evidence, was_clean) = (dir.path.clone(), dir.evidence(), dir.was_clean);
+        let (root, evidence, unclosed) = (dir.path.clone(), dir.evidence(), dir.unclosed_logs.clone());
+        // After such a shutdown, each recovery point is the end of its log.
+        let was_closed = dir.was_clean || unclosed.is_some();
         let (checkpoints, has_recovery_points) = dir.read_checkpoints();
         let mut expected = checkpoints.recovery_points.clone();
         let listed = dir.partitions().map_err(|error| StorageError { path: root.clone(), error })?;
@@ -133,8 +146,8 @@ impl Replicas {
             let OpenOptions { recovery_point, log_start_offset: log_start, .. } = options;
             match result {
                 Ok(mut log) => {
-                    if log.has_lost_records() {
-                        self.log_dirs[index].on_records_lost();
+                    if log.has_lost_records() || (was_closed && log.end_offset() < recovery_point) {
+                        self.on_records_lost(index, id.clone());
                     }
                     // The ledger is read from the directory once all logs are open.
                     log.take_quarantined();
@@ -148,14 +161,16 @@ impl Replicas {
                 }
                 Err(error) => {
                     let log = OfflineLog { dir: index, path, topic_id: None, is_future, log_start, recovery_point };
+                    self.on_records_lost(index, id.clone());
                     self.add_offline_log(id, log, &error);
                 }
             }
         }
-        for ((topic, partition), _) in expected.into_iter().filter(|(_, end)| was_clean && *end > 0) {
+        for ((topic, partition), _) in expected.into_iter().filter(|(_, end)| was_closed && *end > 0) {
             tracing::warn!(dir = %root.display(), topic, partition, "a log that had records at the clean shutdown is gone");
-            self.log_dirs[index].on_records_lost();
+            self.on_records_lost(index, (topic, partition));
         }
+        unclosed.into_iter().flatten().for_each(|name| self.on_records_lost(index, name));
         Ok(())
     }
 
@@ -276,7 +291,7 @@ impl Replicas {
         for ((topic, partition), found) in std::mem::take(&mut self.unclaimed) {
             for unclaimed in found {
                 let key = world.image.partition_key(&topic, partition);
-                match key.is_some_and(|key| self.offline.replicas.contains(&key)) {
+                match key.is_some_and(|key| self.is_offline(key)) {
                     true => self.unclaimed.entry((topic.clone(), partition)).or_default().push(unclaimed),
                     false => self.set_log_aside(unclaimed.log, "the metadata does not assign it to this broker"),
                 }

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use metadata::config::NodeConfig;
-use metadata::image::DIRECTORY_LOST;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 use protocol::wire::Uuid;
@@ -160,7 +159,7 @@ impl Replicas {
             return ErrorCode::InvalidReplicaAssignment;
         }
         let key = world.image.partition_key(topic, partition);
-        if key.is_some_and(|key| self.offline.replicas.contains(&key)) {
+        if key.is_some_and(|key| self.is_offline(key)) {
             return ErrorCode::KafkaStorageError;
         }
         let Some((key, replica)) = key.and_then(|key| Some((key, self.all.get(&key)?))) else {
@@ -182,10 +181,10 @@ impl Replicas {
             return ErrorCode::None;
         }
         // An offline directory may already hold a copy, and there must not be two.
-        if !self.offline.is_empty() || self.repairs.is_lost(key) {
+        if !self.offline.is_empty() {
             return ErrorCode::KafkaStorageError;
         }
-        self.begin_move(key, dir, world)
+        self.availability(key).move_error().unwrap_or_else(|| self.begin_move(key, dir, world))
     }
 
     fn directory_named(&self, path: &str, world: &World<'_>) -> Result<usize, ErrorCode> {
@@ -473,22 +472,6 @@ impl Replicas {
         self.write_checkpoints();
         for error in failed {
             self.storage_failed(error, world);
-        }
-    }
-
-    pub(super) fn report_directory(&mut self, key: PartitionKey) {
-        if let Some(dir) = self.directory_to_report(key) {
-            self.assignments.want(key, dir);
-        }
-    }
-
-    /// Returns the directory to report to the controller for this replica.
-    pub(super) fn directory_to_report(&self, key: PartitionKey) -> Option<Uuid> {
-        let replica = self.all.get(&key)?;
-        match replica.future.as_ref().filter(|future| future.is_announced) {
-            Some(future) => Some(self.log_dirs[future.dir].id),
-            None if self.space.is_suspended(key) || self.repairs.is_lost(key) => Some(DIRECTORY_LOST),
-            None => Some(self.log_dirs[replica.dir].id),
         }
     }
 }

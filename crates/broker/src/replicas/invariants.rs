@@ -19,11 +19,11 @@ impl Replicas {
     }
 
     fn check_replicas(&self) {
-        for (key, replica) in &self.all {
+        self.check_availability();
+        for replica in self.all.values() {
             replica.partition.check();
             replica.partition.log().check();
             assert!(!self.offline.failed.contains(&replica.dir), "no replica is served from a failed directory");
-            assert!(!self.offline.replicas.contains(key), "no replica is both served and offline");
         }
         let moving = self.all.iter().filter(|(_, replica)| replica.future.is_some()).map(|(key, _)| key);
         assert!(moving.eq(self.futures.due.keys()), "exactly the future replicas are scheduled");

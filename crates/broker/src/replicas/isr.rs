@@ -1,6 +1,6 @@
 //! Proposes ISR changes for the partitions that this broker leads, and applies the controller's responses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronicle::EventKind;
 use metadata::image::BrokerRegistration;
@@ -10,6 +10,23 @@ use replication::{AlterOutcome, IsrChange, LaggingFollower, Partition, Partition
 
 use super::health::is_kept_out;
 use super::{Outcome, PeerRequest, Replicas, World};
+
+/// A follower that the controller found ineligible is considered again after this time.
+const REFUSAL_RETRY_MS: i64 = 500;
+
+/// The partitions for which the controller has refused a follower. The reason may be about to pass, and an idle partition
+/// gets no fetch that would make its leader ask again.
+#[derive(Default)]
+pub(super) struct Refusals {
+    keys: BTreeSet<PartitionKey>,
+    due_ms: i64,
+}
+
+impl Refusals {
+    pub fn next_deadline(&self) -> i64 {
+        if self.keys.is_empty() { i64::MAX } else { self.due_ms }
+    }
+}
 
 fn fell_behind(partition: &Partition, partition_epoch: i32, lagging: &LaggingFollower) -> EventKind {
     EventKind::FellBehind {
@@ -44,6 +61,9 @@ impl Replicas {
         if self.isr_check.is_due(world.now) {
             let leaders = self.all.iter().filter(|(_, r)| r.partition.is_leader()).map(|(key, _)| *key);
             self.isr_candidates.extend(leaders.collect::<Vec<_>>());
+        }
+        if world.now.mono_ms >= self.isr_refusals.next_deadline() {
+            self.retry_refused_followers(world);
         }
         if self.isr_candidates.is_empty() {
             return false;
@@ -101,6 +121,15 @@ impl Replicas {
         true
     }
 
+    /// Discards the positions of the followers outside the ISR. Only those that still fetch get one again and are proposed.
+    fn retry_refused_followers(&mut self, world: &World<'_>) {
+        for key in std::mem::take(&mut self.isr_refusals.keys) {
+            if self.get_mut(key).is_some_and(|partition| partition.discard_stale_positions(|_| true, world.now)) {
+                self.sessions.touch(key);
+            }
+        }
+    }
+
     pub fn on_partitions_altered(
         &mut self,
         asked: &[(PartitionKey, i32)],
@@ -141,6 +170,10 @@ impl Replicas {
     fn finish_alter(&mut self, key: PartitionKey, partition_epoch: i32, outcome: AlterOutcome, world: &World<'_>) {
         let Some(replica) = self.all.get_mut(&key) else { return };
         let isr = replica.partition.state().isr.len();
+        if matches!(outcome, AlterOutcome::Refused(ErrorCode::IneligibleReplica)) {
+            self.isr_refusals.due_ms = self.isr_refusals.next_deadline().min(world.now.mono_ms + REFUSAL_RETRY_MS);
+            self.isr_refusals.keys.insert(key);
+        }
         if replica.partition.on_altered(partition_epoch, outcome, world.now) {
             self.touched.push(key);
         }

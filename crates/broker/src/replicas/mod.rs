@@ -6,6 +6,7 @@
 
 mod apply;
 mod assignments;
+mod availability;
 mod capacity;
 mod checkpoints;
 mod cleaner;
@@ -33,6 +34,7 @@ mod quarantine;
 mod range_repair;
 mod reading;
 mod repair;
+mod replica_report;
 mod retention;
 mod scrub;
 mod share_reads;
@@ -64,6 +66,7 @@ use crate::status::{BrokerStatus, IsrChanges, PartitionStatus, Waiting};
 use crate::world::BrokerState;
 use crate::world::World;
 use assignments::Assignments;
+use availability::Restrictions;
 use cleaner::{CleanId, Cleaner};
 use cold_reads::{ColdReads, ReadPart};
 use disk_space::DiskSpace;
@@ -74,7 +77,7 @@ use offline::Offline;
 use pacing::Pacer;
 use purgatory::{FetchWaits, Waits};
 use range_repair::RangeRepairs;
-use repair::Repairs;
+use replica_report::DamageList;
 use scrub::{Scrub, ScrubStep};
 use throttles::{ThrottleState, Throttles};
 use upkeep::Periodic;
@@ -209,7 +212,9 @@ pub(crate) struct Replicas {
     /// The queued writes of each log directory.
     queues: Vec<DirectoryQueue>,
     offline: Offline,
-    repairs: Repairs,
+    restrictions: Restrictions,
+    damage_list: DamageList,
+    incomplete: directories::IncompleteLogs,
     range_repairs: RangeRepairs,
     scrub: Scrub,
     space: DiskSpace,
@@ -245,6 +250,7 @@ pub(crate) struct Replicas {
     touched: Vec<PartitionKey>,
     /// Led partitions whose ISR may need to change.
     isr_candidates: BTreeSet<PartitionKey>,
+    isr_refusals: isr::Refusals,
     isr_changes: IsrChanges,
     peers: PeerHealth,
     /// The time at which the wait of each follower's latest fetch ends.
@@ -281,18 +287,22 @@ pub(crate) struct Directories {
     pub missing: Vec<PathBuf>,
 }
 
+/// DIFFERS: Kafka checkpoints recovery points and log start offsets every
+/// `log.flush.offset.checkpoint.interval.ms` and `log.flush.start.offset.checkpoint.interval.ms`, by default
+/// once a minute. Zwirn writes changed ones together with the high watermarks, at the shortest of the three
+/// intervals, so that a crash leaves less to recover.
+fn checkpoint_interval_ms(config: &NodeConfig) -> i64 {
+    config
+        .replica_high_watermark_checkpoint_interval_ms
+        .min(config.log_flush_offset_checkpoint_interval_ms)
+        .min(config.log_flush_start_offset_checkpoint_interval_ms)
+        .max(100)
+}
+
 impl Replicas {
     pub fn new(config: &NodeConfig, dirs: Directories, rng: fastrand::Rng, planted: PlantedFaults, now: Now) -> Self {
         let isr_check_ms = config.replica_lag_time_max_ms / 2;
-        // DIFFERS: Kafka checkpoints recovery points and log start offsets every
-        // `log.flush.offset.checkpoint.interval.ms` and `log.flush.start.offset.checkpoint.interval.ms`, by default
-        // once a minute. Zwirn writes changed ones together with the high watermarks, at the shortest of the three
-        // intervals, so that a crash leaves less to recover.
-        let checkpoint_ms = config
-            .replica_high_watermark_checkpoint_interval_ms
-            .min(config.log_flush_offset_checkpoint_interval_ms)
-            .min(config.log_flush_start_offset_checkpoint_interval_ms)
-            .max(100);
+        let checkpoint_ms = checkpoint_interval_ms(config);
         let expiration_ms = config.producer_id_expiration_check_interval_ms;
         let queue = |dir: &LogDir| DirectoryQueue::new(DirectoryWrites::new(&dirs.backlog, &dir.path));
         Self {
@@ -307,7 +317,9 @@ impl Replicas {
             scrub: Scrub::new(dirs.online.len()),
             log_dirs: dirs.online,
             offline: Offline { missing: dirs.missing, ..Offline::default() },
-            repairs: Repairs::default(),
+            restrictions: Restrictions::default(),
+            damage_list: DamageList::default(),
+            incomplete: Default::default(),
             range_repairs: RangeRepairs::default(),
             futures: FutureReplicas::new(config),
             assignments: Assignments::default(),
@@ -332,6 +344,7 @@ impl Replicas {
             quarantine: quarantine::Ledger::default(),
             touched: Vec::new(),
             isr_candidates: BTreeSet::new(),
+            isr_refusals: Default::default(),
             isr_changes: IsrChanges::default(),
             peers: PeerHealth::default(),
             fetch_ends_ms: BTreeMap::new(),
@@ -470,7 +483,6 @@ impl Replicas {
         }
         self.poll_scrub(world);
         self.poll_range_repairs(world);
-        self.poll_repairs(world);
         self.poll_pacer(world);
         let mut busy = self.settle_touched(world);
         self.drive_fetchers(world);
@@ -531,9 +543,9 @@ impl Replicas {
         if self.is_published {
             let periodic = [&self.isr_check, &self.checkpoint, &self.retention, &self.expiration];
             at = periodic.into_iter().map(Periodic::due_ms).fold(at, i64::min);
-            at = at.min(self.cleaner.next_deadline()).min(self.space.next_deadline()).min(self.repairs.next_deadline());
+            at = at.min(self.cleaner.next_deadline()).min(self.space.next_deadline());
             at = at.min(self.futures.next_deadline()).min(self.assignments.next_deadline());
-            at = at.min(self.handovers.next_deadline());
+            at = at.min(self.handovers.next_deadline()).min(self.isr_refusals.next_deadline());
             at = at.min(self.scrub.next_deadline()).min(self.range_repairs.next_deadline());
             at = at.min(self.pacer.next_deadline());
             at = at.min(self.fetchers.values().map(Fetcher::next_deadline).min().unwrap_or(i64::MAX));
@@ -563,7 +575,7 @@ impl Replicas {
             offline_dirs: self.offline.failed.len() + self.offline.missing.len(),
             damaged_replicas: self.damaged_replicas(),
             scrub: self.scrub_status(),
-            offline_replicas: self.offline.replicas.len(),
+            offline_replicas: self.restrictions.offline().len(),
             topics_waited_for: Vec::new(),
             streams_rebalances: 0,
             cordoned_dirs: config.log_dirs.iter().filter(|dir| config.is_cordoned(dir)).count(),

@@ -149,7 +149,7 @@ impl Replicas {
             Ok(log) => self.delete_log(log, Deletion::TopicDeleted, 0, world),
             Err(error) => {
                 if is_wanted {
-                    self.offline.replicas.insert(key);
+                    self.restrictions.set_offline(key);
                 }
                 return self.storage_failed(error, world);
             }

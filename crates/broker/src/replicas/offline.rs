@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
 use metadata::image;
-use protocol::error::ErrorCode;
 use replication::PartitionKey;
 use storage::StorageError;
 use storage::checkpoint::{has_too_many_files, is_full};
@@ -21,7 +20,9 @@ use storage::checkpoint::{has_too_many_files, is_full};
 use super::offline_logs::{OfflineLog, can_start_empty};
 use super::{Outcome, Replicas, World};
 
-/// Invariants: no replica of `Replicas::all` is in a `failed` directory or in `replicas`.
+/// The directories and logs that cannot be used. Their replicas are `Availability::Offline`.
+///
+/// Invariant: no replica of `Replicas::all` is in a `failed` directory.
 #[derive(Default)]
 pub(super) struct Offline {
     /// The indexes of the directories that have failed at run time or while their logs were loaded.
@@ -30,8 +31,6 @@ pub(super) struct Offline {
     pub missing: Vec<PathBuf>,
     /// Logs that are offline in a working directory, by topic and partition.
     pub logs: BTreeMap<(String, i32), OfflineLog>,
-    /// The replicas that are not served for any of these reasons.
-    pub replicas: BTreeSet<PartitionKey>,
 }
 
 impl Offline {
@@ -94,7 +93,7 @@ impl Replicas {
         self.offline.failed.insert(index);
         for key in &lost {
             self.detach_replica(*key);
-            self.offline.replicas.insert(*key);
+            self.restrictions.set_offline(*key);
         }
         self.drop_moves_into(index);
         self.unclaimed.retain(|_, found| {
@@ -129,18 +128,7 @@ impl Replicas {
         match state.directory_of(local).filter(|id| !id.is_reserved()) {
             Some(id) => self.online_dirs(world.config).all(|index| self.log_dirs[index].id != id),
             // Its directory is unknown. It may be the last good copy, unless the partition was only just created.
-            None => {
-                !can_start_empty(key, state, world)
-                    && (self.offline.replicas.contains(&key) || state.partition_epoch > 0)
-            }
-        }
-    }
-
-    /// Returns the error for a partition that exists but that this broker does not serve.
-    pub(super) fn absence(&self, key: PartitionKey) -> ErrorCode {
-        match self.offline.replicas.contains(&key) {
-            true => ErrorCode::KafkaStorageError,
-            false => ErrorCode::NotLeaderOrFollower,
+            None => !can_start_empty(key, state, world) && (self.is_offline(key) || state.partition_epoch > 0),
         }
     }
 }

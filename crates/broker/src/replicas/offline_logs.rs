@@ -13,8 +13,8 @@ use replication::PartitionKey;
 use storage::disposal::{self, Deletion};
 use storage::{DirKind, StorageError};
 
+use super::availability::can_report_lost;
 use super::disk_space::is_served_elsewhere;
-use super::repair::can_report_lost;
 use super::{Outcome, Replicas, World, random_uuid};
 
 const REMEDY: &str = "Fix the file and restart this node. If another replica is in sync, you can move the partition's directory away instead";
@@ -75,13 +75,14 @@ impl Replicas {
             log_start: log.log_start_offset(),
             recovery_point: log.recovery_point(),
         };
+        // If this fails, all recorded log ends are discarded.
+        let _ = self.log_dirs[replica.dir].note_offline_log(key);
         self.add_offline_log((replica.partition.topic.clone(), key.1), offline, error);
         self.apply_partitions([key], world);
     }
 
     pub(super) fn add_offline_log(&mut self, name: (String, i32), log: OfflineLog, error: &StorageError) {
         self.report_offline(&name.0, name.1, &format_args!("{error}. {REMEDY}"));
-        self.log_dirs[log.dir].on_records_lost();
         self.offline.logs.insert(name, log);
     }
 
@@ -105,7 +106,7 @@ impl Replicas {
             _ if is_found => return false,
             _ => {
                 let Some(doubt) = self.doubt_about_absence(key, topic, state, world) else { return false };
-                if !self.offline.replicas.contains(&key) {
+                if !self.is_offline(key) {
                     self.report_offline(topic, key.1, &doubt);
                 }
             }
@@ -125,7 +126,7 @@ impl Replicas {
         world: &World<'_>,
     ) -> Option<String> {
         let local = world.config.node_id;
-        if can_start_empty(key, state, world) || (self.was_published && !self.offline.replicas.contains(&key)) {
+        if can_start_empty(key, state, world) || (self.was_published && !self.is_offline(key)) {
             return None;
         }
         // After a crash such a log may be that of a deleted topic, whose directory was not renamed in time.

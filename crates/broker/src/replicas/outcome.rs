@@ -92,6 +92,8 @@ pub(crate) enum Outcome {
     Event(EventKind),
     /// Whether this broker asks to be fenced, so that other brokers take over all its partitions.
     WantsFence(bool),
+    /// The next heartbeat has another replica report.
+    ReportChanged,
 }
 
 impl Outcome {

@@ -116,6 +116,7 @@ impl Replicas {
         let dir = replica.dir;
         self.range_repairs.reschedule();
         self.save_scrub(dir);
+        self.update_damage_report(key);
     }
 
     /// Called after a read has met damage. Returns whether a repair is likely to succeed soon, so that the reader should
@@ -317,6 +318,7 @@ impl Replicas {
             self.touched.push(key);
             let dir = replica.dir;
             self.save_scrub(dir);
+            self.update_damage_report(key);
         }
     }
 

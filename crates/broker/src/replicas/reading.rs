@@ -80,7 +80,6 @@ impl Replicas {
         let replica = match self.all.get_mut(&key) {
             _ if action == Action::Deny => return Err(ErrorCode::TopicAuthorizationFailed),
             None => return Err(self.missing(key, wait.reply.version >= FetchTopic::TOPIC_ID_SINCE, world.image)),
-            Some(_) if self.repairs.is_withdrawn(key) => return Err(ErrorCode::NotLeaderOrFollower),
             Some(replica) => replica,
         };
         let is_withheld = matches!(action, Action::Throttle | Action::Redirect(_))
@@ -132,7 +131,7 @@ impl Replicas {
             ReadFailure::Code(ErrorCode::CorruptMessage) => {
                 self.check_damage(key, world);
                 // A retriable error makes the reader get the records after the repair, or from another replica.
-                let is_retriable = self.repairs.is_withdrawn(key) || self.awaits_repair(key);
+                let is_retriable = self.awaits_repair(key);
                 if is_retriable { ErrorCode::KafkaStorageError } else { ErrorCode::CorruptMessage }
             }
             ReadFailure::Code(code) => code,

@@ -13,7 +13,7 @@ impl Replicas {
     /// Returns a partition that this broker leads and serves, or the error for its reader.
     pub fn leader_for_reads(&self, key: PartitionKey, image: &MetadataImage) -> Result<&Partition, ErrorCode> {
         let partition = self.get(key).ok_or_else(|| self.missing(key, true, image))?;
-        let is_served = self.is_published && partition.is_leader() && !self.repairs.is_withdrawn(key);
+        let is_served = self.is_published && partition.is_leader();
         if is_served { Ok(partition) } else { Err(ErrorCode::NotLeaderOrFollower) }
     }
 

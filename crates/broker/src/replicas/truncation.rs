@@ -70,7 +70,7 @@ impl Replicas {
         }
         if !self.is_online(dir) {
             self.detach_replica(key);
-            self.offline.replicas.insert(key);
+            self.restrictions.set_offline(key);
         }
         if !self.is_published {
             return;
@@ -107,7 +107,6 @@ impl Replicas {
                 replica.is_quarantining = true;
                 self.flush(FlushOf::Quarantine(key), work);
             }
-            Ok(None) if reason == Some(Reason::Damaged) => self.on_damage_cut(key, world),
             // An immediate fetch would get the same response if nothing, or the same records as before, was truncated.
             Ok(None) if has_moved && !is_repeated => self.sync_fetcher(key, world),
             Ok(None) => {}

@@ -57,3 +57,14 @@ fn an_unreadable_segment_takes_only_its_partition_offline_until_the_topic_is_del
     let again = cluster.create_topic(1, "t", 1, 1);
     assert_eq!(cluster.produce(1, again, "new"), (ErrorCode::None, 0));
 }
+
+#[test]
+fn a_damaged_leader_hands_over_and_stays_in_sync() {
+    let (mut cluster, topic, _) = filled(3);
+    let damaged = cluster.leader(topic);
+    cluster.members[&damaged].disk.remove_file(Path::new(SECOND_SEGMENT)).expect("it exists");
+    assert_eq!(cluster.fetch(damaged, topic, 2).0, ErrorCode::KafkaStorageError);
+    cluster.run_until("the leadership moves", |c| c.leader(topic) != damaged);
+    assert_eq!(cluster.partition(topic, 0).isr.len(), 3);
+    assert_eq!(cluster.fetch(cluster.leader(topic), topic, 2).1, ["2", "3"]);
+}

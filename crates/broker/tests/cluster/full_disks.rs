@@ -115,3 +115,32 @@ fn a_partition_whose_brokers_are_all_full_keeps_a_leader() {
     assert!(leader > 0);
     assert_eq!(cluster.fetch(leader, topic, 0), (ErrorCode::None, vec!["kept".to_owned()]));
 }
+
+/// The partition is idle, so no produce request helps the replica back into the ISR.
+#[test]
+fn of_two_replicas_that_are_full_at_once_one_leads_and_the_other_stays_eligible() {
+    let mut cluster = Cluster::with_dirs(3, &["/data", "/more"]);
+    cluster.run_until_ready();
+    // This topic takes the first directory, which also has the metadata log.
+    cluster.create_topic(1, "other", 1, 3);
+    cluster.run(500);
+    let topic = cluster.create_topic_with(1, "t", 1, 2, &[("min.insync.replicas", "2")]);
+    cluster.run(500);
+    cluster.produce_somewhere((topic, 0), "kept");
+    let replicas = cluster.partition(topic, 0).replicas;
+    for full_ms in [1_000, 1_100, 5_000] {
+        replicas.iter().for_each(|id| cluster.members[id].disk.limit_free_space("/more", 0));
+        for _ in 0..full_ms / 50 {
+            cluster.run(50);
+            let partition = cluster.partition(topic, 0);
+            assert!(partition.has_leader() && partition.isr.len() + partition.elr.len() == 2, "{partition:?}");
+        }
+        if full_ms == 5_000 {
+            assert_eq!(cluster.partition(topic, 0).isr.len(), 1);
+            assert_eq!(cluster.fetch(cluster.leader(topic), topic, 0).1, ["kept"]);
+        }
+        replicas.iter().for_each(|id| cluster.members[id].disk.limit_free_space("/more", 1 << 30));
+        cluster.run(3_000);
+        assert_eq!(cluster.partition(topic, 0).isr.len(), 2);
+    }
+}

@@ -72,6 +72,9 @@ fn moves(page: &mut Page, facts: &Facts) {
     let help = "Partitions of the cluster with a running reassignment; 0 except on the active controller.";
     let cluster = facts.cluster.filter(|_| facts.node.active_controller).unwrap_or_default();
     page.gauge("zwirn_reassigning_partitions", help, cluster.reassigning_partitions);
+    let help =
+        "Partitions without a leader because no replica is known to be complete; 0 except on the active controller.";
+    page.gauge("zwirn_partitions_awaiting_recovery", help, facts.node.partitions_awaiting_recovery);
     let help = "Partitions on a lost broker that the active controller cannot replace; zwirn why has the reason.";
     page.gauge("zwirn_replacement_blocked_partitions", help, facts.node.replacement.blocked);
     let help = "Reassignments off lost brokers that this node has started since it became the active controller.";

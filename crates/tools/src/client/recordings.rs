@@ -159,7 +159,7 @@ impl Client {
         client
     }
 
-    /// Collects the state that decides whether `node` can be stopped. It uses only standard Kafka APIs.
+    /// Collects the state that decides whether `node` can be stopped. Only the damaged replicas need more than Kafka's APIs.
     pub fn facts_of(&mut self, node: i32) -> Result<ClusterState, ClientError> {
         let brokers = self.describe_cluster(true)?.nodes;
         let is_broker = brokers.iter().any(|other| other.id == node);
@@ -203,8 +203,34 @@ impl Client {
                 self.metadata.partition(topic, *partition).into_iter().flat_map(|state| &state.offline_replicas);
             offline_replicas.extend(offline.map(|broker| (topic.clone(), *partition, *broker)));
         }
+        let damaged_replicas = self.damaged_replicas(&brokers);
         let is_known = is_broker || voters.contains(&node);
-        Ok(ClusterState { node, is_known, partitions, voters, voters_caught_up, live_brokers, offline_replicas })
+        Ok(ClusterState {
+            node,
+            is_known,
+            partitions,
+            voters,
+            voters_caught_up,
+            live_brokers,
+            offline_replicas,
+            damaged_replicas,
+        })
+    }
+
+    /// Returns the damaged replicas that the unfenced brokers report, as topic, partition and broker.
+    fn damaged_replicas(&mut self, brokers: &[ClusterNode]) -> BTreeSet<(String, i32, i32)> {
+        let mut ids = self.learn(brokers);
+        ids.retain(|id| brokers.iter().any(|broker| broker.id == *id && !broker.fenced));
+        let answers = self.ask_nodes(&ids, &UnknownTags::one(TAG, &Query::default().encode()));
+        let mut damaged = BTreeSet::new();
+        for recording in answers.into_iter().filter_map(|(_, answer)| answer.ok()?.ok()) {
+            for event in recording.events {
+                if let EventKind::DamagedReplica { topic, partition, .. } = event.kind {
+                    damaged.insert((topic, partition, recording.node));
+                }
+            }
+        }
+        damaged
     }
 
     /// Returns `min.insync.replicas` of those topics whose configuration the user may describe.
