@@ -20,7 +20,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("Groups", &["coordinator"]),
     ("Producing", &["produce", "_holds", "records/", "handover"]),
     ("Consuming", &["fetch.rs", "fetch_", "read.rs", "times", "gateway/request", "handlers/metadata"]),
-    ("Replication and failover", &["crates/replication/", "crates/raft/", "peers/", "registration/", "broker/src/controller/", "links", "repair", "follower", "partition_change", "alter_partition", "reassign", "unclean", "brokers.rs", "sessions"]),
+    ("Replication and failover", &["crates/replication/", "crates/raft/", "peers/", "registration/", "broker/src/controller/", "links", "repair", "follower", "partition_change", "alter_partition", "reassign", "unclean", "completeness", "replica_reports", "brokers.rs", "sessions"]),
     ("Logs and disks", &["crates/storage/", "replicas/", "directories", "start.rs"]),
     ("Wire protocol", &["crates/protocol/"]),
     ("Configuration and operations", &[]),
