@@ -1,13 +1,15 @@
 //! Tests of what happens to records when files are damaged and processes crash in the middle of file operations.
 //!
-//! All three suites drive real nodes on disks in memory, through the Kafka protocol alone ([`rig`]), and compare the outcome
-//! with a ledger of acknowledged records ([`ledger`]). Each case has a name, and `--case TEXT` runs those that contain it.
+//! All suites drive real nodes on disks in memory, through the Kafka protocol alone ([`rig`]). [`pairs`] compares the outcome
+//! with a model of what clients see, and the others with a ledger of acknowledged records ([`ledger`]). Each case has a name,
+//! and `--case TEXT` runs those that contain it.
 
 mod crashes;
 pub mod damage;
 mod histories;
 mod ledger;
 mod matrix;
+mod pairs;
 pub mod rig;
 mod workload;
 
@@ -17,6 +19,7 @@ pub type Cases<'a> = dyn FnMut(&str, &dyn Fn() -> Result<(), String>) + 'a;
 #[derive(Clone, Copy)]
 pub enum Suite {
     DamageMatrix,
+    DamagePairs,
     CrashPoints,
     /// Runs this many seeds.
     Histories(u64),
@@ -25,6 +28,7 @@ pub enum Suite {
 pub fn run(suite: Suite, cases: &mut Cases<'_>) {
     match suite {
         Suite::DamageMatrix => matrix::run(cases),
+        Suite::DamagePairs => pairs::run(cases),
         Suite::CrashPoints => crashes::run(cases),
         Suite::Histories(count) => {
             (1..=count).for_each(|seed| cases(&format!("history {seed}:"), &|| histories::run(seed)))

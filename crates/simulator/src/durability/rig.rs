@@ -1,4 +1,4 @@
-//! Three nodes, and what an operator can do with them. Node 3 is always a controller.
+//! Three nodes, and what an operator can do with them. Node 3 is a controller, unless a fourth node is the only one.
 
 use std::path::PathBuf;
 
@@ -56,7 +56,7 @@ pub struct Rig {
 impl Rig {
     pub fn new(voters: &[i32], settings: &str) -> Rig {
         let mut rig = Rig::empty(voters, settings);
-        for id in 1..=CONTROLLER {
+        for id in 1..=voters.iter().copied().fold(CONTROLLER, i32::max) {
             let disk = MemDisk::new();
             testing::format(&disk, "c2ltdWxhdGVkY2x1c3RlcQ", id, &[LOG_DIRS[0], LOG_DIRS[1], METADATA_DIR]);
             rig.cluster.add(id, disk, rig.config(id, &LOG_DIRS));
@@ -142,7 +142,7 @@ impl Rig {
     }
 
     pub fn start_all(&mut self) {
-        (1..=CONTROLLER).rev().for_each(|id| self.start(id));
+        (1..=self.cluster.members.len() as i32).rev().for_each(|id| self.start(id));
     }
 
     pub fn stop(&mut self, id: i32, how: Stop, seed: u64) {
@@ -226,27 +226,58 @@ impl Rig {
     }
 
     pub fn set(&mut self, name: &str, value: &str) {
+        self.set_on_topic(TOPIC, name, value);
+    }
+
+    pub fn set_on_topic(&mut self, topic: &str, name: &str, value: &str) {
+        self.alter_config((2, topic), name, value);
+    }
+
+    pub fn set_on_brokers(&mut self, name: &str, value: &str) {
+        self.alter_config((4, ""), name, value);
+    }
+
+    fn alter_config(&mut self, (resource_type, resource): (i8, &str), name: &str, value: &str) {
         use incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
         let configs = vec![AlterableConfig { name: name.into(), value: Some(value.into()), ..Default::default() }];
         let resource =
-            AlterConfigsResource { resource_type: 2, resource_name: TOPIC.into(), configs, ..Default::default() };
+            AlterConfigsResource { resource_type, resource_name: resource.into(), configs, ..Default::default() };
         let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
         self.ask_controller(ApiKey::IncrementalAlterConfigs, 1, &request);
     }
 
     pub fn reassign(&mut self, replicas: &[i32]) {
+        self.reassign_topic(TOPIC, replicas);
+    }
+
+    fn reassign_topic(&mut self, topic: &str, replicas: &[i32]) {
         use alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
         let partitions = vec![ReassignablePartition { replicas: Some(replicas.to_vec()), ..Default::default() }];
-        let topics = vec![ReassignableTopic { name: TOPIC.into(), partitions, ..Default::default() }];
+        let topics = vec![ReassignableTopic { name: topic.into(), partitions, ..Default::default() }];
         let request = AlterPartitionReassignmentsRequest { topics, timeout_ms: 1_000, ..Default::default() };
         self.ask_controller(ApiKey::AlterPartitionReassignments, 1, &request);
     }
 
     pub fn elect_uncleanly(&mut self) {
+        self.elect(TOPIC, 1);
+    }
+
+    /// Makes a replica the preferred one and asks for its election. Returns whether it leads.
+    pub fn make_leader(&mut self, topic: &str, id: i32) -> bool {
+        if self.leader(topic) != Some(id) {
+            let mut replicas = self.partition(topic).map(|(_, state)| state.replicas.to_vec()).unwrap_or_default();
+            replicas.sort_by_key(|replica| *replica != id);
+            self.reassign_topic(topic, &replicas);
+            self.elect(topic, 0);
+            self.run(STEP_MS);
+        }
+        self.leader(topic) == Some(id)
+    }
+
+    fn elect(&mut self, topic: &str, election_type: i8) {
         let topic =
-            elect_leaders_request::TopicPartitions { topic: TOPIC.into(), partitions: vec![0], ..Default::default() };
-        let request =
-            ElectLeadersRequest { election_type: 1, topic_partitions: Some(vec![topic]), ..Default::default() };
+            elect_leaders_request::TopicPartitions { topic: topic.into(), partitions: vec![0], ..Default::default() };
+        let request = ElectLeadersRequest { election_type, topic_partitions: Some(vec![topic]), ..Default::default() };
         self.ask_controller(ApiKey::ElectLeaders, 2, &request);
     }
 
