@@ -48,10 +48,12 @@ fn computing() -> Vec<Stage> {
         }),
         Stage::new("durability", |root| {
             simulate(root, &["--damage-matrix", "--one-in", "6"])?;
+            simulate(root, &["--damage-pairs", "--one-in", "20"])?;
             simulate(root, &["--crash-points"])?;
             simulate(root, &["--histories", "200"])
         }),
         Stage::new("whole damage matrix", |root| simulate(root, &["--damage-matrix"])).long(),
+        Stage::new("all damage pairs", |root| simulate(root, &["--damage-pairs"])).long(),
         Stage::new("macos check", platforms::macos_check),
         Stage::new("arm demo", platforms::arm_demo).long(),
         Stage::new("hot paths", hot_paths::stage),

@@ -45,20 +45,12 @@ impl Fixture {
             }
         }
         let mut writer = Writer::create(&mut rig, content, &replicas);
-        let topic = writer.model.topic;
-        (0..FIRST_HALF).try_for_each(|step| writer.step(&mut rig, step)).expect("a healthy cluster");
-        let files = replicas.iter().map(|id| Replica { id: *id, disk: rig.disk(*id), topic }).collect::<Vec<_>>();
-        let backups = files.iter().map(|replica| files_at(&replica.disk, &replica.dir())).collect();
-        match content.is_compacted() {
-            true => writer.compact(&mut rig),
-            false => writer.delete_records(&mut rig, files[0].second_base_offset() + 2),
+        let mut backups = vec![Files::new(); replicas.len()];
+        match content {
+            Content::OldMessages => install_old_messages(&mut rig, &mut writer, &replicas),
+            _ => backups = write_history(&mut rig, &mut writer, &replicas),
         }
-        for step in FIRST_HALF..STEPS {
-            if step % 12 == 0 {
-                rig.make_leader(topic, replicas[(step / 12 + 1) as usize % replicas.len()]);
-            }
-            writer.step(&mut rig, step).expect("a healthy cluster");
-        }
+        writer.model.checkpointed_end = writer.model.end;
         rig.run(2_500);
         replicas.iter().rev().for_each(|id| rig.stop(*id, Stop::Clean, 0));
         Fixture { rig: rig.fork(), writer, replicas, controller, backups }
@@ -69,6 +61,36 @@ impl Fixture {
         let mut case = Case { fixture: self, rig: self.rig.fork(), writer: self.writer.clone(), faults, schedule };
         case.run().map_err(|problem| format!("{problem} [{}]", case.describe()))
     }
+}
+
+/// Writes the log over several leader epochs, and returns each replica's files as they were halfway.
+fn write_history(rig: &mut Rig, writer: &mut Writer, replicas: &[i32]) -> Vec<Files> {
+    let topic = writer.model.topic;
+    (0..FIRST_HALF).try_for_each(|step| writer.step(rig, step)).expect("a healthy cluster");
+    let files = replicas.iter().map(|id| Replica { id: *id, disk: rig.disk(*id), topic }).collect::<Vec<_>>();
+    let backups = files.iter().map(|replica| files_at(&replica.disk, &replica.dir())).collect();
+    match writer.content.is_compacted() {
+        true => writer.compact(rig),
+        false => writer.delete_records(rig, files[0].second_base_offset() + 2),
+    }
+    for step in FIRST_HALF..STEPS {
+        if step % 12 == 0 {
+            rig.make_leader(topic, replicas[(step / 12 + 1) as usize % replicas.len()]);
+        }
+        writer.step(rig, step).expect("a healthy cluster");
+    }
+    backups
+}
+
+fn install_old_messages(rig: &mut Rig, writer: &mut Writer, replicas: &[i32]) {
+    let (topic, segments) = (writer.model.topic, writer.old_segments(rig.cluster.now.wall_ms));
+    rig.run(500);
+    for id in replicas.iter().rev() {
+        rig.stop(*id, Stop::Clean, 0);
+        Replica { id: *id, disk: rig.disk(*id), topic }.replace_segments(&segments);
+    }
+    rig.start_all();
+    writer.write_hot(rig).expect("a healthy cluster");
 }
 
 #[derive(Clone, Copy)]

@@ -102,6 +102,7 @@ impl Fault {
     pub fn applies_to(self, content: Content) -> bool {
         match self {
             Fault::FlippedMarker | Fault::NoTxnIndexes => content.is_transactional(),
+            _ if content == Content::OldMessages => self == Fault::None || self.is_in_place(),
             // In a compacted log, a replica cannot tell a missing middle segment from the cleaner's work.
             Fault::NoMiddleSegment | Fault::NoOldestAfterDeleteRecords => !content.is_compacted(),
             // These do not depend on what the log holds.
@@ -204,6 +205,13 @@ impl Replica<'_> {
 
     fn segments(&self) -> Vec<PathBuf> {
         self.files().into_iter().filter(|path| is_segment(path)).collect()
+    }
+
+    /// Replaces the segments, and removes the side files that describe the present ones.
+    pub fn replace_segments(&self, segments: &Files) {
+        let files = self.files().into_iter().filter(|path| !path.ends_with("partition.metadata"));
+        files.for_each(|path| Damage::Missing.apply(&self.disk, &path));
+        segments.iter().for_each(|(name, bytes)| self.disk.put(self.dir().join(name), bytes));
     }
 
     pub fn second_base_offset(&self) -> i64 {

@@ -91,6 +91,10 @@ fn observe(rig: &mut Rig, model: &Model, leader: i32) -> Verdict {
     let mut verdict = Verdict::default();
     check_groups(rig, model, leader, &mut verdict);
     let mut last = consume(rig, model, leader, Isolation::ReadUncommitted);
+    if last.error.is_none() && last.position < model.end {
+        // A coordinator loads only after the high watermark has reached the log end, which needs a larger ISR.
+        verdict.refusals.clear();
+    }
     compare_records(model, &last, "records", &mut verdict);
     if model.has_lost_marker() {
         return verdict;
@@ -99,7 +103,7 @@ fn observe(rig: &mut Rig, model: &Model, leader: i32) -> Verdict {
         last = consume(rig, model, leader, Isolation::ReadCommitted);
         compare_records(model, &last, "read_committed", &mut verdict);
     }
-    if model.is_compacted && last.error.is_none() {
+    if model.is_compacted && last.error.is_none() && last.position >= model.end {
         compare_last_values(model, &last.records, &mut verdict);
     }
     verdict
@@ -120,6 +124,11 @@ fn consume(rig: &mut Rig, model: &Model, leader: i32, isolation: Isolation) -> C
     while read.error.is_none() && read.position < model.end {
         match clients::poll(rig, (leader, model.topic), (read.position, isolation), &mut read.records) {
             Ok(next) => read.position = next,
+            Err(ClientError::NoProgress { high_watermark, .. })
+                if read.position >= high_watermark.max(model.checkpointed_end) && is_under_min_isr(rig, model) =>
+            {
+                break;
+            }
             Err(error) => {
                 let next_required = model.required().range(read.position..).next().copied().unwrap_or(model.end);
                 match model.lost.range(read.position..next_required).next() {
@@ -130,6 +139,10 @@ fn consume(rig: &mut Rig, model: &Model, leader: i32, isolation: Isolation) -> C
         }
     }
     read
+}
+
+fn is_under_min_isr(rig: &Rig, model: &Model) -> bool {
+    rig.partition(model.topic).is_some_and(|(_, state)| state.isr.len() < state.replicas.len().min(2))
 }
 
 fn compare_records(model: &Model, read: &Consumption, view: &str, verdict: &mut Verdict) {

@@ -36,6 +36,8 @@ pub struct Model {
     pub last_batches: BTreeMap<i64, LastBatch>,
     pub groups: BTreeMap<String, GroupOffset>,
     pub end: i64,
+    /// Every replica has checkpointed this high watermark. A leader with too small an ISR need not serve more.
+    pub checkpointed_end: i64,
     /// Delete-records has removed the records below this offset.
     pub deleted_below: i64,
     /// A file that holds the log start is lost, so those records may be served again.

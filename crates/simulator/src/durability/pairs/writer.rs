@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use coordinator::OFFSETS_TOPIC;
-use protocol::records::{BatchBuilder, BatchSpec};
+use protocol::records::{Batch, BatchBuilder, BatchSpec, RecordError};
 
 use super::clients::{self, Isolation, Record};
 use super::judge::{PATIENCE_MS, retry};
 use super::model::{GroupOffset, LastBatch, Model};
+use crate::durability::damage::Files;
 use crate::durability::rig::{Rig, TOPIC};
 
 const HOUR_MS: i64 = 3_600_000;
@@ -34,14 +35,22 @@ pub enum Content {
     CompactedTransactional,
     /// A partition of `__consumer_offsets` with commits and deleted groups.
     Offsets,
+    /// Messages of format 1, as Apache Kafka wrote them before 0.11.
+    OldMessages,
 }
 
 impl Content {
-    pub const ALL: [Content; 5] =
-        [Content::Plain, Content::Compacted, Content::Transactional, Content::CompactedTransactional, Content::Offsets];
+    pub const ALL: [Content; 6] = [
+        Content::Plain,
+        Content::Compacted,
+        Content::Transactional,
+        Content::CompactedTransactional,
+        Content::Offsets,
+        Content::OldMessages,
+    ];
 
     pub fn is_compacted(self) -> bool {
-        !matches!(self, Content::Plain | Content::Transactional)
+        matches!(self, Content::Compacted | Content::CompactedTransactional | Content::Offsets)
     }
 
     pub fn is_transactional(self) -> bool {
@@ -130,6 +139,20 @@ impl Writer {
         }
     }
 
+    /// Returns segments of old messages, which no producer can write any more.
+    pub fn old_segments(&mut self, timestamp: i64) -> Files {
+        let mut segments = Files::new();
+        for offset in 0..100 {
+            if offset % 20 == 0 {
+                segments.push((format!("{offset:020}.log").into(), Vec::new()));
+            }
+            let record = Record { offset, key: format!("k{offset}").into(), value: Some(value_at(offset)) };
+            segments.last_mut().expect("a segment").1.extend(old_message(&record, timestamp));
+            self.model.append(record, false);
+        }
+        segments
+    }
+
     /// Writes one batch with acks=all that overwrites the hot keys.
     pub fn write_hot(&mut self, rig: &mut Rig) -> Result<(), String> {
         if self.content == Content::Offsets {
@@ -154,7 +177,7 @@ impl Writer {
         let (mut builder, base_offset) = (BatchBuilder::new(spec), self.model.end);
         let timestamp = rig.cluster.now.wall_ms - if is_old { 2 * HOUR_MS } else { 0 };
         for (offset, (key, has_value)) in (base_offset..).zip(records) {
-            let value = has_value.then(|| format!("value {offset:<54}").into_bytes());
+            let value = has_value.then(|| value_at(offset));
             builder.append(timestamp, Some(key.as_bytes()), value.as_deref(), &[]);
             self.model.append(Record { offset, key: key.clone().into(), value }, transaction == Transaction::Aborts);
         }
@@ -238,6 +261,21 @@ impl Writer {
         }
         Ok(())
     }
+}
+
+fn value_at(offset: i64) -> Vec<u8> {
+    format!("value {offset:<54}").into_bytes()
+}
+
+fn old_message(record: &Record, timestamp: i64) -> Vec<u8> {
+    let sized = |bytes: &[u8]| [&(bytes.len() as i32).to_be_bytes(), bytes].concat();
+    let (checksum, magic_and_attributes, value) = ([0; 4], [1, 0], record.value.as_deref().unwrap_or_default());
+    let body = [&checksum[..], &magic_and_attributes, &timestamp.to_be_bytes(), &sized(&record.key), &sized(value)];
+    let mut message = [&record.offset.to_be_bytes()[..], &sized(&body.concat())].concat();
+    if let Err(RecordError::WrongCrc { computed, .. }) = Batch::parse(&message).expect("a message").verify_crc() {
+        message[12..16].copy_from_slice(&computed.to_be_bytes());
+    }
+    message
 }
 
 fn refused(request: &str) -> String {
