@@ -15,8 +15,8 @@ use protocol::messages::{CreateAclsRequest, CreateTopicsRequest, DeleteAclsReque
 use protocol::time::Now;
 use security::acl::{EVERYBODY, Operation, PatternType, Permission, ResourceType, WILDCARD};
 
-use crate::checkers::Checkers;
 use crate::checkers::acls::Acls;
+use crate::checkers::{Checker, Checkers};
 use crate::client::{ClientRequest, LEDGER, OUTPUT, TOPIC, To, accept, decoded, frame};
 use crate::plan::{GROUP, LOOP_GROUP};
 use crate::simulation::NODES;
@@ -204,7 +204,7 @@ impl AclAdmin {
             }
         };
         if codes.contains(&(ErrorCode::ClusterAuthorizationFailed as i16)) {
-            checkers.violation("a super user was refused".to_owned());
+            checkers.violation(Checker::Acls, "a super user was refused".to_owned());
         }
         codes.into_iter().try_for_each(accept)?;
         if !self.has_hidden_topic {

@@ -9,8 +9,8 @@ use protocol::messages::describe_topic_partitions_response::DescribeTopicPartiti
 use protocol::time::Now;
 
 use crate::acl_admin::{HIDDEN_TOPIC, topic_of};
-use crate::checkers::Checkers;
 use crate::checkers::acls::Expectation;
+use crate::checkers::{Checker, Checkers};
 use crate::client::{ClientRequest, Reply, To, decoded, frame};
 use crate::forbidden::ForbiddenOperation;
 
@@ -76,7 +76,7 @@ impl AclProbe {
             |name| about(name).map(|topic| DescribeTopicPartitionsResponseTopic { name: None, ..topic.clone() });
         let (hidden, missing) = (unnamed(HIDDEN_TOPIC), unnamed(MISSING_TOPIC));
         if hidden != missing || hidden.as_ref().is_none_or(is_visible) {
-            checkers.violation(format!("node {} reveals a hidden topic: {hidden:?}", self.node));
+            checkers.violation(Checker::Acls, format!("node {} reveals a hidden topic: {hidden:?}", self.node));
         }
         Ok(())
     }

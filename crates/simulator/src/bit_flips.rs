@@ -7,8 +7,8 @@ use protocol::records::{Batches, HEADER_LEN};
 use protocol::time::Now;
 use storage::Disk;
 
-use crate::checkers::Checkers;
 use crate::checkers::scrub::Flip;
+use crate::checkers::{Checker, Checkers};
 use crate::client::{ClientRequest, MetadataCache, PARTITIONS, Role, TOPIC, To};
 use crate::durability::damage::is_segment;
 use crate::plan::{Extra, Plan};
@@ -50,7 +50,7 @@ pub fn flip_and_wait(world: &mut World, plan: &Plan) {
     while let Some(&Flip { node, offset, .. }) = world.checkers.scrub.flips.first() {
         if world.now.mono_ms >= until {
             let what = format!("offset {offset} of partition {partition} on node {node} is not repaired in time");
-            return world.checkers.violation(what);
+            return world.checkers.violation(Checker::Scrub, what);
         }
         world.run_until(world.now.mono_ms + 100);
         if !world.checkers.violations.is_empty() {
@@ -63,7 +63,9 @@ pub fn flip_and_wait(world: &mut World, plan: &Plan) {
         let read = |path: &PathBuf| world.hosts[&node].disk.read(path).expect("memory");
         let new: Vec<Vec<u8>> = damaged_entries(world, node).difference(&before).map(read).collect();
         if !new.iter().eq(flipped.iter().filter(|(of, _)| *of == node).map(|(_, bytes)| bytes)) {
-            world.checkers.violation(format!("node {node} has quarantined other bytes than its damaged batch"));
+            world
+                .checkers
+                .violation(Checker::Scrub, format!("node {node} has quarantined other bytes than its damaged batch"));
         }
     }
 }

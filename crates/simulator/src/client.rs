@@ -15,7 +15,7 @@ use protocol::wire::Uuid;
 use crate::acl_admin::AclAdmin;
 use crate::acl_probe::AclProbe;
 use crate::bit_flips::FlipReader;
-use crate::checkers::Checkers;
+use crate::checkers::{Checker, Checkers};
 use crate::consumer::Consumer;
 use crate::creator::Creator;
 use crate::network::{CLIENT_PORT, INTERNAL_PORT};
@@ -302,8 +302,10 @@ impl Client {
         }
         let Some(in_flight) = self.in_flight.take() else { return };
         if correlation != in_flight.correlation {
-            checkers
-                .violation(format!("a response has correlation id {correlation}, expected {}", in_flight.correlation));
+            checkers.violation(
+                Checker::Protocol,
+                format!("a response has correlation id {correlation}, expected {}", in_flight.correlation),
+            );
         }
         checkers.transactions.set_now(now.mono_ms);
         let node = self.connected_to.unwrap_or(0);

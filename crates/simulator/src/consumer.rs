@@ -6,7 +6,7 @@ use protocol::messages::FetchRequest;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use protocol::records::{Batches, Scratch};
 
-use crate::checkers::Checkers;
+use crate::checkers::{Checker, Checkers};
 use crate::client::{ClientRequest, MetadataCache, TOPIC, To, decoded, frame};
 
 pub const FETCH_VERSION: i16 = 17;
@@ -35,7 +35,10 @@ impl Consumer {
             ErrorCode::None => {}
             error @ ErrorCode::OffsetOutOfRange => {
                 let (partition, position) = (self.partition, self.position);
-                checkers.violation(format!("offset {position} of partition {partition} was readable and is gone"));
+                checkers.violation(
+                    Checker::Consumer,
+                    format!("offset {position} of partition {partition} was readable and is gone"),
+                );
                 return Err(error.to_string());
             }
             error => return Err(error.to_string()),
@@ -47,7 +50,10 @@ impl Consumer {
         for batch in Batches::new(bytes) {
             let batch = batch.map_err(|error| error.to_string())?;
             if let Err(error) = batch.verify_crc() {
-                violations.push(format!("the fetched batch at {} is corrupt: {error}", batch.header.base_offset));
+                violations.report(
+                    Checker::Consumer,
+                    format!("the fetched batch at {} is corrupt: {error}", batch.header.base_offset),
+                );
             }
             let epoch = batch.header.partition_leader_epoch;
             for record in batch.records(&mut self.scratch).map_err(|error| error.to_string())? {
@@ -56,10 +62,10 @@ impl Consumer {
                     continue;
                 }
                 if record.offset >= part.high_watermark {
-                    violations.push(format!(
-                        "offset {} was read beyond high watermark {}",
-                        record.offset, part.high_watermark
-                    ));
+                    violations.report(
+                        Checker::Consumer,
+                        format!("offset {} was read beyond high watermark {}", record.offset, part.high_watermark),
+                    );
                 }
                 let value = String::from_utf8_lossy(record.value.unwrap_or_default()).into_owned();
                 acknowledged.on_read(self.partition, self.position, record.offset, epoch, value, violations);

@@ -4,6 +4,7 @@
 use broker::NodeStatus;
 use metadata::image::Partition;
 
+use crate::checkers::Checker;
 use crate::client::{Role, TOPIC};
 use crate::network::Impairment;
 use crate::simulation::NODES;
@@ -73,7 +74,7 @@ pub fn run(world: &mut World, drill: Drill) {
     if let Err(why) = run_drill(world, drill)
         && !why.is_empty()
     {
-        world.checkers.violation(format!("drill {drill:?}: {why}"));
+        world.checkers.violation(Checker::Drill, format!("drill {drill:?}: {why}"));
     }
 }
 

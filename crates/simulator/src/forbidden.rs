@@ -16,7 +16,7 @@ use protocol::wire::Records;
 use security::acl::{Operation, Permission, ResourceType, WILDCARD};
 
 use crate::acl_admin::{CLIENTS, HIDDEN_TOPIC};
-use crate::checkers::Checkers;
+use crate::checkers::{Checker, Checkers, Violations};
 use crate::client::{ClientRequest, Reply, TOPIC, To, decoded, frame};
 
 const FORBIDDEN_TOPIC: &str = "loot";
@@ -110,8 +110,10 @@ impl ForbiddenOperation {
                 Err(error.to_string())
             }
             error => {
-                checkers
-                    .violation(format!("node {} answered the forbidden operation {self:?} with {error}", reply.node));
+                checkers.violation(
+                    Checker::Acls,
+                    format!("node {} answered the forbidden operation {self:?} with {error}", reply.node),
+                );
                 Ok(())
             }
         }
@@ -151,17 +153,17 @@ fn allow() -> Vec<u8> {
 }
 
 /// Checks that no forbidden operation has had an effect.
-pub fn check(node: &Node, violations: &mut Vec<String>) {
+pub fn check(node: &Node, violations: &mut Violations) {
     let status = node.status();
     let (id, image) = (status.node_id, node.image());
     if image.topic(FORBIDDEN_TOPIC).is_some() || (status.is_ready() && image.topic(HIDDEN_TOPIC).is_none()) {
-        violations.push(format!("node {id} let an unauthorized client create or delete a topic"));
+        violations.report(Checker::Acls, format!("node {id} let an unauthorized client create or delete a topic"));
     }
     let mut partitions = status.broker.iter().flat_map(|broker| &broker.partitions);
     if partitions.any(|partition| partition.topic == HIDDEN_TOPIC && partition.log_end > 0) {
-        violations.push(format!("node {id} has records from an unauthorized client"));
+        violations.report(Checker::Acls, format!("node {id} has records from an unauthorized client"));
     }
     if node.group_status().iter().any(|group| group.group == FORBIDDEN_GROUP) {
-        violations.push(format!("node {id} has a group that no client is authorized for"));
+        violations.report(Checker::Acls, format!("node {id} has a group that no client is authorized for"));
     }
 }

@@ -1,8 +1,8 @@
 //! Deterministic simulation: real nodes run in one thread on a seeded network, disk and clock.
 //!
 //! `--seed N` replays one run exactly. `--seeds N` starts each of many runs in its own process, so
-//! that a failed assertion ends only that run. `--mutation NAME` enables a deliberate bug, which a
-//! checker must detect.
+//! that a failed assertion ends only that run. `--mutation NAME` enables a deliberate bug, which the
+//! checker that it names must detect.
 
 mod acl_admin;
 mod acl_probe;
@@ -38,15 +38,14 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use broker::PlantedFaults;
-
+use crate::checkers::Checker;
 use crate::durability::Suite;
 use crate::mutations::MUTATIONS;
 
 const USAGE: &str = "\
 usage: simulator --seed N [--print]    runs one seed and prints its digest and violations
        simulator --seeds N [--from M]  runs N seeds and lists those that fail
-       simulator --mutation NAME       enables a deliberate bug and expects a violation (with --seed N: in that run)
+       simulator --mutation NAME       enables a deliberate bug and expects its checker to report it (with --seed N: in that run)
        simulator --mutations           does that for every mutation
        simulator --causes              injects faults, alone and in pairs, and expects `zwirn why` to explain them
        simulator --damage-matrix       damages every kind of file in every way, and looks for each record afterwards
@@ -145,11 +144,7 @@ fn run_one(seed: u64, mutation: Option<&str>, is_printed: bool) -> bool {
         // Print the nodes' logs between the events, without the real time.
         tracing_subscriber::fmt().without_time().with_target(false).with_writer(std::io::stderr).init();
     }
-    let mut planted = PlantedFaults::default();
-    if let Some(mutation) = mutation.and_then(mutations::find) {
-        (mutation.plant)(&mut planted);
-    }
-    let outcome = simulation::run(seed, planted, is_printed);
+    let outcome = simulation::run(seed, mutation.and_then(mutations::find), is_printed);
     for violation in outcome.violations.iter().take(10) {
         println!("seed {seed}: {violation}");
     }
@@ -162,7 +157,7 @@ fn run_one(seed: u64, mutation: Option<&str>, is_printed: bool) -> bool {
         outcome.transactions,
         outcome.commits,
         outcome.metadata_batches,
-        outcome.violations.len()
+        outcome.violations.iter().count()
     );
     outcome.violations.is_empty()
 }
@@ -229,7 +224,8 @@ fn wait(run: Run) -> (u64, bool, String) {
     if line.is_empty() {
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         let lines: Vec<&str> = text.lines().filter(|line| !line.is_empty()).take(3).collect();
-        line = format!("seed {}: {}", run.seed, lines.join(" "));
+        let tag = if text.contains("panicked at") { Checker::Invariant.tag() } else { String::new() };
+        line = format!("seed {}: {tag} {}", run.seed, lines.join(" "));
     }
     (run.seed, output.status.success(), line)
 }
@@ -278,18 +274,23 @@ fn is_detected(name: &str) -> bool {
     let mutation = mutations::find(name).expect("the name was checked while parsing");
     let mut detected = None;
     let mut tried = 0;
-    run_seeds(mutation.candidate_seeds(), Some(name), |seed, passed, line| {
+    run_seeds(mutation.candidate_seeds(), Some(name), |_, passed, line| {
         tried += usize::from(detected.is_none());
         if !passed && detected.is_none() {
-            detected = Some((seed, line.to_owned()));
+            detected = Some(line.to_owned());
         }
         !passed
     });
-    match &detected {
-        Some((seed, line)) => println!("{name}: detected in run {tried} of {}, seed {seed}: {line}", mutation.seeds),
-        None => println!("{name}: NOT detected in {} runs", mutation.seeds),
+    let Some(line) = detected else {
+        println!("{name}: NOT detected in {} runs", mutation.seeds);
+        return false;
+    };
+    let is_expected = mutation.checkers.iter().any(|checker| line.contains(&checker.tag()));
+    match is_expected {
+        true => println!("{name}: detected in run {tried} of {}, {line}", mutation.seeds),
+        false => println!("{name}: expected a report of {:?}, but ANOTHER checker fired: {line}", mutation.checkers),
     }
-    detected.is_some()
+    is_expected
 }
 
 fn seconds(duration: Duration) -> f64 {

@@ -19,7 +19,7 @@ use protocol::messages::{
 };
 use protocol::time::Now;
 
-use crate::checkers::Checkers;
+use crate::checkers::{Checker, Checkers};
 use crate::client::{ClientRequest, MetadataCache, PARTITIONS, Reply, decoded, frame};
 use crate::coordinators::{CoordinatorFinder, GROUP, OFFSETS_TOPIC, partition_of};
 
@@ -299,7 +299,7 @@ impl Membership {
             | ErrorCode::CoordinatorNotAvailable
             | ErrorCode::NotCoordinator
             | ErrorCode::UnreleasedInstanceId => {}
-            code => checkers.violation(format!("{} of {} was refused: {code}", self.owner, self.group)),
+            code => checkers.violation(Checker::Groups, format!("{} of {} was refused: {code}", self.owner, self.group)),
         }
         Err(code.to_string())
     }

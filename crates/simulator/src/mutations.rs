@@ -1,8 +1,9 @@
-//! Deliberate bugs that test the checkers. Some checker must detect each of them within its number
-//! of seeds.
+//! Deliberate bugs that test the checkers. Each bug names the checker that must report it within its number of seeds. A
+//! report of any other checker fails the test, because it would hide that the named one is blind.
 
 use broker::PlantedFaults;
 
+use crate::checkers::Checker;
 use crate::drills::Drill;
 use crate::plan::{Extra, Plan};
 
@@ -13,15 +14,27 @@ pub struct Mutation {
     /// One of this many selected runs, starting at seed 1, must fail.
     pub seeds: usize,
     pub plant: fn(&mut PlantedFaults),
+    /// The first violation must come from one of these.
+    pub checkers: &'static [Checker],
+    /// These checkers notice a side effect of the planted code, and are switched off.
+    pub ignored: &'static [Checker],
 }
 
 impl Mutation {
     const fn new(name: &'static str, seeds: usize, plant: fn(&mut PlantedFaults)) -> Self {
-        Mutation { name, selects: |_| true, seeds, plant }
+        Mutation { name, selects: |_| true, seeds, plant, checkers: &[], ignored: &[] }
     }
 
-    const fn of(selects: fn(&Plan) -> bool, name: &'static str, seeds: usize, plant: fn(&mut PlantedFaults)) -> Self {
-        Mutation { name, selects, seeds, plant }
+    const fn in_runs(self, selects: fn(&Plan) -> bool) -> Self {
+        Mutation { selects, ..self }
+    }
+
+    const fn reported_by(self, checkers: &'static [Checker]) -> Self {
+        Mutation { checkers, ..self }
+    }
+
+    const fn ignoring(self, ignored: &'static [Checker]) -> Self {
+        Mutation { ignored, ..self }
     }
 
     /// The seeds of the runs that should detect the bug.
@@ -37,96 +50,116 @@ const GROUPS: fn(&Plan) -> bool = |plan| plan.extra == Extra::Groups;
 const LOOP: fn(&Plan) -> bool = |plan| plan.extra == Extra::Loop;
 const SHARE: fn(&Plan) -> bool = |plan| plan.extra == Extra::Share;
 
+/// The loss of a committed record shows in the producer's next batch or in a consumer's position, whichever comes first.
+const LOST_RECORDS: &[Checker] = &[Checker::Producer, Checker::Consumer];
+
 pub const MUTATIONS: &[Mutation] = &[
-    Mutation::new("high-watermark-ignores-isr", 20, |m| m.replication.high_watermark_ignores_isr = true),
-    Mutation::new("acknowledge-before-replication", 20, |m| m.replication.acknowledge_before_replication = true),
-    Mutation::new("truncate-to-high-watermark", 20, |m| m.replication.truncate_to_high_watermark = true),
-    Mutation::new("join-isr-without-catching-up", 120, |m| m.replication.join_isr_without_catching_up = true),
-    Mutation::new("ignore-divergence", 40, |m| m.replication.ignore_divergence = true),
-    Mutation::new("accept-duplicates", 20, |m| m.replication.accept_duplicates = true),
-    Mutation::new("ignore-flush-messages", 60, |m| m.ignore_flush_messages = true),
-    Mutation::of(PLAIN_LOGS, "scrub-ignores-epochs", 30, |m| m.scrub_ignores_epochs = true),
-    Mutation::of(PLAIN_LOGS, "serve-damaged-ranges", 30, |m| m.serve_damaged_ranges = true),
-    Mutation::new("write-under-lock", 1, |m| m.write_under_lock = true),
-    Mutation::new("vote-not-persisted", 200, |m| m.raft.vote_not_persisted = true),
-    Mutation::new("vote-ignores-log", 40, |m| m.raft.vote_ignores_log = true),
-    Mutation::new("ack-before-flush", 400, |m| m.raft.ack_before_flush = true),
-    Mutation::new("commit-without-majority", 40, |m| m.raft.commit_without_majority = true),
-    Mutation::of(TRANSACTIONS, "read-open-transactions", 10, |m| m.replication.read_open_transactions = true),
-    Mutation::of(TRANSACTIONS, "answer-ends-early", 100, |m| m.transactions.answer_ends_early = true),
-    Mutation::of(TRANSACTIONS, "complete-without-markers", 20, |m| {
-        m.transactions.complete_without_markers = true;
-    }),
-    Mutation::of(TRANSACTIONS, "accept-fenced-producers", 20, |m| m.transactions.accept_fenced_producers = true),
-    Mutation::of(TRANSACTIONS, "forget-prepared", 40, |m| m.transactions.forget_prepared = true),
-    Mutation::of(GROUPS, "share-partitions", 20, |m| m.groups.share_partitions = true),
-    Mutation::of(GROUPS, "answer-commits-early", 40, |m| m.groups.answer_commits_early = true),
-    Mutation::of(Plan::has_streams, "share-tasks", 12, |m| m.groups.share_tasks = true),
-    Mutation::of(GROUPS, "load-to-high-watermark", 40, |m| m.runtime.load_to_high_watermark = true),
-    Mutation::of(LOOP, "lose-transactional-offsets", 20, |m| m.groups.lose_transactional_offsets = true),
-    Mutation::of(LOOP, "tell-unstable-offsets", 40, |m| m.groups.return_unstable_offsets = true),
-    Mutation::of(SHARE, "expire-locks-early", 10, |m| m.share_partitions.expire_locks_early = true),
-    Mutation::of(SHARE, "skip-stored-gaps", 20, |m| m.share_partitions.skip_stored_gaps = true),
-    Mutation::of(SHARE, "skip-dead-letters", 5, |m| m.share_partitions.skip_dead_letters = true),
-    Mutation::of(SHARE, "skip-share-updates", 20, |m| m.share_state.skip_updates = true),
-    Mutation::of(SHARE, "prune-live-snapshots", 10, |m| m.share_state.prune_live_snapshots = true),
-    Mutation::of(Plan::replaces_brokers, "replace-after-return", 24, |m| m.replacement.keep_timer = true),
-    Mutation::of(Plan::replaces_brokers, "replace-many-brokers", 8, |m| m.replacement.ignore_max_brokers = true),
-    Mutation::of(Plan::has_authorizer, "written-is-heard", 20, |m| m.raft.written_counts_as_known = true),
-    Mutation::of(
-        |plan| plan.drill() == Some(Drill::Freeze),
-        "keep-sick-leaders",
-        5,
-        |m| {
-            m.evacuation.keep_sick_leaders = true;
-        },
-    ),
-    Mutation::of(
-        |plan| plan.drill() == Some(Drill::TwoFreeze),
-        "trust-any-witness",
-        20,
-        |m| {
-            m.evacuation.trust_any_witness = true;
-        },
-    ),
-    Mutation::of(
-        |plan| plan.drill() == Some(Drill::SecondFreeze),
-        "evict-below-minimum",
-        5,
-        |m| {
-            m.evacuation.ignore_isr_minimum = true;
-        },
-    ),
-    Mutation::of(
-        |plan| plan.drill() == Some(Drill::FlappingCut),
-        "return-at-once",
-        5,
-        |m| m.evacuation.skip_hold = true,
-    ),
-    Mutation::of(
-        |plan| plan.drill() == Some(Drill::AllFreeze),
-        "accuse-after-own-stall",
-        20,
-        |m| {
-            m.health.ignore_own_stall = true;
-        },
-    ),
-    Mutation::of(
-        |plan| plan.drill() == Some(Drill::AllDisksSlow),
-        "accuse-equally-slow-disk",
-        10,
-        |m| {
-            m.health.ignore_own_disk = true;
-        },
-    ),
-    Mutation::of(
-        |plan| plan.drill() == Some(Drill::Isolate),
-        "keep-clients-waiting",
-        10,
-        |m| {
-            m.health.keep_clients_waiting = true;
-        },
-    ),
+    Mutation::new("high-watermark-ignores-isr", 20, |m| m.replication.high_watermark_ignores_isr = true)
+        .reported_by(LOST_RECORDS),
+    Mutation::new("acknowledge-before-replication", 20, |m| m.replication.acknowledge_before_replication = true)
+        .reported_by(&[Checker::Producer]),
+    // The planted code also truncates on the request thread, which would end every run before a record is lost.
+    Mutation::new("truncate-to-high-watermark", 20, |m| m.replication.truncate_to_high_watermark = true)
+        .reported_by(LOST_RECORDS)
+        .ignoring(&[Checker::Blocking]),
+    Mutation::new("join-isr-without-catching-up", 120, |m| m.replication.join_isr_without_catching_up = true)
+        .reported_by(LOST_RECORDS),
+    // The follower never rejoins the ISR. A drill waits for that itself.
+    Mutation::new("ignore-divergence", 40, |m| m.replication.ignore_divergence = true)
+        .reported_by(&[Checker::Drill, Checker::Liveness]),
+    Mutation::new("accept-duplicates", 20, |m| m.replication.accept_duplicates = true)
+        .reported_by(&[Checker::Acknowledged]),
+    Mutation::new("ignore-flush-messages", 60, |m| m.ignore_flush_messages = true).reported_by(&[Checker::Producer]),
+    Mutation::new("scrub-ignores-epochs", 30, |m| m.scrub_ignores_epochs = true)
+        .in_runs(PLAIN_LOGS)
+        .reported_by(&[Checker::Scrub]),
+    Mutation::new("serve-damaged-ranges", 30, |m| m.serve_damaged_ranges = true)
+        .in_runs(PLAIN_LOGS)
+        .reported_by(&[Checker::Scrub]),
+    Mutation::new("write-under-lock", 1, |m| m.write_under_lock = true).reported_by(&[Checker::Blocking]),
+    Mutation::new("vote-not-persisted", 200, |m| m.raft.vote_not_persisted = true).reported_by(&[Checker::Leaders]),
+    Mutation::new("vote-ignores-log", 40, |m| m.raft.vote_ignores_log = true).reported_by(&[Checker::Quorum]),
+    Mutation::new("ack-before-flush", 400, |m| m.raft.ack_before_flush = true).reported_by(&[Checker::Quorum]),
+    Mutation::new("commit-without-majority", 40, |m| m.raft.commit_without_majority = true)
+        .reported_by(&[Checker::Quorum]),
+    Mutation::new("read-open-transactions", 10, |m| m.replication.read_open_transactions = true)
+        .in_runs(TRANSACTIONS)
+        .reported_by(&[Checker::Transactions]),
+    Mutation::new("answer-ends-early", 100, |m| m.transactions.answer_ends_early = true)
+        .in_runs(TRANSACTIONS)
+        .reported_by(&[Checker::Transactions]),
+    Mutation::new("complete-without-markers", 20, |m| m.transactions.complete_without_markers = true)
+        .in_runs(TRANSACTIONS)
+        .reported_by(&[Checker::Liveness]),
+    Mutation::new("accept-fenced-producers", 20, |m| m.transactions.accept_fenced_producers = true)
+        .in_runs(TRANSACTIONS)
+        .reported_by(&[Checker::Transactions]),
+    Mutation::new("forget-prepared", 40, |m| m.transactions.forget_prepared = true)
+        .in_runs(TRANSACTIONS)
+        .reported_by(&[Checker::Liveness]),
+    Mutation::new("share-partitions", 20, |m| m.groups.share_partitions = true)
+        .in_runs(GROUPS)
+        .reported_by(&[Checker::Invariant]),
+    Mutation::new("answer-commits-early", 40, |m| m.groups.answer_commits_early = true)
+        .in_runs(GROUPS)
+        .reported_by(&[Checker::Groups]),
+    Mutation::new("share-tasks", 12, |m| m.groups.share_tasks = true)
+        .in_runs(Plan::has_streams)
+        .reported_by(&[Checker::Groups]),
+    Mutation::new("load-to-high-watermark", 40, |m| m.runtime.load_to_high_watermark = true)
+        .in_runs(GROUPS)
+        .reported_by(&[Checker::Groups]),
+    Mutation::new("lose-transactional-offsets", 20, |m| m.groups.lose_transactional_offsets = true)
+        .in_runs(LOOP)
+        .reported_by(&[Checker::Groups]),
+    Mutation::new("tell-unstable-offsets", 40, |m| m.groups.return_unstable_offsets = true)
+        .in_runs(LOOP)
+        .reported_by(&[Checker::Pipeline]),
+    Mutation::new("expire-locks-early", 10, |m| m.share_partitions.expire_locks_early = true)
+        .in_runs(SHARE)
+        .reported_by(&[Checker::Share]),
+    Mutation::new("skip-stored-gaps", 20, |m| m.share_partitions.skip_stored_gaps = true)
+        .in_runs(SHARE)
+        .reported_by(&[Checker::Liveness]),
+    Mutation::new("skip-dead-letters", 5, |m| m.share_partitions.skip_dead_letters = true)
+        .in_runs(SHARE)
+        .reported_by(&[Checker::Liveness]),
+    Mutation::new("skip-share-updates", 20, |m| m.share_state.skip_updates = true)
+        .in_runs(SHARE)
+        .reported_by(&[Checker::Share]),
+    Mutation::new("prune-live-snapshots", 10, |m| m.share_state.prune_live_snapshots = true)
+        .in_runs(SHARE)
+        .reported_by(&[Checker::Share]),
+    Mutation::new("replace-after-return", 24, |m| m.replacement.keep_timer = true)
+        .in_runs(Plan::replaces_brokers)
+        .reported_by(&[Checker::Replacements]),
+    Mutation::new("replace-many-brokers", 8, |m| m.replacement.ignore_max_brokers = true)
+        .in_runs(Plan::replaces_brokers)
+        .reported_by(&[Checker::Replacements]),
+    Mutation::new("written-is-heard", 20, |m| m.raft.written_counts_as_known = true)
+        .in_runs(Plan::has_authorizer)
+        .reported_by(&[Checker::Acls]),
+    Mutation::new("keep-sick-leaders", 5, |m| m.evacuation.keep_sick_leaders = true)
+        .in_runs(|plan| plan.drill() == Some(Drill::Freeze))
+        .reported_by(&[Checker::Drill]),
+    Mutation::new("trust-any-witness", 20, |m| m.evacuation.trust_any_witness = true)
+        .in_runs(|plan| plan.drill() == Some(Drill::TwoFreeze))
+        .reported_by(&[Checker::Evacuations]),
+    Mutation::new("evict-below-minimum", 5, |m| m.evacuation.ignore_isr_minimum = true)
+        .in_runs(|plan| plan.drill() == Some(Drill::SecondFreeze))
+        .reported_by(&[Checker::Evacuations]),
+    Mutation::new("return-at-once", 5, |m| m.evacuation.skip_hold = true)
+        .in_runs(|plan| plan.drill() == Some(Drill::FlappingCut))
+        .reported_by(&[Checker::Drill]),
+    Mutation::new("accuse-after-own-stall", 20, |m| m.health.ignore_own_stall = true)
+        .in_runs(|plan| plan.drill() == Some(Drill::AllFreeze))
+        .reported_by(&[Checker::Drill]),
+    Mutation::new("accuse-equally-slow-disk", 10, |m| m.health.ignore_own_disk = true)
+        .in_runs(|plan| plan.drill() == Some(Drill::AllDisksSlow))
+        .reported_by(&[Checker::Drill]),
+    Mutation::new("keep-clients-waiting", 10, |m| m.health.keep_clients_waiting = true)
+        .in_runs(|plan| plan.drill() == Some(Drill::Isolate))
+        .reported_by(&[Checker::Drill]),
 ];
 
 pub fn find(name: &str) -> Option<&'static Mutation> {

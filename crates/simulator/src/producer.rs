@@ -9,8 +9,8 @@ use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::time::Now;
 use protocol::wire::Records;
 
-use crate::checkers::Checkers;
 use crate::checkers::compacted::key_of;
+use crate::checkers::{Checker, Checkers};
 use crate::client::{ClientRequest, MetadataCache, TOPIC, To, accept, decoded, frame};
 use crate::simulation::NODES;
 
@@ -128,8 +128,10 @@ impl Producer {
             error => {
                 // All earlier batches were acknowledged, so this one cannot be out of order.
                 let first = self.batch.as_ref().map(|batch| batch.values[0].clone());
-                checkers
-                    .violation(format!("the batch of {first:?} for partition {} was refused: {error}", self.partition));
+                checkers.violation(
+                    Checker::Producer,
+                    format!("the batch of {first:?} for partition {} was refused: {error}", self.partition),
+                );
                 return Err(error.to_string());
             }
         }

@@ -11,7 +11,7 @@ use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use protocol::messages::fetch_response::PartitionData;
 use protocol::records::{Batches, ControlRecordType, Scratch};
 
-use crate::checkers::Checkers;
+use crate::checkers::{Checker, Checkers};
 use crate::client::{ClientRequest, MetadataCache, OUTPUT, Reply, To, decoded, frame};
 
 pub const FETCH_VERSION: i16 = 17;
@@ -123,7 +123,10 @@ impl Reader {
             ErrorCode::None => {}
             error @ ErrorCode::OffsetOutOfRange => {
                 let (topic, partition, position) = (self.topic, self.partition, self.position);
-                checkers.violation(format!("offset {position} of {topic}-{partition} was readable and is gone"));
+                checkers.violation(
+                    Checker::Consumer,
+                    format!("offset {position} of {topic}-{partition} was readable and is gone"),
+                );
                 return Err(error.to_string());
             }
             error => return Err(error.to_string()),
@@ -140,7 +143,10 @@ impl Reader {
                 continue;
             }
             if offset >= part.last_stable_offset {
-                checkers.violation(format!("{value} at {offset} was read beyond {}", part.last_stable_offset));
+                checkers.violation(
+                    Checker::Consumer,
+                    format!("{value} at {offset} was read beyond {}", part.last_stable_offset),
+                );
             }
             checkers.transactions.on_read_committed(place, offset, &value);
             if self.topic == OUTPUT {

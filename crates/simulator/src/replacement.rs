@@ -6,6 +6,7 @@ use std::ops::Range;
 use broker::Node;
 use metadata::image::Partition;
 
+use crate::checkers::Checker;
 use crate::checkers::replacements::Replacements;
 use crate::client::{Role, TOPIC};
 use crate::simulation::RECOVERY_MS;
@@ -125,7 +126,7 @@ impl Run<'_> {
         while self.world.checkers.violations.is_empty() && !holds(self) {
             let world = &mut *self.world;
             if world.now.mono_ms >= until_ms {
-                return world.checkers.violation(format!("it never happens that {what}"));
+                return world.checkers.violation(Checker::Liveness, format!("it never happens that {what}"));
             }
             world.run_until(world.now.mono_ms + STEP_MS);
             for node in world.hosts.values().filter_map(|host| host.node.as_ref()) {

@@ -6,10 +6,12 @@ use std::collections::BTreeMap;
 use broker::{Node, PlantedFaults};
 
 use crate::bit_flips;
+use crate::checkers::{Checker, Violations};
 use crate::client::{Client, PARTITIONS, Role, TOPIC};
 use crate::drills;
 use crate::faults::Faults;
 use crate::membership::{Protocol, streams};
+use crate::mutations::Mutation;
 use crate::plan::{LOOP_GROUP, Plan};
 use crate::replacement;
 use crate::share;
@@ -24,7 +26,7 @@ const STEADY_MS: i64 = 5_000;
 const CHECK_INTERVAL_MS: i64 = 500;
 
 pub struct Outcome {
-    pub violations: Vec<String>,
+    pub violations: Violations,
     pub digest: u64,
     pub events: u64,
     pub acknowledged: usize,
@@ -34,11 +36,16 @@ pub struct Outcome {
     pub sim_ms: i64,
 }
 
-pub fn run(seed: u64, planted: PlantedFaults, is_printed: bool) -> Outcome {
+pub fn run(seed: u64, mutation: Option<&Mutation>, is_printed: bool) -> Outcome {
+    let mut planted = PlantedFaults::default();
+    if let Some(mutation) = mutation {
+        (mutation.plant)(&mut planted);
+    }
     let plan = Plan::of(seed);
     let nodes = if plan.replaces_brokers() { replacement::NODES } else { NODES };
     let mut world = World::new(seed, nodes, planted);
     world.trace.is_printed = is_printed;
+    world.checkers.violations.ignore(mutation.map_or(&[], |mutation| mutation.ignored));
     world.net.delay_ms = (0, 1 + world.rng.i64(0..15));
     world.flush_ms = (0, 1 + world.rng.i64(0..15));
     for id in 1..=nodes {
@@ -114,7 +121,9 @@ pub fn wait_for_acls(world: &mut World) {
     let is_set_up = |client: &Client| matches!(&client.role, Role::AclAdmin(acl_admin) if acl_admin.is_set_up());
     while !world.clients.iter().any(is_set_up) && world.checkers.violations.is_empty() {
         if world.now.mono_ms >= until {
-            return world.checkers.violation(format!("{STARTUP_MS} ms after the start the ACLs are not set up"));
+            return world
+                .checkers
+                .violation(Checker::Liveness, format!("{STARTUP_MS} ms after the start the ACLs are not set up"));
         }
         world.run_until(world.now.mono_ms + 10);
     }
@@ -125,7 +134,9 @@ pub fn begin(world: &mut World) {
     let until = world.now.mono_ms + STARTUP_MS;
     while acknowledged(world) < 10 && world.checkers.violations.is_empty() {
         if world.now.mono_ms >= until {
-            return world.checkers.violation(format!("{STARTUP_MS} ms after the start no write is acknowledged"));
+            return world
+                .checkers
+                .violation(Checker::Liveness, format!("{STARTUP_MS} ms after the start no write is acknowledged"));
         }
         world.run_until(world.now.mono_ms + 100);
     }
@@ -137,7 +148,10 @@ fn check_latency_is_tolerated(world: &mut World) {
     let before = world.disconnects;
     world.run_until(world.now.mono_ms + STEADY_MS);
     if world.disconnects > before {
-        world.checkers.violation(format!("{} connections were dropped without a fault", world.disconnects - before));
+        world.checkers.violation(
+            Checker::Liveness,
+            format!("{} connections were dropped without a fault", world.disconnects - before),
+        );
     }
 }
 
@@ -160,7 +174,7 @@ fn recover(world: &mut World, recovery_ms: i64) {
     world.wake_clients();
     while let Some(missing) = find_unfinished(world) {
         if world.now.mono_ms >= until {
-            world.checkers.violation(format!("{recovery_ms} ms after the last fault: {missing}"));
+            world.checkers.violation(Checker::Liveness, format!("{recovery_ms} ms after the last fault: {missing}"));
             return;
         }
         world.run_until(world.now.mono_ms + CHECK_INTERVAL_MS);

@@ -17,8 +17,8 @@ use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::time::Now;
 use protocol::wire::Records;
 
-use crate::checkers::Checkers;
 use crate::checkers::transactions::{ProducerIncarnation, TransactionNumber};
+use crate::checkers::{Checker, Checkers};
 use crate::client::{ClientRequest, MetadataCache, Reply, To, decoded, frame};
 use crate::coordinators::{CoordinatorFinder, GROUP, TRANSACTION};
 
@@ -351,7 +351,10 @@ impl TransactionalProducer {
                     | ErrorCode::StaleMemberEpoch
             );
         if !is_fenced && !is_of_group && checkers.transactions.is_surely_open(number) {
-            checkers.violation(format!("{number:?} of {} is open, but {step:?} was refused: {code}", self.id));
+            checkers.violation(
+                Checker::Transactions,
+                format!("{number:?} of {} is open, but {step:?} was refused: {code}", self.id),
+            );
         }
         if is_fenced || is_end {
             checkers.transactions.on_abandoned(number);

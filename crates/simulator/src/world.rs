@@ -11,7 +11,7 @@ use metadata::health::explicit_session_ms;
 use protocol::time::Now;
 use storage::mem::{FSYNC, MemDisk};
 
-use crate::checkers::{Checkers, compacted};
+use crate::checkers::{Checker, Checkers, compacted};
 use crate::client::{Action, Client};
 use crate::coordinators::COORDINATORS;
 use crate::forbidden;
@@ -298,7 +298,7 @@ impl World {
         let (done, waited) = host.disk.serve(|| what(node));
         let is_metadata = waited.iter().any(|waited| waited.contains(METADATA_LOG));
         if let Some(waited) = waited.into_iter().find(|waited| !is_metadata || waited.starts_with(FSYNC)) {
-            self.checkers.violation(format!("node {id} blocks its request thread on {waited}"));
+            self.checkers.violation(Checker::Blocking, format!("node {id} blocks its request thread on {waited}"));
         }
         Some(done)
     }
@@ -324,7 +324,7 @@ impl World {
                 self.execute(id, effect);
             }
             if round == TURNS_MAX {
-                self.checkers.violation(format!("node {id} never becomes idle"));
+                self.checkers.violation(Checker::Liveness, format!("node {id} never becomes idle"));
                 return;
             }
         }
@@ -374,7 +374,7 @@ impl World {
             let status = node.status();
             compacted::check(&status, &host.disk, acknowledged, violations);
             if self.compactions == 0 && compacted::has_work_for_cleaner(&status, &host.disk) {
-                violations.push("the log cleaner never ran".to_owned());
+                violations.report(Checker::Compacted, "the log cleaner never ran".to_owned());
             }
         }
     }
@@ -590,7 +590,7 @@ impl World {
             Effect::Run { id: work_id, work } => self.start_work(id, incarnation, work_id, work),
             Effect::Stopped => self.kill(id),
             Effect::Fatal { message } => {
-                self.checkers.violation(format!("node {id} stopped with a fatal error: {message}"));
+                self.checkers.violation(Checker::Liveness, format!("node {id} stopped with a fatal error: {message}"));
                 self.kill(id);
             }
         }
@@ -648,7 +648,7 @@ impl World {
         host.not_before_ms = 0;
         match Node::start_with(host.config.clone(), Arc::new(host.disk.clone()), seed, planted, now) {
             Ok(node) => host.node = Some(node),
-            Err(error) => self.checkers.violation(format!("node {id} does not start: {error}")),
+            Err(error) => self.checkers.violation(Checker::Liveness, format!("node {id} does not start: {error}")),
         }
         self.note(&format!("start {id}"));
         self.touched.insert(id);

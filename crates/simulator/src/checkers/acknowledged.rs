@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::compacted::key_of;
+use super::{Checker, Violations};
 
 struct Acknowledgement {
     partition: i32,
@@ -22,9 +23,9 @@ pub struct Acknowledged {
 }
 
 impl Acknowledged {
-    pub fn on_producer_id(&mut self, id: i64, violations: &mut Vec<String>) {
+    pub fn on_producer_id(&mut self, id: i64, violations: &mut Violations) {
         if !self.producer_ids.insert(id) {
-            violations.push(format!("producer id {id} was assigned twice"));
+            violations.report(Checker::Acknowledged, format!("producer id {id} was assigned twice"));
         }
     }
 
@@ -40,16 +41,22 @@ impl Acknowledged {
         offset: i64,
         epoch: i32,
         value: String,
-        violations: &mut Vec<String>,
+        violations: &mut Violations,
     ) {
         if offset != position && !(self.is_compacted && offset > position) {
-            violations.push(format!("partition {partition} continues at {offset}, expected {position}"));
+            violations.report(
+                Checker::Acknowledged,
+                format!("partition {partition} continues at {offset}, expected {position}"),
+            );
         }
         match self.read.get(&(partition, offset)) {
-            Some(before) if before.1 != value || before.0 != epoch => violations.push(format!(
-                "partition {partition} offset {offset} was {:?} of epoch {} and is {value:?} of epoch {epoch}",
-                before.1, before.0
-            )),
+            Some(before) if before.1 != value || before.0 != epoch => violations.report(
+                Checker::Acknowledged,
+                format!(
+                    "partition {partition} offset {offset} was {:?} of epoch {} and is {value:?} of epoch {epoch}",
+                    before.1, before.0
+                ),
+            ),
             Some(_) => {}
             None => drop(self.read.insert((partition, offset), (epoch, value))),
         }
@@ -82,7 +89,7 @@ impl Acknowledged {
     }
 
     /// Runs the final checks. Call it after everything has been read.
-    pub fn finish(&self, violations: &mut Vec<String>) {
+    pub fn finish(&self, violations: &mut Violations) {
         let mut places: BTreeMap<&str, Vec<(i32, i64)>> = BTreeMap::new();
         let mut last_of: BTreeMap<(i32, &str), u64> = BTreeMap::new();
         for ((partition, offset), (_, value)) in &self.read {
@@ -91,14 +98,16 @@ impl Acknowledged {
             let number: u64 = number.parse().unwrap_or(0);
             match last_of.insert((*partition, producer), number) {
                 Some(last) if last >= number => {
-                    violations
-                        .push(format!("{producer}:{number} comes after {producer}:{last} in partition {partition}"));
+                    violations.report(
+                        Checker::Acknowledged,
+                        format!("{producer}:{number} comes after {producer}:{last} in partition {partition}"),
+                    );
                 }
                 _ => {}
             }
         }
         for (value, places) in places.iter().filter(|(_, places)| places.len() > 1) {
-            violations.push(format!("{value} exists {} times: {places:?}", places.len()));
+            violations.report(Checker::Acknowledged, format!("{value} exists {} times: {places:?}", places.len()));
         }
         for batch in &self.batches {
             for (i, value) in batch.values.iter().enumerate() {
@@ -106,9 +115,15 @@ impl Acknowledged {
                 let expected = batch.offset.map(|offset| (batch.partition, offset + i as i64));
                 match (found, expected) {
                     (None, _) if self.is_superseded(batch.partition, value) => {}
-                    (None, _) => violations.push(format!("{value} was acknowledged at {expected:?} and is missing")),
+                    (None, _) => violations.report(
+                        Checker::Acknowledged,
+                        format!("{value} was acknowledged at {expected:?} and is missing"),
+                    ),
                     (Some(at), Some(expected)) if *at != expected => {
-                        violations.push(format!("{value} was acknowledged at {expected:?} and is at {at:?}"));
+                        violations.report(
+                            Checker::Acknowledged,
+                            format!("{value} was acknowledged at {expected:?} and is at {at:?}"),
+                        );
                     }
                     _ => {}
                 }

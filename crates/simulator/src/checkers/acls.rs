@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 
 use broker::NodeStatus;
 
+use super::{Checker, Violations};
+
 /// A node that was impaired this shortly before a change may still count as unreachable.
 const RECOVERY_MS: i64 = 200;
 
@@ -110,13 +112,16 @@ impl Acls {
     }
 
     /// That request was acknowledged.
-    pub fn on_change_acknowledged(&mut self, toggle: usize, violations: &mut Vec<String>) {
+    pub fn on_change_acknowledged(&mut self, toggle: usize, violations: &mut Violations) {
         let offset = self.highest_applied();
         let change = self.toggles[toggle].last_mut().expect("a change was requested");
         let mut awaited = Vec::new();
         for (id, known) in self.nodes.iter().filter(|(_, known)| known.impaired_ms + RECOVERY_MS < change.sent_ms) {
             if known.applied <= change.sent_offset {
-                violations.push(format!("a change of toggle {toggle} was acknowledged before node {id} replayed it"));
+                violations.report(
+                    Checker::Acls,
+                    format!("a change of toggle {toggle} was acknowledged before node {id} replayed it"),
+                );
             }
             awaited.push((*id, known.incarnation));
         }
@@ -142,7 +147,7 @@ impl Acls {
         expectation: &Expectation,
         allowed: Vec<bool>,
         sent_ms: i64,
-        violations: &mut Vec<String>,
+        violations: &mut Violations,
     ) {
         let (node, incarnation) = expectation.process;
         // Skip the check if the node has restarted since the request.
@@ -152,7 +157,7 @@ impl Acls {
             let from = expectation.changes[toggle].max(*last_applied);
             match self.toggles[toggle][from..].iter().position(|change| change.is_allowed == *is_allowed) {
                 Some(after) => *last_applied = from + after,
-                None => violations.push(format!(
+                None => violations.report(Checker::Acls, format!(
                     "node {node} decided allowed={is_allowed} for toggle {toggle} at {sent_ms}, which change {from} had superseded"
                 )),
             }

@@ -9,6 +9,7 @@ use protocol::records::{Batches, Scratch};
 use storage::mem::MemDisk;
 
 use super::acknowledged::Acknowledged;
+use super::{Checker, Violations};
 use crate::client::TOPIC;
 
 const KEYS_PER_PRODUCER: u64 = 5;
@@ -21,7 +22,7 @@ pub fn key_of(value: &str) -> Option<(String, u64)> {
 }
 
 /// Call this after every record is acknowledged and fully replicated.
-pub fn check(status: &NodeStatus, disk: &MemDisk, acknowledged: &Acknowledged, violations: &mut Vec<String>) {
+pub fn check(status: &NodeStatus, disk: &MemDisk, acknowledged: &Acknowledged, violations: &mut Violations) {
     let partitions = status.broker.iter().flat_map(|broker| &broker.partitions);
     for partition in partitions.filter(|partition| partition.topic == TOPIC) {
         let found = latest(partition, disk);
@@ -29,7 +30,8 @@ pub fn check(status: &NodeStatus, disk: &MemDisk, acknowledged: &Acknowledged, v
         for (key, number) in acknowledged.latest_by_key(partition.partition) {
             match found.get(&key) {
                 Some(actual) if *actual == number => {}
-                actual => violations.push(format!("{name} with {actual:?} for key {key}, expected {number}")),
+                actual => violations
+                    .report(Checker::Compacted, format!("{name} with {actual:?} for key {key}, expected {number}")),
             }
         }
     }

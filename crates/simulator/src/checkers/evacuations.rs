@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use broker::{Node, NodeStatus};
 use chronicle::{EventKind, Recording, evacuation};
 
+use super::{Checker, Violations};
+
 /// The evidence of a fault can outlast it by a probe's timeout and a reconnection.
 const AFTERMATH_MS: i64 = 7_000;
 /// `min.insync.replicas` in all runs.
@@ -28,7 +30,7 @@ impl Evacuations {
     }
 
     /// Checks the evacuations that the node has begun in this turn.
-    pub fn check(&mut self, node: &Node, status: &NodeStatus, now_ms: i64, violations: &mut Vec<String>) {
+    pub fn check(&mut self, node: &Node, status: &NodeStatus, now_ms: i64, violations: &mut Violations) {
         let before = self.counts.insert(status.node_id, status.health.evacuations).unwrap_or(0);
         let new = status.health.evacuations.saturating_sub(before);
         if new == 0 {
@@ -39,7 +41,9 @@ impl Evacuations {
         events.retain(|event| matches!(event.kind, EventKind::Evacuated { hold_ms: 0.., .. }));
         for event in events.iter().rev().take(new as usize) {
             let EventKind::Evacuated { broker, symptom, ms, witnesses, .. } = &event.kind else { continue };
-            let mut fail = |why: &str| violations.push(format!("broker {broker} was evacuated ({symptom}) {why}"));
+            let mut fail = |why: &str| {
+                violations.report(Checker::Evacuations, format!("broker {broker} was evacuated ({symptom}) {why}"))
+            };
             if self.impaired_ms.get(broker).is_none_or(|at_ms| now_ms - at_ms > AFTERMATH_MS) {
                 fail("without a fault");
             }
@@ -53,7 +57,7 @@ impl Evacuations {
     }
 
     /// Checks the ISRs that evacuations have left behind.
-    pub fn check_evictions(&self, recordings: &[Recording], violations: &mut Vec<String>) {
+    pub fn check_evictions(&self, recordings: &[Recording], violations: &mut Violations) {
         let events = || recordings.iter().flat_map(|recording| &recording.events);
         for decision in events() {
             let EventKind::Decided { first, last, cause, .. } = &decision.kind else { continue };
@@ -68,9 +72,10 @@ impl Evacuations {
                 };
                 let may_shrink = isr.len() >= ISR_MIN && self.explicit_session_ms.is_none();
                 if *unclean || (isr.len() < isr_before.len() && !may_shrink) {
-                    violations.push(format!(
-                        "an evacuation took the ISR of {topic}-{partition} from {isr_before:?} to {isr:?}"
-                    ));
+                    violations.report(
+                        Checker::Evacuations,
+                        format!("an evacuation took the ISR of {topic}-{partition} from {isr_before:?} to {isr:?}"),
+                    );
                 }
             }
         }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use broker::NodeStatus;
 
+use super::{Checker, Violations};
+
 #[derive(Default)]
 pub struct Leaders {
     quorum: BTreeMap<i32, i32>,
@@ -17,13 +19,14 @@ impl Leaders {
         self.partitions.range(first..=last).next_back().map(|(_, leader)| *leader)
     }
 
-    pub fn check(&mut self, status: &NodeStatus, violations: &mut Vec<String>) {
+    pub fn check(&mut self, status: &NodeStatus, violations: &mut Violations) {
         let id = status.node_id;
         if status.quorum.is_leader {
             let epoch = status.quorum.epoch;
             let known = *self.quorum.entry(epoch).or_insert(id);
             if known != id {
-                violations.push(format!("epoch {epoch} of the quorum has two leaders, {known} and {id}"));
+                violations
+                    .report(Checker::Leaders, format!("epoch {epoch} of the quorum has two leaders, {known} and {id}"));
             }
         }
         let partitions = status.broker.iter().flat_map(|broker| &broker.partitions);
@@ -32,7 +35,10 @@ impl Leaders {
             let known = *self.partitions.entry(key).or_insert(id);
             if known != id {
                 let (topic, number, epoch) = (&partition.topic, partition.partition, partition.leader_epoch);
-                violations.push(format!("epoch {epoch} of {topic}-{number} has two leaders, {known} and {id}"));
+                violations.report(
+                    Checker::Leaders,
+                    format!("epoch {epoch} of {topic}-{number} has two leaders, {known} and {id}"),
+                );
             }
         }
     }

@@ -15,6 +15,9 @@ pub mod replicas;
 pub mod scrub;
 pub mod share;
 pub mod transactions;
+mod violations;
+
+pub use violations::{Checker, Violations};
 
 #[derive(Default)]
 pub struct Checkers {
@@ -30,20 +33,20 @@ pub struct Checkers {
     pub share: share::ShareGroup,
     pub acls: acls::Acls,
     pub transactions: transactions::Transactions,
-    pub violations: Vec<String>,
+    pub violations: Violations,
 }
 
 impl Checkers {
-    pub fn violation(&mut self, what: String) {
-        self.violations.push(what);
+    pub fn violation(&mut self, checker: Checker, what: String) {
+        self.violations.report(checker, what);
     }
 
     /// Collects the violations that some checkers store themselves.
     pub fn collect(&mut self) {
-        self.violations.extend(self.groups.take_violations());
-        self.violations.extend(self.pipeline.take_violations());
-        self.violations.extend(self.share.take_violations());
-        self.violations.extend(self.transactions.take_violations());
+        self.violations.report_all(Checker::Groups, self.groups.take_violations());
+        self.violations.report_all(Checker::Pipeline, self.pipeline.take_violations());
+        self.violations.report_all(Checker::Share, self.share.take_violations());
+        self.violations.report_all(Checker::Transactions, self.transactions.take_violations());
     }
 }
 

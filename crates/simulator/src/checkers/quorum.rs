@@ -7,7 +7,7 @@ use broker::NodeStatus;
 use protocol::records::Batches;
 use storage::mem::MemDisk;
 
-use super::hash;
+use super::{Checker, Violations, hash};
 
 pub const METADATA_DIR: &str = "/data/__cluster_metadata-0";
 
@@ -18,7 +18,7 @@ pub struct QuorumRecords {
 }
 
 impl QuorumRecords {
-    pub fn check(&mut self, status: &NodeStatus, disk: &MemDisk, violations: &mut Vec<String>) {
+    pub fn check(&mut self, status: &NodeStatus, disk: &MemDisk, violations: &mut Violations) {
         let id = status.node_id;
         for bytes in disk.files_with(Path::new(METADATA_DIR), ".log") {
             for batch in Batches::new(&bytes).map_while(Result::ok) {
@@ -29,7 +29,10 @@ impl QuorumRecords {
                 let seen = (next, hash(batch.bytes));
                 let known = *self.committed.entry(base).or_insert(seen);
                 if known != seen {
-                    violations.push(format!("node {id} has different metadata at committed offset {base}"));
+                    violations.report(
+                        Checker::Quorum,
+                        format!("node {id} has different metadata at committed offset {base}"),
+                    );
                     return;
                 }
             }

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::MetadataImage;
 
+use super::{Checker, Violations};
+
 /// The time that the controller may need to notice a broker's death or return, including an election.
 const NOTICE_MS: i64 = 5_000;
 const REPLICAS: usize = 3;
@@ -28,7 +30,7 @@ impl Replacements {
         self.outages.iter_mut().filter(|(id, ..)| *id == broker).for_each(|(.., end)| *end = now_ms.min(*end));
     }
 
-    pub fn check(&mut self, image: &MetadataImage, (delay_ms, now_ms): (i64, i64), violations: &mut Vec<String>) {
+    pub fn check(&mut self, image: &MetadataImage, (delay_ms, now_ms): (i64, i64), violations: &mut Violations) {
         for (number, partition) in image.topics.values().flat_map(|topic| &topic.partitions) {
             let target: BTreeSet<i32> =
                 partition.replicas.iter().copied().filter(|id| !partition.removing.contains(id)).collect();
@@ -38,7 +40,7 @@ impl Replacements {
             }
             let (_, before) = std::mem::replace(known, (partition.partition_epoch, target.clone()));
             if target.len() != REPLICAS {
-                violations.push(format!("partition {number} is assigned to {target:?}"));
+                violations.report(Checker::Replacements, format!("partition {number} is assigned to {target:?}"));
             }
             for broker in before.difference(&target) {
                 self.count += 1;
@@ -47,8 +49,10 @@ impl Replacements {
                     id == broker && now_ms - start >= delay_ms && now_ms - NOTICE_MS <= *end
                 };
                 if !self.outages.iter().any(is_long) {
-                    violations
-                        .push(format!("broker {broker} lost partition {number} without an absence of {delay_ms} ms"));
+                    violations.report(
+                        Checker::Replacements,
+                        format!("broker {broker} lost partition {number} without an absence of {delay_ms} ms"),
+                    );
                 }
                 let has_replicas =
                     |id: &i32| before.contains(id) || self.targets.values().any(|(_, target)| target.contains(id));
@@ -56,8 +60,10 @@ impl Replacements {
                     id != broker && has_replicas(id) && now_ms - start >= NOTICE_MS && *end > now_ms
                 };
                 if let Some((other, ..)) = self.outages.iter().find(is_second) {
-                    violations
-                        .push(format!("broker {broker} lost partition {number} while broker {other} was gone too"));
+                    violations.report(
+                        Checker::Replacements,
+                        format!("broker {broker} lost partition {number} while broker {other} was gone too"),
+                    );
                 }
             }
         }

@@ -9,7 +9,7 @@ use broker::{NodeStatus, PartitionStatus};
 use protocol::records::Batches;
 use storage::mem::MemDisk;
 
-use super::hash;
+use super::{Checker, Violations, hash};
 use crate::client::TOPIC;
 
 #[derive(Default)]
@@ -23,13 +23,13 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    pub fn check(&mut self, status: &NodeStatus, disk: &MemDisk, violations: &mut Vec<String>) {
+    pub fn check(&mut self, status: &NodeStatus, disk: &MemDisk, violations: &mut Violations) {
         for partition in status.broker.iter().flat_map(|broker| &broker.partitions) {
             self.check_partition(status.node_id, partition, disk, violations);
         }
     }
 
-    fn check_partition(&mut self, id: i32, partition: &PartitionStatus, disk: &MemDisk, violations: &mut Vec<String>) {
+    fn check_partition(&mut self, id: i32, partition: &PartitionStatus, disk: &MemDisk, violations: &mut Violations) {
         if !partition.isr.contains(&id) {
             return;
         }
@@ -48,7 +48,10 @@ impl Replicas {
                     continue;
                 }
                 if base < expected || (base > expected && !is_compacted) {
-                    violations.push(format!("{topic}-{number} on node {id} continues at {base}, expected {expected}"));
+                    violations.report(
+                        Checker::Replicas,
+                        format!("{topic}-{number} on node {id} continues at {base}, expected {expected}"),
+                    );
                     return;
                 }
                 expected = next;
@@ -58,14 +61,20 @@ impl Replicas {
                 let seen = (next, hash(batch.bytes));
                 let known = *self.committed.entry((topic.clone(), number, base)).or_insert(seen);
                 if known != seen {
-                    violations.push(format!("node {id} has different records at {base} of {topic}-{number}"));
+                    violations.report(
+                        Checker::Replicas,
+                        format!("node {id} has different records at {base} of {topic}-{number}"),
+                    );
                     return;
                 }
             }
         }
         if expected < partition.high_watermark && !is_compacted {
             let high_watermark = partition.high_watermark;
-            violations.push(format!("{topic}-{number} on node {id} ends at {expected}, below {high_watermark}"));
+            violations.report(
+                Checker::Replicas,
+                format!("{topic}-{number} on node {id} ends at {expected}, below {high_watermark}"),
+            );
         }
     }
 }

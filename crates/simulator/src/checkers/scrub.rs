@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use broker::NodeStatus;
 use storage::mem::MemDisk;
 
+use super::{Checker, Violations};
 use crate::client::TOPIC;
 
 /// A batch of [`TOPIC`] with a flipped bit. A node has at most one.
@@ -42,10 +43,10 @@ impl Scrub {
     }
 
     /// Call this after each turn of a node.
-    pub fn check(&mut self, status: &NodeStatus, now_ms: i64, violations: &mut Vec<String>) {
+    pub fn check(&mut self, status: &NodeStatus, now_ms: i64, violations: &mut Violations) {
         let (id, Some(broker)) = (status.node_id, &status.broker) else { return };
         if (broker.scrub.ranges_found > 0 || broker.scrub.read_errors > 0) && !self.flipped_nodes.contains(&id) {
-            violations.push(format!("the scrub of node {id} reports damage on a healthy disk"));
+            violations.report(Checker::Scrub, format!("the scrub of node {id} reports damage on a healthy disk"));
         }
         for flip in self.flips.iter_mut().filter(|flip| flip.node == id) {
             flip.known_ms = (broker.scrub.damaged_ranges > 0).then(|| flip.known_ms.unwrap_or(now_ms));
@@ -60,13 +61,14 @@ impl Scrub {
     }
 
     /// Checks a node's response to a fetch that was sent at `sent_ms`.
-    pub fn on_fetched(&self, node: i32, sent_ms: i64, response: &[u8], violations: &mut Vec<String>) {
+    pub fn on_fetched(&self, node: i32, sent_ms: i64, response: &[u8], violations: &mut Violations) {
         let mut known =
             self.flips.iter().filter(|flip| flip.node == node && flip.known_ms.is_some_and(|ms| ms < sent_ms));
         if let Some(Flip { partition, offset, .. }) = known.find(|flip| contains(response, &flip.bytes)) {
-            violations.push(format!(
-                "node {node} serves offset {offset} of partition {partition}, which it knows to be damaged"
-            ));
+            violations.report(
+                Checker::Scrub,
+                format!("node {node} serves offset {offset} of partition {partition}, which it knows to be damaged"),
+            );
         }
     }
 }

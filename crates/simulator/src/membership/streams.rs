@@ -10,7 +10,7 @@ use protocol::messages::streams_group_heartbeat_request::{Subtopology, TaskIds, 
 use protocol::messages::{StreamsGroupHeartbeatRequest, streams_group_heartbeat_response};
 
 use super::{HEARTBEAT_MS, LEAVE_EPOCH, Membership, Phase, REBALANCE_MS, SESSION_MS, STATIC_LEAVE_EPOCH};
-use crate::checkers::{Checkers, hash};
+use crate::checkers::{Checker, Checkers, hash};
 use crate::client::{PARTITIONS, Reply, decoded, frame};
 use crate::simulation::NODES;
 
@@ -108,7 +108,10 @@ impl Membership {
         match (ErrorCode::from_i16(response.error_code), self.streams.mistake.take()) {
             (code, _) if self.phase == Phase::Leaving => return self.on_left(code, checkers),
             (ErrorCode::None, Some(Mistake::FutureEpoch)) => {
-                checkers.violation(format!("{} was accepted with an epoch that it has not reached", self.owner));
+                checkers.violation(
+                    Checker::Groups,
+                    format!("{} was accepted with an epoch that it has not reached", self.owner),
+                );
             }
             // A group that is not ready does not check the tasks.
             (ErrorCode::None | ErrorCode::InvalidRequest, Some(_)) => {

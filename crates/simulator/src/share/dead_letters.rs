@@ -4,7 +4,7 @@ use protocol::messages::FetchRequest;
 use protocol::records::{Batches, Scratch};
 
 use super::DEAD_LETTERS;
-use crate::checkers::Checkers;
+use crate::checkers::{Checker, Checkers};
 use crate::client::{ClientRequest, MetadataCache, Reply, accept, decoded};
 use crate::consumer::{FETCH_VERSION, fetch_request};
 
@@ -39,7 +39,7 @@ impl DeadLetterReader {
                         let value = record.value.unwrap_or_default();
                         checkers.share.on_dead_letter((partition as i32, offset), count as i16, value);
                     }
-                    _ => checkers.violation(format!("dead letter {} lacks a header", record.offset)),
+                    _ => checkers.violation(Checker::Share, format!("dead letter {} lacks a header", record.offset)),
                 }
             }
             self.position = batch.header.next_offset();

@@ -15,8 +15,8 @@ use protocol::wire::Uuid;
 
 use super::member::Identity;
 use super::{GROUP, LOCK_MS};
-use crate::checkers::Checkers;
 use crate::checkers::share::{Exchange, RecordKey, ShareGroup};
+use crate::checkers::{Checker, Checkers};
 use crate::client::{ClientRequest, MetadataCache, Reply, TOPIC, To, accept, decoded, frame};
 
 const VERSION: i16 = 2;
@@ -191,7 +191,10 @@ impl Fetcher {
         let mut received = Vec::new();
         for partition in partitions() {
             if partition.error_code == ErrorCode::UnknownServerError as i16 {
-                checkers.violation(format!("assigned partition {} has no usable state", partition.partition_index));
+                checkers.violation(
+                    Checker::Share,
+                    format!("assigned partition {} has no usable state", partition.partition_index),
+                );
             }
             self.read_records(partition, exchange, &mut received, checkers)?;
         }
@@ -220,7 +223,7 @@ impl Fetcher {
         }
         let count: i64 = acquired.iter().map(|range| range.last_offset - range.first_offset + 1).sum();
         if count != (received.len() - before) as i64 {
-            checkers.violation(format!("a response lacks some of the records of {acquired:?}"));
+            checkers.violation(Checker::Share, format!("a response lacks some of the records of {acquired:?}"));
         }
         Ok(())
     }
@@ -237,12 +240,14 @@ impl Fetcher {
         if top_level == 0 {
             checkers.share.on_session_alive(exchange);
         } else if top_level == UnsupportedVersion as i16 {
-            checkers.violation(format!("node {} denies that it serves share groups", exchange.node));
+            checkers.violation(Checker::Share, format!("node {} denies that it serves share groups", exchange.node));
         }
         for (key, kind) in std::mem::take(&mut self.in_flight) {
             let code = codes.iter().find(|(partition, _)| *partition == key.0 && top_level == 0).map(|(_, code)| *code);
             match ErrorCode::from_i16(code.unwrap_or(top_level)) {
-                None if code.is_none() => checkers.violation(format!("the acknowledgement of {key:?} has no result")),
+                None if code.is_none() => {
+                    checkers.violation(Checker::Share, format!("the acknowledgement of {key:?} has no result"))
+                }
                 None => checkers.share.on_acknowledged(exchange, key, kind),
                 InvalidRecordState | InvalidRequest | ShareSessionNotFound | InvalidShareSessionEpoch => {
                     checkers.share.on_refused(exchange.member, key, kind)

@@ -11,7 +11,7 @@ use protocol::messages::ShareGroupHeartbeatRequest;
 use protocol::time::Now;
 
 use super::GROUP;
-use crate::checkers::Checkers;
+use crate::checkers::{Checker, Checkers};
 use crate::client::{ClientRequest, Reply, TOPIC, decoded, frame};
 use crate::coordinators::{self, CoordinatorFinder};
 
@@ -84,7 +84,8 @@ impl Member {
             ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch => self.rejoin(),
             _ if code.is_retriable() => {}
             // Share consumers do not recover from any other error.
-            _ => checkers.violation(format!("the heartbeat of {} got {code}", self.identity.borrow().member_id)),
+            _ => checkers
+                .violation(Checker::Share, format!("the heartbeat of {} got {code}", self.identity.borrow().member_id)),
         }
         if code != ErrorCode::None {
             return Err(code.to_string());

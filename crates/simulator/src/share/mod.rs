@@ -16,7 +16,7 @@ use self::admin::Admin;
 use self::dead_letters::DeadLetterReader;
 use self::fetcher::Fetcher;
 use self::member::Member;
-use crate::checkers::Checkers;
+use crate::checkers::{Checker, Checkers};
 use crate::client::{Client, ClientRequest, MetadataCache, PARTITIONS, Reply, Role, TOPIC};
 use crate::coordinators::COORDINATORS;
 use crate::simulation::NODES;
@@ -118,9 +118,10 @@ pub fn add_clients(world: &mut World, seed: u64) {
     let until_ms = world.now.mono_ms + SETUP_MS;
     while !world.hosts.values().flat_map(|host| &host.node).all(|node| node.image().configs.contains_key(&resource)) {
         if world.now.mono_ms >= until_ms || !world.checkers.violations.is_empty() {
-            return world
-                .checkers
-                .violation(format!("{SETUP_MS} ms after the start the share group is not configured"));
+            return world.checkers.violation(
+                Checker::Liveness,
+                format!("{SETUP_MS} ms after the start the share group is not configured"),
+            );
         }
         world.run_until(world.now.mono_ms + 10);
     }
