@@ -159,7 +159,8 @@ impl Controller {
         change.successors(broker).any(|other| {
             let is_worse = has(other, Impairment::DamagedLog) && !has(broker, Impairment::DamagedLog);
             // A full follower is about to leave the ISR, so moving the leadership to it gains nothing.
-            !is_worse && !(change.is_leader(broker) && has(other, Impairment::FullDisk))
+            let is_no_gain = change.is_leader(broker) && has(other, Impairment::FullDisk);
+            !is_worse && !is_no_gain
         })
     }
 
