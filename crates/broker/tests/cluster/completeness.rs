@@ -88,3 +88,32 @@ fn a_replaced_disk_costs_no_other_its_leaders() {
     };
     leads_again_after(|_, _, _, _| {}, replace);
 }
+
+#[test]
+fn a_missing_log_is_not_elected_after_a_crash_before_the_registration() {
+    for crashes in 0..2 {
+        let mut cluster = Cluster::new(3);
+        cluster.run_until_ready();
+        let topic = cluster.create_topic_with(1, "t", 1, 2, &[("min.insync.replicas", "2")]);
+        cluster.run(500);
+        cluster.produce_somewhere((topic, 0), "kept");
+        let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+        cluster.kill(follower);
+        cluster.run_until("the ISR shrinks", |c| c.partition(topic, 0).isr == [leader]);
+        cluster.kill(leader);
+        cluster.members[&leader].disk.remove_dir_all(Path::new("/data/t-0")).expect("it exists");
+        for _ in 0..crashes {
+            cluster.start(leader);
+            cluster.kill(leader);
+        }
+        cluster.start(leader);
+        cluster.run_until("only the follower is eligible", |c| {
+            let partition = c.partition(topic, 0);
+            partition.isr.is_empty() && partition.elr == [follower]
+        });
+        cluster.start(follower);
+        cluster.run_until("the follower leads", |c| c.leader(topic) == follower);
+        cluster.run(2_000);
+        assert_eq!(cluster.fetch(follower, topic, 0).1, ["kept"]);
+    }
+}
