@@ -71,7 +71,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has damaged records that no other replica can supply"
-          action: The broker's log names the file and each replica's answer. See docs/scrub.md.
+          action: The broker's log names the file and each replica's answer. See docs/repair.md.
 
       - alert: KafkaReplicaDamaged
         expr: zwirn_damaged_replicas > 0
@@ -80,6 +80,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} damaged replica(s), and reassignments of their partitions may wait"
           action: zwirn why names the partitions, and the broker's log says what the repair waits for.
+
+      - alert: KafkaRecordsLost
+        expr: zwirn_repair_ranges_lost_total > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found offsets that no replica has"
+          action: zwirn why names the partition and the offsets. See docs/repair.md.
 
       - alert: KafkaSegmentUnreadable
         expr: increase(zwirn_scrub_read_errors_total[1h]) > 0

@@ -190,6 +190,8 @@ pub struct ScrubStatus {
     pub read_errors: u64,
     pub ranges_found: u64,
     pub ranges_repaired: u64,
+    /// Ranges of offsets that a rebuild has found on no replica.
+    pub ranges_lost: u64,
     /// Ranges that wait for a repair.
     pub damaged_ranges: usize,
 }

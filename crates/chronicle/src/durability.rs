@@ -14,6 +14,7 @@ impl EventKind {
             | EventKind::RangeDamaged { topic, partition, .. }
             | EventKind::RangeRepaired { topic, partition, .. }
             | EventKind::RangeUnrepaired { topic, partition, .. }
+            | EventKind::RecordsLost { topic, partition, .. }
             | EventKind::SegmentUnreadable { topic, partition, .. }
             | EventKind::ReplicaDamaged { topic, partition, .. }
             | EventKind::ReplicaOffline { topic, partition, .. } => Some((topic, *partition)),
@@ -53,8 +54,8 @@ pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> 
         EventKind::ReplicaDamaged { problem, .. } => (
             format!("broker {node}'s replica of "),
             format!(
-                " is damaged or incomplete: {}. If another replica is in sync, this one leaves the ISR and copies the \
-                 records again; otherwise it serves what it has. See docs/guarantees.md.",
+                " is damaged or incomplete: {}. It serves what is intact and rebuilds the rest from the other replicas. See \
+                 docs/repair.md.",
                 sanitize(problem.trim_end_matches('.'))
             ),
         ),

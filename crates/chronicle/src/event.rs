@@ -335,6 +335,8 @@ events! {
     RangeUnrepaired = 52 { topic: String, partition: i32, first_offset: i64, last_offset: i64, reasons: String }
     /// The scrub got an I/O error.
     SegmentUnreadable = 53 { topic: String, partition: i32, file: String, error: String }
+    /// A rebuild has asked all replicas for these offsets, and none has them.
+    RecordsLost = 59 { topic: String, partition: i32, first_offset: i64, last_offset: i64 }
 
     /// The controller began to recreate the replicas of a broker that is gone.
     ReplacementStarted = 60 { broker: i32, gone_ms: i64, replicas: i64 }

@@ -17,11 +17,12 @@ pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> 
         ),
         EventKind::RangeUnrepaired { first_offset, last_offset, reasons, .. } => (
             format!("broker {node} cannot repair {} of ", extent(*first_offset, *last_offset, 0)),
-            format!(
-                ": {}. It keeps the damaged bytes and keeps trying. Bring another replica back or restore the file. See \
-                 docs/scrub.md.",
-                sanitize(reasons)
-            ),
+            format!(": {}. It keeps what it has and keeps trying. See docs/repair.md.", sanitize(reasons)),
+        ),
+        EventKind::RecordsLost { first_offset, last_offset, .. } => (
+            format!("broker {node} found no replica with {} of ", extent(*first_offset, *last_offset, 0)),
+            ". Those records are lost unless compaction had removed them, and readers skip them. See docs/repair.md."
+                .to_owned(),
         ),
         EventKind::SegmentUnreadable { file, error, .. } => (
             format!("broker {node} cannot verify its replica of "),

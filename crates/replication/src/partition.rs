@@ -4,6 +4,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 
 use storage::quarantine::Reason;
+use storage::rebuild::Rebuild;
 use storage::{AppendError, AppendInfo, AppendOrigin, EpochEnd, Guard, Log, Payload, StorageError};
 
 use crate::PartitionKey;
@@ -428,11 +429,11 @@ impl Partition {
         (self.high_watermark, self.leader_high_watermark) = (self.high_watermark.clamp(start, end), -1);
     }
 
-    /// See [`Log::clear_damage`].
-    pub fn clear_damage(&mut self) -> Result<(), StorageError> {
-        self.log.clear_damage()?;
+    /// See [`Log::swap_in_rebuild`]. The log starts later afterwards if its oldest records are lost.
+    pub fn swap_in_rebuild(&mut self, rebuild: &Rebuild, now: Now) -> Result<bool, StorageError> {
+        let is_changed = self.log.swap_in_rebuild(rebuild, now)?;
         self.high_watermark = self.high_watermark.max(self.log.log_start_offset());
-        Ok(())
+        Ok(is_changed)
     }
 
     pub fn check(&self) {

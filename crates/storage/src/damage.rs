@@ -1,10 +1,11 @@
 //! A log's record of its own damage.
 //!
-//! Evidence of damage never deletes anything. It tells the broker that this replica should not lead, and from which offset
-//! it should copy the records again. A false suspicion therefore costs time only. Damage that leaves a segment's layout
-//! intact is repaired in place instead; see [`crate::scrub`].
+//! Evidence of damage never deletes anything. It tells readers where they must not skip offsets, and the broker which
+//! segments it should [rebuild](crate::rebuild). A false suspicion therefore costs time only. Damage that leaves a segment's
+//! layout intact is repaired in place instead; see [`crate::scrub`].
 
 use std::io;
+use std::ops::Range;
 
 use crate::Log;
 use crate::disposal::SideFiles;
@@ -13,34 +14,114 @@ use crate::segment::file_name;
 
 /// This file keeps the damage across restarts until the replica is complete again. Apache Kafka ignores it.
 pub(crate) const DAMAGE_FILE: &str = "zwirn-damage";
-const DAMAGE_FILE_BYTES_MAX: usize = 4096;
+const DAMAGE_FILE_BYTES_MAX: usize = 64 << 10;
+/// More holes than this are merged into one.
+const HOLES_MAX: usize = 256;
 
-/// A range of offsets in which records may be missing or wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HoleKind {
+    /// No segment has bytes for these offsets, and the next segment begins where they end.
+    Gap,
+    /// Records are missing or unreadable here.
+    Missing,
+    /// The batches may be wrong or incomplete.
+    Suspect,
+}
+
+/// Offsets for which another replica knows better than this one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Hole {
+    pub offsets: Range<i64>,
+    pub kind: HoleKind,
+}
+
+impl Hole {
+    pub fn overlaps(&self, offsets: &Range<i64>) -> bool {
+        self.offsets.start.max(offsets.start) < self.offsets.end.min(offsets.end)
+    }
+}
+
+/// The part of a log in which records may be missing or wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// The base offset of a segment, or the log's start.
+    /// The base offset of the first segment concerned, or the log's start.
     pub from: i64,
-    /// The damage no longer matters once the log starts here.
+    /// The base offset of the first segment behind the damage.
     pub until: i64,
     /// A sentence for the operator that names the file.
     pub problem: String,
+    /// They are sorted by their first offsets, and may overlap.
+    pub(crate) holes: Vec<Hole>,
 }
 
 impl Damage {
-    fn format(&self) -> Vec<u8> {
-        format!("{} {} {}\n", self.from, self.until, self.problem).into_bytes()
+    /// Whether records may be missing or wrong at any of these offsets.
+    pub fn overlaps(&self, offsets: &Range<i64>) -> bool {
+        self.holes.iter().any(|hole| hole.overlaps(offsets))
     }
 
+    fn suspect(offsets: Range<i64>, problem: String) -> Damage {
+        Damage {
+            from: offsets.start,
+            until: offsets.end,
+            problem,
+            holes: vec![Hole { offsets, kind: HoleKind::Suspect }],
+        }
+    }
+
+    /// The first line has `from`, `until` and `problem`, and each further line has a hole.
+    fn format(&self) -> Vec<u8> {
+        let line = |Hole { offsets, kind }: &Hole| {
+            format!(
+                "{} {} {}\n",
+                offsets.start,
+                offsets.end,
+                if *kind == HoleKind::Suspect { "suspect" } else { "missing" }
+            )
+        };
+        let holes: String = self.holes.iter().map(line).collect();
+        format!("{} {} {}\n{holes}", self.from, self.until, self.problem.replace('\n', " ")).into_bytes()
+    }
+
+    /// The segments may have changed since the file was written, so no hole is taken for a [`HoleKind::Gap`].
     fn parse(bytes: &[u8]) -> Option<Damage> {
-        let mut words = std::str::from_utf8(bytes).ok()?.lines().next()?.splitn(3, ' ');
-        let (from, until) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-        Some(Damage { from, until, problem: words.next()?.to_owned() })
+        fn fields(line: &str) -> Option<(Range<i64>, &str)> {
+            let mut words = line.splitn(3, ' ');
+            Some((words.next()?.parse().ok()?..words.next()?.parse().ok()?, words.next()?))
+        }
+        let mut lines = std::str::from_utf8(bytes).ok()?.lines().map(fields);
+        let (offsets, problem) = lines.next()??;
+        let hole = |(offsets, kind)| Hole {
+            offsets,
+            kind: if kind == "missing" { HoleKind::Missing } else { HoleKind::Suspect },
+        };
+        let mut holes: Vec<Hole> = lines.map(|line| line.map(hole)).collect::<Option<_>>()?;
+        holes.sort_by_key(|hole| hole.offsets.start);
+        let whole = Damage::suspect(offsets, problem.to_owned());
+        Some(if holes.is_empty() { whole } else { Damage { holes, ..whole } })
+    }
+
+    fn merge(&mut self, new: Damage) {
+        (self.from, self.until) = (self.from.min(new.from), self.until.max(new.until));
+        for hole in new.holes {
+            if !self.holes.contains(&hole) {
+                self.holes.push(hole);
+            }
+        }
+        self.holes.sort_by_key(|hole| hole.offsets.start);
+        if self.holes.len() > HOLES_MAX {
+            self.holes = vec![Hole { offsets: self.from..self.until, kind: HoleKind::Suspect }];
+        }
     }
 }
 
 impl Log {
     pub fn damage(&self) -> Option<&Damage> {
         self.damage.as_ref()
+    }
+
+    pub(crate) fn holes(&self) -> &[Hole] {
+        self.damage.as_ref().map_or(&[], |damage| &damage.holes)
     }
 
     /// Whether recovery found that records are gone which this log once had.
@@ -50,68 +131,116 @@ impl Log {
 
     /// Notes damage in the segment that holds an offset. `what` completes a sentence about its file.
     pub(crate) fn note_damaged_segment(&mut self, offset: i64, what: &str) {
-        let from = self.base_of_segment(offset);
-        let problem = format!("{} {what}", self.segment_path(from).display());
-        self.add_damage(Damage { from, until: self.segment_end(from), problem });
+        let base = self.base_of_segment(offset);
+        self.note_hole(base..self.segment_end(base), HoleKind::Suspect, what);
+    }
+
+    /// `what` completes a sentence about the file of the segment in which the hole begins.
+    pub(crate) fn note_hole(&mut self, offsets: Range<i64>, kind: HoleKind, what: &str) {
+        let problem = format!("{} {what}", self.segment_path(self.base_of_segment(offsets.start)).display());
+        self.add_hole(Hole { offsets, kind }, problem);
+    }
+
+    /// Notes that the batches of a segment end at `offsets.start`, and that the next one has `offsets.end`.
+    pub(crate) fn note_skipped_offsets(&mut self, offsets: Range<i64>, what: &str) {
+        let kind = if self.segments.contains_key(&offsets.end) { HoleKind::Gap } else { HoleKind::Missing };
+        self.note_hole(offsets, kind, what);
     }
 
     /// Notes that the segment with this base offset is gone.
     pub(crate) fn note_missing_segment(&mut self, base: i64) {
-        let from = self.segments.range(..base).next_back().map_or(base, |(before, _)| *before);
         let problem = format!("{} is missing", self.dir.join(file_name(base, "log")).display());
-        self.add_damage(Damage { from, until: self.segment_end(base), problem });
+        self.add_hole(Hole { offsets: base..self.segment_end(base), kind: HoleKind::Gap }, problem);
+    }
+
+    pub(crate) fn add_hole(&mut self, hole: Hole, problem: String) {
+        let from = self.base_of_segment(hole.offsets.start).min(hole.offsets.start);
+        let until = self.segment_end(hole.offsets.end.saturating_sub(1).max(from));
+        self.add_damage(Damage { from, until, problem, holes: vec![hole] });
     }
 
     pub(crate) fn add_damage(&mut self, new: Damage) {
-        let merged = match self.damage.clone() {
-            Some(known) => Damage { from: known.from.min(new.from), until: known.until.max(new.until), ..known },
-            None => new,
-        };
-        if self.damage.as_ref() != Some(&merged) {
-            // A disk that cannot take this file reports that with its next write.
-            let _ = self.disk.replace_later(&self.dir.join(DAMAGE_FILE), merged.format());
-            self.dir_is_dirty = true;
-            self.damage = Some(merged);
-        }
+        let mut merged = self.damage.clone().unwrap_or_else(|| new.clone());
+        merged.merge(new);
+        self.set_damage(Some(merged));
     }
 
-    /// Reads the file that an earlier process left. If it is unreadable, the whole log is suspect.
+    fn set_damage(&mut self, damage: Option<Damage>) {
+        if self.damage == damage {
+            return;
+        }
+        let path = self.dir.join(DAMAGE_FILE);
+        // A disk that cannot take this change reports that with its next write.
+        let _ = match &damage {
+            Some(damage) => self.disk.replace_later(&path, damage.format()),
+            None => self.disk.remove_side_file_later(&path),
+        };
+        (self.damage, self.dir_is_dirty) = (damage, true);
+    }
+
+    /// Reads the file that an earlier process left. If it is empty or unreadable, the whole log is suspect.
     pub(crate) fn load_damage(&mut self) {
         let path = self.dir.join(DAMAGE_FILE);
         let known = self.disk.read_head(&path, DAMAGE_FILE_BYTES_MAX).ok().and_then(|bytes| Damage::parse(&bytes));
-        let problem = format!("{} reports earlier damage", path.display());
-        self.damage = known.or(Some(Damage { from: 0, until: i64::MAX, problem }));
+        let problem = format!("{} marks the whole log as suspect", path.display());
+        self.damage = known.or(Some(Damage::suspect(0..i64::MAX, problem)));
     }
 
-    /// Accepts the log as it is, because it has been repaired or no other replica exists to repair
-    /// it from.
+    /// Forgets the damage that lies outside the log, because its records were deleted or truncated.
+    pub fn trim_damage(&mut self) {
+        let (start, end) = (self.log_start, self.next_offset);
+        self.retain_holes(|hole| {
+            if hole.offsets.end > end && hole.kind == HoleKind::Gap {
+                hole.kind = HoleKind::Missing;
+            }
+            hole.offsets = hole.offsets.start.max(start)..hole.offsets.end.min(end);
+            !hole.offsets.is_empty()
+        });
+    }
+
+    pub(crate) fn retain_holes(&mut self, keep: impl FnMut(&mut Hole) -> bool) {
+        let Some(mut damage) = self.damage.clone() else { return };
+        damage.holes.retain_mut(keep);
+        self.set_damage(Some(damage).filter(|damage| !damage.holes.is_empty()));
+    }
+
+    /// Accepts the log as it is.
     pub fn clear_damage(&mut self) -> Result<(), StorageError> {
-        if self.damage.take().is_none() {
+        if self.damage.is_none() {
             return Ok(());
         }
+        self.set_damage(None);
+        self.start_at_first_segment().map_err(|e| self.failed(e))
+    }
+
+    /// Gives up the offsets for which the log has kept its start although their segments were lost.
+    pub(crate) fn start_at_first_segment(&mut self) -> io::Result<()> {
         self.log_start = self.log_start.max(self.first_segment_base());
-        self.epochs.truncate_from_start(self.log_start).map_err(|e| self.failed(e))?;
-        self.disk.remove_side_file_later(&self.dir.join(DAMAGE_FILE)).map_err(|e| self.failed(e))
+        self.confirm_start()?;
+        self.epochs.truncate_from_start(self.log_start)
     }
 
     /// Finishes the checks of recovery once the topic's configuration is set and the partition's leader epoch is known.
     pub fn check_against_metadata(&mut self, leader_epoch: i32) {
         let gaps = std::mem::take(&mut self.gaps);
-        if !self.config.compact && self.cleaned_upto.is_none() {
+        if !self.is_compacted() {
             let start = self.log_start;
-            for (base, gap) in gaps.into_iter().filter(|(_, gap)| gap.end > start) {
-                self.note_damaged_segment(
-                    base,
-                    &format!("is not followed by offsets {} to {}", gap.start, gap.end - 1),
-                );
+            for gap in gaps.into_iter().filter(|gap| gap.end > start) {
+                let what = format!("is not followed by offsets {} to {}", gap.start, gap.end - 1);
+                self.note_skipped_offsets(gap, &what);
             }
         }
         let from_the_future = self.epochs.entries().iter().find(|entry| entry.epoch > leader_epoch).copied();
         if let Some(entry) = from_the_future {
             self.epochs.forget_from(entry.start_offset);
             let what = format!("has leader epoch {}, but the partition is at epoch {leader_epoch}", entry.epoch);
-            self.note_damaged_segment(entry.start_offset, &what);
+            self.note_hole(entry.start_offset..self.next_offset, HoleKind::Suspect, &what);
         }
+    }
+
+    /// Whether the topic is compacted, or this log was.
+    pub(crate) fn is_compacted(&self) -> bool {
+        self.config.compact || self.cleaned_upto.is_some()
     }
 
     /// The offset at which the batches from a segment on first skip an offset, go back to an earlier epoch, or end.

@@ -2,6 +2,7 @@
 //! `leader-epoch-checkpoint`.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use crate::checkpoint;
@@ -161,6 +162,19 @@ impl LeaderEpochs {
         self.entries.drain(..after - 1);
         self.entries[0].start_offset = start_offset;
         true
+    }
+
+    /// Replaces the entries of these offsets with those of the batches that a rebuild has put there.
+    pub(crate) fn splice(&mut self, offsets: Range<i64>, new: &[EpochEntry]) -> io::Result<()> {
+        let old = std::mem::take(&mut self.entries);
+        let before = old.iter().filter(|entry| entry.start_offset < offsets.start);
+        let after = old.iter().filter(|entry| entry.start_offset >= offsets.end);
+        before.chain(new).chain(after).for_each(|entry| self.note(entry.epoch, entry.start_offset));
+        // The first entry confirms the log start, which may lie in a gap.
+        if let Some(first) = self.entries.first_mut() {
+            first.start_offset = first.start_offset.min(offsets.start);
+        }
+        self.save()
     }
 
     /// Copies the entries of a log that has the same records.

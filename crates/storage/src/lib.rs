@@ -24,6 +24,7 @@ mod payload;
 mod producers;
 pub mod quarantine;
 pub mod real;
+pub mod rebuild;
 mod recovery;
 mod relocation;
 mod retention;

@@ -190,8 +190,12 @@ pub struct Log {
     pub(crate) damage: Option<Damage>,
     pub(crate) scrub: ScrubState,
     pub(crate) has_lost_records: bool,
-    /// Missing offsets that recovery found, each with its segment, until the topic's cleanup policy is known.
-    pub(crate) gaps: Vec<(i64, Range<i64>)>,
+    /// Nothing explains why the log starts above 0; see [`Log::on_replica_start`].
+    pub(crate) is_start_unconfirmed: bool,
+    /// These offsets were repaired after the producer state was built.
+    pub(crate) stale_producers: Option<Range<i64>>,
+    /// Missing offsets that recovery found, until the topic's cleanup policy is known.
+    pub(crate) gaps: Vec<Range<i64>>,
     /// The leader has sent a gap that the next batch confirmed, so the log was compacted at some time.
     pub(crate) has_copied_gap: bool,
     pub(crate) prepared_cut: Option<Arc<TailCut>>,
@@ -674,6 +678,8 @@ impl Log {
             damage: None,
             scrub: ScrubState::default(),
             has_lost_records: false,
+            is_start_unconfirmed: false,
+            stale_producers: None,
             gaps: Vec::new(),
             has_copied_gap: false,
             prepared_cut: None,

@@ -48,7 +48,7 @@ impl ProducedBatch {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerEntry {
     pub epoch: i16,
     pub batches: VecDeque<ProducedBatch>,
@@ -66,6 +66,12 @@ impl ProducerEntry {
             last_timestamp: -1,
             current_txn_first_offset: None,
         }
+    }
+
+    /// The fields that a snapshot keeps and that decide the producer's next append.
+    fn position(&self) -> (i16, Option<(i32, i64)>, Option<i64>) {
+        let last = self.batches.back().map(|batch| (batch.last_sequence, batch.last_offset));
+        (self.epoch, last, self.current_txn_first_offset)
     }
 
     pub fn last_sequence(&self) -> i32 {
@@ -250,6 +256,38 @@ impl ProducerStates {
         self.entries.retain(|_, e| {
             e.current_txn_first_offset.is_some() || now_ms.saturating_sub(e.last_timestamp) < expiration_ms
         });
+    }
+
+    /// Whether both states have the same producers in the same places, apart from those that have expired.
+    pub(crate) fn agrees_with(&self, other: &ProducerStates, expired_before_ms: i64) -> bool {
+        let is_in = |states: &ProducerStates, (id, entry): (&i64, &ProducerEntry)| match states.entries.get(id) {
+            Some(theirs) => theirs.position() == entry.position(),
+            None => entry.current_txn_first_offset.is_none() && entry.last_timestamp < expired_before_ms,
+        };
+        self.entries.iter().all(|entry| is_in(other, entry)) && other.entries.iter().all(|entry| is_in(self, entry))
+    }
+
+    /// Adopts what a replay of the batches from `replayed_from` on has found. `before` is this state at the replay's end;
+    /// a producer that has written since then keeps its entry. Returns whether anything has changed.
+    pub(crate) fn correct(&mut self, before: &ProducerStates, replayed: &ProducerStates, replayed_from: i64) -> bool {
+        let mut has_changed = false;
+        for id in before.entries.keys().chain(replayed.entries.keys()) {
+            let (old, new) = (before.entries.get(id), replayed.entries.get(id));
+            let is_wrong = match (old, new) {
+                (Some(old), Some(new)) => old.position() != new.position() || old.batches.len() < new.batches.len(),
+                // A damaged header has invented the producer, unless its batches lie before the replay.
+                (Some(old), None) => old.batches.back().is_some_and(|last| last.last_offset >= replayed_from),
+                (None, _) => true,
+            };
+            if is_wrong && self.entries.get(id) == old {
+                self.ongoing.retain(|_, producer| producer != id);
+                self.ongoing.extend(new.and_then(|new| new.current_txn_first_offset).map(|first| (first, *id)));
+                self.entries.remove(id);
+                self.entries.extend(new.map(|new| (*id, new.clone())));
+                has_changed = true;
+            }
+        }
+        has_changed
     }
 
     pub fn clear(&mut self, end_offset: i64) {

@@ -106,6 +106,11 @@ impl Entry {
     }
 }
 
+/// The quarantine and rebuilds leave this much of a disk free, so that they yield before producers are refused.
+pub fn headroom_bytes(disk_bytes: u64) -> u64 {
+    (disk_bytes / 25).min(512 << 20)
+}
+
 /// Reads the ledger of a log directory, oldest entry first.
 pub fn list(disk: &dyn Disk, log_dir: &Path) -> io::Result<Vec<Entry>> {
     let files = disk.read_dir(log_dir)?.into_iter().filter(|file| !file.is_dir);

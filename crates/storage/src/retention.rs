@@ -1,6 +1,7 @@
 //! Shortens a log at its start: retention, and records that a user has deleted.
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
@@ -120,7 +121,7 @@ impl Log {
             if next_base > self.log_start && limit.is_none_or(|limit| size < limit) {
                 let cutoff_ms = cutoff_ms.filter(|_| unexpired_from.is_none_or(|offset| next_base <= offset));
                 let expired = cutoff_ms.map_or(Ok(false), |ms| segment.has_expired(&*self.disk, ms, base == oldest));
-                if !expired.map_err(|e| self.failed(e))? {
+                if !expired.map_err(|e| self.failed(e))? || self.may_lack_unexpired(base..next_base, cutoff_ms) {
                     break;
                 }
             }
@@ -134,10 +135,20 @@ impl Log {
         Ok(base > oldest)
     }
 
+    /// The records of a hole may be younger than those that their segment still has, but not younger than the next segment's.
+    fn may_lack_unexpired(&mut self, offsets: Range<i64>, cutoff_ms: Option<i64>) -> bool {
+        let is_unexpired =
+            |next: &mut Box<Segment>| !next.knows_largest_timestamp() || Some(next.latest_ms()) >= cutoff_ms;
+        self.damage().is_some_and(|damage| damage.overlaps(&offsets))
+            && self.segments.get_mut(&offsets.end).is_none_or(is_unexpired)
+    }
+
     fn delete_below(&mut self, offset: i64, reason: Deletion, now: Now) -> Result<(), StorageError> {
         self.log_start = offset;
         // The epochs change first. Recovery takes segments that are missing above their start for a loss.
         self.epochs.truncate_from_start(offset).map_err(|e| self.failed(e))?;
+        self.confirm_start().map_err(|e| self.failed(e))?;
+        self.trim_damage();
         self.dir_is_dirty = true;
         self.delete_hidden_segments(reason, now).map_err(|e| self.failed(e))
     }

@@ -308,9 +308,11 @@ fn a_gap_between_segments_costs_no_record_and_is_damage_unless_the_topic_is_comp
         }
         let mut log = open(&disk, &LogConfig { compact, ..LogConfig::default() }, evidence);
         log.check_against_metadata(0);
-        assert_eq!(read_all(&mut log), [batch_at(0), batch_at(10)].concat());
         // Above the recovery point a power failure explains the gap as well as a cleaner does.
         assert_eq!(log.damage().is_some(), !compact || evidence == Evidence::Unknown, "{compact}, {evidence:?}");
+        assert_eq!(log.read(2, 100, true, None).is_err(), log.damage().is_some(), "no reader skips a hole");
+        log.clear_damage().expect("memory");
+        assert_eq!(read_all(&mut log), [batch_at(0), batch_at(10)].concat());
     }
 }
 
@@ -437,8 +439,10 @@ fn a_copied_gap_is_no_damage() {
     assert!(log.segment_count() > 1, "a segment for each batch");
     log.flush_now().expect("memory");
     drop(log);
-    let mut log = open(&disk, &config, Evidence::Unknown);
-    assert_eq!(log.end_offset(), 22);
+    let options =
+        OpenOptions { topic_id: None, evidence: Evidence::Unknown, recovery_point: 22, log_start_offset: 0, now: NOW };
+    let mut log = Log::open(Arc::new(disk), Path::new(DIR), config, &options).expect("opens");
+    assert_eq!((log.end_offset(), log.damage()), (22, None));
     assert_eq!(read_all(&mut log), written);
 }
 

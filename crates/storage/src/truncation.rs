@@ -178,6 +178,7 @@ impl Log {
         txn_index::truncate(&*self.disk, &self.dir.join(file_name(last, "txnindex")), end)?;
         self.unwritten_aborts.retain(|aborted| aborted.last_offset < end);
         self.next_offset = end;
+        self.trim_damage();
         self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(end));
         self.recovery_point = self.recovery_point.min(end);
         self.flushing_upto = self.flushing_upto.min(end);
@@ -209,6 +210,8 @@ impl Log {
         self.begin_segments_at(offset, now)?;
         self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(offset));
         (self.log_start, self.next_offset, self.recovery_point, self.flushing_upto) = (offset, offset, offset, offset);
+        self.confirm_start()?;
+        self.trim_damage();
         self.unwritten_aborts.clear();
         self.producers.clear(offset);
         self.earlier_producers = None;

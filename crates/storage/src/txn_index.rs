@@ -89,6 +89,15 @@ pub fn append(disk: &dyn Disk, path: &Path, txn: &AbortedTxn) -> io::Result<()> 
     file.write_at(&mut [IoSlice::new(&txn.encode())], end)
 }
 
+/// Makes these the entries of a sealed segment's index.
+pub fn replace(disk: &dyn Disk, path: &Path, entries: &[AbortedTxn]) -> io::Result<()> {
+    match entries {
+        _ if read(disk, path).is_ok_and(|stored| stored == entries) => Ok(()),
+        [] => disk.remove_side_file(path),
+        _ => disk.write_atomically(path, &entries.iter().flat_map(AbortedTxn::encode).collect::<Vec<u8>>()),
+    }
+}
+
 /// Drops the entries whose markers are at or beyond an offset.
 pub fn truncate(disk: &dyn Disk, path: &Path, end_offset: i64) -> io::Result<()> {
     if !disk.exists(path) {

@@ -172,7 +172,11 @@ impl Coordinators {
             hanging.coordinators_since_ms = world.now.mono_ms;
         }
         let mut known = std::mem::take(&mut hanging.suspects);
-        for (key, partition) in replicas.leaders() {
+        // The marker of a transaction that looks open may lie in damaged bytes.
+        let is_intact = |(key, partition): &(PartitionKey, &replication::Partition)| {
+            !partition.log().has_stale_producers() && !replicas.may_regain_records(*key)
+        };
+        for (key, partition) in replicas.leaders().filter(is_intact) {
             let leader_epoch = partition.leader_epoch();
             for (first_offset, id, entry) in partition.log().producers().open_transactions() {
                 let transaction = OpenTransaction {

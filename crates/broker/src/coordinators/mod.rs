@@ -119,6 +119,13 @@ impl Coordinators {
         self.share.on_role_changed(topic, partition);
     }
 
+    /// Called when a repair has changed the records of any partition.
+    pub fn on_restored(&mut self, key: PartitionKey, is_rebuilt: bool) {
+        self.groups.runtime.on_restored(key, is_rebuilt);
+        self.transactions.runtime.on_restored(key, is_rebuilt);
+        self.share.on_restored(key, is_rebuilt);
+    }
+
     /// Called when the log end or the high watermark of any partition has advanced. Returns whether that is work for a
     /// coordinator.
     pub fn on_moved(&mut self, key: PartitionKey) -> bool {

@@ -62,6 +62,10 @@ struct ShardSlot<S> {
     is_reading: bool,
     /// The records at `loading`, once they are read.
     loaded: Option<Vec<u8>>,
+    /// The last read has met a damaged batch.
+    is_at_damage: bool,
+    /// The load has left out a batch that no replica had intact.
+    has_skipped: bool,
     /// The uncommitted batches, each with the high watermark that commits it.
     writes: VecDeque<(i64, Appended)>,
     /// The shard's next deadline, as stored in `due`.
@@ -279,13 +283,21 @@ impl<S: Shard, W> Runtime<S, W> {
             Some(Ok(ReadAnswer::Records(records))) if Some(records.offset) == slot.loading => {
                 slot.loaded = records.plan.loaded
             }
-            // No other replica has the damaged batch, so the load continues behind it.
-            Some(Err(ErrorCode::CorruptMessage)) => slot.loading = slot.loading.map(|from| from + 1),
+            Some(Err(ErrorCode::CorruptMessage)) => slot.is_at_damage = true,
             // The partition is touched once it is repaired.
             Some(Err(_)) => return,
             _ => {}
         }
         self.touched.insert(key.1);
+    }
+
+    /// A shard loads again if it may have been built without the records that a repair has restored.
+    pub fn on_restored(&mut self, key: PartitionKey, is_rebuilt: bool) {
+        if self.shards.get(&key.1).is_some_and(|slot| slot.key == key && (is_rebuilt || slot.has_skipped)) {
+            tracing::info!(topic = S::TOPIC, partition = key.1, "the coordinator loads its repaired log again");
+            self.drop_shard(key.1, ErrorCode::NotCoordinator);
+            self.changed.insert(key.1);
+        }
     }
 
     pub fn drop_all(&mut self) {
@@ -318,6 +330,8 @@ impl<S: Shard, W> Runtime<S, W> {
                     loading: Some(start),
                     is_reading: false,
                     loaded: None,
+                    is_at_damage: false,
+                    has_skipped: false,
                     writes: VecDeque::new(),
                     due_ms: i64::MAX,
                 };
@@ -415,7 +429,15 @@ impl<S: Shard, W> Runtime<S, W> {
         now: Now,
     ) -> bool {
         let Some(slot) = self.shards.get_mut(&partition) else { return false };
-        let Some(replica) = replicas.get_mut(slot.key) else { return false };
+        // The partition is touched when its repair has ended or has asked all replicas in vain.
+        if std::mem::take(&mut slot.is_at_damage) {
+            if !replicas.may_regain_records(slot.key) {
+                (slot.loading, slot.has_skipped) = (Some(from + 1), true);
+                self.touched.insert(partition);
+            }
+            return slot.loading != Some(from);
+        }
+        let Some(replica) = replicas.get_mut(slot.key).filter(|p| p.log().damage().is_none()) else { return false };
         let end = match self.planted.load_to_high_watermark {
             true => replica.high_watermark(),
             false => replica.log().end_offset(),

@@ -8,6 +8,7 @@ use security::external::Verdict;
 use security::sasl::{Answered, Answering, Mechanism};
 use security::scram::Credential;
 use security::tokens::CredentialWork;
+use storage::rebuild::{ProducerReplay, Rebuild, RebuildStep, ReplayStep, SourceAnswer, SourceRead};
 use storage::scrub::{CheckResult, Patch, PatchResult, SegmentCheck};
 use storage::{
     CleanStep, CleanWork, ColdRead, FlushWork, Log, NewLog, NewLogs, ReadWork, StorageError, TruncationWork,
@@ -83,6 +84,12 @@ pub enum Job {
     /// One step of the scrub. Each log directory has at most one at a time.
     Scrub(Vec<SegmentCheck>),
     Patch(Box<Patch>),
+    /// One step of the replacement of damaged segments.
+    Rebuild(Box<Rebuild>),
+    /// Reads batches for another replica's repair.
+    ReadForRepair(Box<SourceRead>),
+    /// One step of the replay after a repair.
+    Replay(Box<ProducerReplay>),
     /// Derives the SCRAM credential of a delegation token.
     DeriveCredential(Box<CredentialWork>),
     /// Computes this node's proof in a SCRAM login.
@@ -99,6 +106,9 @@ pub enum Output {
     Logs(Vec<(NewLog, Result<Log, StorageError>)>),
     Scrub(Vec<CheckResult>),
     Patch(Box<PatchResult>),
+    Rebuild(Box<Rebuild>, io::Result<RebuildStep>),
+    ReadForRepair(io::Result<Box<SourceAnswer>>),
+    Replay(Box<ProducerReplay>, io::Result<ReplayStep>),
     Credential(Box<(CredentialWork, Credential)>),
     ScramProof(Box<Answered>),
     /// The error is shown to the client that asked for the change.
@@ -120,6 +130,9 @@ impl Job {
             Job::CreateLogs(work) => work.path(),
             Job::Scrub(checks) => checks.first().map(SegmentCheck::path),
             Job::Patch(patch) => Some(patch.path()),
+            Job::Rebuild(work) => Some(work.path()),
+            Job::ReadForRepair(read) => Some(read.path()),
+            Job::Replay(replay) => Some(replay.path()),
             _ => None,
         }
     }
@@ -145,6 +158,15 @@ impl Job {
             Job::CreateLogs(work) => Output::Logs(work.run()),
             Job::Scrub(checks) => Output::Scrub(checks.into_iter().map(SegmentCheck::run).collect()),
             Job::Patch(patch) => Output::Patch(Box::new(patch.run())),
+            Job::Rebuild(mut work) => {
+                let step = work.run();
+                Output::Rebuild(work, step)
+            }
+            Job::ReadForRepair(read) => Output::ReadForRepair(read.run().map(Box::new)),
+            Job::Replay(mut replay) => {
+                let step = replay.run();
+                Output::Replay(replay, step)
+            }
             Job::DeriveCredential(work) => {
                 let credential = work.run();
                 Output::Credential(Box::new((*work, credential)))

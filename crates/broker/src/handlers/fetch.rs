@@ -37,6 +37,12 @@ pub(crate) fn handle(
     if is_follower && !call.authorize_cluster(Operation::ClusterAction) {
         return refuse_follower(call, &request);
     }
+    if !is_follower
+        && is_repair(call, &request)
+        && let Some(reply) = replicas.serve_repair(&request, call.cx.reply, &call.world)
+    {
+        return Ok(reply);
+    }
     // A follower does not wait for one new partition, because that would delay the replication of all others.
     if !is_follower && !has_all_replicas(call, &request, replicas) && hold(call, body, &request, replicas, holds) {
         return Ok(Reply::Later);

@@ -72,6 +72,8 @@ impl Node {
                 self.shares.on_read(id, results, &mut self.scratch, &world!(self, now))
             }
             replicas::Outcome::QuarantineRead(to, result) => self.reply(to, quarantine::on_read(to, result)),
+            replicas::Outcome::Respond(to, reply) => self.reply(to, reply),
+            replicas::Outcome::RecordsRestored { key, is_rebuilt } => self.coordinators.on_restored(key, is_rebuilt),
             replicas::Outcome::FetchDenied(peer) => {
                 self.peers.on_contact(&peer, Contact::Unauthorized, self.quorum.raft(), &world!(self, now));
             }
@@ -121,8 +123,8 @@ impl Node {
                 let pending = (Pending::Probe(probe), replicas::LEADER_CHECK_MS);
                 self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
             }
-            PeerRequest::RepairFetch { peer, request } => {
-                let pending = (Pending::RepairFetch, replicas::REPAIR_FETCH_TIMEOUT_MS);
+            PeerRequest::RepairFetch { id, peer, request } => {
+                let pending = (Pending::RepairFetch(id), replicas::REPAIR_FETCH_TIMEOUT_MS);
                 self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
             }
             PeerRequest::ListOffsets { leader, key, asks_latest, peer, request } => {

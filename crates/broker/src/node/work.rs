@@ -52,8 +52,13 @@ impl Tasks {
         self.any(|task| {
             matches!(
                 task,
-                Task::Replicas(replicas::Task::Flush(_) | replicas::Task::Patch | replicas::Task::Truncate(_))
-                    | Task::Backlog
+                Task::Replicas(
+                    replicas::Task::Flush(_)
+                        | replicas::Task::Patch
+                        | replicas::Task::Truncate(_)
+                        | replicas::Task::Rebuild(_)
+                        | replicas::Task::Replay(_)
+                ) | Task::Backlog
             )
         })
     }

@@ -138,9 +138,6 @@ impl Replicas {
         }
         self.isr_candidates.insert(key);
         self.check_damage(key, world);
-        if is_new {
-            self.accept_if_sole(key, world);
-        }
         Ok(())
     }
 
@@ -305,6 +302,8 @@ impl Replicas {
         if delta.brokers.is_empty() && !delta.everything {
             return;
         }
+        self.repairs.hurry();
+        self.range_repairs.hurry();
         for id in &delta.brokers {
             if let Some(fetcher) = self.fetchers.get_mut(id) {
                 fetcher.reset_backoff();

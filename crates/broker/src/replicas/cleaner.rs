@@ -36,6 +36,8 @@ struct ActivePass {
 pub(crate) struct Cleaner {
     running: BTreeMap<CleanId, ActivePass>,
     resting: BTreeMap<PartitionKey, Backoff>,
+    /// Logs that another replica's rebuild reads, each with the time at which its compaction may continue.
+    held: BTreeMap<PartitionKey, i64>,
     next: u64,
     threads: usize,
     backoff_ms: i64,
@@ -49,6 +51,7 @@ impl Cleaner {
         Self {
             running: BTreeMap::new(),
             resting: BTreeMap::new(),
+            held: BTreeMap::new(),
             next: 0,
             threads: if is_enabled { config.log_cleaner_threads.max(0) as usize } else { 0 },
             backoff_ms: config.log_cleaner_backoff_ms.max(1),
@@ -69,6 +72,10 @@ impl Cleaner {
 
     pub fn next_deadline(&self) -> i64 {
         if self.running.len() < self.threads { self.due_ms } else { i64::MAX }
+    }
+
+    pub fn hold(&mut self, key: PartitionKey, until_ms: i64) {
+        self.held.insert(key, until_ms);
     }
 
     // DIFFERS: after Kafka's log cleaner fails on a partition, it skips that partition until the broker restarts, and
@@ -111,6 +118,7 @@ impl Replicas {
 
     fn dirtiest_log(&mut self, world: &World<'_>) -> Result<Option<(PartitionKey, Cleanable)>, StorageError> {
         self.cleaner.resting.retain(|key, _| self.all.contains_key(key));
+        self.cleaner.held.retain(|_, until_ms| world.now.mono_ms < *until_ms);
         let mut dirtiest: Option<(PartitionKey, Cleanable)> = None;
         let mut ratio_max: f64 = 0.0;
         for (key, replica) in &mut self.all {
@@ -121,7 +129,7 @@ impl Replicas {
             // Its last pass may have been cancelled and still be running.
             let is_busy = self.cleaner.running.values().any(|running| running.key == *key);
             let rests = self.cleaner.resting.get(key).is_some_and(|resting| world.now.mono_ms < resting.until_ms);
-            if is_busy || rests {
+            if is_busy || rests || self.cleaner.held.contains_key(key) {
                 continue;
             }
             let stable = replica.partition.last_stable_offset();

@@ -180,11 +180,15 @@ impl Replicas {
     ) {
         let Some(replica) = self.all.get_mut(&key) else { return };
         let moved = replica.partition.on_follower_fetch(read, id, log_start, broker_epoch, world.now);
+        let has_lost_start = replica.partition.log_mut().on_replica_start(log_start, read.offset);
         if moved || self.deletes.is_awaited(key) {
             self.touched.push(key);
         }
         if replica.partition.might_expand(id) {
             self.isr_candidates.insert(key);
+        }
+        if has_lost_start {
+            self.check_damage(key, world);
         }
     }
 }

@@ -7,6 +7,7 @@ use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsets
 use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
 use protocol::wire::Records;
 use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend, Limits, PartitionKey};
+use storage::quarantine::Reason;
 use storage::{AppendError, EpochEnd, Payload, Truncation};
 
 use super::pacing::Chunk;
@@ -185,17 +186,31 @@ impl Replicas {
             asked.leader_epoch,
             world.now,
         );
+        if partition.log_mut().on_replica_start(data.log_start_offset, data.high_watermark) {
+            self.check_damage(key, world);
+        }
         match fed {
             Ok(fed) => {
                 let chunk = Chunk { offset: asked.offset, end: data.high_watermark, bytes: records.len() };
                 self.on_appended(key, chunk, &fed, world)
             }
             Err(AppendError::Storage(error)) => self.fail_fetch(error, world),
+            // The log's last batch is suspect, and ends in the middle of one of the leader's.
+            Err(AppendError::Unexpected { expected, got }) if got < expected && self.ends_in_hole(key, expected) => {
+                self.diverged.push((key, Truncation::To(got, Reason::Damaged)));
+                later(backoff_ms)
+            }
             Err(error) => {
-                tracing::error!(topic = %partition.topic, partition = key.1, offset = asked.offset, %error, "the leader sent a damaged batch, so this replica cannot catch up; check the leader's segment with zwirn dump-log");
+                let topic = self.get(key).map(|partition| &*partition.topic);
+                tracing::error!(topic, partition = key.1, offset = asked.offset, %error, "the leader sent a damaged batch, so this replica cannot catch up; check the leader's segment with zwirn dump-log");
                 later(backoff_ms)
             }
         }
+    }
+
+    fn ends_in_hole(&self, key: PartitionKey, end: i64) -> bool {
+        let log = self.get(key).map(|partition| partition.log()).filter(|log| log.end_offset() == end);
+        log.and_then(|log| log.damage()).is_some_and(|damage| damage.overlaps(&(end - 1..end)))
     }
 
     /// Decides when a partition whose fetched records were appended is fetched again.

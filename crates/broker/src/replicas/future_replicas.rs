@@ -228,6 +228,14 @@ impl Replicas {
         }
     }
 
+    /// Starts a move again, because its copy may have the bytes that a rebuild has replaced.
+    pub(super) fn restart_move(&mut self, key: PartitionKey, world: &World<'_>) {
+        if let Some(dir) = self.all.get(&key).and_then(|replica| Some(replica.future.as_ref()?.dir)) {
+            self.cancel_move(key, world);
+            self.begin_move(key, dir, world);
+        }
+    }
+
     /// Deletes the future replica. The replica stays in its current directory.
     pub(super) fn cancel_move(&mut self, key: PartitionKey, world: &World<'_>) {
         let Some(replica) = self.all.get_mut(&key) else { return };

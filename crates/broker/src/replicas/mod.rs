@@ -34,6 +34,8 @@ mod quarantine;
 mod range_repair;
 mod reading;
 mod repair;
+mod repair_sources;
+mod replays;
 mod replica_report;
 mod retention;
 mod scrub;
@@ -77,6 +79,8 @@ use offline::Offline;
 use pacing::Pacer;
 use purgatory::{FetchWaits, Waits};
 use range_repair::RangeRepairs;
+use repair::Repairs;
+use replays::Replays;
 use replica_report::DamageList;
 use scrub::{Scrub, ScrubStep};
 use throttles::{ThrottleState, Throttles};
@@ -88,8 +92,8 @@ pub(crate) use fetch_plan::ReadyFetch;
 pub(crate) use handover::{HoldReason, LEADER_CHECK_MS, Probe};
 pub(crate) use outcome::{Outcome, PeerRequest};
 pub(crate) use purgatory::{DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait};
-pub(crate) use range_repair::{REPAIR_FETCH_TIMEOUT_MS, REPAIR_REPLICA_ID};
 pub(crate) use reading::PartitionRead;
+pub(crate) use repair_sources::{REPAIR_FETCH_TIMEOUT_MS, REPAIR_REPLICA_ID, RepairId};
 
 /// A list that has grown beyond this is freed after its use.
 const REUSED_ENTRIES_MAX: usize = 256;
@@ -106,6 +110,10 @@ pub(crate) enum Task {
     Scrub(ScrubStep),
     /// It overwrites a damaged range.
     Patch,
+    Rebuild(PartitionKey),
+    /// Another replica waits for these batches.
+    ReadForRepair(ReplyTo, PartitionKey),
+    Replay(PartitionKey),
 }
 
 /// The subject of a flush.
@@ -158,8 +166,6 @@ struct Replica {
     unflushed_since_ms: Option<i64>,
     /// A worker copies the end of its log to the quarantine.
     is_quarantining: bool,
-    /// The offset of the damage that the operator was last told about.
-    reported_damage: Option<i64>,
     /// The log's end before and after the last truncation that a leader asked for.
     last_truncation: (i64, i64),
     watermarks: conditions::WatermarkSamples,
@@ -181,7 +187,6 @@ impl Replica {
             is_flush_due: false,
             unflushed_since_ms: None,
             is_quarantining: false,
-            reported_damage: None,
             last_truncation: (-1, -1),
             watermarks: Default::default(),
         }
@@ -215,7 +220,9 @@ pub(crate) struct Replicas {
     restrictions: Restrictions,
     damage_list: DamageList,
     incomplete: directories::IncompleteLogs,
+    repairs: Repairs,
     range_repairs: RangeRepairs,
+    replays: Replays,
     scrub: Scrub,
     space: DiskSpace,
     futures: FutureReplicas,
@@ -320,7 +327,9 @@ impl Replicas {
             restrictions: Restrictions::default(),
             damage_list: DamageList::default(),
             incomplete: Default::default(),
+            repairs: Repairs::default(),
             range_repairs: RangeRepairs::default(),
+            replays: Replays::default(),
             futures: FutureReplicas::new(config),
             assignments: Assignments::default(),
             cleaner: Cleaner::new(config, now),
@@ -456,6 +465,11 @@ impl Replicas {
             (Task::CreateLogs, Output::Logs(logs)) => self.logs_made(logs, world),
             (Task::Scrub(step), Output::Scrub(results)) => self.on_scrubbed(step, results, world),
             (Task::Patch, Output::Patch(result)) => self.on_patched(*result, world),
+            (Task::Rebuild(key), Output::Rebuild(work, step)) => self.on_rebuild_step(key, work, step, world),
+            (Task::ReadForRepair(reply, key), Output::ReadForRepair(answer)) => {
+                self.on_read_for_repair(reply, key, answer.map(|answer| *answer), world)
+            }
+            (Task::Replay(key), Output::Replay(replay, step)) => self.on_replay_step(key, replay, step, world),
             _ => unreachable!("the driver returns the output of the job that it was given"),
         }
     }
@@ -483,6 +497,8 @@ impl Replicas {
         }
         self.poll_scrub(world);
         self.poll_range_repairs(world);
+        self.poll_repairs(world);
+        self.poll_replays(world);
         self.poll_pacer(world);
         let mut busy = self.settle_touched(world);
         self.drive_fetchers(world);
@@ -546,6 +562,7 @@ impl Replicas {
             at = at.min(self.cleaner.next_deadline()).min(self.space.next_deadline());
             at = at.min(self.futures.next_deadline()).min(self.assignments.next_deadline());
             at = at.min(self.handovers.next_deadline()).min(self.isr_refusals.next_deadline());
+            at = at.min(self.repairs.next_deadline()).min(self.replays.next_deadline());
             at = at.min(self.scrub.next_deadline()).min(self.range_repairs.next_deadline());
             at = at.min(self.pacer.next_deadline());
             at = at.min(self.fetchers.values().map(Fetcher::next_deadline).min().unwrap_or(i64::MAX));

@@ -14,7 +14,7 @@ use super::fetch_plan::ReadyFetch;
 use super::handover::Probe;
 use super::purgatory::{DeleteWait, FetchWait, MarkerWait, ProduceWait};
 use crate::effect::Job;
-use crate::gateway::ReplyTo;
+use crate::gateway::{Reply, ReplyTo};
 use crate::links::Peer;
 
 /// A request to another node.
@@ -34,8 +34,9 @@ pub(crate) enum PeerRequest {
         peer: Peer,
         request: FetchRequest<'static>,
     },
-    /// A fetch of the batches that replace a damaged range.
+    /// A fetch of the batches that replace damaged ones.
     RepairFetch {
+        id: super::RepairId,
         peer: Peer,
         request: FetchRequest<'static>,
     },
@@ -68,6 +69,7 @@ pub(crate) enum Outcome {
     Read(Reader, super::ReadResults),
     /// A worker has read a page of a quarantine entry.
     QuarantineRead(ReplyTo, std::io::Result<Vec<u8>>),
+    Respond(ReplyTo, Reply),
     Send(PeerRequest),
 
     // Events.
@@ -77,6 +79,11 @@ pub(crate) enum Outcome {
     RoleChanged {
         topic: String,
         partition: i32,
+    },
+    /// A repair has changed the partition's records, in place or by a rebuild.
+    RecordsRestored {
+        key: PartitionKey,
+        is_rebuilt: bool,
     },
     /// These successors of this broker have not confirmed yet that they lead.
     UnreadyLeaders(BTreeSet<i32>),

@@ -158,6 +158,17 @@ impl Replicas {
         self.get(key).map(|partition| partition.log()).filter(|log| log.damage().is_none())
     }
 
+    /// The entries from which a repair may take batches that no log has. In a compacted topic an old entry can hold values
+    /// whose tombstones are gone.
+    pub(super) fn salvageable_entries(&self, key: PartitionKey, world: &World<'_>) -> Vec<Entry> {
+        let Some(config) = self.all.get(&key).map(|replica| &replica.topic_config) else { return Vec::new() };
+        let is_recent = |entry: &Entry| world.now.wall_ms.saturating_sub(entry.time_ms) < config.delete_retention_ms;
+        let entries = self.ledger(0).map(|(_, entry)| entry).filter(|entry| (entry.topic_id, entry.partition) == key);
+        let usable =
+            entries.filter(|entry| !entry.reason.is_routine() && (!config.cleanup_policy.compact || is_recent(entry)));
+        usable.cloned().collect()
+    }
+
     /// Has a worker read one page of an entry that [`Replicas::quarantined`] lists. [`Outcome::QuarantineRead`]
     /// follows.
     pub fn read_quarantined(&mut self, id: i64, position: u64, len: u32, reply: ReplyTo) {

@@ -1,33 +1,19 @@
-//! Repairs a damaged range of a segment in place, with the batches of another replica (docs/scrub.md).
+//! Repairs a damaged range of a segment in place, with the batches of another replica (docs/repair.md).
 //!
 //! The replica keeps its role and its place in the ISR, and readers wait at the range. The broker asks the other replicas in
-//! turn, as a consumer would, so leaders and followers of Zwirn and Apache Kafka can all answer. If an in-sync replica has
-//! the records but they cannot be patched in, `repair.rs` fetches the log again from the damaged segment on.
+//! turn. If one of them has records of the range but they cannot be patched in, `repair.rs` rebuilds the segment.
 
 use std::collections::BTreeMap;
 
 use chronicle::EventKind;
-use protocol::codec::decode_all;
-use protocol::error::ErrorCode;
-use protocol::messages::fetch_request::{FetchPartition, FetchTopic, ReplicaState};
-use protocol::messages::{FetchRequest, FetchResponse};
 use replication::PartitionKey;
 use storage::scrub::{CopyProgress, DamagedRange, Defect, PatchResult, RANGE_BYTES_MAX, RangeCopy, RangeId};
 use storage::{Log, StorageError};
 
-use super::{Outcome, PeerRequest, Replicas, Task, World};
+use super::repair::{QUIET_ROUNDS, backoff_ms};
+use super::repair_sources::{RepairId, Response, is_in_sync, sources_of};
+use super::{Outcome, Replicas, Task, World};
 use crate::effect::Job;
-use crate::links::{Peer, Purpose};
-
-/// The replica id of a repair's fetch. Kafka calls it the debugging consumer, and treats it like any other.
-pub(crate) const REPAIR_REPLICA_ID: i32 = -2;
-pub(crate) const REPAIR_FETCH_TIMEOUT_MS: i64 = 5_000;
-const FETCH_BYTES: u64 = 1 << 20;
-/// The pause after a failed round doubles between these bounds.
-const BACKOFF_MIN_MS: i64 = 500;
-const BACKOFF_MAX_MS: i64 = 30_000;
-/// After this many failed rounds the operator is told, and readers get an error that they do not retry.
-const QUIET_ROUNDS: u32 = 4;
 
 /// One range is repaired at a time, which bounds the memory and the traffic.
 #[derive(Default)]
@@ -42,6 +28,8 @@ pub(super) struct RangeRepairs {
 struct Retry {
     due_ms: i64,
     failed_rounds: u32,
+    /// A replica did not answer in the last round, and may have the batches.
+    lacks_answer: bool,
 }
 
 /// One attempt to get a range from any of the other replicas. It always waits for one response or for one patch.
@@ -56,8 +44,9 @@ struct Round {
     is_patching: bool,
     /// Why each replica so far could not help.
     failures: Vec<String>,
-    /// An in-sync replica could send the records to a follower.
-    can_refetch: bool,
+    /// Another replica has records of the range that a rebuild could use.
+    can_rebuild: bool,
+    lacks_answer: bool,
     /// Another replica has the very same bytes.
     is_confirmed: bool,
 }
@@ -70,6 +59,16 @@ impl RangeRepairs {
     /// Whether a worker may be writing to the log, which must not be truncated meanwhile.
     pub fn is_patching(&self, key: PartitionKey) -> bool {
         self.round.as_ref().is_some_and(|round| round.key == key && round.is_patching)
+    }
+
+    /// A broker has come or gone, so a range that waits for one may be repaired now.
+    pub fn hurry(&mut self) {
+        self.pending.values_mut().filter(|retry| retry.lacks_answer).for_each(|retry| retry.due_ms = 0);
+        self.reschedule();
+    }
+
+    fn of(&self, key: PartitionKey) -> impl Iterator<Item = &Retry> {
+        self.pending.range((key, (i64::MIN, 0))..=(key, (i64::MAX, u64::MAX))).map(|(_, retry)| retry)
     }
 
     fn reschedule(&mut self) {
@@ -107,7 +106,9 @@ impl Replicas {
             let found =
                 EventKind::RangeDamaged { topic, partition, first_offset, last_offset, file, position, problem };
             self.outcomes.push(Outcome::Event(found));
-            self.range_repairs.pending.insert((key, range.id()), Retry { due_ms: world.now.mono_ms, failed_rounds: 0 });
+            self.range_repairs
+                .pending
+                .insert((key, range.id()), Retry { due_ms: world.now.mono_ms, failed_rounds: 0, lacks_answer: false });
             if self.planted.serve_damaged_ranges {
                 replica.partition.log_mut().release_range(range.id());
             }
@@ -123,13 +124,20 @@ impl Replicas {
     /// try again. The partition is touched when that changes.
     pub fn awaits_repair(&mut self, key: PartitionKey) -> bool {
         let Some(partition) = self.get(key) else { return false };
-        let has_suspects = partition.log().has_suspects();
-        let can_copy = partition.state().replicas.len() > 1 && partition.log().damage().is_none();
+        let (has_suspects, has_holes) = (partition.log().has_suspects(), partition.log().damage().is_some());
+        let can_copy = partition.state().replicas.len() > 1;
         if has_suspects {
             self.scrub.add_suspect(key);
         }
-        let mut retries = self.range_repairs.pending.range((key, (i64::MIN, 0))..=(key, (i64::MAX, u64::MAX)));
-        can_copy && (has_suspects || retries.any(|(_, retry)| retry.failed_rounds < QUIET_ROUNDS))
+        let is_quiet = |retry: &Retry| retry.failed_rounds < QUIET_ROUNDS;
+        has_holes || (can_copy && (has_suspects || self.range_repairs.of(key).any(is_quiet)))
+    }
+
+    /// Whether the log has damage that another replica may still repair, however long that takes.
+    pub fn may_regain_records(&self, key: PartitionKey) -> bool {
+        let is_open = |retry: &Retry| retry.failed_rounds < QUIET_ROUNDS || retry.lacks_answer;
+        let log = self.get(key).map(|partition| partition.log());
+        log.is_some_and(|log| log.damage().is_some() || log.has_suspects()) || self.range_repairs.of(key).any(is_open)
     }
 
     #[inline]
@@ -144,14 +152,12 @@ impl Replicas {
         let first = self.range_repairs.pending.iter_mut().min_by_key(|(_, retry)| retry.due_ms);
         let Some((&(key, id), retry)) = first else { return };
         if self.truncating.contains_key(&key) {
-            retry.due_ms = world.now.mono_ms + BACKOFF_MIN_MS;
+            retry.due_ms = world.now.mono_ms + backoff_ms(0);
             return self.range_repairs.reschedule();
         }
         let found = self.get(key).and_then(|partition| Some((partition, partition.log().damaged_range(id)?.clone())));
         let Some((partition, range)) = found else { return self.remove_range(key, id) };
-        let state = partition.state();
-        let mut remaining: Vec<i32> = state.replicas.iter().copied().filter(|id| *id != world.config.node_id).collect();
-        remaining.sort_by_key(|id| state.isr.contains(id));
+        let remaining = sources_of(key, world).into_iter().rev().collect();
         let mut round = Round {
             key,
             copy: RangeCopy::new(&range, partition.log().log_start_offset()),
@@ -160,11 +166,12 @@ impl Replicas {
             remaining,
             is_patching: false,
             failures: Vec::new(),
-            can_refetch: false,
+            can_rebuild: false,
+            lacks_answer: false,
             is_confirmed: false,
         };
         if round.range.bytes() > RANGE_BYTES_MAX {
-            round.can_refetch = !std::mem::take(&mut round.remaining).is_empty();
+            round.can_rebuild = !std::mem::take(&mut round.remaining).is_empty();
             round.failures.push(format!("the range is larger than {} MiB", RANGE_BYTES_MAX >> 20));
         }
         self.ask_next_source(round, world);
@@ -183,26 +190,10 @@ impl Replicas {
     }
 
     fn fetch_range(&mut self, round: Round, world: &World<'_>) {
-        let is_alive = world.image.brokers.get(&round.source).is_some_and(|broker| !broker.fenced);
-        let Some(peer) = self.leader_peer(round.source, world).filter(|_| is_alive) else {
-            return self.on_source_failed(round, "is down", world);
-        };
-        let max_bytes = round.range.bytes().min(FETCH_BYTES) as i32;
-        let partition = FetchPartition {
-            partition: round.key.1,
-            fetch_offset: round.copy.fetch_offset(),
-            partition_max_bytes: max_bytes,
-            ..Default::default()
-        };
-        let request = FetchRequest {
-            replica_state: ReplicaState { replica_id: REPAIR_REPLICA_ID, ..Default::default() },
-            session_epoch: -1,
-            max_bytes,
-            topics: vec![FetchTopic { topic_id: round.key.0, partitions: vec![partition], ..Default::default() }],
-            ..Default::default()
-        };
-        let peer = Peer { purpose: Purpose::Repair, ..peer };
-        self.outcomes.push(Outcome::Send(PeerRequest::RepairFetch { peer, request }));
+        let wanted = (round.copy.fetch_offset(), round.range.bytes());
+        if !self.fetch_for_repair(RepairId::Range, (round.key, round.source), wanted, world) {
+            return self.on_source_failed(Round { lacks_answer: true, ..round }, "is down", world);
+        }
         self.range_repairs.round = Some(round);
         self.range_repairs.reschedule();
     }
@@ -213,36 +204,33 @@ impl Replicas {
         log.damaged_range(round.range.id()).is_some_and(|range| range.is_same(&round.range)).then_some(log)
     }
 
-    /// `answer` is the version and body of the response, or `None` if the request failed.
-    pub fn on_repair_fetched(&mut self, answer: Option<(i16, &[u8])>, world: &World<'_>) {
+    pub(super) fn on_range_fetched(&mut self, response: Result<Response, String>, world: &World<'_>) {
         let Some(mut round) = self.range_repairs.round.take() else { return };
         let Some(log) = self.log_of_round(&round) else { return self.range_repairs.reschedule() };
-        let response: Option<FetchResponse<'_>> = answer.and_then(|(version, body)| decode_all(body, version).ok());
-        let Some(part) = response.as_ref().and_then(|response| response.responses.first()?.partitions.first()) else {
-            return self.on_source_failed(round, "did not answer", world);
+        let Response { batches, report, .. } = match response {
+            Ok(response) => response,
+            Err(why) => return self.on_source_failed(Round { lacks_answer: true, ..round }, &why, world),
         };
-        let records = part.records.as_ref().map_or(&[][..], |records| records.bytes());
-        let why = match ErrorCode::from_i16(part.error_code) {
-            ErrorCode::None => match round.copy.extend(&round.range, records) {
-                CopyProgress::Complete => {
-                    let patch = log.plan_patch(&round.range, round.copy.clone(), world.now);
-                    self.outcomes.push(Outcome::Run(Task::Patch, Job::Patch(Box::new(patch))));
-                    self.range_repairs.round = Some(Round { is_patching: true, ..round });
-                    return;
-                }
-                CopyProgress::Partial => return self.fetch_range(round, world),
-                CopyProgress::Absent => "does not have these offsets",
-                CopyProgress::Damaged => "is damaged there too",
-            },
-            ErrorCode::CorruptMessage | ErrorCode::KafkaStorageError => "is damaged there too",
-            ErrorCode::OffsetOutOfRange | ErrorCode::OffsetNotAvailable | ErrorCode::NotLeaderOrFollower => {
+        let (offset, end) = (round.copy.fetch_offset(), round.range.to.offset);
+        let why = match (report, round.copy.extend(&round.range, &batches)) {
+            (_, CopyProgress::Complete) => {
+                let patch = log.plan_patch(&round.range, round.copy.clone(), world.now);
+                self.outcomes.push(Outcome::Run(Task::Patch, Job::Patch(Box::new(patch))));
+                self.range_repairs.round = Some(Round { is_patching: true, ..round });
+                return;
+            }
+            (_, CopyProgress::Partial) => return self.fetch_range(round, world),
+            (Some(report), _) if report.hole_end == i64::MAX => "does not have these offsets",
+            (Some(report), _) if report.hole_end > offset => {
+                round.can_rebuild |=
+                    report.hole_end < end || offset > round.range.from.offset.max(log.log_start_offset());
+                "is damaged there too"
+            }
+            (_, CopyProgress::Absent) => {
+                round.can_rebuild |= report.is_some_and(|report| report.is_compacted);
                 "does not have these offsets"
             }
-            ErrorCode::TopicAuthorizationFailed => {
-                round.can_refetch |= is_in_sync(&round, world);
-                "does not let this broker read the topic"
-            }
-            error => &format!("answered {}", error.name()),
+            (_, CopyProgress::Damaged) => "is damaged there too",
         };
         self.on_source_failed(round, why, world);
     }
@@ -255,12 +243,11 @@ impl Replicas {
             self.on_quarantined(vec![entry.clone()], world);
         }
         if matches!(result, PatchResult::Repaired(_)) {
-            return self.on_range_repaired(&round);
+            return self.on_range_repaired(&round, world);
         }
         let Some(log) = self.log_of_round(&round) else { return };
         let (key, range) = (round.key, &round.range);
-        let (path, is_gap_explained) =
-            (log.segment_path(range.segment), log.may_be_compacted() || !round.copy.has_gap());
+        let path = log.segment_path(range.segment);
         round.copy = RangeCopy::new(range, log.log_start_offset());
         match result {
             PatchResult::Identical if range.defect == Defect::LeaderEpoch => {
@@ -269,13 +256,13 @@ impl Replicas {
             }
             PatchResult::Identical => self.on_source_failed(round, "is damaged there too", world),
             PatchResult::Mismatch => {
-                round.can_refetch |= is_gap_explained && is_in_sync(&round, world);
+                round.can_rebuild |= is_in_sync(key, round.source, world);
                 self.on_source_failed(round, "has other batches at these offsets", world);
             }
             PatchResult::Failed(error, _) => {
                 round.failures.push(format!("the repair cannot be written: {error}"));
                 self.failures.push(StorageError { path, error });
-                self.on_round_failed(&Round { can_refetch: false, ..round }, world);
+                self.on_round_failed(&Round { can_rebuild: false, ..round }, world);
             }
             PatchResult::Outdated | PatchResult::Repaired(_) => self.check_again(key, range),
         }
@@ -290,7 +277,7 @@ impl Replicas {
         }
     }
 
-    fn on_range_repaired(&mut self, round: &Round) {
+    fn on_range_repaired(&mut self, round: &Round, world: &World<'_>) {
         let Round { key, range, source, .. } = round;
         if let Some(replica) = self.get(*key) {
             let (topic, partition, source) = (replica.topic.clone(), key.1, *source);
@@ -308,6 +295,10 @@ impl Replicas {
         }
         self.scrub.status.ranges_repaired += 1;
         self.remove_range(*key, range.id());
+        if let Some(partition) = self.get_mut(*key) {
+            partition.log_mut().note_stale_producers(range.from.offset..range.to.offset);
+            self.on_records_restored(*key, false, world);
+        }
     }
 
     fn remove_range(&mut self, key: PartitionKey, id: RangeId) {
@@ -331,7 +322,8 @@ impl Replicas {
         };
         let is_sole = replica.partition.state().replicas.len() == 1;
         let was_reported = retry.failed_rounds >= QUIET_ROUNDS;
-        retry.due_ms = world.now.mono_ms + (BACKOFF_MIN_MS << retry.failed_rounds.min(16)).min(BACKOFF_MAX_MS);
+        retry.due_ms = world.now.mono_ms + backoff_ms(retry.failed_rounds);
+        retry.lacks_answer = round.lacks_answer;
         retry.failed_rounds = retry.failed_rounds.saturating_add(if is_sole { QUIET_ROUNDS } else { 1 });
         let is_hopeless = retry.failed_rounds >= QUIET_ROUNDS;
         self.range_repairs.reschedule();
@@ -354,7 +346,7 @@ impl Replicas {
         if range.defect == Defect::LeaderEpoch && is_hopeless {
             // The records are intact, and the only evidence against the batch is a side file.
             log.release_range(range.id());
-        } else if range.defect != Defect::LeaderEpoch && round.can_refetch && is_hopeless {
+        } else if range.defect != Defect::LeaderEpoch && round.can_rebuild && is_hopeless {
             // One round proves little: a source may have unnoticed damage in the same batch, or be repairing its own.
             if log.damage().is_none() {
                 tracing::warn!(topic, partition, file, reasons, "the damaged range cannot be repaired in place");
@@ -362,7 +354,7 @@ impl Replicas {
             log.give_up_range(range);
             return self.check_damage(key, world);
         }
-        if is_hopeless {
+        if is_hopeless && !round.lacks_answer {
             log.declare_unrepairable(range.from.offset..range.to.offset);
         }
         if is_hopeless && !was_reported {
@@ -373,14 +365,10 @@ impl Replicas {
                 last_offset,
                 file,
                 reasons,
-                "no replica can repair the damaged range; the broker keeps its bytes and keeps trying. Bring another replica back or restore the file; see docs/scrub.md"
+                "no replica can repair the damaged range; the broker keeps its bytes and keeps trying. Bring another replica back or restore the file; see docs/repair.md"
             );
             let event = EventKind::RangeUnrepaired { topic, partition, first_offset, last_offset, reasons };
             self.outcomes.push(Outcome::Event(event));
         }
     }
-}
-
-fn is_in_sync(round: &Round, world: &World<'_>) -> bool {
-    world.image.partition(round.key.0, round.key.1).is_some_and(|state| state.isr.contains(&round.source))
 }

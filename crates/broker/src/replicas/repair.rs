@@ -1,9 +1,108 @@
-//! Replicas whose logs are damaged or incomplete (rule 22).
+//! Rebuilds the logs that are damaged or incomplete (rule 22, docs/repair.md).
+//!
+//! DIFFERS: Kafka serves a damaged replica as it is, and its readers skip the missing records. In Zwirn readers wait at the
+//! hole while the replica builds new segments beside the old ones, from whichever replicas have the records.
+//!
+//! This file decides whom to ask, and when. `storage::rebuild` decides which batches the new segments get.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
 
 use chronicle::EventKind;
+use protocol::time::Now;
 use replication::PartitionKey;
+use storage::Log;
+use storage::rebuild::{Rebuild, RebuildInput, RebuildScope, RebuildStep, STEP_BYTES, SourceReport};
 
-use super::{Outcome, Replicas, World};
+use super::repair_sources::{CLEANER_HOLD_MS, RepairId, Response, is_in_sync, sources_of};
+use super::{Outcome, Replicas, Task, World};
+use crate::effect::Job;
+
+/// Each running rebuild holds a few megabytes.
+const RUNNING_MAX: usize = 4;
+/// A rebuild that waits for a roll or a truncation tries again after this time.
+const BUSY_MS: i64 = 50;
+/// The pause after a failure doubles between these bounds.
+const BACKOFF_MIN_MS: i64 = 500;
+const BACKOFF_MAX_MS: i64 = 30_000;
+/// After this many failures in a row the operator is told.
+pub(super) const QUIET_ROUNDS: u32 = 4;
+/// A long attempt that fails is followed by a pause of this many times its duration.
+const PAUSE_FACTOR: i64 = 4;
+
+pub(super) fn backoff_ms(failures: u32) -> i64 {
+    (BACKOFF_MIN_MS << failures.min(16)).min(BACKOFF_MAX_MS)
+}
+
+/// Invariant: a running repair waits for exactly one response or job, and is removed only when that has come.
+#[derive(Default)]
+pub(super) struct Repairs {
+    all: BTreeMap<PartitionKey, Repair>,
+    /// The earliest start of a repair that is not running.
+    due_ms: Option<i64>,
+}
+
+#[derive(Default)]
+struct Repair {
+    /// This is `None` while it runs.
+    due_ms: Option<i64>,
+    failures: u32,
+    scope: RebuildScope,
+    /// A worker has it during a step.
+    work: Option<Box<Rebuild>>,
+    begun_ms: i64,
+    /// The time at which a source last answered.
+    answered_ms: i64,
+    /// The first one that can help is asked. One that has helped stays first.
+    sources: Vec<Source>,
+    /// Another replica has deleted the records below this offset.
+    deleted_end: i64,
+    /// The offsets of the segments that were swapped in so far, and whether any records were lost.
+    rebuilt: Option<Range<i64>>,
+    has_lost_records: bool,
+}
+
+struct Source {
+    id: i32,
+    /// It has said that it has nothing for the offsets below this.
+    lacks_until: i64,
+    /// Why it has not answered.
+    failure: Option<String>,
+}
+
+impl Repairs {
+    pub fn next_deadline(&self) -> i64 {
+        self.due_ms.unwrap_or(i64::MAX)
+    }
+
+    /// A broker has come or gone, so a repair that waits for one may succeed now.
+    pub fn hurry(&mut self) {
+        self.all.values_mut().filter_map(|repair| repair.due_ms.as_mut()).for_each(|due_ms| *due_ms = 0);
+        self.reschedule();
+    }
+
+    fn running(&self) -> usize {
+        self.all.values().filter(|repair| repair.due_ms.is_none()).count()
+    }
+
+    fn reschedule(&mut self) {
+        self.due_ms =
+            self.all.values().filter_map(|repair| repair.due_ms).min().filter(|_| self.running() < RUNNING_MAX);
+    }
+
+    fn get(&mut self, key: PartitionKey) -> &mut Repair {
+        self.all.get_mut(&key).expect("a running repair stays")
+    }
+
+    /// The repair starts again from its beginning at this time.
+    fn restart(&mut self, key: PartitionKey, due_ms: i64) {
+        let repair = self.get(key);
+        repair.work.take().into_iter().for_each(|work| work.discard());
+        repair.due_ms = Some(due_ms);
+        self.reschedule();
+    }
+}
 
 impl Replicas {
     /// The number of replicas that wait for either kind of repair.
@@ -11,26 +110,296 @@ impl Replicas {
         self.damage_reports().count()
     }
 
-    /// Reports a replica to the operator and the controller, if its log knows of damage.
-    pub(super) fn check_damage(&mut self, key: PartitionKey, _world: &World<'_>) {
-        self.update_damage_report(key);
+    /// Schedules the repair of a replica, if its log knows of damage.
+    pub(super) fn check_damage(&mut self, key: PartitionKey, world: &World<'_>) {
         let Some(replica) = self.all.get_mut(&key) else { return };
-        if replica.partition.log().has_suspects() {
+        let log = replica.partition.log_mut();
+        if log.has_suspects() {
             self.scrub.add_suspect(key);
         }
-        let Some(damage) = replica.partition.log().damage() else { return };
-        if replica.reported_damage.replace(damage.from) != Some(damage.from) {
-            let (topic, partition, problem) = (replica.partition.topic.clone(), key.1, damage.problem.clone());
-            tracing::error!(topic, partition, problem, "the replica is damaged; it serves what is intact");
-            self.outcomes.push(Outcome::Event(EventKind::ReplicaDamaged { topic, partition, problem }));
+        log.trim_damage();
+        self.update_damage_report(key);
+        let Some(replica) = self.get(key).filter(|_| !self.repairs.all.contains_key(&key)) else { return };
+        let Some(damage) = replica.log().damage() else { return };
+        let (problem, topic, partition) = (damage.problem.clone(), replica.topic.clone(), key.1);
+        tracing::error!(
+            topic,
+            partition,
+            problem,
+            "the replica is damaged; it serves what is intact and rebuilds the rest from the other replicas"
+        );
+        self.outcomes.push(Outcome::Event(EventKind::ReplicaDamaged { topic, partition, problem }));
+        self.repairs.all.insert(key, Repair { due_ms: Some(world.now.mono_ms), ..Repair::default() });
+        self.repairs.reschedule();
+    }
+
+    #[inline]
+    pub(super) fn poll_repairs(&mut self, world: &World<'_>) {
+        while world.now.mono_ms >= self.repairs.next_deadline() {
+            self.begin_due_repair(world);
         }
     }
 
-    /// A partition with one replica has nothing to repair it from.
-    pub(super) fn accept_if_sole(&mut self, key: PartitionKey, _world: &World<'_>) {
-        let sole = self.get_mut(key).filter(|partition| partition.state().replicas.len() == 1);
-        let failure = sole.and_then(|partition| partition.clear_damage().err());
-        self.failures.extend(failure);
+    #[cold]
+    fn begin_due_repair(&mut self, world: &World<'_>) {
+        let waiting = self.repairs.all.iter().filter_map(|(key, repair)| Some((repair.due_ms?, *key)));
+        let (_, key) = waiting.min().expect("one is due");
+        if self.truncating.contains_key(&key) {
+            return self.repairs.restart(key, world.now.mono_ms + BUSY_MS);
+        }
+        let quarantine = self.salvageable_entries(key, world);
+        let log = self.all.get_mut(&key).map(|replica| replica.partition.log_mut());
+        let Some(log) = log.filter(|log| log.damage().is_some()) else { return self.end_repair(key, world) };
+        let repair = self.repairs.get(key);
+        // The sources' cleaners may have run since their last answer.
+        let is_outdated = |work: &mut Box<Rebuild>| {
+            !log.is_rebuilt_by(work)
+                || (work.is_compacted() && world.now.mono_ms - repair.answered_ms > CLEANER_HOLD_MS / 2)
+        };
+        repair.work.take_if(is_outdated).into_iter().for_each(|work| work.discard());
+        if repair.work.is_none() {
+            let begun = log.begin_rebuild(repair.scope, &quarantine, world.now);
+            repair.begun_ms = world.now.mono_ms;
+            self.note_growth(key, world.now);
+            match begun {
+                Ok(Some(work)) => self.repairs.get(key).work = Some(work),
+                Ok(None) => return self.repairs.restart(key, world.now.mono_ms + BUSY_MS),
+                Err(error) => {
+                    self.failures.push(error);
+                    return self.repairs.restart(key, world.now.mono_ms + BACKOFF_MIN_MS);
+                }
+            }
+            // The rebuild has reset the cleaner's offset.
+            self.write_checkpoints();
+        }
+        let repair = self.repairs.get(key);
+        let mut ids = sources_of(key, world);
+        ids.sort_by_key(|id| repair.sources.first().is_none_or(|first| first.id != *id));
+        repair.sources = ids.into_iter().map(|id| Source { id, lacks_until: i64::MIN, failure: None }).collect();
+        repair.due_ms = None;
+        self.repairs.reschedule();
+        self.advance_rebuild(key, world);
+    }
+
+    /// Returns the log that a rebuild still describes. If there is none, the repair starts again.
+    fn rebuilt_log(&mut self, key: PartitionKey, now: Now) -> Option<&mut Log> {
+        let log = self.all.get_mut(&key).filter(|_| self.is_published).map(|replica| replica.partition.log_mut());
+        let work = self.repairs.get(key).work.as_ref();
+        let log = log.filter(|log| log.damage().is_some() && work.is_some_and(|work| log.is_rebuilt_by(work)));
+        if log.is_none() {
+            self.repairs.restart(key, now.mono_ms + BUSY_MS);
+        }
+        log
+    }
+
+    /// Asks the next source, or has a worker run a step that needs none.
+    fn advance_rebuild(&mut self, key: PartitionKey, world: &World<'_>) {
+        let repair = self.repairs.get(key);
+        let Some(offset) = repair.work.as_ref().and_then(|work| work.wanted_offset()) else {
+            return self.run_step_of(key, RebuildInput::Local);
+        };
+        let can_help = |source: &Source| source.failure.is_none() && source.lacks_until <= offset;
+        if let Some(index) = repair.sources.iter().position(can_help) {
+            repair.sources[..=index].rotate_right(1);
+            let source = repair.sources[0].id;
+            if !self.fetch_for_repair(RepairId::Rebuild(key), (key, source), (offset, STEP_BYTES), world) {
+                self.on_source_unavailable(key, "is down".to_owned(), world);
+            }
+            return;
+        }
+        let answered = || repair.sources.iter().filter(|source| source.failure.is_none());
+        let is_final = answered().count() == repair.sources.len();
+        match answered().map(|source| source.lacks_until).min() {
+            // The local batches in a hole are suspect, so they count only if another replica has nothing better.
+            None if !is_final => self.on_rebuild_blocked(key, offset..offset + 1, world),
+            until => self.run_step_of(key, RebuildInput::NoSource { until: until.unwrap_or(i64::MAX), is_final }),
+        }
+    }
+
+    fn on_source_unavailable(&mut self, key: PartitionKey, why: String, world: &World<'_>) {
+        self.repairs.get(key).sources[0].failure = Some(why);
+        self.advance_rebuild(key, world);
+    }
+
+    fn run_step_of(&mut self, key: PartitionKey, input: RebuildInput) {
+        let mut work = self.repairs.get(key).work.take().expect("a running repair has its work between two steps");
+        work.set_input(input);
+        self.outcomes.push(Outcome::Run(Task::Rebuild(key), Job::Rebuild(work)));
+    }
+
+    pub(super) fn on_rebuild_fetched(
+        &mut self,
+        key: PartitionKey,
+        response: Result<Response, String>,
+        world: &World<'_>,
+    ) {
+        if self.rebuilt_log(key, world.now).is_none() {
+            return;
+        }
+        let Response { batches, report, high_watermark, log_start } = match response {
+            Ok(response) if response.report.is_some() || !response.batches.is_empty() => response,
+            // A broker of Apache Kafka serves only what it knows to be committed.
+            Ok(_) => return self.on_source_unavailable(key, "does not serve these offsets".to_owned(), world),
+            Err(why) => return self.on_source_unavailable(key, why, world),
+        };
+        let committed_end = self.end_of(key).unwrap_or(0).min(high_watermark);
+        let repair = self.repairs.get(key);
+        (repair.answered_ms, repair.deleted_end) = (world.now.mono_ms, repair.deleted_end.max(log_start));
+        // A replica outside the ISR may have missed an unclean election.
+        let trusted_end = if is_in_sync(key, repair.sources[0].id, world) { committed_end } else { -1 };
+        let report = report.unwrap_or(SourceReport::default());
+        self.run_step_of(key, RebuildInput::Source { batches, report, trusted_end });
+    }
+
+    pub(super) fn on_rebuild_step(
+        &mut self,
+        key: PartitionKey,
+        mut work: Box<Rebuild>,
+        step: io::Result<RebuildStep>,
+        world: &World<'_>,
+    ) {
+        self.on_quarantined(work.take_quarantined(), world);
+        let (offsets, now_ms) = (work.offsets(), world.now.mono_ms);
+        self.repairs.get(key).work = Some(work);
+        let Some(log) = self.rebuilt_log(key, world.now) else { return };
+        match step {
+            Ok(RebuildStep::Advanced) => self.advance_rebuild(key, world),
+            Ok(RebuildStep::SourceLacks(until)) => {
+                self.repairs.get(key).sources[0].lacks_until = until;
+                self.advance_rebuild(key, world);
+            }
+            Ok(RebuildStep::SourceDiverges) => {
+                self.on_source_unavailable(key, "has batches of other leader epochs there".to_owned(), world)
+            }
+            Ok(RebuildStep::SourceIsCompacted) => {
+                self.repairs.get(key).scope.is_compacted = true;
+                self.repairs.restart(key, now_ms);
+            }
+            Ok(RebuildStep::MoreDamage(offsets)) => {
+                log.widen_damage(offsets);
+                self.repairs.restart(key, now_ms + BUSY_MS);
+            }
+            Ok(RebuildStep::Blocked(offsets)) => self.on_rebuild_blocked(key, offsets, world),
+            Ok(RebuildStep::Complete) => self.swap_in_rebuild(key, world),
+            Err(error) => {
+                self.on_repair_error(key, &error, world);
+                self.repairs.restart(key, now_ms);
+                self.on_rebuild_failed(key, offsets, error.to_string(), world.now);
+            }
+        }
+    }
+
+    /// A segment that has vanished is a further hole. No other error of a repair takes anything offline, because it may
+    /// concern only new files, or a sector that no reader needs.
+    pub(super) fn on_repair_error(&mut self, key: PartitionKey, error: &io::Error, world: &World<'_>) {
+        let partition = self.all.get_mut(&key).filter(|_| self.is_published && error.kind() == io::ErrorKind::NotFound);
+        if partition.is_some_and(|replica| replica.partition.log_mut().forget_missing_segments()) {
+            self.check_damage(key, world);
+        }
+    }
+
+    fn on_rebuild_blocked(&mut self, key: PartitionKey, offsets: Range<i64>, world: &World<'_>) {
+        let repair = self.repairs.get(key);
+        let reason =
+            |source: &Source| format!("broker {} {}", source.id, source.failure.as_deref().unwrap_or("lacks them too"));
+        let reasons = repair.sources.iter().map(reason).collect::<Vec<_>>().join(", ");
+        let offsets = repair.work.as_ref().map_or(offsets.clone(), |work| work.hole_at(offsets.start));
+        self.on_rebuild_failed(key, offsets, reasons, world.now);
+    }
+
+    /// The first retries continue where the rebuild has stopped. Later ones begin with another damaged place, if there is one.
+    fn on_rebuild_failed(&mut self, key: PartitionKey, offsets: Range<i64>, reasons: String, now: Now) {
+        let repair = self.repairs.get(key);
+        let mut pause_ms = backoff_ms(repair.failures);
+        repair.failures = repair.failures.saturating_add(1);
+        let failures = repair.failures;
+        if failures >= QUIET_ROUNDS {
+            pause_ms = pause_ms.max((now.mono_ms - repair.begun_ms - BACKOFF_MAX_MS) * PAUSE_FACTOR);
+            repair.scope.turn += 1;
+            repair.work.take().into_iter().for_each(|work| work.discard());
+        }
+        repair.due_ms = Some(now.mono_ms + pause_ms);
+        self.repairs.reschedule();
+        let Some(topic) = self.get(key).filter(|_| failures == QUIET_ROUNDS).map(|p| p.topic.clone()) else { return };
+        let (partition, first_offset, last_offset) = (key.1, offsets.start, offsets.end - 1);
+        tracing::error!(
+            topic,
+            partition,
+            first_offset,
+            last_offset,
+            reasons,
+            "the replica cannot be rebuilt yet; it keeps what it has and keeps trying. See docs/repair.md"
+        );
+        let event = EventKind::RangeUnrepaired { topic, partition, first_offset, last_offset, reasons };
+        self.outcomes.push(Outcome::Event(event));
+    }
+
+    fn swap_in_rebuild(&mut self, key: PartitionKey, world: &World<'_>) {
+        let (repair, replica) = (self.repairs.get(key), self.all.get_mut(&key).expect("the caller has checked it"));
+        let work = repair.work.take().expect("the caller has put it back");
+        let (offsets, topic, partition) = (work.offsets(), replica.partition.topic.clone(), key.1);
+        let is_changed = match replica.partition.swap_in_rebuild(&work, world.now) {
+            Ok(is_changed) => is_changed,
+            Err(error) => {
+                self.failures.push(error);
+                return self.repairs.restart(key, world.now.mono_ms + BACKOFF_MIN_MS);
+            }
+        };
+        for lost in work.lost_offsets().iter().filter(|lost| lost.end > repair.deleted_end) {
+            let (first_offset, last_offset) = (lost.start.max(repair.deleted_end), lost.end - 1);
+            tracing::error!(
+                topic,
+                partition,
+                first_offset,
+                last_offset,
+                "no replica has these offsets, so their records are lost unless compaction had removed them; readers now skip them"
+            );
+            let event = EventKind::RecordsLost { topic: topic.clone(), partition, first_offset, last_offset };
+            self.outcomes.push(Outcome::Event(event));
+            self.scrub.status.ranges_lost += 1;
+            repair.has_lost_records = true;
+        }
+        let (first_offset, last_offset) = (offsets.start, offsets.end - 1);
+        match is_changed {
+            true => tracing::warn!(
+                topic,
+                partition,
+                first_offset,
+                last_offset,
+                "the rebuilt segments are swapped in; check the disk"
+            ),
+            false => {
+                tracing::info!(topic, partition, first_offset, last_offset, "the rebuild has found nothing to change")
+            }
+        }
+        let before = repair.rebuilt.take().unwrap_or(offsets.clone());
+        repair.rebuilt = Some(before.start.min(offsets.start)..before.end.max(offsets.end));
+        repair.failures = 0;
+        self.repairs.restart(key, world.now.mono_ms);
+        self.touched.push(key);
         self.update_damage_report(key);
+        if is_changed {
+            self.restart_move(key, world);
+            self.on_records_restored(key, true, world);
+        }
+    }
+
+    /// The log has no damage left, or is gone.
+    fn end_repair(&mut self, key: PartitionKey, world: &World<'_>) {
+        self.repairs.restart(key, 0);
+        let repair = self.repairs.all.remove(&key).expect("it was due");
+        self.repairs.reschedule();
+        self.touched.push(key);
+        self.update_damage_report(key);
+        self.replays.hurry(world.now);
+        if let Some(_offsets) = repair.rebuilt.filter(|_| !repair.has_lost_records && self.all.contains_key(&key)) {
+            tracing::info!(partition = key.1, "the replica is repaired"); // COMPARE
+        }
+    }
+
+    /// Has everything that was built from the damaged bytes built again.
+    pub(super) fn on_records_restored(&mut self, key: PartitionKey, is_rebuilt: bool, world: &World<'_>) {
+        self.replays.add(key, world.now);
+        self.outcomes.push(Outcome::RecordsRestored { key, is_rebuilt });
     }
 }

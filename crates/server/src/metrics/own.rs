@@ -134,6 +134,8 @@ fn scrub(page: &mut Page, scrub: &ScrubStatus) {
     page.counter("zwirn_scrub_ranges_found_total", "Damaged ranges that were found.", scrub.ranges_found);
     let help = "Damaged ranges that were repaired in place.";
     page.counter("zwirn_scrub_ranges_repaired_total", help, scrub.ranges_repaired);
+    let help = "Ranges of offsets that a rebuild has found on no replica.";
+    page.counter("zwirn_repair_ranges_lost_total", help, scrub.ranges_lost);
     page.gauge("zwirn_scrub_damaged_ranges", "Damaged ranges that wait for a repair.", scrub.damaged_ranges);
 }
 

@@ -87,7 +87,7 @@ impl Log {
 
     /// The offsets among which a gap is a loss that a repair may still fill, and not the cleaner's work.
     fn suspect_offsets(&self) -> Vec<Range<i64>> {
-        self.damage().iter().map(|damage| damage.from..damage.until).collect()
+        self.holes().iter().map(|hole| hole.offsets.clone()).collect()
     }
 
     /// Prepares the part of a cold read that finds the aborted transactions, from the segment with this base offset on.

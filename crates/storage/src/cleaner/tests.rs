@@ -398,6 +398,9 @@ fn a_crash_at_any_step_leaves_a_complete_log() {
         drop(log);
         let evidence = if step % 2 == 0 { Evidence::SameBoot } else { Evidence::Unknown };
         let mut log = open(Arc::new(disk.clone()), evidence);
+        // Without a recovery point, a power failure could also have caused the gaps.
+        assert!(log.damage().is_none() || evidence == Evidence::Unknown, "killed at step {step}");
+        log.clear_damage().expect("memory");
         assert_eq!(latest(&records(&mut log)), before, "killed at step {step}");
         assert_eq!(log.end_offset(), 241, "killed at step {step}");
         assert_eq!(log.producers().entries()[&7].batches.back().map(|b| b.last_sequence), Some(239));
@@ -405,9 +408,6 @@ fn a_crash_at_any_step_leaves_a_complete_log() {
             disk.read_dir(Path::new(DIR)).expect("memory").into_iter().map(|entry| entry.name).collect();
         let is_temporary = |name: &String| [".cleaned", ".swap", ".deleted"].iter().any(|s| name.ends_with(s));
         assert!(!names.iter().any(is_temporary), "killed at step {step}: {names:?}");
-        // Without a recovery point, a power failure could also have caused the gaps.
-        assert!(log.damage().is_none() || evidence == Evidence::Unknown, "killed at step {step}");
-        log.clear_damage().expect("memory");
         while clean(&mut log, at(0)).expect("clean") {}
         assert_eq!(latest(&records(&mut log)), before, "cleaned again after step {step}");
         assert_eq!(records(&mut log).len(), 17);

@@ -1,11 +1,12 @@
 //! The only module that removes, shortens or overwrites record data.
 //!
 //! Every method of [`Disk`] that can destroy bytes takes a [`Permit`], and only this module can make one. Other modules have
-//! four ways in:
+//! five ways in:
 //!
 //! - They delete what a user asked to have deleted, and state a [`Deletion`].
 //! - They take anything else out of a log with a [`TailCut`], which keeps the bytes in the quarantine.
 //! - They overwrite damaged bytes with a [`Patch`], which keeps the old ones in the quarantine too.
+//! - They swap in a rebuilt segment, after the quarantine has got the old one.
 //! - They change indexes, checkpoints and snapshots through [`SideFiles`], which refuses the paths of record data.
 
 mod leftovers;
@@ -21,7 +22,7 @@ use protocol::wire::Uuid;
 use crate::disk::{Disk, DiskFile, unless_missing};
 use crate::log_dir::{DirKind, hex, parse_partition_dir};
 use crate::quarantine::Entry;
-use crate::segment::{CLEANED, DELETED, FILE_SUFFIXES, SWAP, file_name};
+use crate::segment::{CLEANED, DELETED, FILE_SUFFIXES, REBUILT, REBUILT_SUFFIXES, SWAP, file_name};
 
 pub(crate) use leftovers::finish_interrupted_work;
 pub use patch::{Patch, PatchResult};
@@ -48,6 +49,8 @@ pub enum Deletion {
     BelowLogStart,
     /// A compacted segment that is on disk replaces the records.
     Compacted,
+    /// A rebuilt segment that is on disk replaces the records, and the quarantine has those that it lacks.
+    Rebuilt,
     /// The committed metadata no longer has the topic's id.
     TopicDeleted,
     /// The committed metadata no longer assigns the partition to this broker.
@@ -127,6 +130,14 @@ pub(crate) fn replace_segments(disk: &dyn Disk, dir: &Path, old: &[i64]) -> io::
     }
     rename_segment(disk, dir, base, SWAP, "")?;
     Ok(pending)
+}
+
+/// Puts a rebuilt segment into its place in the background. The caller has copied an old segment there to the quarantine,
+/// unless the new segments have all of its bytes.
+pub(crate) fn rename_rebuilt_segment(disk: &dyn Disk, dir: &Path, base: i64) -> io::Result<()> {
+    REBUILT_SUFFIXES.into_iter().try_for_each(|suffix| {
+        disk.rename_later(&dir.join(file_name(base, suffix) + REBUILT), &dir.join(file_name(base, suffix)), PERMIT)
+    })
 }
 
 fn rename_segment(disk: &dyn Disk, dir: &Path, base: i64, from: &str, to: &str) -> io::Result<()> {

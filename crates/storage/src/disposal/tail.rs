@@ -72,10 +72,23 @@ impl TailCut {
         })
     }
 
-    fn prepare_piece(&self, piece: &Piece, time_ms: &mut i64, is_durable: bool) -> io::Result<Action> {
+    /// Copies the pieces to the quarantine and leaves the log as it is.
+    pub fn copy_only(&self, entries: &mut Vec<Entry>) -> io::Result<()> {
+        let mut time_ms = self.template.time_ms;
+        for piece in &self.pieces {
+            let Some((entry, _)) = self.describe(piece, &mut time_ms)? else { continue };
+            self.copy(piece, &entry, true)?;
+            report(&entry);
+            entries.push(entry);
+        }
+        Ok(())
+    }
+
+    /// Returns the piece's entry and the size of its intact batches, or `None` if it holds only zeros.
+    fn describe(&self, piece: &Piece, time_ms: &mut i64) -> io::Result<Option<(Entry, u64)>> {
         let mut scanner = self.scanner(piece)?;
         if scanner.is_zero_from(piece.from)? {
-            return Ok(Action::Drop);
+            return Ok(None);
         }
         let (summary, intact_bytes) = scanner.summarize(piece.from)?;
         let mut entry = Entry { summary, time_ms: *time_ms, bytes: piece.end - piece.from, ..self.template.clone() };
@@ -84,6 +97,11 @@ impl TailCut {
             entry.time_ms += 1;
         }
         *time_ms = entry.time_ms + 1;
+        Ok(Some((entry, intact_bytes)))
+    }
+
+    fn prepare_piece(&self, piece: &Piece, time_ms: &mut i64, is_durable: bool) -> io::Result<Action> {
+        let Some((entry, intact_bytes)) = self.describe(piece, time_ms)? else { return Ok(Action::Drop) };
         // A relative link would break in another directory, and a linked directory may be on another file system.
         if piece.from == 0 && !piece.path.ancestors().take(2).any(|path| self.disk.is_link(path)) {
             return Ok(Action::Rename(entry));

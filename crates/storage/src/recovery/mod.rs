@@ -4,6 +4,7 @@
 //! batches, and a wrong one costs time. Bytes that recovery takes out of a log go to the quarantine.
 
 mod epochs;
+mod log_start;
 mod producers;
 mod sealed;
 mod unflushed;
@@ -17,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use crate::damage::{DAMAGE_FILE, Damage};
+use crate::damage::{DAMAGE_FILE, Hole, HoleKind};
 use crate::disk::{DirEntry, DiskRef};
 use crate::disposal::{self, SideFiles};
 use crate::epochs::LeaderEpochs;
@@ -100,7 +101,8 @@ impl Log {
         // A clean shutdown has synced the names of the files, if the log had any record.
         self.dir_is_dirty = !is_clean;
         let mut files = self.disk.read_dir(&self.dir)?;
-        let was_deleting = files.iter().any(|file| base_of(&file.name, "log.deleted").is_some());
+        // The epochs move before the segments are renamed, so only a power failure leaves them behind.
+        let deleted_end = if options.evidence == Evidence::Unknown { self.deleted_end(&files) } else { -1 };
         if disposal::finish_interrupted_work(&*self.disk, &self.dir, &files)? {
             files = self.disk.read_dir(&self.dir)?;
         }
@@ -114,8 +116,7 @@ impl Log {
         self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
         let stored_epochs = self.epochs.entries().to_vec();
         self.drop_contradicted_epochs()?;
-        let epochs_start = self.epochs.entries().first().map(|entry| entry.start_offset);
-        self.recover_log_start(options, epochs_start, was_deleting)?;
+        self.recover_log_start(options, &files, deleted_end)?;
         if is_clean && self.next_offset < options.recovery_point {
             tracing::warn!(dir = %self.dir.display(), end, expected = options.recovery_point, "the log is shorter than it was at its clean shutdown");
             self.has_lost_records = true;
@@ -172,7 +173,7 @@ impl Log {
     }
 
     // DIFFERS: Kafka does not start if `partition.metadata` is empty or malformed. Here the log is adopted by the topic of its
-    // name and counts as damaged, so it is served only if no other replica is in sync.
+    // name and counts as damaged until its records have been compared with another replica's.
     fn load_topic_id(&mut self, expected: Option<Uuid>) -> io::Result<()> {
         let path = self.dir.join(PARTITION_METADATA);
         let bytes = match self.disk.read_head(&path, PARTITION_METADATA_BYTES_MAX) {
@@ -191,7 +192,7 @@ impl Log {
     pub fn adopt(&mut self, id: Uuid) -> Result<(), StorageError> {
         if self.size > 0 {
             let problem = format!("{} did not name the topic", self.dir.join(PARTITION_METADATA).display());
-            self.add_damage(Damage { from: self.log_start, until: self.next_offset, problem });
+            self.add_hole(Hole { offsets: self.log_start..self.next_offset, kind: HoleKind::Suspect }, problem);
         }
         self.write_topic_id(id).map_err(|e| self.failed(e))
     }
@@ -202,43 +203,6 @@ impl Log {
         self.disk.replace_later(&self.dir.join(PARTITION_METADATA), text.into_bytes())?;
         self.topic_id = Some(id);
         self.dir_is_dirty = true;
-        Ok(())
-    }
-
-    /// Kafka and Zwirn both move the first entry of `leader-epoch-checkpoint` along with the log
-    /// start offset. That file is deleted with its topic, so it independently confirms where the
-    /// log starts.
-    // DIFFERS: Kafka applies a line of `log-start-offset-checkpoint` by the topic's name alone. Here the partition's own
-    // leader epochs must confirm it. If they do not, deleted records may reappear, but no record is hidden or deleted.
-    fn recover_log_start(
-        &mut self,
-        options: &OpenOptions,
-        epochs_start: Option<i64>,
-        was_deleting: bool,
-    ) -> io::Result<()> {
-        let (first, checkpoint) = (self.first_segment_base(), options.log_start_offset);
-        let confirmed = match epochs_start {
-            Some(start) => checkpoint.min(start),
-            None if checkpoint <= first || checkpoint > self.next_offset => 0,
-            None if options.evidence == Evidence::CleanShutdown => checkpoint,
-            // Messages of formats 0 and 1 have no epochs, and no topic is created with them any more.
-            None if self.last_batch()?.is_some_and(|last| last.partition_leader_epoch < 0) => checkpoint,
-            None => 0,
-        };
-        self.log_start = confirmed.max(first);
-        if self.log_start < checkpoint {
-            tracing::warn!(dir = %self.dir.display(), checkpoint, log_start = self.log_start, "the log does not confirm its line in log-start-offset-checkpoint; the line is ignored");
-        }
-        if let Some(start) =
-            epochs_start.filter(|start| (0..first).contains(start) && checkpoint < first && !was_deleting)
-        {
-            // The log keeps its start. Followers would otherwise delete their own copies of these records.
-            self.log_start = start;
-            self.has_lost_records = true;
-            let problem = format!("{} has no segment for offsets {start} to {}", self.dir.display(), first - 1);
-            self.add_damage(Damage { from: start, until: first, problem });
-        }
-        self.next_offset = self.next_offset.max(self.log_start);
         Ok(())
     }
 }

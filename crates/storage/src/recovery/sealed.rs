@@ -5,6 +5,7 @@ use std::io;
 use protocol::time::Now;
 
 use crate::Log;
+use crate::damage::HoleKind;
 use crate::quarantine::Reason;
 use crate::scan::{Checksums, Walk};
 use crate::segment::{Segment, TimeSource};
@@ -39,20 +40,38 @@ impl Log {
         if !walk.is_complete {
             self.note_damaged_segment(base, &format!("is damaged at position {}", walk.position));
         } else if walk.next_offset > next_base {
-            self.note_damaged_segment(base, "has offsets that belong to a later segment");
+            self.note_overlap(base, &walk);
         } else if suggests_loss {
-            self.note_damaged_segment(base, "lacks batches that its indexes name");
+            self.note_shortened(base, &walk);
         } else {
             self.note_gap(base, walk.next_offset..next_base);
         }
         Ok(())
     }
 
+    /// A copy of a compacted segment beside the segments that it has replaced overlaps all of them.
+    pub(super) fn note_overlap(&mut self, base: i64, walk: &Walk) {
+        let is_flip = walk.last_gap.as_ref().is_some_and(|gap| {
+            walk.last.is_some_and(|last| last.base_offset == gap.end) && (gap.start ^ gap.end).count_ones() == 1
+        });
+        let end = if is_flip { self.segment_end(base) } else { walk.next_offset };
+        self.note_hole(base..end, HoleKind::Suspect, "has offsets that belong to a later segment");
+    }
+
+    /// The file may also be another log's, so all of it is suspect.
+    pub(super) fn note_shortened(&mut self, base: i64, walk: &Walk) {
+        let (what, missing) = ("lacks batches that its indexes name", walk.next_offset..self.segment_end(base));
+        self.note_damaged_segment(base, what);
+        if !missing.is_empty() {
+            self.note_hole(missing, HoleKind::Missing, what);
+        }
+    }
+
     /// Compaction may explain a gap. [`Log::check_against_metadata`] decides.
     pub(super) fn note_gap(&mut self, base: i64, gap: std::ops::Range<i64>) {
         // A follower leaves a gap between segments where an index could not address the next batch.
         if !gap.is_empty() && gap.end - base < i64::from(i32::MAX) {
-            self.gaps.push((base, gap));
+            self.gaps.push(gap);
         }
     }
 }

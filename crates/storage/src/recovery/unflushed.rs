@@ -4,16 +4,22 @@ use std::io;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use protocol::time::Now;
+use protocol::wire::Uuid;
 
 use super::sealed::check_indexes;
 use super::{Evidence, OpenOptions};
 use crate::Log;
+use crate::damage::HoleKind;
 use crate::disk::DirEntry;
 use crate::disposal::Piece;
 use crate::flush::UNFLUSHED;
 use crate::quarantine::Reason;
+use crate::rebuild::BatchCursor;
 use crate::scan::{Checksums, Walk};
 use crate::segment::{Segment, TimeSource, base_of, file_name};
+
+/// This stands for a recovery point that the log does not reach. Unlike −1, it says that the log's end was never flushed.
+const OUTDATED: i64 = -2;
 
 impl Log {
     /// Returns the base offset of the first segment that was verified batch by batch, and the end of the log.
@@ -30,7 +36,7 @@ impl Log {
         let is_outdated = options.evidence != Evidence::CleanShutdown && last.next_offset < options.recovery_point;
         if is_outdated {
             from = self.first_segment_base();
-            last = self.verify_from(from, &OpenOptions { recovery_point: -1, ..options.clone() })?;
+            last = self.verify_from(from, &OpenOptions { recovery_point: OUTDATED, ..options.clone() })?;
         }
         for base in self.segments.range(..from).map(|(base, _)| *base).collect::<Vec<_>>() {
             self.check_sealed(base, options.now)?;
@@ -45,10 +51,8 @@ impl Log {
             Some(gap) if last.last.is_some_and(|last| last.base_offset == gap.end) => {
                 self.has_lost_records |=
                     options.evidence == Evidence::CleanShutdown || (gap.start ^ gap.end).count_ones() == 1;
-                self.note_damaged_segment(
-                    active,
-                    &format!("ends with a jump from offset {} to {}", gap.start, gap.end),
-                );
+                let what = format!("ends with a jump from offset {} to {}", gap.start, gap.end);
+                self.note_hole(gap.start..last.next_offset, HoleKind::Suspect, &what);
             }
             Some(gap) if gap.end > options.recovery_point => self.note_gap(active, gap),
             _ => {}
@@ -117,19 +121,36 @@ impl Log {
             walk.is_complete && (options.recovery_point <= 0 || walk.next_offset == options.recovery_point)
         };
         let checksums = if is_as_closed { Checksums::Skip } else { Checksums::Verify };
-        let walk = scanner.walk(from, expected, checksums, |header| segment.note(header, &self.config))?;
+        let mut walk = scanner.walk(from, expected, checksums, |header| segment.note(header, &self.config))?;
+        let mut holes = Vec::new();
+        while !walk.is_complete && keeps_later_batches(self.topic_id, &walk, options) {
+            let bytes = walk.position..u64::from(size);
+            let found = BatchCursor::new(segment.file()?, bytes, walk.next_offset..next_base).seek(i64::MIN)?;
+            let epoch = walk.last.map_or(-1, |last| last.partition_leader_epoch);
+            let Some(found) = found.filter(|f| f.at > walk.position && f.header.partition_leader_epoch >= epoch) else {
+                break;
+            };
+            holes.push((walk.position, walk.next_offset..found.first_offset.max(walk.next_offset + 1)));
+            // Readers verify what the position cache does not cover.
+            segment.retire();
+            segment.size = found.at as u32;
+            walk = scanner.walk(found.at, found.first_offset, Checksums::Verify, |h| segment.note(h, &self.config))?;
+        }
         segment.size = size;
         self.unflushed_bytes += if options.evidence == Evidence::CleanShutdown { 0 } else { walk.position - from };
         let is_verified = size == 0 || (from == 0 && !is_as_closed);
         segment.time_source = if is_verified { TimeSource::Batches } else { TimeSource::Index };
         if suggests_loss && walk.is_complete && !self.unflushed_marks.contains(&next_base) {
-            self.note_damaged_segment(base, "lacks batches that its indexes name");
+            self.note_shortened(base, &walk);
+        }
+        for (position, offsets) in holes {
+            self.note_hole(offsets, HoleKind::Missing, &format!("is damaged at position {position}"));
         }
         Ok(walk)
     }
 
-    // DIFFERS: Kafka deletes everything behind the first bad batch that recovery finds. Here those bytes go to the quarantine,
-    // and later segments stay in the log unless the damage lies in the part that was never flushed.
+    // DIFFERS: Kafka deletes everything behind the first bad batch that recovery finds. Here the intact batches behind it stay
+    // in the log, unless a power failure has hit the part that was never flushed. Whatever is cut goes to the quarantine.
     fn cut_at_damage(&mut self, base: i64, walk: &Walk, options: &OpenOptions) -> io::Result<()> {
         let later: Vec<i64> = self.later_segments(base).collect();
         let was_flushed = options.evidence == Evidence::CleanShutdown || walk.next_offset < options.recovery_point;
@@ -142,8 +163,13 @@ impl Log {
             self.has_lost_records = true;
         }
         if later.first().is_some_and(|next| *next != walk.next_offset) {
-            match was_flushed || options.recovery_point < 0 {
-                true => self.note_damaged_segment(base, &format!("was damaged at position {}", walk.position)),
+            match was_flushed || options.recovery_point < 0 || keeps_later_batches(self.topic_id, walk, options) {
+                true => {
+                    let (what, missing) =
+                        (format!("was damaged at position {}", walk.position), walk.next_offset..later[0]);
+                    self.note_damaged_segment(base, &what);
+                    self.note_hole(missing, HoleKind::Missing, &what);
+                }
                 false => self.cut_segments(&later, Reason::Damaged, options.now)?,
             }
         }
@@ -185,11 +211,12 @@ impl Log {
         };
         let was_unflushed = options.evidence == Evidence::Unknown && walk.next_offset >= options.recovery_point;
         if next < walk.next_offset {
-            self.note_damaged_segment(base, "has offsets that belong to a later segment");
+            self.note_overlap(base, walk);
         } else if was_unflushed && self.unflushed_marks.contains(&next) {
             self.cut_segments(&self.later_segments(base).collect::<Vec<_>>(), Reason::TornWrite, options.now)?;
-        } else if was_unflushed {
-            self.note_damaged_segment(base, &format!("may have lost offsets {} to {}", walk.next_offset, next - 1));
+        } else if was_unflushed && options.recovery_point != -1 {
+            let what = format!("may have lost offsets {} to {}", walk.next_offset, next - 1);
+            self.note_skipped_offsets(walk.next_offset..next, &what);
         } else {
             self.note_gap(base, walk.next_offset..next);
         }
@@ -223,4 +250,12 @@ impl Log {
         self.dir_is_dirty = true;
         Ok(())
     }
+}
+
+/// Whether the intact batches behind the damage that has ended a walk stay in the log. A power failure keeps any subset of
+/// the unflushed pages, so the log ends there instead. The metadata log cannot have holes at all.
+fn keeps_later_batches(topic_id: Option<Uuid>, walk: &Walk, options: &OpenOptions) -> bool {
+    let point = options.recovery_point;
+    let may_be_torn = options.evidence == Evidence::Unknown && walk.next_offset >= point && point != -1;
+    !may_be_torn && !topic_id.is_some_and(|id| id.is_reserved())
 }

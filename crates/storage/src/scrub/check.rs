@@ -166,7 +166,7 @@ impl SegmentCheck {
 }
 
 /// Batches below the first entry, and messages of formats 0 and 1, have no epoch to compare.
-pub(super) fn has_listed_epoch(header: &BatchHeader, epochs: &[EpochEntry]) -> bool {
+pub(crate) fn has_listed_epoch(header: &BatchHeader, epochs: &[EpochEntry]) -> bool {
     let listed = epochs[..epochs.partition_point(|entry| entry.start_offset <= header.last_offset())].last();
     header.is_old() || listed.is_none_or(|entry| entry.epoch == header.partition_leader_epoch)
 }

@@ -18,7 +18,6 @@ pub struct RangeCopy {
     next_offset: i64,
     /// No replica serves offsets below this.
     log_start: i64,
-    has_gap: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,16 +33,11 @@ pub enum CopyProgress {
 
 impl RangeCopy {
     pub fn new(range: &DamagedRange, log_start: i64) -> RangeCopy {
-        RangeCopy { bytes: Vec::new(), next_offset: range.from.offset, log_start, has_gap: false }
+        RangeCopy { bytes: Vec::new(), next_offset: range.from.offset, log_start }
     }
 
     pub fn fetch_offset(&self) -> i64 {
         self.next_offset.max(self.log_start)
-    }
-
-    /// Whether the sender has skipped offsets. Compaction explains that, and so does damage.
-    pub fn has_gap(&self) -> bool {
-        self.has_gap
     }
 
     /// Adds the intact batches at the start of a fetch response.
@@ -55,8 +49,6 @@ impl RangeCopy {
             let Some(Batch { header, bytes }) = batch.ok().filter(is_intact) else {
                 return if progress == CopyProgress::Partial { progress } else { CopyProgress::Damaged };
             };
-            // A compressed message of format 0 or 1 carries only its last offset.
-            self.has_gap |= header.base_offset > self.fetch_offset() && !header.is_old();
             let is_too_large = (self.bytes.len() + bytes.len()) as u64 > range.bytes() + SURPLUS_BYTES_MAX;
             if header.next_offset() > range.to.offset || is_too_large {
                 return CopyProgress::Complete;

@@ -16,9 +16,11 @@ use std::sync::Arc;
 
 use protocol::time::Now;
 
+pub(crate) use check::has_listed_epoch;
 pub use check::{Boundary, CheckResult, DamagedRange, Defect, RANGE_BYTES_MAX, RangeId, SegmentCheck};
 pub use copy::{CopyProgress, RangeCopy};
 
+use crate::damage::HoleKind;
 pub use crate::disposal::{Patch, PatchResult};
 use crate::quarantine::Reason;
 use crate::scan::ReadMode;
@@ -31,7 +33,7 @@ pub const FILE_COST_BYTES: u64 = 32 << 10;
 const WRITEBACK_MS: i64 = 60_000;
 /// Further damage is ignored until some of these ranges are repaired.
 const RANGES_MAX: usize = 1024;
-/// A segment that passes this many checks in a row while readers fail on it is fetched again as a whole.
+/// A segment that passes this many checks in a row while readers fail on it is rebuilt as a whole.
 const FRUITLESS_CHECKS_MAX: u32 = 3;
 
 /// Invariant: each range lies below the high watermark, in a segment that has not been rewritten since it was found.
@@ -264,11 +266,20 @@ impl Log {
     }
 
     pub(crate) fn withholds_ranges(&self) -> bool {
-        self.scrub.ranges.values().any(|known| known.is_withheld && self.is_in_log(&known.range))
+        self.withholds_ranges_from(i64::MIN)
     }
 
-    /// Ends a read of a segment before the next damaged range, and refuses one that begins in such a range.
+    pub(crate) fn withholds_ranges_from(&self, segment: i64) -> bool {
+        let mut later = self.scrub.ranges.range((segment, 0)..).map(|(_, known)| known);
+        later.any(|known| known.is_withheld && self.is_in_log(&known.range))
+    }
+
+    /// Ends a read of a segment before the next damaged range. It refuses one that begins in such a range, or that would
+    /// skip offsets which a rebuild may still fill.
     pub(crate) fn withhold_damage(&self, base: i64, offset: i64, mut plan: ReadPlan) -> Result<ReadPlan, OutOfRange> {
+        if self.damage.as_ref().is_some_and(|damage| damage.overlaps(&(offset..plan.base_offset))) {
+            return Err(OutOfRange::Damaged);
+        }
         if self.scrub.ranges.is_empty() {
             return Ok(plan);
         }
@@ -302,14 +313,15 @@ impl Log {
         self.invalidate_checks();
     }
 
-    /// Marks the log as damaged from the range's segment on, because the range alone cannot be repaired.
+    /// Asks for a rebuild, because the range cannot be repaired in place.
     pub fn give_up_range(&mut self, range: &DamagedRange) {
-        self.note_damaged_segment(range.segment, &format!("is damaged at position {}", range.from.at));
+        let offsets = range.from.offset..range.to.offset.max(range.from.offset + 1);
+        self.note_hole(offsets, HoleKind::Missing, &format!("is damaged at position {}", range.from.at));
     }
 
     /// Whether the cleaner may have removed batches, so that replicas need not have the same ones.
     pub fn may_be_compacted(&self) -> bool {
-        self.config.compact || self.cleaned_upto.is_some() || self.has_copied_gap
+        self.is_compacted() || self.has_copied_gap
     }
 
     /// The log must not be truncated while the patch runs.

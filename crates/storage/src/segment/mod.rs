@@ -83,6 +83,10 @@ pub(crate) const FILE_SUFFIXES: [&str; 4] = ["log", "index", "timeindex", "txnin
 /// The suffix of files that the cleaner is still writing. Complete ones have `SWAP` until they
 /// replace their originals.
 pub(crate) const CLEANED: &str = ".cleaned";
+/// The suffix of a rebuild's files. Like the cleaner's, they are removed at a start, also by Apache Kafka.
+pub(crate) const REBUILT: &str = ".rebuilt.cleaned";
+/// A rebuild writes no index of aborted transactions; the replay after it does.
+pub(crate) const REBUILT_SUFFIXES: [&str; 3] = ["log", "index", "timeindex"];
 pub(crate) const SWAP: &str = ".swap";
 pub(crate) const DELETED: &str = ".deleted";
 

@@ -55,6 +55,10 @@ impl Share {
         self.service.runtime.on_role_changed(topic, partition);
     }
 
+    pub fn on_restored(&mut self, key: replication::PartitionKey, is_rebuilt: bool) {
+        self.service.runtime.on_restored(key, is_rebuilt);
+    }
+
     pub fn check(&self) {
         self.service.check();
         self.persister.check();

@@ -180,7 +180,9 @@ impl Case<'_> {
                 fault.apply(replica, place, backup);
             }
         });
-        self.writer.model.may_undelete = self.has_fault(Fault::NoEpochs);
+        // A backup brings deleted segments back, and no checkpoint names a log start that was a segment's base offset.
+        self.writer.model.may_undelete = self.has_fault(Fault::NoEpochs)
+            || (self.has_fault(Fault::BackupOverlay) && self.has_fault(Fault::NoOldestAfterDeleteRecords));
         // Damage to deleted records alone is no loss.
         self.writer.model.lost = lost.split_off(&self.writer.model.deleted_below);
     }

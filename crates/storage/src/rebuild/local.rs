@@ -1,0 +1,108 @@
+//! Reads the segments that a rebuild replaces, and notes the holes that it finds in them.
+
+use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use protocol::records::Batch;
+
+use super::cursor::{BatchCursor, IntactBatch};
+use crate::damage::{Hole, HoleKind};
+use crate::disk::{DiskRef, OpenMode};
+
+#[derive(Clone)]
+pub(super) struct OldSegment {
+    /// It reaches from the base offset to that of the next segment.
+    pub offsets: Range<i64>,
+    pub path: PathBuf,
+    pub size: u64,
+    /// The bytes at its beginning that lie below the log start.
+    pub deleted_bytes: u64,
+    /// The bytes that the replacement has unchanged.
+    pub kept_bytes: u64,
+}
+
+/// Searches must have rising offsets.
+pub(super) struct OldSegments {
+    disk: DiskRef,
+    pub segments: Vec<OldSegment>,
+    /// The index of the segment that the cursor reads.
+    current: usize,
+    cursor: Option<BatchCursor>,
+    log_start: i64,
+    holes: Vec<Hole>,
+}
+
+impl OldSegments {
+    pub fn new(disk: DiskRef, segments: Vec<OldSegment>, holes: Vec<Hole>, log_start: i64) -> OldSegments {
+        OldSegments { disk, segments, current: 0, cursor: None, log_start, holes }
+    }
+
+    /// The first intact batch that reaches `offset`. A batch that begins below `floor` overlaps one that was already
+    /// chosen, and its offsets become a hole.
+    pub fn seek(&mut self, mut offset: i64, floor: i64) -> io::Result<Option<IntactBatch>> {
+        while let Some(segment) = self.segments.get_mut(self.current) {
+            let cursor = match &mut self.cursor {
+                Some(cursor) => cursor,
+                None => {
+                    let file = self.disk.open(&segment.path, OpenMode::Read)?;
+                    self.cursor.insert(BatchCursor::new(file, 0..segment.size, segment.offsets.clone()))
+                }
+            };
+            let (found, skipped) = (cursor.seek(offset)?, cursor.skipped());
+            match found {
+                Some(found) if found.first_offset <= self.log_start => segment.deleted_bytes = found.at,
+                Some(_) => {}
+                None => (self.current, self.cursor) = (self.current + 1, None),
+            }
+            if let Some((offsets, kind)) = skipped {
+                self.add_hole(offsets.start.max(self.log_start)..offsets.end, kind);
+            }
+            match found {
+                Some(found) if found.first_offset >= floor => return Ok(Some(found)),
+                Some(found) => {
+                    offset = found.header.next_offset();
+                    self.add_hole(floor..offset, HoleKind::Suspect);
+                }
+                None => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// `found` must be the result of the last search.
+    pub fn batch(&mut self, found: &IntactBatch) -> io::Result<Batch<'_>> {
+        self.cursor.as_mut().expect("the search has opened it").batch(found)
+    }
+
+    /// The replacement has the batch that the last search has found. Returns the base offset of its segment.
+    pub fn on_kept(&mut self, found: &IntactBatch) -> i64 {
+        let segment = &mut self.segments[self.current];
+        segment.kept_bytes += found.header.size() as u64;
+        segment.offsets.start
+    }
+
+    pub fn add_hole(&mut self, offsets: Range<i64>, kind: HoleKind) {
+        let hole = Hole { offsets, kind };
+        if !hole.offsets.is_empty() && self.holes.last() != Some(&hole) {
+            self.holes.push(hole);
+        }
+    }
+
+    /// Holes that end at or below `offset` no longer matter.
+    pub fn forget_holes_below(&mut self, offset: i64) {
+        self.holes.retain(|hole| hole.offsets.end > offset);
+    }
+
+    pub fn holes_in<'a>(&'a self, offsets: &'a Range<i64>) -> impl Iterator<Item = &'a Hole> {
+        self.holes.iter().filter(|hole| hole.overlaps(offsets))
+    }
+
+    pub fn has_hole_in(&self, offsets: Range<i64>) -> bool {
+        self.holes_in(&offsets).next().is_some()
+    }
+
+    pub fn last_hole(&self) -> Option<&Hole> {
+        self.holes.iter().max_by_key(|hole| hole.offsets.end)
+    }
+}

@@ -1,0 +1,218 @@
+//! Replaces damaged segments: a [`Rebuild`] writes new ones beside them, from the other replicas, the old segments and the
+//! quarantine, and the log swaps them in once they are complete (docs/repair.md). Until then the log is unchanged.
+//!
+//! This file plans a rebuild and does the swap, and reads nothing. `work.rs` has the rules of the merge, and `source.rs` is
+//! the other replica's side.
+
+mod compacted;
+mod cursor;
+mod local;
+mod output;
+mod replay;
+mod source;
+mod strays;
+#[cfg(test)]
+mod tests;
+mod work;
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use protocol::time::Now;
+
+pub(crate) use cursor::BatchCursor;
+pub use replay::{ProducerReplay, ReplayStep};
+pub use source::{SourceAnswer, SourceRead, SourceReport};
+pub use work::{Rebuild, RebuildInput, RebuildStep, STEP_BYTES};
+
+use crate::Log;
+use crate::damage::HoleKind;
+use crate::disposal::{self, Deletion, SideFiles};
+use crate::log::StorageError;
+use crate::quarantine::{Entry, Reason};
+use crate::segment::{REBUILT, Segment, TimeSource};
+use local::{OldSegment, OldSegments};
+use output::{NewSegment, Output};
+use strays::Strays;
+
+/// A producer's clock may be ahead by this much.
+const CLOCK_SKEW_MS: i64 = 3_600_000;
+
+/// Selects the part of a damaged log that a rebuild replaces.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RebuildScope {
+    /// Another replica has shown that the log is compacted.
+    pub is_compacted: bool,
+    /// Separate damaged places take turns, so that one which has to wait delays no other.
+    pub turn: usize,
+}
+
+impl Log {
+    /// Plans the replacement of one damaged place, or of a whole compacted log. Returns `None` if the log has no damage, and
+    /// while the segment with the damage is being sealed.
+    pub fn begin_rebuild(
+        &mut self,
+        scope: RebuildScope,
+        quarantine: &[Entry],
+        now: Now,
+    ) -> Result<Option<Box<Rebuild>>, StorageError> {
+        self.trim_damage();
+        let (is_compacted, spans) = (scope.is_compacted || self.is_compacted(), self.damaged_spans());
+        let span = if is_compacted { spans.last() } else { spans.get(scope.turn % spans.len().max(1)) };
+        let Some(mut offsets) = span.cloned() else { return Ok(None) };
+        if offsets.end > self.active().base_offset {
+            self.roll(self.next_offset, now)?;
+            offsets.end = self.next_offset;
+        }
+        if offsets.end > self.first_unsealed() {
+            return Ok(None);
+        }
+        if is_compacted {
+            offsets = self.first_segment_base().min(self.log_start)..self.first_unsealed();
+            // The next pass must compare the restored records with all later ones before it drops a tombstone.
+            self.cleaned_upto = self.cleaned_upto.map(|_| self.log_start);
+        }
+        self.cancel_cleaning();
+        Ok(Some(Box::new(self.plan_rebuild(offsets, is_compacted, quarantine, now))))
+    }
+
+    /// The offsets of the segments that the holes lie in. A gap between two segments concerns neither of them.
+    fn damaged_spans(&self) -> Vec<Range<i64>> {
+        let span = |hole: &crate::damage::Hole| {
+            let Range { start, end } = hole.offsets;
+            let base = if hole.kind == HoleKind::Gap { start } else { self.base_of_segment(start).min(start) };
+            base..self.segment_end(end - 1)
+        };
+        let mut spans: Vec<Range<i64>> = self.holes().iter().map(span).collect();
+        spans.sort_by_key(|span| span.start);
+        spans.dedup_by(|later, earlier| {
+            let overlaps = later.start < earlier.end;
+            earlier.end = if overlaps { earlier.end.max(later.end) } else { earlier.end };
+            overlaps
+        });
+        spans
+    }
+
+    fn plan_rebuild(&self, offsets: Range<i64>, is_compacted: bool, quarantine: &[Entry], now: Now) -> Rebuild {
+        let old = self.segments.range(offsets.clone()).map(|(base, segment)| OldSegment {
+            offsets: *base..self.segment_end(*base),
+            path: segment.path().to_owned(),
+            size: u64::from(segment.size),
+            deleted_bytes: 0,
+            kept_bytes: 0,
+        });
+        let old: Vec<OldSegment> = old.collect();
+        let epochs = self.epochs.entries().to_vec();
+        let mut strays = Strays::new(self.disk.clone(), quarantine, epochs.clone());
+        for (offsets, old) in old.iter().map(|old| (old.offsets.clone(), old)) {
+            if self.holes().iter().any(|hole| hole.kind == HoleKind::Suspect && hole.offsets.start == offsets.start) {
+                strays.add(old.path.clone(), old.size, offsets.start..self.next_offset);
+            }
+        }
+        // The log may start in the middle of its first batch.
+        let is_first = offsets.start <= self.first_segment_base() && offsets.start <= self.log_start;
+        let floor = if is_first { 0 } else { offsets.start };
+        let horizon_ms = now.wall_ms.saturating_sub(self.config.delete_retention_ms);
+        let bases = old.iter().map(|old| old.offsets.start).collect();
+        Rebuild {
+            disk: self.disk.clone(),
+            dir: self.dir.clone(),
+            generation: self.generation().clone(),
+            log_end: self.next_offset,
+            next: offsets.start.max(self.log_start),
+            offsets,
+            is_compacted,
+            recent_ms: if self.is_compacted() { horizon_ms..now.wall_ms + CLOCK_SKEW_MS } else { i64::MIN..i64::MAX },
+            first_uncancelled: None,
+            epochs,
+            has_other_epochs: false,
+            old: OldSegments::new(self.disk.clone(), old, self.holes().to_vec(), self.log_start),
+            strays,
+            output: Output::new(self.disk.clone(), &self.dir, &self.config, bases, floor),
+            input: RebuildInput::Local,
+            lost: Vec::new(),
+            template: self.quarantine_template(Reason::Damaged, now),
+            quarantined: Vec::new(),
+        }
+    }
+
+    /// Whether the segments that a rebuild replaces are still as they were, or lie below the log start by now.
+    pub fn is_rebuilt_by(&self, rebuild: &Rebuild) -> bool {
+        let is_there =
+            |old: &OldSegment| self.segments.contains_key(&old.offsets.start) || old.offsets.end <= self.log_start;
+        Arc::ptr_eq(&rebuild.generation, self.generation()) && rebuild.old.segments.iter().all(is_there)
+    }
+
+    /// See [`RebuildStep::MoreDamage`].
+    pub fn widen_damage(&mut self, offsets: Range<i64>) {
+        self.note_hole(offsets, HoleKind::Suspect, "does not fit the batches of another replica");
+        self.trim_damage();
+    }
+
+    /// Swaps in the segments of a complete rebuild, and returns whether any of them differs from the old one. Each rename
+    /// replaces one segment as a whole, and the holes stay on record until the last one is on disk.
+    pub fn swap_in_rebuild(&mut self, rebuild: &Rebuild, now: Now) -> Result<bool, StorageError> {
+        assert!(self.is_rebuilt_by(rebuild), "{}: the rebuild is outdated", self.dir.display());
+        // After such a failure the files no longer match this value.
+        let failed = |error| io::Error::new(io::ErrorKind::InvalidData, format!("a rebuild did not finish: {error}"));
+        self.replace_rebuilt_segments(rebuild, now).map_err(|error| self.failed(failed(error)))
+    }
+
+    fn replace_rebuilt_segments(&mut self, rebuild: &Rebuild, now: Now) -> io::Result<bool> {
+        let (offsets, new) = (&rebuild.offsets, &rebuild.output.segments);
+        let (mut is_changed, mut end) = (false, offsets.end);
+        for segment in new.iter().rev() {
+            if !segment.is_unchanged && end > self.log_start {
+                self.swap_in_segment(segment, now)?;
+                is_changed = true;
+            }
+            end = segment.base;
+        }
+        let is_spanned = |base: &i64| new.binary_search_by_key(base, |segment| segment.base).is_err();
+        for base in rebuild.old.segments.iter().map(|old| old.offsets.start).filter(is_spanned) {
+            if self.segments.remove(&base).is_some() {
+                let pending = disposal::delete_segment(&*self.disk, &self.dir, base, Deletion::Rebuilt)?;
+                self.pending_deletions.extend(pending.map(|file| (now.mono_ms, file)));
+            }
+        }
+        self.size = self.segments.values().map(|segment| u64::from(segment.size)).sum();
+        self.snapshot_bytes = self.snapshot_bytes.min(self.size);
+        self.on_segments_rewritten((offsets.start.min(end), 0), offsets.end - 1);
+        if rebuild.has_other_epochs {
+            self.epochs.splice(offsets.start..rebuild.output.end, &rebuild.output.epochs)?;
+        }
+        if offsets.start <= self.log_start {
+            self.start_at_first_segment()?;
+        }
+        self.disk.sync_dir_later(&self.dir)?;
+        self.retain_holes(|hole| hole.offsets.start < offsets.start || hole.offsets.end > offsets.end);
+        // If batches are lost for good, the state that was built while they existed is better than a new one.
+        if is_changed && rebuild.lost.is_empty() {
+            self.note_stale_producers(offsets.clone());
+        }
+        self.check();
+        Ok(is_changed)
+    }
+
+    fn swap_in_segment(&mut self, new: &NewSegment, now: Now) -> io::Result<()> {
+        disposal::rename_rebuilt_segment(&*self.disk, &self.dir, new.base)?;
+        let mut segment = Segment::open(&self.writes, &self.dir, new.base, new.size, &self.config, now.wall_ms)?;
+        (segment.max_timestamp, segment.time_source) = (new.max_timestamp, TimeSource::Batches);
+        if let Some(old) = self.segments.get_mut(&new.base) {
+            // Records without timestamps keep their age.
+            segment.modified_ms = old.modified_ms;
+            self.disk.set_modified_later(segment.path(), old.modified_ms)?;
+            old.close_later()?;
+        }
+        self.segments.insert(new.base, segment);
+        Ok(())
+    }
+}
+
+impl Rebuild {
+    /// Has the backlog remove the new files that were not swapped in. The next start removes any that remain.
+    pub fn discard(self) {
+        let _ = self.disk.remove_side_files_later(&self.dir, Box::new(|name| name.ends_with(REBUILT)));
+    }
+}

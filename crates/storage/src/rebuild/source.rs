@@ -1,0 +1,201 @@
+//! Answers a replica that repairs itself. Unlike a consumer, it learns where this log's own damage ends, and it gets records
+//! above the high watermark and from the quarantine.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::cursor::BatchCursor;
+use super::strays::Strays;
+use crate::damage::Hole;
+use crate::quarantine::Entry;
+use crate::scrub::has_listed_epoch;
+use crate::segment::Segment;
+use crate::{EpochEntry, Log};
+
+/// An answer comes from at most this many segments.
+const SEGMENTS_MAX: usize = 8;
+
+/// What a source says about its answer to a request for the batches from an offset on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SourceReport {
+    /// If this lies above the requested offset, the answer has no batches: the source cannot tell what belongs below it.
+    pub hole_end: i64,
+    /// Below this offset the source's log has no other batches, and no known damage explains that.
+    pub end: i64,
+    /// Batches below this offset are committed, and agree with the source's leader epochs.
+    pub confirmed_end: i64,
+    /// The batches come from the quarantine or from a damaged part of the log.
+    pub is_suspect: bool,
+    pub is_compacted: bool,
+}
+
+impl SourceReport {
+    pub fn encode(&self) -> Vec<u8> {
+        let offsets = [self.hole_end, self.end, self.confirmed_end].into_iter().flat_map(i64::to_be_bytes);
+        offsets.chain([self.is_suspect, self.is_compacted].map(u8::from)).collect()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<SourceReport> {
+        let offset = |at: usize| Some(i64::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
+        let (is_suspect, is_compacted) = (*bytes.get(24)? != 0, *bytes.get(25)? != 0);
+        Some(SourceReport {
+            hole_end: offset(0)?,
+            end: offset(8)?,
+            confirmed_end: offset(16)?,
+            is_suspect,
+            is_compacted,
+        })
+    }
+}
+
+pub struct SourceAnswer {
+    pub batches: Vec<u8>,
+    pub report: SourceReport,
+    pub log_start: i64,
+    generation: Arc<()>,
+}
+
+/// A worker runs this on detached segments.
+pub struct SourceRead {
+    dir: PathBuf,
+    offset: i64,
+    bytes_max: usize,
+    /// Each segment with the base offset of the next one.
+    segments: Vec<(Box<Segment>, i64)>,
+    written_end: i64,
+    holes: Vec<Hole>,
+    epochs: Vec<EpochEntry>,
+    strays: Strays,
+    answer: SourceAnswer,
+}
+
+impl Log {
+    pub fn read_for_repair(
+        &self,
+        (offset, bytes_max): (i64, usize),
+        high_watermark: i64,
+        quarantine: &[Entry],
+    ) -> Box<SourceRead> {
+        let (written_end, epochs) = (self.written_end(), self.epochs.entries().to_vec());
+        let segments = self.segments.range(self.base_of_segment(offset)..).take_while(|(base, _)| **base < written_end);
+        let detach = |(base, segment): (&i64, &Box<Segment>)| (segment.detach(offset, None), self.segment_end(*base));
+        let report = SourceReport {
+            hole_end: offset,
+            end: offset,
+            confirmed_end: high_watermark,
+            is_suspect: false,
+            is_compacted: self.is_compacted(),
+        };
+        // The epochs say nothing about records beyond the log end, so the receiver checks those.
+        let known_epochs = if offset < written_end { epochs.clone() } else { Vec::new() };
+        Box::new(SourceRead {
+            dir: self.dir.clone(),
+            offset,
+            bytes_max,
+            segments: segments.take(SEGMENTS_MAX).map(detach).collect(),
+            written_end,
+            holes: self.holes().to_vec(),
+            epochs,
+            strays: Strays::new(self.disk.clone(), quarantine, known_epochs),
+            answer: SourceAnswer {
+                batches: Vec::new(),
+                report,
+                log_start: self.log_start,
+                generation: self.generation().clone(),
+            },
+        })
+    }
+
+    /// Whether the files were not rewritten while a worker read the answer.
+    pub fn still_has_answer(&self, answer: &SourceAnswer) -> bool {
+        Arc::ptr_eq(&answer.generation, self.generation())
+    }
+}
+
+impl SourceRead {
+    pub fn path(&self) -> &Path {
+        &self.dir
+    }
+
+    pub fn run(mut self) -> io::Result<SourceAnswer> {
+        if self.offset < self.answer.log_start {
+            self.answer.report.hole_end = self.answer.log_start;
+            return Ok(self.answer);
+        }
+        let hole_end = match self.segments.is_empty() {
+            _ if self.offset >= self.written_end => Some(i64::MAX),
+            true => Some(self.written_end),
+            false => self.read_log()?,
+        };
+        if let Some(hole_end) = hole_end.filter(|_| self.answer.report.end == self.offset) {
+            self.read_quarantine(hole_end)?;
+        }
+        Ok(self.answer)
+    }
+
+    /// Returns the end of the hole at which the answer ends, if it ends at one.
+    fn read_log(&mut self) -> io::Result<Option<i64>> {
+        let SourceAnswer { batches, report, .. } = &mut self.answer;
+        let is_damaged = |offsets| self.holes.iter().any(|hole| hole.overlaps(&offsets));
+        for (segment, segment_end) in &mut self.segments {
+            let mut cursor = cursor_near(segment, report.end, *segment_end)?;
+            while report.end < *segment_end {
+                if report.end >= self.written_end || batches.len() >= self.bytes_max {
+                    return Ok(None);
+                }
+                let found = cursor.seek(report.end)?;
+                let gap = report.end..found.map_or(*segment_end, |found| found.first_offset).min(self.written_end);
+                if !gap.is_empty() && (cursor.skipped().is_some() || is_damaged(gap.clone())) {
+                    return Ok(Some(gap.end));
+                }
+                report.end = report.end.max(gap.end);
+                let Some(found) = found.filter(|found| found.header.next_offset() <= self.written_end) else { break };
+                let is_suspect = is_damaged(found.first_offset..found.header.next_offset());
+                if !batches.is_empty() && is_suspect != report.is_suspect {
+                    return Ok(None);
+                }
+                if is_suspect || !has_listed_epoch(&found.header, &self.epochs) {
+                    report.confirmed_end = report.confirmed_end.min(found.first_offset);
+                }
+                batches.extend_from_slice(cursor.batch(&found)?.bytes);
+                (report.end, report.is_suspect) = (found.header.next_offset(), is_suspect);
+            }
+        }
+        Ok(None)
+    }
+
+    /// The answer has the batches that follow each other directly, or else says where the next one begins.
+    fn read_quarantine(&mut self, hole_end: i64) -> io::Result<()> {
+        let SourceAnswer { batches, report, .. } = &mut self.answer;
+        (report.is_suspect, report.confirmed_end) = (true, -1);
+        while batches.len() < self.bytes_max {
+            let floor = if batches.is_empty() { 0 } else { report.end };
+            match self.strays.find(&(report.end..hole_end), floor)? {
+                Some(stray) if stray.1.first_offset <= report.end => {
+                    batches.extend_from_slice(self.strays.batch(&stray)?.bytes);
+                    report.end = stray.1.header.next_offset();
+                }
+                _ if !batches.is_empty() => break,
+                later => {
+                    report.hole_end = later.map_or(hole_end, |(_, found)| found.first_offset);
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The cursor begins with a batch that is known to lie at `offset` or directly before it, or else with the segment's first.
+fn cursor_near(segment: &mut Segment, offset: i64, segment_end: i64) -> io::Result<BatchCursor> {
+    let (mut at, mut floor) = (0, segment.base_offset);
+    for offset in [offset, offset - 1].into_iter().filter(|offset| *offset > segment.base_offset).collect::<Vec<_>>() {
+        let position = segment.position_of(offset)?;
+        let header = segment.header_at(position)?;
+        if let Some(header) = header.filter(|header| (header.base_offset..header.next_offset()).contains(&offset)) {
+            (at, floor) = (position, header.base_offset);
+        }
+    }
+    Ok(BatchCursor::new(segment.file()?, u64::from(at)..u64::from(segment.size), floor..segment_end))
+}

@@ -1,0 +1,265 @@
+//! Rebuilds between two logs in memory. The simulator covers the brokers' part.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use protocol::records::{BatchBuilder, BatchSpec, Batches, ControlRecordType, Scratch, end_txn_marker};
+use protocol::time::Now;
+
+use super::{RebuildInput, RebuildScope, RebuildStep, ReplayStep};
+use crate::disk::Disk;
+use crate::mem::MemDisk;
+use crate::{AppendOrigin, CleanLimits, CleanStep, Evidence, Log, LogConfig, OpenOptions, OutOfRange, quarantine};
+
+const DIR: &str = "/logs/t-0";
+const RETENTION_MS: i64 = 1_000;
+
+fn at(ms: i64) -> Now {
+    Now { mono_ms: ms, wall_ms: 1_700_000_000_000 + ms }
+}
+
+struct Replica {
+    disk: MemDisk,
+    log: Log,
+}
+
+impl Replica {
+    fn new(compact: bool) -> Replica {
+        let config = LogConfig {
+            segment_bytes: 500,
+            index_interval_bytes: 100,
+            index_bytes: 400,
+            compact,
+            min_cleanable_ratio: 0.0,
+            delete_retention_ms: RETENTION_MS,
+            ..LogConfig::default()
+        };
+        let disk = MemDisk::new();
+        let log = Log::create(Arc::new(disk.clone()), Path::new(DIR), None, config, at(0)).expect("memory");
+        Replica { disk, log }
+    }
+
+    fn restart(&mut self, change_files: impl FnOnce(&MemDisk)) {
+        self.log.close().expect("memory");
+        change_files(&self.disk);
+        let (evidence, recovery_point) = (Evidence::CleanShutdown, self.log.end_offset());
+        let options = OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset: 0, now: at(0) };
+        let config = self.log.config().clone();
+        self.log = Log::open(Arc::new(self.disk.clone()), Path::new(DIR), config, &options).expect("opens");
+        self.log.check_against_metadata(0);
+        self.log.trim_damage();
+    }
+
+    fn append(&mut self, batch: &[u8]) {
+        self.log.append_as_leader(batch, 0, AppendOrigin::Internal, at(0)).expect("accepted");
+    }
+
+    fn compact(&mut self, now: Now) {
+        let range = self.log.cleanable(self.log.end_offset(), now).expect("memory");
+        let Some(range) = range.filter(|range| range.is_due) else { return };
+        let limits = CleanLimits { map_bytes: 1 << 14, load_factor: 0.9, io_bytes: 300 };
+        let mut work = self.log.begin_cleaning(&range, limits, now);
+        loop {
+            match work.run(&mut |_| {}).expect("intact") {
+                CleanStep::Rewritten(new) => assert!(self.log.swap_in(&mut work, &new, now).expect("memory")),
+                CleanStep::Finished { end_offset } => return assert!(self.log.on_cleaned(&work, end_offset)),
+                CleanStep::Cancelled => panic!("nothing cancels the pass"),
+            }
+        }
+    }
+
+    fn sealed_files(&self) -> Vec<PathBuf> {
+        let mut segments: Vec<_> = self.log.segments.values().collect();
+        segments.pop();
+        segments.iter().filter(|segment| segment.size > 0).map(|segment| segment.path().to_owned()).collect()
+    }
+
+    /// Returns whether any records were lost.
+    fn rebuild_from(&mut self, source: &Log, now: Now) -> bool {
+        let mut has_lost = false;
+        'rebuild: while let Some(mut work) = self.log.begin_rebuild(RebuildScope::default(), &[], now).expect("memory")
+        {
+            let mut lacks_until = i64::MIN;
+            loop {
+                work.set_input(match work.wanted_offset() {
+                    None => RebuildInput::Local,
+                    Some(offset) if offset < lacks_until => {
+                        RebuildInput::NoSource { until: lacks_until, is_final: true }
+                    }
+                    Some(offset) => {
+                        let answer =
+                            source.read_for_repair((offset, 200), source.end_offset(), &[]).run().expect("memory");
+                        let trusted_end = answer.report.confirmed_end;
+                        RebuildInput::Source { batches: answer.batches, report: answer.report, trusted_end }
+                    }
+                });
+                match work.run().expect("memory") {
+                    RebuildStep::Advanced => {}
+                    RebuildStep::SourceLacks(until) => lacks_until = until,
+                    RebuildStep::MoreDamage(offsets) => {
+                        self.log.widen_damage(offsets);
+                        continue 'rebuild;
+                    }
+                    RebuildStep::Complete => break,
+                    other => panic!("{other:?}"),
+                }
+            }
+            has_lost |= !work.lost_offsets().is_empty();
+            self.log.swap_in_rebuild(&work, now).expect("memory");
+        }
+        while let Some(mut replay) = self.log.begin_replay(now) {
+            let mut step = ReplayStep::Advanced;
+            while step == ReplayStep::Advanced {
+                step = replay.run().expect("memory");
+                self.log.continue_replay(&mut replay, step).expect("memory");
+            }
+        }
+        has_lost
+    }
+
+    /// The keys and values that a consumer reads, by offset.
+    fn records(&mut self) -> BTreeMap<i64, (u8, Option<u8>)> {
+        let (mut records, mut offset) = (BTreeMap::new(), self.log.log_start_offset());
+        while offset < self.log.end_offset() {
+            let bytes = self.log.read(offset, 1 << 20, true, None).expect("readable").bytes().expect("memory");
+            assert!(!bytes.is_empty(), "offset {offset} has a batch");
+            for batch in Batches::new(&bytes).map(|batch| batch.expect("whole")) {
+                batch.verify_crc().expect("intact");
+                assert!(batch.header.next_offset() > offset, "the offsets rise");
+                offset = batch.header.next_offset();
+                for record in batch.records(&mut Scratch::default()).expect("readable").flatten() {
+                    records.insert(record.offset, (record.key.expect("keyed")[0], record.value.map(|value| value[0])));
+                }
+            }
+        }
+        records
+    }
+}
+
+fn batch_of(spec: BatchSpec, records: &[(u8, Option<u8>)], now: Now) -> Vec<u8> {
+    let mut builder = BatchBuilder::new(spec);
+    for (key, value) in records {
+        builder.append(now.wall_ms, Some(&[*key]), value.as_ref().map(std::slice::from_ref), &[]);
+    }
+    builder.build()
+}
+
+fn table(records: impl IntoIterator<Item = (u8, Option<u8>)>) -> BTreeMap<u8, u8> {
+    let last: BTreeMap<u8, Option<u8>> = records.into_iter().collect();
+    last.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
+}
+
+fn remove_segment(disk: &MemDisk, path: &Path) {
+    disk.remove_file(path).expect("it exists");
+}
+
+#[test]
+fn two_logs_that_each_lack_other_records_end_up_complete() {
+    for seed in 0..200 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut pair = [Replica::new(false), Replica::new(false)];
+        for number in 0..40 {
+            let batch = batch_of(BatchSpec::default(), &vec![(number, Some(number)); rng.usize(1..4)], at(0));
+            pair.iter_mut().for_each(|replica| replica.append(&batch));
+        }
+        let expected = pair[0].records();
+        let mut files = pair[0].sealed_files();
+        rng.shuffle(&mut files);
+        for (replica, files) in pair.iter_mut().zip(files.chunks(2)) {
+            replica.restart(|disk| {
+                remove_segment(disk, &files[0]);
+                let bytes = disk.read(&files[1]).expect("memory");
+                disk.put(&files[1], &bytes[..rng.usize(..bytes.len())]);
+            });
+            let hole = replica.log.holes().iter().map(|hole| hole.offsets.end - 1).max().expect("the start notices it");
+            assert!(matches!(replica.log.read(hole, 100, true, None), Err(OutOfRange::Damaged)), "seed {seed}");
+        }
+        let [first, second] = &mut pair;
+        assert!(!first.rebuild_from(&second.log, at(0)) && !second.rebuild_from(&first.log, at(0)), "seed {seed}");
+        for replica in &mut pair {
+            replica.restart(|_| {});
+            assert_eq!((replica.records(), replica.log.damage()), (expected.clone(), None), "seed {seed}");
+        }
+    }
+}
+
+/// The two cleaners run at other times, so each log has tombstones that the other has dropped.
+#[test]
+fn a_compacted_log_gets_neither_deleted_keys_nor_old_values_back() {
+    for seed in 0..400 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let (mut pair, mut history, mut now) = ([Replica::new(true), Replica::new(true)], Vec::new(), at(0));
+        let stops_cleaning_at = [rng.u8(..60), rng.u8(..60)];
+        for number in 0..60 {
+            let records: Vec<_> = (0..rng.usize(1..4)).map(|_| (rng.u8(..25), rng.bool().then_some(number))).collect();
+            now = at(i64::from(number) * RETENTION_MS / 2);
+            for (replica, stop) in pair.iter_mut().zip(stops_cleaning_at) {
+                replica.append(&batch_of(BatchSpec::default(), &records, now));
+                if number < stop && rng.u8(..4) == 0 {
+                    replica.compact(now);
+                }
+            }
+            history.extend(records);
+        }
+        let [damaged, source] = &mut pair;
+        let mut files = damaged.sealed_files();
+        rng.shuffle(&mut files);
+        damaged.restart(|disk| {
+            remove_segment(disk, &files[0]);
+            // Nothing has noticed this flip when the rebuild begins.
+            files.get(1).into_iter().for_each(|file| disk.flip_bits(file, 62, 1));
+        });
+        damaged.rebuild_from(&source.log, now);
+        assert_eq!(table(damaged.records().into_values()), table(history.clone()), "seed {seed}");
+        damaged.compact(at(now.mono_ms + 2 * RETENTION_MS));
+        assert_eq!(table(damaged.records().into_values()), table(history), "seed {seed}, after a further pass");
+    }
+}
+
+#[test]
+fn recent_records_stay_although_the_source_has_lost_them_unnoticed() {
+    let mut pair = [Replica::new(true), Replica::new(true)];
+    for key in 0..30 {
+        pair.iter_mut().for_each(|replica| replica.append(&batch_of(BatchSpec::default(), &[(key, Some(0))], at(0))));
+    }
+    let [damaged, source] = &mut pair;
+    let (expected, files) = (damaged.records(), damaged.sealed_files());
+    source.restart(|disk| {
+        ["log", "index", "timeindex"].iter().for_each(|s| remove_segment(disk, &files[1].with_extension(s)))
+    });
+    damaged.restart(|disk| remove_segment(disk, &files[2]));
+    assert!(source.log.damage().is_none() && !damaged.rebuild_from(&source.log, at(1)));
+    assert_eq!(damaged.records(), expected);
+    assert_eq!(quarantine::list(&damaged.disk, Path::new("/logs")).expect("memory"), []);
+}
+
+#[test]
+fn a_transaction_whose_marker_was_in_the_hole_is_closed_and_indexed_after_the_rebuild() {
+    let mut pair = [Replica::new(false), Replica::new(false)];
+    let spec =
+        BatchSpec { producer_id: 7, producer_epoch: 0, base_sequence: 0, transactional: true, ..Default::default() };
+    for number in 0..30 {
+        let batch = match number {
+            2 => batch_of(spec, &[(0, Some(0))], at(0)),
+            10 => end_txn_marker(7, 0, ControlRecordType::Abort, 0, at(0).wall_ms),
+            _ => batch_of(BatchSpec::default(), &[(0, Some(0))], at(0)),
+        };
+        pair.iter_mut().for_each(|replica| replica.append(&batch));
+    }
+    let [damaged, source] = &mut pair;
+    let lost = damaged.log.segment_path(damaged.log.base_of_segment(10));
+    damaged.restart(|disk| {
+        let is_lost =
+            |path: &PathBuf| path.with_extension("log") == lost || path.extension().is_some_and(|e| e == "snapshot");
+        disk.paths().into_iter().filter(is_lost).for_each(|path| remove_segment(disk, &path));
+    });
+    assert_eq!(damaged.log.last_stable_offset(30), 2);
+    damaged.rebuild_from(&source.log, at(0));
+    for _ in 0..2 {
+        assert_eq!(damaged.log.last_stable_offset(30), 30);
+        let index = lost.with_extension("txnindex");
+        assert_eq!(damaged.disk.read(&index).expect("rebuilt"), source.disk.read(&index).expect("memory"));
+        damaged.restart(|_| {});
+    }
+}

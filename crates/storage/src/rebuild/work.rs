@@ -1,0 +1,389 @@
+//! The steps of a rebuild, which a worker runs. Each one decides, for the next offsets, which batches the new segments get.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use protocol::records::{Batch, BatchHeader, Batches};
+
+use super::compacted::{self, Choice};
+use super::cursor::{IntactBatch, first_offset};
+use super::local::OldSegments;
+use super::output::Output;
+use super::source::SourceReport;
+use super::strays::Strays;
+use crate::EpochEntry;
+use crate::damage::HoleKind;
+use crate::disk::DiskRef;
+use crate::disposal::{Piece, TailCut};
+use crate::quarantine::{self, Entry};
+use crate::scrub::has_listed_epoch;
+
+/// A step copies about this much, and a source should send about as much at once.
+pub const STEP_BYTES: u64 = 4 << 20;
+/// This many gaps in one answer are the work of a cleaner, whatever the topic's policy is today.
+const COMPACTED_GAPS_MIN: usize = 3;
+/// Further lost ranges are merged into the last one.
+const LOST_RANGES_MAX: usize = 16;
+
+pub enum RebuildInput {
+    /// The step needs no other replica; see [`Rebuild::wanted_offset`].
+    Local,
+    /// The answer of another replica. Below `trusted_end` its leader epochs overrule the local ones.
+    Source { batches: Vec<u8>, report: SourceReport, trusted_end: i64 },
+    /// No replica that answers has the offsets below `until`. With `is_final`, all of them have answered.
+    NoSource { until: i64, is_final: bool },
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum RebuildStep {
+    Advanced,
+    /// The source has nothing for the offsets below this one.
+    SourceLacks(i64),
+    /// The source's next batch has another leader epoch than this log had there.
+    SourceDiverges,
+    /// The source's log is compacted, so the rebuild must start again and replace the whole log.
+    SourceIsCompacted,
+    /// The rebuild must start again with these offsets as a further hole.
+    MoreDamage(Range<i64>),
+    /// Only a replica that has not answered can have these offsets.
+    Blocked(Range<i64>),
+    /// The new segments are on disk, and so are the quarantine's copies of the old ones.
+    Complete,
+}
+
+/// Invariant: `output` has the chosen batches of all offsets below `next`.
+pub struct Rebuild {
+    pub(super) disk: DiskRef,
+    pub(super) dir: PathBuf,
+    pub(super) generation: Arc<()>,
+    /// The offsets of the segments to replace.
+    pub(super) offsets: Range<i64>,
+    pub(super) log_end: i64,
+    pub(super) next: i64,
+    /// Gaps may be a cleaner's work, so the other replica is asked for every offset.
+    pub(super) is_compacted: bool,
+    /// A cleaner may have dropped tombstones and markers that follow records with timestamps outside this range.
+    pub(super) recent_ms: Range<i64>,
+    /// The first offset that was kept only because no hole was known behind it.
+    pub(super) first_uncancelled: Option<i64>,
+    pub(super) epochs: Vec<EpochEntry>,
+    pub(super) has_other_epochs: bool,
+    pub(super) old: OldSegments,
+    pub(super) strays: Strays,
+    pub(super) output: Output,
+    pub(super) input: RebuildInput,
+    pub(super) lost: Vec<Range<i64>>,
+    pub(super) template: Entry,
+    pub(super) quarantined: Vec<Entry>,
+}
+
+impl Rebuild {
+    pub fn path(&self) -> &Path {
+        &self.dir
+    }
+
+    pub fn offsets(&self) -> Range<i64> {
+        self.offsets.clone()
+    }
+
+    pub fn is_compacted(&self) -> bool {
+        self.is_compacted
+    }
+
+    /// The offset from which the next step needs another replica's batches, or `None` if it needs none.
+    pub fn wanted_offset(&self) -> Option<i64> {
+        Some(self.next).filter(|next| *next < self.offsets.end && (self.is_compacted || self.is_in_hole()))
+    }
+
+    /// The offsets from `offset` to the end of the holes that it lies in.
+    pub fn hole_at(&self, offset: i64) -> Range<i64> {
+        offset..self.old.holes_in(&(offset..offset + 1)).map(|hole| hole.offsets.end).max().unwrap_or(self.offsets.end)
+    }
+
+    pub fn set_input(&mut self, input: RebuildInput) {
+        self.input = input;
+    }
+
+    /// The offsets for which no replica and no quarantine has a batch.
+    pub fn lost_offsets(&self) -> &[Range<i64>] {
+        &self.lost
+    }
+
+    /// The entries exist whether or not the new segments are swapped in.
+    pub fn take_quarantined(&mut self) -> Vec<Entry> {
+        std::mem::take(&mut self.quarantined)
+    }
+
+    pub fn run(&mut self) -> io::Result<RebuildStep> {
+        if self.next >= self.offsets.end {
+            return self.finish();
+        }
+        self.check_room(0)?;
+        let step = match std::mem::replace(&mut self.input, RebuildInput::Local) {
+            RebuildInput::Local => self.copy_intact()?,
+            RebuildInput::Source { batches, report, trusted_end } => self.merge(&batches, &report, trusted_end)?,
+            RebuildInput::NoSource { until, is_final } => self.fill_alone(until.min(self.offsets.end), is_final)?,
+        };
+        let is_late = |end: i64| self.first_uncancelled.is_some_and(|first| first < end);
+        if let Some(hole) = self.old.last_hole().filter(|hole| is_late(hole.offsets.end)) {
+            return Ok(RebuildStep::MoreDamage(hole.offsets.clone()));
+        }
+        self.old.forget_holes_below(self.next);
+        self.drop_unchanged()?;
+        Ok(step)
+    }
+
+    /// A rebuild never takes the space that producers and the quarantine need.
+    fn check_room(&self, wanted: u64) -> io::Result<()> {
+        match self.disk.space(&self.dir) {
+            Ok((free, total)) if free < quarantine::headroom_bytes(total) + wanted => {
+                Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has no room for the new segments"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn is_in_hole(&self) -> bool {
+        self.old.has_hole_in(self.next..self.next + 1)
+    }
+
+    fn old_batch(&mut self) -> io::Result<Option<IntactBatch>> {
+        self.old.seek(self.next, self.output.end)
+    }
+
+    fn keep(&mut self, found: &IntactBatch) -> io::Result<()> {
+        let home = self.old.on_kept(found);
+        self.next = found.header.next_offset();
+        self.output.append(&self.old.batch(found)?, found.first_offset, Some(home))
+    }
+
+    /// The batch is not in the old segments in this form.
+    fn add(&mut self, batch: &Batch<'_>) -> io::Result<()> {
+        let first_offset = first_offset(&batch.header, self.next);
+        self.next = batch.header.next_offset();
+        self.output.append(batch, first_offset, None)
+    }
+
+    /// Copies the old batches up to the next hole. In a log that is not compacted, every gap is one.
+    fn copy_intact(&mut self) -> io::Result<RebuildStep> {
+        let mut bytes = 0;
+        while self.next < self.offsets.end && bytes < STEP_BYTES {
+            match self.old_batch()? {
+                _ if self.is_in_hole() => break,
+                Some(found) if found.first_offset <= self.next => {
+                    bytes += found.header.size() as u64;
+                    self.keep(&found)?;
+                }
+                later => {
+                    let end = later.map_or(self.offsets.end, |found| found.first_offset);
+                    self.old.add_hole(self.next..end, HoleKind::Missing);
+                }
+            }
+        }
+        Ok(RebuildStep::Advanced)
+    }
+
+    fn merge(&mut self, bytes: &[u8], report: &SourceReport, trusted_end: i64) -> io::Result<RebuildStep> {
+        let batches = intact_prefix(bytes);
+        if !self.is_compacted && (report.is_compacted || looks_compacted(&batches)) {
+            return Ok(RebuildStep::SourceIsCompacted);
+        }
+        let (begun, mut budget) = (self.next, STEP_BYTES);
+        if report.hole_end > begun {
+            return Ok(RebuildStep::SourceLacks(report.hole_end));
+        }
+        let stop = |work: &Rebuild, step| Ok(if work.next > begun { RebuildStep::Advanced } else { step });
+        for batch in batches.iter().filter(|batch| batch.header.last_offset() >= begun) {
+            let (header, first_offset) = (&batch.header, first_offset(&batch.header, self.next));
+            if first_offset > self.next && !self.is_compacted {
+                return stop(self, RebuildStep::SourceLacks(first_offset));
+            }
+            if !self.pass_source_gap(first_offset, &mut budget)? || self.wanted_offset().is_none() {
+                return Ok(RebuildStep::Advanced);
+            }
+            if first_offset < self.output.end || header.next_offset() > self.offsets.end {
+                // The old batches on that side have wrong offsets, unless they come from a source or lie beyond the log.
+                let is_before = first_offset < self.output.end;
+                let is_new = if is_before { self.output.last.is_none() } else { self.offsets.end < self.log_end };
+                return match is_new {
+                    true => Ok(RebuildStep::MoreDamage(first_offset..header.next_offset())),
+                    false => stop(self, RebuildStep::SourceLacks(header.next_offset())),
+                };
+            }
+            if !self.merge_batch(batch, report.is_suspect, header.next_offset() <= trusted_end)? {
+                return stop(self, RebuildStep::SourceDiverges);
+            }
+        }
+        let is_whole = batches.iter().map(|batch| batch.bytes.len()).sum::<usize>() == bytes.len();
+        if self.is_compacted && is_whole {
+            self.pass_source_gap(report.end, &mut budget)?;
+        }
+        stop(self, RebuildStep::SourceLacks(if is_whole { report.end.max(begun + 1) } else { begun + 1 }))
+    }
+
+    /// Handles the old batches that the source's cleaner has removed. Returns false if the budget has ended before `end`.
+    fn pass_source_gap(&mut self, end: i64, budget: &mut u64) -> io::Result<bool> {
+        let end = end.min(self.offsets.end);
+        while self.next < end {
+            let Some(found) = self.old_batch()?.filter(|found| found.header.last_offset() < end) else { break };
+            if *budget == 0 {
+                return Ok(false);
+            }
+            *budget = budget.saturating_sub(found.header.size() as u64);
+            if !self.old.has_hole_in(found.first_offset..found.header.next_offset()) {
+                self.combine(Some(found), None)?;
+            }
+            self.next = found.header.next_offset();
+        }
+        self.next = self.next.max(end);
+        Ok(true)
+    }
+
+    /// Returns false if the batch may belong to another history of the partition.
+    fn merge_batch(&mut self, batch: &Batch<'_>, is_suspect: bool, is_trusted: bool) -> io::Result<bool> {
+        let header = &batch.header;
+        let old = self.old_batch()?.filter(|found| found.first_offset <= header.last_offset());
+        let same_place = old.filter(|found| found.header.last_offset() == header.last_offset());
+        let is_identical = match &same_place {
+            Some(found) => self.old.batch(found)?.bytes == batch.bytes,
+            None => false,
+        };
+        let is_listed = has_listed_epoch(header, &self.epochs);
+        let is_below_epochs = self.epochs.first().is_none_or(|first| header.last_offset() < first.start_offset);
+        self.has_other_epochs |= (is_trusted && !is_listed) || is_below_epochs;
+        let is_in_hole = self.old.has_hole_in(first_offset(header, self.next)..header.next_offset());
+        match same_place {
+            Some(found) if is_identical || is_suspect => self.keep(&found)?,
+            Some(found) if !is_in_hole && !is_listed => self.keep(&found)?,
+            _ if !is_listed && !is_trusted => return Ok(false),
+            _ if is_in_hole || old.is_some() != same_place.is_some() => self.add(batch)?,
+            _ => self.combine(same_place, Some(batch))?,
+        }
+        self.next = header.next_offset();
+        Ok(true)
+    }
+
+    /// Both logs are compacted and intact here, and their batches differ.
+    fn combine(&mut self, old: Option<IntactBatch>, source: Option<&Batch<'_>>) -> io::Result<()> {
+        let is_old = old.is_some_and(|found| !self.recent_ms.contains(&found.header.max_timestamp));
+        let has_later_hole = self.old.has_hole_in(self.next..i64::MAX);
+        let local = match &old {
+            Some(found) => Some(self.old.batch(found)?),
+            None => None,
+        };
+        // A batch whose records cannot be decoded stays as it is.
+        let (choice, keeps_more) =
+            compacted::choose(local.as_ref(), source, is_old && has_later_hole).unwrap_or((Choice::Local, false));
+        if keeps_more && is_old {
+            self.first_uncancelled.get_or_insert(self.next);
+        }
+        match (choice, old, source) {
+            (Choice::Local, Some(found), _) => self.keep(&found),
+            (Choice::Source, _, Some(batch)) => self.add(batch),
+            (Choice::Filtered(bytes), ..) => self.add(&Batch::parse(&bytes).map_err(io::Error::other)?),
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes whatever this broker has for the offsets below `until`.
+    fn fill_alone(&mut self, until: i64, is_final: bool) -> io::Result<RebuildStep> {
+        let mut bytes = 0;
+        while self.next < until && bytes < STEP_BYTES && self.wanted_offset().is_some() {
+            let old = self.old_batch()?;
+            if let Some(found) = old.filter(|found| found.first_offset <= self.next) {
+                bytes += found.header.size() as u64;
+                match self.is_moved_copy(&found) {
+                    true => self.next = found.header.next_offset(),
+                    false => self.keep(&found)?,
+                }
+                continue;
+            }
+            let mut gap = self.next..old.map_or(self.offsets.end, |found| found.first_offset);
+            let hole_start = self.old.holes_in(&gap).map(|hole| hole.offsets.start.max(gap.start)).min();
+            let Some(hole_start) = hole_start.filter(|start| *start < until) else {
+                self.next = gap.end.min(until);
+                continue;
+            };
+            let stray = self.strays.find(&(hole_start..gap.end), self.output.end)?;
+            let stray = stray.filter(|(_, found)| found.first_offset < until);
+            gap = hole_start..stray.map_or(gap.end.min(until), |(_, found)| found.first_offset);
+            if !gap.is_empty() && !is_final {
+                return Ok(RebuildStep::Blocked(gap));
+            }
+            self.next = self.next.max(gap.end);
+            self.note_lost(gap);
+            if let Some(stray) = stray {
+                bytes += stray.1.header.size() as u64;
+                self.next = stray.1.header.next_offset();
+                self.output.append(&self.strays.batch(&stray)?, stray.1.first_offset, None)?;
+            }
+        }
+        Ok(RebuildStep::Advanced)
+    }
+
+    /// Whether this is the batch that was just written, at the offsets to which a flipped bit has moved it.
+    fn is_moved_copy(&self, found: &IntactBatch) -> bool {
+        let is_copy = |last: BatchHeader| {
+            BatchHeader { base_offset: last.base_offset, ..found.header } == last
+                && (last.base_offset ^ found.header.base_offset).count_ones() == 1
+                && found.first_offset > last.next_offset()
+        };
+        self.is_in_hole() && self.output.last.is_some_and(is_copy)
+    }
+
+    fn note_lost(&mut self, gap: Range<i64>) {
+        // A mere suspicion does not turn the gaps of a compacted log into losses.
+        let is_known = !self.is_compacted || self.old.holes_in(&gap).any(|hole| hole.kind != HoleKind::Suspect);
+        let is_full = self.lost.len() == LOST_RANGES_MAX;
+        match self.lost.last_mut() {
+            _ if gap.is_empty() || !is_known => {}
+            Some(last) if last.end == gap.start || is_full => last.end = gap.end,
+            _ => self.lost.push(gap),
+        }
+    }
+
+    fn drop_unchanged(&mut self) -> io::Result<()> {
+        let old = &self.old.segments;
+        let find = |base| old.binary_search_by_key(&base, |old| old.offsets.start).ok().map(|index| &old[index]);
+        self.output.drop_unchanged(|base| find(base).map(|old| old.size - old.deleted_bytes))
+    }
+
+    /// An old segment goes to the quarantine unless the new ones have all of its bytes.
+    fn finish(&mut self) -> io::Result<RebuildStep> {
+        self.output.finish()?;
+        self.drop_unchanged()?;
+        self.output.sync()?;
+        let incomplete = self.old.segments.iter().filter(|old| old.deleted_bytes + old.kept_bytes < old.size);
+        let pieces: Vec<Piece> =
+            incomplete.map(|old| Piece { path: old.path.clone(), from: old.deleted_bytes, end: old.size }).collect();
+        if !pieces.is_empty() {
+            self.check_room(pieces.iter().map(|piece| piece.end - piece.from).sum())?;
+            TailCut::new(self.disk.clone(), self.template.clone(), pieces).copy_only(&mut self.quarantined)?;
+        }
+        Ok(RebuildStep::Complete)
+    }
+}
+
+/// A broker of Apache Kafka sends its bytes unchecked, and may end with a part of a batch.
+fn intact_prefix(bytes: &[u8]) -> Vec<Batch<'_>> {
+    let mut batches: Vec<Batch<'_>> = Vec::new();
+    for batch in Batches::new(bytes).map_while(Result::ok).take_while(|batch| batch.verify_crc().is_ok()) {
+        if batches.last().is_some_and(|last| batch.header.base_offset < last.header.next_offset()) {
+            // Either of the two may have a damaged base offset.
+            batches.pop();
+            break;
+        }
+        batches.push(batch);
+    }
+    batches
+}
+
+fn looks_compacted(batches: &[Batch<'_>]) -> bool {
+    let is_gap =
+        |pair: &&[Batch<'_>]| !pair[1].header.is_old() && pair[1].header.base_offset > pair[0].header.next_offset();
+    let is_thinned =
+        |batch: &Batch<'_>| !batch.header.is_old() && batch.header.records_count <= batch.header.last_offset_delta;
+    batches.windows(2).filter(is_gap).count() >= COMPACTED_GAPS_MIN || batches.iter().any(is_thinned)
+}
