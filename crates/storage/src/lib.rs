@@ -7,6 +7,7 @@ mod backlog;
 pub mod checkpoint;
 mod cleaner;
 mod cold;
+pub mod compare;
 mod config;
 mod damage;
 pub mod disk;
