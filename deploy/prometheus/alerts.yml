@@ -65,6 +65,13 @@ groups:
           summary: "{{ $labels.instance }} has damaged records that no other replica can supply"
           action: The broker's log names the file and each replica's answer. See docs/scrub.md.
 
+      - alert: KafkaReplicasDiffer
+        expr: zwirn_scrub_divergent_partitions > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found replicas with different committed records"
+          action: Run zwirn verify, and have the wrong replica copied again. See docs/verify.md.
+
       - alert: KafkaSegmentUnreadable
         expr: increase(zwirn_scrub_read_errors_total[1h]) > 0
         labels: {severity: warning}

@@ -19,6 +19,8 @@ tests:
         values: 1210000x20
       - series: zwirn_scrub_damaged_ranges{instance="a"}
         values: 0x10 1x10
+      - series: zwirn_scrub_divergent_partitions{instance="a"}
+        values: 0x10 1x10
       - series: zwirn_scrub_read_errors_total{instance="a"}
         values: 0x10 1x10
       - series: zwirn_quarantine_entries{instance="a",reason="diverged"}
@@ -42,6 +44,7 @@ tests:
           - {labels: '{alertname="KafkaInternalTopicMissing"}', value: 1}
           - {labels: '{alertname="KafkaCertificateEnds"}', value: 1}
           - {labels: '{alertname="KafkaDamageNotRepaired"}', value: 1}
+          - {labels: '{alertname="KafkaReplicasDiffer"}', value: 1}
           - {labels: '{alertname="KafkaSegmentUnreadable"}', value: 1}
           - {labels: '{alertname="KafkaRecordsQuarantined"}', value: 1}
           - {labels: '{alertname="KafkaQuarantineEvicted"}', value: 1}

@@ -50,6 +50,8 @@ pub enum Purpose {
     Handover,
     /// Fetches of the batches that replace a damaged range.
     Repair,
+    /// Requests for the digest of a replica, which wait for its disk.
+    Comparison,
     /// Produce requests with dead letters, which wait for the followers of their topic.
     DeadLetters,
     /// Checks of whether a broker's process still listens.

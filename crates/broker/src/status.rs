@@ -190,6 +190,10 @@ pub struct ScrubStatus {
     pub ranges_repaired: u64,
     /// Ranges that wait for a repair.
     pub damaged_ranges: usize,
+    /// Finished comparisons of a partition's replicas.
+    pub comparisons: u64,
+    /// Partitions whose replicas differed in this broker's last comparison.
+    pub divergent_partitions: usize,
 }
 
 /// The paced copies that this broker has sent and received since startup.

@@ -25,6 +25,8 @@ use storage::mem::MemDisk;
 use storage::mem::Op;
 use testing::PORT_TAKEN;
 
+#[path = "cluster/comparison.rs"]
+mod comparison;
 #[path = "cluster/copies.rs"]
 mod copies;
 #[path = "cluster/damage.rs"]

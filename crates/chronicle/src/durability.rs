@@ -15,6 +15,7 @@ impl EventKind {
             | EventKind::RangeRepaired { topic, partition, .. }
             | EventKind::RangeUnrepaired { topic, partition, .. }
             | EventKind::SegmentUnreadable { topic, partition, .. }
+            | EventKind::ReplicasDiffer { topic, partition, .. }
             | EventKind::ReplicaDamaged { topic, partition, .. }
             | EventKind::ReplicaOffline { topic, partition, .. } => Some((topic, *partition)),
             _ => None,

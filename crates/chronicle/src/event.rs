@@ -341,4 +341,7 @@ events! {
     ReplacementEnded = 63 { broker: i32, has_returned: bool }
     /// The broker's producers are delayed although its copies run at the minimum rate.
     CopiesSlowed = 64 { bytes_per_second: i64, latency_ms: i64, baseline_ms: i64 }
+
+    /// The broker compared the in-sync replicas of a partition, and their committed records differ.
+    ReplicasDiffer = 160 { topic: String, partition: i32, first_offset: i64, last_offset: i64, difference: String }
 }

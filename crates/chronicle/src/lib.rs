@@ -40,5 +40,7 @@ pub use text::{is_unsafe_in_terminal, sanitize};
 /// The Zwirn-specific tagged field that requests a node's recording and carries it in the response. Apache Kafka
 /// ignores unknown tagged fields (KIP-482).
 pub const TAG: u32 = 0x5a57;
+/// The tagged field of DescribeCluster in which a broker asks another for the digest of a replica.
+pub const DIGEST_TAG: u32 = TAG + 2;
 /// The tagged field of DescribeCluster in which a node announces one of its events to another node.
 pub const ANNOUNCEMENT_TAG: u32 = TAG + 70;

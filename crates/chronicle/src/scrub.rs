@@ -1,4 +1,4 @@
-//! Sentences about the damaged ranges that the scrub finds and repairs.
+//! Sentences about the damaged ranges that the scrub finds and repairs, and about replicas that differ.
 
 use crate::durability::extent;
 use crate::event::EventKind;
@@ -26,6 +26,14 @@ pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> 
         EventKind::SegmentUnreadable { file, error, .. } => (
             format!("broker {node} cannot verify its replica of "),
             format!(": reading {} failed with {}. Check the disk.", sanitize(file), sanitize(error)),
+        ),
+        EventKind::ReplicasDiffer { topic, difference, .. } => (
+            format!("broker {node} found that the replicas of "),
+            format!(
+                " differ: {}. Nothing was changed. `zwirn verify --topic {}` lists all ranges. See docs/verify.md.",
+                sanitize(difference),
+                sanitize(topic)
+            ),
         ),
         _ => return None,
     })

@@ -93,7 +93,9 @@ impl DiskThreads {
         let index = self.index_of(job.path());
         let (name, pool_of): (&str, fn(&Disk) -> &Pool) = match job {
             Job::Write(_) => ("writer", |disk| &disk.writers),
-            Job::Read(_) | Job::ColdReads(_) | Job::Scrub(_) => ("reader", |disk| &disk.readers),
+            Job::Read(_) | Job::ColdReads(_) | Job::Scrub(_) | Job::Digest(_) | Job::Merge(_) => {
+                ("reader", |disk| &disk.readers)
+            }
             _ => ("flusher", |disk| &disk.flushers),
         };
         let pool = pool_of(&self.disks[index]);

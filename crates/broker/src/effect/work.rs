@@ -8,6 +8,7 @@ use security::external::Verdict;
 use security::sasl::{Answered, Answering, Mechanism};
 use security::scram::Credential;
 use security::tokens::CredentialWork;
+use storage::compare::{Comparison, DigestRead};
 use storage::scrub::{CheckResult, Patch, PatchResult, SegmentCheck};
 use storage::{
     CleanStep, CleanWork, ColdRead, FlushWork, Log, NewLog, NewLogs, ReadWork, StorageError, TruncationWork,
@@ -82,6 +83,9 @@ pub enum Job {
     CreateLogs(Box<NewLogs>),
     /// One step of the scrub. Each log directory has at most one at a time.
     Scrub(Vec<SegmentCheck>),
+    Digest(Box<DigestRead>),
+    /// Merges the latest digest into a comparison of replicas.
+    Merge(Box<Comparison>),
     Patch(Box<Patch>),
     /// Derives the SCRAM credential of a delegation token.
     DeriveCredential(Box<CredentialWork>),
@@ -98,6 +102,8 @@ pub enum Output {
     Clean(Box<CleanWork>, io::Result<CleanStep>),
     Logs(Vec<(NewLog, Result<Log, StorageError>)>),
     Scrub(Vec<CheckResult>),
+    Digest(Box<DigestRead>),
+    Merge(Box<Comparison>),
     Patch(Box<PatchResult>),
     Credential(Box<(CredentialWork, Credential)>),
     ScramProof(Box<Answered>),
@@ -119,6 +125,7 @@ impl Job {
             Job::Truncate(work) => Some(work.path()),
             Job::CreateLogs(work) => work.path(),
             Job::Scrub(checks) => checks.first().map(SegmentCheck::path),
+            Job::Digest(read) => Some(read.path()),
             Job::Patch(patch) => Some(patch.path()),
             _ => None,
         }
@@ -144,6 +151,14 @@ impl Job {
             }
             Job::CreateLogs(work) => Output::Logs(work.run()),
             Job::Scrub(checks) => Output::Scrub(checks.into_iter().map(SegmentCheck::run).collect()),
+            Job::Digest(mut read) => {
+                read.run();
+                Output::Digest(read)
+            }
+            Job::Merge(mut comparison) => {
+                comparison.advance();
+                Output::Merge(comparison)
+            }
             Job::Patch(patch) => Output::Patch(Box::new(patch.run())),
             Job::DeriveCredential(work) => {
                 let credential = work.run();

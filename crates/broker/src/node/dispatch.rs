@@ -251,6 +251,7 @@ impl Node {
             ApiKey::DescribeTopicPartitions => topic_partitions::handle(call, body, gateway, holds),
             ApiKey::DescribeCluster => match quarantine::handle(call, body, replicas)? {
                 Some(reply) => Ok(reply),
+                None if let Some(reply) = digest::handle(call, body, replicas)? => Ok(reply),
                 None => {
                     let recording = recording::handle(call, body, &condition_sources!(self), &mut self.recorder)?;
                     describe_cluster::handle(call, body, &self.gateway, &self.quorum, recording, rng)

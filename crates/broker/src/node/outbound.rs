@@ -48,6 +48,7 @@ pub(super) enum Pending {
     },
     Probe(Box<replicas::Probe>),
     RepairFetch,
+    Digest,
     /// A share partition waits with the operation that has this id.
     DeadLetters(u64),
     Peer(peers::Question),
@@ -228,6 +229,7 @@ impl Node {
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, Some((version, body)), now),
             Pending::Health(target) => self.health.on_answer(target, (version, body), now),
             Pending::RepairFetch => self.replicas.on_repair_fetched(Some((version, body)), &world!(self, now)),
+            Pending::Digest => self.replicas.on_peer_digest(Some((version, body)), &world!(self, now)),
             Pending::DeadLetters(id) => {
                 self.shares.on_dead_letters_produced(id, Some((version, body)), &world!(self, now))
             }
@@ -246,6 +248,7 @@ impl Node {
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, None, now),
             Pending::Health(target) => self.health.on_failure(target, failure, now),
             Pending::RepairFetch => self.replicas.on_repair_fetched(None, &world!(self, now)),
+            Pending::Digest => self.replicas.on_peer_digest(None, &world!(self, now)),
             Pending::DeadLetters(id) => self.shares.on_dead_letters_produced(id, None, &world!(self, now)),
             Pending::Peer(question) => self.peers.on_failure(question, failure, now),
         }

@@ -11,7 +11,7 @@ use super::work::Task;
 use crate::controller::{self, Liveness};
 use crate::coordinators::{self};
 use crate::effect::Work;
-use crate::handlers::{produce, quarantine};
+use crate::handlers::{digest, produce, quarantine};
 use crate::links::{Contact, Outgoing, Purpose};
 use crate::registration::lifecycle::Due;
 use crate::replicas::{self, PeerRequest, Reader};
@@ -72,6 +72,7 @@ impl Node {
                 self.shares.on_read(id, results, &mut self.scratch, &world!(self, now))
             }
             replicas::Outcome::QuarantineRead(to, result) => self.reply(to, quarantine::on_read(to, result)),
+            replicas::Outcome::Digest(to, result) => self.reply(to, digest::respond(to, &result)),
             replicas::Outcome::FetchDenied(peer) => {
                 self.peers.on_contact(&peer, Contact::Unauthorized, self.quorum.raft(), &world!(self, now));
             }
@@ -121,6 +122,15 @@ impl Node {
             PeerRequest::RepairFetch { peer, request } => {
                 let pending = (Pending::RepairFetch, replicas::REPAIR_FETCH_TIMEOUT_MS);
                 self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
+            }
+            PeerRequest::Digest { broker, request } => {
+                self.ask_broker(
+                    broker,
+                    Purpose::Comparison,
+                    Outgoing::new(request),
+                    (Pending::Digest, timeout_ms),
+                    now,
+                );
             }
             PeerRequest::ListOffsets { leader, key, asks_latest, peer, request } => {
                 let pending = (Pending::Offsets { leader, key, asks_latest }, timeout_ms);

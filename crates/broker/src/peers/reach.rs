@@ -75,7 +75,10 @@ impl Reach {
 impl Peers {
     pub fn on_contact(&mut self, peer: &Peer, contact: Contact, raft: &Quorum, world: &World<'_>) {
         // A broker's listeners need not be reachable from every node that watches it.
-        if matches!(peer.purpose, Purpose::Watch | Purpose::Handover | Purpose::Health | Purpose::Repair) {
+        if matches!(
+            peer.purpose,
+            Purpose::Watch | Purpose::Handover | Purpose::Health | Purpose::Repair | Purpose::Comparison
+        ) {
             return;
         }
         let address = (peer.host.clone(), peer.port);
@@ -171,6 +174,7 @@ fn report_failure(
         | Purpose::Watch
         | Purpose::Health
         | Purpose::Repair
+        | Purpose::Comparison
         | Purpose::ShareState => {
             tracing::warn!(broker, address, for_ms, "a broker cannot be reached at its advertised address: {why}");
         }

@@ -11,6 +11,7 @@ mod checkpoints;
 mod cleaner;
 mod closing;
 mod cold_reads;
+mod comparison;
 mod conditions;
 mod directories;
 mod disk_space;
@@ -101,6 +102,7 @@ pub(crate) enum Task {
     Clean(CleanId),
     CreateLogs,
     Scrub(ScrubStep),
+    Compare(comparison::ComparisonTask),
     /// It overwrites a damaged range.
     Patch,
 }
@@ -442,6 +444,7 @@ impl Replicas {
             (Task::Clean(id), Output::Clean(work, result)) => self.cleaned(id, work, result, world),
             (Task::CreateLogs, Output::Logs(logs)) => self.logs_made(logs, world),
             (Task::Scrub(step), Output::Scrub(results)) => self.on_scrubbed(step, results, world),
+            (Task::Compare(task), output) => self.on_comparison_work(task, output, world),
             (Task::Patch, Output::Patch(result)) => self.on_patched(*result, world),
             _ => unreachable!("the driver returns the output of the job that it was given"),
         }

@@ -7,6 +7,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AssignReplicasToDirsRequest, FetchRequest, ListOffsetsRequest};
 use protocol::wire::Uuid;
 use replication::PartitionKey;
+use storage::compare::{Digest, DigestRefusal};
 
 use super::Task;
 use super::cold_reads::Reader;
@@ -39,6 +40,11 @@ pub(crate) enum PeerRequest {
         peer: Peer,
         request: FetchRequest<'static>,
     },
+    /// A request for the digest of another broker's replica.
+    Digest {
+        broker: i32,
+        request: protocol::messages::DescribeClusterRequest,
+    },
     ListOffsets {
         leader: i32,
         key: PartitionKey,
@@ -68,6 +74,8 @@ pub(crate) enum Outcome {
     Read(Reader, super::ReadResults),
     /// A worker has read a page of a quarantine entry.
     QuarantineRead(ReplyTo, std::io::Result<Vec<u8>>),
+    /// A worker has read a digest for another broker.
+    Digest(ReplyTo, Box<Result<Digest, DigestRefusal>>),
     Send(PeerRequest),
 
     // Events.

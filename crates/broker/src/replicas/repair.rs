@@ -126,7 +126,7 @@ impl Replicas {
         let log = partition.log();
         match stage {
             Stage::Refilling { is_lost: false } if is_in_sync => {
-                tracing::info!(topic = %partition.topic, partition = key.1, "the replica is repaired");
+                self.compare_after_repair(key, log.log_start_offset()..log.end_offset(), world);
                 self.all.entry(key).and_modify(|replica| replica.reported_damage = None);
                 self.end_repair(key, world);
             }

@@ -15,6 +15,7 @@ use replication::PartitionKey;
 use storage::scrub::{CheckResult, FILE_COST_BYTES, SegmentCheck};
 use storage::{Disk, StorageError, checkpoint};
 
+use super::comparison::Comparisons;
 use super::{Outcome, Replicas, Task, World};
 use crate::effect::Job;
 use crate::status::ScrubStatus;
@@ -39,7 +40,8 @@ pub(super) struct Scrub {
     dirs: Vec<DirScrub>,
     /// Replicas that have a suspect segment.
     suspects: BTreeSet<PartitionKey>,
-    /// No directory has work before this time.
+    pub comparisons: Comparisons,
+    /// No directory and no comparison has work before this time.
     due_ms: i64,
     pub status: ScrubStatus,
 }
@@ -82,7 +84,7 @@ enum Pause {
 
 impl DirScrub {
     fn next_step_ms(&self, config: &NodeConfig) -> i64 {
-        let interval_ms = config.zwirn_scrub_interval_ms.min(config.zwirn_scrub_period_ms / 2);
+        let interval_ms = pass_interval_ms(config);
         match self.pause {
             _ if !config.zwirn_scrub_enable || self.is_step_running => i64::MAX,
             Pause::None => 0,
@@ -108,7 +110,8 @@ pub(crate) struct ScrubStep {
 impl Scrub {
     pub fn new(dirs: usize) -> Scrub {
         let dirs = (0..dirs).map(|_| DirScrub::default()).collect();
-        Scrub { dirs, suspects: BTreeSet::new(), due_ms: i64::MAX, status: ScrubStatus::default() }
+        let (suspects, comparisons, status) = Default::default();
+        Scrub { dirs, suspects, comparisons, due_ms: i64::MAX, status }
     }
 
     pub fn next_deadline(&self) -> i64 {
@@ -127,8 +130,13 @@ impl Scrub {
     }
 }
 
+/// The minimum time between the starts of two passes.
+pub(super) fn pass_interval_ms(config: &NodeConfig) -> i64 {
+    config.zwirn_scrub_interval_ms.min(config.zwirn_scrub_period_ms / 2)
+}
+
 /// The time from the start of a step to the start of the next one. The period takes precedence over the load.
-fn step_interval_ms(cost_bytes: u64, took_ms: i64, total_bytes: u64, config: &NodeConfig) -> i64 {
+pub(super) fn step_interval_ms(cost_bytes: u64, took_ms: i64, total_bytes: u64, config: &NodeConfig) -> i64 {
     let at_rate_ms = cost_bytes as f64 * 1000.0 / config.zwirn_scrub_bytes_per_second as f64;
     let under_load_ms = took_ms + (took_ms * PAUSE_FACTOR).min(config.zwirn_scrub_interval_ms);
     // A pass takes at most half the period, because a byte can be written just after one pass has begun and be the last
@@ -171,7 +179,12 @@ impl Replicas {
     }
 
     pub(super) fn scrub_status(&self) -> ScrubStatus {
-        ScrubStatus { damaged_ranges: self.damaged_segments().count(), ..self.scrub.status }
+        ScrubStatus {
+            damaged_ranges: self.damaged_segments().count(),
+            comparisons: self.scrub.comparisons.completed(),
+            divergent_partitions: self.scrub.comparisons.divergent_partitions(),
+            ..self.scrub.status
+        }
     }
 
     fn scrub_file(&self, dir: usize) -> PathBuf {
@@ -217,7 +230,7 @@ impl Replicas {
 
     #[cold]
     fn drive_scrub(&mut self, world: &World<'_>) {
-        self.scrub.due_ms = i64::MAX;
+        self.scrub.due_ms = self.drive_comparisons(world);
         self.scrub.suspects.retain(|key| self.all.contains_key(key));
         for dir in 0..self.scrub.dirs.len() {
             if !self.is_online(dir) || self.scrub.dirs[dir].is_step_running || self.check_suspect(dir, world) {

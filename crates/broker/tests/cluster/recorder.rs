@@ -9,7 +9,7 @@ use super::*;
 
 impl Cluster {
     /// Explains the subject from the recordings of the running nodes.
-    fn told(&self, about: &Subject) -> Vec<String> {
+    pub(super) fn told(&self, about: &Subject) -> Vec<String> {
         let recordings = self.members.values().filter_map(|member| member.node.as_ref()).map(Node::recording);
         explain(&merge(recordings.collect()), about).into_iter().map(|sentence| sentence.text).collect()
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use broker::{BrokerStatus, ScrubStatus};
 use security::acl::{Operation, Permission, ResourceType};
+use storage::compare::{Digest, DigestQuery, DigestRefusal, DigestRequest, Granularity};
 
 use super::recorder::topic as about;
 use super::*;
@@ -193,4 +194,14 @@ fn a_broker_needs_only_cluster_action_to_read_another_replica() {
     let bytes = cluster.ask(1, ApiKey::Fetch, 17, &request);
     let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
     assert_eq!(response.responses[0].partitions[0].error_code, ErrorCode::TopicAuthorizationFailed as i16);
+
+    let query = DigestQuery { granularity: Granularity::Record, from: 4, until: 12 };
+    let leader_epoch = cluster.partition(topic, 0).leader_epoch;
+    let request = DigestRequest { topic_id: topic, partition: 0, leader_epoch, is_after_repair: false, query };
+    let unknown_tags = protocol::wire::UnknownTags::one(chronicle::DIGEST_TAG, &request.encode());
+    let bytes =
+        cluster.ask(1, ApiKey::DescribeCluster, 1, &DescribeClusterRequest { unknown_tags, ..Default::default() });
+    let (_, response) = decode_response::<DescribeClusterRequest>(&bytes, 1).expect("decodes");
+    let (_, field) = response.unknown_tags.iter().next().expect("the field is answered");
+    assert_eq!(Digest::decode_response(field), Err(DigestRefusal::Unsupported));
 }

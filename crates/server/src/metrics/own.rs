@@ -132,6 +132,9 @@ fn scrub(page: &mut Page, scrub: &ScrubStatus) {
     let help = "Damaged ranges that were repaired in place.";
     page.counter("zwirn_scrub_ranges_repaired_total", help, scrub.ranges_repaired);
     page.gauge("zwirn_scrub_damaged_ranges", "Damaged ranges that wait for a repair.", scrub.damaged_ranges);
+    page.counter("zwirn_scrub_comparisons_total", "Finished comparisons of a partition's replicas.", scrub.comparisons);
+    let help = "Partitions whose replicas had different committed records in this broker's last comparison.";
+    page.gauge("zwirn_scrub_divergent_partitions", help, scrub.divergent_partitions);
 }
 
 /// These are sums per topic, because large clusters cannot afford a series per partition.
