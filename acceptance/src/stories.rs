@@ -39,6 +39,7 @@ mod swap;
 mod takeover_check;
 mod tls;
 mod transactions;
+mod verify;
 mod voters;
 mod watchdog;
 mod why;
@@ -113,6 +114,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story quarantine", false, quarantine::story),
     ("story scrub", false, scrub::story),
     ("story scrub-kafka", true, scrub::among_jvms),
+    ("story verify", false, verify::story),
     ("story why", false, why::story),
 ];
 

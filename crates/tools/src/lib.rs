@@ -59,6 +59,7 @@ mod transactions;
 mod verifiable_consumer;
 mod verifiable_producer;
 mod verifiable_share_consumer;
+mod verify;
 pub mod why;
 
 pub use credentials::kerberos::apply_jvm_options;
@@ -304,6 +305,7 @@ pub const TOOLS: &[Tool] = &[
         Argparse(&quarantine::PROGRAM),
         quarantine::main,
     ),
+    tool("verify", "", "check that all replicas hold the same records", Argparse(&verify::PROGRAM), verify::main),
     tool("can-stop", "", "check whether a node can be restarted now", Argparse(&can_stop::PROGRAM), can_stop::main),
     tool(
         "drain",

@@ -1,0 +1,215 @@
+//! `zwirn verify` tells whether all replicas hold the same committed records (docs/verify.md).
+
+mod output;
+mod reader;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use protocol::error::ErrorCode;
+use protocol::wire::Uuid;
+use storage::compare::{Comparison, ComparisonPlan, Report};
+
+use crate::argparse::{Parsed, Program, append, flag, value};
+use crate::bootstrap::{self, connect};
+use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
+use crate::client::{Client, Topics};
+use crate::progress::{Progress, size};
+use crate::terminal::Terminal;
+use output::{Summary, UNKNOWN};
+use reader::{ReadFailure, ReplicaReader};
+
+pub(crate) const PROGRAM: Program = Program {
+    name: "verify",
+    about: "Checks that all replicas hold the same committed records. Exit code: 0 yes, 1 no, 2 unknown.",
+    examples: &["zwirn verify", "zwirn verify --topic orders --max-bytes-per-second 100000000"],
+    options: &[
+        bootstrap::SERVER,
+        value("command-config", "", "Properties file for the client."),
+        append(
+            "topic",
+            "",
+            "Compares this topic. May be repeated. The default is all topics, including internal ones.",
+        ),
+        value("partition", "", "Compares only this partition of the topics."),
+        value("max-bytes-per-second", "", "The read rate of all replicas together. The default is 20 MiB/s."),
+        flag("json", "", "Prints one JSON object per partition."),
+    ],
+    commands: &[],
+};
+
+const DEFAULT_BYTES_PER_SECOND: u64 = 20 << 20;
+/// This many keys take about 250 MB.
+const KEYS_MAX: usize = 6 << 20;
+/// A partition whose leader, replicas or cleanup policy change during its comparison is compared at most this often.
+const ATTEMPTS_MAX: usize = 3;
+
+/// What the comparison of a partition relies on.
+#[derive(Clone, PartialEq, Eq)]
+struct Layout {
+    topic_id: Uuid,
+    leader_epoch: i32,
+    /// The leader comes first.
+    brokers: Vec<i32>,
+    isr: Vec<i32>,
+    is_compacted: bool,
+}
+
+struct Target {
+    key: TopicPartition,
+    /// The offsets reach from the leader's log start to its last stable offset. An error says why they are unknown.
+    plan: Result<(Layout, Range<i64>), String>,
+}
+
+impl Target {
+    fn offset_count(&self) -> u64 {
+        self.plan.as_ref().map_or(0, |(_, offsets)| offsets.end.saturating_sub(offsets.start).max(0) as u64)
+    }
+}
+
+struct Verifier {
+    client: Client,
+    reader: ReplicaReader,
+    progress: Progress,
+    /// The offsets of the finished partitions, and of all.
+    done: u64,
+    total: u64,
+}
+
+pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
+    let parsed = match PROGRAM.parse(args, terminal) {
+        Ok(parsed) => parsed,
+        Err(0) => return 0,
+        Err(_) => return UNKNOWN,
+    };
+    run(&parsed, terminal).unwrap_or_else(|message| {
+        terminal.error(format_args!("verify: error: {message}"));
+        UNKNOWN
+    })
+}
+
+fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
+    let rate = parsed.number("max-bytes-per-second")?.unwrap_or(DEFAULT_BYTES_PER_SECOND);
+    if rate == 0 {
+        return Err("--max-bytes-per-second must be at least 1".to_owned());
+    }
+    let partition = parsed.number("partition")?;
+    let mut client = connect(parsed)?;
+    // The result names each broker that does not answer.
+    client.settings.warn_as = None;
+    let targets = survey(&mut client, parsed.all("topic"), partition)?;
+    let total = targets.iter().map(Target::offset_count).fold(0, u64::saturating_add);
+    let reader = ReplicaReader::new(&client, rate);
+    let mut verifier = Verifier { client, reader, progress: Progress::new(), done: 0, total };
+    let mut summary = Summary::default();
+    for mut target in targets {
+        let offset_count = target.offset_count();
+        let result = verifier.verify(&mut target);
+        verifier.done = verifier.done.saturating_add(offset_count);
+        let lines = summary.add(&target, &result, parsed.has("json"));
+        if !lines.is_empty() {
+            verifier.progress.clear();
+        }
+        lines.iter().for_each(|line| terminal.line(line));
+    }
+    verifier.progress.clear();
+    if !parsed.has("json") {
+        summary.sentences(verifier.reader.bytes()).iter().for_each(|line| terminal.line(line));
+    }
+    Ok(summary.exit_code())
+}
+
+/// Finds the partitions of the topics, or of all topics, and their committed offsets.
+fn survey(client: &mut Client, topics: &[String], only: Option<i32>) -> Result<Vec<Target>, String> {
+    let named: Vec<&str> = topics.iter().map(String::as_str).collect();
+    let wanted = if named.is_empty() { Topics::All } else { Topics::Named(&named) };
+    client.refresh("metadata", wanted, false).map_err(|error| error.to_string())?;
+    let mut layouts: BTreeMap<TopicPartition, Result<Layout, String>> = BTreeMap::new();
+    let mut known = client.metadata.topics.clone();
+    known.retain(|name, _| named.is_empty() || topics.contains(name));
+    for (name, topic) in &known {
+        match topic.error {
+            ErrorCode::None | ErrorCode::LeaderNotAvailable if !topic.partitions.is_empty() => {}
+            _ if client.metadata.is_missing(name) => return Err(format!("the topic {name} does not exist")),
+            code => return Err(format!("the topic {name} cannot be described: {}", code.name())),
+        }
+        let is_compacted = is_compacted(client, name);
+        for (index, partition) in topic.partitions.iter().filter(|(index, _)| only.is_none_or(|only| only == **index)) {
+            let (mut brokers, mut isr) = (partition.replicas.clone(), partition.isr.clone());
+            brokers.sort_by_key(|id| (*id != partition.leader, *id));
+            isr.sort_unstable();
+            let layout = is_compacted.clone().and_then(|is_compacted| match client.metadata.leader(name, *index) {
+                Some(_) => {
+                    Ok(Layout { topic_id: topic.id, leader_epoch: partition.leader_epoch, brokers, isr, is_compacted })
+                }
+                None => Err("the partition has no leader".to_owned()),
+            });
+            layouts.insert((name.clone(), *index), layout);
+        }
+    }
+    if let Some(only) = only.filter(|_| layouts.is_empty()) {
+        return Err(format!("no selected topic has a partition {only}"));
+    }
+    let led = || layouts.iter().filter(|(_, layout)| layout.is_ok()).map(|(key, _)| key.clone());
+    let [starts, ends] =
+        [EARLIEST, LATEST].map(|time| client.offsets(&led().map(|key| (key, time)).collect::<Vec<_>>(), true));
+    let target = |(key, layout): (TopicPartition, Result<Layout, String>)| {
+        let [start, end] = [&starts, &ends].map(|found| match found.get(&key) {
+            Some(Ok(found)) if found.offset >= 0 => Ok(found.offset),
+            Some(Err(error)) => Err(format!("the leader does not report its offsets: {error}")),
+            _ => Err("the leader does not report its offsets".to_owned()),
+        });
+        Target { plan: layout.and_then(|layout| Ok((layout, start?..end?))), key }
+    };
+    Ok(layouts.into_iter().map(target).collect())
+}
+
+fn is_compacted(client: &mut Client, topic: &str) -> Result<bool, String> {
+    let configs = client.topic_configs(&[topic.to_owned()]);
+    let configs = configs.map_err(|error| format!("the topic's cleanup.policy cannot be read: {error}"))?;
+    let policy = configs.values().flatten().find(|entry| entry.name == "cleanup.policy");
+    Ok(policy.and_then(|entry| entry.value.as_deref()).is_some_and(|value| value.contains("compact")))
+}
+
+impl Verifier {
+    /// An unclean election, a reassignment or a new cleanup policy can make equal replicas look different. Any other result
+    /// than "equal" therefore counts only if the layout is the same afterwards.
+    fn verify(&mut self, target: &mut Target) -> Result<Report, String> {
+        for _ in 0..ATTEMPTS_MAX {
+            let result = self.compare(target);
+            if result.as_ref().is_ok_and(|report| report.differences.is_empty() && report.unread.is_empty()) {
+                return result;
+            }
+            let (topic, partition) = target.key.clone();
+            let fresh = survey(&mut self.client, &[topic], Some(partition))?.pop().ok_or("the partition is gone")?;
+            let layout = |target: &Target| target.plan.as_ref().ok().map(|(layout, _)| layout.clone());
+            if layout(&fresh) == layout(target) {
+                return result;
+            }
+            self.reader.learn_brokers(&self.client, &layout(&fresh).map(|layout| layout.isr).unwrap_or_default());
+            *target = fresh;
+        }
+        Err("its leader or its replicas keep changing".to_owned())
+    }
+
+    fn compare(&mut self, target: &Target) -> Result<Report, String> {
+        let (layout, offsets) = target.plan.clone()?;
+        let (brokers, is_compacted) = (layout.brokers, layout.is_compacted);
+        let plan = ComparisonPlan { brokers, offsets: offsets.clone(), is_compacted, keys_max: KEYS_MAX };
+        let (mut comparison, mut reached) = (Comparison::new(plan), 0);
+        while let Some((broker, query)) = comparison.next_query() {
+            reached = (query.from.saturating_sub(offsets.start).max(0) as u64).clamp(reached, target.offset_count());
+            let (done, (topic, partition)) = (self.done.saturating_add(reached), &target.key);
+            let mut show = |bytes| {
+                self.progress
+                    .update(done, self.total, || format!("Comparing {topic}-{partition}, {} read", size(bytes)));
+            };
+            match self.reader.digest(broker, (&target.key, layout.topic_id), query, &mut show) {
+                Ok(digest) => comparison.on_digest(digest),
+                Err(ReadFailure { resume_at, reason }) => comparison.on_unreadable(resume_at, &reason),
+            }
+            comparison.advance();
+        }
+        Ok(comparison.into_report())
+    }
+}

@@ -1,0 +1,124 @@
+//! The lines, the JSON objects and the exit code of `zwirn verify`.
+
+use std::ops::Range;
+
+use chronicle::sanitize;
+use serde_json::{Value, json};
+use storage::compare::{Difference, DifferenceKind, Report, UnreadRange};
+
+use super::Target;
+use crate::progress::size;
+
+const DIFFERENT: u8 = 1;
+pub const UNKNOWN: u8 = 2;
+
+/// The number of partitions with each result.
+#[derive(Default)]
+pub struct Summary {
+    equal: usize,
+    different: usize,
+    unknown: usize,
+    /// These have one replica, so nothing was read.
+    single: usize,
+}
+
+impl Summary {
+    /// Counts a partition, and returns the lines to print for it.
+    pub fn add(&mut self, target: &Target, result: &Result<Report, String>, is_json: bool) -> Vec<String> {
+        let is_single = target.plan.as_ref().is_ok_and(|(layout, _)| layout.brokers.len() < 2);
+        let (count, verdict) = match result {
+            Ok(_) if is_single => (&mut self.single, "single-replica"),
+            Ok(report) if !report.differences.is_empty() => (&mut self.different, "different"),
+            Ok(report) if report.unread.is_empty() => (&mut self.equal, "equal"),
+            _ => (&mut self.unknown, "unknown"),
+        };
+        *count += 1;
+        if is_json {
+            return vec![to_json(target, result, verdict).to_string()];
+        }
+        let (topic, partition) = &target.key;
+        describe(target, result).iter().map(|line| sanitize_line(&format!("{topic}-{partition}: {line}"))).collect()
+    }
+
+    /// A difference takes precedence, because it is certain.
+    pub fn exit_code(&self) -> u8 {
+        match (self.different, self.unknown) {
+            (0, 0) => 0,
+            (0, _) => UNKNOWN,
+            _ => DIFFERENT,
+        }
+    }
+
+    pub fn sentences(&self, bytes: u64) -> Vec<String> {
+        let Summary { equal, different, unknown, single } = *self;
+        let partitions =
+            |count: usize| if count == 1 { "1 partition".to_owned() } else { format!("{count} partitions") };
+        let (compared, read) = (partitions(equal + different + unknown), size(bytes));
+        let mut lines = vec![match (equal, different + unknown) {
+            (0, 0) => "No partition has replicas to compare.".to_owned(),
+            (_, 0) => format!("The replicas of {compared} hold the same committed records ({read} read)."),
+            _ => format!("Checked {compared} ({read} read): {equal} equal, {different} different, {unknown} unknown."),
+        }];
+        lines.extend((single > 0).then(|| format!("Skipped {} with one replica.", partitions(single))));
+        lines.extend((different > 0).then(|| "Nothing was changed. See docs/verify.md for the remedy.".to_owned()));
+        lines
+    }
+}
+
+fn sanitize_line(line: &str) -> String {
+    format!("{}.", sanitize(line).trim_end_matches('.'))
+}
+
+fn describe(target: &Target, result: &Result<Report, String>) -> Vec<String> {
+    let (report, (layout, offsets)) = match (result, &target.plan) {
+        (Ok(report), Ok(plan)) => (report, plan),
+        (Err(reason), _) | (_, Err(reason)) => return vec![format!("unknown: {reason}")],
+    };
+    let mut lines: Vec<String> =
+        report.differences.iter().map(|difference| format!("different: {difference}")).collect();
+    lines.extend(report.unread.iter().map(|range| format!("unknown: {range}")));
+    if report.is_by_key && !layout.is_compacted && lines.is_empty() {
+        lines.push(
+            "note: the batches differ as they do after compaction, and each key has the same last value".to_owned(),
+        );
+    }
+    // Each replica applies retention on its own schedule, so this is no difference.
+    let earliest = report.log_starts.iter().map(|(_, start)| *start).fold(i64::MAX, i64::min).max(offsets.start);
+    for (broker, start) in report.log_starts.iter().filter(|(_, start)| *start > earliest) {
+        lines.push(format!("note: the log of broker {broker} starts at offset {start}, and another one at {earliest}"));
+    }
+    lines
+}
+
+fn to_json(target: &Target, result: &Result<Report, String>, verdict: &str) -> Value {
+    let with_offsets = |mut object: Value, offsets: &Range<i64>| {
+        (object["first_offset"], object["last_offset"]) = (offsets.start.into(), (offsets.end - 1).into());
+        object
+    };
+    let difference = |d: &Difference| {
+        let kind = match d.kind {
+            DifferenceKind::Missing => "missing",
+            DifferenceKind::Conflicting => "conflicting",
+            DifferenceKind::MissingValues => "missing-values",
+            DifferenceKind::MissingTombstones => "missing-tombstones",
+        };
+        with_offsets(json!({"kind": kind, "brokers": d.brokers, "others": d.others, "text": d.to_string()}), &d.offsets)
+    };
+    let unread = |r: &UnreadRange| with_offsets(json!({"broker": r.broker, "reason": r.reason}), &r.offsets);
+    let mut object = json!({"topic": target.key.0, "partition": target.key.1, "result": verdict});
+    match (result, &target.plan) {
+        (Ok(report), Ok((layout, offsets))) => {
+            let log_start = |(broker, start): &(i32, i64)| json!({"broker": broker, "offset": start});
+            object["replicas"] = layout.brokers.clone().into();
+            object["compared_by"] = if report.is_by_key { "key" } else { "batch" }.into();
+            object["differences"] = report.differences.iter().map(difference).collect();
+            object["unread"] = report.unread.iter().map(unread).collect();
+            object["log_starts"] = report.log_starts.iter().map(log_start).collect();
+            with_offsets(object, offsets)
+        }
+        (Err(reason), _) | (_, Err(reason)) => {
+            object["reason"] = reason.as_str().into();
+            object
+        }
+    }
+}
