@@ -40,6 +40,7 @@ mod swap;
 mod takeover_check;
 mod tls;
 mod transactions;
+mod verify;
 mod voters;
 mod watchdog;
 mod why;
@@ -116,6 +117,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story releases", false, releases::story),
     ("story scrub", false, scrub::story),
     ("story scrub-kafka", true, scrub::among_jvms),
+    ("story verify", false, verify::story),
     ("story why", false, why::story),
 ];
 

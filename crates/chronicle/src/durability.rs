@@ -16,6 +16,7 @@ impl EventKind {
             | EventKind::RangeUnrepaired { topic, partition, .. }
             | EventKind::RecordsLost { topic, partition, .. }
             | EventKind::SegmentUnreadable { topic, partition, .. }
+            | EventKind::ReplicasDiffer { topic, partition, .. }
             | EventKind::ReplicaDamaged { topic, partition, .. }
             | EventKind::ReplicaOffline { topic, partition, .. } => Some((topic, *partition)),
             _ => None,

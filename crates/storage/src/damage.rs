@@ -178,6 +178,12 @@ impl Log {
         (self.damage, self.dir_is_dirty) = (damage, true);
     }
 
+    /// Recovery calls this for damage that it leaves in the log, so that the next start does not take it for a torn write.
+    pub(crate) fn sync_damage(&self) -> io::Result<()> {
+        self.disk.sync_file_later(&self.dir.join(DAMAGE_FILE))?;
+        self.disk.sync_dir(&self.dir)
+    }
+
     /// Reads the file that an earlier process left. If it is empty or unreadable, the whole log is suspect.
     pub(crate) fn load_damage(&mut self) {
         let path = self.dir.join(DAMAGE_FILE);

@@ -11,7 +11,7 @@ use super::work::Task;
 use crate::controller::{self, Liveness};
 use crate::coordinators::{self};
 use crate::effect::Work;
-use crate::handlers::{produce, quarantine};
+use crate::handlers::{digest, produce, quarantine};
 use crate::links::{Contact, Outgoing, Purpose};
 use crate::registration::lifecycle::Due;
 use crate::replicas::{self, PeerRequest, Reader};
@@ -74,6 +74,7 @@ impl Node {
             replicas::Outcome::QuarantineRead(to, result) => self.reply(to, quarantine::on_read(to, result)),
             replicas::Outcome::Respond(to, reply) => self.reply(to, reply),
             replicas::Outcome::RecordsRestored { key, is_rebuilt } => self.coordinators.on_restored(key, is_rebuilt),
+            replicas::Outcome::Digest(to, result) => self.reply(to, digest::respond(to, &result)),
             replicas::Outcome::FetchDenied(peer) => {
                 self.peers.on_contact(&peer, Contact::Unauthorized, self.quorum.raft(), &world!(self, now));
             }
@@ -126,6 +127,15 @@ impl Node {
             PeerRequest::RepairFetch { id, peer, request } => {
                 let pending = (Pending::RepairFetch(id), replicas::REPAIR_FETCH_TIMEOUT_MS);
                 self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
+            }
+            PeerRequest::Digest { broker, request } => {
+                self.ask_broker(
+                    broker,
+                    Purpose::Comparison,
+                    Outgoing::new(request),
+                    (Pending::Digest, timeout_ms),
+                    now,
+                );
             }
             PeerRequest::ListOffsets { leader, key, asks_latest, peer, request } => {
                 let pending = (Pending::Offsets { leader, key, asks_latest }, timeout_ms);

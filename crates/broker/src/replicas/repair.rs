@@ -392,8 +392,8 @@ impl Replicas {
         self.touched.push(key);
         self.update_damage_report(key);
         self.replays.hurry(world.now);
-        if let Some(_offsets) = repair.rebuilt.filter(|_| !repair.has_lost_records && self.all.contains_key(&key)) {
-            tracing::info!(partition = key.1, "the replica is repaired"); // COMPARE
+        if let Some(offsets) = repair.rebuilt.filter(|_| !repair.has_lost_records && self.all.contains_key(&key)) {
+            self.compare_after_repair(key, offsets, world);
         }
     }
 

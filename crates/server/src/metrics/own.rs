@@ -137,6 +137,9 @@ fn scrub(page: &mut Page, scrub: &ScrubStatus) {
     let help = "Ranges of offsets that a rebuild has found on no replica.";
     page.counter("zwirn_repair_ranges_lost_total", help, scrub.ranges_lost);
     page.gauge("zwirn_scrub_damaged_ranges", "Damaged ranges that wait for a repair.", scrub.damaged_ranges);
+    page.counter("zwirn_scrub_comparisons_total", "Finished comparisons of a partition's replicas.", scrub.comparisons);
+    let help = "Partitions whose replicas had different committed records in this broker's last comparison.";
+    page.gauge("zwirn_scrub_divergent_partitions", help, scrub.divergent_partitions);
 }
 
 /// These are sums per topic, because large clusters cannot afford a series per partition.

@@ -9,7 +9,7 @@ use protocol::wire::Uuid;
 use super::sealed::check_indexes;
 use super::{Evidence, OpenOptions};
 use crate::Log;
-use crate::damage::HoleKind;
+use crate::damage::{Damage, HoleKind};
 use crate::disk::DirEntry;
 use crate::disposal::Piece;
 use crate::flush::UNFLUSHED;
@@ -123,7 +123,7 @@ impl Log {
         let checksums = if is_as_closed { Checksums::Skip } else { Checksums::Verify };
         let mut walk = scanner.walk(from, expected, checksums, |header| segment.note(header, &self.config))?;
         let mut holes = Vec::new();
-        while !walk.is_complete && keeps_later_batches(self.topic_id, &walk, options) {
+        while !walk.is_complete && keeps_later_batches((self.topic_id, self.damage.as_ref()), &walk, options) {
             let bytes = walk.position..u64::from(size);
             let found = BatchCursor::new(segment.file()?, bytes, walk.next_offset..next_base).seek(i64::MIN)?;
             let epoch = walk.last.map_or(-1, |last| last.partition_leader_epoch);
@@ -145,6 +145,7 @@ impl Log {
         }
         for (position, offsets) in holes {
             self.note_hole(offsets, HoleKind::Missing, &format!("is damaged at position {position}"));
+            self.sync_damage()?;
         }
         Ok(walk)
     }
@@ -163,7 +164,10 @@ impl Log {
             self.has_lost_records = true;
         }
         if later.first().is_some_and(|next| *next != walk.next_offset) {
-            match was_flushed || options.recovery_point < 0 || keeps_later_batches(self.topic_id, walk, options) {
+            match was_flushed
+                || options.recovery_point < 0
+                || keeps_later_batches((self.topic_id, self.damage.as_ref()), walk, options)
+            {
                 true => {
                     let (what, missing) =
                         (format!("was damaged at position {}", walk.position), walk.next_offset..later[0]);
@@ -253,9 +257,14 @@ impl Log {
 }
 
 /// Whether the intact batches behind the damage that has ended a walk stay in the log. A power failure keeps any subset of
-/// the unflushed pages, so the log ends there instead. The metadata log cannot have holes at all.
-fn keeps_later_batches(topic_id: Option<Uuid>, walk: &Walk, options: &OpenOptions) -> bool {
+/// the unflushed pages, so the log ends there unless the damage is older. The metadata log cannot have holes at all.
+fn keeps_later_batches(
+    (topic_id, damage): (Option<Uuid>, Option<&Damage>),
+    walk: &Walk,
+    options: &OpenOptions,
+) -> bool {
     let point = options.recovery_point;
     let may_be_torn = options.evidence == Evidence::Unknown && walk.next_offset >= point && point != -1;
-    !may_be_torn && !topic_id.is_some_and(|id| id.is_reserved())
+    let is_on_record = damage.is_some_and(|damage| damage.overlaps(&(walk.next_offset..walk.next_offset + 1)));
+    (is_on_record || !may_be_torn) && !topic_id.is_some_and(|id| id.is_reserved())
 }

@@ -119,7 +119,8 @@ impl Segment {
         let (at, header) = self.search_start(offset)?;
         let is_exact = |header: &BatchHeader| self.index.floor(header.last_offset()) == at;
         match header.filter(|header| !is_exact(header)) {
-            Some(header) => self.search_start(header.last_offset()),
+            // A damaged header must not send the search forward.
+            Some(header) => self.search_start(header.last_offset().min(offset)),
             None => Ok((at, header)),
         }
     }
