@@ -124,7 +124,7 @@ impl Log {
         self.damage.as_ref().map_or(&[], |damage| &damage.holes)
     }
 
-    /// Whether recovery found that records are gone which this log once had.
+    /// Whether recovery found that the log may end elsewhere than it did. Such a replica must not be elected.
     pub fn has_lost_records(&self) -> bool {
         self.has_lost_records
     }

@@ -601,7 +601,7 @@ impl Log {
                 let next = rest.next().map_or(i64::MAX, |(base, _)| *base);
                 // No bound needs to be located if the whole segment is readable. A damaged segment
                 // may overlap the next one, though.
-                let upto = upto.filter(|upto| *upto < next).or(self.has_lost_records.then_some(next));
+                let upto = upto.filter(|upto| *upto < next).or(self.damage.as_ref().map(|_| next));
                 match segment.read(offset, bytes_max, whole_first, upto, next) {
                     Ok(Some(plan)) => return self.withhold_damage(base, offset, plan),
                     Ok(None) => from = next,

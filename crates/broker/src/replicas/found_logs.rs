@@ -146,7 +146,9 @@ impl Replicas {
             let OpenOptions { recovery_point, log_start_offset: log_start, .. } = options;
             match result {
                 Ok(mut log) => {
-                    if log.has_lost_records() || (was_closed && log.end_offset() < recovery_point) {
+                    // A log without a topic id may be an earlier topic's.
+                    let is_foreign = log.topic_id().is_none() && log.size_bytes() > 0;
+                    if is_foreign || log.has_lost_records() || (was_closed && log.end_offset() < recovery_point) {
                         self.on_records_lost(index, id.clone());
                     }
                     // The ledger is read from the directory once all logs are open.

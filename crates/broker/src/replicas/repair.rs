@@ -47,7 +47,9 @@ pub(super) struct Repairs {
 struct Repair {
     /// This is `None` while it runs.
     due_ms: Option<i64>,
+    /// The failures since the rebuild has last got further than before, and how far that was.
     failures: u32,
+    furthest: i64,
     scope: RebuildScope,
     /// A worker has it during a step.
     work: Option<Box<Rebuild>>,
@@ -198,6 +200,9 @@ impl Replicas {
         let Some(offset) = repair.work.as_ref().and_then(|work| work.wanted_offset()) else {
             return self.run_step_of(key, RebuildInput::Local);
         };
+        if offset > repair.furthest && repair.failures < QUIET_ROUNDS {
+            (repair.furthest, repair.failures) = (offset, 0);
+        }
         let can_help = |source: &Source| source.failure.is_none() && source.lacks_until <= offset;
         if let Some(index) = repair.sources.iter().position(can_help) {
             repair.sources[..=index].rotate_right(1);

@@ -1,5 +1,6 @@
 //! Files that are damaged while their broker runs. The simulator's damage matrix covers stopped brokers.
 
+use super::recorder::topic as about;
 use super::*;
 
 const SECOND_SEGMENT: &str = "/data/t-0/00000000000000000002.log";
@@ -67,4 +68,75 @@ fn a_damaged_leader_hands_over_and_stays_in_sync() {
     cluster.run_until("the leadership moves", |c| c.leader(topic) != damaged);
     assert_eq!(cluster.partition(topic, 0).isr.len(), 3);
     assert_eq!(cluster.fetch(cluster.leader(topic), topic, 2).1, ["2", "3"]);
+}
+
+impl Cluster {
+    /// Kills the brokers, changes the files of each, and starts them again.
+    fn restart_changed(&mut self, ids: &[i32], change: impl Fn(i32, &MemDisk)) {
+        for id in ids {
+            self.kill(*id);
+            change(*id, &self.members[id].disk);
+        }
+        ids.iter().for_each(|id| self.start(*id));
+        self.run(3_000);
+    }
+
+    fn segment_bytes(&self, id: i32) -> Vec<u8> {
+        self.members[&id].disk.files_with(Path::new("/data/t-0"), ".log").concat()
+    }
+}
+
+fn remove(disk: &MemDisk, path: &str) {
+    disk.remove_file(Path::new(path)).expect("it exists");
+}
+
+#[test]
+fn a_hole_is_given_up_only_after_the_last_replica_has_answered() {
+    let (mut cluster, topic, _) = filled(3);
+    cluster.kill(3);
+    remove(&cluster.members[&3].disk, SECOND_SEGMENT);
+    cluster.restart_changed(&[1, 2], |_, disk| remove(disk, SECOND_SEGMENT));
+    cluster.run(60_000);
+    let leader = cluster.leader(topic);
+    assert_eq!(cluster.fetch(leader, topic, 2).0, ErrorCode::KafkaStorageError);
+    assert_eq!(cluster.fetch(leader, topic, 4).1, ["4", "5"]);
+    assert_eq!(cluster.produce(leader, topic, "10"), (ErrorCode::None, 10));
+    cluster.expect_told(&about("t"), &["cannot repair offsets 2 to 3 of t-0", "broker 3 is down"]);
+    cluster.start(3);
+    cluster.run(5_000);
+    assert_eq!(cluster.fetch(cluster.leader(topic), topic, 2).1, ["4", "5"]);
+    cluster.expect_told(&about("t"), &["broker 1 found no replica with offsets 2 to 3 of t-0"]);
+}
+
+#[test]
+fn the_last_copy_in_one_quarantine_reaches_all_replicas() {
+    let (mut cluster, topic, _) = filled(3);
+    let intact = cluster.segment_bytes(1);
+    cluster.restart_changed(&[1, 2, 3], |id, disk| {
+        let bytes = disk.read(Path::new(SECOND_SEGMENT)).expect("it exists");
+        remove(disk, SECOND_SEGMENT);
+        if id == 2 {
+            disk.put(format!("/data/quarantine.t.0.{topic}.damaged.2.3.0.0.-1.1.records"), &bytes);
+        }
+    });
+    cluster.run(5_000);
+    assert!((1..=3).all(|id| cluster.segment_bytes(id) == intact));
+}
+
+#[test]
+fn a_leader_that_has_lost_its_oldest_segment_and_its_epochs_gets_the_records_back() {
+    let (mut cluster, topic, _) = filled(3);
+    let intact = cluster.segment_bytes(1);
+    cluster.kill(3);
+    cluster.restart_changed(&[1, 2], |_, disk| {
+        remove(disk, "/data/t-0/00000000000000000000.log");
+        remove(disk, "/data/t-0/leader-epoch-checkpoint");
+    });
+    // The rebuilt epoch file must not pass for a confirmation at the next start.
+    cluster.restart_changed(&[1, 2], |_, _| {});
+    assert_ne!(cluster.leader(topic), 3);
+    cluster.start(3);
+    cluster.run(10_000);
+    assert!((1..=3).all(|id| cluster.segment_bytes(id) == intact));
+    assert_eq!(cluster.fetch(cluster.leader(topic), topic, 0).1, ["0", "1"]);
 }

@@ -126,7 +126,7 @@ fn a_sole_replica_keeps_serving_a_batch_whose_leader_epoch_is_in_doubt() {
 }
 
 #[test]
-fn a_range_that_the_others_have_compacted_away_is_fetched_again_with_the_rest_of_the_log() {
+fn a_range_that_the_others_have_compacted_away_is_rebuilt_with_the_rest_of_the_log() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     let topic = cluster.fill(3, &[("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01")]);

@@ -239,13 +239,15 @@ impl Fixture {
     }
 
     fn start(&self, rig: &mut Rig) -> Result<(), String> {
+        let identity = |rig: &Rig| rig.disk(self.victim).read(&self.dir.join("partition.metadata")).unwrap_or_default();
+        let has_log = !files_at(&rig.disk(self.victim), &self.dir).is_empty();
+        let is_unidentified = self.kind != LogKind::Metadata && has_log && identity(rig).is_empty();
         rig.start(CONTROLLER);
         rig.start(self.victim);
         rig.run(if self.role == Role::Sole { 0 } else { 4_000 });
-        let broker = rig.cluster.node(self.victim).and_then(|node| node.status().broker);
         let leads = rig.partition(TOPIC).is_some_and(|(_, state)| state.leader == self.victim && !state.elr.is_empty());
-        if leads && broker.is_some_and(|broker| broker.damaged_replicas > 0) {
-            return Err("the damaged replica leads although a complete one is eligible".to_owned());
+        if leads && is_unidentified {
+            return Err("a log that may be another topic's leads although a known one is eligible".to_owned());
         }
         rig.start_all();
         rig.until(10_000, Rig::is_healthy);

@@ -79,7 +79,7 @@ impl Log {
     ) -> Box<SourceRead> {
         let (written_end, epochs) = (self.written_end(), self.epochs.entries().to_vec());
         let segments = self.segments.range(self.base_of_segment(offset)..).take_while(|(base, _)| **base < written_end);
-        let detach = |(base, segment): (&i64, &Box<Segment>)| (segment.detach(offset, None), self.segment_end(*base));
+        let segments = segments.map(|(base, segment)| (segment.detach(offset, None), self.segment_end(*base)));
         let report = SourceReport {
             hole_end: offset,
             end: offset,
@@ -93,7 +93,7 @@ impl Log {
             dir: self.dir.clone(),
             offset,
             bytes_max,
-            segments: segments.take(SEGMENTS_MAX).map(detach).collect(),
+            segments: segments.take(SEGMENTS_MAX).collect(),
             written_end,
             holes: self.holes().to_vec(),
             epochs,

@@ -120,7 +120,7 @@ impl Rebuild {
         if self.next >= self.offsets.end {
             return self.finish();
         }
-        self.check_room(0)?;
+        let written_end = self.output.end;
         let step = match std::mem::replace(&mut self.input, RebuildInput::Local) {
             RebuildInput::Local => self.copy_intact()?,
             RebuildInput::Source { batches, report, trusted_end } => self.merge(&batches, &report, trusted_end)?,
@@ -132,6 +132,9 @@ impl Rebuild {
         }
         self.old.forget_holes_below(self.next);
         self.drop_unchanged()?;
+        if self.output.end > written_end {
+            self.check_room(0)?;
+        }
         Ok(step)
     }
 

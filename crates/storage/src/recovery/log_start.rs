@@ -55,12 +55,10 @@ impl Log {
         let is_explained = checkpoint >= first || deleted_end >= first || is_old;
         match epochs_start {
             _ if is_explained => {}
-            Some(start) if (0..first).contains(&start) => {
-                self.has_lost_records = true;
-                self.keep_start(start);
-            }
+            Some(start) if (0..first).contains(&start) => self.keep_start(start),
             Some(_) => {}
-            None if self.is_start_unconfirmed => {}
+            // A log without records has no epochs.
+            None if self.is_start_unconfirmed || self.size == 0 => {}
             None => {
                 self.is_start_unconfirmed = true;
                 self.disk.replace_later(&self.dir.join(UNCONFIRMED_FILE), Vec::new())?;

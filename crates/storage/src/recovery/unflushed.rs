@@ -41,11 +41,12 @@ impl Log {
         for base in self.segments.range(..from).map(|(base, _)| *base).collect::<Vec<_>>() {
             self.check_sealed(base, options.now)?;
         }
-        self.has_lost_records |= self.damage.is_some();
         if options.evidence != Evidence::CleanShutdown {
             self.mark_unsynced(from);
         }
         let active = self.active().base_offset;
+        // A hole further down does not make the log shorter than it was, and the replica may lead while it fills it.
+        self.has_lost_records |= self.holes().iter().any(|h| h.kind == HoleKind::Suspect && h.offsets.end > active);
         // The checksum does not cover a base offset, and only the recovery point can confirm that of the last batch.
         match last.last_gap.filter(|_| last.next_offset != options.recovery_point) {
             Some(gap) if last.last.is_some_and(|last| last.base_offset == gap.end) => {
