@@ -93,7 +93,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has found replicas with different committed records"
-          action: Run zwirn verify, and have the wrong replica copied again. See docs/verify.md.
+          action: Run zwirn verify. Stop the broker with the wrong replica, create an empty file zwirn-damage in the partition's directory and start it. See docs/verify.md.
 
       - alert: KafkaSegmentUnreadable
         expr: increase(zwirn_scrub_read_errors_total[1h]) > 0

@@ -414,6 +414,8 @@ impl Replicas {
         let state = &mut self.scrub.comparisons;
         let Some(mut run) = state.run.take() else { return };
         let Some(mut report) = run.comparison.take().map(|comparison| comparison.into_report()) else { return };
+        // A broker's digests say whether its log has a cleaner offset.
+        report.rule_out_compaction();
         // A replica that has dropped out may have learned of its damage meanwhile.
         let was_read = |id: &i32| run.brokers.contains(id) && run.refusals.iter().all(|(other, _)| other != id);
         report.differences.retain(|d| d.brokers.iter().any(was_read) && d.others.iter().any(was_read));
@@ -469,7 +471,7 @@ impl Replicas {
             first_offset,
             last_offset,
             difference,
-            "the replicas have different committed records, and the broker changes none of them. Run zwirn verify, then stop the broker with the wrong replica, move the partition's directory away and start it; see docs/verify.md"
+            "the replicas have different committed records, and the broker changes none of them. Run zwirn verify, then stop the broker with the wrong replica, create an empty file zwirn-damage in the partition's directory and start it; see docs/verify.md"
         );
         let event = EventKind::ReplicasDiffer { topic, partition, first_offset, last_offset, difference };
         self.outcomes.push(Outcome::Event(event));

@@ -9,9 +9,10 @@
 //! 3. That later record may be gone too, but a cleaner removes a key's records in order. So the difference is real if
 //!    the replica that had the outdated value still has it now.
 //!
-//! Nothing records that a topic was compacted once. Batches that differ are therefore compared by key as well, and count
-//! unless compaction explains them. It does not explain a missing record if the replica still has an earlier record that
-//! the same pass of its cleaner would have removed.
+//! A topic may have been compacted under an earlier cleanup policy. Batches that differ are therefore compared by key as
+//! well, and count unless compaction explains them. That requires evidence that a cleaner has run on some replica, since
+//! the others may have copied its log. Compaction does not explain a missing record if the replica still has an earlier
+//! record that the same pass of its cleaner would have removed.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -80,6 +81,8 @@ pub struct Comparison {
     confirmed_differences: Vec<Difference>,
     unread: Vec<UnreadRange>,
     is_by_key: bool,
+    /// A digest has shown that a cleaner has run.
+    was_cleaned: bool,
 }
 
 impl Comparison {
@@ -103,6 +106,7 @@ impl Comparison {
             confirmed_differences: Vec::new(),
             unread: Vec::new(),
             is_by_key: false,
+            was_cleaned: false,
             plan,
         };
         if comparison.plan.is_compacted {
@@ -132,6 +136,7 @@ impl Comparison {
     pub fn on_digest(&mut self, digest: Digest) {
         let Some((index, _)) = self.next_source() else { return };
         let source = &mut self.sources[index];
+        self.was_cleaned |= digest.was_cleaned;
         source.log_start = Some(digest.log_start);
         source.visible_from = source.visible_from.max(digest.log_start);
         (source.next_offset, source.fingerprints) = (digest.next_offset, digest.fingerprints.into());
@@ -166,17 +171,20 @@ impl Comparison {
     }
 
     pub fn into_report(self) -> Report {
-        let mut found = self.confirmed_differences;
+        let (mut found, mut unexplained) = (self.confirmed_differences, Vec::new());
         if !self.plan.is_compacted {
             let is_confirmed = |batches: &Difference| found.iter().any(|keys| keys.overlaps(batches, 0));
-            found = self.batch_differences.into_iter().filter(is_confirmed).collect();
+            (found, unexplained) = self.batch_differences.into_iter().partition(is_confirmed);
+        }
+        if self.was_cleaned {
+            unexplained.clear();
         }
         found.sort_by_key(|difference| difference.offsets.start);
         let mut differences = Vec::new();
         found.into_iter().for_each(|difference| difference.add_to(&mut differences));
         let log_starts = self.sources.iter().filter_map(|source| Some((source.broker, source.log_start?))).collect();
         let is_by_key = self.plan.is_compacted || (self.is_by_key && differences.is_empty());
-        Report { differences, unread: self.unread, is_by_key, log_starts }
+        Report { differences, unexplained, unread: self.unread, is_by_key, log_starts }
     }
 
     fn is_phase_over(&self) -> bool {
@@ -308,8 +316,14 @@ impl Comparison {
     fn check_removal(&mut self, key: u64) {
         let Some(previous) = self.keys.newest(key) else { return };
         let (offset, has_it) = (previous.offset, |index: usize| self.keys.get(index, key) == Some(previous));
+        // A tombstone also expires without a later record, but only after the values that it deletes are gone.
+        let may_have_expired =
+            |index: usize| previous.is_tombstone && self.keys.get(index, key).is_none_or(|record| record.is_tombstone);
         let brokers = self.brokers_where(|index, source| {
-            source.first_obsolete < offset && source.visible_from <= offset && !has_it(index)
+            source.first_obsolete < offset
+                && source.visible_from <= offset
+                && !has_it(index)
+                && !may_have_expired(index)
         });
         if !brokers.is_empty() {
             let (kind, others) = (DifferenceKind::MissingValues, self.brokers_where(|index, _| has_it(index)));

@@ -46,6 +46,7 @@ pub struct Digest {
     pub(super) next_offset: i64,
     pub(super) bytes: u64,
     pub(super) fingerprints: Vec<Fingerprint>,
+    pub(super) was_cleaned: bool,
 }
 
 impl Digest {
@@ -56,6 +57,11 @@ impl Digest {
     /// The size of the batches that were read.
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Whether a cleaner has rewritten one of the batches, or the broker has a cleaner offset for the log.
+    pub fn was_cleaned(&self) -> bool {
+        self.was_cleaned
     }
 
     /// Whether the digest makes progress, and its fingerprints are in order and within its range.
@@ -99,7 +105,14 @@ impl DigestBuilder {
         DigestBuilder {
             granularity: query.granularity,
             until: query.until.min(last_stable_offset),
-            digest: Digest { log_start, last_stable_offset, next_offset, bytes: 0, fingerprints: Vec::new() },
+            digest: Digest {
+                log_start,
+                last_stable_offset,
+                next_offset,
+                bytes: 0,
+                fingerprints: Vec::new(),
+                was_cleaned: false,
+            },
             expected_offset: 0,
             later_aborts: Vec::new(),
             aborting: BTreeSet::new(),
@@ -133,6 +146,7 @@ impl DigestBuilder {
         }
         self.expected_offset = header.next_offset();
         self.digest.bytes += batch.bytes.len() as u64;
+        self.digest.was_cleaned |= is_rewritten_by_cleaner(header);
         if self.is_full() || header.last_offset() < self.digest.next_offset {
             return Ok(());
         }
@@ -195,6 +209,11 @@ impl DigestBuilder {
         }
         Ok(batch.header.next_offset())
     }
+}
+
+/// Only a cleaner sets a delete horizon or leaves a batch with fewer records than offsets.
+fn is_rewritten_by_cleaner(header: &BatchHeader) -> bool {
+    header.delete_horizon_ms().is_some() || i64::from(header.records_count) < header.next_offset() - header.base_offset
 }
 
 fn batch_fingerprint(header: &BatchHeader, is_aborted: bool) -> Fingerprint {

@@ -76,6 +76,7 @@ impl Digest {
             w.varlong(f.last_offset - f.first_offset);
             [Some(f.hash), f.key].into_iter().flatten().for_each(|hash| w.i64(hash as i64));
         }
+        w.bool(digest.was_cleaned);
         w.finish_inline().unwrap_or_default()
     }
 
@@ -110,5 +111,6 @@ fn read_digest(r: &mut Reader<'_>) -> Result<Option<Digest>, DecodeError> {
             is_tombstone: flags & IS_TOMBSTONE != 0,
         });
     }
-    Ok(Some(Digest { log_start, last_stable_offset, next_offset, bytes, fingerprints }))
+    let was_cleaned = r.bool().unwrap_or(false);
+    Ok(Some(Digest { log_start, last_stable_offset, next_offset, bytes, fingerprints, was_cleaned }))
 }

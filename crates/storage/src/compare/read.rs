@@ -163,6 +163,7 @@ impl Log {
         // Retention may have deleted a file or a transaction index during the read.
         let is_cut = self.log_start > digest.log_start && self.log_start > read.from;
         digest.log_start = self.log_start;
+        digest.was_cleaned |= self.cleaned_upto().is_some();
         match () {
             _ if is_cut || !Arc::ptr_eq(&read.generation, self.generation()) => Err(DigestRefusal::NotReady),
             _ if read.has_failed || self.knows_of_damage() => Err(DigestRefusal::Damaged),

@@ -13,6 +13,8 @@ const KEY_DISTANCE_MAX: i64 = 100;
 pub struct Report {
     /// They are in the order of their offsets.
     pub differences: Vec<Difference>,
+    /// Compaction could have caused these differences between batches, but no digest shows that a cleaner has run.
+    pub unexplained: Vec<Difference>,
     pub unread: Vec<UnreadRange>,
     /// The result describes the last value of each key, and not each batch.
     pub is_by_key: bool,
@@ -48,6 +50,19 @@ pub struct UnreadRange {
     pub broker: i32,
     pub offsets: Range<i64>,
     pub reason: String,
+}
+
+impl Report {
+    pub fn is_equal(&self) -> bool {
+        self.differences.is_empty() && self.unexplained.is_empty() && self.unread.is_empty()
+    }
+
+    /// Counts the unexplained differences as real. The caller knows that no replica has a cleaner offset.
+    pub fn rule_out_compaction(&mut self) {
+        self.is_by_key &= self.unexplained.is_empty();
+        self.differences.append(&mut self.unexplained);
+        self.differences.sort_by_key(|difference| difference.offsets.start);
+    }
 }
 
 impl Difference {
@@ -118,6 +133,9 @@ impl fmt::Display for Difference {
 
 impl fmt::Display for UnreadRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.offsets.is_empty() {
+            return write!(f, "broker {} was not compared: {}", self.broker, self.reason);
+        }
         write!(f, "broker {} was not compared at {}: {}", self.broker, offsets(&self.offsets), self.reason)
     }
 }

@@ -11,8 +11,8 @@ fn log(text: &str) -> Records {
     text.split(' ').enumerate().filter_map(record).collect()
 }
 
-/// A digest has at most two batches, and takes the way through the codec.
-fn digest(records: &Records, query: DigestQuery, end: i64) -> Digest {
+/// A digest has at most two batches, and passes through the codec.
+fn digest(records: &Records, query: DigestQuery, end: i64, was_cleaned: bool) -> Digest {
     let mut builder = DigestBuilder::new(query, 0, end);
     let rest: Vec<_> = records.iter().filter(|(offset, ..)| *offset >= query.from).collect();
     for (offset, key, value) in rest.iter().take(2) {
@@ -24,36 +24,46 @@ fn digest(records: &Records, query: DigestQuery, end: i64) -> Digest {
     if rest.len() < 2 {
         builder.skip_to(end);
     }
-    Digest::decode_response(&Digest::encode_response(&Ok(builder.finish()))).expect("decodes")
+    Digest::decode_response(&Digest::encode_response(&Ok(Digest { was_cleaned, ..builder.finish() }))).expect("decodes")
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Compaction {
+    Never,
+    /// The policy is `delete`, and broker 2 has a cleaner offset.
+    Earlier,
+    Enabled,
 }
 
 /// `logs` returns the replicas as they are at the time of a query with this number.
 fn compare_changing(
-    is_compacted: bool,
+    compaction: Compaction,
     until: i64,
     keys_max: usize,
     logs: impl Fn(usize) -> Vec<Records>,
 ) -> Vec<String> {
+    let is_compacted = compaction == Compaction::Enabled;
     let brokers = (1..=logs(0).len() as i32).collect();
     let mut comparison = Comparison::new(ComparisonPlan { brokers, offsets: 0..until, is_compacted, keys_max });
     let mut number = 0;
     while let Some((broker, query)) = comparison.next_query() {
         let logs = logs(number);
         let end = logs.iter().flatten().map(|(offset, ..)| offset + 1).fold(until, i64::max);
-        let digest = digest(&logs[broker as usize - 1], query, end);
+        let digest = digest(&logs[broker as usize - 1], query, end, compaction == Compaction::Earlier && broker == 2);
         assert!(digest.answers(&query));
         comparison.on_digest(digest);
         comparison.advance();
         number += 1;
     }
-    comparison.into_report().differences.iter().map(ToString::to_string).collect()
+    let mut report = comparison.into_report();
+    report.rule_out_compaction();
+    report.differences.iter().map(ToString::to_string).collect()
 }
 
 /// The result must not depend on how many keys fit into memory.
-fn compare(is_compacted: bool, logs: &[&str]) -> Vec<String> {
+fn compare(compaction: Compaction, logs: &[&str]) -> Vec<String> {
     let until = logs[0].split(' ').count() as i64;
-    let run =
-        |keys_max| compare_changing(is_compacted, until, keys_max, |_| logs.iter().map(|text| log(text)).collect());
+    let run = |keys_max| compare_changing(compaction, until, keys_max, |_| logs.iter().map(|text| log(text)).collect());
     assert_eq!(run(1_000), run(2 * logs.len()));
     run(1_000)
 }
@@ -62,28 +72,50 @@ fn compare(is_compacted: bool, logs: &[&str]) -> Vec<String> {
 fn a_plain_log_names_missing_and_foreign_batches() {
     let whole = "=a =b =c =d =e";
     assert_eq!(
-        compare(false, &["=a =b =c =d =x", "=a - - =d =e", whole]),
+        compare(Compaction::Never, &["=a =b =c =d =x", "=a - - =d =e", whole]),
         [
             "broker 2 lacks offsets 1 to 2, which brokers 1 and 3 have",
             "broker 1 has other committed records than brokers 2 and 3 at offset 4"
         ]
     );
-    assert!(compare(false, &[whole, whole]).is_empty());
+    assert!(compare(Compaction::Never, &[whole, whole]).is_empty());
 }
 
 #[test]
 fn earlier_compaction_explains_a_gap_only_if_it_has_removed_everything_that_it_could() {
     let whole = "a=1 a=2 a=3 a=4 a=5";
-    assert!(compare(false, &[whole, "- - - a=4 a=5"]).is_empty());
-    assert_eq!(compare(false, &[whole, "a=1 a=2 - a=4 a=5"]), ["broker 2 lacks offset 2, which broker 1 has"]);
+    assert!(compare(Compaction::Earlier, &[whole, "- - - a=4 a=5"]).is_empty());
+    assert_eq!(
+        compare(Compaction::Earlier, &[whole, "a=1 a=2 - a=4 a=5"]),
+        ["broker 2 lacks offset 2, which broker 1 has"]
+    );
+}
+
+#[test]
+fn compaction_explains_a_gap_only_if_a_cleaner_has_run() {
+    let logs = ["a=1 b=1 c=1 b=2 c=2", "a=1 - - b=2 c=2"];
+    assert_eq!(compare(Compaction::Never, &logs), ["broker 2 lacks offsets 1 to 2, which broker 1 has"]);
+    assert!(compare(Compaction::Earlier, &logs).is_empty());
+}
+
+#[test]
+fn an_expired_tombstone_is_no_difference_when_its_key_is_written_again() {
+    let whole = "a=1 b=1 b= c=1 a=2 b=2";
+    assert!(compare(Compaction::Earlier, &[whole, "a=1 - - c=1 a=2 b=2"]).is_empty());
+    assert_eq!(
+        compare(Compaction::Earlier, &["b=1 b=2 b= b=3", "b=1 b=2 - b=3"]),
+        ["broker 2 lacks offset 2, which broker 1 has"]
+    );
 }
 
 #[test]
 fn a_compacted_log_is_judged_by_the_last_value_of_each_key() {
     let whole = "a=1 b=1 c=1 a=2 b= d=1 e=1 f=1";
-    assert!(compare(true, &[whole, "- - c=1 a=2 b= d=1 e=1 f=1", "- - c=1 a=2 - d=1 e=1 f=1"]).is_empty());
+    assert!(
+        compare(Compaction::Enabled, &[whole, "- - c=1 a=2 b= d=1 e=1 f=1", "- - c=1 a=2 - d=1 e=1 f=1"]).is_empty()
+    );
     assert_eq!(
-        compare(true, &[whole, "a=1 b=1 c=1 - - - e=1 f=1"]),
+        compare(Compaction::Enabled, &[whole, "a=1 b=1 c=1 - - - e=1 f=1"]),
         [
             "broker 2 lacks the last value of 2 keys, which broker 1 has at offsets 3 to 5",
             "broker 2 still has 1 key that broker 1 has deleted at offset 4"
@@ -113,14 +145,18 @@ fn traffic_and_cleaners_during_the_comparison_cause_no_difference() {
             };
             cleanings.iter().map(replica).collect()
         };
-        assert_eq!(compare_changing(true, 6, 100, logs), [""; 0], "{append} {second_append} {cleanings:?}");
+        assert_eq!(
+            compare_changing(Compaction::Enabled, 6, 100, logs),
+            [""; 0],
+            "{append} {second_append} {cleanings:?}"
+        );
     }
 }
 
 #[test]
 fn a_response_is_bounded_and_checked_against_its_query() {
     let query = DigestQuery { granularity: Granularity::Record, from: 0, until: 2 };
-    let digest = digest(&log("a=1 b=1"), query, 2);
+    let digest = digest(&log("a=1 b=1"), query, 2, false);
     assert!(!digest.answers(&DigestQuery { from: 1, ..query }) && !digest.answers(&DigestQuery { until: 1, ..query }));
     let mut bytes = Digest::encode_response(&Ok(digest));
     bytes[33] = 0x7f;

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
-use storage::compare::{Comparison, ComparisonPlan, Report};
+use storage::compare::{Comparison, ComparisonPlan, Report, UnreadRange};
 
 use crate::argparse::{Parsed, Program, append, flag, value};
 use crate::bootstrap::{self, connect};
@@ -59,6 +59,8 @@ struct Target {
     key: TopicPartition,
     /// The offsets reach from the leader's log start to its last stable offset. An error says why they are unknown.
     plan: Result<(Layout, Range<i64>), String>,
+    /// An open transaction keeps these offsets, up to the high watermark, out of the comparison.
+    unstable: Option<Range<i64>>,
 }
 
 impl Target {
@@ -98,6 +100,11 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     // The result names each broker that does not answer.
     client.settings.warn_as = None;
     let targets = survey(&mut client, parsed.all("topic"), partition)?;
+    if targets.is_empty() {
+        return Err(
+            "no partition was found. The cluster has no topics, or hides them because you lack Describe".to_owned()
+        );
+    }
     let total = targets.iter().map(Target::offset_count).fold(0, u64::saturating_add);
     let reader = ReplicaReader::new(&client, rate);
     let mut verifier = Verifier { client, reader, progress: Progress::new(), done: 0, total };
@@ -151,15 +158,19 @@ fn survey(client: &mut Client, topics: &[String], only: Option<i32>) -> Result<V
         return Err(format!("no selected topic has a partition {only}"));
     }
     let led = || layouts.iter().filter(|(_, layout)| layout.is_ok()).map(|(key, _)| key.clone());
-    let [starts, ends] =
-        [EARLIEST, LATEST].map(|time| client.offsets(&led().map(|key| (key, time)).collect::<Vec<_>>(), true));
+    // The high watermarks are read before the last stable offsets, so only an open transaction makes them higher.
+    let [starts, high_watermarks, ends] =
+        [(EARLIEST, true), (LATEST, false), (LATEST, true)].map(|(time, read_committed)| {
+            client.offsets(&led().map(|key| (key, time)).collect::<Vec<_>>(), read_committed)
+        });
     let target = |(key, layout): (TopicPartition, Result<Layout, String>)| {
-        let [start, end] = [&starts, &ends].map(|found| match found.get(&key) {
+        let [start, high_watermark, end] = [&starts, &high_watermarks, &ends].map(|found| match found.get(&key) {
             Some(Ok(found)) if found.offset >= 0 => Ok(found.offset),
             Some(Err(error)) => Err(format!("the leader does not report its offsets: {error}")),
             _ => Err("the leader does not report its offsets".to_owned()),
         });
-        Target { plan: layout.and_then(|layout| Ok((layout, start?..end?))), key }
+        let unstable = end.clone().ok().zip(high_watermark.ok()).map(|(from, to)| from..to).filter(|r| !r.is_empty());
+        Target { plan: layout.and_then(|layout| Ok((layout, start?..end?))), unstable, key }
     };
     Ok(layouts.into_iter().map(target).collect())
 }
@@ -177,7 +188,7 @@ impl Verifier {
     fn verify(&mut self, target: &mut Target) -> Result<Report, String> {
         for _ in 0..ATTEMPTS_MAX {
             let result = self.compare(target);
-            if result.as_ref().is_ok_and(|report| report.differences.is_empty() && report.unread.is_empty()) {
+            if result.as_ref().is_ok_and(Report::is_equal) {
                 return result;
             }
             let (topic, partition) = target.key.clone();
@@ -194,7 +205,7 @@ impl Verifier {
 
     fn compare(&mut self, target: &Target) -> Result<Report, String> {
         let (layout, offsets) = target.plan.clone()?;
-        let (brokers, is_compacted) = (layout.brokers, layout.is_compacted);
+        let (brokers, is_compacted) = (layout.brokers.clone(), layout.is_compacted);
         let plan = ComparisonPlan { brokers, offsets: offsets.clone(), is_compacted, keys_max: KEYS_MAX };
         let (mut comparison, mut reached) = (Comparison::new(plan), 0);
         while let Some((broker, query)) = comparison.next_query() {
@@ -210,6 +221,35 @@ impl Verifier {
             }
             comparison.advance();
         }
-        Ok(comparison.into_report())
+        let mut report = comparison.into_report();
+        self.probe_unread_replicas(&target.key, &layout, offsets.end, &mut report);
+        if !report.unexplained.is_empty() {
+            self.check_cleaner_offsets(target.key.1, &layout, &mut report);
+        }
+        Ok(report)
+    }
+
+    /// The comparison of an empty range reads no replica, but a replica that is down must not count as equal.
+    fn probe_unread_replicas(&mut self, key: &TopicPartition, layout: &Layout, end: i64, report: &mut Report) {
+        if layout.brokers.len() < 2 || !report.log_starts.is_empty() || !report.unread.is_empty() {
+            return;
+        }
+        for &broker in &layout.brokers {
+            if let Err(reason) = self.reader.probe(broker, key) {
+                report.unread.push(UnreadRange { broker, offsets: end..end, reason });
+            }
+        }
+    }
+
+    /// A cleaner that removes only whole batches leaves no trace in a fetch response, so the brokers are asked. The
+    /// differences stay unexplained if none has a cleaner offset and one does not answer.
+    fn check_cleaner_offsets(&mut self, partition: i32, layout: &Layout, report: &mut Report) {
+        let ask = |broker: &i32| self.reader.was_cleaned(*broker, layout.topic_id, partition, layout.leader_epoch);
+        let answers: Vec<Option<bool>> = layout.brokers.iter().map(ask).collect();
+        if answers.contains(&Some(true)) {
+            report.unexplained.clear();
+        } else if !answers.contains(&None) {
+            report.rule_out_compaction();
+        }
     }
 }

@@ -29,7 +29,7 @@ impl Summary {
         let (count, verdict) = match result {
             Ok(_) if is_single => (&mut self.single, "single-replica"),
             Ok(report) if !report.differences.is_empty() => (&mut self.different, "different"),
-            Ok(report) if report.unread.is_empty() => (&mut self.equal, "equal"),
+            Ok(report) if report.is_equal() => (&mut self.equal, "equal"),
             _ => (&mut self.unknown, "unknown"),
         };
         *count += 1;
@@ -76,11 +76,20 @@ fn describe(target: &Target, result: &Result<Report, String>) -> Vec<String> {
     };
     let mut lines: Vec<String> =
         report.differences.iter().map(|difference| format!("different: {difference}")).collect();
+    let unexplained =
+        |d| format!("unknown: {d}. Earlier compaction could explain that, but no replica shows that a cleaner has run");
+    lines.extend(report.unexplained.iter().map(unexplained));
     lines.extend(report.unread.iter().map(|range| format!("unknown: {range}")));
     if report.is_by_key && !layout.is_compacted && lines.is_empty() {
         lines.push(
             "note: the batches differ as they do after compaction, and each key has the same last value".to_owned(),
         );
+    }
+    if let Some(unstable) = target.unstable.as_ref().filter(|_| layout.brokers.len() > 1) {
+        let (first, last) = (unstable.start, unstable.end - 1);
+        lines.push(format!(
+            "note: offsets {first} to {last} were not compared, because a transaction is open at offset {first}"
+        ));
     }
     // Each replica applies retention on its own schedule, so this is no difference.
     let earliest = report.log_starts.iter().map(|(_, start)| *start).fold(i64::MAX, i64::min).max(offsets.start);
@@ -112,6 +121,8 @@ fn to_json(target: &Target, result: &Result<Report, String>, verdict: &str) -> V
             object["replicas"] = layout.brokers.clone().into();
             object["compared_by"] = if report.is_by_key { "key" } else { "batch" }.into();
             object["differences"] = report.differences.iter().map(difference).collect();
+            object["unexplained"] = report.unexplained.iter().map(difference).collect();
+            object["unstable"] = target.unstable.as_ref().map(|offsets| with_offsets(json!({}), offsets)).into();
             object["unread"] = report.unread.iter().map(unread).collect();
             object["log_starts"] = report.log_starts.iter().map(log_start).collect();
             with_offsets(object, offsets)

@@ -7,10 +7,10 @@ use protocol::enums::{isolation_level, replica_id};
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use protocol::messages::{FetchRequest, ListOffsetsRequest};
+use protocol::messages::{DescribeClusterRequest, FetchRequest, ListOffsetsRequest};
 use protocol::records::{Batches, Scratch};
-use protocol::wire::Uuid;
-use storage::compare::{Digest, DigestBuilder, DigestQuery};
+use protocol::wire::{UnknownTags, Uuid};
+use storage::compare::{Digest, DigestBuilder, DigestQuery, DigestRequest, Granularity};
 
 use crate::client::consumer::{EARLIEST, TopicPartition};
 use crate::client::{Client, ClientError, Target};
@@ -25,6 +25,7 @@ const PENALTY: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// A response can be empty because compaction has overtaken the read. This many in a row mean that the log has a gap.
 const EMPTY_RESPONSES_MAX: u32 = 5;
+const NOT_SERVED: &str = "the broker does not serve the replica";
 
 type PartitionRef<'a> = (&'a TopicPartition, Uuid);
 
@@ -120,6 +121,43 @@ impl ReplicaReader {
         }
     }
 
+    /// Checks that the broker serves the replica, without reading a record. The error is the reason why it does not.
+    pub fn probe(&mut self, broker: i32, partition: &TopicPartition) -> Result<(), String> {
+        let penalty = self.penalties.get(&broker).filter(|(since, _)| since.elapsed() < PENALTY).cloned();
+        if let Some((_, Some(reason))) = penalty {
+            return Err(reason);
+        }
+        let deadline = Instant::now() + if penalty.is_some() { RETRY_PAUSE } else { PATIENCE };
+        loop {
+            let unreachable = match self.log_start(broker, partition).map_err(FetchError::from) {
+                Ok(Some(_)) => return Ok(()),
+                Err(FetchError::Refused(reason)) => return Err(reason),
+                Err(FetchError::Unreachable(reason)) => Some(reason),
+                _ => None,
+            };
+            if Instant::now() >= deadline {
+                self.penalties.insert(broker, (Instant::now(), unreachable.clone()));
+                return Err(unreachable.unwrap_or_else(|| NOT_SERVED.to_owned()));
+            }
+            std::thread::sleep(RETRY_PAUSE);
+        }
+    }
+
+    /// Asks for the smallest digest, which says whether the log has a cleaner offset. Returns `None` if the broker gives
+    /// none, for example because it runs Apache Kafka or the user lacks ClusterAction.
+    pub fn was_cleaned(&mut self, broker: i32, topic_id: Uuid, partition: i32, leader_epoch: i32) -> Option<bool> {
+        let query = DigestQuery { granularity: Granularity::Batch, from: 0, until: 1 };
+        let request = DigestRequest { topic_id, partition, leader_epoch, is_after_repair: false, query }.encode();
+        let build = |_: i16| DescribeClusterRequest {
+            unknown_tags: UnknownTags::one(chronicle::DIGEST_TAG, &request),
+            ..Default::default()
+        };
+        let answer = self.client.once(Target::Broker(broker), build).ok()?;
+        let response = answer.get().ok()?;
+        let (_, field) = response.unknown_tags.iter().find(|(tag, _)| *tag == chronicle::DIGEST_TAG)?;
+        Digest::decode_response(field).ok().map(|digest| digest.was_cleaned())
+    }
+
     /// Probes at doubling distances until an offset is readable, and then bisects.
     fn find_end_of_damage(&mut self, broker: i32, partition: PartitionRef<'_>, query: DigestQuery) -> Option<i64> {
         let (mut damaged, mut readable, mut distance) = (query.from, query.until, 1i64);
@@ -200,7 +238,7 @@ impl ReplicaReader {
                 match self.log_start(broker, partition.0)? {
                     Some(start) if start > query.from => Ok(DigestBuilder::new(query, start, start).finish()),
                     Some(_) => Err(lagging()),
-                    None => Err(FetchError::NotYet("the broker does not serve the replica".to_owned())),
+                    None => Err(FetchError::NotYet(NOT_SERVED.to_owned())),
                 }
             }
             _ => Err(FetchError::NotYet(format!("the broker answers {}", code.name()))),
