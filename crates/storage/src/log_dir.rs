@@ -426,6 +426,12 @@ impl LogDir {
         self.witness.forget();
     }
 
+    /// Any log of the directory may be missing, so no earlier registration vouches for it.
+    pub fn set_outdated(&mut self) {
+        self.on_records_lost();
+        self.last_use = LastUse { broker_epoch: -1, incarnations: Vec::new() };
+    }
+
     /// The paths and contents of the checkpoint files for these offsets.
     pub fn checkpoints(&self, offsets: &Checkpoints) -> Vec<(PathBuf, Vec<u8>)> {
         let file = |name: &str, offsets: &Offsets| {

@@ -123,8 +123,13 @@ impl Replicas {
         // After such a shutdown, each recovery point is the end of its log.
         let was_closed = dir.was_clean || unclosed.is_some();
         let (checkpoints, has_recovery_points) = dir.read_checkpoints();
+        // Zwirn and Kafka write the recovery points before the mark, even without logs. Only they show which logs existed.
+        if was_closed && !has_recovery_points && world.config.log_dirs.contains(&root) {
+            tracing::warn!(dir = %root.display(), "the shutdown's recovery-point-offset-checkpoint is missing or unreadable, so all replicas of the directory count as incomplete");
+            self.log_dirs[index].set_outdated();
+        }
         let mut expected = checkpoints.recovery_points.clone();
-        let listed = dir.partitions().map_err(|error| StorageError { path: root.clone(), error })?;
+        let listed = self.log_dirs[index].partitions().map_err(|error| StorageError { path: root.clone(), error })?;
         let (mut logs, mut names) = (Vec::new(), Vec::new());
         for (name, (topic, partition, kind)) in listed {
             let path = root.join(&name);

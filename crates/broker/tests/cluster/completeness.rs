@@ -107,13 +107,46 @@ fn a_missing_log_is_not_elected_after_a_crash_before_the_registration() {
             cluster.kill(leader);
         }
         cluster.start(leader);
-        cluster.run_until("only the follower is eligible", |c| {
-            let partition = c.partition(topic, 0);
-            partition.isr.is_empty() && partition.elr == [follower]
-        });
-        cluster.start(follower);
-        cluster.run_until("the follower leads", |c| c.leader(topic) == follower);
-        cluster.run(2_000);
-        assert_eq!(cluster.fetch(follower, topic, 0).1, ["kept"]);
+        assert_only_follower_is_elected(&mut cluster, topic, [leader, follower]);
+    }
+}
+
+/// The leader has just been started without its log, and the follower is down.
+fn assert_only_follower_is_elected(cluster: &mut Cluster, topic: Uuid, [leader, follower]: [i32; 2]) {
+    // A node that has just started has no metadata yet.
+    let third = (1..=3).find(|id| ![leader, follower].contains(id)).expect("three nodes");
+    let state = |c: &Cluster| {
+        let node = c.members[&third].node.as_ref().expect("it runs");
+        node.image().partition(topic, 0).expect("the partition is there").clone()
+    };
+    cluster.run_until("only the follower is eligible", |c| state(c).isr.is_empty() && state(c).elr == [follower]);
+    cluster.start(follower);
+    cluster.run_until("the follower leads", |c| state(c).leader == follower);
+    cluster.run(2_000);
+    assert_eq!(cluster.fetch(follower, topic, 0).1, ["kept"]);
+}
+
+#[test]
+fn a_clean_shutdown_mark_without_recovery_points_is_not_trusted() {
+    for dirs in [&["/data"][..], &["/data", "/more"]] {
+        let mut cluster = Cluster::with_dirs(3, dirs);
+        cluster.run_until_ready();
+        let topic = cluster.create_topic_with(1, "t", 1, 2, &[("min.insync.replicas", "2")]);
+        cluster.run(500);
+        cluster.produce_somewhere((topic, 0), "kept");
+        let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+        cluster.kill(follower);
+        cluster.run_until("the ISR shrinks", |c| c.partition(topic, 0).isr == [leader]);
+        let now = cluster.now;
+        cluster.node(leader).expect("it runs").shutdown(now);
+        cluster.run_until("the node stops", |c| c.node(leader).is_none());
+        cluster.kill(leader);
+        let disk = cluster.members[&leader].disk.clone();
+        // The second directory has no logs.
+        assert!(dirs.iter().all(|dir| disk.exists(&Path::new(dir).join("recovery-point-offset-checkpoint"))));
+        disk.remove_dir_all(Path::new("/data/t-0")).expect("it exists");
+        disk.remove_file(Path::new("/data/recovery-point-offset-checkpoint")).expect("it exists");
+        cluster.start(leader);
+        assert_only_follower_is_elected(&mut cluster, topic, [leader, follower]);
     }
 }
