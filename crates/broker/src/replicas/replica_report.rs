@@ -40,6 +40,9 @@ impl Replicas {
 
     pub fn replica_report(&self) -> ReplicaReport {
         let full = self.restrictions.full().map(|key| (key, Impairment::FullDisk));
-        ReplicaReport(self.damage_reports().chain(full).collect())
+        // After a restart, a damaged range is only a suspect segment until the scrub has read it again.
+        let suspects = self.all.iter().filter(|(_, replica)| replica.partition.log().has_suspects());
+        let suspects = suspects.map(|(key, _)| (*key, Impairment::DamagedRanges));
+        ReplicaReport(self.damage_reports().chain(suspects).chain(full).collect())
     }
 }

@@ -334,8 +334,9 @@ impl Controller {
         let mut records = self.replicas_unregistered(broker);
         records.push(MetadataRecord::UnregisterBroker(record));
         self.sessions.remove(broker);
-        let records = self.emit(records);
+        let mut records = self.emit(records);
         self.note_restart(broker, IncompleteReplicas::All);
+        records.extend(self.emit(self.reassignment_records(broker)));
         let response = UnregisterBrokerResponse { error_message: None, ..Default::default() };
         ControllerResult { records, response }
     }

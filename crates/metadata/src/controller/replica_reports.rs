@@ -80,22 +80,65 @@ fn entries(tags: &UnknownTags) -> Option<impl Iterator<Item = (PartitionKey, i32
     }))
 }
 
-/// The report in each broker's latest heartbeat. It is empty for a broker that runs Apache Kafka.
+/// A broker's latest report. It is empty for a broker that runs Apache Kafka.
 #[derive(Default)]
-pub(super) struct ReplicaReports(BTreeMap<i32, ReplicaReport>);
+struct StoredReport {
+    report: ReplicaReport,
+    wants_fence: bool,
+    /// The sequence numbers of the broker's latest heartbeat and of the one before it.
+    heartbeat: u64,
+    previous_heartbeat: u64,
+    /// The sequence number of the latest heartbeat that listed another full replica or began to ask for a fence.
+    full_heartbeat: u64,
+}
+
+#[derive(Default)]
+pub(super) struct ReplicaReports {
+    brokers: BTreeMap<i32, StoredReport>,
+    /// The heartbeats of all brokers are numbered in their order of arrival, starting with 1.
+    sequence: u64,
+}
 
 impl ReplicaReports {
-    pub fn forget(&mut self, broker: i32) {
-        self.0.remove(&broker);
+    /// Returns whether the report differs from the previous one.
+    fn store(&mut self, broker: i32, report: ReplicaReport, wants_fence: bool) -> bool {
+        self.sequence += 1;
+        let is_first = !self.is_known(broker);
+        let stored = self.brokers.entry(broker).or_default();
+        let has_changed = is_first || stored.report != report;
+        let is_newly_full = report.0.difference(&stored.report.0).any(|(_, kind)| *kind == Impairment::FullDisk);
+        if is_newly_full || (wants_fence && !stored.wants_fence) {
+            stored.full_heartbeat = self.sequence;
+        }
+        stored.previous_heartbeat = std::mem::replace(&mut stored.heartbeat, self.sequence);
+        (stored.report, stored.wants_fence) = (report, wants_fence);
+        has_changed
     }
 
-    /// Whether the broker has sent a heartbeat to this controller.
+    pub fn forget(&mut self, broker: i32) {
+        self.brokers.remove(&broker);
+    }
+
+    /// Whether the broker has sent a heartbeat to this controller since it opened its replicas.
     pub fn is_known(&self, broker: i32) -> bool {
-        self.0.contains_key(&broker)
+        self.brokers.contains_key(&broker)
+    }
+
+    /// Whether a heartbeat of `broker` has arrived after `full` reported its full disk.
+    fn has_heartbeat_after(&self, broker: i32, full: i32) -> bool {
+        let both = self.brokers.get(&broker).zip(self.brokers.get(&full));
+        both.is_some_and(|(stored, full)| stored.heartbeat > full.full_heartbeat)
+    }
+
+    /// The other brokers that have reported a full disk between this broker's last two heartbeats.
+    fn newly_full(&self, broker: i32) -> Vec<i32> {
+        let Some(own) = self.brokers.get(&broker) else { return Vec::new() };
+        let others = self.brokers.iter().filter(|(id, _)| **id != broker);
+        others.filter(|(_, other)| other.full_heartbeat > own.previous_heartbeat).map(|(id, _)| *id).collect()
     }
 
     pub fn has(&self, broker: i32, key: PartitionKey, impairment: Impairment) -> bool {
-        self.0.get(&broker).is_some_and(|report| report.0.contains(&(key, impairment)))
+        self.brokers.get(&broker).is_some_and(|stored| stored.report.0.contains(&(key, impairment)))
     }
 
     pub fn is_damaged(&self, broker: i32, key: PartitionKey) -> bool {
@@ -113,14 +156,16 @@ impl Controller {
     /// replicas, so the image bounds its size.
     pub(super) fn store_replica_report(&mut self, request: &BrokerHeartbeatRequest) -> bool {
         let broker = request.broker_id;
+        // A starting broker has not opened its replicas yet, so its empty report does not show that they are undamaged.
+        if request.current_metadata_offset < request.broker_epoch {
+            return false;
+        }
         let check = |(key, code): (PartitionKey, i32)| {
             self.image.partition(key.0, key.1).filter(|p| p.replicas.contains(&broker))?;
             Some((key, Impairment::WORST_FIRST.into_iter().find(|known| *known as i32 == code)?))
         };
         let report = ReplicaReport(entries(&request.unknown_tags).into_iter().flatten().filter_map(check).collect());
-        let has_changed = self.reports.0.get(&broker) != Some(&report);
-        self.reports.0.insert(broker, report);
-        has_changed
+        self.reports.store(broker, report, request.want_fence)
     }
 
     /// Appends [`DamagedPeers`] to the tagged fields of the response, if the heartbeat had a report.
@@ -128,8 +173,8 @@ impl Controller {
         if entries(&request.unknown_tags).is_none() {
             return tags;
         }
-        let damaged = self.reports.0.iter().flat_map(|(broker, report)| {
-            let entries = report.0.iter().filter(|(_, impairment)| *impairment != Impairment::FullDisk);
+        let damaged = self.reports.brokers.iter().flat_map(|(broker, stored)| {
+            let entries = stored.report.0.iter().filter(|(_, impairment)| *impairment != Impairment::FullDisk);
             entries.map(|(key, _)| (*key, *broker))
         });
         let is_hosted = |key: &PartitionKey| {
@@ -141,6 +186,9 @@ impl Controller {
     /// Carries out what the broker's stored report calls for. Each step sees the records of the one before.
     pub(super) fn act_on_replica_report(&mut self, broker: i32, has_changed: bool) -> Vec<Vec<u8>> {
         let mut encoded = self.emit(self.full_disk_records(broker));
+        for full in self.reports.newly_full(broker) {
+            encoded.extend(self.emit(self.full_disk_records(full)));
+        }
         encoded.extend(self.emit(self.damaged_leader_records(broker)));
         if has_changed {
             encoded.extend(self.emit(self.reassignment_records(broker)));
@@ -149,14 +197,19 @@ impl Controller {
     }
 
     fn reported(&self, broker: i32, impairment: Impairment) -> impl Iterator<Item = (Uuid, i32, &Partition)> {
-        let keys = self.reports.0.get(&broker).into_iter().flat_map(move |report| report.partitions_with(impairment));
+        let stored = self.reports.brokers.get(&broker);
+        let keys = stored.into_iter().flat_map(move |stored| stored.report.partitions_with(impairment));
         keys.filter_map(|(topic, number)| Some((topic, number, self.image.partition(topic, number)?)))
     }
 
     /// Rule 26: whether the partition does without this replica. A damaged log is no substitute for an undamaged one.
     fn has_substitute(&self, broker: i32, change: &PartitionChange<'_>) -> bool {
         let has = |replica: i32, impairment| self.reports.has(replica, change.key(), impairment);
-        change.successors(broker).any(|other| {
+        // A frozen broker keeps its session for a while, so only a later heartbeat shows that the substitute runs. A fenced
+        // broker has already stepped back, and a new controller leaves it fenced.
+        let is_fenced = self.image.brokers.get(&broker).is_some_and(|b| b.fenced);
+        let is_alive = |other: &i32| is_fenced || self.reports.has_heartbeat_after(*other, broker);
+        change.successors(broker).filter(is_alive).any(|other| {
             let is_worse = has(other, Impairment::DamagedLog) && !has(broker, Impairment::DamagedLog);
             // A full follower is about to leave the ISR, so moving the leadership to it gains nothing.
             let is_no_gain = change.is_leader(broker) && has(other, Impairment::FullDisk);
@@ -195,9 +248,9 @@ impl Controller {
         records.collect()
     }
 
-    /// Completes the reassignments that waited for the broker's report or for the end of its damage.
-    fn reassignment_records(&self, broker: i32) -> Vec<Record> {
-        let waiting = self.partitions(|p| !p.removing.is_empty() && p.has_leader() && p.isr.contains(&broker));
+    /// Completes the reassignments that waited for the broker's report, for the end of its damage or for its unregistration.
+    pub(super) fn reassignment_records(&self, broker: i32) -> Vec<Record> {
+        let waiting = self.partitions(|p| !p.removing.is_empty() && p.has_leader() && p.replicas.contains(&broker));
         self.changes(waiting).filter_map(online_election).collect()
     }
 

@@ -54,6 +54,8 @@ fn a_replacement_waits_for_room_and_survives_its_controller() {
     cluster.controller = successor;
     cluster.append(records);
     cluster.alter_isr("t", &[1, 2, 5]);
+    // The heartbeat shows the new controller that a remaining replica is undamaged.
+    cluster.heartbeat(5, |_| {});
     assert!(!cluster.partition("t").replicas.contains(&3));
 }
 

@@ -1,13 +1,14 @@
 //! The controller's reactions to incomplete, damaged and full replicas that brokers report.
 
 use protocol::error::ErrorCode;
-use protocol::messages::ElectLeadersRequest;
+use protocol::messages::{ElectLeadersRequest, UnregisterBrokerRequest};
+use protocol::time::Now;
 use protocol::wire::UnknownTags;
 
 use super::Impairment::{self, DamagedLog, DamagedRanges, FullDisk};
-use super::tests::Cluster;
+use super::tests::{Cluster, settings};
 use super::tests_recovery::{directory, with_topic};
-use super::{LogEndReport, LossReport, ReplicaReport};
+use super::{Controller, LogEndReport, LossReport, ReplicaReport};
 use crate::image::NO_LEADER;
 
 impl Cluster {
@@ -26,6 +27,21 @@ impl Cluster {
         let result = self.controller.elect_leaders(&request);
         self.append(result.records);
         self.partition("t").leader
+    }
+
+    /// Restarts a broker after a clean shutdown, up to a heartbeat that it sends before it has opened its replicas.
+    fn begin_restart(&mut self, broker: i32) {
+        self.kill(broker);
+        self.incarnations += 1;
+        self.register(&Self::registration(broker, self.incarnations, self.epoch(broker))).expect("registered");
+        self.heartbeat(broker, |r| r.current_metadata_offset = -1);
+    }
+
+    fn replace_controller(&mut self) {
+        let now = Now { mono_ms: self.now_ms, wall_ms: 1_700_000_000_000 + self.now_ms };
+        let (controller, records) = Controller::activate(self.committed.clone(), settings(), 8, now);
+        self.controller = controller;
+        self.append(records);
     }
 
     fn restart_with_loss(&mut self, broker: i32, report: &LossReport) -> i32 {
@@ -66,7 +82,8 @@ fn one_of_two_full_replicas_stays_and_the_other_remains_eligible() {
         let (first, second) = if leader_asks_first { (leader, follower) } else { (follower, leader) };
         cluster.impair(first, None);
         cluster.impair(second, None);
-        assert_eq!(cluster.impair(first, Some(FullDisk)), second);
+        cluster.impair(first, Some(FullDisk));
+        assert_eq!(cluster.impair(second, None), second);
         assert_eq!(cluster.impair(second, Some(FullDisk)), second);
         assert_eq!((cluster.partition("t").isr, cluster.partition("t").elr), (vec![second], vec![first]));
         assert_eq!(cluster.alter_isr("t", &[second, first]), ErrorCode::IneligibleReplica);
@@ -82,6 +99,9 @@ fn one_of_two_full_replicas_stays_and_the_other_remains_eligible() {
 #[test]
 fn a_full_broker_is_fenced_only_while_a_kafka_broker_serves_its_partitions() {
     let (mut cluster, [kafka, full]) = with_topic(true, "2");
+    cluster.impair(full, Some(FullDisk));
+    assert!(!cluster.committed.brokers[&full].fenced);
+    cluster.heartbeat(kafka, |_| {});
     cluster.impair(full, Some(FullDisk));
     assert!(cluster.committed.brokers[&full].fenced);
     cluster.kill(kafka);
@@ -114,5 +134,48 @@ fn a_reassignment_keeps_the_undamaged_replica_until_the_repair() {
         assert_eq!(cluster.partition("t").removing, [leaves]);
         assert_eq!(cluster.impair(stays, None), stays);
         assert_eq!(cluster.partition("t").replicas, [stays]);
+    }
+}
+
+#[test]
+fn a_reassignment_keeps_the_undamaged_replica_until_its_broker_is_unregistered() {
+    for has_elr in [true, false] {
+        let (mut cluster, [stays, leaves]) = with_topic(has_elr, "1");
+        cluster.impair(stays, Some(DamagedLog));
+        cluster.reassign("t", Some(&[stays]));
+        cluster.begin_restart(leaves);
+        cluster.begin_restart(stays);
+        assert_eq!(cluster.impair(stays, Some(DamagedLog)), stays);
+        cluster.replace_controller();
+        cluster.impair(leaves, None);
+        cluster.impair(stays, Some(DamagedLog));
+        cluster.kill(leaves);
+        assert_eq!(cluster.partition("t").removing, [leaves], "{has_elr}");
+        let request = UnregisterBrokerRequest { broker_id: leaves, ..Default::default() };
+        let result = cluster.controller.unregister_broker(&request);
+        cluster.append(result.records);
+        assert_eq!((cluster.partition("t").replicas, cluster.partition("t").leader), (vec![stays], stays));
+    }
+}
+
+#[test]
+fn a_reassignment_completes_if_one_remaining_replica_is_undamaged() {
+    let (mut cluster, [damaged, undamaged, _]) = with_topic(true, "1");
+    cluster.impair(damaged, Some(DamagedLog));
+    cluster.reassign("t", Some(&[damaged, undamaged]));
+    assert_eq!(cluster.partition("t").replicas, [damaged, undamaged]);
+}
+
+#[test]
+fn a_full_replica_does_not_step_back_for_a_silent_broker() {
+    for is_leader_full in [true, false] {
+        let (mut cluster, [leader, follower]) = with_topic(true, "1");
+        let (full, silent) = if is_leader_full { (leader, follower) } else { (follower, leader) };
+        cluster.impair(silent, None);
+        for _ in 0..3 {
+            assert_eq!(cluster.impair(full, Some(FullDisk)), leader);
+        }
+        cluster.kill(silent);
+        assert_eq!(cluster.partition("t").leader, full);
     }
 }
