@@ -59,6 +59,21 @@ fn run_for(world: &mut World, ms: i64) {
     world.run_until(world.now.mono_ms + ms);
 }
 
+/// Runs the world until `subject` has had no event for longer than a rebalance can take, or for a minute.
+fn run_until_quiet(world: &mut World, subject: &Subject) {
+    for _ in 0..20 {
+        let before = explanation(world, subject);
+        run_for(world, STEADY_MS);
+        if explanation(world, subject) == before {
+            return;
+        }
+    }
+}
+
+fn explanation(world: &World, subject: &Subject) -> Vec<String> {
+    lines(world.hosts.values().filter_map(|host| host.node.as_ref()).map(Node::recording).collect(), subject)
+}
+
 const CASES: &[Case] = &[
     Case {
         name: "a leader is killed",
@@ -202,7 +217,9 @@ const CASES: &[Case] = &[
     Case {
         name: "members lose their coordinator's ear",
         seed: SEED,
-        fault: |world, _| {
+        fault: |world, roles| {
+            // A member that is cut off during a rebalance is removed for missing the rebalance, which is another cause.
+            run_until_quiet(world, &group(roles));
             for id in 1..=NODES {
                 world.net.cut(CLIENTS, id);
             }
@@ -392,8 +409,7 @@ fn run_case(case: &Case, is_printed: bool) -> bool {
     };
     (case.fault)(&mut world, roles);
     run_for(&mut world, 2 * STEADY_MS);
-    let recordings = world.hosts.values().filter_map(|host| host.node.as_ref()).map(Node::recording);
-    let lines = lines(recordings.collect(), &(case.about)(roles));
+    let lines = explanation(&world, &(case.about)(roles));
     let names = [("{leader}", roles.leader), ("{follower}", roles.follower), ("{controller}", roles.controller)];
     let with_ids =
         |text: &&str| names.iter().fold((*text).to_owned(), |text, (name, id)| text.replace(name, &id.to_string()));

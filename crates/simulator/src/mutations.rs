@@ -69,7 +69,7 @@ pub const MUTATIONS: &[Mutation] = &[
         .reported_by(&[Checker::Drill, Checker::Liveness]),
     Mutation::new("accept-duplicates", 20, |m| m.replication.accept_duplicates = true)
         .reported_by(&[Checker::Acknowledged]),
-    Mutation::new("ignore-flush-messages", 60, |m| m.ignore_flush_messages = true).reported_by(&[Checker::Producer]),
+    Mutation::new("ignore-flush-messages", 60, |m| m.ignore_flush_messages = true).reported_by(LOST_RECORDS),
     Mutation::new("scrub-ignores-epochs", 30, |m| m.scrub_ignores_epochs = true)
         .in_runs(PLAIN_LOGS)
         .reported_by(&[Checker::Scrub]),
@@ -78,7 +78,10 @@ pub const MUTATIONS: &[Mutation] = &[
         .reported_by(&[Checker::Scrub]),
     Mutation::new("write-under-lock", 1, |m| m.write_under_lock = true).reported_by(&[Checker::Blocking]),
     Mutation::new("vote-not-persisted", 200, |m| m.raft.vote_not_persisted = true).reported_by(&[Checker::Leaders]),
-    Mutation::new("vote-ignores-log", 40, |m| m.raft.vote_ignores_log = true).reported_by(&[Checker::Quorum]),
+    // A voter that is asked to truncate committed metadata stops itself, which can end a run before the logs differ.
+    Mutation::new("vote-ignores-log", 40, |m| m.raft.vote_ignores_log = true)
+        .reported_by(&[Checker::Quorum])
+        .ignoring(&[Checker::Liveness]),
     Mutation::new("ack-before-flush", 400, |m| m.raft.ack_before_flush = true).reported_by(&[Checker::Quorum]),
     Mutation::new("commit-without-majority", 40, |m| m.raft.commit_without_majority = true)
         .reported_by(&[Checker::Quorum]),
