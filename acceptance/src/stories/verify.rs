@@ -51,7 +51,7 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     })?;
 
     cluster.stop(3, SOON)?;
-    fs::rename(&dir, cluster.node(3).log_dir.with_extension("users-0")).map_err(|error| error.to_string())?;
+    fs::write(dir.join("zwirn-damage"), "").map_err(|error| error.to_string())?;
     cluster.start_node(3)?;
     wait_until(SOON, "equal replicas", || verify(0, "hold the same committed records"))?;
     cluster.wait_until_said("the replicas have the same committed records again")?;

@@ -143,6 +143,9 @@ impl Log {
 
     /// Notes that the batches of a segment end at `offsets.start`, and that the next one has `offsets.end`.
     pub(crate) fn note_skipped_offsets(&mut self, offsets: Range<i64>, what: &str) {
+        if self.is_given_up(&offsets) {
+            return;
+        }
         let kind = if self.segments.contains_key(&offsets.end) { HoleKind::Gap } else { HoleKind::Missing };
         self.note_hole(offsets, kind, what);
     }

@@ -188,6 +188,8 @@ pub struct Log {
     pub(crate) active_aborts: ActiveAborts,
     pub(crate) cold_aborts: ColdAborts,
     pub(crate) damage: Option<Damage>,
+    /// See [`crate::losses`].
+    pub(crate) losses: Vec<Range<i64>>,
     pub(crate) scrub: ScrubState,
     pub(crate) has_lost_records: bool,
     /// Nothing explains why the log starts above 0; see [`Log::on_replica_start`].
@@ -475,7 +477,10 @@ impl Log {
             self.verifications.settle(header);
         }
         let marker = if header.is_control() { Log::marker_of(batch) } else { None };
-        let Some(aborted) = self.producers.update(header, marker) else { return Ok(()) };
+        self.producers.update(header, marker).map_or(Ok(()), |aborted| self.note_abort(aborted))
+    }
+
+    pub(crate) fn note_abort(&mut self, aborted: AbortedTxn) -> io::Result<()> {
         self.unwritten_aborts.push(aborted);
         self.active_aborts.list.push(aborted);
         // The marker is in the segment already, so a full disk must not fail its append.
@@ -676,6 +681,7 @@ impl Log {
             was_written: false,
             unwritten_aborts: Vec::new(),
             damage: None,
+            losses: Vec::new(),
             scrub: ScrubState::default(),
             has_lost_records: false,
             is_start_unconfirmed: false,

@@ -221,6 +221,13 @@ impl ProducerStates {
         None
     }
 
+    /// Ends a producer's open transaction, whose marker is missing, if `has_ended` accepts its first offset.
+    pub(crate) fn end_without_marker(&mut self, id: i64, has_ended: impl FnOnce(i64) -> bool) -> bool {
+        let entry = self.entries.get_mut(&id);
+        let first = entry.and_then(|entry| entry.current_txn_first_offset.take_if(|first| has_ended(*first)));
+        first.is_some_and(|first| self.ongoing.remove(&first).is_some())
+    }
+
     /// Restores the batches that a snapshot omits, which directly precede each producer's oldest
     /// known batch. `headers` must be in log order.
     pub fn restore_batches(&mut self, headers: &[BatchHeader]) {

@@ -29,6 +29,7 @@ impl Log {
         if let Some(damage) = original.damage.clone() {
             self.add_damage(damage);
         }
+        self.set_losses(original.losses.clone()).map_err(|e| self.failed(e))?;
         self.stale_producers = original.stale_producers.take();
         self.sync_in_background().map_err(|e| self.failed(e))
     }

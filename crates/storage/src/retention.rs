@@ -1,7 +1,6 @@
 //! Shortens a log at its start: retention, and records that a user has deleted.
 
 use std::io;
-use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
@@ -115,13 +114,15 @@ impl Log {
         let (mut base, mut size) = (oldest, self.size);
         while self.segment_end(base) <= high_watermark.max(self.log_start).min(end) {
             let next_base = self.segment_end(base);
+            // Nothing shows the age of the records in a hole, and the followers would delete their copies.
+            let is_held = self.damage().is_some_and(|damage| damage.overlaps(&(self.log_start..next_base)));
             let segment = self.segments.get_mut(&base).expect("a base offset of this log");
             size -= u64::from(segment.size);
             // A crash may have left segments below the log start. Size retention keeps at least the limit.
             if next_base > self.log_start && limit.is_none_or(|limit| size < limit) {
                 let cutoff_ms = cutoff_ms.filter(|_| unexpired_from.is_none_or(|offset| next_base <= offset));
                 let expired = cutoff_ms.map_or(Ok(false), |ms| segment.has_expired(&*self.disk, ms, base == oldest));
-                if !expired.map_err(|e| self.failed(e))? || self.may_lack_unexpired(base..next_base, cutoff_ms) {
+                if !expired.map_err(|e| self.failed(e))? || is_held {
                     break;
                 }
             }
@@ -133,14 +134,6 @@ impl Log {
             tracing::info!(dir = %self.dir.display(), segments, log_start = self.log_start, "retention deleted segments");
         }
         Ok(base > oldest)
-    }
-
-    /// The records of a hole may be younger than those that their segment still has, but not younger than the next segment's.
-    fn may_lack_unexpired(&mut self, offsets: Range<i64>, cutoff_ms: Option<i64>) -> bool {
-        let is_unexpired =
-            |next: &mut Box<Segment>| !next.knows_largest_timestamp() || Some(next.latest_ms()) >= cutoff_ms;
-        self.damage().is_some_and(|damage| damage.overlaps(&offsets))
-            && self.segments.get_mut(&offsets.end).is_none_or(is_unexpired)
     }
 
     fn delete_below(&mut self, offset: i64, reason: Deletion, now: Now) -> Result<(), StorageError> {

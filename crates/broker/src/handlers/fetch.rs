@@ -27,11 +27,8 @@ pub(crate) fn handle(
     let request: FetchRequest<'_> = call.decode(body)?;
     let version = call.version();
     let reader = reader_of(&request, version);
-    let isolation = match (reader, request.isolation_level) {
-        (Reader::Follower { .. }, _) => Isolation::LogEnd,
-        (_, 0) => Isolation::HighWatermark,
-        (_, isolation_level::READ_COMMITTED) => Isolation::Committed,
-        _ => return Ok(call.refuse(&request, ErrorCode::UnknownServerError)),
+    let Some(isolation) = isolation_of(&request, reader) else {
+        return Ok(call.refuse(&request, ErrorCode::UnknownServerError));
     };
     let is_follower = matches!(reader, Reader::Follower { .. });
     if is_follower && !call.authorize_cluster(Operation::ClusterAction) {
@@ -87,6 +84,15 @@ pub(crate) fn handle(
     };
     let ready = replicas.begin_fetch(wait, &call.world);
     Ok(ready.map_or(Reply::Later, |fetch| respond(fetch, &call.world, replicas, gateway)))
+}
+
+fn isolation_of(request: &FetchRequest<'_>, reader: Reader) -> Option<Isolation> {
+    match (reader, request.isolation_level) {
+        (Reader::Follower { .. }, _) => Some(Isolation::LogEnd),
+        (_, 0) => Some(Isolation::HighWatermark),
+        (_, isolation_level::READ_COMMITTED) => Some(Isolation::Committed),
+        _ => None,
+    }
 }
 
 fn reader_of(request: &FetchRequest<'_>, version: i16) -> Reader {

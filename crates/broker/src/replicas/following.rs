@@ -158,13 +158,7 @@ impl Replicas {
                 lost.push(key);
                 return later(world.config.request_timeout_ms);
             }
-            error if is_metadata_mismatch(error) => return later(METADATA_BACKOFF_MS),
-            // The leader returns this for every partition. The caller reports it once.
-            ErrorCode::TopicAuthorizationFailed => return later(backoff_ms),
-            error => {
-                tracing::warn!(topic = %partition.topic, partition = key.1, error = error.name(), "the leader rejected the fetch");
-                return later(backoff_ms);
-            }
+            error => return later(backoff_after(error, &partition.topic, key.1, backoff_ms)),
         }
         if data.diverging_epoch.epoch >= 0 && data.diverging_epoch.end_offset >= 0 {
             let ends = EpochEnd { epoch: data.diverging_epoch.epoch, end_offset: data.diverging_epoch.end_offset };
@@ -346,4 +340,16 @@ fn is_metadata_mismatch(error: ErrorCode) -> bool {
             | ErrorCode::UnknownTopicId
             | ErrorCode::InconsistentTopicId
     )
+}
+
+/// Returns how long a follower waits after its leader has rejected a fetch, and logs an unexpected error.
+fn backoff_after(error: ErrorCode, topic: &str, partition: i32, backoff_ms: i64) -> i64 {
+    if is_metadata_mismatch(error) {
+        return METADATA_BACKOFF_MS;
+    }
+    // The leader returns an authorization failure for every partition, and the fetcher reports it once.
+    if error != ErrorCode::TopicAuthorizationFailed {
+        tracing::warn!(topic = %topic, partition, error = error.name(), "the leader rejected the fetch");
+    }
+    backoff_ms
 }

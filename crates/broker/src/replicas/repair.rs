@@ -58,6 +58,8 @@ struct Repair {
     answered_ms: i64,
     /// The first one that can help is asked. One that has helped stays first.
     sources: Vec<Source>,
+    /// The sources with which the rebuild has begun since its last failure.
+    first_sources: Vec<i32>,
     /// Another replica has deleted the records below this offset.
     deleted_end: i64,
     /// The offsets of the segments that were swapped in so far, and whether any records were lost.
@@ -178,6 +180,7 @@ impl Replicas {
         let mut ids = sources_of(key, world);
         ids.sort_by_key(|id| repair.sources.first().is_none_or(|first| first.id != *id));
         repair.sources = ids.into_iter().map(|id| Source { id, lacks_until: i64::MIN, failure: None }).collect();
+        repair.first_sources.extend(repair.sources.first().map(|source| source.id));
         repair.due_ms = None;
         self.repairs.reschedule();
         self.advance_rebuild(key, world);
@@ -207,6 +210,11 @@ impl Replicas {
         if let Some(index) = repair.sources.iter().position(can_help) {
             repair.sources[..=index].rotate_right(1);
             let source = repair.sources[0].id;
+            // Only the source that fills a hole can tell which earlier records its tombstones and markers have cancelled.
+            // A compacted log therefore mixes sources only if none has all of it.
+            if repair.work.as_ref().is_some_and(|work| work.is_compacted()) && !repair.first_sources.contains(&source) {
+                return self.repairs.restart(key, world.now.mono_ms);
+            }
             if !self.fetch_for_repair(RepairId::Rebuild(key), (key, source), (offset, STEP_BYTES), world) {
                 self.on_source_unavailable(key, "is down".to_owned(), world);
             }
@@ -280,6 +288,10 @@ impl Replicas {
                 self.repairs.get(key).scope.is_compacted = true;
                 self.repairs.restart(key, now_ms);
             }
+            Ok(RebuildStep::CancelsRecords(end)) => {
+                self.repairs.get(key).scope.cancelled_end = end;
+                self.repairs.restart(key, now_ms);
+            }
             Ok(RebuildStep::MoreDamage(offsets)) => {
                 log.widen_damage(offsets);
                 self.repairs.restart(key, now_ms + BUSY_MS);
@@ -318,6 +330,7 @@ impl Replicas {
         let mut pause_ms = backoff_ms(repair.failures);
         repair.failures = repair.failures.saturating_add(1);
         let failures = repair.failures;
+        repair.first_sources.clear();
         if failures >= QUIET_ROUNDS {
             pause_ms = pause_ms.max((now.mono_ms - repair.begun_ms - BACKOFF_MAX_MS) * PAUSE_FACTOR);
             repair.scope.turn += 1;
@@ -379,7 +392,7 @@ impl Replicas {
         }
         let before = repair.rebuilt.take().unwrap_or(offsets.clone());
         repair.rebuilt = Some(before.start.min(offsets.start)..before.end.max(offsets.end));
-        repair.failures = 0;
+        (repair.failures, repair.scope.cancelled_end) = (0, 0);
         self.repairs.restart(key, world.now.mono_ms);
         self.touched.push(key);
         self.update_damage_report(key);

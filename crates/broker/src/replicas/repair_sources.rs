@@ -68,10 +68,12 @@ fn repair_field(tags: &UnknownTags) -> Option<&[u8]> {
     tags.iter().find(|(tag, _)| *tag == REPAIR_TAG).map(|(_, bytes)| bytes)
 }
 
-/// The other replicas of a partition, with those in the ISR first.
+/// The other replicas of a partition, with those in the ISR first. An operator unregisters a broker that is gone for good, so
+/// no repair waits for such a one.
 pub(super) fn sources_of(key: PartitionKey, world: &World<'_>) -> Vec<i32> {
     let Some(state) = world.image.partition(key.0, key.1) else { return Vec::new() };
-    let mut sources: Vec<i32> = state.replicas.iter().copied().filter(|id| *id != world.config.node_id).collect();
+    let is_source = |id: &i32| *id != world.config.node_id && world.image.brokers.contains_key(id);
+    let mut sources: Vec<i32> = state.replicas.iter().copied().filter(is_source).collect();
     sources.sort_by_key(|id| !state.isr.contains(id));
     sources
 }

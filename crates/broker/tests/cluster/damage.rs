@@ -94,6 +94,7 @@ fn remove(disk: &MemDisk, path: &str) {
 fn a_hole_is_given_up_only_after_the_last_replica_has_answered() {
     let (mut cluster, topic, _) = filled(3);
     cluster.kill(3);
+    cluster.run(12_000);
     remove(&cluster.members[&3].disk, SECOND_SEGMENT);
     cluster.restart_changed(&[1, 2], |_, disk| remove(disk, SECOND_SEGMENT));
     cluster.run(60_000);
@@ -128,6 +129,7 @@ fn a_leader_that_has_lost_its_oldest_segment_and_its_epochs_gets_the_records_bac
     let (mut cluster, topic, _) = filled(3);
     let intact = cluster.segment_bytes(1);
     cluster.kill(3);
+    cluster.run(12_000);
     cluster.restart_changed(&[1, 2], |_, disk| {
         remove(disk, "/data/t-0/00000000000000000000.log");
         remove(disk, "/data/t-0/leader-epoch-checkpoint");

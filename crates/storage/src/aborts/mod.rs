@@ -53,6 +53,9 @@ impl Log {
     pub(crate) fn begin_abort_replay(&mut self) {
         let (replay_from, end) = (self.producers.end_offset, self.next_offset);
         let complete_from = self.active().without_transactions_from().unwrap_or(end).min(replay_from);
+        // Only a cold read ends where a marker is missing.
+        let complete_from =
+            self.missing_offsets().iter().map(|missing| missing.end.min(end)).fold(complete_from, i64::max);
         self.active_aborts = ActiveAborts { list: Vec::new(), complete_from };
     }
 
@@ -85,11 +88,6 @@ impl Log {
         }
     }
 
-    /// The offsets among which a gap is a loss that a repair may still fill, and not the cleaner's work.
-    fn suspect_offsets(&self) -> Vec<Range<i64>> {
-        self.holes().iter().map(|hole| hole.offsets.clone()).collect()
-    }
-
     /// Prepares the part of a cold read that finds the aborted transactions, from the segment with this base offset on.
     pub(crate) fn abort_search(&self, first: i64) -> AbortSearch {
         let (written_end, generation) = (self.written_end(), self.generation());
@@ -108,12 +106,12 @@ impl Log {
             markers: MarkerSearch {
                 sources,
                 generation: generation.clone(),
-                suspect_offsets: self.suspect_offsets(),
+                suspect_offsets: self.missing_offsets(),
                 damaged_ranges: self.damaged_ranges().map(|range| range.id()).collect(),
                 cache: self.cold_aborts.cache.get_or_init(Arc::default).clone(),
             },
             unwritten: self.unwritten_aborts.clone(),
-            unrepairable: unrepairable.map(|(_, range)| range.clone()).collect(),
+            unrepairable: unrepairable.map(|(_, range)| range).chain(&self.losses).cloned().collect(),
             ..AbortSearch::default()
         }
     }

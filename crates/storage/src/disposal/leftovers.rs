@@ -15,8 +15,13 @@ pub(crate) fn finish_interrupted_work(disk: &dyn Disk, dir: &Path, files: &[DirE
     if has_swaps {
         settle_swaps(disk, dir, files)?;
     }
-    // The renames to `.deleted` begin with the segment, so its indexes may still have their names.
-    for base in bases(files, "log.deleted").filter(|base| !disk.exists(&dir.join(file_name(*base, "log")))) {
+    // The renames to `.deleted` begin with the segment, so its indexes may still have their names. If the renames have
+    // ended, such indexes are those of a compacted segment that is missing.
+    let is_interrupted = |base: &i64| {
+        !disk.exists(&dir.join(file_name(*base, "log")))
+            && !disk.exists(&dir.join(file_name(*base, "timeindex.deleted")))
+    };
+    for base in bases(files, "log.deleted").filter(is_interrupted) {
         super::remove_segment(disk, &dir.join(file_name(base, "log")), |_| Ok(()))?;
     }
     for file in files.iter().filter(is_garbage).filter(|file| !file.is_dir) {

@@ -5,8 +5,8 @@
 //!
 //! - It keeps the tombstones and markers of both, because the records that they cancel may come from either.
 //! - It drops the records that only the source has. The local cleaner has removed them.
-//! - It keeps the records that only the local log has, unless a hole behind them may have held their tombstone or abort
-//!   marker, and the source may have dropped that since.
+//! - It keeps the records that only the local log has, unless the source also lacks records of a hole behind them.
+//!   One of those may have been their tombstone or abort marker.
 
 use std::collections::BTreeMap;
 

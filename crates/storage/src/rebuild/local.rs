@@ -101,8 +101,4 @@ impl OldSegments {
     pub fn has_hole_in(&self, offsets: Range<i64>) -> bool {
         self.holes_in(&offsets).next().is_some()
     }
-
-    pub fn last_hole(&self) -> Option<&Hole> {
-        self.holes.iter().max_by_key(|hole| hole.offsets.end)
-    }
 }

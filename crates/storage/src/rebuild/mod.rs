@@ -36,14 +36,13 @@ use local::{OldSegment, OldSegments};
 use output::{NewSegment, Output};
 use strays::Strays;
 
-/// A producer's clock may be ahead by this much.
-const CLOCK_SKEW_MS: i64 = 3_600_000;
-
 /// Selects the part of a damaged log that a rebuild replaces.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RebuildScope {
     /// Another replica has shown that the log is compacted.
     pub is_compacted: bool,
+    /// See [`RebuildStep::CancelsRecords`].
+    pub cancelled_end: i64,
     /// Separate damaged places take turns, so that one which has to wait delays no other.
     pub turn: usize,
 }
@@ -74,7 +73,7 @@ impl Log {
             self.cleaned_upto = self.cleaned_upto.map(|_| self.log_start);
         }
         self.cancel_cleaning();
-        Ok(Some(Box::new(self.plan_rebuild(offsets, is_compacted, quarantine, now))))
+        Ok(Some(Box::new(self.plan_rebuild(offsets, RebuildScope { is_compacted, ..scope }, quarantine, now))))
     }
 
     /// The offsets of the segments that the holes lie in. A gap between two segments concerns neither of them.
@@ -94,7 +93,7 @@ impl Log {
         spans
     }
 
-    fn plan_rebuild(&self, offsets: Range<i64>, is_compacted: bool, quarantine: &[Entry], now: Now) -> Rebuild {
+    fn plan_rebuild(&self, offsets: Range<i64>, scope: RebuildScope, quarantine: &[Entry], now: Now) -> Rebuild {
         let old = self.segments.range(offsets.clone()).map(|(base, segment)| OldSegment {
             offsets: *base..self.segment_end(*base),
             path: segment.path().to_owned(),
@@ -113,7 +112,6 @@ impl Log {
         // The log may start in the middle of its first batch.
         let is_first = offsets.start <= self.first_segment_base() && offsets.start <= self.log_start;
         let floor = if is_first { 0 } else { offsets.start };
-        let horizon_ms = now.wall_ms.saturating_sub(self.config.delete_retention_ms);
         let bases = old.iter().map(|old| old.offsets.start).collect();
         Rebuild {
             disk: self.disk.clone(),
@@ -121,15 +119,16 @@ impl Log {
             generation: self.generation().clone(),
             log_end: self.next_offset,
             next: offsets.start.max(self.log_start),
-            offsets,
-            is_compacted,
-            recent_ms: if self.is_compacted() { horizon_ms..now.wall_ms + CLOCK_SKEW_MS } else { i64::MIN..i64::MAX },
+            is_compacted: scope.is_compacted,
+            cancelled_end: scope.cancelled_end,
+            vanished_end: 0,
             first_uncancelled: None,
             epochs,
             has_other_epochs: false,
             old: OldSegments::new(self.disk.clone(), old, self.holes().to_vec(), self.log_start),
             strays,
-            output: Output::new(self.disk.clone(), &self.dir, &self.config, bases, floor),
+            output: Output::new(self.disk.clone(), &self.dir, &self.config, bases, (offsets.start, floor)),
+            offsets,
             input: RebuildInput::Local,
             lost: Vec::new(),
             template: self.quarantine_template(Reason::Damaged, now),
@@ -187,6 +186,10 @@ impl Log {
         }
         self.disk.sync_dir_later(&self.dir)?;
         self.retain_holes(|hole| hole.offsets.start < offsets.start || hole.offsets.end > offsets.end);
+        // A rebuild asks for the gaps of a compacted log only where they are holes.
+        let is_settled =
+            |lost: &Range<i64>| !rebuild.is_compacted && offsets.start <= lost.start && lost.end <= offsets.end;
+        self.set_losses(self.losses.iter().filter(|lost| !is_settled(lost)).chain(&rebuild.lost).cloned().collect())?;
         // If batches are lost for good, the state that was built while they existed is better than a new one.
         if is_changed && rebuild.lost.is_empty() {
             self.note_stale_producers(offsets.clone());

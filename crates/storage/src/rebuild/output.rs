@@ -37,6 +37,8 @@ pub(super) struct Output {
     writer: Option<Box<Segment>>,
     buffer: Vec<u8>,
     headers: Vec<BatchHeader>,
+    /// The first segment begins here even if its first batch begins later, so that the log keeps its start.
+    start: i64,
     /// No further batch may begin below this offset.
     pub end: i64,
     pub last: Option<BatchHeader>,
@@ -45,7 +47,13 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub fn new(disk: DiskRef, dir: &Path, config: &LogConfig, old_bases: VecDeque<i64>, end: i64) -> Output {
+    pub fn new(
+        disk: DiskRef,
+        dir: &Path,
+        config: &LogConfig,
+        old_bases: VecDeque<i64>,
+        (start, end): (i64, i64),
+    ) -> Output {
         // A full time index would lose its last entry, which holds the segment's largest timestamp.
         let index_bytes = config.index_bytes.saturating_mul(2).saturating_add(64);
         Output {
@@ -57,6 +65,7 @@ impl Output {
             writer: None,
             buffer: Vec::new(),
             headers: Vec::new(),
+            start,
             end,
             last: None,
             epochs: Vec::new(),
@@ -66,6 +75,12 @@ impl Output {
     /// `home` is the base offset of the old segment that has the very same batch, if one does.
     pub fn append(&mut self, batch: &Batch<'_>, first_offset: i64, home: Option<i64>) -> io::Result<()> {
         let header = batch.header;
+        let is_before_old =
+            self.old_bases.front().is_some_and(|base| (self.start + 1..=header.base_offset).contains(base));
+        if self.segments.is_empty() && is_before_old && self.end < self.start.max(1) {
+            // Compaction or a loss has left nothing of the log's first segment.
+            self.begin_segment(self.start)?;
+        }
         self.pass_old_bases(header.base_offset)?;
         let open = self.segments.last().filter(|_| self.writer.is_some());
         let needs_roll = open.is_none_or(|open| {
@@ -76,9 +91,10 @@ impl Output {
         });
         if needs_roll {
             // After a power loss, a gap between two segments looks like lost data.
-            let continues = self.last.is_some() && header.last_offset() - self.end <= i64::from(i32::MAX);
-            let is_free = self.segments.last().is_none_or(|last| last.base < self.end);
-            self.begin_segment(if continues && is_free { self.end } else { first_offset })?;
+            let base = if self.last.is_some() { self.end } else { self.start.min(first_offset) };
+            let is_free = self.segments.last().is_none_or(|last| last.base < base);
+            let is_in_reach = header.last_offset() - base <= i64::from(i32::MAX);
+            self.begin_segment(if is_free && is_in_reach { base } else { first_offset })?;
         }
         let open = self.segments.last_mut().expect("begun above");
         open.size += batch.bytes.len() as u64;

@@ -57,6 +57,7 @@ pub struct ProducerReplay {
     start: i64,
     /// Producers whose last batch is older than this have expired.
     expired_before_ms: i64,
+    losses: Vec<Range<i64>>,
     states: ProducerStates,
     /// The aborted transactions whose markers lie in the target.
     aborts: Vec<AbortedTxn>,
@@ -91,6 +92,7 @@ impl Log {
             starts: self.segments.range(..=first).map(|(base, _)| *base).collect(),
             start: first,
             expired_before_ms: now.wall_ms.saturating_sub(self.config.producer_expiration_ms),
+            losses: self.losses.clone(),
             states: ProducerStates::default(),
             aborts: Vec::new(),
             target: Target::default(),
@@ -172,7 +174,9 @@ impl ProducerReplay {
             }
             // A marker that every replica has lost would leave its transaction open.
             let is_gap = header.base_offset > self.states.end_offset.max(self.repaired.end) && !header.is_old();
-            if is_gap && self.states.open_transactions().next().is_some() {
+            let is_loss =
+                self.losses.iter().any(|lost| lost.start < header.base_offset && lost.end >= self.states.end_offset);
+            if (is_gap || is_loss) && self.states.open_transactions().next().is_some() {
                 return Ok(ReplayStep::Unneeded);
             }
             let marker =
@@ -204,6 +208,10 @@ impl ProducerReplay {
 
     fn finish_segment(&mut self, next_base: i64) -> io::Result<ReplayStep> {
         let index = self.dir.join(file_name(self.target.base, "txnindex"));
+        // The index alone knows the aborted transactions whose markers are lost.
+        if self.losses.iter().any(|lost| lost.start < next_base && lost.end > self.target.base) {
+            return Ok(ReplayStep::Unneeded);
+        }
         txn_index::replace(&*self.disk, &index, &std::mem::take(&mut self.aborts))?;
         self.states.end_offset = next_base;
         let stored = self.snapshot_at(next_base);

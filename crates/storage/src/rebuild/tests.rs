@@ -77,9 +77,8 @@ impl Replica {
 
     /// Returns whether any records were lost.
     fn rebuild_from(&mut self, source: &Log, now: Now) -> bool {
-        let mut has_lost = false;
-        'rebuild: while let Some(mut work) = self.log.begin_rebuild(RebuildScope::default(), &[], now).expect("memory")
-        {
+        let (mut has_lost, mut scope) = (false, RebuildScope::default());
+        'rebuild: while let Some(mut work) = self.log.begin_rebuild(scope, &[], now).expect("memory") {
             let mut lacks_until = i64::MIN;
             loop {
                 work.set_input(match work.wanted_offset() {
@@ -99,6 +98,10 @@ impl Replica {
                     RebuildStep::SourceLacks(until) => lacks_until = until,
                     RebuildStep::MoreDamage(offsets) => {
                         self.log.widen_damage(offsets);
+                        continue 'rebuild;
+                    }
+                    RebuildStep::CancelsRecords(end) => {
+                        scope.cancelled_end = end;
                         continue 'rebuild;
                     }
                     RebuildStep::Complete => break,
@@ -212,13 +215,14 @@ fn a_compacted_log_gets_neither_deleted_keys_nor_old_values_back() {
         });
         damaged.rebuild_from(&source.log, now);
         assert_eq!(table(damaged.records().into_values()), table(history.clone()), "seed {seed}");
+        assert_eq!(damaged.log.log_start_offset(), 0, "seed {seed}");
         damaged.compact(at(now.mono_ms + 2 * RETENTION_MS));
         assert_eq!(table(damaged.records().into_values()), table(history), "seed {seed}, after a further pass");
     }
 }
 
 #[test]
-fn recent_records_stay_although_the_source_has_lost_them_unnoticed() {
+fn records_stay_although_the_source_has_lost_them_unnoticed() {
     let mut pair = [Replica::new(true), Replica::new(true)];
     for key in 0..30 {
         pair.iter_mut().for_each(|replica| replica.append(&batch_of(BatchSpec::default(), &[(key, Some(0))], at(0))));
@@ -229,7 +233,7 @@ fn recent_records_stay_although_the_source_has_lost_them_unnoticed() {
         ["log", "index", "timeindex"].iter().for_each(|s| remove_segment(disk, &files[1].with_extension(s)))
     });
     damaged.restart(|disk| remove_segment(disk, &files[2]));
-    assert!(source.log.damage().is_none() && !damaged.rebuild_from(&source.log, at(1)));
+    assert!(source.log.damage().is_none() && !damaged.rebuild_from(&source.log, at(10 * RETENTION_MS)));
     assert_eq!(damaged.records(), expected);
     assert_eq!(quarantine::list(&damaged.disk, Path::new("/logs")).expect("memory"), []);
 }

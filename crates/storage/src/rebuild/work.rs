@@ -47,6 +47,9 @@ pub enum RebuildStep {
     SourceIsCompacted,
     /// The rebuild must start again with these offsets as a further hole.
     MoreDamage(Range<i64>),
+    /// The source lacks records of a hole that ends here. One of them may have been the tombstone or abort marker of an earlier
+    /// record, so the rebuild must start again and drop the earlier records that the source lacks.
+    CancelsRecords(i64),
     /// Only a replica that has not answered can have these offsets.
     Blocked(Range<i64>),
     /// The new segments are on disk, and so are the quarantine's copies of the old ones.
@@ -64,9 +67,11 @@ pub struct Rebuild {
     pub(super) next: i64,
     /// Gaps may be a cleaner's work, so the other replica is asked for every offset.
     pub(super) is_compacted: bool,
-    /// A cleaner may have dropped tombstones and markers that follow records with timestamps outside this range.
-    pub(super) recent_ms: Range<i64>,
-    /// The first offset that was kept only because no hole was known behind it.
+    /// Below this offset, the values that the source lacks are dropped.
+    pub(super) cancelled_end: i64,
+    /// The end of the last offsets in a hole whose records the source no longer has.
+    pub(super) vanished_end: i64,
+    /// The first offset of a value that was kept although the source lacks it.
     pub(super) first_uncancelled: Option<i64>,
     pub(super) epochs: Vec<EpochEntry>,
     pub(super) has_other_epochs: bool,
@@ -118,7 +123,8 @@ impl Rebuild {
 
     pub fn run(&mut self) -> io::Result<RebuildStep> {
         if self.next >= self.offsets.end {
-            return self.finish();
+            let is_cancelled = self.first_uncancelled.is_some_and(|first| first < self.vanished_end);
+            return if is_cancelled { Ok(RebuildStep::CancelsRecords(self.vanished_end)) } else { self.finish() };
         }
         let written_end = self.output.end;
         let step = match std::mem::replace(&mut self.input, RebuildInput::Local) {
@@ -126,10 +132,6 @@ impl Rebuild {
             RebuildInput::Source { batches, report, trusted_end } => self.merge(&batches, &report, trusted_end)?,
             RebuildInput::NoSource { until, is_final } => self.fill_alone(until.min(self.offsets.end), is_final)?,
         };
-        let is_late = |end: i64| self.first_uncancelled.is_some_and(|first| first < end);
-        if let Some(hole) = self.old.last_hole().filter(|hole| is_late(hole.offsets.end)) {
-            return Ok(RebuildStep::MoreDamage(hole.offsets.clone()));
-        }
         self.old.forget_holes_below(self.next);
         self.drop_unchanged()?;
         if self.output.end > written_end {
@@ -228,10 +230,11 @@ impl Rebuild {
 
     /// Handles the old batches that the source's cleaner has removed. Returns false if the budget has ended before `end`.
     fn pass_source_gap(&mut self, end: i64, budget: &mut u64) -> io::Result<bool> {
-        let end = end.min(self.offsets.end);
+        let (start, end) = (self.next, end.min(self.offsets.end));
         while self.next < end {
             let Some(found) = self.old_batch()?.filter(|found| found.header.last_offset() < end) else { break };
             if *budget == 0 {
+                self.note_vanished(start..self.next);
                 return Ok(false);
             }
             *budget = budget.saturating_sub(found.header.size() as u64);
@@ -240,8 +243,14 @@ impl Rebuild {
             }
             self.next = found.header.next_offset();
         }
+        self.note_vanished(start..end);
         self.next = self.next.max(end);
         Ok(true)
+    }
+
+    fn note_vanished(&mut self, offsets: Range<i64>) {
+        let ends = self.old.holes_in(&offsets).map(|hole| hole.offsets.end.min(offsets.end));
+        self.vanished_end = ends.fold(self.vanished_end, i64::max);
     }
 
     /// Returns false if the batch may belong to another history of the partition.
@@ -257,6 +266,9 @@ impl Rebuild {
         let is_below_epochs = self.epochs.first().is_none_or(|first| header.last_offset() < first.start_offset);
         self.has_other_epochs |= (is_trusted && !is_listed) || is_below_epochs;
         let is_in_hole = self.old.has_hole_in(first_offset(header, self.next)..header.next_offset());
+        if is_thinned(batch) && !is_identical {
+            self.note_vanished(header.base_offset..header.next_offset());
+        }
         match same_place {
             Some(found) if is_identical || is_suspect => self.keep(&found)?,
             Some(found) if !is_in_hole && !is_listed => self.keep(&found)?,
@@ -270,16 +282,14 @@ impl Rebuild {
 
     /// Both logs are compacted and intact here, and their batches differ.
     fn combine(&mut self, old: Option<IntactBatch>, source: Option<&Batch<'_>>) -> io::Result<()> {
-        let is_old = old.is_some_and(|found| !self.recent_ms.contains(&found.header.max_timestamp));
-        let has_later_hole = self.old.has_hole_in(self.next..i64::MAX);
         let local = match &old {
             Some(found) => Some(self.old.batch(found)?),
             None => None,
         };
         // A batch whose records cannot be decoded stays as it is.
         let (choice, keeps_more) =
-            compacted::choose(local.as_ref(), source, is_old && has_later_hole).unwrap_or((Choice::Local, false));
-        if keeps_more && is_old {
+            compacted::choose(local.as_ref(), source, self.next < self.cancelled_end).unwrap_or((Choice::Local, false));
+        if keeps_more {
             self.first_uncancelled.get_or_insert(self.next);
         }
         match (choice, old, source) {
@@ -316,6 +326,7 @@ impl Rebuild {
                 return Ok(RebuildStep::Blocked(gap));
             }
             self.next = self.next.max(gap.end);
+            self.note_vanished(gap.clone());
             self.note_lost(gap);
             if let Some(stray) = stray {
                 bytes += stray.1.header.size() as u64;
@@ -386,7 +397,10 @@ fn intact_prefix(bytes: &[u8]) -> Vec<Batch<'_>> {
 fn looks_compacted(batches: &[Batch<'_>]) -> bool {
     let is_gap =
         |pair: &&[Batch<'_>]| !pair[1].header.is_old() && pair[1].header.base_offset > pair[0].header.next_offset();
-    let is_thinned =
-        |batch: &Batch<'_>| !batch.header.is_old() && batch.header.records_count <= batch.header.last_offset_delta;
     batches.windows(2).filter(is_gap).count() >= COMPACTED_GAPS_MIN || batches.iter().any(is_thinned)
+}
+
+/// Whether a cleaner has removed records of the batch.
+fn is_thinned(batch: &Batch<'_>) -> bool {
+    !batch.header.is_old() && batch.header.records_count <= batch.header.last_offset_delta
 }

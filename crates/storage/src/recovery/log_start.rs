@@ -81,7 +81,7 @@ impl Log {
     /// its oldest segments. Returns whether that is so.
     #[inline]
     pub fn on_replica_start(&mut self, start: i64, end: i64) -> bool {
-        let has_lost = self.is_start_unconfirmed && (0..self.log_start).contains(&start) && end >= self.log_start;
+        let has_lost = self.is_start_unconfirmed && (0..self.log_start).contains(&start) && end > start;
         if has_lost {
             self.keep_start(start.min(self.first_segment_base()));
         }

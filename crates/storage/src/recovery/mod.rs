@@ -23,6 +23,7 @@ use crate::disk::{DirEntry, DiskRef};
 use crate::disposal::{self, SideFiles};
 use crate::epochs::LeaderEpochs;
 use crate::log::StorageError;
+use crate::losses::LOSSES_FILE;
 use crate::segment::{FILE_SUFFIXES, Segment, base_of};
 use crate::{Log, LogConfig};
 
@@ -109,6 +110,9 @@ impl Log {
         if files.iter().any(|file| file.name == DAMAGE_FILE) {
             self.load_damage();
         }
+        if files.iter().any(|file| file.name == LOSSES_FILE) {
+            self.load_losses();
+        }
         self.load_segments(&files, options)?;
         self.load_topic_id(options.topic_id)?;
         let (scanned_from, end) = self.recover_segments(options, &files)?;
@@ -117,6 +121,7 @@ impl Log {
         let stored_epochs = self.epochs.entries().to_vec();
         self.drop_contradicted_epochs()?;
         self.recover_log_start(options, &files, deleted_end)?;
+        self.set_losses(self.losses.clone())?;
         if is_clean && self.next_offset < options.recovery_point {
             tracing::warn!(dir = %self.dir.display(), end, expected = options.recovery_point, "the log is shorter than it was at its clean shutdown");
             self.has_lost_records = true;

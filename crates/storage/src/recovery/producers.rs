@@ -1,13 +1,15 @@
 //! Rebuilds the producer state from a snapshot and the batches after it.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
+use std::ops::Range;
 
 use protocol::time::Now;
 
 use crate::disposal::SideFiles;
 use crate::producers::ProducerStates;
 use crate::segment::{base_of, file_name};
-use crate::{Log, txn_index};
+use crate::{AbortedTxn, Log, txn_index};
 
 /// How far back to look for batches that a client may retry. This covers five batches of the usual
 /// 16 KiB from each of a few producers.
@@ -78,6 +80,7 @@ impl Log {
         self.unwritten_aborts.retain(|aborted| aborted.last_offset < from);
         let first = self.segments.range(..=from).next_back().map_or(i64::MIN, |(base, _)| *base);
         let bases: Vec<i64> = self.segments.range(first..).map(|(base, _)| *base).collect();
+        let mut lost = LostMarkers::read(self, &bases)?;
         for base in bases {
             if self.segment_end(base) <= from {
                 continue;
@@ -100,6 +103,7 @@ impl Log {
                     None => scanner.next_intact(search_from)?,
                 };
                 let Some((position, header)) = found else { break };
+                self.end_lost_transactions(&mut lost, header.base_offset, Some(header.producer_id))?;
                 // Records may be deleted up to the middle of a batch.
                 if header.last_offset() >= from && header.has_producer_id() {
                     let marker = if header.is_control() { scanner.bytes_at(position, header.size())? } else { &[] };
@@ -108,8 +112,48 @@ impl Log {
                 (search_from, at) = (position + 1, position + header.size() as u64);
             }
         }
+        self.end_lost_transactions(&mut lost, self.next_offset, None)?;
         self.producers.end_offset = self.next_offset;
         Ok(())
+    }
+
+    /// Ends the transactions whose markers were below `offset`, where a batch of this producer begins.
+    fn end_lost_transactions(&mut self, lost: &mut LostMarkers, offset: i64, producer: Option<i64>) -> io::Result<()> {
+        while let Some(aborted) = lost.aborts.pop_front_if(|aborted| aborted.last_offset < offset) {
+            if self.producers.end_without_marker(aborted.producer_id, |first| first == aborted.first_offset) {
+                self.note_abort(aborted)?;
+            }
+        }
+        // An aborted transaction begins here, so the one before it was committed.
+        if let Some(id) = producer.filter(|id| lost.aborted_starts.contains(&(*id, offset))) {
+            self.producers
+                .end_without_marker(id, |first| lost.offsets.iter().any(|o| o.start < offset && first < o.end));
+        }
+        Ok(())
+    }
+}
+
+/// What the old indexes know about the transactions of a log with missing offsets. A replay would otherwise join a transaction
+/// that has lost its marker with its producer's next one.
+#[derive(Default)]
+struct LostMarkers {
+    offsets: Vec<Range<i64>>,
+    /// The aborted transactions whose markers lie among those offsets, in order.
+    aborts: VecDeque<AbortedTxn>,
+    /// The producer id and first offset of each aborted transaction.
+    aborted_starts: BTreeSet<(i64, i64)>,
+}
+
+impl LostMarkers {
+    fn read(log: &Log, bases: &[i64]) -> io::Result<LostMarkers> {
+        let mut lost = LostMarkers { offsets: log.missing_offsets(), ..LostMarkers::default() };
+        for base in bases.iter().filter(|_| !lost.offsets.is_empty()) {
+            for aborted in txn_index::read(&*log.disk, &log.dir.join(file_name(*base, "txnindex")))? {
+                lost.aborted_starts.insert((aborted.producer_id, aborted.first_offset));
+                lost.aborts.extend(lost.offsets.iter().any(|o| o.contains(&aborted.last_offset)).then_some(aborted));
+            }
+        }
+        Ok(lost)
     }
 }
 
