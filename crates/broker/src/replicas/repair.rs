@@ -58,8 +58,10 @@ struct Repair {
     answered_ms: i64,
     /// The first one that can help is asked. One that has helped stays first.
     sources: Vec<Source>,
-    /// The sources with which the rebuild has begun since its last failure.
-    first_sources: Vec<i32>,
+    /// The sources that have answered since the rebuild's last failure.
+    tried_sources: Vec<i32>,
+    /// The source whose answer `work` has received last.
+    last_source: Option<i32>,
     /// Another replica has deleted the records below this offset.
     deleted_end: i64,
     /// The offsets of the segments that were swapped in so far, and whether any records were lost.
@@ -163,7 +165,7 @@ impl Replicas {
         repair.work.take_if(is_outdated).into_iter().for_each(|work| work.discard());
         if repair.work.is_none() {
             let begun = log.begin_rebuild(repair.scope, &quarantine, world.now);
-            repair.begun_ms = world.now.mono_ms;
+            (repair.begun_ms, repair.last_source) = (world.now.mono_ms, None);
             self.note_growth(key, world.now);
             match begun {
                 Ok(Some(work)) => self.repairs.get(key).work = Some(work),
@@ -180,7 +182,6 @@ impl Replicas {
         let mut ids = sources_of(key, world);
         ids.sort_by_key(|id| repair.sources.first().is_none_or(|first| first.id != *id));
         repair.sources = ids.into_iter().map(|id| Source { id, lacks_until: i64::MIN, failure: None }).collect();
-        repair.first_sources.extend(repair.sources.first().map(|source| source.id));
         repair.due_ms = None;
         self.repairs.reschedule();
         self.advance_rebuild(key, world);
@@ -210,11 +211,6 @@ impl Replicas {
         if let Some(index) = repair.sources.iter().position(can_help) {
             repair.sources[..=index].rotate_right(1);
             let source = repair.sources[0].id;
-            // Only the source that fills a hole can tell which earlier records its tombstones and markers have cancelled.
-            // A compacted log therefore mixes sources only if none has all of it.
-            if repair.work.as_ref().is_some_and(|work| work.is_compacted()) && !repair.first_sources.contains(&source) {
-                return self.repairs.restart(key, world.now.mono_ms);
-            }
             if !self.fetch_for_repair(RepairId::Rebuild(key), (key, source), (offset, STEP_BYTES), world) {
                 self.on_source_unavailable(key, "is down".to_owned(), world);
             }
@@ -258,8 +254,18 @@ impl Replicas {
         let committed_end = self.end_of(key).unwrap_or(0).min(high_watermark);
         let repair = self.repairs.get(key);
         (repair.answered_ms, repair.deleted_end) = (world.now.mono_ms, repair.deleted_end.max(log_start));
+        let source = repair.sources[0].id;
+        let has_switched = repair.last_source.replace(source).is_some_and(|last| last != source);
+        if !repair.tried_sources.contains(&source) {
+            repair.tried_sources.push(source);
+            // Only the source that fills a hole can tell which earlier records its tombstones and markers have cancelled.
+            // A compacted log therefore mixes sources only if none has all of it.
+            if has_switched && repair.work.as_ref().is_some_and(|work| work.is_compacted()) {
+                return self.repairs.restart(key, world.now.mono_ms);
+            }
+        }
         // A replica outside the ISR may have missed an unclean election.
-        let trusted_end = if is_in_sync(key, repair.sources[0].id, world) { committed_end } else { -1 };
+        let trusted_end = if is_in_sync(key, source, world) { committed_end } else { -1 };
         let report = report.unwrap_or(SourceReport::default());
         self.run_step_of(key, RebuildInput::Source { batches, report, trusted_end });
     }
@@ -330,7 +336,7 @@ impl Replicas {
         let mut pause_ms = backoff_ms(repair.failures);
         repair.failures = repair.failures.saturating_add(1);
         let failures = repair.failures;
-        repair.first_sources.clear();
+        repair.tried_sources.clear();
         if failures >= QUIET_ROUNDS {
             pause_ms = pause_ms.max((now.mono_ms - repair.begun_ms - BACKOFF_MAX_MS) * PAUSE_FACTOR);
             repair.scope.turn += 1;
