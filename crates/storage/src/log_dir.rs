@@ -387,7 +387,7 @@ impl LogDir {
         let entries = checkpoint::read_offsets(&*self.disk, &path).inspect_err(|error| {
             tracing::warn!(path = %path.display(), %error, "the checkpoint is damaged and is ignored");
         });
-        let has_content = self.disk.read_head(&path, 1).is_ok_and(|head| !head.is_empty());
+        let has_content = self.has_content(&path);
         Some(
             entries
                 .ok()
@@ -409,6 +409,15 @@ impl LogDir {
             cleaned: self.read_offsets(CLEANER_OFFSETS).unwrap_or_default(),
         };
         (checkpoints, has_recovery_points)
+    }
+
+    /// Whether the checkpoint of the recovery points has any bytes, readable or not.
+    pub fn has_recovery_points_file(&self) -> bool {
+        self.has_content(&self.path.join(RECOVERY_POINTS))
+    }
+
+    fn has_content(&self, path: &Path) -> bool {
+        self.disk.read_head(path, 1).is_ok_and(|head| !head.is_empty())
     }
 
     /// Whether the directory itself can still be read and written, so that an error concerns one partition only.

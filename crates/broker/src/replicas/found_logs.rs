@@ -124,8 +124,12 @@ impl Replicas {
         let was_closed = dir.was_clean || unclosed.is_some();
         let (checkpoints, has_recovery_points) = dir.read_checkpoints();
         // Zwirn and Kafka write the recovery points before the mark, even without logs. Only they show which logs existed.
-        if was_closed && !has_recovery_points && world.config.log_dirs.contains(&root) {
-            tracing::warn!(dir = %root.display(), "the shutdown's recovery-point-offset-checkpoint is missing or unreadable, so all replicas of the directory count as incomplete");
+        // The file is replaced atomically, so an unreadable one shows that more than a crash has changed the directory.
+        if !has_recovery_points
+            && (was_closed || dir.has_recovery_points_file())
+            && world.config.log_dirs.contains(&root)
+        {
+            tracing::warn!(dir = %root.display(), "recovery-point-offset-checkpoint is missing or unreadable, so all replicas of the directory count as incomplete");
             self.log_dirs[index].set_outdated();
         }
         let mut expected = checkpoints.recovery_points.clone();
