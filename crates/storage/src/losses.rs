@@ -4,6 +4,7 @@
 use std::io;
 use std::ops::Range;
 
+use crate::rebuild::cursor_near;
 use crate::{Log, checkpoint};
 
 /// Each line of this file has the first offset of a range and the one after it. Apache Kafka ignores it.
@@ -20,6 +21,25 @@ impl Log {
         };
         let lines = checkpoint::read_lines(&*self.disk, &self.dir.join(LOSSES_FILE)).unwrap_or_default();
         self.losses = lines.iter().filter_map(range).take(LOSSES_MAX).collect();
+    }
+
+    /// A restored file ends a loss. The entry would otherwise hide the next loss of the same offsets.
+    pub(crate) fn forget_restored_losses(&mut self) -> io::Result<()> {
+        let mut losses = self.losses.clone();
+        losses.retain(|lost| !self.has_batch_in(lost));
+        self.set_losses(losses)
+    }
+
+    fn has_batch_in(&mut self, offsets: &Range<i64>) -> bool {
+        let first = self.base_of_segment(offsets.start);
+        let bases: Vec<i64> =
+            self.segments.range(first..).map(|(base, _)| *base).take_while(|base| *base < offsets.end).collect();
+        bases.into_iter().any(|base| {
+            let end = self.segment_end(base);
+            let segment = self.segments.get_mut(&base).expect("a base offset of this log");
+            let found = cursor_near(segment, offsets.start, end).and_then(|mut cursor| cursor.seek(offsets.start));
+            found.is_ok_and(|found| found.is_some_and(|found| found.first_offset < offsets.end))
+        })
     }
 
     /// Stores these ranges as far as they lie in the log.

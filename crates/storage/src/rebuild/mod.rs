@@ -23,6 +23,7 @@ use protocol::time::Now;
 
 pub(crate) use cursor::BatchCursor;
 pub use replay::{ProducerReplay, ReplayStep};
+pub(crate) use source::cursor_near;
 pub use source::{SourceAnswer, SourceRead, SourceReport};
 pub use work::{Rebuild, RebuildInput, RebuildStep, STEP_BYTES};
 

@@ -267,3 +267,62 @@ fn a_transaction_whose_marker_was_in_the_hole_is_closed_and_indexed_after_the_re
         damaged.restart(|_| {});
     }
 }
+
+/// Both replicas lose the segment with this offset and give it up. Returns its path and bytes.
+fn give_up(pair: &mut [Replica; 2], offset: i64) -> (PathBuf, Vec<u8>) {
+    let path = pair[0].log.segment_path(pair[0].log.base_of_segment(offset));
+    let bytes = pair[0].disk.read(&path).expect("memory");
+    pair.iter_mut().for_each(|replica| replica.restart(|disk| remove_segment(disk, &path)));
+    let [first, second] = pair;
+    assert!(first.rebuild_from(&second.log, at(0)) && second.rebuild_from(&first.log, at(0)));
+    (path, bytes)
+}
+
+#[test]
+fn a_loss_is_no_compaction_to_another_replica_and_ends_with_a_restored_file() {
+    let mut pair = [Replica::new(false), Replica::new(false)];
+    for key in 0..30 {
+        pair.iter_mut().for_each(|replica| replica.append(&batch_of(BatchSpec::default(), &[(key, Some(0))], at(0))));
+    }
+    let expected = pair[0].records();
+    let (path, bytes) = give_up(&mut pair, 10);
+    let [restored, other] = &mut pair;
+    let lost = other.log.losses[0].clone();
+    let answer = other.log.read_for_repair((lost.start, 200), 30, &[]).run().expect("memory");
+    assert_eq!(answer.report.hole_end, lost.end);
+
+    restored.restart(|_| {});
+    assert_eq!((restored.log.damage(), &restored.log.losses), (None, &other.log.losses));
+    restored.restart(|disk| disk.put(&path, &bytes));
+    assert_eq!(restored.records(), expected);
+    restored.restart(|disk| remove_segment(disk, &path));
+    assert!(restored.log.damage().is_some());
+}
+
+#[test]
+fn the_cleaner_does_not_join_transactions_across_a_lost_marker() {
+    let mut pair = [Replica::new(true), Replica::new(true)];
+    let spec = |base_sequence| BatchSpec {
+        producer_id: 7,
+        producer_epoch: 0,
+        base_sequence,
+        transactional: true,
+        ..Default::default()
+    };
+    for number in 0..40 {
+        let batch = match number {
+            2 => batch_of(spec(0), &[(0, Some(1))], at(0)),
+            10 => end_txn_marker(7, 0, ControlRecordType::Abort, 0, at(0).wall_ms),
+            22 => batch_of(spec(1), &[(1, Some(1))], at(0)),
+            23 => end_txn_marker(7, 0, ControlRecordType::Commit, 0, at(0).wall_ms),
+            key => batch_of(BatchSpec::default(), &[(key, Some(0))], at(0)),
+        };
+        pair.iter_mut().for_each(|replica| replica.append(&batch));
+    }
+    give_up(&mut pair, 10);
+    let log = &mut pair[0].log;
+    let range = log.cleanable(log.end_offset(), at(0)).expect("memory").expect("the log is dirty");
+    let mut work =
+        log.begin_cleaning(&range, CleanLimits { map_bytes: 1 << 14, load_factor: 0.9, io_bytes: 300 }, at(0));
+    assert!(work.run(&mut |_| {}).is_err_and(|error| error.to_string().contains("the transaction at offset 2")));
+}

@@ -121,7 +121,7 @@ impl Log {
         let stored_epochs = self.epochs.entries().to_vec();
         self.drop_contradicted_epochs()?;
         self.recover_log_start(options, &files, deleted_end)?;
-        self.set_losses(self.losses.clone())?;
+        self.forget_restored_losses()?;
         if is_clean && self.next_offset < options.recovery_point {
             tracing::warn!(dir = %self.dir.display(), end, expected = options.recovery_point, "the log is shorter than it was at its clean shutdown");
             self.has_lost_records = true;
