@@ -39,7 +39,7 @@ impl ActiveAborts {
     }
 }
 
-/// What a log keeps for the cold reads of transactions.
+/// A log's cached state for `read_committed` reads of older segments.
 #[derive(Default)]
 pub(crate) struct ColdAborts {
     /// Only workers lock this.
@@ -239,7 +239,7 @@ impl AbortSearch {
         Ok(aborts)
     }
 
-    /// What the indexes say about a range, from the segment that holds `from` on.
+    /// Returns the index entries for `offsets`, beginning with the segment that holds `from`.
     fn entries(&self, disk: &dyn Disk, from: i64, offsets: Range<i64>) -> Vec<AbortedTxn> {
         let sources = self.markers.sources_from(from).iter().map(|source| (&*source.file.path, source.end.at));
         txn_index::collect(disk, sources, &self.unwritten, offsets)

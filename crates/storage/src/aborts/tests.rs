@@ -1,4 +1,4 @@
-//! What a `read_committed` consumer sees when `.txnindex` files or markers are lost.
+//! Tests the view of a `read_committed` consumer when `.txnindex` files or markers are lost.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

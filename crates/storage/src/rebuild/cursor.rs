@@ -27,7 +27,7 @@ pub(crate) struct BatchCursor {
     /// The offsets that the remaining batches may have.
     offsets: Range<i64>,
     head: Option<IntactBatch>,
-    /// What lies between the last batch that was passed and the head, or the end of the file.
+    /// The kind of damage between the last batch that was passed and the head, or the end of the file.
     skipped: Option<HoleKind>,
 }
 

@@ -17,7 +17,7 @@ use crate::{EpochEntry, Log};
 /// An answer comes from at most this many segments.
 const SEGMENTS_MAX: usize = 8;
 
-/// What a source says about its answer to a request for the batches from an offset on.
+/// A source's description of its answer to a request for the batches from an offset on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SourceReport {
     /// If this lies above the requested offset, the answer has no batches: the source cannot tell what belongs below it.

@@ -133,7 +133,7 @@ impl Log {
     }
 }
 
-/// What the old indexes know about the transactions of a log with missing offsets. A replay would otherwise join a transaction
+/// The aborted transactions in the old indexes of a log with missing offsets. Without them, a replay would join a transaction
 /// that has lost its marker with its producer's next one.
 #[derive(Default)]
 struct LostMarkers {

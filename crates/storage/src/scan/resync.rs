@@ -26,7 +26,7 @@ const LOOKAHEAD_BYTES: u64 = 2 << 20;
 /// Every format has its magic byte here.
 const MAGIC_AT: usize = 16;
 
-/// What a file holds at a boundary.
+/// The result of reading a file at a batch boundary.
 pub(crate) enum Step {
     Intact(BatchHeader),
     /// The damage reaches to the next intact batch, or to the end.

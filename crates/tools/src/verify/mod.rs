@@ -44,7 +44,7 @@ const KEYS_MAX: usize = 6 << 20;
 /// A partition whose leader, replicas or cleanup policy change during its comparison is compared at most this often.
 const ATTEMPTS_MAX: usize = 3;
 
-/// What the comparison of a partition relies on.
+/// The metadata of a partition that its comparison relies on.
 #[derive(Clone, PartialEq, Eq)]
 struct Layout {
     topic_id: Uuid,

@@ -109,7 +109,7 @@ fn observe(rig: &mut Rig, model: &Model, leader: i32) -> Verdict {
     verdict
 }
 
-/// What a consumer got between the log start and `position`.
+/// The records that a consumer has read between the log start and `position`.
 struct Consumption {
     isolation: Isolation,
     records: Vec<Record>,

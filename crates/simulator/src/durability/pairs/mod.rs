@@ -25,7 +25,7 @@ use writer::Content;
 /// Two different faults run under one in this many schedules, in rotation. Equal and single faults run under all.
 const SCHEDULE_STRIDE: usize = 5;
 
-/// What finds the damage that a start does not notice.
+/// The way in which a case finds the damage that a start does not notice.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Discovery {
     /// The scrub runs all the time.

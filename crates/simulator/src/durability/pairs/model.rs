@@ -1,4 +1,4 @@
-//! What the clients were told, and which of it the cluster may have forgotten.
+//! Models the acknowledged writes, and tracks which of them the cluster may have lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
