@@ -429,9 +429,13 @@ impl Partition {
         (self.high_watermark, self.leader_high_watermark) = (self.high_watermark.clamp(start, end), -1);
     }
 
-    /// See [`Log::swap_in_rebuild`]. The log starts later afterwards if its oldest records are lost.
-    pub fn swap_in_rebuild(&mut self, rebuild: &Rebuild, now: Now) -> Result<bool, StorageError> {
+    /// See [`Log::swap_in_rebuild`]. Another replica has deleted the records below `deleted_end`. If this log has lost the
+    /// same ones, its start follows.
+    pub fn swap_in_rebuild(&mut self, rebuild: &Rebuild, deleted_end: i64, now: Now) -> Result<bool, StorageError> {
         let is_changed = self.log.swap_in_rebuild(rebuild, now)?;
+        if let Some(lost) = rebuild.lost_offsets().first().filter(|lost| lost.start <= self.log.log_start_offset()) {
+            self.log.set_log_start(lost.end.min(deleted_end), now)?;
+        }
         self.high_watermark = self.high_watermark.max(self.log.log_start_offset());
         Ok(is_changed)
     }

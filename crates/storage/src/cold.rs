@@ -11,6 +11,7 @@ use protocol::records::BatchHeader;
 use protocol::time::Now;
 
 use crate::aborts::{AbortSearch, Obstacle};
+use crate::damage::{Hole, HoleKind};
 use crate::disk::{DiskRef, OpenMode};
 use crate::log::{OutOfRange, ReadPlan, TimestampOffset};
 use crate::retention::AgeCheck;
@@ -293,6 +294,7 @@ impl Log {
         }
         match read.answer {
             Ok(ReadAnswer::Nothing) if read.damage.is_some() || read.lacks_marker => Err(OutOfRange::Damaged),
+            Ok(ReadAnswer::Offset(found)) if self.may_lie_in_hole(&read.query, found) => Err(OutOfRange::Damaged),
             Ok(ReadAnswer::Records(mut records)) => {
                 records.plan = self.withhold_damage(records.segment, records.offset, records.plan)?;
                 records.plan.loaded.iter_mut().for_each(|bytes| bytes.truncate(records.plan.len as usize));
@@ -300,6 +302,14 @@ impl Log {
             }
             answer => answer.map_err(|e| OutOfRange::Storage(self.failed(e))),
         }
+    }
+
+    /// Whether a search by timestamp has ended directly behind missing records, one of which may be the wanted one.
+    fn may_lie_in_hole(&self, query: &Query, found: Option<TimestampOffset>) -> bool {
+        let Query::Timestamp { timestamp: Some(wanted), offsets } = query else { return false };
+        let (offset, timestamp) = found.map_or((offsets.end, i64::MAX), |found| (found.offset, found.timestamp));
+        let is_before = |hole: &Hole| hole.kind != HoleKind::Suspect && hole.offsets.end == offset;
+        timestamp > *wanted && self.holes().iter().any(is_before)
     }
 
     /// Runs [`Log::cold_search`] on the calling thread.

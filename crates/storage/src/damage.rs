@@ -10,6 +10,7 @@ use std::ops::Range;
 use crate::Log;
 use crate::disposal::SideFiles;
 use crate::log::StorageError;
+use crate::rebuild::PeerMarker;
 use crate::segment::file_name;
 
 /// This file keeps the damage across restarts until the replica is complete again. Apache Kafka ignores it.
@@ -26,6 +27,8 @@ pub(crate) enum HoleKind {
     Missing,
     /// The batches may be wrong or incomplete.
     Suspect,
+    /// Every replica has answered that it lacks these offsets. After a restart they are asked again.
+    Lost,
 }
 
 /// Offsets for which another replica knows better than this one.
@@ -52,6 +55,8 @@ pub struct Damage {
     pub problem: String,
     /// They are sorted by their first offsets, and may overlap.
     pub(crate) holes: Vec<Hole>,
+    /// The markers with which other replicas have ended transactions among the lost offsets.
+    pub(crate) peer_markers: Vec<PeerMarker>,
 }
 
 impl Damage {
@@ -66,6 +71,7 @@ impl Damage {
             until: offsets.end,
             problem,
             holes: vec![Hole { offsets, kind: HoleKind::Suspect }],
+            peer_markers: Vec::new(),
         }
     }
 
@@ -124,6 +130,11 @@ impl Log {
         self.damage.as_ref().map_or(&[], |damage| &damage.holes)
     }
 
+    /// The offsets among which a gap is damage and not the cleaner's work.
+    pub(crate) fn missing_offsets(&self) -> Vec<Range<i64>> {
+        self.holes().iter().map(|hole| hole.offsets.clone()).collect()
+    }
+
     /// Whether recovery found that the log may end elsewhere than it did. Such a replica must not be elected.
     pub fn has_lost_records(&self) -> bool {
         self.has_lost_records
@@ -143,9 +154,6 @@ impl Log {
 
     /// Notes that the batches of a segment end at `offsets.start`, and that the next one has `offsets.end`.
     pub(crate) fn note_skipped_offsets(&mut self, offsets: Range<i64>, what: &str) {
-        if self.is_given_up(&offsets) {
-            return;
-        }
         let kind = if self.segments.contains_key(&offsets.end) { HoleKind::Gap } else { HoleKind::Missing };
         self.note_hole(offsets, kind, what);
     }
@@ -159,7 +167,7 @@ impl Log {
     pub(crate) fn add_hole(&mut self, hole: Hole, problem: String) {
         let from = self.base_of_segment(hole.offsets.start).min(hole.offsets.start);
         let until = self.segment_end(hole.offsets.end.saturating_sub(1).max(from));
-        self.add_damage(Damage { from, until, problem, holes: vec![hole] });
+        self.add_damage(Damage { from, until, problem, holes: vec![hole], peer_markers: Vec::new() });
     }
 
     pub(crate) fn add_damage(&mut self, new: Damage) {
@@ -207,7 +215,18 @@ impl Log {
         });
     }
 
-    pub(crate) fn retain_holes(&mut self, keep: impl FnMut(&mut Hole) -> bool) {
+    /// Replaces the holes among these offsets with the ranges that a rebuild has found on no replica.
+    pub(crate) fn replace_holes(&mut self, offsets: &Range<i64>, lost: &[Range<i64>], peer_markers: &[PeerMarker]) {
+        let Some(mut damage) = self.damage.clone() else { return };
+        damage.holes.retain(|hole| hole.offsets.start < offsets.start || hole.offsets.end > offsets.end);
+        damage.peer_markers.retain(|marker| !offsets.contains(&marker.offset));
+        damage.peer_markers.extend(peer_markers);
+        let holes = lost.iter().map(|offsets| Hole { offsets: offsets.clone(), kind: HoleKind::Lost }).collect();
+        damage.merge(Damage { holes, ..damage.clone() });
+        self.set_damage(Some(damage).filter(|damage| !damage.holes.is_empty()));
+    }
+
+    fn retain_holes(&mut self, keep: impl FnMut(&mut Hole) -> bool) {
         let Some(mut damage) = self.damage.clone() else { return };
         damage.holes.retain_mut(keep);
         self.set_damage(Some(damage).filter(|damage| !damage.holes.is_empty()));

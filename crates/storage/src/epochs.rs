@@ -103,6 +103,19 @@ impl LeaderEpochs {
         }
     }
 
+    /// Puts back an entry whose first batch is missing, in memory only, unless its neighbours contradict it.
+    pub(crate) fn restore(&mut self, entry: EpochEntry) {
+        let at = self.entries.partition_point(|known| known.epoch < entry.epoch);
+        let is_behind_previous = self.entries[..at].last().is_none_or(|known| known.start_offset < entry.start_offset);
+        let Some(next) =
+            self.entries.get(at).filter(|next| is_behind_previous && next.start_offset > entry.start_offset)
+        else {
+            return;
+        };
+        let replaced = at..at + usize::from(next.epoch == entry.epoch);
+        self.entries.splice(replaced, [entry]);
+    }
+
     /// Drops the entries that start at or beyond an offset, in memory only.
     pub(crate) fn forget_from(&mut self, offset: i64) {
         self.entries.retain(|e| e.start_offset < offset);

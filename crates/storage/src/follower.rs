@@ -1,8 +1,9 @@
 //! Appends batches that a leader has sent, after checking that they continue this log.
 
-use protocol::records::{BatchHeader, Batches, RecordError};
+use protocol::records::{Batch, BatchHeader, Batches, RecordError};
 use protocol::time::Now;
 
+use crate::placeholder::{empty_batch, is_placeholder, is_thinned};
 use crate::{AppendError, AppendInfo, Log, Payload, StorageError};
 
 impl Log {
@@ -17,6 +18,9 @@ impl Log {
     ) -> Result<Option<AppendInfo>, AppendError> {
         let records: Payload<'_> = records.into();
         let bytes = records.bytes();
+        if let Some(rest) = rest_of_placeholder(bytes, self.next_offset) {
+            return self.append_as_follower(&rest[..], epoch_max, now);
+        }
         let mut run: Vec<BatchHeader> = Vec::new();
         let mut run_len = 0;
         let mut expected = self.begin_within(bytes, now).map_err(AppendError::Storage)?.unwrap_or(self.next_offset);
@@ -103,12 +107,17 @@ impl Log {
         let is_explained = match rest.first_chunk().map(|offset| i64::from_be_bytes(*offset)) {
             Some(next_base) => next_base >= header.next_offset(),
             None if !is_first => return Ok(false),
-            None => {
-                let has_lost_records = header.records_count <= header.last_offset_delta;
-                self.may_be_compacted() || has_lost_records || (header.base_offset ^ expected).count_ones() > 1
-            }
+            None => self.may_be_compacted() || is_thinned(header) || (header.base_offset ^ expected).count_ones() > 1,
         };
         self.has_copied_gap |= is_explained;
         is_explained.then_some(true).ok_or(AppendError::Unexpected { expected, got: header.base_offset })
     }
+}
+
+/// A follower may end within the leader's placeholder, because it has records of it or has lost fewer offsets.
+fn rest_of_placeholder(bytes: &[u8], end: i64) -> Option<Vec<u8>> {
+    let batch = Batch::parse(bytes).ok().filter(|batch| is_placeholder(&batch.header))?;
+    let header = &batch.header;
+    let is_within = header.base_offset < end && end < header.next_offset() && batch.verify_crc().is_ok();
+    is_within.then(|| empty_batch(end..header.next_offset(), header.partition_leader_epoch))
 }

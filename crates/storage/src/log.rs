@@ -188,8 +188,6 @@ pub struct Log {
     pub(crate) active_aborts: ActiveAborts,
     pub(crate) cold_aborts: ColdAborts,
     pub(crate) damage: Option<Damage>,
-    /// See [`crate::losses`].
-    pub(crate) losses: Vec<Range<i64>>,
     pub(crate) scrub: ScrubState,
     pub(crate) has_lost_records: bool,
     /// Nothing explains why the log starts above 0; see [`Log::on_replica_start`].
@@ -681,7 +679,6 @@ impl Log {
             was_written: false,
             unwritten_aborts: Vec::new(),
             damage: None,
-            losses: Vec::new(),
             scrub: ScrubState::default(),
             has_lost_records: false,
             is_start_unconfirmed: false,

@@ -2,6 +2,7 @@
 //! last stable offset, and the `.snapshot` files that make both quick to load.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use protocol::codec::{decode_all, encode_all};
@@ -72,6 +73,11 @@ impl ProducerEntry {
     fn position(&self) -> (i16, Option<(i32, i64)>, Option<i64>) {
         let last = self.batches.back().map(|batch| (batch.last_sequence, batch.last_offset));
         (self.epoch, last, self.current_txn_first_offset)
+    }
+
+    /// The epoch and the offset of its last batch, which only grow.
+    fn progress(&self) -> (i16, Option<i64>) {
+        (self.epoch, self.batches.back().map(|batch| batch.last_offset))
     }
 
     pub fn last_sequence(&self) -> i32 {
@@ -272,6 +278,30 @@ impl ProducerStates {
             None => entry.current_txn_first_offset.is_none() && entry.last_timestamp < expired_before_ms,
         };
         self.entries.iter().all(|entry| is_in(other, entry)) && other.entries.iter().all(|entry| is_in(self, entry))
+    }
+
+    /// Whether later batches can have turned `earlier` into this state, although it may have missed those of `repaired`.
+    pub(crate) fn may_follow(&self, earlier: &ProducerStates, repaired: &Range<i64>, expired_before_ms: i64) -> bool {
+        let is_reached = |(id, entry): (&i64, &ProducerEntry)| match self.entries.get(id) {
+            Some(ours) => ours.progress() >= entry.progress(),
+            None => entry.last_timestamp < expired_before_ms,
+        };
+        let was_open = |(first, id): (&i64, &i64)| earlier.ongoing.get(first) == Some(id);
+        earlier.entries.iter().all(is_reached)
+            && self.ongoing.range(..earlier.end_offset).all(was_open)
+            && !earlier.ongoing.keys().any(|first| repaired.contains(first))
+    }
+
+    /// Takes the epochs and sequences that only `earlier` knows, because it was built while the lost batches existed.
+    pub(crate) fn adopt_lost_batches(&mut self, earlier: &ProducerStates, lost: &Range<i64>) {
+        for (id, theirs) in &earlier.entries {
+            let (ours, (_, last_offset)) = (self.entries.get(id), theirs.progress());
+            let is_ahead = ours.is_none_or(|ours| ours.progress() < theirs.progress());
+            if is_ahead && last_offset.is_none_or(|offset| lost.contains(&offset)) {
+                let current_txn_first_offset = ours.and_then(|ours| ours.current_txn_first_offset);
+                self.entries.insert(*id, ProducerEntry { current_txn_first_offset, ..theirs.clone() });
+            }
+        }
     }
 
     /// Adopts what a replay of the batches from `replayed_from` on has found. `before` is this state at the replay's end;

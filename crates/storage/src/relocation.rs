@@ -29,8 +29,7 @@ impl Log {
         if let Some(damage) = original.damage.clone() {
             self.add_damage(damage);
         }
-        self.set_losses(original.losses.clone()).map_err(|e| self.failed(e))?;
-        self.stale_producers = original.stale_producers.take();
+        original.stale_producers.take().into_iter().for_each(|repaired| self.note_stale_producers(repaired));
         self.sync_in_background().map_err(|e| self.failed(e))
     }
 

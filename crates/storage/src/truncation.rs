@@ -179,7 +179,6 @@ impl Log {
         self.unwritten_aborts.retain(|aborted| aborted.last_offset < end);
         self.next_offset = end;
         self.trim_damage();
-        self.set_losses(self.losses.clone())?;
         self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(end));
         self.recovery_point = self.recovery_point.min(end);
         self.flushing_upto = self.flushing_upto.min(end);
@@ -212,7 +211,6 @@ impl Log {
         self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(offset));
         (self.log_start, self.next_offset, self.recovery_point, self.flushing_upto) = (offset, offset, offset, offset);
         self.confirm_start()?;
-        self.set_losses(Vec::new())?;
         self.trim_damage();
         self.unwritten_aborts.clear();
         self.producers.clear(offset);

@@ -28,8 +28,8 @@ pub(super) struct RangeRepairs {
 struct Retry {
     due_ms: i64,
     failed_rounds: u32,
-    /// A replica did not answer in the last round, and may have the batches.
-    lacks_answer: bool,
+    /// In the last round a replica did not answer or the patch could not be written, so the batches may still come.
+    is_inconclusive: bool,
 }
 
 /// One attempt to get a range from any of the other replicas. It always waits for one response or for one patch.
@@ -46,7 +46,7 @@ struct Round {
     failures: Vec<String>,
     /// Another replica has records of the range that a rebuild could use.
     can_rebuild: bool,
-    lacks_answer: bool,
+    is_inconclusive: bool,
     /// Another replica has the very same bytes.
     is_confirmed: bool,
 }
@@ -63,7 +63,7 @@ impl RangeRepairs {
 
     /// A broker has come or gone, so a range that waits for one may be repaired now.
     pub fn hurry(&mut self) {
-        self.pending.values_mut().filter(|retry| retry.lacks_answer).for_each(|retry| retry.due_ms = 0);
+        self.pending.values_mut().filter(|retry| retry.is_inconclusive).for_each(|retry| retry.due_ms = 0);
         self.reschedule();
     }
 
@@ -106,9 +106,10 @@ impl Replicas {
             let found =
                 EventKind::RangeDamaged { topic, partition, first_offset, last_offset, file, position, problem };
             self.outcomes.push(Outcome::Event(found));
-            self.range_repairs
-                .pending
-                .insert((key, range.id()), Retry { due_ms: world.now.mono_ms, failed_rounds: 0, lacks_answer: false });
+            self.range_repairs.pending.insert(
+                (key, range.id()),
+                Retry { due_ms: world.now.mono_ms, failed_rounds: 0, is_inconclusive: false },
+            );
             if self.planted.serve_damaged_ranges {
                 replica.partition.log_mut().release_range(range.id());
             }
@@ -135,7 +136,7 @@ impl Replicas {
 
     /// Whether the log has damage that another replica may still repair, however long that takes.
     pub fn may_regain_records(&self, key: PartitionKey) -> bool {
-        let is_open = |retry: &Retry| retry.failed_rounds < QUIET_ROUNDS || retry.lacks_answer;
+        let is_open = |retry: &Retry| retry.failed_rounds < QUIET_ROUNDS || retry.is_inconclusive;
         let log = self.get(key).map(|partition| partition.log());
         log.is_some_and(|log| log.damage().is_some() || log.has_suspects()) || self.range_repairs.of(key).any(is_open)
     }
@@ -167,7 +168,7 @@ impl Replicas {
             is_patching: false,
             failures: Vec::new(),
             can_rebuild: false,
-            lacks_answer: false,
+            is_inconclusive: false,
             is_confirmed: false,
         };
         if round.range.bytes() > RANGE_BYTES_MAX {
@@ -192,7 +193,7 @@ impl Replicas {
     fn fetch_range(&mut self, round: Round, world: &World<'_>) {
         let wanted = (round.copy.fetch_offset(), round.range.bytes());
         if !self.fetch_for_repair(RepairId::Range, (round.key, round.source), wanted, world) {
-            return self.on_source_failed(Round { lacks_answer: true, ..round }, "is down", world);
+            return self.on_source_failed(Round { is_inconclusive: true, ..round }, "is down", world);
         }
         self.range_repairs.round = Some(round);
         self.range_repairs.reschedule();
@@ -209,7 +210,7 @@ impl Replicas {
         let Some(log) = self.log_of_round(&round) else { return self.range_repairs.reschedule() };
         let Response { batches, report, .. } = match response {
             Ok(response) => response,
-            Err(why) => return self.on_source_failed(Round { lacks_answer: true, ..round }, &why, world),
+            Err(why) => return self.on_source_failed(Round { is_inconclusive: true, ..round }, &why, world),
         };
         let (offset, end) = (round.copy.fetch_offset(), round.range.to.offset);
         let why = match (report, round.copy.extend(&round.range, &batches)) {
@@ -262,7 +263,7 @@ impl Replicas {
             PatchResult::Failed(error, _) => {
                 round.failures.push(format!("the repair cannot be written: {error}"));
                 self.failures.push(StorageError { path, error });
-                self.on_round_failed(&Round { can_rebuild: false, ..round }, world);
+                self.on_round_failed(&Round { can_rebuild: false, is_inconclusive: true, ..round }, world);
             }
             PatchResult::Outdated | PatchResult::Repaired(_) => self.check_again(key, range),
         }
@@ -296,7 +297,7 @@ impl Replicas {
         self.scrub.status.ranges_repaired += 1;
         self.remove_range(*key, range.id());
         if let Some(partition) = self.get_mut(*key) {
-            partition.log_mut().note_stale_producers(range.from.offset..range.to.offset);
+            partition.log_mut().on_patched(range, &round.copy);
             self.on_records_restored(*key, false, world);
         }
     }
@@ -323,7 +324,7 @@ impl Replicas {
         let is_sole = replica.partition.state().replicas.len() == 1;
         let was_reported = retry.failed_rounds >= QUIET_ROUNDS;
         retry.due_ms = world.now.mono_ms + backoff_ms(retry.failed_rounds);
-        retry.lacks_answer = round.lacks_answer;
+        retry.is_inconclusive = round.is_inconclusive;
         retry.failed_rounds = retry.failed_rounds.saturating_add(if is_sole { QUIET_ROUNDS } else { 1 });
         let is_hopeless = retry.failed_rounds >= QUIET_ROUNDS;
         self.range_repairs.reschedule();
@@ -354,7 +355,7 @@ impl Replicas {
             log.give_up_range(range);
             return self.check_damage(key, world);
         }
-        if is_hopeless && !round.lacks_answer {
+        if is_hopeless && !round.is_inconclusive {
             log.declare_unrepairable(range.from.offset..range.to.offset);
         }
         if is_hopeless && !was_reported {

@@ -10,6 +10,7 @@ use std::io;
 use std::ops::Range;
 
 use chronicle::EventKind;
+use protocol::records::ControlRecordType;
 use protocol::time::Now;
 use replication::PartitionKey;
 use storage::Log;
@@ -124,6 +125,9 @@ impl Replicas {
             self.scrub.add_suspect(key);
         }
         log.trim_damage();
+        if log.has_stale_producers() {
+            self.replays.add(key, world.now);
+        }
         self.update_damage_report(key);
         let Some(replica) = self.get(key).filter(|_| !self.repairs.all.contains_key(&key)) else { return };
         let Some(damage) = replica.log().damage() else { return };
@@ -361,30 +365,19 @@ impl Replicas {
     fn swap_in_rebuild(&mut self, key: PartitionKey, world: &World<'_>) {
         let (repair, replica) = (self.repairs.get(key), self.all.get_mut(&key).expect("the caller has checked it"));
         let work = repair.work.take().expect("the caller has put it back");
-        let (offsets, topic, partition) = (work.offsets(), replica.partition.topic.clone(), key.1);
-        let is_changed = match replica.partition.swap_in_rebuild(&work, world.now) {
+        let (offsets, topic) = (work.offsets(), replica.partition.topic.clone());
+        let is_changed = match replica.partition.swap_in_rebuild(&work, repair.deleted_end, world.now) {
             Ok(is_changed) => is_changed,
             Err(error) => {
                 self.failures.push(error);
                 return self.repairs.restart(key, world.now.mono_ms + BACKOFF_MIN_MS);
             }
         };
-        for lost in work.lost_offsets().iter().filter(|lost| lost.end > repair.deleted_end) {
-            let (first_offset, last_offset) = (lost.start.max(repair.deleted_end), lost.end - 1);
-            tracing::error!(
-                topic,
-                partition,
-                first_offset,
-                last_offset,
-                "no replica has these offsets, so their records are lost unless compaction had removed them; readers now skip them"
-            );
-            let event = EventKind::RecordsLost { topic: topic.clone(), partition, first_offset, last_offset };
-            self.outcomes.push(Outcome::Event(event));
-            self.scrub.status.ranges_lost += 1;
-            repair.has_lost_records = true;
-        }
-        let (first_offset, last_offset) = (offsets.start, offsets.end - 1);
+        // After any other pass with lost offsets, the log still has their holes.
+        let is_pending = !work.is_giving_up() && replica.partition.log().damage().is_some_and(|d| d.overlaps(&offsets));
+        let (partition, first_offset, last_offset) = (key.1, offsets.start, offsets.end - 1);
         match is_changed {
+            _ if is_pending => {}
             true => tracing::warn!(
                 topic,
                 partition,
@@ -399,12 +392,45 @@ impl Replicas {
         let before = repair.rebuilt.take().unwrap_or(offsets.clone());
         repair.rebuilt = Some(before.start.min(offsets.start)..before.end.max(offsets.end));
         (repair.failures, repair.scope.cancelled_end) = (0, 0);
+        if work.is_giving_up() {
+            self.report_losses(key, &topic, &work);
+        }
         self.repairs.restart(key, world.now.mono_ms);
         self.touched.push(key);
         self.update_damage_report(key);
+        self.replays.add(key, world.now);
         if is_changed {
             self.restart_move(key, world);
             self.on_records_restored(key, true, world);
+        }
+    }
+
+    fn report_losses(&mut self, key: PartitionKey, topic: &str, work: &Rebuild) {
+        let (repair, partition) = (self.repairs.get(key), key.1);
+        for lost in work.lost_offsets().iter().filter(|lost| lost.end > repair.deleted_end) {
+            let (first_offset, last_offset) = (lost.start.max(repair.deleted_end), lost.end - 1);
+            tracing::error!(
+                topic,
+                partition,
+                first_offset,
+                last_offset,
+                "no replica has these offsets, so their records are lost unless compaction had removed them; readers now skip them"
+            );
+            let event = EventKind::RecordsLost { topic: topic.to_owned(), partition, first_offset, last_offset };
+            self.outcomes.push(Outcome::Event(event));
+            self.scrub.status.ranges_lost += 1;
+            repair.has_lost_records = true;
+        }
+        for (producer_id, first_offset, kind) in work.decided_transactions() {
+            let outcome = if kind == ControlRecordType::Abort { "aborted" } else { "committed" };
+            tracing::warn!(
+                topic,
+                partition,
+                producer_id,
+                first_offset,
+                outcome,
+                "the marker of a transaction was among the lost offsets; the broker has written a new one"
+            );
         }
     }
 
@@ -424,6 +450,7 @@ impl Replicas {
     /// Has everything that was built from the damaged bytes built again.
     pub(super) fn on_records_restored(&mut self, key: PartitionKey, is_rebuilt: bool, world: &World<'_>) {
         self.replays.add(key, world.now);
+        self.replays.hurry(world.now);
         self.outcomes.push(Outcome::RecordsRestored { key, is_rebuilt });
     }
 }

@@ -31,8 +31,9 @@ impl Replays {
     }
 
     pub fn add(&mut self, key: PartitionKey, now: Now) {
-        self.stale.insert(key);
-        self.hurry(now);
+        if self.stale.insert(key) {
+            self.hurry(now);
+        }
     }
 
     pub fn hurry(&mut self, now: Now) {

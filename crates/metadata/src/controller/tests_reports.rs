@@ -159,6 +159,20 @@ fn a_reassignment_keeps_the_undamaged_replica_until_its_broker_is_unregistered()
 }
 
 #[test]
+fn a_cancellation_waits_while_a_new_replica_has_the_only_intact_copy() {
+    let (mut cluster, [old]) = with_topic(true, "1");
+    let others: Vec<i32> = cluster.committed.brokers.keys().copied().filter(|id| *id != old).collect();
+    cluster.reassign("t", Some(&others));
+    cluster.alter_isr("t", &[old, others[0]]);
+    cluster.impair(old, Some(DamagedRanges));
+    assert_eq!(cluster.reassign("t", None), ErrorCode::InvalidReplicaAssignment);
+    cluster.reassign("t", Some(&[old]));
+    assert!(cluster.partition("t").isr.contains(&others[0]));
+    cluster.impair(old, None);
+    assert_eq!(cluster.partition("t").replicas, [old]);
+}
+
+#[test]
 fn a_reassignment_completes_if_one_remaining_replica_is_undamaged() {
     let (mut cluster, [damaged, undamaged, _]) = with_topic(true, "1");
     cluster.impair(damaged, Some(DamagedLog));

@@ -111,7 +111,7 @@ impl Log {
                 cache: self.cold_aborts.cache.get_or_init(Arc::default).clone(),
             },
             unwritten: self.unwritten_aborts.clone(),
-            unrepairable: unrepairable.map(|(_, range)| range).chain(&self.losses).cloned().collect(),
+            unrepairable: unrepairable.map(|(_, range)| range.clone()).collect(),
             ..AbortSearch::default()
         }
     }

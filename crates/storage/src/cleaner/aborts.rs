@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use protocol::records::{Batch, ControlRecordType, RecordError, Scratch};
@@ -54,9 +53,6 @@ impl CleanWork {
                 let (producer_id, last_offset) = (header.producer_id, header.last_offset());
                 if header.is_control() {
                     let kind = marker_type(scanner.bytes_at(at, header.size())?).map_err(|_| damaged())?;
-                    if let Some(first_offset) = first_offsets.get(&producer_id) {
-                        self.check_no_loss_in(*first_offset..last_offset)?;
-                    }
                     let after = last_markers.insert(producer_id, last_offset).unwrap_or(-1);
                     if let (Some(first_offset), Some(ControlRecordType::Abort)) =
                         (first_offsets.remove(&producer_id), kind)
@@ -80,19 +76,6 @@ impl CleanWork {
             throttle(at - u64::from(source.from));
         }
         Ok(UncommittedTransactions { aborted, undecided: first_offsets })
-    }
-
-    /// The marker at the end of these offsets may belong to a later transaction if the first one's marker is lost.
-    fn check_no_loss_in(&self, transaction: Range<i64>) -> io::Result<()> {
-        match self.losses.iter().find(|lost| lost.start < transaction.end && transaction.start < lost.end) {
-            Some(lost) => Err(io::Error::other(format!(
-                "the transaction at offset {} may have had its marker among the lost offsets {} to {}; see docs/repair.md",
-                transaction.start,
-                lost.start,
-                lost.end - 1
-            ))),
-            None => Ok(()),
-        }
     }
 }
 

@@ -9,6 +9,7 @@ use protocol::records::{
 
 use super::map::OffsetMap;
 use super::transactions::Transactions;
+use crate::placeholder::is_placeholder;
 use crate::txn_index::AbortedTxn;
 
 /// A producer's last batch. It must be retained, or the producer's next batch would be out of
@@ -65,7 +66,9 @@ impl PassParams {
         } else {
             (transactions.on_data(header), false)
         };
-        let must_retain = self.is_last_of_producer(header) || header.next_offset() == self.upper_bound;
+        // Without its placeholder, a loss would look like compaction to a replica that has the records again.
+        let marks_loss = is_placeholder(header) && !header.is_control();
+        let must_retain = self.is_last_of_producer(header) || header.next_offset() == self.upper_bound || marks_loss;
         if discards && !must_retain {
             return Ok(result);
         }

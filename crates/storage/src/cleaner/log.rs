@@ -141,7 +141,6 @@ impl Log {
             first_dirty: range.first_dirty,
             sources: sources.map(|(_, segment)| source(segment)).collect(),
             later: self.segments.range(range.first_uncleanable..).map(|(_, segment)| source(segment)).collect(),
-            losses: self.losses.clone(),
             cancelled,
             has_swapped: false,
             stats: super::CleanStats::default(),

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -85,8 +84,6 @@ pub struct CleanWork {
     pub(super) sources: Vec<Source>,
     /// The later segments, which may hold the markers of transactions that began earlier.
     pub(super) later: Vec<Source>,
-    /// See [`crate::losses`].
-    pub(super) losses: Vec<Range<i64>>,
     pub(super) cancelled: Arc<AtomicBool>,
     /// Files were renamed since the directory was last synced.
     pub(super) has_swapped: bool,

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use protocol::records::{Batch, BatchHeader, ControlRecordType, Record, RecordError, Scratch};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use crate::placeholder::{is_placeholder, is_thinned};
+
 /// A digest ends after this many fingerprints, even within a batch.
 pub(super) const FINGERPRINTS_MAX: usize = 32 << 10;
 /// A digest ends with the batch in which its keys and values reach this size after decompression.
@@ -146,13 +148,15 @@ impl DigestBuilder {
         }
         self.expected_offset = header.next_offset();
         self.digest.bytes += batch.bytes.len() as u64;
-        self.digest.was_cleaned |= is_rewritten_by_cleaner(header);
+        // Only a cleaner sets a delete horizon.
+        self.digest.was_cleaned |= header.delete_horizon_ms().is_some() || is_thinned(header);
         if self.is_full() || header.last_offset() < self.digest.next_offset {
             return Ok(());
         }
         let is_aborted = self.track_transactions(batch, scratch)?;
         let mut next_offset = header.next_offset();
         match self.granularity {
+            _ if is_placeholder(header) => {}
             Granularity::Batch if next_offset <= self.until => {
                 self.digest.fingerprints.push(batch_fingerprint(header, is_aborted));
             }
@@ -209,11 +213,6 @@ impl DigestBuilder {
         }
         Ok(batch.header.next_offset())
     }
-}
-
-/// Only a cleaner sets a delete horizon or leaves a batch with fewer records than offsets.
-fn is_rewritten_by_cleaner(header: &BatchHeader) -> bool {
-    header.delete_horizon_ms().is_some() || i64::from(header.records_count) < header.next_offset() - header.base_offset
 }
 
 fn batch_fingerprint(header: &BatchHeader, is_aborted: bool) -> Fingerprint {

@@ -9,6 +9,7 @@ use protocol::records::Batch;
 use super::cursor::{BatchCursor, IntactBatch};
 use crate::damage::{Hole, HoleKind};
 use crate::disk::{DiskRef, OpenMode};
+use crate::placeholder::is_placeholder;
 
 #[derive(Clone)]
 pub(super) struct OldSegment {
@@ -58,6 +59,10 @@ impl OldSegments {
             if let Some((offsets, kind)) = skipped {
                 self.add_hole(offsets.start.max(self.log_start)..offsets.end, kind);
             }
+            // Another replica may have the records again.
+            if let Some(found) = found.filter(|found| is_placeholder(&found.header)) {
+                self.add_hole(found.first_offset..found.header.next_offset(), HoleKind::Lost);
+            }
             match found {
                 Some(found) if found.first_offset >= floor => return Ok(Some(found)),
                 Some(found) => {
@@ -98,7 +103,39 @@ impl OldSegments {
         self.holes.iter().filter(|hole| hole.overlaps(offsets))
     }
 
+    /// The parts of a gap that no replica has, in order.
+    pub fn lost_in(&self, gap: Range<i64>) -> Vec<Range<i64>> {
+        let holes = self.holes_in(&gap).map(|hole| hole.offsets.start.max(gap.start)..hole.offsets.end.min(gap.end));
+        joined(holes.collect())
+    }
+
+    /// A hole about which the other replicas have not been asked.
+    pub fn new_damage(&self) -> Option<Range<i64>> {
+        self.holes.iter().find(|hole| hole.kind != HoleKind::Lost).map(|hole| hole.offsets.clone())
+    }
+
+    /// The base offset of the first segment.
+    pub fn first_offset(&self) -> i64 {
+        self.segments.first().map_or(i64::MAX, |segment| segment.offsets.start)
+    }
+
+    /// The first search begins with the segment that holds this offset.
+    pub fn skip_to(&mut self, offset: i64) {
+        self.current = self.segments.partition_point(|segment| segment.offsets.end <= offset);
+    }
+
     pub fn has_hole_in(&self, offsets: Range<i64>) -> bool {
         self.holes_in(&offsets).next().is_some()
     }
+}
+
+/// Sorts the ranges, and joins those that overlap.
+pub(super) fn joined(mut ranges: Vec<Range<i64>>) -> Vec<Range<i64>> {
+    ranges.sort_by_key(|range| range.start);
+    ranges.dedup_by(|later, earlier| {
+        let overlaps = later.start < earlier.end;
+        earlier.end = if overlaps { earlier.end.max(later.end) } else { earlier.end };
+        overlaps
+    });
+    ranges
 }

@@ -1,12 +1,14 @@
 //! Replaces damaged segments: a [`Rebuild`] writes new ones beside them, from the other replicas, the old segments and the
 //! quarantine, and the log swaps them in once they are complete (docs/repair.md). Until then the log is unchanged.
 //!
-//! This file plans a rebuild and does the swap, and reads nothing. `work.rs` has the rules of the merge, and `source.rs` is
-//! the other replica's side.
+//! This file plans a rebuild and does the swap, and reads nothing. `work.rs` has the rules of the merge, `source.rs` is
+//! the other replica's side, and `give_up.rs` handles the offsets that no replica has.
 
 mod compacted;
 mod cursor;
+mod give_up;
 mod local;
+mod lost_markers;
 mod output;
 mod replay;
 mod source;
@@ -22,18 +24,19 @@ use std::sync::Arc;
 use protocol::time::Now;
 
 pub(crate) use cursor::BatchCursor;
+pub(crate) use lost_markers::PeerMarker;
+pub(crate) use replay::REPLAY_FILE;
 pub use replay::{ProducerReplay, ReplayStep};
-pub(crate) use source::cursor_near;
 pub use source::{SourceAnswer, SourceRead, SourceReport};
 pub use work::{Rebuild, RebuildInput, RebuildStep, STEP_BYTES};
 
 use crate::Log;
-use crate::damage::HoleKind;
+use crate::damage::{Hole, HoleKind};
 use crate::disposal::{self, Deletion, SideFiles};
 use crate::log::StorageError;
 use crate::quarantine::{Entry, Reason};
 use crate::segment::{REBUILT, Segment, TimeSource};
-use local::{OldSegment, OldSegments};
+use local::{OldSegment, OldSegments, joined};
 use output::{NewSegment, Output};
 use strays::Strays;
 
@@ -58,9 +61,13 @@ impl Log {
         now: Now,
     ) -> Result<Option<Box<Rebuild>>, StorageError> {
         self.trim_damage();
-        let (is_compacted, spans) = (scope.is_compacted || self.is_compacted(), self.damaged_spans());
+        let spans = self.spans_of(self.holes().iter().filter(|hole| hole.kind != HoleKind::Lost));
+        if spans.is_empty() {
+            return Ok(self.begin_giving_up(now));
+        }
+        let is_compacted = scope.is_compacted || self.is_compacted();
         let span = if is_compacted { spans.last() } else { spans.get(scope.turn % spans.len().max(1)) };
-        let Some(mut offsets) = span.cloned() else { return Ok(None) };
+        let mut offsets = span.expect("there is one").clone();
         if offsets.end > self.active().base_offset {
             self.roll(self.next_offset, now)?;
             offsets.end = self.next_offset;
@@ -77,35 +84,48 @@ impl Log {
         Ok(Some(Box::new(self.plan_rebuild(offsets, RebuildScope { is_compacted, ..scope }, quarantine, now))))
     }
 
-    /// The offsets of the segments that the holes lie in. A gap between two segments concerns neither of them.
-    fn damaged_spans(&self) -> Vec<Range<i64>> {
-        let span = |hole: &crate::damage::Hole| {
+    /// All holes are lost offsets. The pass waits for the roll that has followed their discovery.
+    fn begin_giving_up(&mut self, now: Now) -> Option<Box<Rebuild>> {
+        let offsets = self.spans_of(self.holes().iter()).into_iter().next()?;
+        if self.first_unsealed() < self.active().base_offset {
+            return None;
+        }
+        if offsets.end > self.first_unsealed() {
+            self.widen_damage(offsets);
+            return None;
+        }
+        self.cancel_cleaning();
+        let mut rebuild = self.plan_rebuild(offsets.clone(), RebuildScope::default(), &[], now);
+        rebuild.marker_search = Some(Box::new(self.lost_marker_search(offsets)));
+        Some(Box::new(rebuild))
+    }
+
+    /// The offsets of the segments that these holes lie in. A gap between two segments concerns neither of them.
+    fn spans_of<'a>(&self, holes: impl Iterator<Item = &'a Hole>) -> Vec<Range<i64>> {
+        let span = |hole: &Hole| {
             let Range { start, end } = hole.offsets;
             let base = if hole.kind == HoleKind::Gap { start } else { self.base_of_segment(start).min(start) };
             base..self.segment_end(end - 1)
         };
-        let mut spans: Vec<Range<i64>> = self.holes().iter().map(span).collect();
-        spans.sort_by_key(|span| span.start);
-        spans.dedup_by(|later, earlier| {
-            let overlaps = later.start < earlier.end;
-            earlier.end = if overlaps { earlier.end.max(later.end) } else { earlier.end };
-            overlaps
-        });
-        spans
+        joined(holes.map(span).collect())
     }
 
-    fn plan_rebuild(&self, offsets: Range<i64>, scope: RebuildScope, quarantine: &[Entry], now: Now) -> Rebuild {
-        let old = self.segments.range(offsets.clone()).map(|(base, segment)| OldSegment {
+    fn old_segments(&self, offsets: Range<i64>) -> OldSegments {
+        let old = self.segments.range(offsets).map(|(base, segment)| OldSegment {
             offsets: *base..self.segment_end(*base),
             path: segment.path().to_owned(),
             size: u64::from(segment.size),
             deleted_bytes: 0,
             kept_bytes: 0,
         });
-        let old: Vec<OldSegment> = old.collect();
+        OldSegments::new(self.disk.clone(), old.collect(), self.holes().to_vec(), self.log_start)
+    }
+
+    fn plan_rebuild(&self, offsets: Range<i64>, scope: RebuildScope, quarantine: &[Entry], now: Now) -> Rebuild {
+        let old = self.old_segments(offsets.clone());
         let epochs = self.epochs.entries().to_vec();
         let mut strays = Strays::new(self.disk.clone(), quarantine, epochs.clone());
-        for (offsets, old) in old.iter().map(|old| (old.offsets.clone(), old)) {
+        for (offsets, old) in old.segments.iter().map(|old| (old.offsets.clone(), old)) {
             if self.holes().iter().any(|hole| hole.kind == HoleKind::Suspect && hole.offsets.start == offsets.start) {
                 strays.add(old.path.clone(), old.size, offsets.start..self.next_offset);
             }
@@ -113,7 +133,7 @@ impl Log {
         // The log may start in the middle of its first batch.
         let is_first = offsets.start <= self.first_segment_base() && offsets.start <= self.log_start;
         let floor = if is_first { 0 } else { offsets.start };
-        let bases = old.iter().map(|old| old.offsets.start).collect();
+        let bases = old.segments.iter().map(|old| old.offsets.start).collect();
         Rebuild {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
@@ -126,12 +146,14 @@ impl Log {
             first_uncancelled: None,
             epochs,
             has_other_epochs: false,
-            old: OldSegments::new(self.disk.clone(), old, self.holes().to_vec(), self.log_start),
+            old,
             strays,
             output: Output::new(self.disk.clone(), &self.dir, &self.config, bases, (offsets.start, floor)),
             offsets,
             input: RebuildInput::Local,
             lost: Vec::new(),
+            peer_markers: Vec::new(),
+            marker_search: None,
             template: self.quarantine_template(Reason::Damaged, now),
             quarantined: Vec::new(),
         }
@@ -156,7 +178,12 @@ impl Log {
         assert!(self.is_rebuilt_by(rebuild), "{}: the rebuild is outdated", self.dir.display());
         // After such a failure the files no longer match this value.
         let failed = |error| io::Error::new(io::ErrorKind::InvalidData, format!("a rebuild did not finish: {error}"));
-        self.replace_rebuilt_segments(rebuild, now).map_err(|error| self.failed(failed(error)))
+        let is_changed = self.replace_rebuilt_segments(rebuild, now).map_err(|error| self.failed(failed(error)))?;
+        if !rebuild.is_giving_up() && !rebuild.lost.is_empty() {
+            // The snapshot at this roll keeps what the producer state knows about the lost batches.
+            self.roll(self.next_offset, now)?;
+        }
+        Ok(is_changed)
     }
 
     fn replace_rebuilt_segments(&mut self, rebuild: &Rebuild, now: Now) -> io::Result<bool> {
@@ -182,19 +209,14 @@ impl Log {
         if rebuild.has_other_epochs {
             self.epochs.splice(offsets.start..rebuild.output.end, &rebuild.output.epochs)?;
         }
-        if offsets.start <= self.log_start {
+        let lost = if rebuild.is_giving_up() { &[][..] } else { &rebuild.lost };
+        if offsets.start <= self.log_start && lost.first().is_none_or(|lost| lost.start > self.log_start) {
             self.start_at_first_segment()?;
         }
         self.disk.sync_dir_later(&self.dir)?;
-        self.retain_holes(|hole| hole.offsets.start < offsets.start || hole.offsets.end > offsets.end);
-        // A rebuild asks for the gaps of a compacted log only where they are holes.
-        let is_settled =
-            |lost: &Range<i64>| !rebuild.is_compacted && offsets.start <= lost.start && lost.end <= offsets.end;
-        self.set_losses(self.losses.iter().filter(|lost| !is_settled(lost)).chain(&rebuild.lost).cloned().collect())?;
-        // If batches are lost for good, the state that was built while they existed is better than a new one.
-        if is_changed && rebuild.lost.is_empty() {
-            self.note_stale_producers(offsets.clone());
-        }
+        // A crash may have ended an earlier rebuild between its swap and this point.
+        self.note_stale_producers(offsets.clone());
+        self.replace_holes(offsets, lost, &rebuild.peer_markers);
         self.check();
         Ok(is_changed)
     }
@@ -208,6 +230,10 @@ impl Log {
             segment.modified_ms = old.modified_ms;
             self.disk.set_modified_later(segment.path(), old.modified_ms)?;
             old.close_later()?;
+        } else if let Some((_, next)) = self.segments.range_mut(new.base..).next() {
+            // Placeholders have no timestamps, and must not keep retention from the later segments.
+            segment.modified_ms = next.modified_ms.min(next.latest_ms());
+            self.disk.set_modified_later(segment.path(), segment.modified_ms)?;
         }
         self.segments.insert(new.base, segment);
         Ok(())

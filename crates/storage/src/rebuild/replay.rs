@@ -2,7 +2,8 @@
 //! may have built them from the damaged bytes.
 //!
 //! A worker replays the batches from the last snapshot before the repaired offsets, while the log stays in service. It stops
-//! at the first later snapshot that agrees with it, because everything behind that one was built from a correct state.
+//! at the first later snapshot that agrees with it, unless the log's present state shows traces of the damage: a verification
+//! builds that state from the batches alone.
 
 use std::io;
 use std::ops::Range;
@@ -14,11 +15,16 @@ use protocol::time::Now;
 use super::STEP_BYTES;
 use crate::Log;
 use crate::disk::{DiskRef, OpenMode};
+use crate::disposal::SideFiles;
 use crate::log::StorageError;
+use crate::placeholder::is_placeholder;
 use crate::producers::ProducerStates;
 use crate::scan::Scanner;
 use crate::segment::file_name;
 use crate::txn_index::{self, AbortedTxn};
+
+/// This file has the first repaired offset and the one after the last until the replay ends. Apache Kafka ignores it.
+pub(crate) const REPLAY_FILE: &str = "zwirn-pending-replay";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplayStep {
@@ -42,7 +48,7 @@ struct Target {
     is_written: bool,
     /// The base offset of the next segment, unless this is the active one.
     next_base: Option<i64>,
-    /// The log's state at the end of the active segment.
+    /// The log's present state. Only the step that reaches the end of the segment has it.
     live: Option<ProducerStates>,
 }
 
@@ -55,9 +61,13 @@ pub struct ProducerReplay {
     starts: Vec<i64>,
     /// The offset at which it has begun.
     start: i64,
+    log_start: i64,
     /// Producers whose last batch is older than this have expired.
     expired_before_ms: i64,
-    losses: Vec<Range<i64>>,
+    /// The offsets from the first placeholder that the replay has passed to the last one.
+    lost: Option<Range<i64>>,
+    /// The offset at which the last gap between two batches ends.
+    gap_end: i64,
     states: ProducerStates,
     /// The aborted transactions whose markers lie in the target.
     aborts: Vec<AbortedTxn>,
@@ -66,10 +76,28 @@ pub struct ProducerReplay {
 }
 
 impl Log {
-    pub fn note_stale_producers(&mut self, repaired: Range<i64>) {
+    pub(crate) fn note_stale_producers(&mut self, repaired: Range<i64>) {
         let known = self.stale_producers.take().unwrap_or(repaired.clone());
-        self.stale_producers = Some(known.start.min(repaired.start)..known.end.max(repaired.end));
+        let stale = known.start.min(repaired.start)..known.end.max(repaired.end);
+        // A disk that cannot take this file reports that with its next write.
+        let _ = self.disk.replace_later(&self.dir.join(REPLAY_FILE), format!("{} {}\n", stale.start, stale.end).into());
+        (self.stale_producers, self.dir_is_dirty) = (Some(stale), true);
         self.cancel_cleaning();
+    }
+
+    /// Reads the file that an earlier process left. If it is unreadable, the replay covers the whole log.
+    pub(crate) fn load_pending_replay(&mut self) {
+        let parse = |bytes: Vec<u8>| {
+            let (start, end) = std::str::from_utf8(&bytes).ok()?.trim().split_once(' ')?;
+            Some(start.parse().ok()?..end.parse().ok()?)
+        };
+        let stale = self.disk.read_head(&self.dir.join(REPLAY_FILE), 64).ok().and_then(parse);
+        self.stale_producers = stale.or(Some(0..i64::MAX));
+    }
+
+    fn end_replay(&mut self) {
+        self.stale_producers = None;
+        let _ = self.disk.remove_side_file_later(&self.dir.join(REPLAY_FILE));
     }
 
     /// Whether the producer state may lack what repaired batches say.
@@ -80,7 +108,7 @@ impl Log {
     /// Returns `None` while the replay would meet known damage.
     pub fn begin_replay(&self, now: Now) -> Option<Box<ProducerReplay>> {
         let repaired = self.stale_producers.clone()?;
-        let first = self.base_of_segment(repaired.start);
+        let first = self.base_of_segment(repaired.start.max(self.first_segment_base()));
         if self.damage.is_some() || self.has_suspects() || self.withholds_ranges_from(first) {
             return None;
         }
@@ -91,8 +119,10 @@ impl Log {
             repaired,
             starts: self.segments.range(..=first).map(|(base, _)| *base).collect(),
             start: first,
+            log_start: self.log_start,
             expired_before_ms: now.wall_ms.saturating_sub(self.config.producer_expiration_ms),
-            losses: self.losses.clone(),
+            lost: None,
+            gap_end: 0,
             states: ProducerStates::default(),
             aborts: Vec::new(),
             target: Target::default(),
@@ -111,21 +141,20 @@ impl Log {
                 let Some(segment) = self.segments.get(&base) else { return Ok(false) };
                 let next_base = Some(self.segment_end(base)).filter(|next| *next < i64::MAX);
                 let size = u64::from(segment.size);
-                let is_last_step = next_base.is_none() && size.saturating_sub(replay.at) <= STEP_BYTES;
+                let is_last_step = size.saturating_sub(replay.at) <= STEP_BYTES;
                 let is_written = base < self.first_unsealed() || !self.has_queued_writes();
                 replay.target =
                     Target { base, size, is_written, next_base, live: is_last_step.then(|| self.producers.clone()) };
                 return Ok(true);
             }
             ReplayStep::Damaged(base) => self.note_damage(base, "cannot be replayed"),
-            ReplayStep::Unneeded => self.stale_producers = None,
-            ReplayStep::Complete => self.install_replay(replay)?,
+            ReplayStep::Unneeded => self.end_replay(),
+            ReplayStep::Complete => self.install_replay(replay).map(|()| self.end_replay())?,
         }
         Ok(false)
     }
 
     fn install_replay(&mut self, replay: &ProducerReplay) -> Result<(), StorageError> {
-        self.stale_producers = None;
         let Some(before) = &replay.target.live else { return Ok(()) };
         if self.active().base_offset == replay.target.base {
             self.active_aborts.list.retain(|aborted| aborted.last_offset >= replay.states.end_offset);
@@ -168,16 +197,23 @@ impl ProducerReplay {
         let (mut scanner, stop_at) = (Scanner::new(file, size), size.min(self.at + STEP_BYTES));
         while self.at < stop_at {
             let header = scanner.header_at(self.at)?.filter(|header| header.next_offset() > self.states.end_offset);
-            let Some(header) = header else { return Ok(ReplayStep::Damaged(base)) };
-            if !scanner.has_valid_checksum(self.at, &header)? {
-                return Ok(ReplayStep::Damaged(base));
+            let header = match header {
+                Some(header) if scanner.has_valid_checksum(self.at, &header)? => header,
+                // Nothing repairs the batches below the log start.
+                _ => match scanner.next_intact(self.at + 1)?.filter(|(_, next)| next.base_offset <= self.log_start) {
+                    Some((at, _)) => {
+                        self.at = at;
+                        continue;
+                    }
+                    None => return Ok(ReplayStep::Damaged(base)),
+                },
+            };
+            if header.base_offset > self.states.end_offset {
+                self.gap_end = header.base_offset;
             }
-            // A marker that every replica has lost would leave its transaction open.
-            let is_gap = header.base_offset > self.states.end_offset.max(self.repaired.end) && !header.is_old();
-            let is_loss =
-                self.losses.iter().any(|lost| lost.start < header.base_offset && lost.end >= self.states.end_offset);
-            if (is_gap || is_loss) && self.states.open_transactions().next().is_some() {
-                return Ok(ReplayStep::Unneeded);
+            if is_placeholder(&header) {
+                self.lost =
+                    Some(self.lost.as_ref().map_or(header.base_offset, |lost| lost.start)..header.next_offset());
             }
             let marker =
                 if header.is_control() { Log::marker_of(scanner.bytes_at(self.at, header.size())?) } else { None };
@@ -188,8 +224,11 @@ impl ProducerReplay {
         match next_base {
             _ if self.at < size => Ok(ReplayStep::Advanced),
             Some(next_base) => self.finish_segment(next_base),
-            None if self.target.live.is_some() => Ok(ReplayStep::Complete),
-            None => Ok(ReplayStep::Advanced),
+            None => {
+                let Some(live) = self.target.live.clone() else { return Ok(ReplayStep::Advanced) };
+                self.adopt_lost_batches(&live);
+                Ok(ReplayStep::Complete)
+            }
         }
     }
 
@@ -206,17 +245,27 @@ impl ProducerReplay {
         (self.start, self.target.base) = (self.states.end_offset, self.states.end_offset);
     }
 
+    /// `earlier` may have been built from batches that no longer exist.
+    fn adopt_lost_batches(&mut self, earlier: &ProducerStates) {
+        self.lost.iter().for_each(|lost| self.states.adopt_lost_batches(earlier, lost));
+        // A compacted log can lose a marker unnoticed.
+        for (id, _) in earlier.entries().iter().filter(|(_, entry)| entry.current_txn_first_offset.is_none()) {
+            self.states.end_without_marker(*id, |first| first < self.gap_end);
+        }
+    }
+
     fn finish_segment(&mut self, next_base: i64) -> io::Result<ReplayStep> {
         let index = self.dir.join(file_name(self.target.base, "txnindex"));
-        // The index alone knows the aborted transactions whose markers are lost.
-        if self.losses.iter().any(|lost| lost.start < next_base && lost.end > self.target.base) {
-            return Ok(ReplayStep::Unneeded);
-        }
         txn_index::replace(&*self.disk, &index, &std::mem::take(&mut self.aborts))?;
-        self.states.end_offset = next_base;
+        let last_end = std::mem::replace(&mut self.states.end_offset, next_base);
         let stored = self.snapshot_at(next_base);
+        if next_base > last_end {
+            self.gap_end = next_base;
+        }
+        stored.iter().for_each(|stored| self.adopt_lost_batches(stored));
         let agrees = stored.is_some_and(|stored| stored.agrees_with(&self.states, self.expired_before_ms));
-        if agrees && next_base >= self.repaired.end {
+        let is_right = |live: &ProducerStates| live.may_follow(&self.states, &self.repaired, self.expired_before_ms);
+        if agrees && next_base >= self.repaired.end && self.target.live.as_ref().is_some_and(is_right) {
             return Ok(ReplayStep::Unneeded);
         }
         if !agrees {

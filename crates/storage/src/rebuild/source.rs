@@ -2,7 +2,6 @@
 //! above the high watermark and from the quarantine.
 
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -66,8 +65,6 @@ pub struct SourceRead {
     segments: Vec<(Box<Segment>, i64)>,
     written_end: i64,
     holes: Vec<Hole>,
-    /// A gap among these offsets is not the cleaner's work, and another replica may have its records again.
-    missing_offsets: Vec<Range<i64>>,
     epochs: Vec<EpochEntry>,
     strays: Strays,
     answer: SourceAnswer,
@@ -99,7 +96,6 @@ impl Log {
             segments: segments.take(SEGMENTS_MAX).collect(),
             written_end,
             holes: self.holes().to_vec(),
-            missing_offsets: self.missing_offsets(),
             epochs,
             strays: Strays::new(self.disk.clone(), quarantine, known_epochs),
             answer: SourceAnswer {
@@ -150,8 +146,7 @@ impl SourceRead {
                 }
                 let found = cursor.seek(report.end)?;
                 let gap = report.end..found.map_or(*segment_end, |found| found.first_offset).min(self.written_end);
-                let is_missing = self.missing_offsets.iter().any(|lost| lost.start < gap.end && gap.start < lost.end);
-                if !gap.is_empty() && (cursor.skipped().is_some() || is_missing) {
+                if !gap.is_empty() && (cursor.skipped().is_some() || is_damaged(gap.clone())) {
                     return Ok(Some(gap.end));
                 }
                 report.end = report.end.max(gap.end);
@@ -193,7 +188,7 @@ impl SourceRead {
 }
 
 /// The cursor begins with a batch that is known to lie at `offset` or directly before it, or else with the segment's first.
-pub(crate) fn cursor_near(segment: &mut Segment, offset: i64, segment_end: i64) -> io::Result<BatchCursor> {
+fn cursor_near(segment: &mut Segment, offset: i64, segment_end: i64) -> io::Result<BatchCursor> {
     let (mut at, mut floor) = (0, segment.base_offset);
     for offset in [offset, offset - 1].into_iter().filter(|offset| *offset > segment.base_offset).collect::<Vec<_>>() {
         let position = segment.position_of(offset)?;

@@ -9,6 +9,7 @@ use protocol::records::Batch;
 use super::cursor::{BatchCursor, IntactBatch};
 use crate::EpochEntry;
 use crate::disk::{DiskRef, OpenMode};
+use crate::placeholder::is_placeholder;
 use crate::quarantine::Entry;
 use crate::scrub::has_listed_epoch;
 
@@ -63,6 +64,7 @@ impl Strays {
             while let Some(found) = cursor.seek(offset)?.filter(|found| found.header.next_offset() <= wanted.end) {
                 if found.first_offset >= floor
                     && has_listed_epoch(&found.header, &self.epochs)
+                    && !is_placeholder(&found.header)
                     && !cursor.ends_with_jump()
                 {
                     best = best.filter(|(_, best)| best.first_offset <= found.first_offset).or(Some((number, found)));

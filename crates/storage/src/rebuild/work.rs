@@ -10,15 +10,17 @@ use protocol::records::{Batch, BatchHeader, Batches};
 use super::compacted::{self, Choice};
 use super::cursor::{IntactBatch, first_offset};
 use super::local::OldSegments;
+use super::lost_markers::{LostMarkerSearch, PeerMarker};
 use super::output::Output;
 use super::source::SourceReport;
 use super::strays::Strays;
-use crate::EpochEntry;
 use crate::damage::HoleKind;
 use crate::disk::DiskRef;
 use crate::disposal::{Piece, TailCut};
+use crate::placeholder::{is_placeholder, is_thinned};
 use crate::quarantine::{self, Entry};
 use crate::scrub::has_listed_epoch;
+use crate::{EpochEntry, Log};
 
 /// A step copies about this much, and a source should send about as much at once.
 pub const STEP_BYTES: u64 = 4 << 20;
@@ -26,6 +28,8 @@ pub const STEP_BYTES: u64 = 4 << 20;
 const COMPACTED_GAPS_MIN: usize = 3;
 /// Further lost ranges are merged into the last one.
 const LOST_RANGES_MAX: usize = 16;
+/// Further markers of other replicas are ignored.
+const PEER_MARKERS_MAX: usize = 64 << 10;
 
 pub enum RebuildInput {
     /// The step needs no other replica; see [`Rebuild::wanted_offset`].
@@ -80,6 +84,9 @@ pub struct Rebuild {
     pub(super) output: Output,
     pub(super) input: RebuildInput,
     pub(super) lost: Vec<Range<i64>>,
+    pub(super) peer_markers: Vec<PeerMarker>,
+    /// Only the pass that gives up lost offsets has this.
+    pub(super) marker_search: Option<Box<LostMarkerSearch>>,
     pub(super) template: Entry,
     pub(super) quarantined: Vec<Entry>,
 }
@@ -99,7 +106,8 @@ impl Rebuild {
 
     /// The offset from which the next step needs another replica's batches, or `None` if it needs none.
     pub fn wanted_offset(&self) -> Option<i64> {
-        Some(self.next).filter(|next| *next < self.offsets.end && (self.is_compacted || self.is_in_hole()))
+        let needs_source = !self.is_giving_up() && (self.is_compacted || self.is_in_hole());
+        Some(self.next).filter(|next| *next < self.offsets.end && needs_source)
     }
 
     /// The offsets from `offset` to the end of the holes that it lies in.
@@ -128,6 +136,7 @@ impl Rebuild {
         }
         let written_end = self.output.end;
         let step = match std::mem::replace(&mut self.input, RebuildInput::Local) {
+            RebuildInput::Local if self.is_giving_up() => self.give_up()?,
             RebuildInput::Local => self.copy_intact()?,
             RebuildInput::Source { batches, report, trusted_end } => self.merge(&batches, &report, trusted_end)?,
             RebuildInput::NoSource { until, is_final } => self.fill_alone(until.min(self.offsets.end), is_final)?,
@@ -154,11 +163,11 @@ impl Rebuild {
         self.old.has_hole_in(self.next..self.next + 1)
     }
 
-    fn old_batch(&mut self) -> io::Result<Option<IntactBatch>> {
+    pub(super) fn old_batch(&mut self) -> io::Result<Option<IntactBatch>> {
         self.old.seek(self.next, self.output.end)
     }
 
-    fn keep(&mut self, found: &IntactBatch) -> io::Result<()> {
+    pub(super) fn keep(&mut self, found: &IntactBatch) -> io::Result<()> {
         let home = self.old.on_kept(found);
         self.next = found.header.next_offset();
         self.output.append(&self.old.batch(found)?, found.first_offset, Some(home))
@@ -208,6 +217,10 @@ impl Rebuild {
             if !self.pass_source_gap(first_offset, &mut budget)? || self.wanted_offset().is_none() {
                 return Ok(RebuildStep::Advanced);
             }
+            if is_placeholder(header) {
+                let end = self.note_placeholders(&batches, first_offset);
+                return stop(self, RebuildStep::SourceLacks(end));
+            }
             if first_offset < self.output.end || header.next_offset() > self.offsets.end {
                 // The old batches on that side have wrong offsets, unless they come from a source or lie beyond the log.
                 let is_before = first_offset < self.output.end;
@@ -226,6 +239,19 @@ impl Rebuild {
             self.pass_source_gap(report.end, &mut budget)?;
         }
         stop(self, RebuildStep::SourceLacks(if is_whole { report.end.max(begun + 1) } else { begun + 1 }))
+    }
+
+    /// Notes the markers among the source's placeholders that follow each other from this offset on, and returns their end.
+    fn note_placeholders(&mut self, batches: &[Batch<'_>], mut end: i64) -> i64 {
+        for Batch { header, bytes } in batches {
+            if header.base_offset == end && is_placeholder(header) {
+                let (offset, producer_id) = (header.base_offset, header.producer_id);
+                let marker = Log::marker_of(bytes).map(|(kind, _)| PeerMarker { offset, producer_id, kind });
+                self.peer_markers.extend(marker.filter(|_| self.peer_markers.len() < PEER_MARKERS_MAX));
+                end = header.next_offset();
+            }
+        }
+        end
     }
 
     /// Handles the old batches that the source's cleaner has removed. Returns false if the budget has ended before `end`.
@@ -257,7 +283,8 @@ impl Rebuild {
     fn merge_batch(&mut self, batch: &Batch<'_>, is_suspect: bool, is_trusted: bool) -> io::Result<bool> {
         let header = &batch.header;
         let old = self.old_batch()?.filter(|found| found.first_offset <= header.last_offset());
-        let same_place = old.filter(|found| found.header.last_offset() == header.last_offset());
+        let same_place =
+            old.filter(|old| old.header.last_offset() == header.last_offset() && !is_placeholder(&old.header));
         let is_identical = match &same_place {
             Some(found) => self.old.batch(found)?.bytes == batch.bytes,
             None => false,
@@ -266,7 +293,7 @@ impl Rebuild {
         let is_below_epochs = self.epochs.first().is_none_or(|first| header.last_offset() < first.start_offset);
         self.has_other_epochs |= (is_trusted && !is_listed) || is_below_epochs;
         let is_in_hole = self.old.has_hole_in(first_offset(header, self.next)..header.next_offset());
-        if is_thinned(batch) && !is_identical {
+        if is_thinned(header) && !is_identical {
             self.note_vanished(header.base_offset..header.next_offset());
         }
         match same_place {
@@ -304,7 +331,7 @@ impl Rebuild {
     fn fill_alone(&mut self, until: i64, is_final: bool) -> io::Result<RebuildStep> {
         let mut bytes = 0;
         while self.next < until && bytes < STEP_BYTES && self.wanted_offset().is_some() {
-            let old = self.old_batch()?;
+            let old = self.old_batch_to_keep(until)?;
             if let Some(found) = old.filter(|found| found.first_offset <= self.next) {
                 bytes += found.header.size() as u64;
                 match self.is_moved_copy(&found) {
@@ -337,6 +364,17 @@ impl Rebuild {
         Ok(RebuildStep::Advanced)
     }
 
+    /// Passes over a placeholder if a source, which lacks only the offsets below `until`, or a stray may have records of it.
+    fn old_batch_to_keep(&mut self, until: i64) -> io::Result<Option<IntactBatch>> {
+        let found = self.old_batch()?;
+        let Some(old) = found.filter(|old| old.first_offset <= self.next && is_placeholder(&old.header)) else {
+            return Ok(found);
+        };
+        let end = old.header.next_offset();
+        let is_outdated = end > until || self.strays.find(&(self.next..end), self.output.end)?.is_some();
+        if is_outdated { self.old.seek(end, self.output.end) } else { Ok(found) }
+    }
+
     /// Whether this is the batch that was just written, at the offsets to which a flipped bit has moved it.
     fn is_moved_copy(&self, found: &IntactBatch) -> bool {
         let is_copy = |last: BatchHeader| {
@@ -347,7 +385,7 @@ impl Rebuild {
         self.is_in_hole() && self.output.last.is_some_and(is_copy)
     }
 
-    fn note_lost(&mut self, gap: Range<i64>) {
+    pub(super) fn note_lost(&mut self, gap: Range<i64>) {
         // A mere suspicion does not turn the gaps of a compacted log into losses.
         let is_known = !self.is_compacted || self.old.holes_in(&gap).any(|hole| hole.kind != HoleKind::Suspect);
         let is_full = self.lost.len() == LOST_RANGES_MAX;
@@ -397,10 +435,6 @@ fn intact_prefix(bytes: &[u8]) -> Vec<Batch<'_>> {
 fn looks_compacted(batches: &[Batch<'_>]) -> bool {
     let is_gap =
         |pair: &&[Batch<'_>]| !pair[1].header.is_old() && pair[1].header.base_offset > pair[0].header.next_offset();
-    batches.windows(2).filter(is_gap).count() >= COMPACTED_GAPS_MIN || batches.iter().any(is_thinned)
-}
-
-/// Whether a cleaner has removed records of the batch.
-fn is_thinned(batch: &Batch<'_>) -> bool {
-    !batch.header.is_old() && batch.header.records_count <= batch.header.last_offset_delta
+    batches.windows(2).filter(is_gap).count() >= COMPACTED_GAPS_MIN
+        || batches.iter().any(|batch| is_thinned(&batch.header))
 }

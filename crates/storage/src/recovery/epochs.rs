@@ -15,11 +15,16 @@ const CHECKED_EPOCHS: usize = 2;
 impl Log {
     /// Entries from `rebuild_from` on are read from the batches in any case.
     pub(super) fn recover_epochs(&mut self, rebuild_from: i64) -> io::Result<()> {
-        let first = self.epochs.entries().first().copied();
+        let stored = self.epochs.entries().to_vec();
+        let first = stored.first().copied();
         self.epochs.forget_from(rebuild_from.min(self.next_offset));
         let known = self.latest_epoch().unwrap_or(-1);
         if let Some(last) = self.last_batch()?.filter(|last| last.partition_leader_epoch > known) {
             self.read_later_epochs(&last)?;
+            // Without these entries, a replica that has missed an election could fill the hole with its own records.
+            let missing = [self.missing_offsets(), self.gaps.clone()].concat();
+            let is_missing = |entry: &&EpochEntry| missing.iter().any(|gap| gap.contains(&entry.start_offset));
+            stored.iter().rev().filter(is_missing).for_each(|entry| self.epochs.restore(*entry));
         }
         // Without any entry, nothing would confirm the log start offset at the next start.
         if let Some(first) =

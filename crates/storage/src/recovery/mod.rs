@@ -23,8 +23,8 @@ use crate::disk::{DirEntry, DiskRef};
 use crate::disposal::{self, SideFiles};
 use crate::epochs::LeaderEpochs;
 use crate::log::StorageError;
-use crate::losses::LOSSES_FILE;
-use crate::segment::{FILE_SUFFIXES, Segment, base_of};
+use crate::rebuild::REPLAY_FILE;
+use crate::segment::{Segment, base_of};
 use crate::{Log, LogConfig};
 
 pub(crate) const PARTITION_METADATA: &str = "partition.metadata";
@@ -110,8 +110,8 @@ impl Log {
         if files.iter().any(|file| file.name == DAMAGE_FILE) {
             self.load_damage();
         }
-        if files.iter().any(|file| file.name == LOSSES_FILE) {
-            self.load_losses();
+        if files.iter().any(|file| file.name == REPLAY_FILE) {
+            self.load_pending_replay();
         }
         self.load_segments(&files, options)?;
         self.load_topic_id(options.topic_id)?;
@@ -121,7 +121,7 @@ impl Log {
         let stored_epochs = self.epochs.entries().to_vec();
         self.drop_contradicted_epochs()?;
         self.recover_log_start(options, &files, deleted_end)?;
-        self.forget_restored_losses()?;
+        self.remove_orphan_txn_indexes(&files)?;
         if is_clean && self.next_offset < options.recovery_point {
             tracing::warn!(dir = %self.dir.display(), end, expected = options.recovery_point, "the log is shorter than it was at its clean shutdown");
             self.has_lost_records = true;
@@ -159,13 +159,13 @@ impl Log {
             segment.release_reserved_blocks(file);
             self.segments.insert(base, segment);
         }
-        for suffix in &FILE_SUFFIXES[1..] {
+        for suffix in ["index", "timeindex"] {
             for (base, file) in files.iter().filter_map(|file| Some((base_of(&file.name, suffix)?, file))) {
                 if self.segments.contains_key(&base) {
                     continue;
                 }
                 // The leader epochs reveal missing first segments, and the log's end reveals missing last ones.
-                if *suffix != "txnindex" && base > self.first_segment_base() && self.segment_end(base) < i64::MAX {
+                if base > self.first_segment_base() && self.segment_end(base) < i64::MAX {
                     self.note_missing_segment(base);
                 }
                 self.disk.remove_side_file_later(&self.dir.join(&file.name))?;
@@ -175,6 +175,14 @@ impl Log {
             self.segments.insert(0, Segment::create(&self.writes, &self.dir, 0, &self.config, now_ms)?);
         }
         Ok(())
+    }
+
+    /// The index of a missing segment stays while a repair may need it: it knows the aborts among lost offsets.
+    fn remove_orphan_txn_indexes(&self, files: &[DirEntry]) -> io::Result<()> {
+        let missing = [self.missing_offsets(), self.gaps.clone()].concat();
+        let is_orphan = |base| !self.segments.contains_key(&base) && !missing.iter().any(|gap| gap.contains(&base));
+        let mut orphans = files.iter().filter(|file| base_of(&file.name, "txnindex").is_some_and(is_orphan));
+        orphans.try_for_each(|file| self.disk.remove_side_file_later(&self.dir.join(&file.name)))
     }
 
     // DIFFERS: Kafka does not start if `partition.metadata` is empty or malformed. Here the log is adopted by the topic of its

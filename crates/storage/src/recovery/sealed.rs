@@ -34,6 +34,11 @@ impl Log {
                 // Readers can skip the hole once the unreadable rest is removed.
                 self.cut_segment(base, walk.position, Reason::Damaged, now)?.rebuild_indexes()?;
                 walk.is_complete = walk.next_offset == next_base;
+                if walk.next_offset < next_base {
+                    // In a compacted log, the gap would otherwise pass for the cleaner's work.
+                    let what = format!("is damaged at position {}", walk.position);
+                    self.note_hole(walk.next_offset..next_base, HoleKind::Missing, &what);
+                }
             }
         }
         self.segments.get_mut(&base).expect("listed by the caller").close();

@@ -1,6 +1,6 @@
 //! Collects other replicas' batches for a damaged range, and decides whether they fit its place exactly.
 
-use protocol::records::{Batch, Batches, CRC_AT};
+use protocol::records::{Batch, BatchHeader, Batches, CRC_AT};
 
 use super::check::{DamagedRange, Defect, has_listed_epoch};
 use crate::EpochEntry;
@@ -80,6 +80,12 @@ impl RangeCopy {
             }
         }
         (at as u64 == range.bytes()).then_some(fitting)
+    }
+
+    /// The headers of the batches, unless the copy has more of them than the range.
+    pub(crate) fn headers_if_exact(&self, range: &DamagedRange) -> impl Iterator<Item = BatchHeader> {
+        let bytes = if self.bytes.len() as u64 == range.bytes() { &self.bytes[..] } else { &[] };
+        Batches::new(bytes).flatten().map(|batch| batch.header)
     }
 
     /// A replica that missed an unclean election can have other records at the same offsets, but not of the same epochs.

@@ -313,6 +313,14 @@ impl Log {
         self.invalidate_checks();
     }
 
+    /// A start may have taken the segment's largest timestamp and the producer state from the damaged bytes.
+    pub fn on_patched(&mut self, range: &DamagedRange, copy: &RangeCopy) {
+        if let Some(segment) = self.segments.get_mut(&range.segment).filter(|segment| segment.max_timestamp.is_some()) {
+            copy.headers_if_exact(range).for_each(|header| segment.note_time(&header));
+        }
+        self.note_stale_producers(range.from.offset..range.to.offset);
+    }
+
     /// Asks for a rebuild, because the range cannot be repaired in place.
     pub fn give_up_range(&mut self, range: &DamagedRange) {
         let offsets = range.from.offset..range.to.offset.max(range.from.offset + 1);

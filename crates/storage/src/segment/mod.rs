@@ -269,7 +269,7 @@ impl Segment {
         Ok(())
     }
 
-    fn note_time(&mut self, header: &BatchHeader) {
+    pub fn note_time(&mut self, header: &BatchHeader) {
         let latest = self.max_timestamp.map_or(NO_TIMESTAMP, |max| max.timestamp);
         if header.max_timestamp > latest {
             self.max_timestamp = Some(Stamp { timestamp: header.max_timestamp, offset: header.last_offset() });

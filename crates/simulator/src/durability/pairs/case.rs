@@ -249,7 +249,29 @@ impl Case<'_> {
                 judge::check(&mut self.rig, &self.writer.model, None)?;
             }
         }
-        self.rig.cluster.fatal.iter().flatten().next().map_or(Ok(()), |_| Err("a node has stopped".to_owned()))
+        if self.rig.cluster.fatal.iter().flatten().next().is_some() {
+            return Err("a node has stopped".to_owned());
+        }
+        self.check_after_giving_up().map_err(|problem| format!("after the loss was given up: {problem}"))
+    }
+
+    /// The operator asks for a rebuild on each broker, and one of them then gets a new disk. All replicas must agree.
+    fn check_after_giving_up(&mut self) -> Result<(), String> {
+        let replicas = &self.fixture.replicas;
+        for id in replicas {
+            self.rig.stop(*id, Stop::Clean, 0);
+            self.replica(*id).ask_for_rebuild();
+            self.rig.start(*id);
+        }
+        self.await_health()?;
+        if replicas.len() > 1 {
+            self.rig.stop(2, Stop::Clean, 0);
+            Fault::NoDirectory.apply(&self.replica(2), Place::Early, &Files::new());
+            self.rig.start(2);
+            self.await_health()?;
+        }
+        self.writer.model.are_markers_restored = self.faults.iter().all(|(fault, _)| fault.keeps_side_files());
+        replicas.iter().try_for_each(|id| judge::check(&mut self.rig, &self.writer.model, Some(*id)))
     }
 
     fn await_health(&mut self) -> Result<(), String> {

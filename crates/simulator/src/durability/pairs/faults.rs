@@ -126,6 +126,11 @@ impl Fault {
         self.is_in_place() || matches!(self, FlippedRecordNoSnapshots | ShortSegment | NoMiddleLog | NoMiddleSegment)
     }
 
+    /// Whether the snapshots and `.txnindex` files still know the transactions of the lost batches.
+    pub fn keeps_side_files(self) -> bool {
+        self.is_in_place() || matches!(self, Fault::None | Fault::ShortSegment | Fault::NoMiddleLog)
+    }
+
     pub fn loses_log_end(self) -> bool {
         matches!(self, Fault::NoLastSegment | Fault::NoDirectory)
     }
@@ -205,6 +210,10 @@ impl Replica<'_> {
 
     fn segments(&self) -> Vec<PathBuf> {
         self.files().into_iter().filter(|path| is_segment(path)).collect()
+    }
+
+    pub fn ask_for_rebuild(&self) {
+        self.disk.put(self.dir().join("zwirn-damage"), b"");
     }
 
     /// Replaces the segments, and removes the side files that describe the present ones.

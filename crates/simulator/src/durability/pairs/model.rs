@@ -48,6 +48,8 @@ pub struct Model {
     pub cleaned_below: i64,
     /// The damage has left no intact copy of these offsets.
     pub lost: BTreeSet<i64>,
+    /// The brokers have had the evidence and the time to write the lost markers again.
+    pub are_markers_restored: bool,
 }
 
 impl Model {
@@ -78,6 +80,6 @@ impl Model {
 
     /// A transaction without its marker has no defined outcome.
     pub fn has_lost_marker(&self) -> bool {
-        !self.markers.is_disjoint(&self.lost)
+        !self.are_markers_restored && !self.markers.is_disjoint(&self.lost)
     }
 }

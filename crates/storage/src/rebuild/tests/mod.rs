@@ -1,5 +1,7 @@
 //! Rebuilds between two logs in memory. The simulator covers the brokers' part.
 
+mod losses;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -77,6 +79,12 @@ impl Replica {
 
     /// Returns whether any records were lost.
     fn rebuild_from(&mut self, source: &Log, now: Now) -> bool {
+        let has_lost = self.swap_in_from(source, now);
+        self.replay(now);
+        has_lost
+    }
+
+    fn swap_in_from(&mut self, source: &Log, now: Now) -> bool {
         let (mut has_lost, mut scope) = (false, RebuildScope::default());
         'rebuild: while let Some(mut work) = self.log.begin_rebuild(scope, &[], now).expect("memory") {
             let mut lacks_until = i64::MIN;
@@ -111,6 +119,10 @@ impl Replica {
             has_lost |= !work.lost_offsets().is_empty();
             self.log.swap_in_rebuild(&work, now).expect("memory");
         }
+        has_lost
+    }
+
+    fn replay(&mut self, now: Now) {
         while let Some(mut replay) = self.log.begin_replay(now) {
             let mut step = ReplayStep::Advanced;
             while step == ReplayStep::Advanced {
@@ -118,7 +130,6 @@ impl Replica {
                 self.log.continue_replay(&mut replay, step).expect("memory");
             }
         }
-        has_lost
     }
 
     /// The keys and values that a consumer reads, by offset.
@@ -239,6 +250,22 @@ fn records_stay_although_the_source_has_lost_them_unnoticed() {
 }
 
 #[test]
+fn a_verification_keeps_the_leader_epochs_that_begin_in_a_hole() {
+    let mut replica = Replica::new(false);
+    for number in 0..30 {
+        let (batch, epoch) =
+            (batch_of(BatchSpec::default(), &[(0, Some(0))], at(0)), [8, 10].partition_point(|at| *at <= number));
+        replica.log.append_as_leader(&batch, epoch as i32, AppendOrigin::Internal, at(0)).expect("accepted");
+    }
+    let (expected, lost) = (replica.log.epochs().entries().to_vec(), replica.log.base_of_segment(8));
+    assert_eq!((expected.len(), replica.log.base_of_segment(10)), (3, lost));
+    replica.log.close().expect("memory");
+    remove_segment(&replica.disk, &replica.log.segment_path(lost));
+    let log = Log::create(Arc::new(replica.disk), Path::new(DIR), None, LogConfig::default(), at(0)).expect("opens");
+    assert_eq!(log.epochs().entries(), expected);
+}
+
+#[test]
 fn a_transaction_whose_marker_was_in_the_hole_is_closed_and_indexed_after_the_rebuild() {
     let mut pair = [Replica::new(false), Replica::new(false)];
     let spec =
@@ -253,76 +280,24 @@ fn a_transaction_whose_marker_was_in_the_hole_is_closed_and_indexed_after_the_re
     }
     let [damaged, source] = &mut pair;
     let lost = damaged.log.segment_path(damaged.log.base_of_segment(10));
+    let snapshots = damaged.disk.paths().into_iter().filter(|path| path.extension().is_some_and(|e| e == "snapshot"));
+    let snapshots: Vec<_> = snapshots.map(|path| (damaged.disk.read(&path).expect("memory"), path)).collect();
     damaged.restart(|disk| {
         let is_lost =
             |path: &PathBuf| path.with_extension("log") == lost || path.extension().is_some_and(|e| e == "snapshot");
         disk.paths().into_iter().filter(is_lost).for_each(|path| remove_segment(disk, &path));
     });
     assert_eq!(damaged.log.last_stable_offset(30), 2);
-    damaged.rebuild_from(&source.log, at(0));
+    // A verification leaves the snapshots in place, so they agree with the replay although the log's state is wrong.
+    snapshots.iter().for_each(|(bytes, path)| damaged.disk.put(path, bytes));
+    damaged.swap_in_from(&source.log, at(0));
+    damaged.restart(|_| {});
+    assert_eq!(damaged.log.last_stable_offset(30), 2);
+    damaged.replay(at(0));
     for _ in 0..2 {
         assert_eq!(damaged.log.last_stable_offset(30), 30);
         let index = lost.with_extension("txnindex");
         assert_eq!(damaged.disk.read(&index).expect("rebuilt"), source.disk.read(&index).expect("memory"));
         damaged.restart(|_| {});
     }
-}
-
-/// Both replicas lose the segment with this offset and give it up. Returns its path and bytes.
-fn give_up(pair: &mut [Replica; 2], offset: i64) -> (PathBuf, Vec<u8>) {
-    let path = pair[0].log.segment_path(pair[0].log.base_of_segment(offset));
-    let bytes = pair[0].disk.read(&path).expect("memory");
-    pair.iter_mut().for_each(|replica| replica.restart(|disk| remove_segment(disk, &path)));
-    let [first, second] = pair;
-    assert!(first.rebuild_from(&second.log, at(0)) && second.rebuild_from(&first.log, at(0)));
-    (path, bytes)
-}
-
-#[test]
-fn a_loss_is_no_compaction_to_another_replica_and_ends_with_a_restored_file() {
-    let mut pair = [Replica::new(false), Replica::new(false)];
-    for key in 0..30 {
-        pair.iter_mut().for_each(|replica| replica.append(&batch_of(BatchSpec::default(), &[(key, Some(0))], at(0))));
-    }
-    let expected = pair[0].records();
-    let (path, bytes) = give_up(&mut pair, 10);
-    let [restored, other] = &mut pair;
-    let lost = other.log.losses[0].clone();
-    let answer = other.log.read_for_repair((lost.start, 200), 30, &[]).run().expect("memory");
-    assert_eq!(answer.report.hole_end, lost.end);
-
-    restored.restart(|_| {});
-    assert_eq!((restored.log.damage(), &restored.log.losses), (None, &other.log.losses));
-    restored.restart(|disk| disk.put(&path, &bytes));
-    assert_eq!(restored.records(), expected);
-    restored.restart(|disk| remove_segment(disk, &path));
-    assert!(restored.log.damage().is_some());
-}
-
-#[test]
-fn the_cleaner_does_not_join_transactions_across_a_lost_marker() {
-    let mut pair = [Replica::new(true), Replica::new(true)];
-    let spec = |base_sequence| BatchSpec {
-        producer_id: 7,
-        producer_epoch: 0,
-        base_sequence,
-        transactional: true,
-        ..Default::default()
-    };
-    for number in 0..40 {
-        let batch = match number {
-            2 => batch_of(spec(0), &[(0, Some(1))], at(0)),
-            10 => end_txn_marker(7, 0, ControlRecordType::Abort, 0, at(0).wall_ms),
-            22 => batch_of(spec(1), &[(1, Some(1))], at(0)),
-            23 => end_txn_marker(7, 0, ControlRecordType::Commit, 0, at(0).wall_ms),
-            key => batch_of(BatchSpec::default(), &[(key, Some(0))], at(0)),
-        };
-        pair.iter_mut().for_each(|replica| replica.append(&batch));
-    }
-    give_up(&mut pair, 10);
-    let log = &mut pair[0].log;
-    let range = log.cleanable(log.end_offset(), at(0)).expect("memory").expect("the log is dirty");
-    let mut work =
-        log.begin_cleaning(&range, CleanLimits { map_bytes: 1 << 14, load_factor: 0.9, io_bytes: 300 }, at(0));
-    assert!(work.run(&mut |_| {}).is_err_and(|error| error.to_string().contains("the transaction at offset 2")));
 }

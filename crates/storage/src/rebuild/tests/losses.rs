@@ -1,0 +1,201 @@
+//! Offsets that both logs have lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use protocol::records::{BatchHeader, BatchSpec, Batches, ControlRecordType, end_txn_marker};
+
+use super::{DIR, RETENTION_MS, Replica, at, batch_of, remove_segment};
+use crate::Log;
+use crate::disk::Disk;
+use crate::mem::MemDisk;
+use crate::placeholder::is_placeholder;
+
+impl Replica {
+    fn bytes_from(&mut self, offset: i64) -> Vec<u8> {
+        self.log.read(offset, 1 << 20, true, None).expect("readable").bytes().expect("memory").to_vec()
+    }
+
+    fn follow(&mut self, leader: &mut Replica) {
+        while self.log.end_offset() < leader.log.end_offset() {
+            let bytes = leader.bytes_from(self.log.end_offset());
+            self.log.append_as_follower(&bytes[..], 0, at(0)).expect("it continues the log").expect("progress");
+        }
+    }
+
+    /// Each batch, with the outcome if it is a marker.
+    fn batches(&mut self) -> Vec<(BatchHeader, Option<ControlRecordType>)> {
+        let (mut batches, mut offset) = (Vec::new(), 0);
+        while offset < self.log.end_offset() {
+            for batch in Batches::new(&self.bytes_from(offset)).flatten() {
+                let marker = Log::marker_of(batch.bytes).filter(|_| batch.header.is_control());
+                batches.push((batch.header, marker.map(|(kind, _)| kind)));
+                offset = batch.header.next_offset();
+            }
+        }
+        batches
+    }
+
+    /// The outcome of each transactional batch that a marker follows, by its offset.
+    fn outcomes(&mut self) -> BTreeMap<i64, ControlRecordType> {
+        let (mut next_markers, mut outcomes) = (BTreeMap::new(), BTreeMap::new());
+        for (header, marker) in self.batches().into_iter().rev() {
+            match marker {
+                Some(kind) => _ = next_markers.insert(header.producer_id, kind),
+                None => outcomes.extend(next_markers.get(&header.producer_id).map(|kind| (header.base_offset, *kind))),
+            }
+        }
+        outcomes
+    }
+
+    fn ask_for_rebuild(&mut self) {
+        self.restart(|disk| disk.put(PathBuf::from(DIR).join("zwirn-damage"), b""));
+    }
+}
+
+fn give_up(pair: &mut [Replica; 2]) {
+    let [first, second] = pair;
+    assert!(first.rebuild_from(&second.log, at(0)) && second.rebuild_from(&first.log, at(0)));
+    assert_eq!((first.log.damage(), second.log.damage()), (None, None));
+}
+
+fn plain_pair(compact: bool) -> [Replica; 2] {
+    let mut pair = [Replica::new(compact), Replica::new(compact)];
+    for key in 0..40 {
+        pair.iter_mut().for_each(|replica| replica.append(&batch_of(BatchSpec::default(), &[(key, Some(0))], at(0))));
+    }
+    pair
+}
+
+/// Three producers commit and abort at random. The last batches end all transactions.
+fn transactional_pair(rng: &mut fastrand::Rng, compact: bool) -> [Replica; 2] {
+    let (mut pair, mut sequences, mut open) = ([Replica::new(compact), Replica::new(compact)], [0; 3], BTreeSet::new());
+    let stops = [rng.u8(..60), 60, 60];
+    for key in 0..70 {
+        let id = rng.usize(..3);
+        let id = if key >= 60 { usize::from(key) % 3 } else { id };
+        let batch = if key >= stops[id] || rng.bool() {
+            if !open.remove(&id) {
+                continue;
+            }
+            let kind = if rng.bool() { ControlRecordType::Commit } else { ControlRecordType::Abort };
+            end_txn_marker(id as i64, 0, kind, 0, at(0).wall_ms)
+        } else {
+            let (producer_id, base_sequence) = (id as i64, sequences[id]);
+            (sequences[id], _) = (base_sequence + 1, open.insert(id));
+            let spec =
+                BatchSpec { producer_id, producer_epoch: 0, base_sequence, transactional: true, ..Default::default() };
+            batch_of(spec, &[(key, Some(0))], at(0))
+        };
+        pair.iter_mut().for_each(|replica| replica.append(&batch));
+    }
+    pair
+}
+
+/// Flips a bit in the batch at this offset.
+fn flip(replica: &mut Replica, offset: i64) {
+    let path = replica.log.segment_path(replica.log.base_of_segment(offset));
+    let bytes = replica.disk.read(&path).expect("memory");
+    let before = Batches::new(&bytes).flatten().take_while(|batch| batch.header.base_offset < offset);
+    replica.disk.flip_bits(&path, before.map(|batch| batch.bytes.len()).sum::<usize>() + 66, 1);
+}
+
+#[test]
+fn transactions_keep_their_outcomes_on_every_replica_when_their_markers_are_lost() {
+    for seed in 0..400 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut pair = transactional_pair(&mut rng, seed % 4 == 0);
+        let (expected, end) = (pair[0].outcomes(), pair[0].log.end_offset());
+        let producers = pair[0].log.producers.entries().clone();
+        let mut markers: Vec<_> = pair[0].batches().into_iter().filter(|(_, marker)| marker.is_some()).collect();
+        let mut files = pair[0].sealed_files();
+        rng.shuffle(&mut markers);
+        rng.shuffle(&mut files);
+        let count = rng.usize(1..3);
+        for (number, replica) in pair.iter_mut().enumerate() {
+            if seed % 2 == 0 {
+                markers[..count].iter().for_each(|(header, _)| flip(replica, header.base_offset));
+                replica.ask_for_rebuild();
+            } else {
+                // The second replica has to take the outcomes from the first.
+                let suffixes = if number == 0 { &["log"][..] } else { &["log", "txnindex"] };
+                let lost = files[..count].iter().flat_map(|file| suffixes.iter().map(|s| file.with_extension(s)));
+                replica
+                    .restart(|disk| lost.filter(|path| disk.exists(path)).for_each(|path| remove_segment(disk, &path)));
+            }
+        }
+        give_up(&mut pair);
+        let mut new = Replica::new(false);
+        new.follow(&mut pair[1]);
+        for replica in pair.iter_mut().chain([&mut new]) {
+            let batches = replica.batches();
+            let is_kept = |offset: &i64| batches.iter().any(|(h, _)| h.base_offset == *offset && !is_placeholder(h));
+            let expected: BTreeMap<_, _> = expected.clone().into_iter().filter(|(offset, _)| is_kept(offset)).collect();
+            assert_eq!(replica.outcomes(), expected, "seed {seed}");
+            replica.log.on_high_watermark(end);
+            assert_eq!(replica.log.last_stable_offset(end), end, "seed {seed}");
+        }
+        for (id, before) in producers {
+            let sequence = pair[0].log.producers.entries().get(&id).map(|entry| entry.last_sequence());
+            assert_eq!(sequence, Some(before.last_sequence()), "seed {seed}: the producer can continue");
+        }
+        pair[0].compact(at(0));
+    }
+}
+
+#[test]
+fn a_restored_file_replaces_the_placeholders_on_all_replicas() {
+    // Each entry has the numbers of the lost segments, and that of the restored one.
+    for (lost, restored) in [(0..1, 0), (1..2, 1), (0..3, 0), (0..3, 1), (1..4, 2), (1..4, 3)] {
+        for compact in [false, true] {
+            let mut pair = plain_pair(compact);
+            let (mut expected, files) = (pair[0].records(), pair[0].sealed_files());
+            let (bases, backup): (Vec<i64>, _) =
+                (pair[0].log.segments.keys().copied().collect(), pair[0].disk.read(&files[restored]));
+            let remove = |disk: &MemDisk| files[lost.clone()].iter().for_each(|file| remove_segment(disk, file));
+            pair.iter_mut().for_each(|replica| replica.restart(remove));
+            give_up(&mut pair);
+            pair.iter_mut().for_each(|replica| replica.restart(|_| {}));
+            let [first, second] = &mut pair;
+            assert_eq!((first.log.damage(), first.log.log_start_offset()), (None, 0));
+
+            first.restart(|disk| disk.put(&files[restored], &backup.expect("memory")));
+            first.rebuild_from(&second.log, at(0));
+            second.ask_for_rebuild();
+            second.rebuild_from(&first.log, at(0));
+            first.ask_for_rebuild();
+            first.rebuild_from(&second.log, at(0));
+            let is_back = |offset: &i64| (bases[restored]..bases[restored + 1]).contains(offset);
+            expected.retain(|offset, _| is_back(offset) || !(bases[lost.start]..bases[lost.end]).contains(offset));
+            assert_eq!(
+                (first.records(), second.records()),
+                (expected.clone(), expected),
+                "{lost:?} {restored} {compact}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_follower_continues_from_any_offset_within_a_loss() {
+    let (mut pair, mut intact) = (plain_pair(false), plain_pair(false));
+    let file = pair[0].sealed_files().swap_remove(1);
+    pair.iter_mut().for_each(|replica| replica.restart(|disk| remove_segment(disk, &file)));
+    give_up(&mut pair);
+    let (lost, _) = pair[0].batches().into_iter().find(|(header, _)| is_placeholder(header)).expect("one is");
+    intact[0].log.truncate_to(lost.last_offset(), crate::quarantine::Reason::Diverged, at(0)).expect("memory");
+    intact[0].follow(&mut pair[0]);
+    assert_eq!(intact[0].records().len(), 39);
+}
+
+#[test]
+fn placeholders_at_the_log_start_do_not_delay_retention() {
+    let mut pair = plain_pair(false);
+    let file = pair[0].sealed_files().swap_remove(0);
+    pair.iter_mut().for_each(|replica| replica.restart(|disk| remove_segment(disk, &file)));
+    let [first, second] = &mut pair;
+    first.rebuild_from(&second.log, at(10 * RETENTION_MS));
+    first.log.update_config(crate::LogConfig { retention_ms: RETENTION_MS, ..first.log.config().clone() });
+    while first.log.apply_retention(40, None, at(10 * RETENTION_MS)).expect("memory") {}
+    assert_eq!(first.log.log_start_offset(), 40);
+}
