@@ -7,6 +7,7 @@
 
 mod answers;
 mod codec;
+mod digests;
 mod dump;
 mod frames;
 mod golden;
@@ -56,6 +57,7 @@ pub const TARGETS: &[Target] = &[
     target("node-files", "the files that a node starts from", node_files::run, node_files::seeds),
     target("groups", "the records of a partition of __consumer_offsets", groups::run, groups::seeds),
     target("share-state", "the records of __share_group_state", groups::run_share_state, groups::share_state_seeds),
+    target("digests", "the digests of other replicas, compared", digests::run, digests::seeds),
     target("patterns", "subscription patterns", patterns::run, patterns::seeds),
     target("properties", "server.properties", properties::run, properties::seeds),
     target("handshakes", "the first bytes on a TLS listener", handshakes::run, handshakes::seeds),
