@@ -24,7 +24,8 @@ fn a_sole_replica_serves_the_segments_that_a_cleanup_job_has_left() {
     let (mut cluster, topic, _) = filled(1);
     cluster.members[&1].disk.remove_file(Path::new(SECOND_SEGMENT)).expect("it exists");
     assert_eq!(cluster.fetch(1, topic, 2).0, ErrorCode::KafkaStorageError);
-    assert_eq!(cluster.fetch(1, topic, 2).1, ["4", "5"]);
+    assert_eq!(cluster.fetch(1, topic, 2), (ErrorCode::None, vec![]), "the placeholder has no records");
+    assert_eq!(cluster.fetch(1, topic, 4).1, ["4", "5"]);
     assert_eq!(cluster.produce(1, topic, "10"), (ErrorCode::None, 10));
 }
 
@@ -105,7 +106,7 @@ fn a_hole_is_given_up_only_after_the_last_replica_has_answered() {
     cluster.expect_told(&about("t"), &["cannot repair offsets 2 to 3 of t-0", "broker 3 is down"]);
     cluster.start(3);
     cluster.run(5_000);
-    assert_eq!(cluster.fetch(cluster.leader(topic), topic, 2).1, ["4", "5"]);
+    assert_eq!(cluster.fetch(cluster.leader(topic), topic, 2), (ErrorCode::None, vec![]));
     cluster.expect_told(&about("t"), &["broker 1 found no replica with offsets 2 to 3 of t-0"]);
 }
 
