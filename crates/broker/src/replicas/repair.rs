@@ -172,7 +172,10 @@ impl Replicas {
             (repair.begun_ms, repair.last_source) = (world.now.mono_ms, None);
             self.note_growth(key, world.now);
             match begun {
-                Ok(Some(work)) => self.repairs.get(key).work = Some(work),
+                Ok(Some(mut work)) => {
+                    self.all[&key].future.iter().for_each(|future| work.add_copy(&future.log));
+                    self.repairs.get(key).work = Some(work);
+                }
                 Ok(None) => return self.repairs.restart(key, world.now.mono_ms + BUSY_MS),
                 Err(error) => {
                     self.failures.push(error);

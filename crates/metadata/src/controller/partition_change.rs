@@ -109,12 +109,11 @@ impl<'a> PartitionChange<'a> {
         self.reports.is_some_and(|reports| reports.is_damaged(replica, self.key()))
     }
 
-    /// Rule 23: whether a removing replica may have the only intact copy of a record. It may even if it is down or out of
-    /// sync, until its broker is unregistered. A remaining replica may be damaged until its broker has reported.
+    /// Rule 23: whether a removing replica may have the only intact copy of a record. It may even if it is down, out of sync
+    /// or damaged, until its broker is unregistered. A remaining replica may be damaged until its broker has reported.
     fn would_drop_intact_copy(&self, remaining_isr: &[i32]) -> bool {
         let is_intact = |r: &i32| self.reports.is_none_or(|reports| reports.is_known(*r)) && !self.is_damaged(*r);
-        !remaining_isr.iter().any(is_intact)
-            && self.removing.iter().any(|r| self.image.brokers.contains_key(r) && !self.is_damaged(*r))
+        !remaining_isr.iter().any(is_intact) && self.removing.iter().any(|r| self.image.brokers.contains_key(r))
     }
 
     /// Rule 16: the replica's log may be a new, empty one. The replica loses its place in the ISR, in the ELR and as the

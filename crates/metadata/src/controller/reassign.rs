@@ -97,7 +97,7 @@ impl Controller {
         change.reports = Some(&self.reports);
         let mut dropped = droppable(partition, wanted, min_isr);
         let remaining: Vec<i32> = partition.replicas.iter().copied().filter(|r| !dropped.contains(r)).collect();
-        dropped.retain(|r| !self.has_only_intact_copy((topic, number), partition, *r, &remaining));
+        dropped.retain(|r| !self.may_have_only_copy((topic, number), partition, *r, &remaining));
         change.isr.retain(|r| !dropped.contains(r));
         let mut removing = partition.replicas.clone();
         removing.retain(|r| !wanted.contains(r) && !dropped.contains(r));
@@ -143,12 +143,11 @@ impl Controller {
         }
         // DIFFERS: a Kafka controller does not know of damage, and lets the cancellation delete the last intact copy.
         let key = (topic.id, number);
-        if let Some(intact) =
-            partition.adding.iter().find(|r| self.has_only_intact_copy(key, partition, **r, &replicas))
+        if let Some(intact) = partition.adding.iter().find(|r| self.may_have_only_copy(key, partition, **r, &replicas))
         {
             return invalid(format!(
                 "the reassignment cannot be cancelled yet: the remaining replicas are damaged, and broker {intact} may \
-                 have the only intact copy"
+                 have the only intact copy of some records; see docs/repair.md"
             ));
         }
         let mut change = self.change(topic.id, number, partition);
@@ -159,11 +158,12 @@ impl Controller {
         Ok(change.build())
     }
 
-    /// Rule 23: whether an undamaged in-sync replica has to stay, because the remaining in-sync ones are all damaged.
-    fn has_only_intact_copy(&self, key: (Uuid, i32), partition: &Partition, replica: i32, remaining: &[i32]) -> bool {
+    /// Rule 23: whether a replica has to stay, because a remaining one is damaged and no other can repair it. As at the end
+    /// of a reassignment, the replica may be down, out of sync or damaged itself.
+    fn may_have_only_copy(&self, key: (Uuid, i32), partition: &Partition, replica: i32, remaining: &[i32]) -> bool {
         let is_intact = |r: &i32| partition.isr.contains(r) && !self.reports.is_damaged(*r, key);
         let is_any_damaged = remaining.iter().any(|r| self.reports.is_damaged(*r, key));
-        is_intact(&replica) && is_any_damaged && !remaining.iter().any(is_intact)
+        self.image.brokers.contains_key(&replica) && is_any_damaged && !remaining.iter().any(is_intact)
     }
 
     pub fn list_partition_reassignments(

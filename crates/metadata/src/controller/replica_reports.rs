@@ -4,7 +4,7 @@
 //! reports are not in the metadata log; a new controller receives them with the next heartbeats.
 //!
 //! DIFFERS: a Kafka controller does not learn that a log is damaged. A Zwirn controller moves the leadership to an undamaged
-//! replica, and keeps an undamaged replica that a reassignment would remove until a remaining replica is undamaged.
+//! replica, and keeps the replicas that a reassignment would remove until a remaining replica is undamaged.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -125,11 +125,13 @@ fn a_damaged_replica_leads_only_if_no_other_can() {
 }
 
 #[test]
-fn a_reassignment_keeps_the_undamaged_replica_until_the_repair() {
+fn a_reassignment_keeps_the_other_replica_until_the_repair() {
     for damage in [DamagedRanges, DamagedLog] {
         let (mut cluster, [stays, leaves]) = with_topic(true, "1");
         cluster.impair(stays, Some(damage));
         cluster.reassign("t", Some(&[stays]));
+        // Its damage may lie elsewhere.
+        cluster.impair(leaves, Some(damage));
         cluster.impair(stays, Some(damage));
         assert_eq!(cluster.partition("t").removing, [leaves]);
         assert_eq!(cluster.impair(stays, None), stays);
@@ -165,9 +167,10 @@ fn a_cancellation_waits_while_a_new_replica_has_the_only_intact_copy() {
     cluster.reassign("t", Some(&others));
     cluster.alter_isr("t", &[old, others[0]]);
     cluster.impair(old, Some(DamagedRanges));
+    cluster.kill(others[0]);
     assert_eq!(cluster.reassign("t", None), ErrorCode::InvalidReplicaAssignment);
     cluster.reassign("t", Some(&[old]));
-    assert!(cluster.partition("t").isr.contains(&others[0]));
+    assert!(cluster.partition("t").replicas.contains(&others[0]));
     cluster.impair(old, None);
     assert_eq!(cluster.partition("t").replicas, [old]);
 }

@@ -241,6 +241,16 @@ impl Log {
 }
 
 impl Rebuild {
+    /// Lets the rebuild use the copy of a move between directories, which may have been made before the damage.
+    pub fn add_copy(&mut self, copy: &Log) {
+        let written_end = copy.written_end();
+        for (base, segment) in copy.segments.range(..written_end) {
+            let end = copy.segment_end(*base).min(written_end);
+            let written = segment.cached_position(end).filter(|_| end == written_end).unwrap_or(segment.size);
+            self.strays.add(segment.path().to_owned(), u64::from(written), *base..end);
+        }
+    }
+
     /// Has the backlog remove the new files that were not swapped in. The next start removes any that remain.
     pub fn discard(self) {
         let _ = self.disk.remove_side_files_later(&self.dir, Box::new(|name| name.ends_with(REBUILT)));

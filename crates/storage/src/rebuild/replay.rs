@@ -20,6 +20,7 @@ use crate::log::StorageError;
 use crate::placeholder::is_placeholder;
 use crate::producers::ProducerStates;
 use crate::scan::Scanner;
+use crate::scrub::{DamagedRange, Defect};
 use crate::segment::file_name;
 use crate::txn_index::{self, AbortedTxn};
 
@@ -62,9 +63,12 @@ pub struct ProducerReplay {
     /// The offset at which it has begun.
     start: i64,
     log_start: i64,
+    /// The replay passes these ranges, because they may never be repaired. A patch is followed by another replay.
+    damaged_ranges: Vec<DamagedRange>,
+    has_passed_damage: bool,
     /// Producers whose last batch is older than this have expired.
     expired_before_ms: i64,
-    /// The offsets from the first placeholder that the replay has passed to the last one.
+    /// The offsets from the first placeholder or damaged range that the replay has passed to the last one.
     lost: Option<Range<i64>>,
     /// The offset at which the last gap between two batches ends.
     gap_end: i64,
@@ -105,11 +109,11 @@ impl Log {
         self.stale_producers.is_some()
     }
 
-    /// Returns `None` while the replay would meet known damage.
+    /// Returns `None` while the log has holes, or damage whose extent is not known yet.
     pub fn begin_replay(&self, now: Now) -> Option<Box<ProducerReplay>> {
         let repaired = self.stale_producers.clone()?;
         let first = self.base_of_segment(repaired.start.max(self.first_segment_base()));
-        if self.damage.is_some() || self.has_suspects() || self.withholds_ranges_from(first) {
+        if self.damage.is_some() || self.has_suspects() {
             return None;
         }
         Some(Box::new(ProducerReplay {
@@ -120,6 +124,8 @@ impl Log {
             starts: self.segments.range(..=first).map(|(base, _)| *base).collect(),
             start: first,
             log_start: self.log_start,
+            damaged_ranges: self.damaged_ranges().cloned().collect(),
+            has_passed_damage: false,
             expired_before_ms: now.wall_ms.saturating_sub(self.config.producer_expiration_ms),
             lost: None,
             gap_end: 0,
@@ -158,7 +164,8 @@ impl Log {
         let Some(before) = &replay.target.live else { return Ok(()) };
         if self.active().base_offset == replay.target.base {
             self.active_aborts.list.retain(|aborted| aborted.last_offset >= replay.states.end_offset);
-            self.active_aborts.list.splice(0..0, replay.aborts.iter().copied());
+            let replayed = replay.aborts.iter().filter(|aborted| aborted.last_offset < replay.states.end_offset);
+            self.active_aborts.list.splice(0..0, replayed.copied());
         }
         if !self.producers.correct(before, &replay.states, replay.start) {
             return Ok(());
@@ -196,6 +203,9 @@ impl ProducerReplay {
         }
         let (mut scanner, stop_at) = (Scanner::new(file, size), size.min(self.at + STEP_BYTES));
         while self.at < stop_at {
+            if self.pass_damaged_range() {
+                continue;
+            }
             let header = scanner.header_at(self.at)?.filter(|header| header.next_offset() > self.states.end_offset);
             let header = match header {
                 Some(header) if scanner.has_valid_checksum(self.at, &header)? => header,
@@ -212,14 +222,16 @@ impl ProducerReplay {
                 self.gap_end = header.base_offset;
             }
             if is_placeholder(&header) {
-                self.lost =
-                    Some(self.lost.as_ref().map_or(header.base_offset, |lost| lost.start)..header.next_offset());
+                self.note_lost(header.base_offset..header.next_offset());
             }
             let marker =
                 if header.is_control() { Log::marker_of(scanner.bytes_at(self.at, header.size())?) } else { None };
             self.aborts.extend(self.states.update(&header, marker));
             self.states.on_high_watermark(i64::MAX);
             self.at += header.size() as u64;
+        }
+        if self.at >= size && self.has_passed_damage {
+            self.keep_stored_aborts()?;
         }
         match next_base {
             _ if self.at < size => Ok(ReplayStep::Advanced),
@@ -230,6 +242,32 @@ impl ProducerReplay {
                 Ok(ReplayStep::Complete)
             }
         }
+    }
+
+    fn note_lost(&mut self, offsets: Range<i64>) {
+        self.lost = Some(self.lost.as_ref().map_or(offsets.start, |lost| lost.start)..offsets.end);
+    }
+
+    /// Returns whether a range began at the replay's position. A batch with a doubtful leader epoch is intact.
+    fn pass_damaged_range(&mut self) -> bool {
+        let is_here = |range: &&DamagedRange| {
+            let is_intact = range.defect == Defect::LeaderEpoch;
+            range.segment == self.target.base && (range.from.at..range.to.at).contains(&self.at) && !is_intact
+        };
+        let Some(range) = self.damaged_ranges.iter().find(is_here).cloned() else { return false };
+        (self.at, self.gap_end, self.has_passed_damage) = (range.to.at, range.to.offset, true);
+        self.note_lost(range.from.offset..range.to.offset);
+        true
+    }
+
+    /// Behind a damaged marker, the replay joins two transactions that the index tells apart.
+    fn keep_stored_aborts(&mut self) -> io::Result<()> {
+        let mut aborts = txn_index::read(&*self.disk, &self.dir.join(file_name(self.target.base, "txnindex")))?;
+        aborts.append(&mut self.aborts);
+        aborts.sort_by_key(|aborted| aborted.last_offset);
+        aborts.dedup_by_key(|aborted| aborted.last_offset);
+        self.aborts = aborts;
+        Ok(())
     }
 
     fn snapshot_at(&self, offset: i64) -> Option<ProducerStates> {
@@ -248,7 +286,7 @@ impl ProducerReplay {
     /// `earlier` may have been built from batches that no longer exist.
     fn adopt_lost_batches(&mut self, earlier: &ProducerStates) {
         self.lost.iter().for_each(|lost| self.states.adopt_lost_batches(earlier, lost));
-        // A compacted log can lose a marker unnoticed.
+        // A marker may be damaged, and a compacted log can lose one unnoticed.
         for (id, _) in earlier.entries().iter().filter(|(_, entry)| entry.current_txn_first_offset.is_none()) {
             self.states.end_without_marker(*id, |first| first < self.gap_end);
         }

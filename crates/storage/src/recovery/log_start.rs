@@ -59,10 +59,7 @@ impl Log {
             Some(_) => {}
             // A log without records has no epochs.
             None if self.is_start_unconfirmed || self.size == 0 => {}
-            None => {
-                self.is_start_unconfirmed = true;
-                self.disk.replace_later(&self.dir.join(UNCONFIRMED_FILE), Vec::new())?;
-            }
+            None => self.note_unconfirmed_start()?,
         }
         self.next_offset = self.next_offset.max(self.log_start);
         Ok(())
@@ -86,6 +83,11 @@ impl Log {
             self.keep_start(start.min(self.first_segment_base()));
         }
         has_lost
+    }
+
+    pub(crate) fn note_unconfirmed_start(&mut self) -> io::Result<()> {
+        self.is_start_unconfirmed = true;
+        self.disk.replace_later(&self.dir.join(UNCONFIRMED_FILE), Vec::new())
     }
 
     /// A user has set the log start, or the other replicas have been asked for what lay below it.

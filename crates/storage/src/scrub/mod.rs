@@ -266,12 +266,7 @@ impl Log {
     }
 
     pub(crate) fn withholds_ranges(&self) -> bool {
-        self.withholds_ranges_from(i64::MIN)
-    }
-
-    pub(crate) fn withholds_ranges_from(&self, segment: i64) -> bool {
-        let mut later = self.scrub.ranges.range((segment, 0)..).map(|(_, known)| known);
-        later.any(|known| known.is_withheld && self.is_in_log(&known.range))
+        self.scrub.ranges.values().any(|known| known.is_withheld && self.is_in_log(&known.range))
     }
 
     /// Ends a read of a segment before the next damaged range. It refuses one that begins in such a range, or that would

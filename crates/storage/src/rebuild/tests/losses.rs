@@ -10,6 +10,7 @@ use crate::Log;
 use crate::disk::Disk;
 use crate::mem::MemDisk;
 use crate::placeholder::is_placeholder;
+use crate::rebuild::{RebuildInput, RebuildScope, RebuildStep};
 
 impl Replica {
     fn bytes_from(&mut self, offset: i64) -> Vec<u8> {
@@ -198,4 +199,35 @@ fn placeholders_at_the_log_start_do_not_delay_retention() {
     first.log.update_config(crate::LogConfig { retention_ms: RETENTION_MS, ..first.log.config().clone() });
     while first.log.apply_retention(40, None, at(10 * RETENTION_MS)).expect("memory") {}
     assert_eq!(first.log.log_start_offset(), 40);
+}
+
+#[test]
+fn a_move_keeps_a_start_unconfirmed() {
+    let [mut original, mut copy] = plain_pair(false);
+    let file = original.sealed_files().swap_remove(0);
+    let lost = [file, PathBuf::from(DIR).join("leader-epoch-checkpoint")];
+    original.restart(|disk| lost.iter().for_each(|path| remove_segment(disk, path)));
+    copy.log.set_log_start(original.log.log_start_offset(), at(0)).expect("memory");
+    copy.log.take_over(&mut original.log).expect("memory");
+    copy.restart(|_| {});
+    assert!(copy.log.on_replica_start(0, 40));
+}
+
+#[test]
+fn the_copy_of_a_move_fills_a_hole() {
+    let [mut original, mut copy] = plain_pair(false);
+    let (file, moved) = (original.sealed_files().swap_remove(1), PathBuf::from("/logs/t-0.future"));
+    original.restart(|disk| remove_segment(disk, &file));
+    let config = copy.log.config().clone();
+    let mut future =
+        Log::create(std::sync::Arc::new(original.disk.clone()), &moved, None, config, at(0)).expect("memory");
+    while future.end_offset() < 20 {
+        future.append_as_follower(&copy.bytes_from(future.end_offset())[..], 0, at(0)).expect("it continues the log");
+    }
+    let mut work = original.log.begin_rebuild(RebuildScope::default(), &[], at(0)).expect("memory").expect("a hole");
+    work.add_copy(&future);
+    work.set_input(RebuildInput::NoSource { until: i64::MAX, is_final: true });
+    while work.run().expect("memory") != RebuildStep::Complete {}
+    original.log.swap_in_rebuild(&work, at(0)).expect("memory");
+    assert_eq!(original.records(), copy.records());
 }
