@@ -194,6 +194,8 @@ pub struct Log {
     pub(crate) is_start_unconfirmed: bool,
     /// These offsets were repaired after the producer state was built.
     pub(crate) stale_producers: Option<Range<i64>>,
+    /// See [`crate::rebuild::ReplayStep::Blocked`].
+    pub(crate) replay_blocker: Option<crate::scrub::RangeId>,
     /// Missing offsets that recovery found, until the topic's cleanup policy is known.
     pub(crate) gaps: Vec<Range<i64>>,
     /// The leader has sent a gap that the next batch confirmed, so the log was compacted at some time.
@@ -683,6 +685,7 @@ impl Log {
             has_lost_records: false,
             is_start_unconfirmed: false,
             stale_producers: None,
+            replay_blocker: None,
             gaps: Vec::new(),
             has_copied_gap: false,
             prepared_cut: None,

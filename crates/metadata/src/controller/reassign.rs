@@ -131,7 +131,9 @@ impl Controller {
         let Some(first) = replicas.first() else {
             return invalid("the reassignment cannot be cancelled because all replicas are being added".to_owned());
         };
-        if isr.is_empty() {
+        let key = (topic.id, number);
+        // Without ELR, the last member stays in the ISR even if it has lost records.
+        if isr.is_empty() || self.recovery.is_isr_suspect(key, partition) {
             if !self.unclean_election_is_enabled(&topic.name) {
                 return invalid(format!(
                     "Unable to revert partition assignment for {}:{number} because it would require an unclean \
@@ -139,15 +141,14 @@ impl Controller {
                     topic.name
                 ));
             }
-            isr.push(*first);
+            isr.extend(isr.is_empty().then_some(*first));
         }
         // DIFFERS: a Kafka controller does not know of damage, and lets the cancellation delete the last intact copy.
-        let key = (topic.id, number);
         if let Some(intact) = partition.adding.iter().find(|r| self.may_have_only_copy(key, partition, **r, &replicas))
         {
             return invalid(format!(
-                "the reassignment cannot be cancelled yet: the remaining replicas are damaged, and broker {intact} may \
-                 have the only intact copy of some records; see docs/repair.md"
+                "the reassignment cannot be cancelled yet: the remaining replicas are damaged or have not reported, \
+                 and broker {intact} may have the only intact copy of some records; see docs/repair.md"
             ));
         }
         let mut change = self.change(topic.id, number, partition);
@@ -161,8 +162,10 @@ impl Controller {
     /// Rule 23: whether a replica has to stay, because a remaining one is damaged and no other can repair it. As at the end
     /// of a reassignment, the replica may be down, out of sync or damaged itself.
     fn may_have_only_copy(&self, key: (Uuid, i32), partition: &Partition, replica: i32, remaining: &[i32]) -> bool {
-        let is_intact = |r: &i32| partition.isr.contains(r) && !self.reports.is_damaged(*r, key);
-        let is_any_damaged = remaining.iter().any(|r| self.reports.is_damaged(*r, key));
+        let is_unreported = |r: &i32| partition.isr.contains(r) && !self.reports.is_known(*r);
+        let may_be_damaged = |r: &i32| self.reports.is_damaged(*r, key) || is_unreported(r);
+        let is_intact = |r: &i32| partition.isr.contains(r) && !may_be_damaged(r);
+        let is_any_damaged = remaining.iter().any(may_be_damaged);
         self.image.brokers.contains_key(&replica) && is_any_damaged && !remaining.iter().any(is_intact)
     }
 

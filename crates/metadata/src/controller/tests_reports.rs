@@ -169,6 +169,8 @@ fn a_cancellation_waits_while_a_new_replica_has_the_only_intact_copy() {
     cluster.impair(old, Some(DamagedRanges));
     cluster.kill(others[0]);
     assert_eq!(cluster.reassign("t", None), ErrorCode::InvalidReplicaAssignment);
+    cluster.replace_controller();
+    assert_eq!(cluster.reassign("t", None), ErrorCode::InvalidReplicaAssignment);
     cluster.reassign("t", Some(&[old]));
     assert!(cluster.partition("t").replicas.contains(&others[0]));
     cluster.impair(old, None);

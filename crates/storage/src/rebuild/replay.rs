@@ -20,7 +20,7 @@ use crate::log::StorageError;
 use crate::placeholder::is_placeholder;
 use crate::producers::ProducerStates;
 use crate::scan::Scanner;
-use crate::scrub::{DamagedRange, Defect};
+use crate::scrub::{DamagedRange, Defect, RangeId};
 use crate::segment::file_name;
 use crate::txn_index::{self, AbortedTxn};
 
@@ -34,6 +34,8 @@ pub enum ReplayStep {
     Unwritten,
     /// The segment with this base offset has further damage.
     Damaged(i64),
+    /// This damaged range may hold the first batch or the marker of a transaction, so the replay waits for its repair.
+    Blocked(RangeId),
     /// The log's state is as good as the batches can make it.
     Unneeded,
     /// The replay has reached the log end.
@@ -63,9 +65,9 @@ pub struct ProducerReplay {
     /// The offset at which it has begun.
     start: i64,
     log_start: i64,
-    /// The replay passes these ranges, because they may never be repaired. A patch is followed by another replay.
+    /// The replay passes these ranges unless they concern a transaction. A patch is followed by another replay.
     damaged_ranges: Vec<DamagedRange>,
-    has_passed_damage: bool,
+    passed_ranges: Vec<DamagedRange>,
     /// Producers whose last batch is older than this have expired.
     expired_before_ms: i64,
     /// The offsets from the first placeholder or damaged range that the replay has passed to the last one.
@@ -100,7 +102,7 @@ impl Log {
     }
 
     fn end_replay(&mut self) {
-        self.stale_producers = None;
+        (self.stale_producers, self.replay_blocker) = (None, None);
         let _ = self.disk.remove_side_file_later(&self.dir.join(REPLAY_FILE));
     }
 
@@ -109,11 +111,12 @@ impl Log {
         self.stale_producers.is_some()
     }
 
-    /// Returns `None` while the log has holes, or damage whose extent is not known yet.
+    /// Returns `None` while the log has holes, damage whose extent is not known yet, or a range that blocks the replay.
     pub fn begin_replay(&self, now: Now) -> Option<Box<ProducerReplay>> {
         let repaired = self.stale_producers.clone()?;
         let first = self.base_of_segment(repaired.start.max(self.first_segment_base()));
-        if self.damage.is_some() || self.has_suspects() {
+        let is_unrepaired = |id| self.damaged_range(id).is_some();
+        if self.damage.is_some() || self.has_suspects() || self.replay_blocker.is_some_and(is_unrepaired) {
             return None;
         }
         Some(Box::new(ProducerReplay {
@@ -125,7 +128,7 @@ impl Log {
             start: first,
             log_start: self.log_start,
             damaged_ranges: self.damaged_ranges().cloned().collect(),
-            has_passed_damage: false,
+            passed_ranges: Vec::new(),
             expired_before_ms: now.wall_ms.saturating_sub(self.config.producer_expiration_ms),
             lost: None,
             gap_end: 0,
@@ -154,6 +157,7 @@ impl Log {
                 return Ok(true);
             }
             ReplayStep::Damaged(base) => self.note_damage(base, "cannot be replayed"),
+            ReplayStep::Blocked(range) => self.replay_blocker = Some(range),
             ReplayStep::Unneeded => self.end_replay(),
             ReplayStep::Complete => self.install_replay(replay).map(|()| self.end_replay())?,
         }
@@ -203,7 +207,13 @@ impl ProducerReplay {
         }
         let (mut scanner, stop_at) = (Scanner::new(file, size), size.min(self.at + STEP_BYTES));
         while self.at < stop_at {
-            if self.pass_damaged_range() {
+            if let Some(range) = self.damaged_range_here() {
+                if self.states.open_transactions().next().is_some() {
+                    return Ok(ReplayStep::Blocked(range.id()));
+                }
+                self.at = range.to.at;
+                self.note_lost(range.from.offset..range.to.offset);
+                self.passed_ranges.push(range);
                 continue;
             }
             let header = scanner.header_at(self.at)?.filter(|header| header.next_offset() > self.states.end_offset);
@@ -230,7 +240,10 @@ impl ProducerReplay {
             self.states.on_high_watermark(i64::MAX);
             self.at += header.size() as u64;
         }
-        if self.at >= size && self.has_passed_damage {
+        if self.at >= size && !self.passed_ranges.is_empty() {
+            if let Some(range) = self.range_with_open_transaction() {
+                return Ok(ReplayStep::Blocked(range));
+            }
             self.keep_stored_aborts()?;
         }
         match next_base {
@@ -248,19 +261,24 @@ impl ProducerReplay {
         self.lost = Some(self.lost.as_ref().map_or(offsets.start, |lost| lost.start)..offsets.end);
     }
 
-    /// Returns whether a range began at the replay's position. A batch with a doubtful leader epoch is intact.
-    fn pass_damaged_range(&mut self) -> bool {
+    /// A batch with a doubtful leader epoch is intact, so its range does not count.
+    fn damaged_range_here(&self) -> Option<DamagedRange> {
         let is_here = |range: &&DamagedRange| {
             let is_intact = range.defect == Defect::LeaderEpoch;
             range.segment == self.target.base && (range.from.at..range.to.at).contains(&self.at) && !is_intact
         };
-        let Some(range) = self.damaged_ranges.iter().find(is_here).cloned() else { return false };
-        (self.at, self.gap_end, self.has_passed_damage) = (range.to.at, range.to.offset, true);
-        self.note_lost(range.from.offset..range.to.offset);
-        true
+        self.damaged_ranges.iter().find(is_here).cloned()
     }
 
-    /// Behind a damaged marker, the replay joins two transactions that the index tells apart.
+    /// A passed range in which a transaction begins that is still open, according to the state that the replay would replace.
+    fn range_with_open_transaction(&self) -> Option<RangeId> {
+        let stored = self.target.next_base.and_then(|base| self.snapshot_at(base));
+        let mut open = stored.iter().chain(&self.target.live).flat_map(ProducerStates::open_transactions);
+        let range_at = |first| self.passed_ranges.iter().find(|r| (r.from.offset..r.to.offset).contains(&first));
+        open.find_map(|(first, ..)| range_at(first)).map(DamagedRange::id)
+    }
+
+    /// Only the index knows the transactions that began in a damaged range.
     fn keep_stored_aborts(&mut self) -> io::Result<()> {
         let mut aborts = txn_index::read(&*self.disk, &self.dir.join(file_name(self.target.base, "txnindex")))?;
         aborts.append(&mut self.aborts);
@@ -286,7 +304,7 @@ impl ProducerReplay {
     /// `earlier` may have been built from batches that no longer exist.
     fn adopt_lost_batches(&mut self, earlier: &ProducerStates) {
         self.lost.iter().for_each(|lost| self.states.adopt_lost_batches(earlier, lost));
-        // A marker may be damaged, and a compacted log can lose one unnoticed.
+        // A compacted log can lose a marker unnoticed.
         for (id, _) in earlier.entries().iter().filter(|(_, entry)| entry.current_txn_first_offset.is_none()) {
             self.states.end_without_marker(*id, |first| first < self.gap_end);
         }
