@@ -107,6 +107,12 @@ impl Rig {
         self.cluster.add(id, self.disk(id), self.config(id, log_dirs));
     }
 
+    /// Appends a line to the configuration of all nodes, which must be stopped.
+    pub fn add_setting(&mut self, line: &str) {
+        self.settings += &format!("{line}\n");
+        (1..=self.cluster.members.len() as i32).for_each(|id| self.set_log_dirs(id, &LOG_DIRS));
+    }
+
     /// Time passes in coarse steps, which saves most of the nodes' idle turns.
     pub fn run(&mut self, ms: i64) {
         self.cluster.settle();
@@ -250,7 +256,7 @@ impl Rig {
         self.reassign_topic(TOPIC, replicas);
     }
 
-    fn reassign_topic(&mut self, topic: &str, replicas: &[i32]) {
+    pub fn reassign_topic(&mut self, topic: &str, replicas: &[i32]) {
         use alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
         let partitions = vec![ReassignablePartition { replicas: Some(replicas.to_vec()), ..Default::default() }];
         let topics = vec![ReassignableTopic { name: topic.into(), partitions, ..Default::default() }];
@@ -283,9 +289,13 @@ impl Rig {
 
     /// Moves a broker's replica to its other log directory.
     pub fn move_replica(&mut self, id: i32) {
+        self.move_topic_replica(TOPIC, id);
+    }
+
+    pub fn move_topic_replica(&mut self, topic: &str, id: i32) {
         use alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic};
-        let is_in_first = self.partition_dir(id, TOPIC).is_some_and(|dir| dir.starts_with(LOG_DIRS[0]));
-        let topics = vec![AlterReplicaLogDirTopic { name: TOPIC.into(), partitions: vec![0], ..Default::default() }];
+        let is_in_first = self.partition_dir(id, topic).is_some_and(|dir| dir.starts_with(LOG_DIRS[0]));
+        let topics = vec![AlterReplicaLogDirTopic { name: topic.into(), partitions: vec![0], ..Default::default() }];
         let dirs =
             vec![AlterReplicaLogDir { path: LOG_DIRS[usize::from(is_in_first)].into(), topics, ..Default::default() }];
         self.ask(id, ApiKey::AlterReplicaLogDirs, 2, &AlterReplicaLogDirsRequest { dirs, ..Default::default() });

@@ -5,7 +5,7 @@ use protocol::records::{BatchBuilder, BatchSpec};
 use super::faults::{Fault, Place, Replica, neighbour, offsets_lost_by, sole_neighbour};
 use super::judge::{self, PATIENCE_MS};
 use super::writer::{Content, FIRST_HALF, STEPS, Writer};
-use super::{Discovery, Schedule};
+use super::{Discovery, Operation, Schedule};
 use crate::durability::damage::{Files, files_at};
 use crate::durability::rig::{CONTROLLER, LOG_DIRS, Rig, Stop};
 
@@ -116,6 +116,7 @@ impl Case<'_> {
         self.prepare().map_err(|problem| format!("before the faults: {problem}"))?;
         self.stop_brokers();
         self.damage();
+        self.operate(Operation::Replace);
         self.restart_brokers();
         if let Some(id) = self.schedule.down {
             self.check_without(id).map_err(|problem| format!("while broker {id} is down: {problem}"))?;
@@ -145,7 +146,29 @@ impl Case<'_> {
         Replica { id, disk: self.rig.disk(id), topic: self.writer.model.topic }
     }
 
+    /// The replicas that the partition has now.
+    fn replicas(&self) -> Vec<i32> {
+        self.rig.partition(self.writer.model.topic).map_or(Vec::new(), |(_, state)| state.replicas.to_vec())
+    }
+
+    /// Carries the operation out if the schedule has it, and returns whether it has.
+    fn operate(&mut self, operation: Operation) -> bool {
+        let Some(down) = self.schedule.down.filter(|_| self.schedule.operation == Some(operation)) else {
+            return false;
+        };
+        let (topic, other) = (self.writer.model.topic, 3 - down);
+        match operation {
+            Operation::Replace => self.rig.reassign_topic(topic, &[other, 3]),
+            Operation::Remove => self.rig.reassign_topic(topic, &[other]),
+            Operation::Move => self.rig.move_topic_replica(topic, other),
+        }
+        true
+    }
+
     fn prepare(&mut self) -> Result<(), String> {
+        if self.schedule.operation == Some(Operation::Move) {
+            self.rig.add_setting(&format!("log.dirs={}", LOG_DIRS.join(",")));
+        }
         self.rig.start_all();
         self.await_health()?;
         let topic = self.writer.model.topic;
@@ -182,6 +205,7 @@ impl Case<'_> {
         });
         // A backup brings deleted segments back, and no checkpoint names a log start that was a segment's base offset.
         self.writer.model.may_undelete = self.has_fault(Fault::NoEpochs)
+            || self.has_fault(Fault::NoOldestNoEpochs)
             || (self.has_fault(Fault::BackupOverlay) && self.has_fault(Fault::NoOldestAfterDeleteRecords));
         // Damage to deleted records alone is no loss.
         self.writer.model.lost = lost.split_off(&self.writer.model.deleted_below);
@@ -222,7 +246,12 @@ impl Case<'_> {
 
     /// No answer may be wrong while a replica is down, and an untouched replica must serve without it.
     fn check_without(&mut self, down: i32) -> Result<(), String> {
-        self.rig.run(DOWN_MS);
+        self.rig.run(SECOND_START_MS);
+        self.operate(Operation::Move);
+        self.rig.run(DOWN_MS - SECOND_START_MS);
+        if self.operate(Operation::Remove) {
+            self.rig.run(SECOND_START_MS);
+        }
         match [1, 2].into_iter().any(|id| id != down && self.fault_of(id).leaves_log_untouched()) {
             true => judge::check(&mut self.rig, &self.writer.model, None),
             false => judge::check_answers(&mut self.rig, &self.writer.model),
@@ -232,8 +261,8 @@ impl Case<'_> {
     /// Each record has an intact copy, so the cluster must heal, and every replica must give the same answers.
     fn check_recovery(&mut self) -> Result<(), String> {
         self.await_health()?;
-        for id in &self.fixture.replicas {
-            judge::check(&mut self.rig, &self.writer.model, Some(*id))?;
+        for id in self.replicas() {
+            judge::check(&mut self.rig, &self.writer.model, Some(id))?;
             judge::check_duplicates(&mut self.rig, &self.writer.model)?;
             self.writer.write_hot(&mut self.rig).map_err(|problem| format!("on leader {id}, {problem}"))?;
         }
@@ -244,6 +273,9 @@ impl Case<'_> {
     fn check_remainder(&mut self) -> Result<(), String> {
         judge::check(&mut self.rig, &self.writer.model, None)?;
         let first_leader = self.rig.leader(self.writer.model.topic);
+        if self.schedule.operation.is_some() {
+            return Ok(());
+        }
         for id in self.fixture.replicas.iter().filter(|id| Some(**id) != first_leader) {
             if self.rig.make_leader(self.writer.model.topic, *id) {
                 judge::check(&mut self.rig, &self.writer.model, None)?;
@@ -305,6 +337,9 @@ fn health_problem(rig: &Rig, topics: &[String]) -> Option<String> {
         };
         if state.isr.len() < state.replicas.len() {
             return Some(format!("the ISR of {topic} is {:?}", state.isr));
+        }
+        if state.is_reassigning() {
+            return Some(format!("the reassignment of {topic} has not finished"));
         }
     }
     rig.cluster.members.iter().find_map(|(id, member)| {

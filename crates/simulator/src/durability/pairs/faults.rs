@@ -30,6 +30,8 @@ pub enum Fault {
     NoMiddleSegment,
     NoOldestLog,
     NoOldestSegment,
+    /// Nothing shows where the log started.
+    NoOldestNoEpochs,
     NoLastSegment,
     /// The two oldest segments are lost while the files that delete-records has renamed still exist.
     NoOldestAfterDeleteRecords,
@@ -74,7 +76,7 @@ fn dir_of(topic: &str) -> PathBuf {
 }
 
 impl Fault {
-    pub const ALL: [Fault; 22] = [
+    pub const ALL: [Fault; 23] = [
         Fault::None,
         Fault::FlippedRecord,
         Fault::FlippedLength,
@@ -87,6 +89,7 @@ impl Fault {
         Fault::NoMiddleSegment,
         Fault::NoOldestLog,
         Fault::NoOldestSegment,
+        Fault::NoOldestNoEpochs,
         Fault::NoLastSegment,
         Fault::NoOldestAfterDeleteRecords,
         Fault::NoTxnIndexes,
@@ -168,6 +171,10 @@ impl Fault {
             Fault::NoMiddleSegment => Damage::MissingWithIndexes.apply(disk, middle),
             Fault::NoOldestLog => Damage::Missing.apply(disk, &segments[0]),
             Fault::NoOldestSegment => Damage::MissingWithIndexes.apply(disk, &segments[0]),
+            Fault::NoOldestNoEpochs => {
+                Damage::MissingWithIndexes.apply(disk, &segments[0]);
+                remove_all("leader-epoch-checkpoint");
+            }
             Fault::NoLastSegment => Damage::MissingWithIndexes.apply(disk, &segments[segments.len() - 1]),
             Fault::NoOldestAfterDeleteRecords => {
                 segments[..2].iter().for_each(|segment| Damage::MissingWithIndexes.apply(disk, segment));

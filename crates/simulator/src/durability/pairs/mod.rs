@@ -36,6 +36,17 @@ enum Discovery {
     Late,
 }
 
+/// What an operator does while one of two replicas is down.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Operation {
+    /// Broker 3 is to replace it. The reassignment begins before the other replica has started.
+    Replace,
+    /// It is to be removed. The reassignment begins after the other replica's scrub.
+    Remove,
+    /// The other replica moves to its second log directory.
+    Move,
+}
+
 #[derive(Clone, Copy)]
 struct Schedule {
     /// How brokers 1 and 2 stop. Without this, a broker restarts cleanly if its fault needs that, and otherwise keeps running.
@@ -44,6 +55,7 @@ struct Schedule {
     first: i32,
     /// The broker that stays down for a while.
     down: Option<i32>,
+    operation: Option<Operation>,
     /// How long the controller pauses when the last broker starts.
     pause_ms: i64,
     discovery: Discovery,
@@ -59,6 +71,12 @@ impl fmt::Display for Schedule {
         if let Some(id) = self.down {
             write!(f, " {id}-down")?;
         }
+        f.write_str(match self.operation {
+            Some(Operation::Replace) => " replaced",
+            Some(Operation::Remove) => " removed",
+            Some(Operation::Move) => " move",
+            None => "",
+        })?;
         if self.pause_ms > 0 {
             write!(f, " pause-{}s", self.pause_ms / 1000)?;
         }
@@ -71,7 +89,8 @@ impl fmt::Display for Schedule {
 }
 
 fn schedules(replication_factor: i32) -> Vec<Schedule> {
-    let running = Schedule { stop: None, first: 1, down: None, pause_ms: 0, discovery: Discovery::Scrub };
+    let running =
+        Schedule { stop: None, first: 1, down: None, operation: None, pause_ms: 0, discovery: Discovery::Scrub };
     let [stopped, killed] = [Stop::Clean, Stop::Kill].map(|stop| Schedule { stop: Some(stop), ..running });
     let late = Schedule { discovery: Discovery::Late, ..running };
     match replication_factor {
@@ -89,6 +108,10 @@ fn schedules(replication_factor: i32) -> Vec<Schedule> {
             Schedule { first: 2, down: Some(1), ..killed },
             Schedule { discovery: Discovery::Late, ..stopped },
             Schedule { pause_ms: 2_000, ..running },
+            Schedule { down: Some(2), operation: Some(Operation::Replace), ..stopped },
+            Schedule { down: Some(2), operation: Some(Operation::Remove), ..stopped },
+            Schedule { down: Some(2), operation: Some(Operation::Move), ..stopped },
+            Schedule { first: 2, down: Some(1), operation: Some(Operation::Replace), ..killed },
         ],
         _ => vec![
             Schedule { down: Some(3), pause_ms: 2_000, ..running },
