@@ -72,6 +72,8 @@ impl MetadataLog {
     /// The metadata log cannot have holes. A snapshot may cover one; a power failure may have made one in the unflushed
     /// tail.
     fn resolve_damage(&mut self, evidence: Evidence, now: Now) -> io::Result<()> {
+        // The snapshots show where this log has to start.
+        self.log.confirm_start(i64::MAX, now)?;
         self.log.check_against_metadata(i32::MAX);
         let Some(damage) = self.log.damage().cloned() else { return Ok(()) };
         if let Some(id) = self.snapshots.latest().filter(|id| id.offset >= damage.until) {
@@ -79,7 +81,7 @@ impl MetadataLog {
             self.log.set_log_start(id.offset, now)?;
             self.snapshots.remove_before(id, self.delete_due_ms(now))?;
         } else if evidence == Evidence::Unknown && damage.until < i64::MAX {
-            let end = self.log.contiguous_end(damage.from)?;
+            let end = self.log.contiguous_end(damage.from.max(self.log.first_segment_base()))?;
             self.log.prepare_truncation(end, Reason::Damaged, now)?.map_or(Ok(()), |work| work.run())?;
             self.log.truncate_to(end, Reason::Damaged, now)?;
         } else {

@@ -430,14 +430,22 @@ impl Partition {
     }
 
     /// See [`Log::swap_in_rebuild`]. Another replica has deleted the records below `deleted_end`. If this log has lost the
-    /// same ones, its start follows.
+    /// same ones, its start follows. It also passes unconfirmed offsets that no replica has.
     pub fn swap_in_rebuild(&mut self, rebuild: &Rebuild, deleted_end: i64, now: Now) -> Result<bool, StorageError> {
+        let deleted_end = self.log.unconfirmed_offsets().map_or(deleted_end, |offsets| offsets.end.max(deleted_end));
         let is_changed = self.log.swap_in_rebuild(rebuild, now)?;
         if let Some(lost) = rebuild.lost_offsets().first().filter(|lost| lost.start <= self.log.log_start_offset()) {
             self.log.set_log_start(lost.end.min(deleted_end), now)?;
         }
         self.high_watermark = self.high_watermark.max(self.log.log_start_offset());
         Ok(is_changed)
+    }
+
+    /// See [`Log::confirm_start`].
+    pub fn confirm_log_start(&mut self, start: i64, now: Now) -> Result<(), StorageError> {
+        let result = self.log.confirm_start(start, now);
+        self.high_watermark = self.high_watermark.max(self.log.log_start_offset());
+        result
     }
 
     pub fn check(&self) {

@@ -27,6 +27,9 @@ pub(crate) enum HoleKind {
     Missing,
     /// The batches may be wrong or incomplete.
     Suspect,
+    /// Nothing shows whether these offsets before the first segment were deleted or lost. If no replica has them, the log
+    /// starts behind them.
+    Unconfirmed,
     /// Every replica has answered that it lacks these offsets. After a restart they are asked again.
     Lost,
 }
@@ -78,12 +81,12 @@ impl Damage {
     /// The first line has `from`, `until` and `problem`, and each further line has a hole.
     fn format(&self) -> Vec<u8> {
         let line = |Hole { offsets, kind }: &Hole| {
-            format!(
-                "{} {} {}\n",
-                offsets.start,
-                offsets.end,
-                if *kind == HoleKind::Suspect { "suspect" } else { "missing" }
-            )
+            let kind = match kind {
+                HoleKind::Suspect => "suspect",
+                HoleKind::Unconfirmed => "unconfirmed",
+                HoleKind::Gap | HoleKind::Missing | HoleKind::Lost => "missing",
+            };
+            format!("{} {} {kind}\n", offsets.start, offsets.end)
         };
         let holes: String = self.holes.iter().map(line).collect();
         format!("{} {} {}\n{holes}", self.from, self.until, self.problem.replace('\n', " ")).into_bytes()
@@ -99,7 +102,11 @@ impl Damage {
         let (offsets, problem) = lines.next()??;
         let hole = |(offsets, kind)| Hole {
             offsets,
-            kind: if kind == "missing" { HoleKind::Missing } else { HoleKind::Suspect },
+            kind: match kind {
+                "missing" => HoleKind::Missing,
+                "unconfirmed" => HoleKind::Unconfirmed,
+                _ => HoleKind::Suspect,
+            },
         };
         let mut holes: Vec<Hole> = lines.map(|line| line.map(hole)).collect::<Option<_>>()?;
         holes.sort_by_key(|hole| hole.offsets.start);
@@ -244,7 +251,6 @@ impl Log {
     /// Gives up the offsets for which the log has kept its start although their segments were lost.
     pub(crate) fn start_at_first_segment(&mut self) -> io::Result<()> {
         self.log_start = self.log_start.max(self.first_segment_base());
-        self.confirm_start()?;
         self.epochs.truncate_from_start(self.log_start)
     }
 

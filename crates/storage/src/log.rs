@@ -25,6 +25,7 @@ use crate::disposal::{PendingDeletion, SideFiles, TailCut};
 use crate::epochs::LeaderEpochs;
 use crate::producers::{ProducerStates, SequenceCheck};
 use crate::quarantine::Entry;
+use crate::rebuild::PendingReplay;
 use crate::scrub::ScrubState;
 use crate::segment::{Segment, file_name};
 use crate::txn_index::AbortedTxn;
@@ -190,12 +191,7 @@ pub struct Log {
     pub(crate) damage: Option<Damage>,
     pub(crate) scrub: ScrubState,
     pub(crate) has_lost_records: bool,
-    /// Nothing explains why the log starts above 0; see [`Log::on_replica_start`].
-    pub(crate) is_start_unconfirmed: bool,
-    /// These offsets were repaired after the producer state was built.
-    pub(crate) stale_producers: Option<Range<i64>>,
-    /// See [`crate::rebuild::ReplayStep::Blocked`].
-    pub(crate) replay_blocker: Option<crate::scrub::RangeId>,
+    pub(crate) pending_replay: Option<PendingReplay>,
     /// Missing offsets that recovery found, until the topic's cleanup policy is known.
     pub(crate) gaps: Vec<Range<i64>>,
     /// The leader has sent a gap that the next batch confirmed, so the log was compacted at some time.
@@ -683,9 +679,7 @@ impl Log {
             damage: None,
             scrub: ScrubState::default(),
             has_lost_records: false,
-            is_start_unconfirmed: false,
-            stale_producers: None,
-            replay_blocker: None,
+            pending_replay: None,
             gaps: Vec::new(),
             has_copied_gap: false,
             prepared_cut: None,

@@ -29,10 +29,7 @@ impl Log {
         if let Some(damage) = original.damage.clone() {
             self.add_damage(damage);
         }
-        if original.is_start_unconfirmed {
-            self.note_unconfirmed_start().map_err(|e| self.failed(e))?;
-        }
-        original.stale_producers.take().into_iter().for_each(|repaired| self.note_stale_producers(repaired));
+        original.pending_replay.take().into_iter().for_each(|pending| self.note_stale_producers(pending.repaired));
         self.sync_in_background().map_err(|e| self.failed(e))
     }
 

@@ -140,7 +140,9 @@ impl Log {
         self.log_start = offset;
         // The epochs change first. Recovery takes segments that are missing above their start for a loss.
         self.epochs.truncate_from_start(offset).map_err(|e| self.failed(e))?;
-        self.confirm_start().map_err(|e| self.failed(e))?;
+        if self.unconfirmed_offsets().is_some_and(|offsets| offsets.end <= offset) {
+            tracing::info!(dir = %self.dir.display(), log_start = offset, "the log start is known again");
+        }
         self.trim_damage();
         self.dir_is_dirty = true;
         self.delete_hidden_segments(reason, now).map_err(|e| self.failed(e))

@@ -210,7 +210,6 @@ impl Log {
         self.begin_segments_at(offset, now)?;
         self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(offset));
         (self.log_start, self.next_offset, self.recovery_point, self.flushing_upto) = (offset, offset, offset, offset);
-        self.confirm_start()?;
         self.trim_damage();
         self.unwritten_aborts.clear();
         self.producers.clear(offset);

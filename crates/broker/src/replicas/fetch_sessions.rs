@@ -180,14 +180,15 @@ impl Replicas {
     ) {
         let Some(replica) = self.all.get_mut(&key) else { return };
         let moved = replica.partition.on_follower_fetch(read, id, log_start, broker_epoch, world.now);
-        let has_lost_start = replica.partition.log_mut().on_replica_start(log_start, read.offset);
         if moved || self.deletes.is_awaited(key) {
             self.touched.push(key);
         }
         if replica.partition.might_expand(id) {
             self.isr_candidates.insert(key);
         }
-        if has_lost_start {
+        // A follower that has lost its oldest segments keeps its start, so its start shows what was deleted.
+        if replica.partition.log().unconfirmed_offsets().is_some_and(|offsets| offsets.start < log_start) {
+            self.failures.extend(replica.partition.confirm_log_start(log_start, world.now).err());
             self.check_damage(key, world);
         }
     }

@@ -180,9 +180,6 @@ impl Replicas {
             asked.leader_epoch,
             world.now,
         );
-        if partition.log_mut().on_replica_start(data.log_start_offset, data.high_watermark) {
-            self.check_damage(key, world);
-        }
         match fed {
             Ok(fed) => {
                 let chunk = Chunk { offset: asked.offset, end: data.high_watermark, bytes: records.len() };

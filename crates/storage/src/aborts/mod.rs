@@ -61,7 +61,7 @@ impl Log {
 
     /// Whether [`Log::aborted_transactions`] can answer from memory for an offset of the active segment.
     pub fn knows_aborts(&self, offset: i64) -> bool {
-        offset >= self.active_aborts.complete_from
+        offset >= self.active_aborts.complete_from && self.stale_offsets().is_none_or(|stale| offset >= stale.end)
     }
 
     /// The aborted transactions that overlap a range, for a hot read. For any other range this returns what the `.txnindex`
@@ -111,6 +111,7 @@ impl Log {
                 cache: self.cold_aborts.cache.get_or_init(Arc::default).clone(),
             },
             unwritten: self.unwritten_aborts.clone(),
+            stale: self.stale_offsets().unwrap_or_default(),
             unrepairable: unrepairable.map(|(_, range)| range.clone()).collect(),
             ..AbortSearch::default()
         }
@@ -148,7 +149,7 @@ enum Outcome {
 pub(crate) enum Obstacle {
     /// The marker is further away than one read searches. The next read continues.
     Distance,
-    /// The marker may be among offsets that are missing.
+    /// The marker may be among offsets that are missing, or may not have been written yet.
     Gap,
     /// The marker may be among the damaged bytes that begin at this offset of this segment.
     Damage { segment: i64, offset: i64 },
@@ -173,6 +174,8 @@ pub(crate) struct AbortSearch {
     markers: MarkerSearch,
     unwritten: Vec<AbortedTxn>,
     unrepairable: Vec<Range<i64>>,
+    /// The last stable offset may have passed an open transaction that has batches among these offsets.
+    stale: Range<i64>,
     transactions: Vec<Transaction>,
     /// The index of each producer's latest transaction, and the last offset of its latest batch.
     latest: BTreeMap<i64, (usize, i64)>,
@@ -262,7 +265,10 @@ impl AbortSearch {
         if let Some(hole) = holes.iter().find(|hole| !is_final(&hole.offsets)) {
             return Outcome::Undecided(hole.obstacle);
         }
-        let Some(marker) = *marker else { return Outcome::Visible };
+        let Some(marker) = *marker else {
+            let may_be_open = self.stale.contains(&txn.first.offset);
+            return if may_be_open { Outcome::Undecided(Obstacle::Gap) } else { Outcome::Visible };
+        };
         // The index may show that the marker aborts a later transaction. This one then ended in a hole, and has no entry.
         let is_later = |entry: &AbortedTxn| {
             entry.producer_id == txn.producer_id && is_found(entry.last_offset) && entry.first_offset >= end_offset

@@ -228,3 +228,14 @@ fn long_overlapping_transactions_cost_one_scan_until_the_log_is_rewritten() {
     end(&mut log, 0, false);
     assert_eq!(cold_read(&mut log, 0, 1).expect("intact").aborted.len(), 1);
 }
+
+#[test]
+fn readers_wait_at_a_repaired_transaction_that_the_producer_state_does_not_know() {
+    let mut log = open(&MemDisk::new());
+    let (plain, first) = (write(&mut log, -1, 10), write(&mut log, 1, 10));
+    log.producers.clear(log.end_offset());
+    log.note_stale_producers(0..log.end_offset());
+    assert_eq!(consume(&mut log, 0, 1 << 20), (vec![plain], first));
+    let marker = end(&mut log, 1, false);
+    assert_eq!(consume(&mut log, 0, 1 << 20), (vec![plain], marker + 1));
+}

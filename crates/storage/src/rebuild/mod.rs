@@ -25,7 +25,7 @@ use protocol::time::Now;
 
 pub(crate) use cursor::BatchCursor;
 pub(crate) use lost_markers::PeerMarker;
-pub(crate) use replay::REPLAY_FILE;
+pub(crate) use replay::{PendingReplay, REPLAY_FILE};
 pub use replay::{ProducerReplay, ReplayStep};
 pub use source::{SourceAnswer, SourceRead, SourceReport};
 pub use work::{Rebuild, RebuildInput, RebuildStep, STEP_BYTES};

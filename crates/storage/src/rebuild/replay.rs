@@ -42,6 +42,13 @@ pub enum ReplayStep {
     Complete,
 }
 
+pub(crate) struct PendingReplay {
+    /// These offsets were repaired after the producer state was built.
+    pub repaired: Range<i64>,
+    /// See [`ReplayStep::Blocked`].
+    blocker: Option<RangeId>,
+}
+
 /// The segment that the next step reads.
 #[derive(Default)]
 struct Target {
@@ -83,11 +90,11 @@ pub struct ProducerReplay {
 
 impl Log {
     pub(crate) fn note_stale_producers(&mut self, repaired: Range<i64>) {
-        let known = self.stale_producers.take().unwrap_or(repaired.clone());
+        let known = self.stale_offsets().unwrap_or(repaired.clone());
         let stale = known.start.min(repaired.start)..known.end.max(repaired.end);
         // A disk that cannot take this file reports that with its next write.
         let _ = self.disk.replace_later(&self.dir.join(REPLAY_FILE), format!("{} {}\n", stale.start, stale.end).into());
-        (self.stale_producers, self.dir_is_dirty) = (Some(stale), true);
+        (self.pending_replay, self.dir_is_dirty) = (Some(PendingReplay { repaired: stale, blocker: None }), true);
         self.cancel_cleaning();
     }
 
@@ -98,32 +105,37 @@ impl Log {
             Some(start.parse().ok()?..end.parse().ok()?)
         };
         let stale = self.disk.read_head(&self.dir.join(REPLAY_FILE), 64).ok().and_then(parse);
-        self.stale_producers = stale.or(Some(0..i64::MAX));
+        self.pending_replay = Some(PendingReplay { repaired: stale.unwrap_or(0..i64::MAX), blocker: None });
     }
 
     fn end_replay(&mut self) {
-        (self.stale_producers, self.replay_blocker) = (None, None);
+        self.pending_replay = None;
         let _ = self.disk.remove_side_file_later(&self.dir.join(REPLAY_FILE));
     }
 
     /// Whether the producer state may lack what repaired batches say.
     pub fn has_stale_producers(&self) -> bool {
-        self.stale_producers.is_some()
+        self.pending_replay.is_some()
+    }
+
+    /// The offsets of those batches.
+    pub(crate) fn stale_offsets(&self) -> Option<Range<i64>> {
+        self.pending_replay.as_ref().map(|pending| pending.repaired.clone())
     }
 
     /// Returns `None` while the log has holes, damage whose extent is not known yet, or a range that blocks the replay.
     pub fn begin_replay(&self, now: Now) -> Option<Box<ProducerReplay>> {
-        let repaired = self.stale_producers.clone()?;
+        let PendingReplay { repaired, blocker } = self.pending_replay.as_ref()?;
         let first = self.base_of_segment(repaired.start.max(self.first_segment_base()));
         let is_unrepaired = |id| self.damaged_range(id).is_some();
-        if self.damage.is_some() || self.has_suspects() || self.replay_blocker.is_some_and(is_unrepaired) {
+        if self.damage.is_some() || self.has_suspects() || blocker.is_some_and(is_unrepaired) {
             return None;
         }
         Some(Box::new(ProducerReplay {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
             generation: self.generation().clone(),
-            repaired,
+            repaired: repaired.clone(),
             starts: self.segments.range(..=first).map(|(base, _)| *base).collect(),
             start: first,
             log_start: self.log_start,
@@ -142,7 +154,7 @@ impl Log {
     /// Takes the result of a step, and returns whether the replay continues. It does not if it is outdated.
     pub fn continue_replay(&mut self, replay: &mut ProducerReplay, step: ReplayStep) -> Result<bool, StorageError> {
         let is_current = Arc::ptr_eq(&replay.generation, self.generation())
-            && self.stale_producers.as_ref() == Some(&replay.repaired);
+            && self.stale_offsets().as_ref() == Some(&replay.repaired);
         match step {
             _ if !is_current => {}
             ReplayStep::Advanced | ReplayStep::Unwritten => {
@@ -157,7 +169,9 @@ impl Log {
                 return Ok(true);
             }
             ReplayStep::Damaged(base) => self.note_damage(base, "cannot be replayed"),
-            ReplayStep::Blocked(range) => self.replay_blocker = Some(range),
+            ReplayStep::Blocked(range) => {
+                self.pending_replay.iter_mut().for_each(|pending| pending.blocker = Some(range))
+            }
             ReplayStep::Unneeded => self.end_replay(),
             ReplayStep::Complete => self.install_replay(replay).map(|()| self.end_replay())?,
         }

@@ -2,17 +2,17 @@
 //! what lies below their leader's.
 
 use std::io;
+use std::ops::Range;
+
+use protocol::time::Now;
 
 use super::{Evidence, OpenOptions};
 use crate::Log;
 use crate::damage::{Hole, HoleKind};
 use crate::disk::{DirEntry, OpenMode};
-use crate::disposal::SideFiles;
+use crate::log::StorageError;
 use crate::scan::{Checksums, Scanner};
 use crate::segment::base_of;
-
-/// This empty file says that nothing explains why the log starts above 0. Apache Kafka ignores it.
-const UNCONFIRMED_FILE: &str = "zwirn-unconfirmed-start";
 
 impl Log {
     /// The offset up to which an interrupted deletion has come. Call this before its leftovers are removed.
@@ -31,12 +31,7 @@ impl Log {
     /// deleted with its topic, so it independently confirms where the log starts.
     // DIFFERS: Kafka applies a line of `log-start-offset-checkpoint` by the topic's name alone. Here the partition's own
     // leader epochs must confirm it. If they do not, deleted records may reappear, but no record is hidden or deleted.
-    pub(super) fn recover_log_start(
-        &mut self,
-        options: &OpenOptions,
-        files: &[DirEntry],
-        deleted_end: i64,
-    ) -> io::Result<()> {
+    pub(super) fn recover_log_start(&mut self, options: &OpenOptions, deleted_end: i64) -> io::Result<()> {
         let (first, checkpoint) = (self.first_segment_base(), options.log_start_offset);
         let epochs_start = self.epochs.entries().first().map(|entry| entry.start_offset);
         // Messages of formats 0 and 1 have no epochs, and no topic is created with them any more.
@@ -51,15 +46,22 @@ impl Log {
         if self.log_start < checkpoint {
             tracing::warn!(dir = %self.dir.display(), checkpoint, log_start = self.log_start, "the log does not confirm its line in log-start-offset-checkpoint; the line is ignored");
         }
-        self.is_start_unconfirmed = files.iter().any(|file| file.name == UNCONFIRMED_FILE);
         let is_explained = checkpoint >= first || deleted_end >= first || is_old;
-        match epochs_start {
+        match (self.unconfirmed_offsets(), epochs_start) {
             _ if is_explained => {}
-            Some(start) if (0..first).contains(&start) => self.keep_start(start),
-            Some(_) => {}
+            (Some(offsets), _) => self.log_start = self.log_start.min(offsets.start.max(0)),
+            (_, Some(start)) if (0..first).contains(&start) => {
+                let problem = format!("has no segment for offsets {start} to {}", first - 1);
+                self.keep_start(start..first, HoleKind::Gap, &problem);
+            }
             // A log without records has no epochs.
-            None if self.is_start_unconfirmed || self.size == 0 => {}
-            None => self.note_unconfirmed_start()?,
+            (_, None) if self.size > 0 => {
+                let problem = format!("has lost leader-epoch-checkpoint, and may lack offsets below {first}");
+                self.keep_start(0..first, HoleKind::Unconfirmed, &problem);
+                // The epochs are about to be rebuilt from the batches, and would confirm the later start.
+                self.sync_damage()?;
+            }
+            _ => {}
         }
         self.next_offset = self.next_offset.max(self.log_start);
         Ok(())
@@ -67,34 +69,19 @@ impl Log {
 
     // DIFFERS: A Kafka replica that has lost its oldest segments starts at the next one, and if it leads, its followers
     // delete their copies. Here it keeps its start and gets the records back.
-    fn keep_start(&mut self, start: i64) {
-        let first = self.first_segment_base();
-        self.log_start = start;
-        let problem = format!("{} has no segment for offsets {start} to {}", self.dir.display(), first - 1);
-        self.add_hole(Hole { offsets: start..first, kind: HoleKind::Gap }, problem);
+    fn keep_start(&mut self, offsets: Range<i64>, kind: HoleKind, problem: &str) {
+        self.log_start = offsets.start;
+        self.add_hole(Hole { offsets, kind }, format!("{} {problem}", self.dir.display()));
     }
 
-    /// Another replica has the records from `start` to `end`. If nothing explains why this log starts later, it has lost
-    /// its oldest segments. Returns whether that is so.
+    /// The offsets at the log start that may have been deleted or lost.
     #[inline]
-    pub fn on_replica_start(&mut self, start: i64, end: i64) -> bool {
-        let has_lost = self.is_start_unconfirmed && (0..self.log_start).contains(&start) && end > start;
-        if has_lost {
-            self.keep_start(start.min(self.first_segment_base()));
-        }
-        has_lost
+    pub fn unconfirmed_offsets(&self) -> Option<Range<i64>> {
+        self.holes().iter().find(|hole| hole.kind == HoleKind::Unconfirmed).map(|hole| hole.offsets.clone())
     }
 
-    pub(crate) fn note_unconfirmed_start(&mut self) -> io::Result<()> {
-        self.is_start_unconfirmed = true;
-        self.disk.replace_later(&self.dir.join(UNCONFIRMED_FILE), Vec::new())
-    }
-
-    /// A user has set the log start, or the other replicas have been asked for what lay below it.
-    pub(crate) fn confirm_start(&mut self) -> io::Result<()> {
-        match std::mem::take(&mut self.is_start_unconfirmed) {
-            true => self.disk.remove_side_file_later(&self.dir.join(UNCONFIRMED_FILE)),
-            false => Ok(()),
-        }
+    /// Takes the [unconfirmed offsets](Log::unconfirmed_offsets) below `start` for deleted.
+    pub fn confirm_start(&mut self, start: i64, now: Now) -> Result<(), StorageError> {
+        self.unconfirmed_offsets().map_or(Ok(()), |offsets| self.set_log_start(start.min(offsets.end), now))
     }
 }

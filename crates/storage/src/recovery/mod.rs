@@ -120,7 +120,7 @@ impl Log {
         self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
         let stored_epochs = self.epochs.entries().to_vec();
         self.drop_contradicted_epochs()?;
-        self.recover_log_start(options, &files, deleted_end)?;
+        self.recover_log_start(options, deleted_end)?;
         self.remove_orphan_txn_indexes(&files)?;
         if is_clean && self.next_offset < options.recovery_point {
             tracing::warn!(dir = %self.dir.display(), end, expected = options.recovery_point, "the log is shorter than it was at its clean shutdown");

@@ -202,15 +202,22 @@ fn placeholders_at_the_log_start_do_not_delay_retention() {
 }
 
 #[test]
-fn a_move_keeps_a_start_unconfirmed() {
-    let [mut original, mut copy] = plain_pair(false);
-    let file = original.sealed_files().swap_remove(0);
-    let lost = [file, PathBuf::from(DIR).join("leader-epoch-checkpoint")];
-    original.restart(|disk| lost.iter().for_each(|path| remove_segment(disk, path)));
-    copy.log.set_log_start(original.log.log_start_offset(), at(0)).expect("memory");
-    copy.log.take_over(&mut original.log).expect("memory");
-    copy.restart(|_| {});
-    assert!(copy.log.on_replica_start(0, 40));
+fn a_start_stays_unconfirmed_until_another_replica_has_answered() {
+    for has_deleted in [false, true] {
+        let [mut replica, mut source] = plain_pair(false);
+        let lost = [replica.sealed_files().swap_remove(0), PathBuf::from(DIR).join("leader-epoch-checkpoint")];
+        replica.restart(|disk| lost.iter().for_each(|path| remove_segment(disk, path)));
+        let first = replica.log.first_segment_base();
+        replica.restart(|_| {});
+        assert_eq!((replica.log.log_start_offset(), replica.log.unconfirmed_offsets()), (0, Some(0..first)));
+        if has_deleted {
+            source.log.set_log_start(first, at(0)).expect("memory");
+            replica.log.confirm_start(first, at(0)).expect("memory");
+        }
+        assert!(!replica.rebuild_from(&source.log, at(0)));
+        replica.restart(|_| {});
+        assert_eq!((replica.records(), replica.log.damage()), (source.records(), None));
+    }
 }
 
 #[test]
