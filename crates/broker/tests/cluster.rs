@@ -45,6 +45,8 @@ mod handover;
 mod hung_disks;
 #[path = "cluster/levels.rs"]
 mod levels;
+#[path = "cluster/log_start.rs"]
+mod log_start;
 #[path = "cluster/logins.rs"]
 mod logins;
 #[path = "cluster/moves.rs"]
@@ -230,30 +232,34 @@ impl Cluster {
     }
 
     fn produce(&mut self, id: i32, topic: Uuid, value: &str) -> (ErrorCode, i64) {
-        self.produce_any(id, (topic, 0), None, value)
+        self.produce_any(id, (topic, 0), (None, Some(value)), -1)
     }
 
     fn produce_with(&mut self, id: i32, topic: Uuid, key: Option<&str>, value: &str) -> (ErrorCode, i64) {
-        self.produce_any(id, (topic, 0), key, value)
+        self.produce_any(id, (topic, 0), (key, Some(value)), -1)
     }
 
     fn produce_to(&mut self, id: i32, to: (Uuid, i32), value: &str) -> (ErrorCode, i64) {
-        self.produce_any(id, to, None, value)
+        self.produce_any(id, to, (None, Some(value)), -1)
+    }
+
+    fn produce_unreplicated(&mut self, id: i32, topic: Uuid, value: &str) {
+        assert_eq!(self.produce_any(id, (topic, 0), (None, Some(value)), 1).0, ErrorCode::None);
     }
 
     fn produce_any(
         &mut self,
         id: i32,
         (topic, index): (Uuid, i32),
-        key: Option<&str>,
-        value: &str,
+        (key, value): (Option<&str>, Option<&str>),
+        acks: i16,
     ) -> (ErrorCode, i64) {
         let mut builder = BatchBuilder::new(BatchSpec::default());
-        builder.append(self.now.wall_ms, key.map(str::as_bytes), Some(value.as_bytes()), &[]);
+        builder.append(self.now.wall_ms, key.map(str::as_bytes), value.map(str::as_bytes), &[]);
         let records = Some(Records::Inline(builder.build().into()));
         let data = PartitionProduceData { index, records, ..Default::default() };
         let topic = TopicProduceData { topic_id: topic, partition_data: vec![data], ..Default::default() };
-        let request = ProduceRequest { acks: -1, timeout_ms: 5_000, topic_data: vec![topic], ..Default::default() };
+        let request = ProduceRequest { acks, timeout_ms: 5_000, topic_data: vec![topic], ..Default::default() };
         let bytes = self.ask(id, ApiKey::Produce, 13, &request);
         let (_, response) = decode_response::<ProduceRequest<'_>>(&bytes, 13).expect("decodes");
         let part = &response.responses[0].partition_responses[0];

@@ -51,7 +51,7 @@ impl MetadataLog {
     /// `evidence` allows less.
     pub fn open(disk: DiskRef, dir: &Path, config: LogConfig, evidence: Evidence, now: Now) -> io::Result<Self> {
         let options =
-            OpenOptions { topic_id: Some(METADATA_TOPIC_ID), evidence, recovery_point: 0, log_start_offset: 0, now };
+            OpenOptions { topic_id: Some(METADATA_TOPIC_ID), evidence, recovery_point: 0, log_start_offset: -1, now };
         disk.create_dir_all(dir)?;
         let quarantined = quarantine::list(&*disk, dir.parent().unwrap_or(dir))?;
         let mut log = Log::open(disk.clone(), dir, config, &options)?;

@@ -193,6 +193,12 @@ impl Partition {
         self.state.isr.len() < self.effective_min_isr()
     }
 
+    /// The scrub verifies the log up to this offset. Damage in a leader's uncommitted records stops its followers, and below
+    /// `min.insync.replicas` the high watermark would never pass it.
+    pub fn scrub_end(&self) -> i64 {
+        if self.is_leader() && self.is_under_min_isr() { self.log.written_end() } else { self.high_watermark }
+    }
+
     /// Rule 10 (KIP-101, KIP-497): applies the state that the controller has committed, unless it
     /// is older than the current one. Returns whether the role or the leader epoch changed.
     pub fn apply(&mut self, new: PartitionState, now: Now) -> Result<bool, StorageError> {
@@ -441,10 +447,13 @@ impl Partition {
         Ok(is_changed)
     }
 
-    /// See [`Log::confirm_start`].
-    pub fn confirm_log_start(&mut self, start: i64, now: Now) -> Result<(), StorageError> {
-        let result = self.log.confirm_start(start, now);
-        self.high_watermark = self.high_watermark.max(self.log.log_start_offset());
+    /// Runs a change that may move the log start beyond the high watermark, which then follows.
+    pub fn move_log_start<T>(&mut self, change: impl FnOnce(&mut Log) -> T) -> T {
+        let result = change(&mut self.log);
+        if self.high_watermark < self.log.log_start_offset() {
+            self.high_watermark = self.log.log_start_offset();
+            self.log.on_high_watermark(self.high_watermark);
+        }
         result
     }
 

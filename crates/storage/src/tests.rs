@@ -30,7 +30,7 @@ fn open_at(disk: &MemDisk, config: &LogConfig, evidence: Evidence, now: Now) -> 
 }
 
 fn open_on(disk: DiskRef, config: &LogConfig, evidence: Evidence, now: Now) -> Log {
-    let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: 0, now };
+    let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: -1, now };
     Log::open(disk, Path::new(DIR), config.clone(), &options).expect("opens")
 }
 
@@ -440,7 +440,7 @@ fn a_copied_gap_is_no_damage() {
     log.flush_now().expect("memory");
     drop(log);
     let options =
-        OpenOptions { topic_id: None, evidence: Evidence::Unknown, recovery_point: 22, log_start_offset: 0, now: NOW };
+        OpenOptions { topic_id: None, evidence: Evidence::Unknown, recovery_point: 22, log_start_offset: -1, now: NOW };
     let mut log = Log::open(Arc::new(disk), Path::new(DIR), config, &options).expect("opens");
     assert_eq!((log.end_offset(), log.damage()), (22, None));
     assert_eq!(read_all(&mut log), written);

@@ -94,5 +94,6 @@ fn delete_records(
     }
     tracing::info!(topic, partition = key.1, offset, "records are deleted");
     replicas.touch(key);
+    replicas.on_log_start_moved(key, call.world.now);
     Ok((key, offset, replicas.low_watermark(key, &call.world)?))
 }

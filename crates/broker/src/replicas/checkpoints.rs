@@ -4,6 +4,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::PathBuf;
 
+use protocol::time::Now;
+use replication::PartitionKey;
 use storage::checkpoint::{has_too_many_files, is_full};
 use storage::{Checkpoints, FlushWork, Log};
 
@@ -30,14 +32,11 @@ impl Replicas {
             out.high_watermarks.insert(name.clone(), high_watermark.min(log.end_offset()));
             out.recovery_points.insert(name.clone(), log.recovery_point());
             out.cleaned.extend(log.cleaned_upto().map(|offset| (name.clone(), offset)));
-            // Like Kafka, this records the log start only if it is above the first segment's base offset.
-            if log.log_start_offset() > log.first_segment_base() {
-                out.log_starts.insert(name, log.log_start_offset());
-            }
+            out.log_starts.extend(log.start_checkpoint().map(|offset| (name, offset)));
         }
         for (name, log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {
             out.recovery_points.insert(name.clone(), log.recovery_point.max(0));
-            out.log_starts.insert(name.clone(), log.log_start);
+            out.log_starts.extend(log.log_start.map(|offset| (name.clone(), offset)));
         }
         out
     }
@@ -46,8 +45,8 @@ impl Replicas {
     fn checkpoints_hash(&self, index: usize) -> u64 {
         let mut hasher = DefaultHasher::new();
         for (name, log, high_watermark) in self.logs_in(index) {
-            let starts = (log.log_start_offset(), log.first_segment_base());
-            (name, high_watermark.min(log.end_offset()), log.recovery_point(), log.cleaned_upto(), starts)
+            let start = log.start_checkpoint();
+            (name, high_watermark.min(log.end_offset()), log.recovery_point(), log.cleaned_upto(), start)
                 .hash(&mut hasher);
         }
         for (name, log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {
@@ -66,6 +65,13 @@ impl Replicas {
             }
         }
         changed
+    }
+
+    /// A start within the first segment survives a kill only once it is in the checkpoint.
+    pub fn on_log_start_moved(&mut self, key: PartitionKey, now: Now) {
+        if self.get(key).is_some_and(|p| p.log().log_start_offset() > p.log().first_segment_base()) {
+            self.checkpoint.hurry(now);
+        }
     }
 
     /// A worker writes the files, because an fsync of a small file takes as long as a thousand appends.

@@ -188,7 +188,7 @@ impl Replicas {
         }
         // A follower that has lost its oldest segments keeps its start, so its start shows what was deleted.
         if replica.partition.log().unconfirmed_offsets().is_some_and(|offsets| offsets.start < log_start) {
-            self.failures.extend(replica.partition.confirm_log_start(log_start, world.now).err());
+            self.failures.extend(replica.partition.move_log_start(|log| log.confirm_start(log_start, world.now)).err());
             self.check_damage(key, world);
         }
     }

@@ -172,6 +172,7 @@ impl Replicas {
             self.notice_full(&"there is no free space for the leader's records", world);
             return later(backoff_ms);
         }
+        let lacks_start = partition.log_mut().lower_start_if_empty(data.log_start_offset);
         let fed = partition.append_as_follower(
             asked.offset,
             records,
@@ -180,8 +181,14 @@ impl Replicas {
             asked.leader_epoch,
             world.now,
         );
+        if lacks_start {
+            self.check_damage(key, world);
+        }
         match fed {
             Ok(fed) => {
+                if fed.log_start_moved {
+                    self.on_log_start_moved(key, world.now);
+                }
                 let chunk = Chunk { offset: asked.offset, end: data.high_watermark, bytes: records.len() };
                 self.on_appended(key, chunk, &fed, world)
             }

@@ -143,7 +143,7 @@ impl Replicas {
             }
             let (id, is_future) = ((topic, partition), kind == DirKind::Future);
             let recovery_point = expected.remove(&id).unwrap_or(if has_recovery_points { 0 } else { -1 });
-            let log_start = checkpoints.log_starts.get(&id).copied().unwrap_or(0);
+            let log_start = checkpoints.log_starts.get(&id).copied().unwrap_or(-1);
             let options =
                 OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset: log_start, now: world.now };
             logs.push((path, options));
@@ -152,7 +152,7 @@ impl Replicas {
         let opened =
             Log::open_all(&self.disk, &logs, &log_config, world.config.num_recovery_threads_per_data_dir as usize);
         for (((id, is_future), (path, options)), result) in names.into_iter().zip(logs).zip(opened) {
-            let OpenOptions { recovery_point, log_start_offset: log_start, .. } = options;
+            let recovery_point = options.recovery_point;
             match result {
                 Ok(mut log) => {
                     // A log without a topic id may be an earlier topic's.
@@ -171,6 +171,7 @@ impl Replicas {
                     return Err(error);
                 }
                 Err(error) => {
+                    let log_start = checkpoints.log_starts.get(&id).copied();
                     let log = OfflineLog { dir: index, path, topic_id: None, is_future, log_start, recovery_point };
                     self.on_records_lost(index, id.clone());
                     self.add_offline_log(id, log, &error);
@@ -288,12 +289,17 @@ impl Replicas {
         let Some(replica) = self.all.get_mut(&key) else { return };
         let mut log = copy.log;
         log.update_config(replica.partition.log().config().clone());
-        log.set_cleaned_upto(replica.partition.log().cleaned_upto());
+        // The cleaner has run while the copy's directory was away, and may have dropped tombstones of keys that the copy has.
+        let original = replica.partition.log();
+        let is_outdated = log.cleaned_upto() != original.cleaned_upto() && log.end_offset() <= original.end_offset();
         log.defer_writes(&self.queues[copy.dir].writes, key);
         let is_announced = assigned == Some(self.log_dirs[copy.dir].id);
         tracing::info!(topic = %replica.partition.topic, partition = key.1, copy = %log.dir().display(), "the move to another log directory has resumed");
         replica.future = Some(Box::new(FutureReplica::new(log, copy.dir, is_announced)));
         self.futures.due.insert(key, world.now.mono_ms);
+        if is_outdated {
+            self.restart_move(key, world);
+        }
     }
 
     /// Renames logs that the caught-up image does not assign to this broker. Like Kafka, it keeps them on disk, because

@@ -228,7 +228,7 @@ impl Replicas {
         }
     }
 
-    /// Starts a move again, because its copy may have the bytes that a rebuild has replaced.
+    /// Starts a move again, because its copy may have bytes that a rebuild or the cleaner has replaced.
     pub(super) fn restart_move(&mut self, key: PartitionKey, world: &World<'_>) {
         if let Some(dir) = self.all.get(&key).and_then(|replica| Some(replica.future.as_ref()?.dir)) {
             self.cancel_move(key, world);

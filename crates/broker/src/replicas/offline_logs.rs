@@ -28,7 +28,7 @@ pub(super) struct OfflineLog {
     pub topic_id: Option<Uuid>,
     pub is_future: bool,
     /// The checkpoints keep these two for the next start.
-    pub log_start: i64,
+    pub log_start: Option<i64>,
     pub recovery_point: i64,
 }
 
@@ -72,7 +72,7 @@ impl Replicas {
             path: log.dir().to_owned(),
             topic_id: Some(key.0),
             is_future: false,
-            log_start: log.log_start_offset(),
+            log_start: log.start_checkpoint(),
             recovery_point: log.recovery_point(),
         };
         // If this fails, all recorded log ends are discarded.

@@ -6,6 +6,7 @@ use protocol::time::Now;
 use replication::PartitionKey;
 use storage::{Log, StorageError};
 
+use super::availability::Availability;
 use super::cold_reads::Continuation;
 use super::{Outcome, Replicas, World};
 
@@ -77,15 +78,18 @@ impl Replicas {
         let mut failed = Vec::new();
         let quarantined = self.first_unexpired_in_quarantine(world);
         for key in keys {
+            let is_full = matches!(self.availability(*key), Availability::Full(_));
             let Some(replica) = self.all.get_mut(key) else { continue };
             // The cleaner is using the files. The next check covers this log.
             if replica.partition.log().is_being_cleaned() {
                 continue;
             }
             let (partition, jump_ms) = (&mut replica.partition, self.clock_jump.recent_ms(world.now));
-            let (from, limits) =
-                (partition.log().log_start_offset(), (partition.high_watermark(), quarantined.get(key).copied()));
-            match expire(partition.log_mut(), limits, jump_ms, world.now) {
+            // A full follower does not fetch, so its high watermark would never reach the end of its last segment.
+            let is_stuck = is_full && !partition.is_leader();
+            let end = if is_stuck { partition.log().written_end() } else { partition.high_watermark() };
+            let (from, limits) = (partition.log().log_start_offset(), (end, quarantined.get(key).copied()));
+            match partition.move_log_start(|log| expire(log, limits, jump_ms, world.now)) {
                 Ok((true, is_early)) => {
                     changed.push(*key);
                     let (topic, to) = (partition.topic.clone(), partition.log().log_start_offset());

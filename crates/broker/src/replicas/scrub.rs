@@ -247,8 +247,8 @@ impl Replicas {
     fn check_suspect(&mut self, dir: usize, world: &World<'_>) -> bool {
         while let Some(key) = self.scrub.suspects.iter().copied().find(|key| self.all[key].dir == dir) {
             let partition = self.get_mut(key).expect("found above");
-            let high_watermark = partition.high_watermark();
-            if let Some(check) = partition.log_mut().plan_suspect_check(high_watermark, STEP_BYTES) {
+            let end = partition.scrub_end();
+            if let Some(check) = partition.log_mut().plan_suspect_check(end, STEP_BYTES) {
                 let step = ScrubStep { dir, keys: vec![key], begun_ms: world.now.mono_ms, cost_bytes: None };
                 self.run_step(step, vec![check]);
                 return true;
@@ -269,8 +269,8 @@ impl Replicas {
         while let Some(&key) = queue.get(index).filter(|_| budget > 0) {
             let replica = self.all.get_mut(&key).filter(|replica| replica.dir == dir);
             let planned = replica.map_or(Vec::new(), |replica| {
-                let high_watermark = replica.partition.high_watermark();
-                replica.partition.log_mut().plan_scrub(high_watermark, &mut budget, now)
+                let end = replica.partition.scrub_end();
+                replica.partition.log_mut().plan_scrub(end, &mut budget, now)
             });
             match planned.is_empty() {
                 true => drop(queue.remove(index)),
@@ -294,8 +294,8 @@ impl Replicas {
         let (first, segment) = state.saved.unwrap_or(((Uuid::ZERO, 0), 0));
         let is_due = |key: &PartitionKey| state.saved.is_none() || *key >= first;
         for (key, replica) in self.all.iter_mut().filter(|(key, replica)| replica.dir == dir && is_due(key)) {
-            let high_watermark = replica.partition.high_watermark();
-            replica.partition.log_mut().begin_scrub(if *key == first { segment } else { 0 }, high_watermark);
+            let end = replica.partition.scrub_end();
+            replica.partition.log_mut().begin_scrub(if *key == first { segment } else { 0 }, end);
             if self.planted.scrub_ignores_epochs {
                 replica.partition.log_mut().ignore_epochs();
             }

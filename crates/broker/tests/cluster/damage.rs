@@ -73,7 +73,7 @@ fn a_damaged_leader_hands_over_and_stays_in_sync() {
 
 impl Cluster {
     /// Kills the brokers, changes the files of each, and starts them again.
-    fn restart_changed(&mut self, ids: &[i32], change: impl Fn(i32, &MemDisk)) {
+    pub(super) fn restart_changed(&mut self, ids: &[i32], change: impl Fn(i32, &MemDisk)) {
         for id in ids {
             self.kill(*id);
             change(*id, &self.members[id].disk);
@@ -82,7 +82,7 @@ impl Cluster {
         self.run(3_000);
     }
 
-    fn segment_bytes(&self, id: i32) -> Vec<u8> {
+    pub(super) fn segment_bytes(&self, id: i32) -> Vec<u8> {
         self.members[&id].disk.files_with(Path::new("/data/t-0"), ".log").concat()
     }
 }

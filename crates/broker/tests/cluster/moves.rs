@@ -248,3 +248,36 @@ fn a_move_ends_when_its_target_directory_fails() {
     cluster.run_until("the move goes on", |c| c.place(1, "t", part).as_deref() == Some("/more"));
     assert_eq!(cluster.produce_to(1, (topic, part), "z"), (ErrorCode::None, 61));
 }
+
+#[test]
+fn a_copy_that_has_missed_a_compaction_starts_again() {
+    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
+    cluster.run_until_ready();
+    let compact = [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0"), ("delete.retention.ms", "0")];
+    let topic = cluster.create_topic_with(1, "t", 1, 1, &[&compact[..], &[("segment.ms", "1000")]].concat());
+    cluster.run(500);
+    cluster.produce_with(1, topic, Some("k"), "deleted");
+    (0..60).for_each(|n| _ = cluster.produce_with(1, topic, Some(&n.to_string()), &long(n)));
+    let to = other(&cluster.place(1, "t", 0).expect("it rests"));
+    cluster.set_rate("100000");
+    assert_eq!(cluster.alter_dir(1, "t", 0, to), ErrorCode::None);
+    cluster.run(2_000);
+    cluster.kill(1);
+    let paths = cluster.members[&1].disk.paths();
+    let copy = paths.iter().filter_map(|path| path.parent()?.to_str()).find(|dir| dir.ends_with("-future"));
+    let copy = copy.expect("the move has begun");
+    cluster.rename(1, copy, "/away");
+    cluster.restart(1);
+    cluster.produce_any(1, (topic, 0), (Some("k"), None), -1);
+    for _ in 0..4 {
+        cluster.run(2_000);
+        cluster.produce_with(1, topic, Some("filler"), "x");
+    }
+    assert_eq!(cluster.fetch(1, topic, 0).1[0], long(0));
+    cluster.kill(1);
+    cluster.rename(1, "/away", copy);
+    cluster.restart(1);
+    cluster.set_rate("100000000");
+    cluster.run_until("the replica is there", |c| c.place(1, "t", 0).as_deref() == Some(to));
+    assert!(cluster.fetch(1, topic, 0).1[0] == long(0));
+}

@@ -34,10 +34,6 @@ impl Cluster {
         self.members[&id].disk.flip_bits(&path, offset % 4 * BATCH_BYTES + at, 1);
     }
 
-    fn log_bytes(&self, id: i32) -> Vec<u8> {
-        self.members[&id].disk.files_with(Path::new("/data/t-0"), ".log").concat()
-    }
-
     fn quarantined_bytes(&self, id: i32) -> usize {
         self.members[&id].disk.files_with(Path::new("/data"), ".records").concat().len()
     }
@@ -63,14 +59,18 @@ fn damage_on_all_replicas_after_an_earlier_pass_is_repaired_within_a_minute_and_
     let (mut cluster, topic) = start(3, "");
     cluster.run(11_000);
     assert_eq!((cluster.scrub(1).passes, cluster.scrub(1).bytes), (1, 12 * BATCH_BYTES as u64));
-    let (intact, before) = (cluster.log_bytes(1), cluster.partition(topic, 0));
+    let (intact, before) = (cluster.segment_bytes(1), cluster.partition(topic, 0));
     // No replica has both of another's damaged batches.
     for (id, offsets) in [(1, [4, 5]), (2, [5, 6]), (3, [4, 11])] {
         offsets.into_iter().for_each(|offset| cluster.flip(id, offset, LAST_BYTE));
     }
     cluster.run(MINUTE_MS);
     for id in 1..=3 {
-        assert_eq!((cluster.log_bytes(id), cluster.quarantined_bytes(id)), (intact.clone(), 2 * BATCH_BYTES), "{id}");
+        assert_eq!(
+            (cluster.segment_bytes(id), cluster.quarantined_bytes(id)),
+            (intact.clone(), 2 * BATCH_BYTES),
+            "{id}"
+        );
     }
     assert_eq!(cluster.partition(topic, 0).partition_epoch, before.partition_epoch);
     cluster
@@ -80,11 +80,11 @@ fn damage_on_all_replicas_after_an_earlier_pass_is_repaired_within_a_minute_and_
 #[test]
 fn damage_that_all_replicas_share_is_kept_and_withheld_across_a_restart_until_one_file_is_restored() {
     let (mut cluster, topic) = start(3, "");
-    let (intact, leader) = (cluster.log_bytes(1), cluster.leader(topic));
+    let (intact, leader) = (cluster.segment_bytes(1), cluster.leader(topic));
     (1..=3).for_each(|id| cluster.flip(id, 1, LAST_BYTE));
-    let damaged = cluster.log_bytes(1);
+    let damaged = cluster.segment_bytes(1);
     cluster.run(MINUTE_MS);
-    assert!((1..=3).all(|id| cluster.log_bytes(id) == damaged && cluster.quarantined_bytes(id) == 0));
+    assert!((1..=3).all(|id| cluster.segment_bytes(id) == damaged && cluster.quarantined_bytes(id) == 0));
     assert_eq!(cluster.fetch(leader, topic, 0).1, ["0"]);
     assert_eq!(cluster.fetch(leader, topic, 1).0, ErrorCode::CorruptMessage);
     assert_eq!(cluster.fetch(leader, topic, 2).1, ["2", "3"]);
@@ -100,7 +100,7 @@ fn damage_that_all_replicas_share_is_kept_and_withheld_across_a_restart_until_on
 
     cluster.flip(follower, 1, LAST_BYTE);
     cluster.run(MINUTE_MS);
-    assert!((1..=3).all(|id| cluster.log_bytes(id).starts_with(&intact) && cluster.scrub(id).damaged_ranges == 0));
+    assert!((1..=3).all(|id| cluster.segment_bytes(id).starts_with(&intact) && cluster.scrub(id).damaged_ranges == 0));
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_range_that_the_others_have_compacted_away_is_rebuilt_with_the_rest_of_the_l
         cluster.produce_with(leader, topic, Some("9"), "x");
     }
     cluster.run(MINUTE_MS);
-    let log = cluster.log_bytes(follower);
+    let log = cluster.segment_bytes(follower);
     assert!(Batches::new(&log).all(|batch| batch.is_ok_and(|batch| batch.verify_crc().is_ok())));
     assert_eq!((cluster.scrub(follower).ranges_found, cluster.scrub(follower).ranges_repaired), (1, 0));
     assert_eq!((cluster.partition(topic, 0).isr.len(), cluster.broker_status(follower).damaged_replicas), (3, 0));
@@ -204,4 +204,18 @@ fn a_broker_needs_only_cluster_action_to_read_another_replica() {
     let (_, response) = decode_response::<DescribeClusterRequest>(&bytes, 1).expect("decodes");
     let (_, field) = response.unknown_tags.iter().next().expect("the field is answered");
     assert_eq!(Digest::decode_response(field), Err(DigestRefusal::Unsupported));
+}
+
+#[test]
+fn a_leader_reports_damage_that_keeps_its_high_watermark_from_moving() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let topic = cluster.fill(2, &[("min.insync.replicas", "2")]);
+    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    cluster.kill(follower);
+    cluster.run(12_000);
+    cluster.produce_unreplicated(leader, topic, "cc");
+    cluster.flip(leader, 12, LAST_BYTE);
+    cluster.run(MINUTE_MS);
+    cluster.expect_told(&about("t"), &["found damage at offset 12 of t-0"]);
 }

@@ -43,6 +43,8 @@ pub(super) struct FilterResult {
     /// The number of records without a key. Producers cannot write them to a compacted topic, but
     /// they may predate its policy.
     pub keyless: u64,
+    /// The batch has a tombstone that no earlier pass has seen.
+    pub has_new_tombstone: bool,
 }
 
 impl PassParams {
@@ -87,6 +89,7 @@ impl PassParams {
             return Ok(result);
         }
         let horizon = header.delete_horizon_ms();
+        result.has_new_tombstone = has_tombstone && horizon.is_none() && !header.is_old();
         let sets_horizon = (has_tombstone || is_orphan_marker) && horizon.is_none();
         // Messages of formats 0 and 1 are always rewritten as batches of format 2.
         if count == keep.len() as u64 && !sets_horizon && !header.is_old() {

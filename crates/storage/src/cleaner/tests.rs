@@ -37,7 +37,7 @@ fn config() -> LogConfig {
 }
 
 fn open(disk: DiskRef, evidence: Evidence) -> Log {
-    let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: 0, now: at(0) };
+    let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: -1, now: at(0) };
     Log::open(disk, Path::new(DIR), config(), &options).expect("opens")
 }
 
@@ -214,6 +214,19 @@ fn a_tombstone_is_removed_delete_retention_ms_after_its_first_pass() {
         assert!(clean(&mut log, at(now)).expect("clean"));
         assert_eq!(latest(&records(&mut log)).contains_key("a"), is_there, "{now}");
     }
+}
+
+#[test]
+fn a_checkpoint_that_is_ahead_of_a_restored_log_revives_no_key() {
+    let mut log = open(Arc::new(memory()), Evidence::CleanShutdown);
+    fill(&mut log);
+    log.set_cleaned_upto(Some(log.end_offset()));
+    for now in [0, 0, 1000] {
+        put_one(&mut log, "c", Some("1"));
+        roll(&mut log);
+        assert!(clean(&mut log, at(now)).expect("clean"));
+    }
+    assert_eq!(latest(&records(&mut log)).get("k3"), None);
 }
 
 #[test]

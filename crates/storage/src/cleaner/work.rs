@@ -148,7 +148,13 @@ impl CleanWork {
             return Ok(CleanStep::Finished { end_offset: pass.map.latest_offset + 1 });
         };
         let old: Vec<i64> = group.iter().map(|source| source.base).collect();
-        let (size, max_timestamp) = self.rewrite(pass, throttle)?;
+        // DIFFERS: Kafka trusts `cleaner-offset-checkpoint`. If a partition's directory is restored from an older copy, it
+        // drops the tombstones below that offset and keeps the values that they delete.
+        let Some((size, max_timestamp)) = self.rewrite(pass, throttle)? else {
+            tracing::warn!(dir = %self.dir.display(), "the log is not compacted as far as cleaner-offset-checkpoint says; the next pass covers all of it");
+            self.discard(old[0]);
+            return Ok(CleanStep::Finished { end_offset: self.log_start });
+        };
         pass.groups.pop_front();
         Ok(CleanStep::Rewritten(RewrittenGroup { old, size, max_timestamp }))
     }
@@ -298,16 +304,17 @@ impl CleanWork {
     }
 
     /// Writes the retained records of the first group to a `.cleaned` segment and syncs it. Returns
-    /// its size and largest timestamp.
-    fn rewrite(&mut self, pass: &mut Pass, throttle: &mut dyn FnMut(u64)) -> io::Result<(u64, Option<Stamp>)> {
+    /// its size and largest timestamp, or `None` if the clean section has a tombstone that no pass has seen.
+    fn rewrite(&mut self, pass: &mut Pass, throttle: &mut dyn FnMut(u64)) -> io::Result<Option<(u64, Option<Stamp>)>> {
         let Pass { map, transactions, groups } = pass;
         let Some((group, base)) = groups.front().and_then(|group| Some((group, group.first()?.base))) else {
-            return Ok((0, None));
+            return Ok(Some((0, None)));
         };
         self.discard(base);
         let mut output = Output::create(self, base)?;
         let mut scratch = Scratch::default();
-        let mut keyless = 0;
+        let (mut keyless, mut is_dirty) = (0, false);
+        let clean = self.log_start..self.first_dirty;
         for source in group {
             // The closure cannot borrow the parameters from `self`, so they are moved out for the
             // call.
@@ -317,16 +324,20 @@ impl CleanWork {
                 let kept = kept.map_err(io::Error::other)?;
                 keyless += kept.keyless;
                 output.note(kept.header, kept.aborted.as_ref())?;
-                Ok(true)
+                is_dirty = kept.has_new_tombstone && clean.contains(&batch.header.last_offset());
+                Ok(!is_dirty)
             });
             self.params = params;
             result?;
+            if is_dirty {
+                return Ok(None);
+            }
             throttle(std::mem::take(&mut output.unthrottled_bytes));
         }
         let written = output.finish()?;
         self.stats.bytes_written += written;
         self.stats.keyless += keyless;
-        Ok((written, output.segment.max_timestamp))
+        Ok(Some((written, output.segment.max_timestamp)))
     }
 
     /// Has the backlog remove a cleaned segment that will not be swapped in.

@@ -27,9 +27,11 @@ impl Log {
             stored.iter().rev().filter(is_missing).for_each(|entry| self.epochs.restore(*entry));
         }
         // Without any entry, nothing would confirm the log start offset at the next start.
-        if let Some(first) =
-            first.filter(|_| self.epochs.latest().is_none() && self.log_start > self.first_segment_base())
-        {
+        // DIFFERS: A Kafka log that retention has emptied loses its epoch at a restart. It then cannot notice that an unclean
+        // leader has written other records below its start, and deletes them on all replicas when it leads.
+        let is_emptied = self.size == 0 && first.is_some_and(|first| first.start_offset == self.log_start);
+        let needs_entry = self.log_start > self.first_segment_base() || (is_emptied && self.log_start > 0);
+        if let Some(first) = first.filter(|_| self.epochs.latest().is_none() && needs_entry) {
             self.epochs.note(first.epoch, self.log_start);
         }
         self.epochs.forget_before(self.log_start);

@@ -46,7 +46,9 @@ impl Log {
         if self.log_start < checkpoint {
             tracing::warn!(dir = %self.dir.display(), checkpoint, log_start = self.log_start, "the log does not confirm its line in log-start-offset-checkpoint; the line is ignored");
         }
-        let is_explained = checkpoint >= first || deleted_end >= first || is_old;
+        let is_explained = checkpoint.max(deleted_end).max(0) >= first;
+        // See `start_checkpoint`. A line that is only outdated costs a question to the other replicas.
+        let has_lower_line = checkpoint == 0 || (checkpoint > 0 && epochs_start != Some(first));
         match (self.unconfirmed_offsets(), epochs_start) {
             _ if is_explained => {}
             (Some(offsets), _) => self.log_start = self.log_start.min(offsets.start.max(0)),
@@ -55,9 +57,9 @@ impl Log {
                 self.keep_start(start..first, HoleKind::Gap, &problem);
             }
             // A log without records has no epochs.
-            (_, None) if self.size > 0 => {
-                let problem = format!("has lost leader-epoch-checkpoint, and may lack offsets below {first}");
-                self.keep_start(0..first, HoleKind::Unconfirmed, &problem);
+            _ if self.size > 0 && (has_lower_line || (epochs_start.is_none() && !is_old)) => {
+                let problem = format!("may have lost the segments below offset {first}");
+                self.keep_start(checkpoint.max(0)..first, HoleKind::Unconfirmed, &problem);
                 // The epochs are about to be rebuilt from the batches, and would confirm the later start.
                 self.sync_damage()?;
             }
@@ -72,6 +74,25 @@ impl Log {
     fn keep_start(&mut self, offsets: Range<i64>, kind: HoleKind, problem: &str) {
         self.log_start = offsets.start;
         self.add_hole(Hole { offsets, kind }, format!("{} {problem}", self.dir.display()));
+    }
+
+    /// The log's line in `log-start-offset-checkpoint`.
+    // DIFFERS: Kafka writes a line only for a start within the first segment. A log that begins with messages of formats 0
+    // and 1 gets one too, because it has no leader epoch that shows its start.
+    pub fn start_checkpoint(&self) -> Option<i64> {
+        let has_epoch = self.size == 0 || self.epochs.epoch_at(self.log_start).is_some();
+        Some(self.log_start).filter(|start| *start > self.first_segment_base() || !has_epoch)
+    }
+
+    /// A log without records and epochs cannot tell whether its leader's records below its start are those that were
+    /// deleted here, or those of an unclean election. Returns whether the log now lacks them.
+    #[inline]
+    pub fn lower_start_if_empty(&mut self, leader_start: i64) -> bool {
+        let is_lower = (0..self.log_start).contains(&leader_start) && self.size == 0 && self.latest_epoch().is_none();
+        if is_lower {
+            self.keep_start(leader_start..self.log_start, HoleKind::Unconfirmed, "starts later than the leader's log");
+        }
+        is_lower
     }
 
     /// The offsets at the log start that may have been deleted or lost.

@@ -50,7 +50,7 @@ pub struct OpenOptions {
     pub evidence: Evidence,
     /// Everything below was flushed. It is −1 if the checkpoint file is missing or damaged.
     pub recovery_point: i64,
-    /// It is 0 if the checkpoint has no line for the log.
+    /// It is −1 if the checkpoint has no line for the log.
     pub log_start_offset: i64,
     pub now: Now,
 }
@@ -66,7 +66,7 @@ impl Log {
     ) -> Result<Log, StorageError> {
         let evidence = if disk.exists(dir) { Evidence::Unknown } else { Evidence::CleanShutdown };
         disk.create_dir_all(dir).map_err(|error| StorageError { path: dir.to_owned(), error })?;
-        Log::open(disk, dir, config, &OpenOptions { topic_id, evidence, recovery_point: -1, log_start_offset: 0, now })
+        Log::open(disk, dir, config, &OpenOptions { topic_id, evidence, recovery_point: -1, log_start_offset: -1, now })
     }
 
     /// Opens and recovers a log. A directory without segments becomes an empty log.

@@ -75,6 +75,19 @@ fn a_log_of_old_messages_opens_completely_and_accepts_appends() {
     assert!(copy.append_as_follower(&damaged, 3, NOW).is_err(), "followers verify the checksum");
 }
 
+#[test]
+fn only_its_checkpoint_shows_that_a_log_of_old_messages_has_lost_its_oldest_segment() {
+    for (log_start_offset, unconfirmed) in [(-1, None), (100, None), (0, Some(0..100)), (40, Some(40..100))] {
+        let disk = MemDisk::new();
+        disk.put(Path::new(DIR).join("00000000000000000100.log"), OLD[1]);
+        let evidence = Evidence::CleanShutdown;
+        let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset, now: NOW };
+        let log = Log::open(std::sync::Arc::new(disk), Path::new(DIR), LogConfig::default(), &options).expect("opens");
+        assert_eq!(log.unconfirmed_offsets(), unconfirmed);
+        assert_eq!(log.start_checkpoint(), Some(log.log_start_offset()));
+    }
+}
+
 /// The unreadable batch may be of a later format, so its bytes must be kept.
 #[test]
 fn an_unreadable_batch_after_a_clean_shutdown_is_quarantined() {
@@ -92,7 +105,7 @@ fn an_unreadable_batch_after_a_clean_shutdown_is_quarantined() {
         topic_id: None,
         evidence: Evidence::CleanShutdown,
         recovery_point: 0,
-        log_start_offset: 0,
+        log_start_offset: -1,
         now: NOW,
     };
     let opened = Log::open(std::sync::Arc::new(disk.clone()), Path::new(DIR), LogConfig::default(), &options);

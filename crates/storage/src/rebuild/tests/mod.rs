@@ -46,7 +46,7 @@ impl Replica {
         self.log.close().expect("memory");
         change_files(&self.disk);
         let (evidence, recovery_point) = (Evidence::CleanShutdown, self.log.end_offset());
-        let options = OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset: 0, now: at(0) };
+        let options = OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset: -1, now: at(0) };
         let config = self.log.config().clone();
         self.log = Log::open(Arc::new(self.disk.clone()), Path::new(DIR), config, &options).expect("opens");
         self.log.check_against_metadata(0);

@@ -1,0 +1,74 @@
+//! A log start moves only for a reason that a user gave, and then stays.
+
+use super::*;
+
+const RETENTION: &str = "log.initial.task.delay.ms=0\nlog.retention.check.interval.ms=500\n";
+
+#[test]
+fn deleted_records_stay_deleted_if_all_replicas_are_killed_before_the_periodic_checkpoint() {
+    let mut cluster =
+        Cluster::configured(3, &["/data"], &|_| {}, "replica.high.watermark.checkpoint.interval.ms=60000\n");
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 3);
+    (0..5).for_each(|number| _ = cluster.produce_somewhere((topic, 0), &number.to_string()));
+    assert_eq!(cluster.delete_records(cluster.leader(topic), "t", 3), (ErrorCode::None, 3));
+    cluster.run(200);
+    cluster.restart_changed(&[1, 2, 3], |_, _| {});
+    assert_eq!([1, 2, 3].map(|id| cluster.log_start(id)), [3, 3, 3]);
+}
+
+/// Retention empties one replica at offset 4. The other one is elected uncleanly, and writes new records from offset 0 on.
+#[test]
+fn an_emptied_replica_gets_the_records_that_an_unclean_leader_has_written_below_its_start() {
+    for loses_epochs in [false, true] {
+        let settings = format!("{RETENTION}unclean.leader.election.interval.ms=1000\n");
+        let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, &settings);
+        cluster.run_until_ready();
+        let configs = [("retention.ms", "60000"), ("unclean.leader.election.enable", "true")];
+        let topic = cluster.create_topic_with(1, "t", 1, 2, &configs);
+        cluster.run(500);
+        let [emptied, other] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+        cluster.kill(other);
+        cluster.run(12_000);
+        (0..4).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "old"));
+        cluster.run(62_000);
+        assert_eq!(cluster.log_start(emptied), 4);
+        cluster.kill(emptied);
+        if loses_epochs {
+            let file = Path::new("/data/t-0/leader-epoch-checkpoint");
+            cluster.members[&emptied].disk.remove_file(file).expect("it exists");
+        }
+        cluster.start(other);
+        cluster.run(20_000);
+        assert_eq!(cluster.leader(topic), other);
+        (0..6).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "new"));
+        cluster.start(emptied);
+        cluster.run(5_000);
+        assert_eq!(cluster.log_start(emptied), 0);
+        assert_eq!(cluster.segment_bytes(emptied), cluster.segment_bytes(other));
+    }
+}
+
+/// Its high watermark stays below its log end, because it has stopped fetching.
+#[test]
+fn retention_frees_the_disk_of_a_full_follower() {
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, RETENTION);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 3, &[("retention.ms", "20000")]);
+    cluster.run(500);
+    let follower = cluster.leader(topic) % 3 + 1;
+    let frozen = follower % 3 + 1;
+    cluster.members[&follower].disk.limit_free_space("/", 150_000);
+    cluster.run(1_500);
+    // The frozen follower holds the high watermark back while the disk fills.
+    cluster.frozen.insert(frozen);
+    for _ in 0..2 {
+        cluster.produce_unreplicated(cluster.leader(topic), topic, &"x".repeat(100_000));
+        cluster.run(100);
+    }
+    cluster.resume(frozen);
+    cluster.run(10_000);
+    assert!(!cluster.partition(topic, 0).isr.contains(&follower) && !cluster.segment_bytes(follower).is_empty());
+    cluster.run(15_000);
+    assert!(cluster.segment_bytes(follower).is_empty());
+}
