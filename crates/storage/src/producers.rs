@@ -361,9 +361,9 @@ impl ProducerStates {
         (dir.join(file_name(self.end_offset, "snapshot")), bytes)
     }
 
-    /// Reads a snapshot. Returns `None` if it is damaged.
-    pub fn read_snapshot(disk: &dyn Disk, path: &Path, end_offset: i64) -> Option<ProducerStates> {
-        let bytes = disk.read(path).ok()?;
+    /// Reads a log's snapshot at an offset. Returns `None` if it is missing or damaged.
+    pub fn read_snapshot(disk: &dyn Disk, dir: &Path, end_offset: i64) -> Option<ProducerStates> {
+        let bytes = disk.read(&dir.join(file_name(end_offset, "snapshot"))).ok()?;
         let mut r = Reader::new(&bytes);
         if r.i16().ok()? != SNAPSHOT_VERSION {
             return None;

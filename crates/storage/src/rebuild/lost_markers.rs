@@ -116,10 +116,6 @@ impl LostMarkerSearch {
         Ok(None)
     }
 
-    fn snapshot_at(&self, offset: i64) -> Option<ProducerStates> {
-        ProducerStates::read_snapshot(&*self.disk, &self.dir.join(file_name(offset, "snapshot")), offset)
-    }
-
     fn load_snapshot(&mut self) -> io::Result<()> {
         let files = self.disk.read_dir(&self.dir)?;
         let bases = |suffix| {
@@ -129,7 +125,7 @@ impl LostMarkerSearch {
         };
         let (snapshots, first_segment) = (bases("snapshot"), self.segments.first_offset());
         let mut before = snapshots.iter().rev().filter(|offset| (first_segment..=self.wanted.start).contains(offset));
-        if let Some(states) = before.find_map(|offset| self.snapshot_at(*offset)) {
+        if let Some(states) = before.find_map(|offset| ProducerStates::read_snapshot(&*self.disk, &self.dir, *offset)) {
             for (first_offset, producer_id, entry) in states.open_transactions() {
                 let (producer_epoch, coordinator_epoch) = (entry.epoch, entry.coordinator_epoch);
                 let spec =
@@ -196,7 +192,11 @@ impl LostMarkerSearch {
         while let Some(offset) = self.snapshots.as_mut().and_then(|ahead| ahead.pop_front_if(|offset| *offset <= upto))
         {
             let undecided = self.undecided();
-            let Some(states) = undecided.first().and_then(|_| self.snapshot_at(offset)) else { continue };
+            let Some(states) =
+                undecided.first().and_then(|_| ProducerStates::read_snapshot(&*self.disk, &self.dir, offset))
+            else {
+                continue;
+            };
             for id in undecided {
                 let first_offset = states.entries().get(&id).and_then(|entry| entry.current_txn_first_offset);
                 self.commit_before(id, first_offset.unwrap_or(offset));

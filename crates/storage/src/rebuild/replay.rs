@@ -286,7 +286,7 @@ impl ProducerReplay {
 
     /// A passed range in which a transaction begins that is still open, according to the state that the replay would replace.
     fn range_with_open_transaction(&self) -> Option<RangeId> {
-        let stored = self.target.next_base.and_then(|base| self.snapshot_at(base));
+        let stored = self.target.next_base.and_then(|base| ProducerStates::read_snapshot(&*self.disk, &self.dir, base));
         let mut open = stored.iter().chain(&self.target.live).flat_map(ProducerStates::open_transactions);
         let range_at = |first| self.passed_ranges.iter().find(|r| (r.from.offset..r.to.offset).contains(&first));
         open.find_map(|(first, ..)| range_at(first)).map(DamagedRange::id)
@@ -302,14 +302,12 @@ impl ProducerReplay {
         Ok(())
     }
 
-    fn snapshot_at(&self, offset: i64) -> Option<ProducerStates> {
-        ProducerStates::read_snapshot(&*self.disk, &self.dir.join(file_name(offset, "snapshot")), offset)
-    }
-
     fn load_snapshot(&mut self) {
         let starts = std::mem::take(&mut self.starts);
         self.states.clear(starts[0]);
-        if let Some(states) = starts.iter().rev().find_map(|base| self.snapshot_at(*base)) {
+        if let Some(states) =
+            starts.iter().rev().find_map(|base| ProducerStates::read_snapshot(&*self.disk, &self.dir, *base))
+        {
             self.states = states;
         }
         (self.start, self.target.base) = (self.states.end_offset, self.states.end_offset);
@@ -328,7 +326,7 @@ impl ProducerReplay {
         let index = self.dir.join(file_name(self.target.base, "txnindex"));
         txn_index::replace(&*self.disk, &index, &std::mem::take(&mut self.aborts))?;
         let last_end = std::mem::replace(&mut self.states.end_offset, next_base);
-        let stored = self.snapshot_at(next_base);
+        let stored = ProducerStates::read_snapshot(&*self.disk, &self.dir, next_base);
         if next_base > last_end {
             self.gap_end = next_base;
         }

@@ -29,7 +29,7 @@ impl Log {
         while let Some(offset) = snapshots.pop() {
             let path = dir.join(file_name(offset, "snapshot"));
             let usable = offset <= self.next_offset.min(upto) && offset >= self.log_start;
-            let loaded = usable.then(|| ProducerStates::read_snapshot(&*self.disk, &path, offset)).flatten();
+            let loaded = usable.then(|| ProducerStates::read_snapshot(&*self.disk, &dir, offset)).flatten();
             match loaded.filter(|states| !is_foreign(states)) {
                 Some(loaded) => {
                     states = loaded;

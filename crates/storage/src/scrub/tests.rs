@@ -162,6 +162,18 @@ fn a_power_loss_during_a_patch_leaves_the_old_bytes_in_the_segment_or_in_the_qua
 }
 
 #[test]
+fn a_patch_on_a_full_disk_changes_nothing() {
+    let ((disk, mut log), (_, mut source)) = (filled(false), filled(false));
+    disk.flip_bits(&log.segment_path(0), 70, 1);
+    let (range, paths, damaged) = (scrub(&mut log, 1).remove(0), disk.paths(), segments(&disk));
+    disk.limit_free_space("/", 10);
+    assert!(matches!(patch(&log, &range, &mut source).run(), PatchResult::Failed(_, None)));
+    assert_eq!((disk.paths(), segments(&disk)), (paths, damaged));
+    disk.heal();
+    assert!(matches!(patch(&log, &range, &mut source).run(), PatchResult::Repaired(_)));
+}
+
+#[test]
 fn a_zeroed_stretch_and_a_shortened_file_are_repaired() {
     let ((disk, mut log), (healthy, mut source)) = (filled(false), filled(false));
     let file = |base| disk.open(&log.segment_path(base), crate::OpenMode::ReadWrite).expect("it exists");

@@ -202,6 +202,29 @@ fn placeholders_at_the_log_start_do_not_delay_retention() {
 }
 
 #[test]
+fn the_cleaner_keeps_a_placeholder() {
+    let mut pair = plain_pair(true);
+    let file = pair[0].sealed_files().swap_remove(1);
+    pair.iter_mut().for_each(|replica| replica.restart(|disk| remove_segment(disk, &file)));
+    give_up(&mut pair);
+    pair[0].compact(at(0));
+    assert!(pair[0].log.cleaned_upto().is_some());
+    assert!(pair[0].batches().iter().any(|(header, _)| is_placeholder(header)));
+}
+
+#[test]
+fn a_lookup_by_time_fails_only_if_its_record_may_lie_in_a_hole() {
+    let mut replica = Replica::new(false);
+    (0..40).for_each(|key| replica.append(&batch_of(BatchSpec::default(), &[(key, Some(0))], at(i64::from(key)))));
+    let (file, bases) = (replica.sealed_files().swap_remove(1), Vec::from_iter(replica.log.segments.keys().copied()));
+    replica.restart(|disk| remove_segment(disk, &file));
+    for offset in (0..40).filter(|offset| *offset != bases[2]) {
+        let found = replica.log.search_now(Some(at(offset).wall_ms)).ok().flatten().map(|found| found.offset);
+        assert_eq!(found, Some(offset).filter(|offset| !(bases[1]..bases[2]).contains(offset)));
+    }
+}
+
+#[test]
 fn a_start_stays_unconfirmed_until_another_replica_has_answered() {
     for has_deleted in [false, true] {
         let [mut replica, mut source] = plain_pair(false);
