@@ -176,7 +176,11 @@ impl Fixture {
         let mut rig = self.rig.fork();
         let disk = rig.disk(self.victim);
         damage.apply(&disk, path);
-        let workload = self.intact_part(&rig);
+        let mut workload = self.intact_part(&rig);
+        if self.role == Role::Sole && self.kind == LogKind::Compacted && is_segment(path) {
+            // No other replica shows that a batch with fitting offsets is foreign, so it overwrites its keys.
+            workload.forget_foreign_keys(&disk, path);
+        }
         let is_harmless = damage.is_temporary() || matches!(damage, Damage::Link);
         let withheld = if is_harmless { RecordIds::new() } else { self.may_withhold(path, &disk) };
         self.start(&mut rig)?;

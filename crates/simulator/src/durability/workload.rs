@@ -1,12 +1,18 @@
 //! Writes the topic, and keeps the ledger in step with what users ask for.
 
-use protocol::records::{BatchBuilder, BatchSpec};
+use std::path::Path;
 
-use super::ledger::{Ledger, Record, RecordId};
+use protocol::records::{BatchBuilder, BatchSpec};
+use storage::mem::MemDisk;
+
+use super::ledger::{Ledger, Record, RecordId, in_file};
 use super::rig::{Rig, TOPIC};
 
 /// The files of this topic stand in for "another partition's".
 pub const OTHER_TOPIC: &str = "other";
+/// The other topic is written first. Each of its batches has these keys.
+const OTHER_KEYS: [u32; 3] = [0, 1, 2];
+const OTHER_BATCHES: u32 = 10;
 const HOUR_MS: i64 = 3_600_000;
 /// The first batches of a topic are older than its retention. They end in the middle of its second segment.
 const EXPIRED_BATCHES: u32 = 6;
@@ -48,12 +54,19 @@ impl Workload {
     /// The other topic has other batch sizes, times and outcomes of transactions.
     pub fn write_other(&mut self, rig: &mut Rig, replicas: &[i32]) {
         rig.create(OTHER_TOPIC, replicas, &self.configs);
-        for number in 0..10 {
-            let batch = self.batch(number, &[0, 1, 2], rig.cluster.now.wall_ms - 5 * HOUR_MS);
+        for number in 0..OTHER_BATCHES {
+            let batch = self.batch(number, &OTHER_KEYS, rig.cluster.now.wall_ms - 5 * HOUR_MS);
             rig.produce(OTHER_TOPIC, batch);
             if self.content == Content::Transactional {
                 rig.end_transaction(OTHER_TOPIC, i64::from(number), false);
             }
+        }
+    }
+
+    /// Forgets the other topic's keys if a file has its records.
+    pub fn forget_foreign_keys(&mut self, disk: &MemDisk, path: &Path) {
+        if in_file(disk, path).iter().any(|(id, _)| *id < OTHER_BATCHES * OTHER_KEYS.len() as u32) {
+            self.ledger.records.retain(|_, record| !OTHER_KEYS.contains(&record.key));
         }
     }
 
