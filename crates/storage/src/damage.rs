@@ -258,6 +258,11 @@ impl Log {
     pub fn check_against_metadata(&mut self, leader_epoch: i32) {
         let gaps = std::mem::take(&mut self.gaps);
         if !self.is_compacted() {
+            if std::mem::take(&mut self.has_deletion_leftovers) {
+                // A disk that cannot take this change reports that with its next write.
+                let _ = self.start_at_first_segment();
+                self.trim_damage();
+            }
             let start = self.log_start;
             for gap in gaps.into_iter().filter(|gap| gap.end > start) {
                 let what = format!("is not followed by offsets {} to {}", gap.start, gap.end - 1);

@@ -191,6 +191,8 @@ pub struct Log {
     pub(crate) damage: Option<Damage>,
     pub(crate) scrub: ScrubState,
     pub(crate) has_lost_records: bool,
+    /// Recovery has found `.deleted` segments for the [unconfirmed offsets](Log::unconfirmed_offsets).
+    pub(crate) has_deletion_leftovers: bool,
     pub(crate) pending_replay: Option<PendingReplay>,
     /// Missing offsets that recovery found, until the topic's cleanup policy is known.
     pub(crate) gaps: Vec<Range<i64>>,
@@ -679,6 +681,7 @@ impl Log {
             damage: None,
             scrub: ScrubState::default(),
             has_lost_records: false,
+            has_deletion_leftovers: false,
             pending_replay: None,
             gaps: Vec::new(),
             has_copied_gap: false,

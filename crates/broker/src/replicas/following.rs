@@ -251,6 +251,11 @@ impl Replicas {
     ) -> FetcherOutcome {
         let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
         let partition = &mut replica.partition;
+        match partition.log_mut().adopt_epoch_if_empty(ends) {
+            Ok(true) => return FetcherOutcome::Moved,
+            Ok(false) => {}
+            Err(error) => return self.fail_fetch(error, world),
+        }
         tracing::info!(topic = %partition.topic, partition = key.1, our_end = asked.offset, epoch = ends.epoch, leaders_end = ends.end_offset, "the log diverges from the leader's");
         let to = partition.divergence_point(ends);
         // The truncation ends the backoff. It begins once the fetcher is back in its map.

@@ -162,7 +162,10 @@ impl Replicas {
                     }
                     // The ledger is read from the directory once all logs are open.
                     log.take_quarantined();
-                    log.set_cleaned_upto(checkpoints.cleaned.get(&id).copied());
+                    // An offset beyond the log end belongs to a later version of the log, or to a future log's original.
+                    let is_stale = |offset: &i64| *offset > log.end_offset() && !is_future;
+                    let cleaned = checkpoints.cleaned.get(&id).map(|offset| if is_stale(offset) { 0 } else { *offset });
+                    log.set_cleaned_upto(cleaned);
                     let high_watermark = checkpoints.high_watermarks.get(&id).copied().unwrap_or(0);
                     let found = UnclaimedLog { log: *log, dir: index, high_watermark, is_future };
                     self.unclaimed.entry(id).or_insert_with(|| Vec::with_capacity(1)).push(found);

@@ -143,3 +143,30 @@ fn a_leader_that_has_lost_its_oldest_segment_and_its_epochs_gets_the_records_bac
     assert!((1..=3).all(|id| cluster.segment_bytes(id) == intact));
     assert_eq!(cluster.fetch(cluster.leader(topic), topic, 0).1, ["0", "1"]);
 }
+
+/// The tombstone arrives with the leader's delete horizon, so it looks as if the local cleaner had seen it.
+#[test]
+fn a_follower_that_is_restored_from_before_a_tombstone_drops_the_value() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let configs = [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0"), ("segment.ms", "1000")];
+    let topic = cluster.create_topic_with(1, "t", 1, 3, &configs);
+    cluster.run(500);
+    let (leader, restored) = (cluster.leader(topic), cluster.leader(topic) % 3 + 1);
+    let write = |cluster: &mut Cluster, key, value| {
+        assert_eq!(cluster.produce_any(leader, (topic, 0), (Some(key), value), -1).0, ErrorCode::None);
+        cluster.run(2_000);
+    };
+    write(&mut cluster, "k", Some("deleted"));
+    let backup = cluster.members[&restored].disk.copy();
+    write(&mut cluster, "k", None);
+    write(&mut cluster, "other", Some("1"));
+    cluster.restart_changed(&[restored], |_, disk| {
+        disk.remove_dir_all(Path::new("/data/t-0")).expect("it exists");
+        let files = backup.paths().into_iter().filter(|path| path.parent() == Some(Path::new("/data/t-0")));
+        files.for_each(|path| disk.put(&path, &backup.read(&path).expect("a file")));
+    });
+    cluster.run(15_000);
+    write(&mut cluster, "other", Some("2"));
+    assert!(!cluster.segment_bytes(restored).windows(7).any(|bytes| bytes == b"deleted"));
+}

@@ -49,6 +49,33 @@ fn an_emptied_replica_gets_the_records_that_an_unclean_leader_has_written_below_
     }
 }
 
+/// The emptied replica has led without writing, so the other one does not know its only leader epoch.
+#[test]
+fn an_emptied_replica_does_not_fetch_the_records_of_a_leader_that_has_missed_their_deletion() {
+    // Each start applies retention only after 30 s.
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, "log.retention.check.interval.ms=500\n");
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 2, &[("min.insync.replicas", "2"), ("retention.ms", "40000")]);
+    (0..4).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "deleted"));
+    cluster.run(6_000);
+    let [emptied, other] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    cluster.kill(other);
+    cluster.run(12_000);
+    cluster.restart_changed(&[emptied], |_, _| {});
+    cluster.run(35_000);
+    assert_eq!(cluster.log_start(emptied), 4);
+    cluster.kill(emptied);
+    cluster.start(other);
+    cluster.run(15_000);
+    assert_eq!((cluster.leader(topic), cluster.log_start(other)), (other, 0));
+    for _ in 0..2 {
+        cluster.restart_changed(&[emptied], |_, _| {});
+        cluster.run_until_ready();
+        cluster.run(1_000);
+        assert_eq!((cluster.log_start(emptied), cluster.segment_bytes(emptied)), (4, Vec::new()));
+    }
+}
+
 /// Its high watermark stays below its log end, because it has stopped fetching.
 #[test]
 fn retention_frees_the_disk_of_a_full_follower() {

@@ -17,6 +17,7 @@ use protocol::records::BatchHeader;
 use crate::Log;
 use crate::disk::Disk;
 use crate::log::StorageError;
+use crate::producers::ProducerStates;
 use crate::scrub::Boundary;
 use crate::txn_index::{self, AbortedTxn};
 use markers::{Finding, Marker, MarkerCache, MarkerSearch, Source};
@@ -111,7 +112,7 @@ impl Log {
                 cache: self.cold_aborts.cache.get_or_init(Arc::default).clone(),
             },
             unwritten: self.unwritten_aborts.clone(),
-            stale: self.stale_offsets().unwrap_or_default(),
+            stale: self.stale_offsets().map(|offsets| StaleProducers::new(offsets, &self.producers)),
             unrepairable: unrepairable.map(|(_, range)| range.clone()).collect(),
             ..AbortSearch::default()
         }
@@ -168,14 +169,34 @@ pub(crate) struct Aborts {
     pub limit: Option<(u64, Obstacle)>,
 }
 
+/// While a replay is pending, the last stable offset may have passed an open transaction among the repaired offsets.
+#[derive(Clone, Debug)]
+struct StaleProducers {
+    repaired: Range<i64>,
+    /// The last data offset of each producer that is known to have no open transaction.
+    idle: BTreeMap<i64, i64>,
+}
+
+impl StaleProducers {
+    fn new(repaired: Range<i64>, producers: &ProducerStates) -> StaleProducers {
+        let idle = producers.entries().iter().filter(|(_, entry)| entry.current_txn_first_offset.is_none());
+        let idle = idle.filter_map(|(id, entry)| Some((*id, entry.batches.back()?.last_offset)));
+        StaleProducers { idle: idle.filter(|(_, offset)| *offset >= repaired.start).collect(), repaired }
+    }
+
+    fn may_be_open(&self, txn: &Transaction) -> bool {
+        let has_ended = self.idle.get(&txn.producer_id).is_some_and(|last| *last >= txn.first.offset);
+        self.repaired.contains(&txn.first.offset) && !has_ended
+    }
+}
+
 /// Takes note of the batches of one cold read, and then finds the outcomes of their transactions.
 #[derive(Default)]
 pub(crate) struct AbortSearch {
     markers: MarkerSearch,
     unwritten: Vec<AbortedTxn>,
     unrepairable: Vec<Range<i64>>,
-    /// The last stable offset may have passed an open transaction that has batches among these offsets.
-    stale: Range<i64>,
+    stale: Option<StaleProducers>,
     transactions: Vec<Transaction>,
     /// The index of each producer's latest transaction, and the last offset of its latest batch.
     latest: BTreeMap<i64, (usize, i64)>,
@@ -266,7 +287,7 @@ impl AbortSearch {
             return Outcome::Undecided(hole.obstacle);
         }
         let Some(marker) = *marker else {
-            let may_be_open = self.stale.contains(&txn.first.offset);
+            let may_be_open = self.stale.as_ref().is_some_and(|stale| stale.may_be_open(txn));
             return if may_be_open { Outcome::Undecided(Obstacle::Gap) } else { Outcome::Visible };
         };
         // The index may show that the marker aborts a later transaction. This one then ended in a hole, and has no entry.

@@ -239,3 +239,20 @@ fn readers_wait_at_a_repaired_transaction_that_the_producer_state_does_not_know(
     let marker = end(&mut log, 1, false);
     assert_eq!(consume(&mut log, 0, 1 << 20), (vec![plain], marker + 1));
 }
+
+#[test]
+fn readers_pass_a_repaired_transaction_that_has_ended_although_its_marker_is_damaged() {
+    let disk = MemDisk::new();
+    let mut log = open(&disk);
+    let first = write(&mut log, 1, 10);
+    let marker_at = log.size_bytes() as usize;
+    let marker = end(&mut log, 1, true);
+    disk.flip_bits(&log.segment_path(0), marker_at + 70, 1);
+    log.begin_scrub(0, marker + 1);
+    for check in log.plan_scrub(marker + 1, &mut (1 << 20), NOW) {
+        assert_eq!(log.on_checked(check.run()).expect("memory").len(), 1);
+    }
+    log.declare_unrepairable(marker..marker + 1);
+    log.note_stale_producers(first..first + 1);
+    assert!(cold_read(&mut log, first, 1).is_ok_and(|read| read.plan.len > 0));
+}

@@ -7,12 +7,12 @@ use std::ops::Range;
 use protocol::time::Now;
 
 use super::{Evidence, OpenOptions};
-use crate::Log;
 use crate::damage::{Hole, HoleKind};
 use crate::disk::{DirEntry, OpenMode};
 use crate::log::StorageError;
 use crate::scan::{Checksums, Scanner};
 use crate::segment::base_of;
+use crate::{EpochEnd, Log};
 
 impl Log {
     /// The offset up to which an interrupted deletion has come. Call this before its leftovers are removed.
@@ -46,22 +46,24 @@ impl Log {
         if self.log_start < checkpoint {
             tracing::warn!(dir = %self.dir.display(), checkpoint, log_start = self.log_start, "the log does not confirm its line in log-start-offset-checkpoint; the line is ignored");
         }
-        let is_explained = checkpoint.max(deleted_end).max(0) >= first;
+        let is_explained = checkpoint.max(0) >= first;
         // See `start_checkpoint`. A line that is only outdated costs a question to the other replicas.
         let has_lower_line = checkpoint == 0 || (checkpoint > 0 && epochs_start != Some(first));
         match (self.unconfirmed_offsets(), epochs_start) {
             _ if is_explained => {}
             (Some(offsets), _) => self.log_start = self.log_start.min(offsets.start.max(0)),
+            // The cleaner leaves the same files. `check_against_metadata` accepts them unless the log is compacted.
+            (_, start) if deleted_end >= first && start.is_none_or(|start| start < first) => {
+                self.has_deletion_leftovers = true;
+                self.keep_unconfirmed_start(start.unwrap_or(checkpoint))?;
+            }
             (_, Some(start)) if (0..first).contains(&start) => {
                 let problem = format!("has no segment for offsets {start} to {}", first - 1);
                 self.keep_start(start..first, HoleKind::Gap, &problem);
             }
             // A log without records has no epochs.
             _ if self.size > 0 && (has_lower_line || (epochs_start.is_none() && !is_old)) => {
-                let problem = format!("may have lost the segments below offset {first}");
-                self.keep_start(checkpoint.max(0)..first, HoleKind::Unconfirmed, &problem);
-                // The epochs are about to be rebuilt from the batches, and would confirm the later start.
-                self.sync_damage()?;
+                self.keep_unconfirmed_start(checkpoint)?;
             }
             _ => {}
         }
@@ -76,12 +78,32 @@ impl Log {
         self.add_hole(Hole { offsets, kind }, format!("{} {problem}", self.dir.display()));
     }
 
+    fn keep_unconfirmed_start(&mut self, start: i64) -> io::Result<()> {
+        let first = self.first_segment_base();
+        let problem = format!("may have lost the segments below offset {first}");
+        self.keep_start(start.max(0)..first, HoleKind::Unconfirmed, &problem);
+        // The epochs are about to be rebuilt from the batches, and would confirm the later start.
+        self.sync_damage()
+    }
+
     /// The log's line in `log-start-offset-checkpoint`.
     // DIFFERS: Kafka writes a line only for a start within the first segment. A log that begins with messages of formats 0
     // and 1 gets one too, because it has no leader epoch that shows its start.
     pub fn start_checkpoint(&self) -> Option<i64> {
         let has_epoch = self.size == 0 || self.epochs.epoch_at(self.log_start).is_some();
         Some(self.log_start).filter(|start| *start > self.first_segment_base() || !has_epoch)
+    }
+
+    /// Gives a log without records the epoch that ends at its start in the leader's log, if `leader_end` is that one. A
+    /// truncation would leave it without any. Returns whether the log now agrees with the leader's.
+    pub fn adopt_epoch_if_empty(&mut self, leader_end: EpochEnd) -> Result<bool, StorageError> {
+        let is_earlier = self.latest_epoch().is_some_and(|latest| leader_end.epoch < latest);
+        let adopts = is_earlier && self.size == 0 && self.log_start > 0 && leader_end.end_offset == self.log_start;
+        if adopts {
+            self.epochs.forget_from(i64::MIN);
+            self.epochs.assign(leader_end.epoch, self.log_start).map_err(|e| self.failed(e))?;
+        }
+        Ok(adopts)
     }
 
     /// A log without records and epochs cannot tell whether its leader's records below its start are those that were

@@ -1,16 +1,17 @@
 //! Offsets that both logs have lost.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use protocol::records::{BatchHeader, BatchSpec, Batches, ControlRecordType, end_txn_marker};
 
 use super::{DIR, RETENTION_MS, Replica, at, batch_of, remove_segment};
-use crate::Log;
 use crate::disk::Disk;
 use crate::mem::MemDisk;
 use crate::placeholder::is_placeholder;
 use crate::rebuild::{RebuildInput, RebuildScope, RebuildStep};
+use crate::{Evidence, Log, OpenOptions};
 
 impl Replica {
     fn bytes_from(&mut self, offset: i64) -> Vec<u8> {
@@ -240,6 +241,21 @@ fn a_start_stays_unconfirmed_until_another_replica_has_answered() {
         assert!(!replica.rebuild_from(&source.log, at(0)));
         replica.restart(|_| {});
         assert_eq!((replica.records(), replica.log.damage()), (source.records(), None));
+    }
+}
+
+#[test]
+fn deleted_files_explain_a_missing_first_segment_only_without_a_cleaner() {
+    for compact in [false, true] {
+        let [Replica { disk, mut log }, _] = plain_pair(compact);
+        let (file, second) = (log.segment_path(0), log.segment_end(0));
+        log.close().expect("memory");
+        disk.rename(&file, &file.with_extension("log.deleted")).expect("memory");
+        let evidence = Evidence::Unknown;
+        let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: -1, now: at(0) };
+        let mut log = Log::open(Arc::new(disk), Path::new(DIR), log.config().clone(), &options).expect("opens");
+        log.check_against_metadata(0);
+        assert_eq!((log.log_start_offset(), log.damage().is_some()), (if compact { 0 } else { second }, compact));
     }
 }
 
