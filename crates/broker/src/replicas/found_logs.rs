@@ -162,10 +162,7 @@ impl Replicas {
                     }
                     // The ledger is read from the directory once all logs are open.
                     log.take_quarantined();
-                    // An offset beyond the log end belongs to a later version of the log, or to a future log's original.
-                    let is_stale = |offset: &i64| *offset > log.end_offset() && !is_future;
-                    let cleaned = checkpoints.cleaned.get(&id).map(|offset| if is_stale(offset) { 0 } else { *offset });
-                    log.set_cleaned_upto(cleaned);
+                    log.set_cleaned_upto(checkpoints.cleaned.get(&id).map(|at| cleaned_upto(&log, *at, is_future)));
                     let high_watermark = checkpoints.high_watermarks.get(&id).copied().unwrap_or(0);
                     let found = UnclaimedLog { log: *log, dir: index, high_watermark, is_future };
                     self.unclaimed.entry(id).or_insert_with(|| Vec::with_capacity(1)).push(found);
@@ -318,4 +315,10 @@ impl Replicas {
             }
         }
     }
+}
+
+/// A cleaner offset beyond the log end belongs to a later version of the log, so the next pass starts from the beginning.
+/// A future log has the offset of its original.
+fn cleaned_upto(log: &Log, checkpoint: i64, is_future: bool) -> i64 {
+    if checkpoint > log.end_offset() && !is_future { 0 } else { checkpoint }
 }
