@@ -50,7 +50,7 @@ fn computing() -> Vec<Stage> {
             simulate(root, &["--damage-matrix", "--one-in", "6"])?;
             simulate(root, &["--damage-pairs", "--one-in", "20"])?;
             simulate(root, &["--crash-points"])?;
-            simulate(root, &["--histories", "200"])
+            simulate(root, &["--histories", "500"])
         }),
         Stage::new("whole damage matrix", |root| simulate(root, &["--damage-matrix"])).long(),
         Stage::new("all damage pairs", |root| simulate(root, &["--damage-pairs"])).long(),

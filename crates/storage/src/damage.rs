@@ -257,8 +257,15 @@ impl Log {
     /// Finishes the checks of recovery once the topic's configuration is set and the partition's leader epoch is known.
     pub fn check_against_metadata(&mut self, leader_epoch: i32) {
         let gaps = std::mem::take(&mut self.gaps);
+        let has_leftovers = std::mem::take(&mut self.has_deletion_leftovers);
+        if has_leftovers && self.config.compact && !self.config.delete {
+            self.retain_holes(|hole| {
+                hole.kind = if hole.kind == HoleKind::Unconfirmed { HoleKind::Gap } else { hole.kind };
+                true
+            });
+        }
         if !self.is_compacted() {
-            if std::mem::take(&mut self.has_deletion_leftovers) {
+            if has_leftovers {
                 // A disk that cannot take this change reports that with its next write.
                 let _ = self.start_at_first_segment();
                 self.trim_damage();
@@ -274,6 +281,21 @@ impl Log {
             self.epochs.forget_from(entry.start_offset);
             let what = format!("has leader epoch {}, but the partition is at epoch {leader_epoch}", entry.epoch);
             self.note_hole(entry.start_offset..self.next_offset, HoleKind::Suspect, &what);
+        }
+    }
+
+    /// A compacted log that has lost its end may have lost tombstones and abort markers that its leader has dropped by now.
+    /// The records that they cancel must go too, so all of it is rebuilt. `is_incomplete` is the broker's own evidence.
+    // DIFFERS: A Kafka follower only fetches the rest, and keeps the deleted keys and aborted records.
+    pub fn suspect_if_shortened(&mut self, is_incomplete: bool, has_peers: bool) {
+        let is_restored = self.cleaned_upto.is_some_and(|upto| upto > self.next_offset);
+        if is_restored {
+            self.cleaned_upto = Some(self.log_start);
+        }
+        let is_shortened = is_incomplete || is_restored || self.has_lost_records || self.ends_before_recovery_point;
+        if is_shortened && has_peers && self.is_compacted() && self.next_offset > self.log_start {
+            let problem = format!("{} is compacted and may have lost its end", self.dir.display());
+            self.add_hole(Hole { offsets: self.log_start..self.next_offset, kind: HoleKind::Suspect }, problem);
         }
     }
 

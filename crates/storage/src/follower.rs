@@ -76,10 +76,10 @@ impl Log {
     }
 
     /// If the leader's log starts in the middle of a batch, it sends the whole batch to a follower
-    /// that starts over there. This moves the empty log's segment to the batch's base offset. The
-    /// log start offset stays.
+    /// that starts over there, or that has lost everything from there on. This moves the empty log's
+    /// segment to the batch's base offset. The log start offset stays.
     fn begin_within(&mut self, bytes: &[u8], now: Now) -> Result<Option<i64>, StorageError> {
-        if self.size > 0 {
+        if self.size > 0 && self.next_offset > self.log_start {
             return Ok(None);
         }
         let Some(Ok(first)) = Batches::new(bytes).next() else { return Ok(None) };
@@ -87,7 +87,7 @@ impl Log {
         if !(base..first.header.next_offset()).contains(&self.next_offset) || base == self.next_offset {
             return Ok(None);
         }
-        if self.active().base_offset != base {
+        if self.size > 0 || self.active().base_offset != base {
             self.begin_segments_at(base, now).map_err(|e| self.failed(e))?;
         }
         Ok(Some(base))

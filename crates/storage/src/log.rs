@@ -191,6 +191,7 @@ pub struct Log {
     pub(crate) damage: Option<Damage>,
     pub(crate) scrub: ScrubState,
     pub(crate) has_lost_records: bool,
+    pub(crate) ends_before_recovery_point: bool,
     /// Recovery has found `.deleted` segments for the [unconfirmed offsets](Log::unconfirmed_offsets).
     pub(crate) has_deletion_leftovers: bool,
     pub(crate) pending_replay: Option<PendingReplay>,
@@ -681,6 +682,7 @@ impl Log {
             damage: None,
             scrub: ScrubState::default(),
             has_lost_records: false,
+            ends_before_recovery_point: false,
             has_deletion_leftovers: false,
             pending_replay: None,
             gaps: Vec::new(),

@@ -162,7 +162,7 @@ impl Replicas {
                     }
                     // The ledger is read from the directory once all logs are open.
                     log.take_quarantined();
-                    log.set_cleaned_upto(checkpoints.cleaned.get(&id).map(|at| cleaned_upto(&log, *at, is_future)));
+                    log.set_cleaned_upto(checkpoints.cleaned.get(&id).copied());
                     let high_watermark = checkpoints.high_watermarks.get(&id).copied().unwrap_or(0);
                     let found = UnclaimedLog { log: *log, dir: index, high_watermark, is_future };
                     self.unclaimed.entry(id).or_insert_with(|| Vec::with_capacity(1)).push(found);
@@ -315,10 +315,4 @@ impl Replicas {
             }
         }
     }
-}
-
-/// A cleaner offset beyond the log end belongs to a later version of the log, so the next pass starts from the beginning.
-/// A future log has the offset of its original.
-fn cleaned_upto(log: &Log, checkpoint: i64, is_future: bool) -> i64 {
-    if checkpoint > log.end_offset() && !is_future { 0 } else { checkpoint }
 }

@@ -158,15 +158,15 @@ impl Replicas {
         self.get(key).map(|partition| partition.log()).filter(|log| log.damage().is_none())
     }
 
-    /// The entries from which a repair may take batches that no log has. In a compacted topic an old entry can hold values
-    /// whose tombstones are gone.
+    /// The entries from which a repair may take batches that no log has. In a compacted log an entry can hold values whose
+    /// tombstones are gone. Its age rules that out only while no pass has run, because `delete.retention.ms` may have changed.
     pub(super) fn salvageable_entries(&self, key: PartitionKey, world: &World<'_>) -> Vec<Entry> {
-        let Some(config) = self.all.get(&key).map(|replica| &replica.topic_config) else { return Vec::new() };
-        let is_recent = |entry: &Entry| world.now.wall_ms.saturating_sub(entry.time_ms) < config.delete_retention_ms;
+        let Some(replica) = self.all.get(&key) else { return Vec::new() };
+        let (log, retention_ms) = (replica.partition.log(), replica.topic_config.delete_retention_ms);
+        let is_recent = |entry: &Entry| world.now.wall_ms.saturating_sub(entry.time_ms) < retention_ms;
+        let is_current = |entry: &Entry| !log.may_be_compacted() || (log.cleaned_upto().is_none() && is_recent(entry));
         let entries = self.ledger(0).map(|(_, entry)| entry).filter(|entry| (entry.topic_id, entry.partition) == key);
-        let usable =
-            entries.filter(|entry| !entry.reason.is_routine() && (!config.cleanup_policy.compact || is_recent(entry)));
-        usable.cloned().collect()
+        entries.filter(|entry| !entry.reason.is_routine() && is_current(entry)).cloned().collect()
     }
 
     /// Has a worker read one page of an entry that [`Replicas::quarantined`] lists. [`Outcome::QuarantineRead`]

@@ -369,6 +369,7 @@ impl Replicas {
         let (repair, replica) = (self.repairs.get(key), self.all.get_mut(&key).expect("the caller has checked it"));
         let work = repair.work.take().expect("the caller has put it back");
         let (offsets, topic) = (work.offsets(), replica.partition.topic.clone());
+        let unconfirmed = replica.partition.log().unconfirmed_offsets();
         let is_changed = match replica.partition.swap_in_rebuild(&work, repair.deleted_end, world.now) {
             Ok(is_changed) => is_changed,
             Err(error) => {
@@ -391,6 +392,16 @@ impl Replicas {
             false => {
                 tracing::info!(topic, partition, first_offset, last_offset, "the rebuild has found nothing to change")
             }
+        }
+        let log_start = replica.partition.log().log_start_offset();
+        if unconfirmed.is_some_and(|offsets| log_start > offsets.start.max(repair.deleted_end)) {
+            tracing::warn!(
+                topic,
+                partition,
+                log_start,
+                "no replica has the offsets below the log start, or knows whether they were deleted or lost"
+            );
+            repair.has_lost_records = true;
         }
         let before = repair.rebuilt.take().unwrap_or(offsets.clone());
         repair.rebuilt = Some(before.start.min(offsets.start)..before.end.max(offsets.end));

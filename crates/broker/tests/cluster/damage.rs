@@ -144,12 +144,17 @@ fn a_leader_that_has_lost_its_oldest_segment_and_its_epochs_gets_the_records_bac
     assert_eq!(cluster.fetch(cluster.leader(topic), topic, 0).1, ["0", "1"]);
 }
 
-/// The tombstone arrives with the leader's delete horizon, so it looks as if the local cleaner had seen it.
+/// The tombstone arrives with the leader's delete horizon, as if the local cleaner had seen it, or it has expired.
 #[test]
 fn a_follower_that_is_restored_from_before_a_tombstone_drops_the_value() {
+    ["86400000", "0"].into_iter().for_each(restore_before_tombstone);
+}
+
+fn restore_before_tombstone(delete_retention_ms: &'static str) {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
-    let configs = [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0"), ("segment.ms", "1000")];
+    let compact = [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0"), ("segment.ms", "1000")];
+    let configs = [&compact[..], &[("delete.retention.ms", delete_retention_ms)]].concat();
     let topic = cluster.create_topic_with(1, "t", 1, 3, &configs);
     cluster.run(500);
     let (leader, restored) = (cluster.leader(topic), cluster.leader(topic) % 3 + 1);
@@ -160,7 +165,7 @@ fn a_follower_that_is_restored_from_before_a_tombstone_drops_the_value() {
     write(&mut cluster, "k", Some("deleted"));
     let backup = cluster.members[&restored].disk.copy();
     write(&mut cluster, "k", None);
-    write(&mut cluster, "other", Some("1"));
+    (0..3).for_each(|_| write(&mut cluster, "other", Some("1")));
     cluster.restart_changed(&[restored], |_, disk| {
         disk.remove_dir_all(Path::new("/data/t-0")).expect("it exists");
         let files = backup.paths().into_iter().filter(|path| path.parent() == Some(Path::new("/data/t-0")));

@@ -7,7 +7,7 @@ mod markers;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -17,7 +17,7 @@ use protocol::records::BatchHeader;
 use crate::Log;
 use crate::disk::Disk;
 use crate::log::StorageError;
-use crate::producers::ProducerStates;
+use crate::producers::{ProducerEntry, ProducerStates};
 use crate::scrub::Boundary;
 use crate::txn_index::{self, AbortedTxn};
 use markers::{Finding, Marker, MarkerCache, MarkerSearch, Source};
@@ -173,20 +173,22 @@ pub(crate) struct Aborts {
 #[derive(Clone, Debug)]
 struct StaleProducers {
     repaired: Range<i64>,
-    /// The last data offset of each producer that is known to have no open transaction.
-    idle: BTreeMap<i64, i64>,
+    /// The producers that have written behind those offsets, and have no open transaction.
+    idle: BTreeSet<i64>,
 }
 
 impl StaleProducers {
     fn new(repaired: Range<i64>, producers: &ProducerStates) -> StaleProducers {
-        let idle = producers.entries().iter().filter(|(_, entry)| entry.current_txn_first_offset.is_none());
-        let idle = idle.filter_map(|(id, entry)| Some((*id, entry.batches.back()?.last_offset)));
-        StaleProducers { idle: idle.filter(|(_, offset)| *offset >= repaired.start).collect(), repaired }
+        let is_idle = |entry: &ProducerEntry| {
+            let has_written = entry.batches.back().is_some_and(|batch| batch.last_offset >= repaired.end);
+            has_written && entry.current_txn_first_offset.is_none()
+        };
+        let idle = producers.entries().iter().filter(|(_, entry)| is_idle(entry)).map(|(id, _)| *id).collect();
+        StaleProducers { repaired, idle }
     }
 
     fn may_be_open(&self, txn: &Transaction) -> bool {
-        let has_ended = self.idle.get(&txn.producer_id).is_some_and(|last| *last >= txn.first.offset);
-        self.repaired.contains(&txn.first.offset) && !has_ended
+        self.repaired.contains(&txn.first.offset) && !self.idle.contains(&txn.producer_id)
     }
 }
 

@@ -244,7 +244,7 @@ fn readers_wait_at_a_repaired_transaction_that_the_producer_state_does_not_know(
 fn readers_pass_a_repaired_transaction_that_has_ended_although_its_marker_is_damaged() {
     let disk = MemDisk::new();
     let mut log = open(&disk);
-    let first = write(&mut log, 1, 10);
+    let (first, _) = (write(&mut log, 1, 10), write(&mut log, 1, 10));
     let marker_at = log.size_bytes() as usize;
     let marker = end(&mut log, 1, true);
     disk.flip_bits(&log.segment_path(0), marker_at + 70, 1);

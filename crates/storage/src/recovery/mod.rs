@@ -122,7 +122,8 @@ impl Log {
         self.drop_contradicted_epochs()?;
         self.recover_log_start(options, deleted_end)?;
         self.remove_orphan_txn_indexes(&files)?;
-        if is_clean && self.next_offset < options.recovery_point {
+        self.ends_before_recovery_point = self.next_offset < options.recovery_point;
+        if is_clean && self.ends_before_recovery_point {
             tracing::warn!(dir = %self.dir.display(), end, expected = options.recovery_point, "the log is shorter than it was at its clean shutdown");
             self.has_lost_records = true;
         }

@@ -191,6 +191,25 @@ fn a_follower_continues_from_any_offset_within_a_loss() {
 }
 
 #[test]
+fn a_follower_that_ends_below_its_start_continues_within_a_batch() {
+    let [mut leader, mut follower] = plain_pair(false);
+    leader.append(&batch_of(BatchSpec::default(), &[(0, Some(0)), (1, Some(1))], at(0)));
+    follower.follow(&mut leader);
+    [&mut leader, &mut follower].into_iter().for_each(|replica| replica.log.set_log_start(41, at(0)).expect("memory"));
+    let (Replica { disk, mut log }, evidence) = (follower, Evidence::CleanShutdown);
+    log.close().expect("memory");
+    let file = log.segment_path(log.first_segment_base());
+    let bytes = disk.read(&file).expect("memory");
+    disk.put(&file, &bytes[..bytes.len() - 1]);
+    let options = OpenOptions { topic_id: None, evidence, recovery_point: 42, log_start_offset: 41, now: at(0) };
+    let log = Log::open(Arc::new(disk.clone()), Path::new(DIR), log.config().clone(), &options).expect("opens");
+    assert!(log.size_bytes() > 0 && log.end_offset() == 41);
+    let mut follower = Replica { disk, log };
+    follower.follow(&mut leader);
+    assert_eq!(follower.records(), leader.records());
+}
+
+#[test]
 fn placeholders_at_the_log_start_do_not_delay_retention() {
     let mut pair = plain_pair(false);
     let file = pair[0].sealed_files().swap_remove(0);
