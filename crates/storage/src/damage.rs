@@ -284,21 +284,6 @@ impl Log {
         }
     }
 
-    /// A compacted log that has lost its end may have lost tombstones and abort markers that its leader has dropped by now.
-    /// The records that they cancel must go too, so all of it is rebuilt. `is_incomplete` is the broker's own evidence.
-    // DIFFERS: A Kafka follower only fetches the rest, and keeps the deleted keys and aborted records.
-    pub fn suspect_if_shortened(&mut self, is_incomplete: bool, has_peers: bool) {
-        let is_restored = self.cleaned_upto.is_some_and(|upto| upto > self.next_offset);
-        if is_restored {
-            self.cleaned_upto = Some(self.log_start);
-        }
-        let is_shortened = is_incomplete || is_restored || self.has_lost_records || self.ends_before_recovery_point;
-        if is_shortened && has_peers && self.is_compacted() && self.next_offset > self.log_start {
-            let problem = format!("{} is compacted and may have lost its end", self.dir.display());
-            self.add_hole(Hole { offsets: self.log_start..self.next_offset, kind: HoleKind::Suspect }, problem);
-        }
-    }
-
     /// Whether the topic is compacted, or this log was.
     pub(crate) fn is_compacted(&self) -> bool {
         self.config.compact || self.cleaned_upto.is_some()

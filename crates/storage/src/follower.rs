@@ -53,6 +53,9 @@ impl Log {
                     break;
                 }
             }
+            if let Some(lost_end) = &mut self.lost_end {
+                lost_end.on_fetched(&header, expected);
+            }
             expected = header.next_offset();
             max_timestamp = max_timestamp.max(header.max_timestamp);
             run_len += header.size();

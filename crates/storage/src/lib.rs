@@ -19,6 +19,7 @@ mod follower;
 mod index;
 mod log;
 mod log_dir;
+mod lost_end;
 pub mod mem;
 mod new_logs;
 mod payload;

@@ -192,6 +192,7 @@ pub struct Log {
     pub(crate) scrub: ScrubState,
     pub(crate) has_lost_records: bool,
     pub(crate) ends_before_recovery_point: bool,
+    pub(crate) lost_end: Option<Box<crate::lost_end::LostEnd>>,
     /// Recovery has found `.deleted` segments for the [unconfirmed offsets](Log::unconfirmed_offsets).
     pub(crate) has_deletion_leftovers: bool,
     pub(crate) pending_replay: Option<PendingReplay>,
@@ -683,6 +684,7 @@ impl Log {
             scrub: ScrubState::default(),
             has_lost_records: false,
             ends_before_recovery_point: false,
+            lost_end: None,
             has_deletion_leftovers: false,
             pending_replay: None,
             gaps: Vec::new(),

@@ -164,7 +164,9 @@ impl Replicas {
             log.defer_writes(&self.queues[dir].writes, key);
         }
         log.check_against_metadata(state.leader_epoch);
-        log.suspect_if_shortened(self.incomplete.keys.contains(&key), state.replicas.len() > 1);
+        if log.check_for_lost_end(self.incomplete.keys.contains(&key)) {
+            self.checkpoint.hurry(world.now);
+        }
         let settings = self.partition_settings(&topic_config, world);
         let partition = Partition::new(key, topic.to_owned(), world.config.node_id, log, high_watermark, settings);
         let mut replica = Replica::new(partition, dir, topic_config);

@@ -231,11 +231,15 @@ impl Replicas {
         if wait_ms > 0 && replica.behind > 0 {
             return FetcherOutcome::Backoff { until_ms: world.now.mono_ms + wait_ms };
         }
-        if partition.log().needs_flush() {
+        let (needs_flush, has_caught_up) = (partition.log().needs_flush(), replica.behind == 0);
+        if has_caught_up && replica.partition.log_mut().on_caught_up() {
+            self.check_damage(key, world);
+        }
+        if needs_flush {
             // The next fetch offset acknowledges these records, so fetching resumes only after the flush.
             return FetcherOutcome::Backoff { until_ms: i64::MAX };
         }
-        if replica.behind == 0 {
+        if has_caught_up {
             self.report_found(key);
         }
         // The leader learns of a new log start from our next fetch.

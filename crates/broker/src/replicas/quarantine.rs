@@ -158,15 +158,14 @@ impl Replicas {
         self.get(key).map(|partition| partition.log()).filter(|log| log.damage().is_none())
     }
 
-    /// The entries from which a repair may take batches that no log has. In a compacted log an entry can hold values whose
-    /// tombstones are gone. Its age rules that out only while no pass has run, because `delete.retention.ms` may have changed.
-    pub(super) fn salvageable_entries(&self, key: PartitionKey, world: &World<'_>) -> Vec<Entry> {
-        let Some(replica) = self.all.get(&key) else { return Vec::new() };
-        let (log, retention_ms) = (replica.partition.log(), replica.topic_config.delete_retention_ms);
-        let is_recent = |entry: &Entry| world.now.wall_ms.saturating_sub(entry.time_ms) < retention_ms;
-        let is_current = |entry: &Entry| !log.may_be_compacted() || (log.cleaned_upto().is_none() && is_recent(entry));
+    /// The entries from which a repair may take batches that no log has. A compacted log has none, because an entry can hold
+    /// values whose tombstones are gone.
+    pub(super) fn salvageable_entries(&self, key: PartitionKey) -> Vec<Entry> {
+        if self.get(key).is_none_or(|partition| partition.log().may_be_compacted()) {
+            return Vec::new();
+        }
         let entries = self.ledger(0).map(|(_, entry)| entry).filter(|entry| (entry.topic_id, entry.partition) == key);
-        entries.filter(|entry| !entry.reason.is_routine() && is_current(entry)).cloned().collect()
+        entries.filter(|entry| !entry.reason.is_routine()).cloned().collect()
     }
 
     /// Has a worker read one page of an entry that [`Replicas::quarantined`] lists. [`Outcome::QuarantineRead`]

@@ -157,7 +157,7 @@ impl Replicas {
         if self.truncating.contains_key(&key) {
             return self.repairs.restart(key, world.now.mono_ms + BUSY_MS);
         }
-        let quarantine = self.salvageable_entries(key, world);
+        let quarantine = self.salvageable_entries(key);
         let log = self.all.get_mut(&key).map(|replica| replica.partition.log_mut());
         let Some(log) = log.filter(|log| log.damage().is_some()) else { return self.end_repair(key, world) };
         let repair = self.repairs.get(key);

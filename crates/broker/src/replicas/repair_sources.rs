@@ -123,7 +123,7 @@ impl Replicas {
         let topic = request.topics.first()?;
         let asked = topic.partitions.first()?;
         let key = (topic.topic_id, asked.partition);
-        let quarantine = self.salvageable_entries(key, world);
+        let quarantine = self.salvageable_entries(key);
         let Some(replica) = self.all.get_mut(&key).filter(|_| self.is_published) else {
             return Some(respond(reply, key, Err(self.missing(key, true, world.image))));
         };
