@@ -238,7 +238,7 @@ impl Partition {
         let epoch = self.state.leader_epoch;
         let start = self.log.end_offset();
         self.log.assign_epoch_start(epoch)?;
-        self.log.on_caught_up();
+        self.log.on_caught_up(now);
         tracing::info!(topic = %self.topic, partition = self.key.1, epoch, start, high_watermark = self.high_watermark, isr = ?self.state.isr, "became the leader");
         let mut leader = Leader::new(start, now);
         leader.reset_followers(&self.state, self.local, start, now);

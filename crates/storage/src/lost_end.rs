@@ -4,13 +4,15 @@
 use std::ops::Range;
 
 use protocol::records::BatchHeader;
+use protocol::time::Now;
 
 use crate::Log;
 use crate::damage::{Hole, HoleKind};
 use crate::placeholder::is_thinned;
 
-#[derive(Default)]
 pub(crate) struct LostEnd {
+    /// The lost records were written after this time.
+    written_after_ms: i64,
     /// These offsets reach from the first fetched gap to the last.
     gaps: Option<Range<i64>>,
 }
@@ -28,7 +30,8 @@ impl LostEnd {
 impl Log {
     /// Begins to watch the log if it may have lost its end. `is_incomplete` is the broker's own evidence. Returns whether the
     /// cleaner's offset was reset, because it belongs to a longer version of the log.
-    // DIFFERS: A Kafka follower only fetches the rest, and keeps the deleted keys and aborted records.
+    // DIFFERS: A Kafka follower that has lost the end of a compacted log keeps the keys and aborted records whose tombstones
+    // and markers its leader has dropped. Here a rebuild removes them.
     pub fn check_for_lost_end(&mut self, is_incomplete: bool) -> bool {
         let is_reset = self.cleaned_upto.is_some_and(|upto| upto > self.next_offset);
         if is_reset {
@@ -36,15 +39,24 @@ impl Log {
         }
         let is_shortened = is_incomplete || is_reset || self.has_lost_records || self.ends_before_recovery_point;
         if is_shortened && self.is_compacted() && self.next_offset > self.log_start {
-            self.lost_end = Some(Box::default());
+            let last = self.segments.values_mut().rfind(|segment| segment.size > 0);
+            let written_after_ms = last.map_or(i64::MAX, |segment| segment.latest_ms().min(segment.modified_ms));
+            self.lost_end = Some(Box::new(LostEnd { written_after_ms, gaps: None }));
         }
         is_reset
     }
 
-    /// The log has reached the leader's high watermark, or leads. Returns whether it now needs a rebuild.
+    /// The log has all of the leader's records, or leads. Returns whether it now needs a rebuild. It needs none if no lost
+    /// tombstone can have expired yet.
     #[inline]
-    pub fn on_caught_up(&mut self) -> bool {
-        let Some(offsets) = self.lost_end.take().and_then(|lost_end| lost_end.gaps) else { return false };
+    pub fn on_caught_up(&mut self, now: Now) -> bool {
+        let is_old =
+            |lost: &LostEnd| now.wall_ms.saturating_sub(lost.written_after_ms) >= self.config.delete_retention_ms;
+        let Some(offsets) = self.lost_end.take().filter(|lost| is_old(lost)).and_then(|lost| lost.gaps) else {
+            return false;
+        };
+        // A running rebuild does not know this hole, and would remove it.
+        self.invalidate_checks();
         let problem = format!("{} had lost its end, which the leader has compacted since", self.dir.display());
         self.add_hole(Hole { offsets, kind: HoleKind::Suspect }, problem);
         true

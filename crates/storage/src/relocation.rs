@@ -29,6 +29,7 @@ impl Log {
         if let Some(damage) = original.damage.clone() {
             self.add_damage(damage);
         }
+        self.lost_end = original.lost_end.take();
         original.pending_replay.take().into_iter().for_each(|pending| self.note_stale_producers(pending.repaired));
         self.sync_in_background().map_err(|e| self.failed(e))
     }

@@ -34,8 +34,13 @@ pub(super) fn choose(
     }
     let Some(local) = local else { return Ok((Choice::Neither, false)) };
     let keep: Vec<bool> = ours.iter().map(|(offset, cancels)| *cancels || theirs.contains_key(offset)).collect();
+    // An emptied batch still opens its transaction.
+    let lacks_marker = ours.is_empty() && source.is_none() && local.header.is_transactional();
     if !may_be_cancelled {
-        return Ok((Choice::Local, keep.contains(&false)));
+        return Ok((Choice::Local, keep.contains(&false) || lacks_marker));
+    }
+    if lacks_marker {
+        return Ok((Choice::Neither, false));
     }
     Ok(match filter(local, keep, Choice::Local)? {
         // The cleaner keeps a producer's last batch even if it is empty.

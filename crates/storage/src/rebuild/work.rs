@@ -293,7 +293,7 @@ impl Rebuild {
         let is_below_epochs = self.epochs.first().is_none_or(|first| header.last_offset() < first.start_offset);
         self.has_other_epochs |= (is_trusted && !is_listed) || is_below_epochs;
         let is_in_hole = self.old.has_hole_in(first_offset(header, self.next)..header.next_offset());
-        if is_thinned(header) && !is_identical {
+        if is_thinned(header) && (is_in_hole || !is_identical) {
             self.note_vanished(header.base_offset..header.next_offset());
         }
         match same_place {

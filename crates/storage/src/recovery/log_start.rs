@@ -87,8 +87,8 @@ impl Log {
     }
 
     /// The log's line in `log-start-offset-checkpoint`.
-    // DIFFERS: Kafka writes a line only for a start within the first segment. A log that begins with messages of formats 0
-    // and 1 gets one too, because it has no leader epoch that shows its start.
+    // DIFFERS: Kafka checkpoints a log start only if it lies within the first segment. Zwirn also does for a log that begins
+    // with messages of formats 0 and 1, because no leader epoch shows its start.
     pub fn start_checkpoint(&self) -> Option<i64> {
         let has_epoch = self.size == 0 || self.epochs.epoch_at(self.log_start).is_some();
         Some(self.log_start).filter(|start| *start > self.first_segment_base() || !has_epoch)

@@ -18,7 +18,7 @@ impl Replica {
         self.log.read(offset, 1 << 20, true, None).expect("readable").bytes().expect("memory").to_vec()
     }
 
-    fn follow(&mut self, leader: &mut Replica) {
+    pub(super) fn follow(&mut self, leader: &mut Replica) {
         while self.log.end_offset() < leader.log.end_offset() {
             let bytes = leader.bytes_from(self.log.end_offset());
             self.log.append_as_follower(&bytes[..], 0, at(0)).expect("it continues the log").expect("progress");

@@ -232,6 +232,32 @@ fn a_compacted_log_gets_neither_deleted_keys_nor_old_values_back() {
     }
 }
 
+/// The follower has not compacted, and fetches its lost end from a leader that has.
+#[test]
+fn a_log_that_has_lost_its_end_drops_the_keys_whose_tombstones_have_expired() {
+    for seed in 0..200 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let ([mut follower, mut leader], mut history) = ([Replica::new(true), Replica::new(true)], Vec::new());
+        let kept = rng.u8(1..60);
+        for number in 0..60 {
+            let records: Vec<_> = (0..rng.usize(1..4)).map(|_| (rng.u8(..25), rng.bool().then_some(number))).collect();
+            let now = at(i64::from(number) * RETENTION_MS / 2);
+            let batch = batch_of(BatchSpec::default(), &records, now);
+            leader.append(&batch);
+            leader.compact(now);
+            if number < kept {
+                follower.append(&batch);
+            }
+            history.extend(records);
+        }
+        follower.log.check_for_lost_end(true);
+        follower.follow(&mut leader);
+        follower.log.on_caught_up(at(30 * RETENTION_MS));
+        follower.rebuild_from(&leader.log, at(30 * RETENTION_MS));
+        assert_eq!(table(follower.records().into_values()), table(history), "seed {seed}");
+    }
+}
+
 #[test]
 fn records_stay_although_the_source_has_lost_them_unnoticed() {
     let mut pair = [Replica::new(true), Replica::new(true)];
