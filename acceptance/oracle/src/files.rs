@@ -97,7 +97,7 @@ fn rewritten(bytes: &[u8]) -> Result<Vec<u8>, ReencodeError> {
     disk.create_dir_all(dir).map_err(|_| refused())?;
     let path = dir.join("00000000000000000000.snapshot");
     disk.write_atomically(&path, bytes).map_err(|_| refused())?;
-    let states = ProducerStates::read_snapshot(&disk, &path, 0).ok_or_else(refused)?;
+    let states = ProducerStates::read_snapshot(&disk, dir, 0).ok_or_else(refused)?;
     let (written, bytes) = states.snapshot(dir);
     storage::Disk::replace_later(&disk, &written, bytes).map_err(|_| refused())?;
     disk.read(&path).map_err(|_| refused())

@@ -3,7 +3,8 @@
 //! Each log is consistent in itself: it drops a tombstone or a transaction marker only after the records that it cancels.
 //! A mix of both stays consistent under three rules:
 //!
-//! - It keeps the tombstones and markers of both, because the records that they cancel may come from either.
+//! - It keeps the tombstones and markers of both, because the records that they cancel may come from either. A local
+//!   tombstone in a transaction falls under the third rule.
 //! - It drops the records that only the source has. The local cleaner has removed them.
 //! - It keeps the records that only the local log has, unless the source also lacks records of a hole behind them.
 //!   One of those may have been their tombstone or abort marker.
@@ -33,7 +34,10 @@ pub(super) fn choose(
         return Ok((filter(source, keep, Choice::Source)?, false));
     }
     let Some(local) = local else { return Ok((Choice::Neither, false)) };
-    let keep: Vec<bool> = ours.iter().map(|(offset, cancels)| *cancels || theirs.contains_key(offset)).collect();
+    // The tombstones of a transaction that has lost its abort marker must go, or the next commit marker would apply them.
+    let may_be_aborted = local.header.is_transactional() && !local.header.is_control();
+    let stays = |(offset, cancels): (&i64, &bool)| (*cancels && !may_be_aborted) || theirs.contains_key(offset);
+    let keep: Vec<bool> = ours.iter().map(stays).collect();
     // An emptied batch still opens its transaction.
     let lacks_marker = ours.is_empty() && source.is_none() && local.header.is_transactional();
     if !may_be_cancelled {

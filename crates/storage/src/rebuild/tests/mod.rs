@@ -259,6 +259,33 @@ fn a_log_that_has_lost_its_end_drops_the_keys_whose_tombstones_have_expired() {
 }
 
 #[test]
+fn an_aborted_tombstone_goes_with_its_lost_marker() {
+    let mut pair = [Replica::new(true), Replica::new(true)];
+    let spec =
+        BatchSpec { producer_id: 7, producer_epoch: 0, base_sequence: 0, transactional: true, ..Default::default() };
+    for number in 0..30 {
+        let batch = match number {
+            1 => batch_of(spec, &[(0, None)], at(0)),
+            10 => end_txn_marker(7, 0, ControlRecordType::Abort, 0, at(0).wall_ms),
+            20 => batch_of(BatchSpec { base_sequence: 1, ..spec }, &[(20, Some(0))], at(0)),
+            21 => end_txn_marker(7, 0, ControlRecordType::Commit, 0, at(0).wall_ms),
+            _ => batch_of(BatchSpec::default(), &[(number, Some(0))], at(0)),
+        };
+        pair.iter_mut().for_each(|replica| replica.append(&batch));
+    }
+    let [damaged, source] = &mut pair;
+    source.log.on_high_watermark(30);
+    for pass in 0..3 {
+        source.log.set_cleaned_upto(None);
+        source.compact(at(pass * 2 * RETENTION_MS));
+    }
+    let lost = damaged.log.segment_path(damaged.log.base_of_segment(10));
+    damaged.restart(|disk| remove_segment(disk, &lost));
+    damaged.rebuild_from(&source.log, at(0));
+    assert_eq!(damaged.records(), source.records());
+}
+
+#[test]
 fn records_stay_although_the_source_has_lost_them_unnoticed() {
     let mut pair = [Replica::new(true), Replica::new(true)];
     for key in 0..30 {
