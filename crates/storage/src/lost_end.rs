@@ -11,7 +11,7 @@ use crate::damage::{Hole, HoleKind};
 use crate::placeholder::is_thinned;
 
 pub(crate) struct LostEnd {
-    /// The lost records were written after this time.
+    /// This estimates when the lost records were written. Producers' timestamps and a cut of the file can make it too late.
     written_after_ms: i64,
     /// These offsets reach from the first fetched gap to the last.
     gaps: Option<Range<i64>>,

@@ -36,7 +36,7 @@ enum Discovery {
     Late,
 }
 
-/// What an operator does while one of two replicas is down.
+/// An operator runs this operation while one of two replicas is down.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
     /// Broker 3 is to replace it. The reassignment begins before the other replica has started.
