@@ -72,6 +72,7 @@ pub struct ProducerReplay {
     /// The offset at which it has begun.
     start: i64,
     log_start: i64,
+    is_compacted: bool,
     /// The replay passes these ranges unless they concern a transaction. A patch is followed by another replay.
     damaged_ranges: Vec<DamagedRange>,
     passed_ranges: Vec<DamagedRange>,
@@ -139,6 +140,7 @@ impl Log {
             starts: self.segments.range(..=first).map(|(base, _)| *base).collect(),
             start: first,
             log_start: self.log_start,
+            is_compacted: self.is_compacted(),
             damaged_ranges: self.damaged_ranges().cloned().collect(),
             passed_ranges: Vec::new(),
             expired_before_ms: now.wall_ms.saturating_sub(self.config.producer_expiration_ms),
@@ -305,8 +307,11 @@ impl ProducerReplay {
     fn load_snapshot(&mut self) {
         let starts = std::mem::take(&mut self.starts);
         self.states.clear(starts[0]);
+        let mut snapshots =
+            starts.iter().filter_map(|base| ProducerStates::read_snapshot(&*self.disk, &self.dir, *base));
+        // The cleaner may have removed a snapshot's open transaction together with its marker.
         if let Some(states) =
-            starts.iter().rev().find_map(|base| ProducerStates::read_snapshot(&*self.disk, &self.dir, *base))
+            snapshots.rfind(|states| !self.is_compacted || states.open_transactions().next().is_none())
         {
             self.states = states;
         }

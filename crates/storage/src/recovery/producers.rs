@@ -7,6 +7,7 @@ use std::ops::Range;
 use protocol::time::Now;
 
 use crate::disposal::SideFiles;
+use crate::placeholder::is_thinned;
 use crate::producers::ProducerStates;
 use crate::segment::{base_of, file_name};
 use crate::{AbortedTxn, Log, txn_index};
@@ -81,6 +82,7 @@ impl Log {
         let first = self.segments.range(..=from).next_back().map_or(i64::MIN, |(base, _)| *base);
         let bases: Vec<i64> = self.segments.range(first..).map(|(base, _)| *base).collect();
         let mut lost = LostMarkers::read(self, &bases)?;
+        let (mut expected, mut has_gaps) = (from, false);
         for base in bases {
             if self.segment_end(base) <= from {
                 continue;
@@ -103,6 +105,8 @@ impl Log {
                     None => scanner.next_intact(search_from)?,
                 };
                 let Some((position, header)) = found else { break };
+                has_gaps |= header.base_offset > expected || is_thinned(&header);
+                expected = expected.max(header.next_offset());
                 self.end_lost_transactions(&mut lost, header.base_offset, Some(header.producer_id))?;
                 // Records may be deleted up to the middle of a batch.
                 if header.last_offset() >= from && header.has_producer_id() {
@@ -114,6 +118,13 @@ impl Log {
         }
         self.end_lost_transactions(&mut lost, self.next_offset, None)?;
         self.producers.end_offset = self.next_offset;
+        // DIFFERS: If the newest snapshots are lost, Kafka loads one whose open transaction the cleaner has since removed with
+        // its marker, and the last stable offset stays there. Here a replay from before that transaction corrects the state.
+        let inherited =
+            self.producers.open_transactions().map(|(first, ..)| first).next().filter(|first| *first < from);
+        if let Some(first) = inherited.filter(|_| has_gaps || expected < self.next_offset) {
+            self.note_stale_producers(first..from);
+        }
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use crate::rebuild::{RebuildInput, RebuildScope, RebuildStep};
 use crate::{Evidence, Log, OpenOptions};
 
 impl Replica {
-    fn bytes_from(&mut self, offset: i64) -> Vec<u8> {
+    pub(super) fn bytes_from(&mut self, offset: i64) -> Vec<u8> {
         self.log.read(offset, 1 << 20, true, None).expect("readable").bytes().expect("memory").to_vec()
     }
 

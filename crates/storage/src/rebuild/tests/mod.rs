@@ -1,5 +1,6 @@
 //! Rebuilds between two logs in memory. The simulator covers the brokers' part.
 
+mod histories;
 mod losses;
 
 use std::collections::BTreeMap;
@@ -35,6 +36,7 @@ impl Replica {
             compact,
             min_cleanable_ratio: 0.0,
             delete_retention_ms: RETENTION_MS,
+            producer_expiration_ms: 8 * RETENTION_MS,
             ..LogConfig::default()
         };
         let disk = MemDisk::new();
@@ -58,7 +60,7 @@ impl Replica {
     }
 
     fn compact(&mut self, now: Now) {
-        let range = self.log.cleanable(self.log.end_offset(), now).expect("memory");
+        let range = self.log.cleanable(self.log.last_stable_offset(self.log.end_offset()), now).expect("memory");
         let Some(range) = range.filter(|range| range.is_due) else { return };
         let limits = CleanLimits { map_bytes: 1 << 14, load_factor: 0.9, io_bytes: 300 };
         let mut work = self.log.begin_cleaning(&range, limits, now);
