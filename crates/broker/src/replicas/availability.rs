@@ -82,6 +82,8 @@ impl Availability {
 #[derive(Default)]
 pub(super) struct Restrictions {
     offline: BTreeSet<PartitionKey>,
+    /// The offline replicas whose logs could not be created on a full disk.
+    without_space: BTreeSet<PartitionKey>,
     refilling: BTreeSet<PartitionKey>,
     /// The value says whether the replica is reported as lost.
     full: BTreeMap<PartitionKey, bool>,
@@ -92,8 +94,14 @@ impl Restrictions {
         self.offline.iter().copied()
     }
 
-    pub fn full(&self) -> impl ExactSizeIterator<Item = PartitionKey> {
-        self.full.keys().copied()
+    /// The replicas that ask to leave the ISR because their disk is full.
+    pub fn full(&self) -> impl Iterator<Item = PartitionKey> {
+        self.full.keys().chain(&self.without_space).copied()
+    }
+
+    pub fn set_without_space(&mut self, key: PartitionKey) {
+        self.set_offline(key);
+        self.without_space.insert(key);
     }
 
     /// The replica has no open log and must not get an empty one.
@@ -105,6 +113,7 @@ impl Restrictions {
     /// The replica was opened, closed or removed.
     pub fn clear(&mut self, key: PartitionKey) {
         self.offline.remove(&key);
+        self.without_space.remove(&key);
         self.refilling.remove(&key);
         self.full.remove(&key);
     }
@@ -174,7 +183,7 @@ impl Replicas {
     pub(super) fn set_full_replicas(&mut self, full: BTreeMap<PartitionKey, bool>, world: &World<'_>) -> bool {
         let before = std::mem::replace(&mut self.restrictions.full, full);
         let mut has_changed = false;
-        for key in before.keys().copied().chain(self.restrictions.full()).collect::<BTreeSet<_>>() {
+        for key in before.keys().chain(self.restrictions.full.keys()).copied().collect::<BTreeSet<_>>() {
             let (old, new) = (before.get(&key).copied(), self.restrictions.full.get(&key).copied());
             if old.is_some() != new.is_some() {
                 has_changed = true;
@@ -208,7 +217,7 @@ impl Replicas {
     }
 
     pub(super) fn check_availability(&self) {
-        let Restrictions { offline, refilling, full } = &self.restrictions;
+        let Restrictions { offline, refilling, full, .. } = &self.restrictions;
         assert!(offline.iter().all(|key| !self.all.contains_key(key)), "no replica is both served and offline");
         let is_open = |key: &PartitionKey| self.all.contains_key(key) || self.truncating.contains_key(key);
         assert!(refilling.iter().chain(full.keys()).all(is_open), "only an open replica is refilling or full");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use metadata::config::TopicConfig;
 use metadata::{MetadataImage, image};
 use replication::PartitionKey;
+use storage::checkpoint::is_full;
 use storage::disposal::Deletion;
 use storage::{Log, LogConfig, NewLog, NewLogs, StorageError};
 
@@ -148,7 +149,10 @@ impl Replicas {
             Ok(log) if world.image.topics.contains_key(&key.0) => self.delete_log(log, Deletion::Reassigned, 0, world),
             Ok(log) => self.delete_log(log, Deletion::TopicDeleted, 0, world),
             Err(error) => {
-                if is_wanted {
+                if is_wanted && is_full(&error.error) {
+                    self.restrictions.set_without_space(key);
+                    self.outcomes.push(Outcome::ReportChanged);
+                } else if is_wanted {
                     self.restrictions.set_offline(key);
                 }
                 return self.storage_failed(error, world);

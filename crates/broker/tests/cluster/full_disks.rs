@@ -144,3 +144,22 @@ fn of_two_replicas_that_are_full_at_once_one_leads_and_the_other_stays_eligible(
         assert_eq!(cluster.partition(topic, 0).isr.len(), 2);
     }
 }
+
+#[test]
+fn a_replica_whose_log_does_not_fit_steps_back_until_there_is_space() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    for index in 0..3 {
+        cluster.members[&1].disk.plant(format!("/data/t-{index}"), Op::Write, std::io::ErrorKind::StorageFull);
+    }
+    let topic = cluster.create_topic(2, "t", 3, 3);
+    cluster.run(5_000);
+    for index in 0..3 {
+        let partition = cluster.partition(topic, index);
+        assert!(!partition.isr.contains(&1), "{partition:?}");
+        assert_eq!(cluster.produce_to(partition.leader, (topic, index), "kept").0, ErrorCode::None);
+    }
+    cluster.members[&1].disk.heal();
+    cluster.run(65_000);
+    assert!((0..3).all(|index| cluster.partition(topic, index).isr.len() == 3));
+}
