@@ -31,8 +31,6 @@ const REPAIR_SPEEDUP: u64 = 16;
 /// It is given up after this many attempts, which take about ten minutes.
 const REPAIR_ATTEMPTS_MAX: u32 = 25;
 const REPAIR_BACKOFF_MAX_MS: i64 = 30_000;
-/// It waits this many attempts for open transactions, and then leaves their offsets out.
-const STABLE_ATTEMPTS_MAX: u32 = 3;
 /// Replicas that differ are compared again after this many of the scrub's intervals.
 const RECHECK_INTERVALS: i64 = 4;
 /// The log line names this many differences.
@@ -276,10 +274,12 @@ impl Replicas {
             // The replica is catching up, which takes as long as it needs.
         } else if isr.len() == 1 {
             self.retry_repair_check(key, "no other replica is in sync", world);
-        } else if partition.high_watermark() < end || (stable < end && check.attempts < STABLE_ATTEMPTS_MAX) {
+        } else if partition.high_watermark() < end {
             self.retry_repair_check(key, "the offsets are not committed", world);
+        } else if stable < end {
+            self.retry_repair_check(key, "a transaction is still open among the offsets", world);
         } else {
-            let run = new_run(key, partition, check.offsets.start..end.min(stable), world);
+            let run = new_run(key, partition, check.offsets.start..end, world);
             let interrupted = state.run.replace(Run { is_after_repair: true, ..run });
             state.queue.extend(interrupted.map(|run| run.key));
         }

@@ -223,6 +223,9 @@ impl Verifier {
         }
         let mut report = comparison.into_report();
         self.probe_unread_replicas(&target.key, &layout, offsets.end, &mut report);
+        if let Some(offsets) = target.unstable.clone() {
+            self.check_open_transaction(&target.key, &layout, offsets, &mut report);
+        }
         if !report.unexplained.is_empty() {
             self.check_cleaner_offsets(target.key.1, &layout, &mut report);
         }
@@ -238,6 +241,23 @@ impl Verifier {
             if let Err(reason) = self.reader.probe(broker, key) {
                 report.unread.push(UnreadRange { broker, offsets: end..end, reason });
             }
+        }
+    }
+
+    /// The leader is asked last. A follower's last stable offset can then be higher only if the leader has lost a marker.
+    fn check_open_transaction(
+        &mut self,
+        key: &TopicPartition,
+        layout: &Layout,
+        offsets: Range<i64>,
+        report: &mut Report,
+    ) {
+        let Some((&leader, followers)) = layout.brokers.split_first() else { return };
+        let mut stable = |broker| self.reader.last_stable_offset(broker, (key, layout.topic_id), offsets.start);
+        let highest = followers.iter().filter_map(|broker| stable(*broker)).max();
+        if highest > Some(offsets.start) && stable(leader) == Some(offsets.start) {
+            let reason = "a transaction is open there, which has ended on another replica".to_owned();
+            report.unread.push(UnreadRange { broker: leader, offsets, reason });
         }
     }
 

@@ -143,6 +143,15 @@ impl ReplicaReader {
         }
     }
 
+    /// Returns `None` if the broker does not answer a fetch at this offset.
+    pub fn last_stable_offset(&mut self, broker: i32, partition: PartitionRef<'_>, offset: i64) -> Option<i64> {
+        let build = |_| FetchRequest { max_wait_ms: 0, ..fetch_request(partition, offset, 1) };
+        let answer = self.client.once(Target::Broker(broker), build).ok()?;
+        let response = answer.get().ok()?;
+        let data = response.responses.first()?.partitions.first()?;
+        (data.error_code == 0).then_some(data.last_stable_offset)
+    }
+
     /// Asks for the smallest digest, which says whether the log has a cleaner offset. Returns `None` if the broker gives
     /// none, for example because it runs Apache Kafka or the user lacks ClusterAction.
     pub fn was_cleaned(&mut self, broker: i32, topic_id: Uuid, partition: i32, leader_epoch: i32) -> Option<bool> {
