@@ -440,12 +440,13 @@ impl Partition {
     /// same ones, its start follows. It also passes unconfirmed offsets that no replica has.
     pub fn swap_in_rebuild(&mut self, rebuild: &Rebuild, deleted_end: i64, now: Now) -> Result<bool, StorageError> {
         let deleted_end = self.log.unconfirmed_offsets().map_or(deleted_end, |offsets| offsets.end.max(deleted_end));
-        let is_changed = self.log.swap_in_rebuild(rebuild, now)?;
-        if let Some(lost) = rebuild.lost_offsets().first().filter(|lost| lost.start <= self.log.log_start_offset()) {
-            self.log.set_log_start(lost.end.min(deleted_end), now)?;
-        }
-        self.high_watermark = self.high_watermark.max(self.log.log_start_offset());
-        Ok(is_changed)
+        self.move_log_start(|log| {
+            let is_changed = log.swap_in_rebuild(rebuild, now)?;
+            if let Some(lost) = rebuild.lost_offsets().first().filter(|lost| lost.start <= log.log_start_offset()) {
+                log.set_log_start(lost.end.min(deleted_end), now)?;
+            }
+            Ok(is_changed)
+        })
     }
 
     /// Runs a change that may move the log start beyond the high watermark, which then follows.

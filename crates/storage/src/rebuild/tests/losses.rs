@@ -26,7 +26,7 @@ impl Replica {
     }
 
     /// Each batch, with the outcome if it is a marker.
-    fn batches(&mut self) -> Vec<(BatchHeader, Option<ControlRecordType>)> {
+    pub(super) fn batches(&mut self) -> Vec<(BatchHeader, Option<ControlRecordType>)> {
         let (mut batches, mut offset) = (Vec::new(), 0);
         while offset < self.log.end_offset() {
             for batch in Batches::new(&self.bytes_from(offset)).flatten() {

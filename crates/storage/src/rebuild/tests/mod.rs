@@ -261,30 +261,58 @@ fn a_log_that_has_lost_its_end_drops_the_keys_whose_tombstones_have_expired() {
 }
 
 #[test]
-fn an_aborted_tombstone_goes_with_its_lost_marker() {
-    let mut pair = [Replica::new(true), Replica::new(true)];
-    let spec =
-        BatchSpec { producer_id: 7, producer_epoch: 0, base_sequence: 0, transactional: true, ..Default::default() };
-    for number in 0..30 {
-        let batch = match number {
-            1 => batch_of(spec, &[(0, None)], at(0)),
-            10 => end_txn_marker(7, 0, ControlRecordType::Abort, 0, at(0).wall_ms),
-            20 => batch_of(BatchSpec { base_sequence: 1, ..spec }, &[(20, Some(0))], at(0)),
-            21 => end_txn_marker(7, 0, ControlRecordType::Commit, 0, at(0).wall_ms),
-            _ => batch_of(BatchSpec::default(), &[(number, Some(0))], at(0)),
+fn a_lost_end_starts_no_rebuild_while_its_tombstones_cannot_have_expired() {
+    for (age_ms, needs_rebuild) in [(RETENTION_MS - 1, false), (RETENTION_MS, true)] {
+        let [mut follower, mut leader] = [Replica::new(true), Replica::new(true)];
+        (0..30).for_each(|value| leader.append(&batch_of(BatchSpec::default(), &[(0, Some(value))], at(0))));
+        follower.append(&batch_of(BatchSpec::default(), &[(0, Some(0))], at(0)));
+        leader.compact(at(0));
+        follower.log.check_for_lost_end(true);
+        follower.follow(&mut leader);
+        assert_eq!(follower.log.on_caught_up(at(age_ms)), needs_rebuild);
+        assert_eq!(follower.log.damage().is_some(), needs_rebuild);
+    }
+}
+
+/// The source has dropped the transaction and its marker. Whatever stayed of it would join the producer's next one.
+#[test]
+fn an_aborted_batch_goes_with_its_lost_marker() {
+    for is_emptied in [false, true] {
+        let mut pair = [Replica::new(true), Replica::new(true)];
+        let spec = BatchSpec {
+            producer_id: 7,
+            producer_epoch: 0,
+            base_sequence: 0,
+            transactional: true,
+            ..Default::default()
         };
-        pair.iter_mut().for_each(|replica| replica.append(&batch));
+        for number in 0..40 {
+            let batch = match number {
+                1 => batch_of(spec, &[(0, None)], at(0)),
+                10 => end_txn_marker(7, 0, ControlRecordType::Abort, 0, at(0).wall_ms),
+                30 => batch_of(BatchSpec { base_sequence: 1, ..spec }, &[(30, Some(0))], at(0)),
+                31 => end_txn_marker(7, 0, ControlRecordType::Commit, 0, at(0).wall_ms),
+                _ => batch_of(BatchSpec::default(), &[(number, Some(0))], at(0)),
+            };
+            pair.iter_mut().for_each(|replica| replica.append(&batch));
+            if is_emptied && number == 19 {
+                // The cleaner keeps the producer's last batch, without its record.
+                pair[0].log.on_high_watermark(20);
+                pair[0].compact(at(0));
+            }
+        }
+        let [damaged, source] = &mut pair;
+        source.log.on_high_watermark(40);
+        for pass in 0..3 {
+            source.log.set_cleaned_upto(None);
+            source.compact(at(pass * 2 * RETENTION_MS));
+        }
+        let lost = damaged.log.segment_path(damaged.log.base_of_segment(10));
+        damaged.restart(|disk| remove_segment(disk, &lost));
+        damaged.rebuild_from(&source.log, at(0));
+        assert_eq!(damaged.records(), source.records());
+        assert!(damaged.batches().iter().all(|(header, _)| header.base_offset != 1), "emptied: {is_emptied}");
     }
-    let [damaged, source] = &mut pair;
-    source.log.on_high_watermark(30);
-    for pass in 0..3 {
-        source.log.set_cleaned_upto(None);
-        source.compact(at(pass * 2 * RETENTION_MS));
-    }
-    let lost = damaged.log.segment_path(damaged.log.base_of_segment(10));
-    damaged.restart(|disk| remove_segment(disk, &lost));
-    damaged.rebuild_from(&source.log, at(0));
-    assert_eq!(damaged.records(), source.records());
 }
 
 #[test]
