@@ -45,8 +45,13 @@ impl NewLogs {
 
     pub fn run(self) -> Vec<(NewLog, Result<Log, StorageError>)> {
         let Self { disk, now, wanted } = self;
+        // The backlog writes `partition.metadata` later, and reports no failure.
+        let is_full = wanted.first().is_some_and(|new| disk.space(&new.parent).is_ok_and(|(free, _)| free == 0));
         let make = |new: NewLog| {
             let dir = new.parent.join(partition_dir(&new.topic, new.partition));
+            if is_full {
+                return (new, Err(StorageError { path: dir, error: std::io::ErrorKind::StorageFull.into() }));
+            }
             let log = Log::create(disk.clone(), &dir, Some(new.topic_id), new.config.clone(), now);
             (new, log)
         };
