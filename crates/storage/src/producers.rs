@@ -304,6 +304,13 @@ impl ProducerStates {
         }
     }
 
+    /// Takes the producers that only `earlier` knows and whose transaction there began below `offset`, without that transaction.
+    pub(crate) fn adopt_as_ended(&mut self, earlier: &ProducerStates, offset: i64) {
+        for (_, id, entry) in earlier.open_transactions().take_while(|(first, ..)| *first < offset) {
+            self.entries.entry(id).or_insert_with(|| ProducerEntry { current_txn_first_offset: None, ..entry.clone() });
+        }
+    }
+
     /// Adopts what a replay of the batches from `replayed_from` on has found. `before` is this state at the replay's end;
     /// a producer that has written since then keeps its entry. Returns whether anything has changed.
     pub(crate) fn correct(&mut self, before: &ProducerStates, replayed: &ProducerStates, replayed_from: i64) -> bool {

@@ -268,6 +268,10 @@ impl ProducerReplay {
             None => {
                 let Some(live) = self.target.live.clone() else { return Ok(ReplayStep::Advanced) };
                 self.adopt_lost_batches(&live);
+                // The cleaner passes no open transaction.
+                if self.is_compacted && self.gap_end > self.start {
+                    self.states.adopt_as_ended(&live, self.start);
+                }
                 Ok(ReplayStep::Complete)
             }
         }
