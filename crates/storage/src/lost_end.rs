@@ -25,6 +25,10 @@ impl LostEnd {
             self.gaps = Some(self.gaps.as_ref().map_or(expected, |gaps| gaps.start.min(expected))..end);
         }
     }
+
+    pub fn hole(&self) -> Option<Hole> {
+        self.gaps.clone().map(|offsets| Hole { offsets, kind: HoleKind::Suspect })
+    }
 }
 
 impl Log {
@@ -52,13 +56,13 @@ impl Log {
     pub fn on_caught_up(&mut self, now: Now) -> bool {
         let is_old =
             |lost: &LostEnd| now.wall_ms.saturating_sub(lost.written_after_ms) >= self.config.delete_retention_ms;
-        let Some(offsets) = self.lost_end.take().filter(|lost| is_old(lost)).and_then(|lost| lost.gaps) else {
+        let Some(hole) = self.lost_end.take().filter(|lost| is_old(lost)).and_then(|lost| lost.hole()) else {
             return false;
         };
         // A running rebuild does not know this hole, and would remove it.
         self.invalidate_checks();
         let problem = format!("{} had lost its end, which the leader has compacted since", self.dir.display());
-        self.add_hole(Hole { offsets, kind: HoleKind::Suspect }, problem);
+        self.add_hole(hole, problem);
         true
     }
 }

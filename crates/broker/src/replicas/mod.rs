@@ -170,6 +170,8 @@ struct Replica {
     is_quarantining: bool,
     /// The log's end before and after the last truncation that a leader asked for.
     last_truncation: (i64, i64),
+    /// The number of rebuilds that have changed its log.
+    rebuilds: u32,
     watermarks: conditions::WatermarkSamples,
 }
 
@@ -190,6 +192,7 @@ impl Replica {
             unflushed_since_ms: None,
             is_quarantining: false,
             last_truncation: (-1, -1),
+            rebuilds: 0,
             watermarks: Default::default(),
         }
     }

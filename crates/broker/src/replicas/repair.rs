@@ -14,7 +14,7 @@ use protocol::records::ControlRecordType;
 use protocol::time::Now;
 use replication::PartitionKey;
 use storage::Log;
-use storage::rebuild::{Rebuild, RebuildInput, RebuildScope, RebuildStep, STEP_BYTES, SourceReport};
+use storage::rebuild::{Cancellations, Rebuild, RebuildInput, RebuildScope, RebuildStep, STEP_BYTES};
 
 use super::repair_sources::{CLEANER_HOLD_MS, RepairId, Response, is_in_sync, sources_of};
 use super::{Outcome, Replicas, Task, World};
@@ -61,8 +61,8 @@ struct Repair {
     sources: Vec<Source>,
     /// The sources that have answered since the rebuild's last failure.
     tried_sources: Vec<i32>,
-    /// The source whose answer `work` has received last.
-    last_source: Option<i32>,
+    /// The source whose answer `work` has received last, and the number of its own rebuilds.
+    last_source: Option<(i32, u32)>,
     /// Another replica has deleted the records below this offset.
     deleted_end: i64,
     /// The offsets of the segments that were swapped in so far, and whether any records were lost.
@@ -168,7 +168,7 @@ impl Replicas {
         };
         repair.work.take_if(is_outdated).into_iter().for_each(|work| work.discard());
         if repair.work.is_none() {
-            let begun = log.begin_rebuild(repair.scope, &quarantine, world.now);
+            let begun = log.begin_rebuild(&repair.scope, &quarantine, world.now);
             (repair.begun_ms, repair.last_source) = (world.now.mono_ms, None);
             self.note_growth(key, world.now);
             match begun {
@@ -262,18 +262,19 @@ impl Replicas {
         let repair = self.repairs.get(key);
         (repair.answered_ms, repair.deleted_end) = (world.now.mono_ms, repair.deleted_end.max(log_start));
         let source = repair.sources[0].id;
-        let has_switched = repair.last_source.replace(source).is_some_and(|last| last != source);
-        if !repair.tried_sources.contains(&source) {
-            repair.tried_sources.push(source);
-            // Only the source that fills a hole can tell which earlier records its tombstones and markers have cancelled.
-            // A compacted log therefore mixes sources only if none has all of it.
-            if has_switched && repair.work.as_ref().is_some_and(|work| work.is_compacted()) {
-                return self.repairs.restart(key, world.now.mono_ms);
-            }
+        let report = report.unwrap_or_default();
+        let last = repair.last_source.replace((source, report.rebuilds));
+        let is_first_answer = !repair.tried_sources.contains(&source);
+        repair.tried_sources.extend(is_first_answer.then_some(source));
+        // Only the log that fills a hole can tell which earlier records its tombstones and markers have cancelled. A compacted
+        // log therefore takes all answers from one state of one source, and mixes sources only if none has all of it.
+        let has_changed = |(id, rebuilds)| if id == source { rebuilds != report.rebuilds } else { is_first_answer };
+        if last.is_some_and(has_changed) && repair.work.as_ref().is_some_and(|work| work.is_compacted()) {
+            repair.scope.cancellations = Cancellations::default();
+            return self.repairs.restart(key, world.now.mono_ms + BUSY_MS);
         }
         // A replica outside the ISR may have missed an unclean election.
         let trusted_end = if is_in_sync(key, source, world) { committed_end } else { -1 };
-        let report = report.unwrap_or(SourceReport::default());
         self.run_step_of(key, RebuildInput::Source { batches, report, trusted_end });
     }
 
@@ -301,8 +302,8 @@ impl Replicas {
                 self.repairs.get(key).scope.is_compacted = true;
                 self.repairs.restart(key, now_ms);
             }
-            Ok(RebuildStep::CancelsRecords(end)) => {
-                self.repairs.get(key).scope.cancelled_end = end;
+            Ok(RebuildStep::CancelsRecords(cancellations)) => {
+                self.repairs.get(key).scope.cancellations = cancellations;
                 self.repairs.restart(key, now_ms);
             }
             Ok(RebuildStep::MoreDamage(offsets)) => {
@@ -377,6 +378,7 @@ impl Replicas {
                 return self.repairs.restart(key, world.now.mono_ms + BACKOFF_MIN_MS);
             }
         };
+        replica.rebuilds = replica.rebuilds.wrapping_add(u32::from(is_changed));
         // After any other pass with lost offsets, the log still has their holes.
         let is_pending = !work.is_giving_up() && replica.partition.log().damage().is_some_and(|d| d.overlaps(&offsets));
         let (partition, first_offset, last_offset) = (key.1, offsets.start, offsets.end - 1);
@@ -405,7 +407,7 @@ impl Replicas {
         }
         let before = repair.rebuilt.take().unwrap_or(offsets.clone());
         repair.rebuilt = Some(before.start.min(offsets.start)..before.end.max(offsets.end));
-        (repair.failures, repair.scope.cancelled_end) = (0, 0);
+        (repair.failures, repair.scope.cancellations) = (0, Cancellations::default());
         if work.is_giving_up() {
             self.report_losses(key, &topic, &work);
         }

@@ -148,7 +148,10 @@ impl Replicas {
     ) {
         let answer = answer.inspect_err(|error| self.on_repair_error(key, error, world)).ok();
         let is_current = |answer: &SourceAnswer| self.get(key).is_some_and(|p| p.log().still_has_answer(answer));
-        let answer = answer.filter(is_current).ok_or(ErrorCode::KafkaStorageError);
+        let mut answer = answer.filter(is_current).ok_or(ErrorCode::KafkaStorageError);
+        if let (Ok(answer), Some(replica)) = (&mut answer, self.all.get(&key)) {
+            answer.report.rebuilds = replica.rebuilds;
+        }
         self.outcomes.push(Outcome::Respond(reply, respond(reply, key, answer)));
     }
 }

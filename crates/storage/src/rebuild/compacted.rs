@@ -1,17 +1,29 @@
 //! Combines two replicas' versions of one batch of a compacted log, at offsets where both logs are intact.
 //!
 //! Each log is consistent in itself: it drops a tombstone or a transaction marker only after the records that it cancels.
-//! A mix of both stays consistent under three rules:
+//! A mix of both stays consistent under four rules:
 //!
-//! - It keeps the tombstones and markers of both, because the records that they cancel may come from either. A local
-//!   tombstone in a transaction falls under the third rule.
-//! - It drops the records that only the source has. The local cleaner has removed them.
-//! - It keeps the records that only the local log has, unless the source also lacks records of a hole behind them.
-//!   One of those may have been their tombstone or abort marker.
+//! - It keeps the tombstones and markers of both, because the records that they cancel may come from either.
+//! - It drops the values that only the source has. The local cleaner has removed them.
+//! - It keeps the values that only the local log has, unless the source also lacks records of a hole behind them.
+//!   One of those may have been their tombstone.
+//! - It drops whatever only one log has of a transaction if that log has a hole before the producer's next marker. The other
+//!   log may have dropped the real marker, and the next one would then decide the transaction.
+//!
+//! The last two rules depend on later offsets, so a pass that finds such records is repeated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::records::{Batch, RecordError, Scratch, retain};
+use protocol::records::{Batch, BatchHeader, RecordError, Scratch, retain};
+
+/// The records that an earlier pass has kept wrongly. They are dropped unless both logs have them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Cancellations {
+    /// This applies to all values below this offset.
+    values_end: i64,
+    /// The base offsets of the transactional batches whose marker may be lost.
+    batches: BTreeSet<i64>,
+}
 
 pub(super) enum Choice {
     Local,
@@ -21,36 +33,88 @@ pub(super) enum Choice {
     Neither,
 }
 
-/// Returns the choice, and whether it keeps a value that the source lacks.
-pub(super) fn choose(
-    local: Option<&Batch<'_>>,
-    source: Option<&Batch<'_>>,
-    may_be_cancelled: bool,
-) -> Result<(Choice, bool), RecordError> {
-    let (ours, theirs) = (records_of(local)?, records_of(source)?);
-    let has_new_tombstone = theirs.iter().any(|(offset, cancels)| *cancels && !ours.contains_key(offset));
-    if let Some(source) = source.filter(|_| has_new_tombstone) {
-        let keep = theirs.iter().map(|(offset, cancels)| *cancels || ours.contains_key(offset)).collect();
-        return Ok((filter(source, keep, Choice::Source)?, false));
+/// The base offsets of the batches that only one log has and whose marker has not come yet, by producer id.
+type OpenBatches = BTreeMap<i64, Vec<i64>>;
+
+/// The state of one pass. Its methods must be called in the order of the offsets.
+#[derive(Default)]
+pub(super) struct CompactedMerge {
+    known: Cancellations,
+    /// The batches that this pass adds to `known`.
+    unmarked: Vec<i64>,
+    /// The end of the last offsets in a local hole whose records the source no longer has.
+    vanished_end: i64,
+    /// The first offset of a value that was kept although the source lacks it.
+    first_local_value: Option<i64>,
+    open_local: OpenBatches,
+    open_imported: OpenBatches,
+}
+
+impl CompactedMerge {
+    pub fn new(known: Cancellations) -> CompactedMerge {
+        CompactedMerge { known, ..CompactedMerge::default() }
     }
-    let Some(local) = local else { return Ok((Choice::Neither, false)) };
-    // The tombstones of a transaction that has lost its abort marker must go, or the next commit marker would apply them.
-    let may_be_aborted = local.header.is_transactional() && !local.header.is_control();
-    let stays = |(offset, cancels): (&i64, &bool)| (*cancels && !may_be_aborted) || theirs.contains_key(offset);
-    let keep: Vec<bool> = ours.iter().map(stays).collect();
-    // An emptied batch still opens its transaction.
-    let lacks_marker = ours.is_empty() && source.is_none() && local.header.is_transactional();
-    if !may_be_cancelled {
-        return Ok((Choice::Local, keep.contains(&false) || lacks_marker));
+
+    /// The source lacks the records of a local hole up to this offset.
+    pub fn on_vanished(&mut self, end: i64) {
+        self.vanished_end = self.vanished_end.max(end);
+        self.unmarked.extend(std::mem::take(&mut self.open_local).into_values().flatten());
     }
-    if lacks_marker {
-        return Ok((Choice::Neither, false));
+
+    pub fn on_source_hole(&mut self) {
+        self.unmarked.extend(std::mem::take(&mut self.open_imported).into_values().flatten());
     }
-    Ok(match filter(local, keep, Choice::Local)? {
-        // The cleaner keeps a producer's last batch even if it is empty.
-        Choice::Neither if source.is_some() && theirs.is_empty() => (Choice::Source, false),
-        choice => (choice, false),
-    })
+
+    pub fn on_written(&mut self, header: &BatchHeader) {
+        if header.is_control() && header.records_count > 0 {
+            self.open_local.remove(&header.producer_id);
+            self.open_imported.remove(&header.producer_id);
+        }
+    }
+
+    /// Returns what the next pass has to drop, or `None` if this one was right.
+    pub fn finish(&self) -> Option<Cancellations> {
+        let mut next = self.known.clone();
+        if self.first_local_value.is_some_and(|first| first < self.vanished_end) {
+            next.values_end = next.values_end.max(self.vanished_end);
+        }
+        next.batches.extend(&self.unmarked);
+        (next != self.known).then_some(next)
+    }
+
+    pub fn choose(&mut self, local: Option<&Batch<'_>>, source: Option<&Batch<'_>>) -> Result<Choice, RecordError> {
+        let Some(header) = local.or(source).map(|batch| batch.header) else { return Ok(Choice::Neither) };
+        let (ours, theirs) = (records_of(local)?, records_of(source)?);
+        let needs_marker = header.is_transactional() && !header.is_control();
+        let is_unmarked = self.known.batches.contains(&header.base_offset);
+        let watch = |open: &mut OpenBatches| {
+            if needs_marker {
+                open.entry(header.producer_id).or_default().push(header.base_offset);
+            }
+        };
+        let has_new_tombstone = theirs.iter().any(|(offset, cancels)| *cancels && !ours.contains_key(offset));
+        if let Some(source) = source.filter(|_| has_new_tombstone && !is_unmarked) {
+            watch(&mut self.open_imported);
+            let keep = theirs.iter().map(|(offset, cancels)| *cancels || ours.contains_key(offset)).collect();
+            return filter(source, keep, Choice::Source);
+        }
+        // An emptied batch still opens its transaction.
+        let Some(local) = local.filter(|_| source.is_some() || !is_unmarked) else { return Ok(Choice::Neither) };
+        if !is_unmarked && (source.is_none() || ours.len() > theirs.len()) {
+            watch(&mut self.open_local);
+        }
+        let stays = |(offset, cancels): (&i64, &bool)| (*cancels && !is_unmarked) || theirs.contains_key(offset);
+        let keep: Vec<bool> = ours.iter().map(stays).collect();
+        if !is_unmarked && header.base_offset >= self.known.values_end {
+            self.first_local_value = self.first_local_value.or(keep.contains(&false).then_some(header.base_offset));
+            return Ok(Choice::Local);
+        }
+        Ok(match filter(local, keep, Choice::Local)? {
+            // The cleaner keeps a producer's last batch even if it is empty.
+            Choice::Neither if source.is_some() && theirs.is_empty() => Choice::Source,
+            choice => choice,
+        })
+    }
 }
 
 /// The offset of each record, and whether it is a tombstone or a marker.

@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use protocol::time::Now;
 
+pub use compacted::Cancellations;
 pub(crate) use cursor::BatchCursor;
 pub(crate) use lost_markers::PeerMarker;
 pub(crate) use replay::{PendingReplay, REPLAY_FILE};
@@ -36,17 +37,18 @@ use crate::disposal::{self, Deletion, SideFiles};
 use crate::log::StorageError;
 use crate::quarantine::{Entry, Reason};
 use crate::segment::{REBUILT, Segment, TimeSource};
+use compacted::CompactedMerge;
 use local::{OldSegment, OldSegments, joined};
 use output::{NewSegment, Output};
 use strays::Strays;
 
 /// Selects the part of a damaged log that a rebuild replaces.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct RebuildScope {
     /// Another replica has shown that the log is compacted.
     pub is_compacted: bool,
     /// See [`RebuildStep::CancelsRecords`].
-    pub cancelled_end: i64,
+    pub cancellations: Cancellations,
     /// Separate damaged places take turns, so that one which has to wait delays no other.
     pub turn: usize,
 }
@@ -56,7 +58,7 @@ impl Log {
     /// while the segment with the damage is being sealed.
     pub fn begin_rebuild(
         &mut self,
-        scope: RebuildScope,
+        scope: &RebuildScope,
         quarantine: &[Entry],
         now: Now,
     ) -> Result<Option<Box<Rebuild>>, StorageError> {
@@ -81,7 +83,7 @@ impl Log {
             self.cleaned_upto = self.cleaned_upto.map(|_| self.log_start);
         }
         self.cancel_cleaning();
-        Ok(Some(Box::new(self.plan_rebuild(offsets, RebuildScope { is_compacted, ..scope }, quarantine, now))))
+        Ok(Some(Box::new(self.plan_rebuild(offsets, RebuildScope { is_compacted, ..scope.clone() }, quarantine, now))))
     }
 
     /// All holes are lost offsets. The pass waits for the roll that has followed their discovery.
@@ -141,9 +143,7 @@ impl Log {
             log_end: self.next_offset,
             next: offsets.start.max(self.log_start),
             is_compacted: scope.is_compacted,
-            cancelled_end: scope.cancelled_end,
-            vanished_end: 0,
-            first_uncancelled: None,
+            compacted: CompactedMerge::new(scope.cancellations),
             epochs,
             has_other_epochs: false,
             old,

@@ -28,12 +28,14 @@ pub struct SourceReport {
     /// The batches come from the quarantine or from a damaged part of the log.
     pub is_suspect: bool,
     pub is_compacted: bool,
+    /// The source's broker counts how often it has swapped in a rebuild of this log.
+    pub rebuilds: u32,
 }
 
 impl SourceReport {
     pub fn encode(&self) -> Vec<u8> {
         let offsets = [self.hole_end, self.end, self.confirmed_end].into_iter().flat_map(i64::to_be_bytes);
-        offsets.chain([self.is_suspect, self.is_compacted].map(u8::from)).collect()
+        offsets.chain([self.is_suspect, self.is_compacted].map(u8::from)).chain(self.rebuilds.to_be_bytes()).collect()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<SourceReport> {
@@ -45,6 +47,7 @@ impl SourceReport {
             confirmed_end: offset(16)?,
             is_suspect,
             is_compacted,
+            rebuilds: u32::from_be_bytes(*bytes.get(26..)?.first_chunk()?),
         })
     }
 }
@@ -80,12 +83,16 @@ impl Log {
         let (written_end, epochs) = (self.written_end(), self.epochs.entries().to_vec());
         let segments = self.segments.range(self.base_of_segment(offset)..).take_while(|(base, _)| **base < written_end);
         let segments = segments.map(|(base, segment)| (segment.detach(offset, None), self.segment_end(*base)));
+        // The gaps that the log is fetching in place of its lost end may become a hole.
+        let holes: Vec<Hole> =
+            self.holes().iter().cloned().chain(self.lost_end.as_ref().and_then(|lost| lost.hole())).collect();
         let report = SourceReport {
             hole_end: offset,
             end: offset,
             confirmed_end: high_watermark,
             is_suspect: false,
             is_compacted: self.is_compacted(),
+            rebuilds: 0,
         };
         // The epochs say nothing about records beyond the log end, so the receiver checks those.
         let known_epochs = if offset < written_end { epochs.clone() } else { Vec::new() };
@@ -95,7 +102,7 @@ impl Log {
             bytes_max,
             segments: segments.take(SEGMENTS_MAX).collect(),
             written_end,
-            holes: self.holes().to_vec(),
+            holes,
             epochs,
             strays: Strays::new(self.disk.clone(), quarantine, known_epochs),
             answer: SourceAnswer {
@@ -146,7 +153,13 @@ impl SourceRead {
                 }
                 let found = cursor.seek(report.end)?;
                 let gap = report.end..found.map_or(*segment_end, |found| found.first_offset).min(self.written_end);
-                if !gap.is_empty() && (cursor.skipped().is_some() || is_damaged(gap.clone())) {
+                if !gap.is_empty() && cursor.skipped().is_some() {
+                    return Ok(Some(gap.end));
+                }
+                // The part of a gap before its first hole is the cleaner's work.
+                let hole_starts = self.holes.iter().filter(|hole| hole.overlaps(&gap)).map(|hole| hole.offsets.start);
+                if let Some(start) = hole_starts.min() {
+                    report.end = report.end.max(start);
                     return Ok(Some(gap.end));
                 }
                 report.end = report.end.max(gap.end);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use protocol::records::{Batch, BatchHeader, Batches};
 
-use super::compacted::{self, Choice};
+use super::compacted::{Cancellations, Choice, CompactedMerge};
 use super::cursor::{IntactBatch, first_offset};
 use super::local::OldSegments;
 use super::lost_markers::{LostMarkerSearch, PeerMarker};
@@ -51,9 +51,8 @@ pub enum RebuildStep {
     SourceIsCompacted,
     /// The rebuild must start again with these offsets as a further hole.
     MoreDamage(Range<i64>),
-    /// The source lacks records of a hole that ends here. One of them may have been the tombstone or abort marker of an earlier
-    /// record, so the rebuild must start again and drop the earlier records that the source lacks.
-    CancelsRecords(i64),
+    /// The pass has kept records whose tombstones or markers may be gone, so the rebuild must start again and drop them.
+    CancelsRecords(Cancellations),
     /// Only a replica that has not answered can have these offsets.
     Blocked(Range<i64>),
     /// The new segments are on disk, and so are the quarantine's copies of the old ones.
@@ -71,12 +70,7 @@ pub struct Rebuild {
     pub(super) next: i64,
     /// Gaps may be a cleaner's work, so the other replica is asked for every offset.
     pub(super) is_compacted: bool,
-    /// Below this offset, the values that the source lacks are dropped.
-    pub(super) cancelled_end: i64,
-    /// The end of the last offsets in a hole whose records the source no longer has.
-    pub(super) vanished_end: i64,
-    /// The first offset of a value that was kept although the source lacks it.
-    pub(super) first_uncancelled: Option<i64>,
+    pub(super) compacted: CompactedMerge,
     pub(super) epochs: Vec<EpochEntry>,
     pub(super) has_other_epochs: bool,
     pub(super) old: OldSegments,
@@ -131,8 +125,7 @@ impl Rebuild {
 
     pub fn run(&mut self) -> io::Result<RebuildStep> {
         if self.next >= self.offsets.end {
-            let is_cancelled = self.first_uncancelled.is_some_and(|first| first < self.vanished_end);
-            return if is_cancelled { Ok(RebuildStep::CancelsRecords(self.vanished_end)) } else { self.finish() };
+            return self.compacted.finish().map_or_else(|| self.finish(), |next| Ok(RebuildStep::CancelsRecords(next)));
         }
         let written_end = self.output.end;
         let step = match std::mem::replace(&mut self.input, RebuildInput::Local) {
@@ -141,6 +134,9 @@ impl Rebuild {
             RebuildInput::Source { batches, report, trusted_end } => self.merge(&batches, &report, trusted_end)?,
             RebuildInput::NoSource { until, is_final } => self.fill_alone(until.min(self.offsets.end), is_final)?,
         };
+        if matches!(step, RebuildStep::SourceLacks(_) | RebuildStep::SourceDiverges) {
+            self.compacted.on_source_hole();
+        }
         self.old.forget_holes_below(self.next);
         self.drop_unchanged()?;
         if self.output.end > written_end {
@@ -170,6 +166,7 @@ impl Rebuild {
     pub(super) fn keep(&mut self, found: &IntactBatch) -> io::Result<()> {
         let home = self.old.on_kept(found);
         self.next = found.header.next_offset();
+        self.compacted.on_written(&found.header);
         self.output.append(&self.old.batch(found)?, found.first_offset, Some(home))
     }
 
@@ -177,6 +174,7 @@ impl Rebuild {
     fn add(&mut self, batch: &Batch<'_>) -> io::Result<()> {
         let first_offset = first_offset(&batch.header, self.next);
         self.next = batch.header.next_offset();
+        self.compacted.on_written(&batch.header);
         self.output.append(batch, first_offset, None)
     }
 
@@ -256,27 +254,27 @@ impl Rebuild {
 
     /// Handles the old batches that the source's cleaner has removed. Returns false if the budget has ended before `end`.
     fn pass_source_gap(&mut self, end: i64, budget: &mut u64) -> io::Result<bool> {
-        let (start, end) = (self.next, end.min(self.offsets.end));
+        let end = end.min(self.offsets.end);
         while self.next < end {
             let Some(found) = self.old_batch()?.filter(|found| found.header.last_offset() < end) else { break };
             if *budget == 0 {
-                self.note_vanished(start..self.next);
                 return Ok(false);
             }
             *budget = budget.saturating_sub(found.header.size() as u64);
+            self.note_vanished(self.next..found.header.next_offset());
             if !self.old.has_hole_in(found.first_offset..found.header.next_offset()) {
                 self.combine(Some(found), None)?;
             }
             self.next = found.header.next_offset();
         }
-        self.note_vanished(start..end);
+        self.note_vanished(self.next..end);
         self.next = self.next.max(end);
         Ok(true)
     }
 
     fn note_vanished(&mut self, offsets: Range<i64>) {
         let ends = self.old.holes_in(&offsets).map(|hole| hole.offsets.end.min(offsets.end));
-        self.vanished_end = ends.fold(self.vanished_end, i64::max);
+        ends.max().into_iter().for_each(|end| self.compacted.on_vanished(end));
     }
 
     /// Returns false if the batch may belong to another history of the partition.
@@ -314,11 +312,7 @@ impl Rebuild {
             None => None,
         };
         // A batch whose records cannot be decoded stays as it is.
-        let (choice, keeps_more) =
-            compacted::choose(local.as_ref(), source, self.next < self.cancelled_end).unwrap_or((Choice::Local, false));
-        if keeps_more {
-            self.first_uncancelled.get_or_insert(self.next);
-        }
+        let choice = self.compacted.choose(local.as_ref(), source).unwrap_or(Choice::Local);
         match (choice, old, source) {
             (Choice::Local, Some(found), _) => self.keep(&found),
             (Choice::Source, _, Some(batch)) => self.add(batch),
@@ -329,6 +323,7 @@ impl Rebuild {
 
     /// Takes whatever this broker has for the offsets below `until`.
     fn fill_alone(&mut self, until: i64, is_final: bool) -> io::Result<RebuildStep> {
+        self.compacted.on_source_hole();
         let mut bytes = 0;
         while self.next < until && bytes < STEP_BYTES && self.wanted_offset().is_some() {
             let old = self.old_batch_to_keep(until)?;

@@ -2,6 +2,7 @@
 //! and rebuilt from the other. A `read_committed` consumer of either must always end up with the producers' table.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use protocol::records::{BatchSpec, Batches, ControlRecordType, Scratch, end_txn_marker};
@@ -71,6 +72,8 @@ struct History {
     cleans_from: [u8; 2],
     producers: [Producer; PRODUCERS],
     committed: Records,
+    /// The key of each record, and the offsets from the record to the end of its transaction.
+    spans: Vec<(u8, Range<i64>)>,
     keys: u8,
     step: u8,
 }
@@ -83,6 +86,7 @@ impl History {
             cleans_from: [0, rng.u8(..STEPS)],
             producers: std::array::from_fn(|id| Producer { id: id as i64, ..Producer::default() }),
             committed: Records::new(),
+            spans: Vec::new(),
             keys: rng.u8(4..40),
             step: 0,
             rng,
@@ -112,7 +116,9 @@ impl History {
             }
             None => (BatchSpec::default(), &mut self.committed),
         };
-        target.extend((self.pair[0].log.end_offset()..).zip(records.iter().copied()));
+        let numbered = (self.pair[0].log.end_offset()..).zip(records.iter().copied());
+        self.spans.extend(numbered.clone().map(|(offset, (key, _))| (key, offset..offset + 1)));
+        target.extend(numbered);
         self.pair[0].append(&batch_of(spec, &records, now));
     }
 
@@ -122,6 +128,10 @@ impl History {
             return;
         }
         let kind = if self.rng.bool() { ControlRecordType::Commit } else { ControlRecordType::Abort };
+        records.keys().for_each(|offset| {
+            let index = self.spans.partition_point(|(_, span)| span.start < *offset);
+            self.spans[index].1.end = self.pair[0].log.end_offset() + 1;
+        });
         self.committed.extend(records.into_iter().filter(|_| kind == ControlRecordType::Commit));
         self.pair[0].append(&end_txn_marker(id, 0, kind, 0, self.now().wall_ms));
         if self.rng.u8(..4) == 0 {
@@ -137,6 +147,16 @@ impl History {
         }
         if self.rng.u8(..40) == 0 {
             self.cleans_from[index] = self.step + self.rng.u8(..80);
+        }
+    }
+
+    fn advance(&mut self, step: u8) {
+        self.step = step;
+        self.replicate();
+        (0..2).for_each(|index| self.clean(index));
+        match self.rng.usize(..4 * PRODUCERS) {
+            index if index < PRODUCERS => self.end_transaction(index),
+            _ => self.produce(),
         }
     }
 
@@ -163,6 +183,34 @@ impl History {
         damaged.log.on_caught_up(now);
         assert!(!damaged.rebuild_from(&source.log, now), "the source has all records");
         fault
+    }
+
+    /// Removes a segment of each log, and repairs both. The keys for which no copy can decide are left out (docs/repair.md).
+    fn check_two_holes(&mut self, context: &str) {
+        let mut holes = Vec::new();
+        for replica in &mut self.pair {
+            let Some(file) = self.rng.choice(replica.sealed_files()) else { return };
+            replica.restart(|disk| remove_segment(disk, &file));
+            holes.extend(replica.log.missing_offsets());
+        }
+        holes.sort_by_key(|hole| hole.start);
+        let [early, late] = &holes[..] else { return };
+        if early.end > late.start {
+            return;
+        }
+        let (now, [first, second]) = (self.now(), &mut self.pair);
+        first.rebuild_from(&second.log, now);
+        second.rebuild_from(&first.log, now);
+        let keys = |is_hit: &dyn Fn(&Range<i64>) -> bool| -> Vec<u8> {
+            self.spans.iter().filter(|(_, span)| is_hit(span)).map(|(key, _)| *key).collect()
+        };
+        let in_early = keys(&|span| early.contains(&span.start));
+        let across_late = keys(&|span| span.start < late.end && late.start < span.end);
+        let is_decided = |(key, _): &(u8, Option<u8>)| !(in_early.contains(key) && across_late.contains(key));
+        let expected = table(self.committed.values().copied().filter(is_decided));
+        for replica in &mut self.pair {
+            assert_eq!(table(replica.committed().into_values().filter(is_decided)), expected, "{context}");
+        }
     }
 
     fn check(&mut self, context: &str) {
@@ -209,13 +257,7 @@ impl Replica {
 fn run(seed: u64) {
     let mut history = History::new(seed);
     for step in 0..STEPS {
-        history.step = step;
-        history.replicate();
-        (0..2).for_each(|index| history.clean(index));
-        match history.rng.usize(..4 * PRODUCERS) {
-            index if index < PRODUCERS => history.end_transaction(index),
-            _ => history.produce(),
-        }
+        history.advance(step);
         if history.rng.u8(..15) == 0 {
             let fault = history.damage_and_repair();
             history.check(&format!("seed {seed}, step {step}, {fault:?}"));
@@ -223,9 +265,23 @@ fn run(seed: u64) {
     }
     (0..PRODUCERS).for_each(|index| history.end_transaction(index));
     history.check(&format!("seed {seed}, at the end"));
+    history.check_two_holes(&format!("seed {seed}, two holes"));
 }
 
 #[test]
 fn consumers_of_both_replicas_end_up_with_the_committed_table() {
     (0..80).for_each(run);
+}
+
+#[test]
+fn two_damaged_replicas_decide_every_key_that_one_of_their_copies_decides() {
+    for seed in 0..200 {
+        let mut history = History::new(seed);
+        history.cleans_from[1] = u8::MAX;
+        (0..50).for_each(|step| history.advance(step));
+        (0..PRODUCERS).for_each(|index| history.end_transaction(index));
+        history.replicate();
+        history.pair.rotate_left(history.rng.usize(..2));
+        history.check_two_holes(&format!("seed {seed}"));
+    }
 }

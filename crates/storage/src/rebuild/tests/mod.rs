@@ -88,7 +88,7 @@ impl Replica {
 
     fn swap_in_from(&mut self, source: &Log, now: Now) -> bool {
         let (mut has_lost, mut scope) = (false, RebuildScope::default());
-        'rebuild: while let Some(mut work) = self.log.begin_rebuild(scope, &[], now).expect("memory") {
+        'rebuild: while let Some(mut work) = self.log.begin_rebuild(&scope, &[], now).expect("memory") {
             let mut lacks_until = i64::MIN;
             loop {
                 work.set_input(match work.wanted_offset() {
@@ -110,8 +110,8 @@ impl Replica {
                         self.log.widen_damage(offsets);
                         continue 'rebuild;
                     }
-                    RebuildStep::CancelsRecords(end) => {
-                        scope.cancelled_end = end;
+                    RebuildStep::CancelsRecords(cancellations) => {
+                        scope.cancellations = cancellations;
                         continue 'rebuild;
                     }
                     RebuildStep::Complete => break,
@@ -274,7 +274,7 @@ fn a_lost_end_starts_no_rebuild_while_its_tombstones_cannot_have_expired() {
     }
 }
 
-/// The source has dropped the transaction and its marker. Whatever stayed of it would join the producer's next one.
+/// One log has dropped the transaction and its marker. Whatever either log took from the other would join the next transaction.
 #[test]
 fn an_aborted_batch_goes_with_its_lost_marker() {
     for is_emptied in [false, true] {
@@ -309,8 +309,11 @@ fn an_aborted_batch_goes_with_its_lost_marker() {
         }
         let lost = damaged.log.segment_path(damaged.log.base_of_segment(10));
         damaged.restart(|disk| remove_segment(disk, &lost));
+        let (expected, last) = (source.records(), source.sealed_files().pop().expect("it has rolled"));
+        source.restart(|disk| remove_segment(disk, &last));
+        source.rebuild_from(&damaged.log, at(0));
         damaged.rebuild_from(&source.log, at(0));
-        assert_eq!(damaged.records(), source.records());
+        assert_eq!([damaged.records(), source.records()], [expected.clone(), expected]);
         assert!(damaged.batches().iter().all(|(header, _)| header.base_offset != 1), "emptied: {is_emptied}");
     }
 }
