@@ -144,6 +144,10 @@ impl Disk for RealDisk {
 
     fn space(&self, path: &Path) -> io::Result<(u64, u64)> {
         let stat = rustix::fs::statvfs(path)?;
+        // Some FUSE mounts and ramfs report no size.
+        if stat.f_blocks == 0 {
+            return Ok((u64::MAX, u64::MAX));
+        }
         Ok((stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize))
     }
 }
