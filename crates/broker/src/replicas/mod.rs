@@ -35,6 +35,7 @@ mod quarantine;
 mod range_repair;
 mod reading;
 mod repair;
+mod repair_primary;
 mod repair_sources;
 mod replays;
 mod replica_report;

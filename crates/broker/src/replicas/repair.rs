@@ -16,6 +16,7 @@ use replication::PartitionKey;
 use storage::Log;
 use storage::rebuild::{Cancellations, Rebuild, RebuildInput, RebuildScope, RebuildStep, STEP_BYTES};
 
+use super::repair_primary::{PrimarySource, Verdict};
 use super::repair_sources::{CLEANER_HOLD_MS, RepairId, Response, is_in_sync, sources_of};
 use super::{Outcome, Replicas, Task, World};
 use crate::effect::Job;
@@ -59,10 +60,10 @@ struct Repair {
     answered_ms: i64,
     /// The first one that can help is asked. One that has helped stays first.
     sources: Vec<Source>,
-    /// The sources that have answered since the rebuild's last failure.
-    tried_sources: Vec<i32>,
-    /// The source whose answer `work` has received last, and the number of its own rebuilds.
-    last_source: Option<(i32, u32)>,
+    /// Only a compacted log has one. It is asked before the others.
+    primary: PrimarySource,
+    /// The source whose answer `work` has received last.
+    last_source: Option<i32>,
     /// Another replica has deleted the records below this offset.
     deleted_end: i64,
     /// The offsets of the segments that were swapped in so far, and whether any records were lost.
@@ -76,6 +77,13 @@ struct Source {
     lacks_until: i64,
     /// Why it has not answered.
     failure: Option<String>,
+}
+
+impl Repair {
+    fn is_primary_down(&self) -> bool {
+        let is_up = |id| self.sources.iter().any(|source| source.id == id && source.failure.is_none());
+        self.primary.id().is_some_and(|id| !is_up(id))
+    }
 }
 
 impl Repairs {
@@ -169,7 +177,8 @@ impl Replicas {
         repair.work.take_if(is_outdated).into_iter().for_each(|work| work.discard());
         if repair.work.is_none() {
             let begun = log.begin_rebuild(&repair.scope, &quarantine, world.now);
-            (repair.begun_ms, repair.last_source) = (world.now.mono_ms, None);
+            repair.begun_ms = world.now.mono_ms;
+            repair.primary.on_new_pass();
             self.note_growth(key, world.now);
             match begun {
                 Ok(Some(mut work)) => {
@@ -215,7 +224,9 @@ impl Replicas {
             (repair.furthest, repair.failures) = (offset, 0);
         }
         let can_help = |source: &Source| source.failure.is_none() && source.lacks_until <= offset;
-        if let Some(index) = repair.sources.iter().position(can_help) {
+        let primary =
+            repair.sources.iter().position(|source| repair.primary.id() == Some(source.id) && can_help(source));
+        if let Some(index) = primary.or_else(|| repair.sources.iter().position(can_help)) {
             repair.sources[..=index].rotate_right(1);
             let source = repair.sources[0].id;
             if !self.fetch_for_repair(RepairId::Rebuild(key), (key, source), (offset, STEP_BYTES), world) {
@@ -227,7 +238,9 @@ impl Replicas {
         let is_final = answered().count() == repair.sources.len();
         match answered().map(|source| source.lacks_until).min() {
             // The local batches in a hole are suspect, so they count only if another replica has nothing better.
-            None if !is_final => self.on_rebuild_blocked(key, offset..offset + 1, world),
+            until if !is_final && (until.is_none() || repair.is_primary_down()) => {
+                self.on_rebuild_blocked(key, offset..offset + 1, world)
+            }
             until => self.run_step_of(key, RebuildInput::NoSource { until: until.unwrap_or(i64::MAX), is_final }),
         }
     }
@@ -263,15 +276,22 @@ impl Replicas {
         (repair.answered_ms, repair.deleted_end) = (world.now.mono_ms, repair.deleted_end.max(log_start));
         let source = repair.sources[0].id;
         let report = report.unwrap_or_default();
-        let last = repair.last_source.replace((source, report.rebuilds));
-        let is_first_answer = !repair.tried_sources.contains(&source);
-        repair.tried_sources.extend(is_first_answer.then_some(source));
-        // Only the log that fills a hole can tell which earlier records its tombstones and markers have cancelled. A compacted
-        // log therefore takes all answers from one state of one source, and mixes sources only if none has all of it.
-        let has_changed = |(id, rebuilds)| if id == source { rebuilds != report.rebuilds } else { is_first_answer };
-        if last.is_some_and(has_changed) && repair.work.as_ref().is_some_and(|work| work.is_compacted()) {
-            repair.scope.cancellations = Cancellations::default();
-            return self.repairs.restart(key, world.now.mono_ms + BUSY_MS);
+        let is_primary_down = repair.is_primary_down();
+        if let Some(work) = repair.work.as_mut().filter(|work| work.is_compacted()) {
+            let state = (world.image.brokers.get(&source).map_or(-1, |broker| broker.epoch), report.rebuilds);
+            let verdict = repair.primary.on_answer((source, state), work.is_in_hole(), is_primary_down);
+            if verdict != Verdict::Use {
+                let offsets = work.offsets();
+                repair.scope.cancellations = Cancellations::default();
+                self.repairs.restart(key, world.now.mono_ms + BUSY_MS);
+                if verdict == Verdict::Fail {
+                    self.on_rebuild_failed(key, offsets, "the other replicas fail in turn".to_owned(), world.now);
+                }
+                return;
+            }
+            if repair.last_source.replace(source) != Some(source) {
+                work.on_source_changed();
+            }
         }
         // A replica outside the ISR may have missed an unclean election.
         let trusted_end = if is_in_sync(key, source, world) { committed_end } else { -1 };
@@ -344,7 +364,7 @@ impl Replicas {
         let mut pause_ms = backoff_ms(repair.failures);
         repair.failures = repair.failures.saturating_add(1);
         let failures = repair.failures;
-        repair.tried_sources.clear();
+        repair.primary.on_failure();
         if failures >= QUIET_ROUNDS {
             pause_ms = pause_ms.max((now.mono_ms - repair.begun_ms - BACKOFF_MAX_MS) * PAUSE_FACTOR);
             repair.scope.turn += 1;
@@ -408,6 +428,7 @@ impl Replicas {
         let before = repair.rebuilt.take().unwrap_or(offsets.clone());
         repair.rebuilt = Some(before.start.min(offsets.start)..before.end.max(offsets.end));
         (repair.failures, repair.scope.cancellations) = (0, Cancellations::default());
+        repair.primary = PrimarySource::default();
         if work.is_giving_up() {
             self.report_losses(key, &topic, &work);
         }

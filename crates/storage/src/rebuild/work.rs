@@ -109,6 +109,11 @@ impl Rebuild {
         offset..self.old.holes_in(&(offset..offset + 1)).map(|hole| hole.offsets.end).max().unwrap_or(self.offsets.end)
     }
 
+    /// The next answer comes from another replica than the last one.
+    pub fn on_source_changed(&mut self) {
+        self.compacted.on_source_hole();
+    }
+
     pub fn set_input(&mut self, input: RebuildInput) {
         self.input = input;
     }
@@ -155,7 +160,7 @@ impl Rebuild {
         }
     }
 
-    fn is_in_hole(&self) -> bool {
+    pub fn is_in_hole(&self) -> bool {
         self.old.has_hole_in(self.next..self.next + 1)
     }
 
