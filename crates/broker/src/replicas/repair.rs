@@ -292,6 +292,9 @@ impl Replicas {
             if repair.last_source.replace(source) != Some(source) {
                 work.on_source_changed();
             }
+            if let Some(primary) = repair.sources[1..].iter().find(|other| repair.primary.id() == Some(other.id)) {
+                work.limit_answer(primary.lacks_until);
+            }
         }
         // A replica outside the ISR may have missed an unclean election.
         let trusted_end = if is_in_sync(key, source, world) { committed_end } else { -1 };

@@ -71,6 +71,8 @@ pub struct Rebuild {
     /// Gaps may be a cleaner's work, so the other replica is asked for every offset.
     pub(super) is_compacted: bool,
     pub(super) compacted: CompactedMerge,
+    /// See [`Rebuild::limit_answer`].
+    pub(super) answer_end: i64,
     pub(super) epochs: Vec<EpochEntry>,
     pub(super) has_other_epochs: bool,
     pub(super) old: OldSegments,
@@ -112,6 +114,13 @@ impl Rebuild {
     /// The next answer comes from another replica than the last one.
     pub fn on_source_changed(&mut self) {
         self.compacted.on_source_hole();
+    }
+
+    /// The next step uses its answer only below this offset, and only up to the next hole.
+    pub fn limit_answer(&mut self, end: i64) {
+        let offsets = self.next..end;
+        let hole_starts = self.old.holes_in(&offsets).map(|hole| hole.offsets.start);
+        self.answer_end = hole_starts.filter(|start| *start > self.next).fold(end, i64::min);
     }
 
     pub fn set_input(&mut self, input: RebuildInput) {
@@ -203,7 +212,7 @@ impl Rebuild {
     }
 
     fn merge(&mut self, bytes: &[u8], report: &SourceReport, trusted_end: i64) -> io::Result<RebuildStep> {
-        let batches = intact_prefix(bytes);
+        let (batches, limit) = (intact_prefix(bytes), std::mem::replace(&mut self.answer_end, i64::MAX));
         if !self.is_compacted && (report.is_compacted || looks_compacted(&batches)) {
             return Ok(RebuildStep::SourceIsCompacted);
         }
@@ -217,7 +226,8 @@ impl Rebuild {
             if first_offset > self.next && !self.is_compacted {
                 return stop(self, RebuildStep::SourceLacks(first_offset));
             }
-            if !self.pass_source_gap(first_offset, &mut budget)? || self.wanted_offset().is_none() {
+            let has_passed = self.pass_source_gap(first_offset.min(limit), &mut budget)?;
+            if !has_passed || self.next >= limit || self.wanted_offset().is_none() {
                 return Ok(RebuildStep::Advanced);
             }
             if is_placeholder(header) {
@@ -239,7 +249,7 @@ impl Rebuild {
         }
         let is_whole = batches.iter().map(|batch| batch.bytes.len()).sum::<usize>() == bytes.len();
         if self.is_compacted && is_whole {
-            self.pass_source_gap(report.end, &mut budget)?;
+            self.pass_source_gap(report.end.min(limit), &mut budget)?;
         }
         stop(self, RebuildStep::SourceLacks(if is_whole { report.end.max(begun + 1) } else { begun + 1 }))
     }

@@ -319,6 +319,25 @@ fn an_aborted_batch_goes_with_its_lost_marker() {
 }
 
 #[test]
+fn a_limited_answer_ends_at_its_limit_and_at_the_next_hole() {
+    let mut pair = [Replica::new(true), Replica::new(true)];
+    for key in 0..30 {
+        pair.iter_mut().for_each(|replica| replica.append(&batch_of(BatchSpec::default(), &[(key, Some(0))], at(0))));
+    }
+    let [damaged, source] = &mut pair;
+    let (hole_start, lost) =
+        (damaged.log.base_of_segment(15), damaged.log.segment_path(damaged.log.base_of_segment(15)));
+    damaged.restart(|disk| remove_segment(disk, &lost));
+    let mut work = damaged.log.begin_rebuild(&RebuildScope::default(), &[], at(0)).expect("memory").expect("damaged");
+    for (limit, expected) in [(3, 3), (25, hole_start)] {
+        let answer = source.log.read_for_repair((0, 1 << 20), 30, &[]).run().expect("memory");
+        work.limit_answer(limit);
+        work.set_input(RebuildInput::Source { batches: answer.batches, report: answer.report, trusted_end: 30 });
+        assert_eq!((work.run().expect("memory"), work.wanted_offset()), (RebuildStep::Advanced, Some(expected)));
+    }
+}
+
+#[test]
 fn records_stay_although_the_source_has_lost_them_unnoticed() {
     let mut pair = [Replica::new(true), Replica::new(true)];
     for key in 0..30 {
