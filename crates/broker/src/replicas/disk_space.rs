@@ -117,7 +117,7 @@ impl DiskSpace {
         space.refused = space.refused.max(len).max(1);
     }
 
-    fn is_full(&self, index: usize) -> bool {
+    pub fn is_full(&self, index: usize) -> bool {
         self.dirs.get(&index).is_some_and(|space| space.refused > 0)
     }
 

@@ -77,7 +77,7 @@ impl Replicas {
     }
 
     /// Chooses the preferred directory, else the one that the controller assigned, else the one with the fewest
-    /// replicas.
+    /// replicas among those with free space.
     fn choose_dir(&mut self, topic: &str, partition: i32, state: &image::Partition, world: &World<'_>) -> usize {
         let preferred = self.futures.take_preferred(topic, partition).filter(|index| self.is_online(*index));
         let assigned = state.directory_of(world.config.node_id);
@@ -95,7 +95,8 @@ impl Replicas {
             self.new.counts = self.count_replicas();
         }
         let counts = &mut self.new.counts;
-        let index = open.into_iter().min_by_key(|index| counts.get(*index).copied()).unwrap_or(0);
+        let index =
+            open.into_iter().min_by_key(|index| (self.space.is_full(*index), counts.get(*index).copied())).unwrap_or(0);
         if let Some(count) = counts.get_mut(index) {
             *count += 1;
         }

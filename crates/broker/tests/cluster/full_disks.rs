@@ -163,3 +163,14 @@ fn a_replica_whose_log_does_not_fit_steps_back_until_there_is_space() {
     cluster.run(65_000);
     assert!((0..3).all(|index| cluster.partition(topic, index).isr.len() == 3));
 }
+
+#[test]
+fn new_replicas_avoid_a_full_directory() {
+    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
+    cluster.run_until_ready();
+    cluster.members[&1].disk.limit_free_space("/more", 0);
+    cluster.run(3_000);
+    let topic = cluster.create_topic(1, "t", 4, 1);
+    cluster.run(500);
+    assert!((0..4).all(|index| cluster.produce_to(1, (topic, index), "kept").0 == ErrorCode::None));
+}
