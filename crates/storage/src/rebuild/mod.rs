@@ -144,7 +144,7 @@ impl Log {
             next: offsets.start.max(self.log_start),
             is_compacted: scope.is_compacted,
             compacted: CompactedMerge::new(scope.cancellations),
-            answer_end: i64::MAX,
+            answer_limit: None,
             epochs,
             has_other_epochs: false,
             old,

@@ -71,8 +71,8 @@ pub struct Rebuild {
     /// Gaps may be a cleaner's work, so the other replica is asked for every offset.
     pub(super) is_compacted: bool,
     pub(super) compacted: CompactedMerge,
-    /// See [`Rebuild::limit_answer`].
-    pub(super) answer_end: i64,
+    /// The next answer is used up to the end of these offsets, or up to a hole that begins among them.
+    pub(super) answer_limit: Option<Range<i64>>,
     pub(super) epochs: Vec<EpochEntry>,
     pub(super) has_other_epochs: bool,
     pub(super) old: OldSegments,
@@ -118,9 +118,15 @@ impl Rebuild {
 
     /// The next step uses its answer only below this offset, and only up to the next hole.
     pub fn limit_answer(&mut self, end: i64) {
-        let offsets = self.next..end;
-        let hole_starts = self.old.holes_in(&offsets).map(|hole| hole.offsets.start);
-        self.answer_end = hole_starts.filter(|start| *start > self.next).fold(end, i64::min);
+        self.answer_limit = Some(self.next + i64::from(self.is_in_hole())..end);
+    }
+
+    /// Returns how far towards `end` the answer may be used. Reading the next old batch can reveal a hole.
+    fn usable_end(&mut self, end: i64) -> io::Result<i64> {
+        let Some(limit) = self.answer_limit.clone() else { return Ok(end) };
+        self.old_batch()?;
+        let hole_starts = self.old.holes_in(&limit).map(|hole| hole.offsets.start);
+        Ok(hole_starts.filter(|start| *start >= limit.start).fold(end.min(limit.end), i64::min))
     }
 
     pub fn set_input(&mut self, input: RebuildInput) {
@@ -151,6 +157,7 @@ impl Rebuild {
         if matches!(step, RebuildStep::SourceLacks(_) | RebuildStep::SourceDiverges) {
             self.compacted.on_source_hole();
         }
+        self.answer_limit = None;
         self.old.forget_holes_below(self.next);
         self.drop_unchanged()?;
         if self.output.end > written_end {
@@ -212,7 +219,7 @@ impl Rebuild {
     }
 
     fn merge(&mut self, bytes: &[u8], report: &SourceReport, trusted_end: i64) -> io::Result<RebuildStep> {
-        let (batches, limit) = (intact_prefix(bytes), std::mem::replace(&mut self.answer_end, i64::MAX));
+        let batches = intact_prefix(bytes);
         if !self.is_compacted && (report.is_compacted || looks_compacted(&batches)) {
             return Ok(RebuildStep::SourceIsCompacted);
         }
@@ -220,14 +227,17 @@ impl Rebuild {
         if report.hole_end > begun {
             return Ok(RebuildStep::SourceLacks(report.hole_end));
         }
+        if self.usable_end(i64::MAX)? <= begun {
+            return Ok(RebuildStep::Advanced);
+        }
         let stop = |work: &Rebuild, step| Ok(if work.next > begun { RebuildStep::Advanced } else { step });
         for batch in batches.iter().filter(|batch| batch.header.last_offset() >= begun) {
             let (header, first_offset) = (&batch.header, first_offset(&batch.header, self.next));
             if first_offset > self.next && !self.is_compacted {
                 return stop(self, RebuildStep::SourceLacks(first_offset));
             }
-            let has_passed = self.pass_source_gap(first_offset.min(limit), &mut budget)?;
-            if !has_passed || self.next >= limit || self.wanted_offset().is_none() {
+            let has_passed = self.pass_source_gap(first_offset, &mut budget)?;
+            if !has_passed || self.next >= self.usable_end(i64::MAX)? || self.wanted_offset().is_none() {
                 return Ok(RebuildStep::Advanced);
             }
             if is_placeholder(header) {
@@ -249,7 +259,7 @@ impl Rebuild {
         }
         let is_whole = batches.iter().map(|batch| batch.bytes.len()).sum::<usize>() == bytes.len();
         if self.is_compacted && is_whole {
-            self.pass_source_gap(report.end.min(limit), &mut budget)?;
+            self.pass_source_gap(report.end, &mut budget)?;
         }
         stop(self, RebuildStep::SourceLacks(if is_whole { report.end.max(begun + 1) } else { begun + 1 }))
     }
@@ -269,8 +279,9 @@ impl Rebuild {
 
     /// Handles the old batches that the source's cleaner has removed. Returns false if the budget has ended before `end`.
     fn pass_source_gap(&mut self, end: i64, budget: &mut u64) -> io::Result<bool> {
-        let end = end.min(self.offsets.end);
+        let mut end = end.min(self.offsets.end);
         while self.next < end {
+            end = self.usable_end(end)?;
             let Some(found) = self.old_batch()?.filter(|found| found.header.last_offset() < end) else { break };
             if *budget == 0 {
                 return Ok(false);

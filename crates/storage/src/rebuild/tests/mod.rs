@@ -327,9 +327,12 @@ fn a_limited_answer_ends_at_its_limit_and_at_the_next_hole() {
     let [damaged, source] = &mut pair;
     let (hole_start, lost) =
         (damaged.log.base_of_segment(15), damaged.log.segment_path(damaged.log.base_of_segment(15)));
+    let first = damaged.log.segment_path(0);
     damaged.restart(|disk| remove_segment(disk, &lost));
+    // Nothing has noticed this flip in the fifth batch.
+    damaged.disk.flip_bits(&first, 5 * batch_of(BatchSpec::default(), &[(0, Some(0))], at(0)).len() - 1, 1);
     let mut work = damaged.log.begin_rebuild(&RebuildScope::default(), &[], at(0)).expect("memory").expect("damaged");
-    for (limit, expected) in [(3, 3), (25, hole_start)] {
+    for (limit, expected) in [(3, 3), (25, 4), (25, hole_start)] {
         let answer = source.log.read_for_repair((0, 1 << 20), 30, &[]).run().expect("memory");
         work.limit_answer(limit);
         work.set_input(RebuildInput::Source { batches: answer.batches, report: answer.report, trusted_end: 30 });
