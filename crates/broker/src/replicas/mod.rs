@@ -35,7 +35,6 @@ mod quarantine;
 mod range_repair;
 mod reading;
 mod repair;
-mod repair_primary;
 mod repair_sources;
 mod replays;
 mod replica_report;

@@ -3,7 +3,7 @@
 //! DIFFERS: Kafka serves a damaged replica as it is, and its readers skip the missing records. In Zwirn readers wait at the
 //! hole while the replica builds new segments beside the old ones, from whichever replicas have the records.
 //!
-//! This file decides whom to ask, and when. `storage::rebuild` decides which batches the new segments get.
+//! This file runs the steps and schedules the retries. `storage::rebuild` decides whom to ask, and which batches the new segments get.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,9 +14,11 @@ use protocol::records::ControlRecordType;
 use protocol::time::Now;
 use replication::PartitionKey;
 use storage::Log;
-use storage::rebuild::{Cancellations, Rebuild, RebuildInput, RebuildScope, RebuildStep, STEP_BYTES};
+use storage::rebuild::{
+    AnswerVerdict, Cancellations, NextStep, Rebuild, RebuildInput, RebuildScope, RebuildStep, STEP_BYTES, SourceReport,
+    SourceSelection,
+};
 
-use super::repair_primary::{PrimarySource, Verdict};
 use super::repair_sources::{CLEANER_HOLD_MS, RepairId, Response, is_in_sync, sources_of};
 use super::{Outcome, Replicas, Task, World};
 use crate::effect::Job;
@@ -58,32 +60,12 @@ struct Repair {
     begun_ms: i64,
     /// The time at which a source last answered.
     answered_ms: i64,
-    /// The first one that can help is asked. One that has helped stays first.
-    sources: Vec<Source>,
-    /// Only a compacted log has one. It is asked before the others.
-    primary: PrimarySource,
-    /// The source whose answer `work` has received last.
-    last_source: Option<i32>,
+    sources: SourceSelection,
     /// Another replica has deleted the records below this offset.
     deleted_end: i64,
-    /// The offsets of the segments that were swapped in so far, and whether any records were lost.
+    /// The offsets of the segments that were swapped in so far, and whether any records were lost or are in doubt.
     rebuilt: Option<Range<i64>>,
-    has_lost_records: bool,
-}
-
-struct Source {
-    id: i32,
-    /// It has said that it has nothing for the offsets below this.
-    lacks_until: i64,
-    /// Why it has not answered.
-    failure: Option<String>,
-}
-
-impl Repair {
-    fn is_primary_down(&self) -> bool {
-        let is_up = |id| self.sources.iter().any(|source| source.id == id && source.failure.is_none());
-        self.primary.id().is_some_and(|id| !is_up(id))
-    }
+    is_imperfect: bool,
 }
 
 impl Repairs {
@@ -178,7 +160,7 @@ impl Replicas {
         if repair.work.is_none() {
             let begun = log.begin_rebuild(&repair.scope, &quarantine, world.now);
             repair.begun_ms = world.now.mono_ms;
-            repair.primary.on_new_pass();
+            repair.sources.on_new_pass();
             self.note_growth(key, world.now);
             match begun {
                 Ok(Some(mut work)) => {
@@ -195,9 +177,7 @@ impl Replicas {
             self.write_checkpoints();
         }
         let repair = self.repairs.get(key);
-        let mut ids = sources_of(key, world);
-        ids.sort_by_key(|id| repair.sources.first().is_none_or(|first| first.id != *id));
-        repair.sources = ids.into_iter().map(|id| Source { id, lacks_until: i64::MIN, failure: None }).collect();
+        repair.sources.begin_attempt(sources_of(key, world));
         repair.due_ms = None;
         self.repairs.reschedule();
         self.advance_rebuild(key, world);
@@ -217,36 +197,24 @@ impl Replicas {
     /// Asks the next source, or has a worker run a step that needs none.
     fn advance_rebuild(&mut self, key: PartitionKey, world: &World<'_>) {
         let repair = self.repairs.get(key);
-        let Some(offset) = repair.work.as_ref().and_then(|work| work.wanted_offset()) else {
-            return self.run_step_of(key, RebuildInput::Local);
-        };
-        if offset > repair.furthest && repair.failures < QUIET_ROUNDS {
+        let work = repair.work.as_ref().expect("a running repair has its work between two steps");
+        if let Some(offset) = work.wanted_offset().filter(|at| *at > repair.furthest && repair.failures < QUIET_ROUNDS)
+        {
             (repair.furthest, repair.failures) = (offset, 0);
         }
-        let can_help = |source: &Source| source.failure.is_none() && source.lacks_until <= offset;
-        let primary =
-            repair.sources.iter().position(|source| repair.primary.id() == Some(source.id) && can_help(source));
-        if let Some(index) = primary.or_else(|| repair.sources.iter().position(can_help)) {
-            repair.sources[..=index].rotate_right(1);
-            let source = repair.sources[0].id;
-            if !self.fetch_for_repair(RepairId::Rebuild(key), (key, source), (offset, STEP_BYTES), world) {
-                self.on_source_unavailable(key, "is down".to_owned(), world);
+        match repair.sources.next_step(work) {
+            NextStep::Ask { source, offset } => {
+                if !self.fetch_for_repair(RepairId::Rebuild(key), (key, source), (offset, STEP_BYTES), world) {
+                    self.on_source_unavailable(key, "is down".to_owned(), world);
+                }
             }
-            return;
-        }
-        let answered = || repair.sources.iter().filter(|source| source.failure.is_none());
-        let is_final = answered().count() == repair.sources.len();
-        match answered().map(|source| source.lacks_until).min() {
-            // The local batches in a hole are suspect, so they count only if another replica has nothing better.
-            until if !is_final && (until.is_none() || repair.is_primary_down()) => {
-                self.on_rebuild_blocked(key, offset..offset + 1, world)
-            }
-            until => self.run_step_of(key, RebuildInput::NoSource { until: until.unwrap_or(i64::MAX), is_final }),
+            NextStep::Run(input) => self.run_step_of(key, input),
+            NextStep::Blocked(offset) => self.on_rebuild_blocked(key, offset..offset + 1, world),
         }
     }
 
     fn on_source_unavailable(&mut self, key: PartitionKey, why: String, world: &World<'_>) {
-        self.repairs.get(key).sources[0].failure = Some(why);
+        self.repairs.get(key).sources.on_unavailable(why);
         self.advance_rebuild(key, world);
     }
 
@@ -274,26 +242,24 @@ impl Replicas {
         let committed_end = self.end_of(key).unwrap_or(0).min(high_watermark);
         let repair = self.repairs.get(key);
         (repair.answered_ms, repair.deleted_end) = (world.now.mono_ms, repair.deleted_end.max(log_start));
-        let source = repair.sources[0].id;
-        let report = report.unwrap_or_default();
-        let is_primary_down = repair.is_primary_down();
-        if let Some(work) = repair.work.as_mut().filter(|work| work.is_compacted()) {
-            let state = (world.image.brokers.get(&source).map_or(-1, |broker| broker.epoch), report.rebuilds);
-            let verdict = repair.primary.on_answer((source, state), work.is_in_hole(), is_primary_down);
-            if verdict != Verdict::Use {
+        let source = repair.sources.current();
+        let report = report.unwrap_or(SourceReport { log_end: high_watermark, ..SourceReport::default() });
+        let work = repair.work.as_mut().expect("it describes the log");
+        match repair.sources.on_answer(
+            work,
+            world.image.brokers.get(&source).map_or(-1, |broker| broker.epoch),
+            &report,
+        ) {
+            AnswerVerdict::Use => {}
+            AnswerVerdict::Skip => return self.advance_rebuild(key, world),
+            verdict @ (AnswerVerdict::Restart | AnswerVerdict::Fail) => {
                 let offsets = work.offsets();
                 repair.scope.cancellations = Cancellations::default();
                 self.repairs.restart(key, world.now.mono_ms + BUSY_MS);
-                if verdict == Verdict::Fail {
+                if verdict == AnswerVerdict::Fail {
                     self.on_rebuild_failed(key, offsets, "the other replicas fail in turn".to_owned(), world.now);
                 }
                 return;
-            }
-            if repair.last_source.replace(source) != Some(source) {
-                work.on_source_changed();
-            }
-            if let Some(primary) = repair.sources[1..].iter().find(|other| repair.primary.id() == Some(other.id)) {
-                work.limit_answer(primary.lacks_until);
             }
         }
         // A replica outside the ISR may have missed an unclean election.
@@ -315,7 +281,7 @@ impl Replicas {
         match step {
             Ok(RebuildStep::Advanced) => self.advance_rebuild(key, world),
             Ok(RebuildStep::SourceLacks(until)) => {
-                self.repairs.get(key).sources[0].lacks_until = until;
+                self.repairs.get(key).sources.on_lacks(until);
                 self.advance_rebuild(key, world);
             }
             Ok(RebuildStep::SourceDiverges) => {
@@ -354,9 +320,7 @@ impl Replicas {
 
     fn on_rebuild_blocked(&mut self, key: PartitionKey, offsets: Range<i64>, world: &World<'_>) {
         let repair = self.repairs.get(key);
-        let reason =
-            |source: &Source| format!("broker {} {}", source.id, source.failure.as_deref().unwrap_or("lacks them too"));
-        let reasons = repair.sources.iter().map(reason).collect::<Vec<_>>().join(", ");
+        let reasons = repair.sources.reasons();
         let offsets = repair.work.as_ref().map_or(offsets.clone(), |work| work.hole_at(offsets.start));
         self.on_rebuild_failed(key, offsets, reasons, world.now);
     }
@@ -367,7 +331,7 @@ impl Replicas {
         let mut pause_ms = backoff_ms(repair.failures);
         repair.failures = repair.failures.saturating_add(1);
         let failures = repair.failures;
-        repair.primary.on_failure();
+        repair.sources.on_attempt_failed();
         if failures >= QUIET_ROUNDS {
             pause_ms = pause_ms.max((now.mono_ms - repair.begun_ms - BACKOFF_MAX_MS) * PAUSE_FACTOR);
             repair.scope.turn += 1;
@@ -426,15 +390,16 @@ impl Replicas {
                 log_start,
                 "no replica has the offsets below the log start, or knows whether they were deleted or lost"
             );
-            repair.has_lost_records = true;
+            repair.is_imperfect = true;
         }
         let before = repair.rebuilt.take().unwrap_or(offsets.clone());
         repair.rebuilt = Some(before.start.min(offsets.start)..before.end.max(offsets.end));
         (repair.failures, repair.scope.cancellations) = (0, Cancellations::default());
-        repair.primary = PrimarySource::default();
+        repair.sources.on_swapped_in();
         if work.is_giving_up() {
             self.report_losses(key, &topic, &work);
         }
+        self.report_doubts(key, &topic, &work);
         self.repairs.restart(key, world.now.mono_ms);
         self.touched.push(key);
         self.update_damage_report(key);
@@ -459,7 +424,7 @@ impl Replicas {
             let event = EventKind::RecordsLost { topic: topic.to_owned(), partition, first_offset, last_offset };
             self.outcomes.push(Outcome::Event(event));
             self.scrub.status.ranges_lost += 1;
-            repair.has_lost_records = true;
+            repair.is_imperfect = true;
         }
         for (producer_id, first_offset, kind) in work.decided_transactions() {
             let outcome = if kind == ControlRecordType::Abort { "aborted" } else { "committed" };
@@ -474,6 +439,18 @@ impl Replicas {
         }
     }
 
+    fn report_doubts(&mut self, key: PartitionKey, topic: &str, work: &Rebuild) {
+        let Some(offsets) = work.doubtful_offsets() else { return };
+        tracing::warn!(
+            topic,
+            partition = key.1,
+            first_offset = offsets.start,
+            last_offset = offsets.end - 1,
+            "no replica of the compacted log was complete, so these offsets may hold deleted keys or aborted records again. See docs/repair.md"
+        );
+        self.repairs.get(key).is_imperfect = true;
+    }
+
     /// The log has no damage left, or is gone.
     fn end_repair(&mut self, key: PartitionKey, world: &World<'_>) {
         self.repairs.restart(key, 0);
@@ -482,7 +459,7 @@ impl Replicas {
         self.touched.push(key);
         self.update_damage_report(key);
         self.replays.hurry(world.now);
-        if let Some(offsets) = repair.rebuilt.filter(|_| !repair.has_lost_records && self.all.contains_key(&key)) {
+        if let Some(offsets) = repair.rebuilt.filter(|_| !repair.is_imperfect && self.all.contains_key(&key)) {
             self.compare_after_repair(key, offsets, world);
         }
     }

@@ -4,13 +4,14 @@
 //! A mix of both stays consistent under four rules:
 //!
 //! - It keeps the tombstones and markers of both, because the records that they cancel may come from either.
-//! - It drops the values that only the source has. The local cleaner has removed them.
+//! - It drops the values that only the source has if the source has a hole, which may have had their tombstones. From a source
+//!   without holes it takes the batches that it lacks, because a flipped bit may have moved one in either log.
 //! - It keeps the values that only the local log has, unless the source also lacks records of a hole behind them.
 //!   One of those may have been their tombstone.
-//! - It drops whatever only one log has of a transaction if that log has a hole before the producer's next marker. The other
+//! - It drops a transactional batch that only one log has if that log has a hole before the producer's next marker. The other
 //!   log may have dropped the real marker, and the next one would then decide the transaction.
 //!
-//! The last two rules depend on later offsets, so a pass that finds such records is repeated.
+//! The last three rules depend on later offsets, so a pass that finds such records is repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +22,8 @@ use protocol::records::{Batch, BatchHeader, RecordError, Scratch, retain};
 pub struct Cancellations {
     /// This applies to all values below this offset.
     values_end: i64,
+    /// This applies to all values that only the source has.
+    has_source_holes: bool,
     /// The base offsets of the transactional batches whose marker may be lost.
     batches: BTreeSet<i64>,
 }
@@ -46,6 +49,9 @@ pub(super) struct CompactedMerge {
     vanished_end: i64,
     /// The first offset of a value that was kept although the source lacks it.
     first_local_value: Option<i64>,
+    has_source_holes: bool,
+    /// A batch was taken on the assumption that the source has no hole.
+    relies_on_source: bool,
     open_local: OpenBatches,
     open_imported: OpenBatches,
 }
@@ -61,7 +67,16 @@ impl CompactedMerge {
         self.unmarked.extend(std::mem::take(&mut self.open_local).into_values().flatten());
     }
 
+    pub fn drops_transactions(&self) -> bool {
+        !self.known.batches.is_empty()
+    }
+
+    pub fn vanished_end(&self) -> i64 {
+        self.vanished_end
+    }
+
     pub fn on_source_hole(&mut self) {
+        self.has_source_holes = true;
         self.unmarked.extend(std::mem::take(&mut self.open_imported).into_values().flatten());
     }
 
@@ -78,34 +93,44 @@ impl CompactedMerge {
         if self.first_local_value.is_some_and(|first| first < self.vanished_end) {
             next.values_end = next.values_end.max(self.vanished_end);
         }
+        next.has_source_holes |= self.has_source_holes && (self.relies_on_source || next != self.known);
         next.batches.extend(&self.unmarked);
         (next != self.known).then_some(next)
     }
 
     pub fn choose(&mut self, local: Option<&Batch<'_>>, source: Option<&Batch<'_>>) -> Result<Choice, RecordError> {
         let Some(header) = local.or(source).map(|batch| batch.header) else { return Ok(Choice::Neither) };
+        let is_source_whole = source.is_some() && !self.known.has_source_holes && !self.has_source_holes;
+        if is_source_whole && (local.is_none() || header.base_offset < self.known.values_end) {
+            self.relies_on_source = true;
+            return Ok(Choice::Source);
+        }
         let (ours, theirs) = (records_of(local)?, records_of(source)?);
         let needs_marker = header.is_transactional() && !header.is_control();
-        let is_unmarked = self.known.batches.contains(&header.base_offset);
+        // A cleaner keeps the marker of every batch that it has, even of an emptied one.
+        if (local.is_none() || source.is_none()) && self.known.batches.contains(&header.base_offset) {
+            return Ok(Choice::Neither);
+        }
         let watch = |open: &mut OpenBatches| {
             if needs_marker {
                 open.entry(header.producer_id).or_default().push(header.base_offset);
             }
         };
         let has_new_tombstone = theirs.iter().any(|(offset, cancels)| *cancels && !ours.contains_key(offset));
-        if let Some(source) = source.filter(|_| has_new_tombstone && !is_unmarked) {
-            watch(&mut self.open_imported);
+        if let Some(source) = source.filter(|_| has_new_tombstone) {
+            if local.is_none() {
+                watch(&mut self.open_imported);
+            }
             let keep = theirs.iter().map(|(offset, cancels)| *cancels || ours.contains_key(offset)).collect();
             return filter(source, keep, Choice::Source);
         }
-        // An emptied batch still opens its transaction.
-        let Some(local) = local.filter(|_| source.is_some() || !is_unmarked) else { return Ok(Choice::Neither) };
-        if !is_unmarked && (source.is_none() || ours.len() > theirs.len()) {
+        let Some(local) = local else { return Ok(Choice::Neither) };
+        if source.is_none() {
             watch(&mut self.open_local);
         }
-        let stays = |(offset, cancels): (&i64, &bool)| (*cancels && !is_unmarked) || theirs.contains_key(offset);
+        let stays = |(offset, cancels): (&i64, &bool)| *cancels || theirs.contains_key(offset);
         let keep: Vec<bool> = ours.iter().map(stays).collect();
-        if !is_unmarked && header.base_offset >= self.known.values_end {
+        if header.base_offset >= self.known.values_end {
             self.first_local_value = self.first_local_value.or(keep.contains(&false).then_some(header.base_offset));
             return Ok(Choice::Local);
         }

@@ -87,6 +87,11 @@ impl OldSegments {
         segment.offsets.start
     }
 
+    /// The offsets of the segment in which the last search has found a batch.
+    pub fn current_offsets(&self) -> Range<i64> {
+        self.segments[self.current].offsets.clone()
+    }
+
     pub fn add_hole(&mut self, offsets: Range<i64>, kind: HoleKind) {
         let hole = Hole { offsets, kind };
         if !hole.offsets.is_empty() && self.holes.last() != Some(&hole) {

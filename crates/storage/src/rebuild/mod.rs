@@ -1,16 +1,18 @@
 //! Replaces damaged segments: a [`Rebuild`] writes new ones beside them, from the other replicas, the old segments and the
 //! quarantine, and the log swaps them in once they are complete (docs/repair.md). Until then the log is unchanged.
 //!
-//! This file plans a rebuild and does the swap, and reads nothing. `work.rs` has the rules of the merge, `source.rs` is
-//! the other replica's side, and `give_up.rs` handles the offsets that no replica has.
+//! This file plans a rebuild and does the swap, and reads nothing. `work.rs` has the rules of the merge, `selection.rs`
+//! chooses the replica to ask, `source.rs` is that replica's side, and `give_up.rs` handles the offsets that no replica has.
 
 mod compacted;
 mod cursor;
+mod doubts;
 mod give_up;
 mod local;
 mod lost_markers;
 mod output;
 mod replay;
+mod selection;
 mod source;
 mod strays;
 #[cfg(test)]
@@ -28,6 +30,7 @@ pub(crate) use cursor::BatchCursor;
 pub(crate) use lost_markers::PeerMarker;
 pub(crate) use replay::{PendingReplay, REPLAY_FILE};
 pub use replay::{ProducerReplay, ReplayStep};
+pub use selection::{AnswerVerdict, NextStep, SourceSelection};
 pub use source::{SourceAnswer, SourceRead, SourceReport};
 pub use work::{Rebuild, RebuildInput, RebuildStep, STEP_BYTES};
 
@@ -38,6 +41,7 @@ use crate::log::StorageError;
 use crate::quarantine::{Entry, Reason};
 use crate::segment::{REBUILT, Segment, TimeSource};
 use compacted::CompactedMerge;
+use doubts::Doubts;
 use local::{OldSegment, OldSegments, joined};
 use output::{NewSegment, Output};
 use strays::Strays;
@@ -144,6 +148,7 @@ impl Log {
             next: offsets.start.max(self.log_start),
             is_compacted: scope.is_compacted,
             compacted: CompactedMerge::new(scope.cancellations),
+            doubts: Doubts::default(),
             answer_limit: None,
             epochs,
             has_other_epochs: false,

@@ -42,6 +42,7 @@ pub(super) struct Output {
     /// No further batch may begin below this offset.
     pub end: i64,
     pub last: Option<BatchHeader>,
+    pub records: i64,
     /// The offsets at which the batches change their leader epoch.
     pub epochs: Vec<EpochEntry>,
 }
@@ -68,6 +69,7 @@ impl Output {
             start,
             end,
             last: None,
+            records: 0,
             epochs: Vec::new(),
         }
     }
@@ -101,6 +103,7 @@ impl Output {
         open.own_bytes += if home == Some(open.base) { batch.bytes.len() as u64 } else { 0 };
         self.buffer.extend_from_slice(batch.bytes);
         self.headers.push(header);
+        self.records += i64::from(header.records_count);
         if self.epochs.last().is_none_or(|last| last.epoch < header.partition_leader_epoch) {
             self.epochs.push(EpochEntry { epoch: header.partition_leader_epoch, start_offset: first_offset });
         }

@@ -25,6 +25,7 @@ pub struct SourceReport {
     pub end: i64,
     /// Batches below this offset are committed, and agree with the source's leader epochs.
     pub confirmed_end: i64,
+    pub log_end: i64,
     /// The batches come from the quarantine or from a damaged part of the log.
     pub is_suspect: bool,
     pub is_compacted: bool,
@@ -35,7 +36,8 @@ pub struct SourceReport {
 impl SourceReport {
     pub fn encode(&self) -> Vec<u8> {
         let offsets = [self.hole_end, self.end, self.confirmed_end].into_iter().flat_map(i64::to_be_bytes);
-        offsets.chain([self.is_suspect, self.is_compacted].map(u8::from)).chain(self.rebuilds.to_be_bytes()).collect()
+        let flags = [self.is_suspect, self.is_compacted].map(u8::from);
+        offsets.chain(flags).chain(self.rebuilds.to_be_bytes()).chain(self.log_end.to_be_bytes()).collect()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<SourceReport> {
@@ -45,6 +47,7 @@ impl SourceReport {
             hole_end: offset(0)?,
             end: offset(8)?,
             confirmed_end: offset(16)?,
+            log_end: offset(30)?,
             is_suspect,
             is_compacted,
             rebuilds: u32::from_be_bytes(*bytes.get(26..)?.first_chunk()?),
@@ -90,6 +93,7 @@ impl Log {
             hole_end: offset,
             end: offset,
             confirmed_end: high_watermark,
+            log_end: written_end,
             is_suspect: false,
             is_compacted: self.is_compacted(),
             rebuilds: 0,

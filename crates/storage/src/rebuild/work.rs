@@ -9,12 +9,13 @@ use protocol::records::{Batch, BatchHeader, Batches};
 
 use super::compacted::{Cancellations, Choice, CompactedMerge};
 use super::cursor::{IntactBatch, first_offset};
+use super::doubts::{Doubts, StepSummary, hull};
 use super::local::OldSegments;
 use super::lost_markers::{LostMarkerSearch, PeerMarker};
 use super::output::Output;
 use super::source::SourceReport;
 use super::strays::Strays;
-use crate::damage::HoleKind;
+use crate::damage::{Hole, HoleKind};
 use crate::disk::DiskRef;
 use crate::disposal::{Piece, TailCut};
 use crate::placeholder::{is_placeholder, is_thinned};
@@ -71,7 +72,8 @@ pub struct Rebuild {
     /// Gaps may be a cleaner's work, so the other replica is asked for every offset.
     pub(super) is_compacted: bool,
     pub(super) compacted: CompactedMerge,
-    /// The next answer is used up to the end of these offsets, or up to a hole that begins among them.
+    pub(super) doubts: Doubts,
+    /// The next answer is not the primary source's. It is used up to the end of these offsets, or up to a hole that begins among them.
     pub(super) answer_limit: Option<Range<i64>>,
     pub(super) epochs: Vec<EpochEntry>,
     pub(super) has_other_epochs: bool,
@@ -111,13 +113,8 @@ impl Rebuild {
         offset..self.old.holes_in(&(offset..offset + 1)).map(|hole| hole.offsets.end).max().unwrap_or(self.offsets.end)
     }
 
-    /// The next answer comes from another replica than the last one.
-    pub fn on_source_changed(&mut self) {
-        self.compacted.on_source_hole();
-    }
-
     /// The next step uses its answer only below this offset, and only up to the next hole.
-    pub fn limit_answer(&mut self, end: i64) {
+    pub(super) fn limit_answer(&mut self, end: i64) {
         self.answer_limit = Some(self.next + i64::from(self.is_in_hole())..end);
     }
 
@@ -138,6 +135,11 @@ impl Rebuild {
         &self.lost
     }
 
+    /// The offsets among which a compacted log may have kept deleted keys or aborted records, because its source has holes too.
+    pub fn doubtful_offsets(&self) -> Option<Range<i64>> {
+        self.doubts.offsets(self.compacted.drops_transactions())
+    }
+
     /// The entries exist whether or not the new segments are swapped in.
     pub fn take_quarantined(&mut self) -> Vec<Entry> {
         std::mem::take(&mut self.quarantined)
@@ -147,7 +149,8 @@ impl Rebuild {
         if self.next >= self.offsets.end {
             return self.compacted.finish().map_or_else(|| self.finish(), |next| Ok(RebuildStep::CancelsRecords(next)));
         }
-        let written_end = self.output.end;
+        let (begun, written_end, records) = (self.next, self.output.end, self.output.records);
+        let is_from_primary = matches!(self.input, RebuildInput::Source { .. }) && self.answer_limit.is_none();
         let step = match std::mem::replace(&mut self.input, RebuildInput::Local) {
             RebuildInput::Local if self.is_giving_up() => self.give_up()?,
             RebuildInput::Local => self.copy_intact()?,
@@ -156,6 +159,17 @@ impl Rebuild {
         };
         if matches!(step, RebuildStep::SourceLacks(_) | RebuildStep::SourceDiverges) {
             self.compacted.on_source_hole();
+        }
+        if self.is_compacted {
+            let offsets = begun..self.next;
+            let inside = |hole: &Hole| hole.offsets.start.max(begun)..hole.offsets.end.min(offsets.end);
+            self.doubts.on_step(&StepSummary {
+                local_holes: self.old.holes_in(&offsets).map(inside).reduce(hull),
+                offsets,
+                records_written: self.output.records - records,
+                is_from_primary,
+                has_vanished: self.compacted.vanished_end() > begun,
+            });
         }
         self.answer_limit = None;
         self.old.forget_holes_below(self.next);
@@ -176,7 +190,7 @@ impl Rebuild {
         }
     }
 
-    pub fn is_in_hole(&self) -> bool {
+    pub(super) fn is_in_hole(&self) -> bool {
         self.old.has_hole_in(self.next..self.next + 1)
     }
 
@@ -253,6 +267,9 @@ impl Rebuild {
                     false => stop(self, RebuildStep::SourceLacks(header.next_offset())),
                 };
             }
+            if let Some(offsets) = self.find_misplaced(header)? {
+                return Ok(RebuildStep::MoreDamage(offsets));
+            }
             if !self.merge_batch(batch, report.is_suspect, header.next_offset() <= trusted_end)? {
                 return stop(self, RebuildStep::SourceDiverges);
             }
@@ -301,6 +318,18 @@ impl Rebuild {
     fn note_vanished(&mut self, offsets: Range<i64>) {
         let ends = self.old.holes_in(&offsets).map(|hole| hole.offsets.end.min(offsets.end));
         ends.max().into_iter().for_each(|end| self.compacted.on_vanished(end));
+    }
+
+    /// A cleaner keeps the offsets and the producer of a batch. If another batch overlaps the source's, a flipped bit has moved one
+    /// of them, and its real place would pass for a compaction gap. This returns the offsets of the old batch's segment then.
+    fn find_misplaced(&mut self, source: &BatchHeader) -> io::Result<Option<Range<i64>>> {
+        let is_comparable = self.is_compacted && !source.is_old() && has_listed_epoch(source, &self.epochs);
+        let Some(old) = self.old_batch()?.map(|found| found.header).filter(|old| is_comparable && !old.is_old()) else {
+            return Ok(None);
+        };
+        let identity = |h: &BatchHeader| (h.base_offset, h.last_offset_delta, h.producer_id, h.base_sequence);
+        let is_other = old.base_offset < source.next_offset() && identity(&old) != identity(source);
+        Ok((is_other && !self.old.has_hole_in(old.base_offset..old.next_offset())).then(|| self.old.current_offsets()))
     }
 
     /// Returns false if the batch may belong to another history of the partition.

@@ -1,14 +1,19 @@
 //! Checks segments that were flushed. Only the end of each is read, unless it contradicts the indexes or the next segment.
 
 use std::io;
+use std::ops::Range;
 
 use protocol::time::Now;
 
 use crate::Log;
 use crate::damage::HoleKind;
 use crate::quarantine::Reason;
+use crate::rebuild::BatchCursor;
 use crate::scan::{Checksums, Walk};
 use crate::segment::{Segment, TimeSource};
+
+/// A segment with more damaged places than this is suspect as a whole.
+const PLACES_MAX: usize = 32;
 
 /// How the last entries of a segment's indexes compare with its batches.
 pub(super) struct IndexCheck {
@@ -25,31 +30,51 @@ impl Log {
         let next_base = self.segment_end(base);
         let segment = self.segments.get_mut(&base).expect("listed by the caller");
         let IndexCheck { mut walk, is_usable, suggests_loss } = check_indexes(segment, next_base)?;
+        let mut is_cut = false;
         if !is_usable {
             let mut scanner = segment.scanner()?;
             walk = scanner.walk(0, base, Checksums::Verify, |_| Ok(()))?;
+            is_cut = !walk.is_complete && scanner.next_intact(walk.position)?.is_none();
             if walk.is_complete && walk.next_offset <= next_base {
                 segment.rebuild_indexes()?;
-            } else if !walk.is_complete && scanner.next_intact(walk.position)?.is_none() {
+            } else if is_cut {
                 // Readers can skip the hole once the unreadable rest is removed.
                 self.cut_segment(base, walk.position, Reason::Damaged, now)?.rebuild_indexes()?;
-                walk.is_complete = walk.next_offset == next_base;
-                if walk.next_offset < next_base {
-                    // In a compacted log, the gap would otherwise pass for the cleaner's work.
-                    let what = format!("is damaged at position {}", walk.position);
-                    self.note_hole(walk.next_offset..next_base, HoleKind::Missing, &what);
-                }
             }
         }
         self.segments.get_mut(&base).expect("listed by the caller").close();
-        if !walk.is_complete {
-            self.note_damaged_segment(base, &format!("is damaged at position {}", walk.position));
+        let what = || format!("is damaged at position {}", walk.position);
+        if is_cut && walk.next_offset < next_base {
+            // In a compacted log, the gap would otherwise pass for the cleaner's work.
+            self.note_hole(walk.next_offset..next_base, HoleKind::Missing, &what());
+        } else if !walk.is_complete && !is_cut {
+            self.note_unreadable_places(base, &what())?;
         } else if walk.next_offset > next_base {
             self.note_overlap(base, &walk);
         } else if suggests_loss {
             self.note_shortened(base, &walk);
         } else {
             self.note_gap(base, walk.next_offset..next_base);
+        }
+        Ok(())
+    }
+
+    /// The intact batches between the places stay trusted, because a rebuild may need their tombstones. If offsets contradict
+    /// each other, the file may be another log's, and all of it is suspect.
+    fn note_unreadable_places(&mut self, base: i64, what: &str) -> io::Result<()> {
+        let offsets = base..self.segment_end(base);
+        let segment = self.segments.get_mut(&base).expect("listed by the caller");
+        let mut cursor = BatchCursor::new(segment.file()?, 0..u64::from(segment.size), offsets);
+        segment.close();
+        let (mut places, mut next) = (Vec::new(), Some(base));
+        while let Some(offset) = next.filter(|_| places.len() <= PLACES_MAX) {
+            next = cursor.seek(offset)?.map(|found| found.header.next_offset());
+            places.extend(cursor.skipped());
+        }
+        let is_exact = |(offsets, kind): &(Range<i64>, HoleKind)| *kind == HoleKind::Missing && !offsets.is_empty();
+        match (1..=PLACES_MAX).contains(&places.len()) && places.iter().all(is_exact) {
+            true => places.into_iter().for_each(|(offsets, kind)| self.note_hole(offsets, kind, what)),
+            false => self.note_damaged_segment(base, what),
         }
         Ok(())
     }
@@ -73,7 +98,7 @@ impl Log {
     }
 
     /// Compaction may explain a gap. [`Log::check_against_metadata`] decides.
-    pub(super) fn note_gap(&mut self, base: i64, gap: std::ops::Range<i64>) {
+    pub(super) fn note_gap(&mut self, base: i64, gap: Range<i64>) {
         // A follower leaves a gap between segments where an index could not address the next batch.
         if !gap.is_empty() && gap.end - base < i64::from(i32::MAX) {
             self.gaps.push(gap);

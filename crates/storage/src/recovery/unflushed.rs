@@ -170,10 +170,8 @@ impl Log {
                 || keeps_later_batches((self.topic_id, self.damage.as_ref()), walk, options)
             {
                 true => {
-                    let (what, missing) =
-                        (format!("was damaged at position {}", walk.position), walk.next_offset..later[0]);
-                    self.note_damaged_segment(base, &what);
-                    self.note_hole(missing, HoleKind::Missing, &what);
+                    let what = format!("was damaged at position {}", walk.position);
+                    self.note_hole(walk.next_offset..later[0], HoleKind::Missing, &what);
                 }
                 false => self.cut_segments(&later, Reason::Damaged, options.now)?,
             }

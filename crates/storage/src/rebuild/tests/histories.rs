@@ -1,5 +1,5 @@
-//! Random histories of a compacted log on two replicas, whose cleaners run at other times. One replica at a time is damaged
-//! and rebuilt from the other. A `read_committed` consumer of either must always end up with the producers' table.
+//! Random histories of a compacted log on replicas whose cleaners run at other times. One replica at a time is damaged
+//! and rebuilt from another. A `read_committed` consumer of either must always end up with the producers' table.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,11 +14,11 @@ use crate::disk::Disk;
 use crate::mem::MemDisk;
 use crate::segment::base_of;
 
-const PRODUCERS: usize = 3;
+pub(super) const PRODUCERS: usize = 3;
 const STEPS: u8 = 120;
 
 /// Keys and values by offset.
-type Records = BTreeMap<i64, (u8, Option<u8>)>;
+pub(super) type Records = BTreeMap<i64, (u8, Option<u8>)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -64,26 +64,26 @@ struct Producer {
     open: Records,
 }
 
-struct History {
-    rng: fastrand::Rng,
-    /// The first one leads. The second one is at most one batch behind.
-    pair: [Replica; 2],
+pub(super) struct History {
+    pub rng: fastrand::Rng,
+    /// The first one leads. The others are at most one batch behind.
+    pub replicas: Vec<Replica>,
     /// The step at which each cleaner runs again.
-    cleans_from: [u8; 2],
+    pub cleans_from: Vec<u8>,
     producers: [Producer; PRODUCERS],
-    committed: Records,
+    pub committed: Records,
     /// The key of each record, and the offsets from the record to the end of its transaction.
-    spans: Vec<(u8, Range<i64>)>,
+    pub spans: Vec<(u8, Range<i64>)>,
     keys: u8,
     step: u8,
 }
 
 impl History {
-    fn new(seed: u64) -> History {
+    pub fn new(seed: u64, replicas: usize) -> History {
         let mut rng = fastrand::Rng::with_seed(seed);
         History {
-            pair: [Replica::new(true), Replica::new(true)],
-            cleans_from: [0, rng.u8(..STEPS)],
+            replicas: (0..replicas).map(|_| Replica::new(true)).collect(),
+            cleans_from: (0..replicas).map(|index| if index == 0 { 0 } else { rng.u8(..STEPS) }).collect(),
             producers: std::array::from_fn(|id| Producer { id: id as i64, ..Producer::default() }),
             committed: Records::new(),
             spans: Vec::new(),
@@ -93,14 +93,14 @@ impl History {
         }
     }
 
-    fn now(&self) -> Now {
+    pub fn now(&self) -> Now {
         at(i64::from(self.step) * RETENTION_MS / 3)
     }
 
-    fn replicate(&mut self) {
-        let [leader, follower] = &mut self.pair;
-        follower.follow(leader);
-        self.pair.iter_mut().for_each(|replica| replica.log.on_high_watermark(replica.log.end_offset()));
+    pub fn replicate(&mut self) {
+        let (leader, followers) = self.replicas.split_first_mut().expect("it has a leader");
+        followers.iter_mut().for_each(|follower| follower.follow(leader));
+        self.replicas.iter_mut().for_each(|replica| replica.log.on_high_watermark(replica.log.end_offset()));
     }
 
     fn produce(&mut self) {
@@ -116,13 +116,13 @@ impl History {
             }
             None => (BatchSpec::default(), &mut self.committed),
         };
-        let numbered = (self.pair[0].log.end_offset()..).zip(records.iter().copied());
+        let numbered = (self.replicas[0].log.end_offset()..).zip(records.iter().copied());
         self.spans.extend(numbered.clone().map(|(offset, (key, _))| (key, offset..offset + 1)));
         target.extend(numbered);
-        self.pair[0].append(&batch_of(spec, &records, now));
+        self.replicas[0].append(&batch_of(spec, &records, now));
     }
 
-    fn end_transaction(&mut self, index: usize) {
+    pub fn end_transaction(&mut self, index: usize) {
         let (records, id) = (std::mem::take(&mut self.producers[index].open), self.producers[index].id);
         if records.is_empty() {
             return;
@@ -130,17 +130,18 @@ impl History {
         let kind = if self.rng.bool() { ControlRecordType::Commit } else { ControlRecordType::Abort };
         records.keys().for_each(|offset| {
             let index = self.spans.partition_point(|(_, span)| span.start < *offset);
-            self.spans[index].1.end = self.pair[0].log.end_offset() + 1;
+            self.spans[index].1.end = self.replicas[0].log.end_offset() + 1;
         });
         self.committed.extend(records.into_iter().filter(|_| kind == ControlRecordType::Commit));
-        self.pair[0].append(&end_txn_marker(id, 0, kind, 0, self.now().wall_ms));
+        let marker = end_txn_marker(id, 0, kind, 0, self.now().wall_ms);
+        self.replicas[0].append(&marker);
         if self.rng.u8(..4) == 0 {
             self.producers[index] = Producer { id: id + PRODUCERS as i64, ..Producer::default() };
         }
     }
 
     fn clean(&mut self, index: usize) {
-        let (now, replica) = (self.now(), &mut self.pair[index]);
+        let (now, replica) = (self.now(), &mut self.replicas[index]);
         if self.step >= self.cleans_from[index] && self.rng.bool() {
             replica.log.expire_producers(now);
             replica.compact_all(now);
@@ -150,10 +151,10 @@ impl History {
         }
     }
 
-    fn advance(&mut self, step: u8) {
+    pub fn advance(&mut self, step: u8) {
         self.step = step;
         self.replicate();
-        (0..2).for_each(|index| self.clean(index));
+        (0..self.replicas.len()).for_each(|index| self.clean(index));
         match self.rng.usize(..4 * PRODUCERS) {
             index if index < PRODUCERS => self.end_transaction(index),
             _ => self.produce(),
@@ -167,7 +168,8 @@ impl History {
         if fault == LostEnd {
             self.replicate();
         }
-        let (now, rng, [first, second]) = (self.now(), &mut self.rng, &mut self.pair);
+        let (now, rng) = (self.now(), &mut self.rng);
+        let [first, second] = &mut self.replicas[..] else { panic!("two replicas") };
         let (damaged, source) = if rng.bool() { (first, second) } else { (second, first) };
         let Some(file) = rng.choice(damaged.sealed_files()) else { return None };
         let cleaned_upto = damaged.log.cleaned_upto();
@@ -185,39 +187,11 @@ impl History {
         fault
     }
 
-    /// Removes a segment of each log, and repairs both. The keys for which no copy can decide are left out (docs/repair.md).
-    fn check_two_holes(&mut self, context: &str) {
-        let mut holes = Vec::new();
-        for replica in &mut self.pair {
-            let Some(file) = self.rng.choice(replica.sealed_files()) else { return };
-            replica.restart(|disk| remove_segment(disk, &file));
-            holes.extend(replica.log.missing_offsets());
-        }
-        holes.sort_by_key(|hole| hole.start);
-        let [early, late] = &holes[..] else { return };
-        if early.end > late.start {
-            return;
-        }
-        let (now, [first, second]) = (self.now(), &mut self.pair);
-        first.rebuild_from(&second.log, now);
-        second.rebuild_from(&first.log, now);
-        let keys = |is_hit: &dyn Fn(&Range<i64>) -> bool| -> Vec<u8> {
-            self.spans.iter().filter(|(_, span)| is_hit(span)).map(|(key, _)| *key).collect()
-        };
-        let in_early = keys(&|span| early.contains(&span.start));
-        let across_late = keys(&|span| span.start < late.end && late.start < span.end);
-        let is_decided = |(key, _): &(u8, Option<u8>)| !(in_early.contains(key) && across_late.contains(key));
-        let expected = table(self.committed.values().copied().filter(is_decided));
-        for replica in &mut self.pair {
-            assert_eq!(table(replica.committed().into_values().filter(is_decided)), expected, "{context}");
-        }
-    }
-
     fn check(&mut self, context: &str) {
         self.replicate();
         let expected = table(self.committed.values().copied());
         let open = self.producers.iter().filter_map(|producer| producer.open.keys().next()).min().copied();
-        for replica in &mut self.pair {
+        for replica in &mut self.replicas {
             let end = replica.log.end_offset();
             assert_eq!(table(replica.committed().into_values()), expected, "{context}");
             assert_eq!(replica.log.last_stable_offset(end), open.unwrap_or(end), "{context}");
@@ -227,13 +201,13 @@ impl History {
 
 impl Replica {
     /// A pass that is not due still drops the tombstones and markers that have expired.
-    fn compact_all(&mut self, now: Now) {
+    pub(super) fn compact_all(&mut self, now: Now) {
         self.log.set_cleaned_upto(self.log.cleaned_upto().map(|_| 0));
         self.compact(now);
     }
 
     /// The records that a `read_committed` consumer gets. Each transactional batch follows its producer's next marker.
-    fn committed(&mut self) -> Records {
+    pub(super) fn committed(&mut self) -> Records {
         let (mut committed, mut open, mut offset) = (Records::new(), BTreeMap::<i64, Records>::new(), 0);
         while offset < self.log.end_offset() {
             for batch in Batches::new(&self.bytes_from(offset)).flatten() {
@@ -255,7 +229,7 @@ impl Replica {
 }
 
 fn run(seed: u64) {
-    let mut history = History::new(seed);
+    let mut history = History::new(seed, 2);
     for step in 0..STEPS {
         history.advance(step);
         if history.rng.u8(..15) == 0 {
@@ -265,23 +239,9 @@ fn run(seed: u64) {
     }
     (0..PRODUCERS).for_each(|index| history.end_transaction(index));
     history.check(&format!("seed {seed}, at the end"));
-    history.check_two_holes(&format!("seed {seed}, two holes"));
 }
 
 #[test]
 fn consumers_of_both_replicas_end_up_with_the_committed_table() {
     (0..80).for_each(run);
-}
-
-#[test]
-fn two_damaged_replicas_decide_every_key_that_one_of_their_copies_decides() {
-    for seed in 0..200 {
-        let mut history = History::new(seed);
-        history.cleans_from[1] = u8::MAX;
-        (0..50).for_each(|step| history.advance(step));
-        (0..PRODUCERS).for_each(|index| history.end_transaction(index));
-        history.replicate();
-        history.pair.rotate_left(history.rng.usize(..2));
-        history.check_two_holes(&format!("seed {seed}"));
-    }
 }

@@ -2,15 +2,20 @@
 
 mod histories;
 mod losses;
+mod several_faults;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use protocol::records::{BatchBuilder, BatchSpec, Batches, ControlRecordType, Scratch, end_txn_marker};
 use protocol::time::Now;
 
-use super::{RebuildInput, RebuildScope, RebuildStep, ReplayStep};
+use super::{
+    AnswerVerdict, Cancellations, NextStep, RebuildInput, RebuildScope, RebuildStep, ReplayStep, SourceAnswer,
+    SourceSelection,
+};
 use crate::disk::Disk;
 use crate::mem::MemDisk;
 use crate::{AppendOrigin, CleanLimits, CleanStep, Evidence, Log, LogConfig, OpenOptions, OutOfRange, quarantine};
@@ -20,6 +25,13 @@ const RETENTION_MS: i64 = 1_000;
 
 fn at(ms: i64) -> Now {
     Now { mono_ms: ms, wall_ms: 1_700_000_000_000 + ms }
+}
+
+#[derive(Debug, Default)]
+struct Outcome {
+    has_lost: bool,
+    is_blocked: bool,
+    doubts: Vec<Range<i64>>,
 }
 
 struct Replica {
@@ -81,47 +93,66 @@ impl Replica {
 
     /// Returns whether any records were lost.
     fn rebuild_from(&mut self, source: &Log, now: Now) -> bool {
-        let has_lost = self.swap_in_from(source, now);
+        let outcome = self.swap_in_from(&[Some(source)], now);
         self.replay(now);
-        has_lost
+        assert!(!outcome.is_blocked);
+        outcome.has_lost
     }
 
-    fn swap_in_from(&mut self, source: &Log, now: Now) -> bool {
-        let (mut has_lost, mut scope) = (false, RebuildScope::default());
-        'rebuild: while let Some(mut work) = self.log.begin_rebuild(&scope, &[], now).expect("memory") {
-            let mut lacks_until = i64::MIN;
+    /// Runs rebuilds as a broker does until the log has no damage. A source that is down is `None`.
+    fn swap_in_from(&mut self, sources: &[Option<&Log>], now: Now) -> Outcome {
+        let (mut outcome, mut scope, mut selection) = <(Outcome, RebuildScope, SourceSelection)>::default();
+        'pass: while let Some(mut work) = self.log.begin_rebuild(&scope, &[], now).expect("memory") {
+            selection.on_new_pass();
+            selection.begin_attempt((0..sources.len() as i32).collect());
             loop {
-                work.set_input(match work.wanted_offset() {
-                    None => RebuildInput::Local,
-                    Some(offset) if offset < lacks_until => {
-                        RebuildInput::NoSource { until: lacks_until, is_final: true }
+                let input = match selection.next_step(&work) {
+                    NextStep::Run(input) => input,
+                    NextStep::Blocked(_) => return Outcome { is_blocked: true, ..outcome },
+                    NextStep::Ask { source, offset } => {
+                        let Some(log) = sources[source as usize] else {
+                            selection.on_unavailable("is down".to_owned());
+                            continue;
+                        };
+                        let SourceAnswer { batches, report, .. } =
+                            log.read_for_repair((offset, 200), log.end_offset(), &[]).run().expect("memory");
+                        match selection.on_answer(&mut work, 0, &report) {
+                            AnswerVerdict::Use => {
+                                RebuildInput::Source { batches, report, trusted_end: report.confirmed_end }
+                            }
+                            AnswerVerdict::Skip => continue,
+                            AnswerVerdict::Restart => {
+                                scope.cancellations = Cancellations::default();
+                                continue 'pass;
+                            }
+                            AnswerVerdict::Fail => panic!("no source comes and goes"),
+                        }
                     }
-                    Some(offset) => {
-                        let answer =
-                            source.read_for_repair((offset, 200), source.end_offset(), &[]).run().expect("memory");
-                        let trusted_end = answer.report.confirmed_end;
-                        RebuildInput::Source { batches: answer.batches, report: answer.report, trusted_end }
-                    }
-                });
+                };
+                work.set_input(input);
                 match work.run().expect("memory") {
                     RebuildStep::Advanced => {}
-                    RebuildStep::SourceLacks(until) => lacks_until = until,
+                    RebuildStep::SourceLacks(until) => selection.on_lacks(until),
                     RebuildStep::MoreDamage(offsets) => {
                         self.log.widen_damage(offsets);
-                        continue 'rebuild;
+                        continue 'pass;
                     }
                     RebuildStep::CancelsRecords(cancellations) => {
                         scope.cancellations = cancellations;
-                        continue 'rebuild;
+                        continue 'pass;
                     }
+                    RebuildStep::Blocked(_) => return Outcome { is_blocked: true, ..outcome },
                     RebuildStep::Complete => break,
                     other => panic!("{other:?}"),
                 }
             }
-            has_lost |= !work.lost_offsets().is_empty();
+            outcome.has_lost |= !work.lost_offsets().is_empty();
+            outcome.doubts.extend(work.doubtful_offsets());
             self.log.swap_in_rebuild(&work, now).expect("memory");
+            scope.cancellations = Cancellations::default();
+            selection.on_swapped_in();
         }
-        has_lost
+        outcome
     }
 
     fn replay(&mut self, now: Now) {
@@ -398,7 +429,7 @@ fn a_transaction_whose_marker_was_in_the_hole_is_closed_and_indexed_after_the_re
     assert_eq!(damaged.log.last_stable_offset(30), 2);
     // A verification leaves the snapshots in place, so they agree with the replay although the log's state is wrong.
     snapshots.iter().for_each(|(bytes, path)| damaged.disk.put(path, bytes));
-    damaged.swap_in_from(&source.log, at(0));
+    damaged.swap_in_from(&[Some(&source.log)], at(0));
     damaged.restart(|_| {});
     assert_eq!(damaged.log.last_stable_offset(30), 2);
     damaged.replay(at(0));

@@ -1,0 +1,168 @@
+//! Chooses the replica that a rebuild asks next.
+//!
+//! In a compacted log, only the replica that fills a hole can tell which other records its cleaner has removed together with
+//! those of the hole. A pass therefore takes every offset from one state of one *primary* source, and asks the others only
+//! where that one has holes. A replica that lags comes last, because it has values whose tombstones it has never fetched.
+
+use super::{Rebuild, RebuildInput, SourceReport};
+
+/// A source becomes the primary one at most this often between two failures of the rebuild.
+const PROMOTIONS_MAX: usize = 3;
+
+pub enum NextStep {
+    Ask {
+        source: i32,
+        offset: i64,
+    },
+    Run(RebuildInput),
+    /// Only a replica that has not answered can have this offset.
+    Blocked(i64),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum AnswerVerdict {
+    Use,
+    /// Another source is better, so the answer is dropped.
+    Skip,
+    /// The pass must start again.
+    Restart,
+    /// The sources keep failing in turn, so the pass must start again after a pause.
+    Fail,
+}
+
+struct Source {
+    id: i32,
+    /// It has said that it has nothing for the offsets below this.
+    lacks_until: i64,
+    /// Its log end if that lies within a compacted rebuild, or else `i64::MAX`.
+    end: i64,
+    /// Why it has not answered.
+    failure: Option<String>,
+}
+
+#[derive(Default)]
+pub struct SourceSelection {
+    /// The first one was asked last.
+    sources: Vec<Source>,
+    primary: Option<i32>,
+    /// The primary source's broker epoch and number of rebuilds in this pass. Its log may have been rewritten if either changes.
+    primary_state: Option<(i64, u32)>,
+    promotions: Vec<i32>,
+    /// The source whose answer was used last in this pass.
+    last_used: Option<i32>,
+}
+
+impl SourceSelection {
+    /// Forgets what the sources have answered. The one that was asked last stays first.
+    pub fn begin_attempt(&mut self, mut ids: Vec<i32>) {
+        ids.sort_by_key(|id| self.sources.first().is_none_or(|first| first.id != *id));
+        self.sources =
+            ids.into_iter().map(|id| Source { id, lacks_until: i64::MIN, end: i64::MAX, failure: None }).collect();
+    }
+
+    pub fn on_new_pass(&mut self) {
+        (self.primary_state, self.last_used) = (None, None);
+    }
+
+    pub fn on_attempt_failed(&mut self) {
+        self.promotions = self.primary.into_iter().collect();
+    }
+
+    pub fn on_swapped_in(&mut self) {
+        self.primary = None;
+    }
+
+    pub fn next_step(&mut self, work: &Rebuild) -> NextStep {
+        let Some(offset) = work.wanted_offset() else { return NextStep::Run(RebuildInput::Local) };
+        if let Some(index) = self.best_source(offset) {
+            self.sources[..=index].rotate_right(1);
+            return NextStep::Ask { source: self.current(), offset };
+        }
+        let is_final = self.sources.iter().all(|source| source.failure.is_none());
+        match self.usable().map(|(_, source)| source.lacks_until).min() {
+            // The local batches in a hole are suspect, so they count only if another replica has nothing better.
+            until if !is_final && (until.is_none() || self.is_primary_down()) => NextStep::Blocked(offset),
+            until => NextStep::Run(RebuildInput::NoSource { until: until.unwrap_or(i64::MAX), is_final }),
+        }
+    }
+
+    /// The source that was asked last.
+    pub fn current(&self) -> i32 {
+        self.sources[0].id
+    }
+
+    /// `why` completes a sentence about the current source.
+    pub fn on_unavailable(&mut self, why: String) {
+        self.sources[0].failure = Some(why);
+    }
+
+    /// See [`super::RebuildStep::SourceLacks`].
+    pub fn on_lacks(&mut self, until: i64) {
+        self.sources[0].lacks_until = until;
+    }
+
+    /// Judges the current source's answer, and limits the part of it that the next step uses.
+    pub fn on_answer(&mut self, work: &mut Rebuild, broker_epoch: i64, report: &SourceReport) -> AnswerVerdict {
+        let Some(offset) = work.wanted_offset().filter(|_| work.is_compacted()) else { return AnswerVerdict::Use };
+        let (id, end) = (self.current(), if report.log_end < work.offsets().end { report.log_end } else { i64::MAX });
+        self.sources[0].end = end;
+        if self.best_source(offset) != Some(0) {
+            return AnswerVerdict::Skip;
+        }
+        if self.last_used.replace(id).is_some_and(|last| last != id) {
+            work.compacted.on_source_hole();
+        }
+        if self.primary.is_none() {
+            (self.primary, self.promotions) = (Some(id), vec![id]);
+        }
+        if self.primary == Some(id) {
+            let state = (broker_epoch, report.rebuilds);
+            let is_same = *self.primary_state.get_or_insert(state) == state;
+            return if is_same { AnswerVerdict::Use } else { AnswerVerdict::Restart };
+        }
+        // A source gets one pass in case it has no hole, and a further one if only it can fill a local hole.
+        let passes_max = usize::from(end == i64::MAX) + usize::from(work.is_in_hole());
+        match self.promotions.iter().filter(|other| **other == id).count() {
+            PROMOTIONS_MAX.. if self.is_primary_down() => AnswerVerdict::Fail,
+            passes if self.is_primary_down() || (passes < passes_max && report.hole_end <= offset) => {
+                self.primary = Some(id);
+                self.promotions.push(id);
+                AnswerVerdict::Restart
+            }
+            _ => {
+                let is_better = |other: &&Source| self.primary == Some(other.id) || other.end > end;
+                let limits = self.sources.iter().filter(is_better).map(|other| other.lacks_until);
+                work.limit_answer(limits.min().unwrap_or(i64::MAX));
+                AnswerVerdict::Use
+            }
+        }
+    }
+
+    /// Why no source has helped.
+    pub fn reasons(&self) -> String {
+        let reason = |source: &Source| {
+            let why = if self.has_to_wait(source) { "lags behind" } else { "lacks them too" };
+            format!("broker {} {}", source.id, source.failure.as_deref().unwrap_or(why))
+        };
+        self.sources.iter().map(reason).collect::<Vec<_>>().join(", ")
+    }
+
+    fn best_source(&self, offset: i64) -> Option<usize> {
+        let helpful = self.usable().filter(|(_, source)| source.lacks_until <= offset);
+        let best = helpful.min_by_key(|(_, source)| (self.primary != Some(source.id), std::cmp::Reverse(source.end)));
+        best.map(|(index, _)| index)
+    }
+
+    fn usable(&self) -> impl Iterator<Item = (usize, &Source)> {
+        self.sources.iter().enumerate().filter(|(_, source)| source.failure.is_none() && !self.has_to_wait(source))
+    }
+
+    /// A source that lags is not used while one that may have more is down.
+    fn has_to_wait(&self, source: &Source) -> bool {
+        self.sources.iter().any(|other| other.failure.is_some() && other.end > source.end)
+    }
+
+    fn is_primary_down(&self) -> bool {
+        self.primary.is_some_and(|id| self.usable().all(|(_, source)| source.id != id))
+    }
+}

@@ -1,0 +1,183 @@
+//! Several replicas of a compacted log are damaged at once, and one may lag. Some of the damage is unnoticed at first.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::Path;
+
+use protocol::records::Batches;
+
+use super::histories::{History, PRODUCERS, Records};
+use super::{Outcome, RETENTION_MS, Replica, at, remove_segment, table};
+use crate::disk::Disk;
+use crate::mem::MemDisk;
+use crate::segment::base_of;
+
+/// A start reads all of a segment that has no index.
+fn remove_index(disk: &MemDisk, file: &Path) {
+    let _ = disk.remove_file(&file.with_extension("index"));
+}
+
+impl Replica {
+    /// Removes, cuts or changes a sealed segment, and returns the offsets about which the log then knows nothing.
+    fn damage(&mut self, rng: &mut fastrand::Rng, may_move: bool) -> Option<Range<i64>> {
+        let file = rng.choice(self.sealed_files())?;
+        let base = base_of(&file.file_name()?.to_string_lossy(), "log")?;
+        let (bytes, end) = (self.disk.read(&file).expect("memory"), self.log.segment_end(base));
+        let headers: Vec<_> = Batches::new(&bytes).flatten().map(|batch| batch.header).collect();
+        let index = rng.choice(0..headers.len())?;
+        // No checksum covers byte 7, which is the lowest of the base offset.
+        let byte = if may_move && rng.bool() { 7 } else { rng.usize(30..61) };
+        let position = headers[..index].iter().map(|header| header.size()).sum::<usize>() + byte;
+        let bit = 1 << rng.u8(..4);
+        let start = index.checked_sub(1).map_or(base, |before| headers[before].next_offset());
+        match rng.u8(..4) {
+            0 => {
+                self.restart(|disk| remove_segment(disk, &file));
+                Some(base..end)
+            }
+            1 => {
+                self.restart(|disk| disk.put(&file, &bytes[..position]));
+                Some(start..end)
+            }
+            kind => {
+                self.restart(|disk| {
+                    disk.flip_bits(&file, position, bit);
+                    if kind == 2 {
+                        remove_index(disk, &file);
+                    }
+                });
+                Some(start..headers.get(index + 1).map_or(end, |next| next.base_offset))
+            }
+        }
+    }
+}
+
+struct Cluster {
+    history: History,
+    /// It has stopped fetching at some step, and is never repaired.
+    lagging: Option<Replica>,
+    outcome: Outcome,
+}
+
+impl Cluster {
+    fn new(seed: u64, replicas: usize, has_lagging: bool) -> Cluster {
+        let mut history = History::new(seed, replicas + usize::from(has_lagging));
+        let (stops_at, mut lagging) = (history.rng.u8(5..50), None);
+        history.cleans_from[1] = u8::MAX;
+        for step in 0..60 {
+            history.advance(step);
+            if has_lagging && step == stops_at {
+                lagging = history.replicas.pop();
+            }
+        }
+        (0..PRODUCERS).for_each(|index| history.end_transaction(index));
+        history.replicate();
+        // One replica drops all tombstones and markers that it can.
+        let end_ms = history.now().mono_ms;
+        (0..4).for_each(|pass| history.replicas[0].compact_all(at(end_ms + pass * 2 * RETENTION_MS)));
+        history.rng.shuffle(&mut history.replicas);
+        Cluster { history, lagging, outcome: Outcome::default() }
+    }
+
+    fn damage(&mut self, index: usize, may_move: bool) -> Option<Range<i64>> {
+        self.history.replicas[index].damage(&mut self.history.rng, may_move)
+    }
+
+    /// Each replica in turn notices all of its damage and repairs it. Returns what consumers of each one then read.
+    fn repair(&mut self) -> Vec<Records> {
+        let (now, count) = (self.history.now(), self.history.replicas.len());
+        let History { replicas, rng, .. } = &mut self.history;
+        let repair_next = |_| {
+            let mut replica = replicas.remove(0);
+            for _ in 0..2 {
+                let mut sources: Vec<_> = replicas.iter().chain(&self.lagging).map(|other| Some(&other.log)).collect();
+                rng.shuffle(&mut sources);
+                let outcome = replica.swap_in_from(&sources, now);
+                assert!(!outcome.is_blocked);
+                replica.replay(now);
+                self.outcome.has_lost |= outcome.has_lost;
+                self.outcome.doubts.extend(outcome.doubts);
+                let files = replica.sealed_files();
+                replica.restart(|disk| files.iter().for_each(|file| remove_index(disk, file)));
+            }
+            let records = replica.committed();
+            replicas.push(replica);
+            records
+        };
+        (0..count).map(repair_next).collect()
+    }
+
+    fn wrong_keys(&self, records: &Records) -> BTreeSet<u8> {
+        let (found, expected) = (table(records.values().copied()), table(self.history.committed.values().copied()));
+        found.keys().chain(expected.keys()).filter(|key| found.get(key) != expected.get(key)).copied().collect()
+    }
+}
+
+/// `HISTORIES=5000` runs more of them.
+fn seeds(count: u64) -> Range<u64> {
+    0..std::env::var("HISTORIES").map_or(count, |n| n.parse().expect("a number"))
+}
+
+#[test]
+fn one_intact_replica_decides_every_key() {
+    for seed in seeds(100) {
+        let mut cluster = Cluster::new(seed, 3, seed % 2 == 0);
+        let intact = cluster.history.rng.usize(..3);
+        [1, 2, 2].into_iter().for_each(|other| _ = cluster.damage((intact + other) % 3, true));
+        for records in cluster.repair() {
+            assert_eq!(cluster.wrong_keys(&records), BTreeSet::new(), "seed {seed}");
+        }
+        assert!(cluster.outcome.doubts.is_empty() && !cluster.outcome.has_lost, "seed {seed}");
+    }
+}
+
+/// No copy decides a key that has a record in the earlier hole, and a record or a transaction in the later one.
+#[test]
+fn two_damaged_replicas_decide_every_key_that_one_of_their_copies_decides() {
+    for seed in seeds(150) {
+        let mut cluster = Cluster::new(seed, 2, seed % 2 == 0);
+        let (Some(first), Some(second)) = (cluster.damage(0, false), cluster.damage(1, false)) else { continue };
+        let (early, late) = if first.start < second.start { (first, second) } else { (second, first) };
+        if early.end > late.start {
+            continue;
+        }
+        for records in cluster.repair() {
+            for key in cluster.wrong_keys(&records) {
+                let spans = || cluster.history.spans.iter().filter(|(other, _)| *other == key).map(|(_, span)| span);
+                let is_undecided = spans().any(|span| early.contains(&span.start))
+                    && spans().any(|span| span.start < late.end && late.start < span.end);
+                assert!(is_undecided, "seed {seed}, key {key}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_rebuild_reports_every_record_that_it_has_kept_wrongly() {
+    let mut reported = 0;
+    for seed in seeds(150) {
+        let replicas = 2 + (seed % 2) as usize;
+        let mut cluster = Cluster::new(seed, replicas, seed % 3 == 0);
+        (0..replicas + 1).for_each(|index| _ = cluster.damage(index % replicas, false));
+        for records in &cluster.repair() {
+            for key in cluster.wrong_keys(records) {
+                let offset = records.iter().rfind(|(_, record)| record.0 == key).map(|(offset, _)| offset);
+                let is_reported = |offset| cluster.outcome.doubts.iter().any(|doubts| doubts.contains(offset));
+                assert!(offset.map_or(cluster.outcome.has_lost, is_reported), "seed {seed}, key {key} at {offset:?}");
+                reported += usize::from(!cluster.outcome.has_lost);
+            }
+        }
+    }
+    assert!(reported > 0);
+}
+
+#[test]
+fn a_lagging_replica_fills_no_hole_while_another_one_is_down() {
+    let mut cluster = Cluster::new(1, 1, true);
+    let (damaged, lagging) = (&mut cluster.history.replicas[0], cluster.lagging.as_ref().map(|replica| &replica.log));
+    let first = damaged.sealed_files().remove(0);
+    damaged.restart(|disk| remove_segment(disk, &first));
+    assert!(lagging.is_some_and(|log| damaged.log.missing_offsets().iter().all(|hole| hole.end <= log.end_offset())));
+    assert!(damaged.swap_in_from(&[lagging, None], at(0)).is_blocked);
+    assert!(!damaged.swap_in_from(&[lagging], at(0)).is_blocked);
+}
