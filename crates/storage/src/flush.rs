@@ -100,11 +100,14 @@ impl FlushWork {
             log.close()?;
             closing.pop();
         }
+        // Records whose sync fails may be lost, so the error must not pass for that of a full disk.
+        let sync_failed =
+            |error| if self.rename.is_none() && is_full(&error) { io::Error::other(error) } else { error };
         for file in &self.files {
-            file.sync()?;
+            file.sync().map_err(sync_failed)?;
         }
         for name in &self.names {
-            unless_missing(self.disk.open(name, OpenMode::Read).and_then(|file| file.sync()))?;
+            unless_missing(self.disk.open(name, OpenMode::Read).and_then(|file| file.sync().map_err(sync_failed)))?;
         }
         if let Some((from, to)) =
             self.rename.as_ref().filter(|(from, to)| self.disk.exists(from) || !self.disk.exists(to))

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use storage::checkpoint::is_full;
 use storage::{FlushWork, Log};
 
 use super::{FlushOf, Replicas, World};
@@ -45,18 +46,31 @@ impl Replicas {
 
     pub fn write_last_checkpoints(&mut self, checkpoints: Vec<(usize, FlushWork)>) {
         for (dir, work) in checkpoints {
-            self.flush(FlushOf::Closing(dir), work);
+            if self.is_closed_cleanly(dir) {
+                self.flush(FlushOf::Closing(dir), work);
+            }
         }
     }
 
     pub(super) fn on_closed(&mut self, dir: usize, result: io::Result<()>, world: &World<'_>) {
-        if let Err(error) = result {
-            self.directory_failed(dir, &error, world);
+        match result {
+            Ok(()) => {}
+            Err(error) if !is_full(&error) => self.directory_failed(dir, &error, world),
+            // The witness stays, as it does after a kill, and shows the next start that no record is missing.
+            Err(error) if self.offline.unclosed.insert(dir) => {
+                let dir = self.log_dirs[dir].path.display();
+                tracing::warn!(%dir, %error, "the directory is not closed cleanly, so the next start recovers its logs");
+            }
+            Err(_) => {}
         }
     }
 
+    fn is_closed_cleanly(&self, dir: usize) -> bool {
+        self.is_online(dir) && !self.offline.unclosed.contains(&dir)
+    }
+
     pub fn write_marks(&mut self, world: &World<'_>) {
-        for dir in (0..self.log_dirs.len()).filter(|dir| self.is_online(*dir)).collect::<Vec<_>>() {
+        for dir in (0..self.log_dirs.len()).filter(|dir| self.is_closed_cleanly(*dir)).collect::<Vec<_>>() {
             // An offline log was not closed, so the next start has to recover it.
             let unclosed = || self.offline.logs.iter().filter(|(_, log)| log.dir == dir).map(|(name, _)| name);
             let mark = match unclosed().next() {

@@ -31,6 +31,8 @@ pub(super) struct Offline {
     pub missing: Vec<PathBuf>,
     /// Logs that are offline in a working directory, by topic and partition.
     pub logs: BTreeMap<(String, i32), OfflineLog>,
+    /// The directories that were too full for the last writes of a shutdown.
+    pub unclosed: BTreeSet<usize>,
 }
 
 impl Offline {

@@ -174,3 +174,29 @@ fn new_replicas_avoid_a_full_directory() {
     cluster.run(500);
     assert!((0..4).all(|index| cluster.produce_to(1, (topic, index), "kept").0 == ErrorCode::None));
 }
+
+#[test]
+fn the_last_in_sync_replica_leads_again_after_a_shutdown_on_a_full_disk() {
+    let mut cluster = Cluster::with_dirs(3, &["/data", "/more"]);
+    cluster.run_until_ready();
+    // This topic takes the first directory, which also has the metadata log.
+    cluster.create_topic(1, "other", 1, 3);
+    cluster.run(500);
+    let topic = cluster.create_topic(1, "t", 1, 2);
+    cluster.run(500);
+    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    // The follower stays a voter.
+    cluster.members[&follower].disk.limit_free_space("/more", 0);
+    cluster.run_until("the ISR shrinks", |c| c.partition(topic, 0).isr == [leader]);
+    cluster.produce_somewhere((topic, 0), "kept");
+    let (now, disk) = (cluster.now, cluster.members[&leader].disk.clone());
+    disk.limit_free_space("/more", 0);
+    cluster.node(leader).expect("it runs").shutdown(now);
+    cluster.run_until("the node stops", |c| c.node(leader).is_none());
+    cluster.kill(leader);
+    assert!(!disk.exists(Path::new("/more/.kafka_cleanshutdown")));
+    cluster.kill(follower);
+    cluster.start(leader);
+    cluster.run(20_000);
+    assert_eq!(cluster.fetch(leader, topic, 0), (ErrorCode::None, vec!["kept".to_owned()]));
+}
