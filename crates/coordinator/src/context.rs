@@ -36,7 +36,11 @@ pub enum Response {
 
 /// The action to run when a write is committed.
 pub(crate) enum OnCommit {
-    Respond(Token, Response),
+    /// The group has changed in memory already.
+    Group {
+        group: String,
+        response: Option<(Token, Response)>,
+    },
     /// The assignments that a group's leader computed for a generation take effect.
     Assign {
         group: String,
@@ -58,7 +62,6 @@ pub(crate) enum OnCommit {
         group: String,
         response: Option<(Token, Response)>,
     },
-    Nothing,
 }
 
 /// Invariants: `writes` holds exactly the writes that are neither committed nor refused; every key of `deferred` is in
@@ -149,6 +152,10 @@ impl Context {
         self.outputs.push(Output::Write(ticket, records));
     }
 
+    pub fn write_group(&mut self, group: &str, records: Vec<Record>) {
+        self.write(records, OnCommit::Group { group: group.to_owned(), response: None });
+    }
+
     pub fn write_in_transaction(
         &mut self,
         producer: Producer,
@@ -178,9 +185,16 @@ impl Context {
         self.outputs.push(Output::Respond(token, response));
     }
 
-    /// Responds once all earlier writes are committed, because the response may reveal their effects.
-    pub fn respond_when_committed(&mut self, token: Token, response: Response) {
-        match self.writes.last_key_value() {
+    /// Responds once the group's earlier changes are committed, because the response may reveal them. Offsets and other groups
+    /// do not delay it, so heartbeats go on while the ISR is too small for writes.
+    pub fn respond_when_committed(&mut self, group_id: &str, token: Token, response: Response) {
+        let is_change = |action: &OnCommit| match action {
+            OnCommit::Group { group, .. } | OnCommit::Assign { group, .. } | OnCommit::DeleteGroup { group, .. } => {
+                group == group_id
+            }
+            OnCommit::Offsets { .. } | OnCommit::PendingOffsets { .. } => false,
+        };
+        match self.writes.iter().rfind(|(_, action)| is_change(action)) {
             Some((last, _)) => self.deferred.entry(*last).or_default().push((token, response)),
             None => self.respond(token, response),
         }
@@ -190,16 +204,6 @@ impl Context {
     pub fn release_deferred(&mut self, ticket: Ticket) {
         for (token, response) in self.deferred.remove(&ticket).unwrap_or_default() {
             self.respond(token, response);
-        }
-    }
-
-    /// Called for a refused write. The responses that waited for it now wait for the write before it, if there is one.
-    pub fn requeue_deferred(&mut self, refused: Ticket) {
-        let Some((&earlier, _)) = self.writes.range(..refused).next_back() else {
-            return self.release_deferred(refused);
-        };
-        if let Some(responses) = self.deferred.remove(&refused) {
-            self.deferred.entry(earlier).or_default().extend(responses);
         }
     }
 

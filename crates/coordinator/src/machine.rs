@@ -75,6 +75,11 @@ pub trait Shard {
     fn on_committed(&mut self, ticket: Ticket, now: Now);
     /// Called when the log rejects a transactional write because of the producer's state.
     fn on_refused(&mut self, ticket: Ticket, code: ErrorCode);
+    /// Called when the ISR is too small for a write. A shard that has not acted on the write yet fails its request and returns
+    /// true. Otherwise the runtime appends the records, and they are committed once the ISR is back.
+    fn withdraw(&mut self, _ticket: Ticket, _now: Now) -> bool {
+        false
+    }
     fn take_outputs(&mut self) -> Vec<Output<Self::Response>>;
     /// Returns diagnostic events for `zwirn why`. A shard does not have to report any.
     fn take_events(&mut self) -> Vec<ShardEvent> {

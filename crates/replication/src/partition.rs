@@ -156,6 +156,11 @@ impl Partition {
         self.log.last_stable_offset(self.high_watermark)
     }
 
+    /// The log end at the time when this replica became the leader.
+    pub fn leader_epoch_start(&self) -> Option<i64> {
+        if let Role::Leader(leader) = &self.role { Some(leader.epoch_start) } else { None }
+    }
+
     pub fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))
     }

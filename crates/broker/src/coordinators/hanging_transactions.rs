@@ -1,8 +1,8 @@
-//! Finds and aborts hanging transactions (KIP-664), which are open transactions that no coordinator knows. They would
+//! Finds and ends hanging transactions (KIP-664), which are open transactions that no coordinator knows. They would
 //! block the last stable offset, and with it all `read_committed` consumers, forever. An unclean election that loses a
 //! marker can leave one behind, and so can a coordinator that loses its record.
 //!
-//! The partition leader aborts a transaction only if all of the following hold:
+//! `hanging_outcome.rs` decides how one ends. A transaction counts as hanging only if all of the following hold:
 //!
 //! - The transaction has been unchanged in the log for longer than the maximum transaction timeout, under one leader
 //!   and by this broker's clock.
@@ -20,7 +20,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator::transactions::TRANSACTIONS_TOPIC;
+use coordinator::transactions::{TRANSACTIONS_TOPIC, TransactionState};
 use coordinator::{Producer, partition_of};
 use metadata::config::NodeConfig;
 use protocol::codec::decode_all;
@@ -28,9 +28,11 @@ use protocol::error::ErrorCode;
 use protocol::messages::{DescribeTransactionsRequest, DescribeTransactionsResponse};
 use protocol::messages::{ListTransactionsRequest, ListTransactionsResponse};
 use protocol::time::Now;
+use protocol::wire::UnknownTags;
 use replication::PartitionKey;
 
 use super::Coordinators;
+use super::hanging_outcome::{CoordinatorState, LogEvidence, OWN_EPOCH_TAG, outcome};
 use super::runtime::EndMarker;
 use super::transactions::CoordinatorOp;
 use crate::links::Outgoing;
@@ -55,6 +57,8 @@ struct OpenTransaction {
     first_offset: i64,
     last_offset: i64,
     coordinator_epoch: i32,
+    last_timestamp: i64,
+    began_under_this_leader: bool,
 }
 
 struct Suspect {
@@ -62,6 +66,8 @@ struct Suspect {
     since_ms: i64,
     /// The number of consecutive rounds that found no coordinator for the transaction.
     rounds: u32,
+    /// The operator was told that its outcome is unknown.
+    is_reported: bool,
 }
 
 /// Leader and leader epoch of each partition of `__transaction_state`.
@@ -75,6 +81,7 @@ struct Round {
     awaited: BTreeSet<i32>,
     /// The producer id, topic and partition of each open transaction that a coordinator reported.
     known: BTreeSet<(i64, String, i32)>,
+    states: BTreeMap<i64, CoordinatorState>,
 }
 
 /// One request of a round to one broker.
@@ -185,9 +192,16 @@ impl Coordinators {
                     first_offset,
                     last_offset: entry.batches.back().map_or(-1, |batch| batch.last_offset),
                     coordinator_epoch: entry.coordinator_epoch,
+                    last_timestamp: entry.last_timestamp,
+                    began_under_this_leader: partition.leader_epoch_start().is_some_and(|start| start <= first_offset),
                 };
                 let suspect = known.remove(&(key, id)).filter(|suspect| suspect.transaction == transaction);
-                let suspect = suspect.unwrap_or(Suspect { transaction, since_ms: world.now.mono_ms, rounds: 0 });
+                let suspect = suspect.unwrap_or(Suspect {
+                    transaction,
+                    since_ms: world.now.mono_ms,
+                    rounds: 0,
+                    is_reported: false,
+                });
                 hanging.suspects.insert((key, id), suspect);
             }
         }
@@ -205,6 +219,7 @@ impl Coordinators {
             producers,
             awaited: brokers.clone(),
             known: BTreeSet::new(),
+            states: BTreeMap::new(),
         });
         tracing::info!(
             producers = filters.len(),
@@ -261,7 +276,10 @@ impl Coordinators {
         let partitions: BTreeSet<i32> = led.map(|(partition, _)| *partition).collect();
         let probe_ids = probe_ids_for(&partitions, i32::try_from(round.coordinators.len()).ok()?, &ids)?;
         let asked = ids.keys().chain(&probe_ids).map(|id| id.clone().into()).collect();
-        let request = DescribeTransactionsRequest { transactional_ids: asked, ..Default::default() };
+        let request = DescribeTransactionsRequest {
+            transactional_ids: asked,
+            unknown_tags: UnknownTags::one(OWN_EPOCH_TAG, &[]),
+        };
         let op = CoordinatorOp::Hanging(HangingQuery::Describe { round: number, broker, ids, probe_ids });
         self.ask_broker(broker, op, Outgoing::within((0, 0), request));
         Some(())
@@ -288,6 +306,16 @@ impl Coordinators {
             }
             let producer_id = ids.get(state.transactional_id.as_ref())?;
             described += 1;
+            // The id has expired or has moved on to another producer id since it was listed.
+            if state.producer_id != *producer_id || state.error_code != 0 {
+                return None;
+            }
+            let has_own_epoch = state.unknown_tags.iter().any(|field| field == (OWN_EPOCH_TAG, &[1]));
+            let (name, epoch) = (&state.transaction_state, state.producer_epoch);
+            round.states.insert(
+                *producer_id,
+                CoordinatorState { state: TransactionState::from_name(name), epoch, has_own_epoch },
+            );
             for topic in &state.topics {
                 let name = topic.topic.as_ref();
                 round.known.extend(topic.partitions.iter().map(|p| (*producer_id, name.to_owned(), *p)));
@@ -317,39 +345,66 @@ impl Coordinators {
                 continue;
             }
             let Some(topic) = world.image.topics.get(&key.0) else { continue };
+            let next_check_ms = world.now.mono_ms - limit_ms + limit_ms.min(MARGIN_MS);
             if round.known.contains(&(*id, topic.name.clone(), key.1)) {
-                // A coordinator knows the transaction, so the next check can wait.
-                (suspect.rounds, suspect.since_ms) = (0, world.now.mono_ms - limit_ms + limit_ms.min(MARGIN_MS));
+                (suspect.rounds, suspect.since_ms) = (0, next_check_ms);
                 continue;
             }
             suspect.rounds += 1;
-            if suspect.rounds >= ROUNDS {
-                found.push((topic.name.clone(), key.1, *id, suspect.transaction));
+            if suspect.rounds < ROUNDS {
+                continue;
+            }
+            let OpenTransaction { epoch, first_offset, last_timestamp, began_under_this_leader, .. } =
+                suspect.transaction;
+            let age_ms = world.now.wall_ms.saturating_sub(last_timestamp);
+            let may_have_expired = age_ms >= world.config.transactional_id_expiration_ms;
+            match outcome(
+                LogEvidence { epoch, began_under_this_leader, may_have_expired },
+                round.states.get(id).copied(),
+            ) {
+                Some(commit) => found.push((topic.name.clone(), key.1, *id, suspect.transaction, commit)),
+                None if std::mem::replace(&mut suspect.is_reported, true) => {
+                    (suspect.rounds, suspect.since_ms) = (0, next_check_ms)
+                }
+                None => tracing::error!(
+                    topic = topic.name,
+                    partition = key.1,
+                    producer = id,
+                    first_offset,
+                    "a hanging transaction blocks read_committed consumers, and stays open because it may be committed in other partitions. See docs/guarantees.md"
+                ),
             }
         }
-        for (topic, partition, id, transaction) in found {
-            self.abort((&topic, partition), id, transaction, replicas, world);
+        for (topic, partition, id, transaction, commit) in found {
+            self.end_hanging((&topic, partition), (id, transaction), commit, replicas, world);
         }
     }
 
-    // DIFFERS: the partition leader aborts an open transaction that no coordinator knows, unless
+    // DIFFERS: the partition leader ends an open transaction that no coordinator knows if its outcome is certain, unless
     // `zwirn.transaction.orphans.abort.enable` is false. In Kafka, the partition's last stable offset is stuck until an
     // operator runs `kafka-transactions find-hanging` and `abort` (KAFKA-20716, KIP-664).
-    fn abort(
+    fn end_hanging(
         &mut self,
         (topic, partition): (&str, i32),
-        id: i64,
-        transaction: OpenTransaction,
+        (id, transaction): (i64, OpenTransaction),
+        commit: bool,
         replicas: &mut Replicas,
         world: &World<'_>,
     ) {
         let end = EndMarker {
             producer: Producer { id, epoch: transaction.epoch },
-            commit: false,
+            commit,
             coordinator_epoch: transaction.coordinator_epoch.max(0),
             transaction_version: 0,
         };
         match self.end_transaction((topic, partition), &end, replicas, world) {
+            Ok(_) if commit => tracing::warn!(
+                topic,
+                partition,
+                producer = id,
+                first_offset = transaction.first_offset,
+                "the log had lost the marker of a committed transaction, and has a new one"
+            ),
             Ok(_) => tracing::warn!(
                 topic,
                 partition,
@@ -359,13 +414,9 @@ impl Coordinators {
                 "a transaction that no coordinator knows is aborted"
             ),
             // The next round tries again.
-            Err(code) => tracing::warn!(
-                topic,
-                partition,
-                producer = id,
-                error = code.name(),
-                "cannot abort a hanging transaction"
-            ),
+            Err(code) => {
+                tracing::warn!(topic, partition, producer = id, error = code.name(), "cannot end a hanging transaction")
+            }
         }
     }
 }

@@ -20,6 +20,9 @@ use crate::replicas::{ReadResults, Reader, Replicas};
 /// The maximum number of bytes that a shard replays per turn, so that a large log does not stall the node.
 const LOAD_BYTES_PER_TURN: u32 = 1 << 20;
 
+/// A shard whose ISR is too small is dropped once this many of its writes wait.
+const UNCOMMITTED_WRITES_MAX: usize = 10_000;
+
 /// An appended batch that the shard must be told about once the high watermark passes it.
 enum Appended {
     Ticket(Ticket),
@@ -511,7 +514,13 @@ impl<S: Shard, W> Runtime<S, W> {
     ) -> bool {
         let Some(slot) = self.shards.get_mut(&partition) else { return false };
         let Some(replica) = replicas.get_mut(slot.key) else { return false };
-        match replica.append_as_leader(&batch, origin, true, now) {
+        // DIFFERS: below `min.insync.replicas`, Kafka's coordinator fails every write and rolls its state back. Here a change of
+        // a group's members waits in the log for the ISR, and only commits and transactional requests fail at once.
+        if replica.is_under_min_isr() && slot.shard.withdraw(ticket, now) {
+            self.touched.insert(partition);
+            return true;
+        }
+        match replica.append_as_leader(&batch, origin, slot.writes.len() >= UNCOMMITTED_WRITES_MAX, now) {
             Ok(info) => {
                 replicas.touch(slot.key);
                 slot.writes.push_back((info.last_offset + 1, Appended::Ticket(ticket)));

@@ -149,10 +149,18 @@ impl Coordinators {
             self.outcomes.push(super::Outcome::Event(super::conditions::to_event(event)));
         }
         self.answer_transactions();
+        let mut needs_ids = false;
         for (partition, shard) in self.transactions.runtime.take_driven() {
+            if shard.needs_id_for_timeout() {
+                self.producer_ids.take().into_iter().for_each(|id| shard.supply_id(id));
+                needs_ids = true;
+            }
             for markers in shard.take_markers() {
                 self.markers.add(partition, markers);
             }
+        }
+        if needs_ids {
+            self.poll_producer_ids(world);
         }
         self.retry_verifications(world);
         self.poll_hanging_transactions(replicas, world);

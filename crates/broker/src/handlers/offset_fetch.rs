@@ -131,9 +131,12 @@ fn fetch_topic(
     let Ok(shard) = coordinators.group_shard(group, &call.world) else {
         return (true, failed_topic(asked, ErrorCode::NotCoordinator));
     };
+    // DIFFERS: Kafka compares the topic's id only if the request has one. A group whose coordinator has missed the deletion of a
+    // topic then skips the first records of a new topic with that name.
+    let topic_id = call.world.image.topic_ids.get(&name).copied().unwrap_or_default();
     let of_topic = |p: &i32| match require_stable && shard.is_unstable(group, &name, *p) {
         true => unstable(*p),
-        false => found(*p, shard.offset(group, &name, *p).filter(|offset| offset.is_of(asked.topic_id))),
+        false => found(*p, shard.offset(group, &name, *p).filter(|offset| offset.is_of(topic_id))),
     };
     let partitions = asked.partition_indexes.iter().map(of_topic).collect();
     let topic = OffsetFetchResponseTopics {
@@ -164,7 +167,7 @@ fn fetch_all(
     for (name, topic_id, part) in offsets {
         let id = call.world.image.topic_ids.get(&name).copied();
         let is_of = |id: Uuid| topic_id.is_zero() || topic_id == id;
-        if version >= OffsetFetchRequestTopics::TOPIC_ID_SINCE && !id.is_some_and(is_of) {
+        if !id.map_or(version < OffsetFetchRequestTopics::TOPIC_ID_SINCE, is_of) {
             continue;
         }
         if let Some((_, topic)) = topics.last_mut().filter(|(known, _)| *known == name) {

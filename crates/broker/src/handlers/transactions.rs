@@ -17,11 +17,12 @@ use security::acl::{Operation, ResourceType};
 
 use super::{Call, Handled};
 use crate::authorization::NOT_AUTHORIZED;
-use crate::coordinators::{Coordinators, Waiting};
+use crate::coordinators::{Coordinators, OWN_EPOCH_TAG, Waiting};
 use crate::gateway::{Gateway, Reply};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::INTERNAL_TOPICS;
+use protocol::wire::UnknownTags;
 
 /// Tools print this message.
 const NO_SUCH_TOPIC: &str = "This server does not host this topic-partition.";
@@ -247,6 +248,10 @@ pub(crate) fn describe_transactions(call: &Call<'_>, body: &[u8], coordinators: 
         }
         let mut described = match coordinators.transaction_shard(id, &world) {
             _ if id.is_empty() => refused(ErrorCode::InvalidRequest),
+            Ok(shard) if request.unknown_tags.iter().any(|(tag, _)| tag == OWN_EPOCH_TAG) => {
+                let unknown_tags = UnknownTags::one(OWN_EPOCH_TAG, &[u8::from(shard.has_epoch_per_transaction(id))]);
+                describe_transactions_response::TransactionState { unknown_tags, ..shard.describe(id) }
+            }
             Ok(shard) => shard.describe(id),
             Err(code) => refused(code),
         };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use metadata::config::NodeConfig;
 use protocol::api::ApiKey;
+use protocol::codec::encode_all;
 use protocol::error::ErrorCode;
 use protocol::header::decode_response;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -513,4 +514,106 @@ fn a_transaction_that_no_coordinator_knows_is_aborted_and_one_that_is_known_is_n
     assert_eq!(cluster.write("x", &mut next, topic, "e"), ErrorCode::None);
     assert_eq!(cluster.end("x", &mut next, true), ErrorCode::None);
     cluster.run_until_committed(topic, &["a", "b", "d", "e"]);
+}
+
+#[test]
+fn a_committed_transaction_whose_marker_is_lost_is_committed_again() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 3);
+    cluster.run(100);
+    let mut p = cluster.init("x", 5_000);
+    assert_eq!(cluster.write("x", &mut p, topic, "a"), ErrorCode::None);
+    assert_eq!(cluster.end("x", &mut p, true), ErrorCode::None);
+    cluster.run_until_committed(topic, &["a"]);
+    cluster.restart_with(SHORT, |disk| {
+        let path = Path::new("/data/t-0/00000000000000000000.log");
+        let log = disk.read(path).expect("it exists");
+        disk.put(path, Batches::new(&log).next().expect("the record").expect("a batch").bytes);
+    });
+    cluster.run(2_000);
+    assert_eq!(cluster.committed(topic), [""; 0]);
+    cluster.run(60_000);
+    assert_eq!(cluster.committed(topic), ["a"]);
+}
+
+#[test]
+fn a_transaction_in_the_last_epoch_times_out_under_a_new_coordinator() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 3);
+    cluster.run(100);
+    let id = cluster.init("x", 5_000).id;
+    let key = TransactionLogKey { transactional_id: "x".into() };
+    let value = TransactionLogValue {
+        producer_id: id,
+        producer_epoch: i16::MAX - 1,
+        transaction_timeout_ms: 5_000,
+        ..Default::default()
+    };
+    let versioned = |bytes: Result<Vec<u8>, _>| [vec![0, 0], bytes.expect("encodes")].concat();
+    let mut record = BatchBuilder::new(BatchSpec { base_offset: 1, partition_leader_epoch: 0, ..Default::default() });
+    record.append(0, Some(&versioned(encode_all(&key, 0))), Some(&versioned(encode_all(&value, 0))), &[]);
+    let record = record.build();
+    cluster.restart_with("", |disk| {
+        let path = format!("/data/__transaction_state-{}/00000000000000000000.log", coordinator::partition_of("x", 3));
+        disk.put(&path, &[disk.read(Path::new(&path)).expect("it exists"), record.clone()].concat());
+    });
+    assert_eq!(cluster.write("x", &mut Producer { id, epoch: i16::MAX - 1, sequence: 0 }, topic, "a"), ErrorCode::None);
+    cluster.restart_with("", |_| {});
+    cluster.produce_somewhere((topic, 0), "b");
+    cluster.run(40_000);
+    assert_eq!(cluster.committed(topic), ["b"]);
+}
+
+#[test]
+fn a_coordinator_below_min_insync_replicas_refuses_commits_and_answers_reads() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let offsets = cluster.create_topic_with(1, "__consumer_offsets", 1, 3, &[("min.insync.replicas", "3")]);
+    cluster.create_topic(1, "t", 1, 3);
+    let commit = |cluster: &mut Cluster, committed_offset| {
+        let partition = offset_commit_request::OffsetCommitRequestPartition { committed_offset, ..Default::default() };
+        let topic = offset_commit_request::OffsetCommitRequestTopic {
+            name: "t".into(),
+            partitions: vec![partition],
+            ..Default::default()
+        };
+        let request = OffsetCommitRequest { group_id: "g".into(), topics: vec![topic], ..Default::default() };
+        let bytes = cluster.ask(cluster.leader(offsets), ApiKey::OffsetCommit, 9, &request);
+        let (_, response) = decode_response::<OffsetCommitRequest<'_>>(&bytes, 9).expect("decodes");
+        ErrorCode::from_i16(response.topics[0].partitions[0].error_code)
+    };
+    cluster.run(1_000);
+    assert_eq!(commit(&mut cluster, 10), ErrorCode::None);
+    let follower = cluster.partition(offsets, 0).replicas[1];
+    cluster.kill(follower);
+    // The first commit stays in the log, above the high watermark.
+    assert_eq!([20, 30].map(|offset| commit(&mut cluster, offset)), [ErrorCode::CoordinatorNotAvailable; 2]);
+    assert_eq!(cluster.stable_offset(), Ok(10));
+    cluster.start(follower);
+    cluster.run(5_000);
+    assert_eq!((cluster.stable_offset(), commit(&mut cluster, 40)), (Ok(20), ErrorCode::None));
+}
+
+#[test]
+fn the_offsets_of_a_deleted_topic_do_not_apply_to_a_new_one() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let offsets = cluster.create_topic(1, "__consumer_offsets", 1, 1);
+    cluster.create_topic(1, "t", 1, 3);
+    let mut producer = cluster.init("x", 60_000);
+    cluster.commit_offset("x", &producer, 100);
+    assert_eq!(cluster.end("x", &mut producer, true), ErrorCode::None);
+    cluster.run(1_000);
+    assert_eq!(cluster.stable_offset(), Ok(100));
+    let coordinator = cluster.leader(offsets);
+    cluster.kill(coordinator);
+    cluster.run(5_000);
+    let other = cluster.ids()[0];
+    cluster.delete_topic(other, "t");
+    cluster.create_topic(other, "t", 1, 1);
+    cluster.start(coordinator);
+    cluster.run(5_000);
+    assert_eq!(cluster.stable_offset(), Ok(-1));
 }

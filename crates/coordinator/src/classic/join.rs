@@ -55,7 +55,7 @@ impl ClassicGroup {
     /// Creates the group for its first member. Like Kafka, it writes a record now instead of at the first generation.
     pub fn create(id: &str, cx: &mut Context, now: Now) -> Self {
         let group = Self::new(id, now);
-        cx.write(vec![group.record()], OnCommit::Nothing);
+        cx.write_group(id, vec![group.record()]);
         group
     }
 
@@ -232,7 +232,10 @@ impl ClassicGroup {
                 response.members = Vec::new();
             }
         }
-        cx.write(vec![self.record()], OnCommit::Respond(join.token, Response::Join(response)));
+        cx.write(
+            vec![self.record()],
+            OnCommit::Group { group: self.id.clone(), response: Some((join.token, Response::Join(response))) },
+        );
     }
 
     /// Starts a rebalance unless one is running, and completes the join phase if all members have already joined.
@@ -337,7 +340,7 @@ impl ClassicGroup {
             self.set_state(GroupState::Empty, now);
             self.join_end_ms = i64::MAX;
             tracing::info!(group = self.id, generation = self.generation, "group is empty");
-            return cx.write(vec![self.record()], OnCommit::Nothing);
+            return cx.write_group(&self.id, vec![self.record()]);
         }
         self.protocol = self.select_protocol();
         self.update_consumed_topics();

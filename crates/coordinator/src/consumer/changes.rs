@@ -10,7 +10,7 @@ use protocol::messages::consumer_group_target_assignment_member_value::TopicPart
 use protocol::messages::*;
 
 use super::group::{ConsumerGroup, CurrentAssignment, MemberInfo, OwnedPartitions, Partitions, ResolvedRegex};
-use crate::context::{Context, OnCommit};
+use crate::context::Context;
 use crate::records::{Record, record};
 
 /// A value of `None` is a tombstone.
@@ -48,7 +48,7 @@ impl Changes {
     /// Writes the records, if there are any.
     pub fn write(self, cx: &mut Context) {
         if !self.records.is_empty() {
-            cx.write(self.records, OnCommit::Nothing);
+            cx.write_group(&self.group_id, self.records);
         }
     }
 

@@ -77,7 +77,7 @@ impl ConsumerGroup {
             self.set_timer(at_ms, cx);
             None
         };
-        cx.respond_when_committed(token, Response::Join(response));
+        cx.respond_when_committed(&request.group_id, token, Response::Join(response));
         Ok(downgraded)
     }
 
@@ -132,7 +132,7 @@ impl ConsumerGroup {
             assignment: assignment_bytes(&assigned, version, cluster).into(),
             ..Default::default()
         };
-        cx.respond_when_committed(token, Response::Sync(response));
+        cx.respond_when_committed(&request.group_id, token, Response::Sync(response));
         Ok(())
     }
 

@@ -19,7 +19,7 @@ use super::heartbeat::{Refusal, refuse};
 use crate::classic::{ClassicGroup, GroupState, Member};
 use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
-use crate::context::{Context, OnCommit};
+use crate::context::Context;
 use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version, read_subscription};
 use crate::kind::GroupKind;
 
@@ -117,7 +117,7 @@ impl ConsumerGroup {
         let mut classic = self.to_classic_group(leaving, cluster, now);
         records.push(classic.record());
         tracing::info!(group = self.id, members = classic.members.len(), "consumer group becomes a classic group");
-        cx.write(records, OnCommit::Nothing);
+        cx.write_group(&self.id, records);
         classic.set_timer(classic.next_deadline(), cx);
         classic
     }

@@ -121,7 +121,7 @@ impl OffsetStore {
 
     pub fn time_out_commits(&mut self, cx: &mut Context, now: Now) {
         while let Some((_, ticket)) = self.timeouts.pop_front_if(|(due_ms, _)| *due_ms <= now.mono_ms) {
-            time_out(ticket, cx);
+            fail_commit(ticket, cx);
         }
     }
 }
@@ -161,9 +161,9 @@ pub(super) fn validate_committer(
     }
 }
 
-/// Fails a commit whose replication takes too long. The client finds the coordinator again and retries. The offsets
-/// that were written still take effect once they are replicated.
-fn time_out(ticket: Ticket, cx: &mut Context) {
+/// Fails a commit that is not replicated in time. The client finds the coordinator again and retries. Offsets that were
+/// written still take effect once they are replicated.
+pub(crate) fn fail_commit(ticket: Ticket, cx: &mut Context) {
     let waiting = match cx.uncommitted_write(ticket) {
         Some(OnCommit::Offsets { response, .. } | OnCommit::PendingOffsets { response, .. }) => response.take(),
         _ => None,

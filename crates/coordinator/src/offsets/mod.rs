@@ -11,6 +11,7 @@ mod transactional;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub use self::commit::OffsetTopic;
+pub(crate) use self::commit::fail_commit;
 pub use self::committed::CommittedOffset;
 use self::committed::Offsets;
 pub(crate) use self::committed::{OffsetChange, TopicPartition, parse_record};

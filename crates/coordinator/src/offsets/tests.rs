@@ -189,25 +189,10 @@ fn offsets_that_the_log_refuses_leave_no_trace() {
 }
 
 #[test]
-fn a_response_that_waits_behind_a_refused_write_is_still_sent() {
-    let is_answered = |shard: &mut GroupShard| {
-        shard.check();
-        shard.take_outputs().contains(&Output::Respond(Token(9), Response::Deleted(ErrorCode::GroupIdNotFound)))
-    };
-    for has_earlier_write in [false, true] {
-        let mut shard = shard();
-        let earlier = shard.next_ticket();
-        if has_earlier_write {
-            without_transaction(&mut shard, 5);
-        }
-        let refused = shard.next_ticket();
-        in_transaction(&mut shard, 1, 10);
-        shard.delete("other", &crate::tests::TestCluster::default(), Token(9));
-        shard.on_refused(refused, ErrorCode::InvalidTxnState);
-        if has_earlier_write {
-            assert!(!is_answered(&mut shard), "the earlier write is not committed yet");
-            shard.on_committed(earlier, NOW);
-        }
-        assert!(is_answered(&mut shard));
-    }
+fn a_response_does_not_wait_for_uncommitted_offsets() {
+    let mut shard = shard();
+    without_transaction(&mut shard, 5);
+    in_transaction(&mut shard, 1, 10);
+    shard.delete("other", &crate::tests::TestCluster::default(), Token(9));
+    assert!(shard.take_outputs().contains(&Output::Respond(Token(9), Response::Deleted(ErrorCode::GroupIdNotFound))));
 }

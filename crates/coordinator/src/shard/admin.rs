@@ -102,6 +102,6 @@ impl GroupShard {
                 return write_deletion(id, group, &self.offsets, response, &mut self.cx);
             }
         };
-        self.cx.respond_when_committed(token, Response::Deleted(code));
+        self.cx.respond_when_committed(id, token, Response::Deleted(code));
     }
 }

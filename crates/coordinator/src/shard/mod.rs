@@ -76,8 +76,7 @@ impl GroupShard {
     /// Runs the action of a committed write and returns the response that waited for it.
     fn apply(&mut self, action: OnCommit, ticket: Ticket, now: Now) -> Option<(Token, Response)> {
         match action {
-            OnCommit::Nothing => None,
-            OnCommit::Respond(token, response) => Some((token, response)),
+            OnCommit::Group { response, .. } => response,
             OnCommit::Assign { group, generation, assignments } => {
                 if let Some(Group::Classic(group)) = self.groups.get_mut(&group) {
                     group.on_assignments_committed(generation, assignments, &mut self.cx, now);
@@ -171,7 +170,21 @@ impl Shard for GroupShard {
         if let Some(action) = self.cx.take_write(ticket) {
             self.offsets.on_refused(ticket, action, code, &mut self.cx);
         }
-        self.cx.requeue_deferred(ticket);
+    }
+
+    fn withdraw(&mut self, ticket: Ticket, _now: Now) -> bool {
+        let is_commit = matches!(
+            self.cx.uncommitted_write(ticket),
+            Some(
+                OnCommit::PendingOffsets { .. }
+                    | OnCommit::Offsets { response: Some((_, Response::OffsetCommit(_))), .. }
+            )
+        );
+        if is_commit {
+            crate::offsets::fail_commit(ticket, &mut self.cx);
+            self.on_refused(ticket, ErrorCode::CoordinatorNotAvailable);
+        }
+        is_commit
     }
 
     fn take_outputs(&mut self) -> Vec<Output<Response>> {

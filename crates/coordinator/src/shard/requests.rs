@@ -10,7 +10,7 @@ use super::GroupShard;
 use crate::classic::{self, ClassicGroup, JoinError, LeavingMember};
 use crate::cluster::ClusterView;
 use crate::consumer::{self, ConsumerGroup, Refusal, refuse};
-use crate::context::{Context, OnCommit, Response};
+use crate::context::{Context, Response};
 use crate::events::ClientInfo;
 use crate::group::Group;
 use crate::kind::GroupKind;
@@ -53,7 +53,7 @@ impl GroupShard {
         let refuse = |code: ErrorCode| (code, request.member_id.clone().into_owned());
         // An empty consumer group or streams group is deleted to free its id. Its offsets remain.
         if let Some(empty @ (Group::Consumer(_) | Group::Streams(_))) = self.groups.get(id) {
-            self.cx.write(empty.tombstones(), OnCommit::Nothing);
+            self.cx.write_group(id, empty.tombstones());
             self.groups.remove(id);
         }
         classic::validate_join(request, &self.cx.config).map_err(refuse)?;
@@ -106,7 +106,7 @@ impl GroupShard {
             Some(Group::Consumer(group)) => {
                 let (codes, downgraded) = group.classic_leave(&leaving, cluster, &mut self.cx, now);
                 self.store_downgraded(downgraded);
-                self.cx.respond_when_committed(token, response(codes));
+                self.cx.respond_when_committed(&request.group_id, token, response(codes));
             }
             _ => self.cx.respond(token, response(vec![ErrorCode::UnknownMemberId; leaving.len()])),
         }
@@ -128,7 +128,7 @@ impl GroupShard {
             error_message: (!message.is_empty()).then(|| message.into()),
             ..Default::default()
         });
-        self.cx.respond_when_committed(token, Response::ConsumerHeartbeat(response));
+        self.cx.respond_when_committed(&request.group_id, token, Response::ConsumerHeartbeat(response));
     }
 
     fn route_consumer_heartbeat(

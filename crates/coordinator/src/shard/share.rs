@@ -9,7 +9,7 @@ use protocol::wire::Uuid;
 use super::GroupShard;
 use crate::cluster::ClusterView;
 use crate::consumer::{Refusal, refuse};
-use crate::context::{Context, OnCommit, Response};
+use crate::context::{Context, Response};
 use crate::events::ClientInfo;
 use crate::group::Group;
 use crate::kind::GroupKind;
@@ -59,7 +59,7 @@ impl GroupShard {
             let response = ShareGroupHeartbeatResponse { error_code, error_message, ..Default::default() };
             ShareHeartbeat { response, ..ShareHeartbeat::default() }
         });
-        self.cx.respond_when_committed(token, Response::ShareHeartbeat(Box::new(heartbeat)));
+        self.cx.respond_when_committed(id, token, Response::ShareHeartbeat(Box::new(heartbeat)));
     }
 
     /// Handles one group of ShareGroupDescribe. An error is the message for GROUP_ID_NOT_FOUND.
@@ -151,12 +151,12 @@ impl GroupShard {
             Progress::Respond(response) => response,
             Progress::DeleteGroup => {
                 let tombstones = self.groups.remove(id).expect("the group asked for its deletion").tombstones();
-                self.cx.write(tombstones, OnCommit::Nothing);
+                self.cx.write_group(id, tombstones);
                 Response::Deleted(ErrorCode::None)
             }
         };
         if let Some(token) = token {
-            self.cx.respond_when_committed(token, response);
+            self.cx.respond_when_committed(id, token, response);
         }
     }
 

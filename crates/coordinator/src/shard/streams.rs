@@ -30,14 +30,14 @@ impl GroupShard {
         let result = streams::validate_heartbeat(heartbeat.request, heartbeat.size)
             .and_then(|()| self.route_streams_heartbeat(&mut heartbeat, cluster, &mut records, now));
         if result.is_ok() && !records.is_empty() {
-            self.cx.write(records, OnCommit::Nothing);
+            self.cx.write_group(&request.group_id, records);
         }
         let response = result.unwrap_or_else(|Refusal(code, message)| StreamsGroupHeartbeatResponse {
             error_code: code.into(),
             error_message: (!message.is_empty()).then(|| streams::bounded(message).into()),
             ..Default::default()
         });
-        self.cx.respond_when_committed(token, Response::StreamsHeartbeat(Box::new(response)));
+        self.cx.respond_when_committed(&request.group_id, token, Response::StreamsHeartbeat(Box::new(response)));
         request.member_epoch >= 0 && self.streams_epoch(&request.group_id) != epoch_before
     }
 

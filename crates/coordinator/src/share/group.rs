@@ -9,7 +9,7 @@ use super::assignor::SIMPLE;
 use super::records::Change;
 use crate::cluster::ClusterView;
 use crate::consumer::Partitions;
-use crate::context::{Context, OnCommit};
+use crate::context::Context;
 use crate::events::ClientInfo;
 use crate::kind::GroupKind;
 use crate::records::Record;
@@ -165,7 +165,7 @@ impl ShareGroup {
     /// Writes the records of one request as one batch.
     pub(super) fn write(&mut self, cx: &mut Context) {
         if !self.unwritten.is_empty() {
-            cx.write(std::mem::take(&mut self.unwritten), OnCommit::Nothing);
+            cx.write_group(&self.id, std::mem::take(&mut self.unwritten));
         }
     }
 

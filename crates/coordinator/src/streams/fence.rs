@@ -11,7 +11,7 @@ use super::heartbeat::StreamsHeartbeat;
 use super::tasks::Tasks;
 use crate::cluster::ClusterView;
 use crate::consumer::Refusal;
-use crate::context::{Context, OnCommit};
+use crate::context::Context;
 use crate::events::{ClientInfo, ShardEvent};
 use crate::records::Record;
 
@@ -85,7 +85,7 @@ impl StreamsGroup {
             self.maybe_assign(&cluster.streams_settings(&self.id), &mut records, now);
         }
         if !records.is_empty() {
-            cx.write(records, OnCommit::Nothing);
+            cx.write_group(&self.id, records);
         }
         self.set_timer(self.next_deadline(), cx);
     }

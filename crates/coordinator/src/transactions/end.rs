@@ -165,6 +165,7 @@ impl TransactionShard {
             !e.is_changing && timeout_ms != i32::MAX && start_ms.saturating_add(i64::from(timeout_ms)) < now.wall_ms
         };
         let late = self.ongoing.iter().filter(|id| self.entries.get(*id).is_some_and(is_late));
+        self.has_unaborted = false;
         for id in late.cloned().collect::<Vec<_>>() {
             match self.fence_and_abort(&id, now) {
                 Ok(()) => {
@@ -172,11 +173,7 @@ impl TransactionShard {
                     self.report_revocation(&id, true, now);
                 }
                 // No spare producer id is available. The next check tries again.
-                Err(error) => tracing::debug!(
-                    transactional_id = id,
-                    error = error.name(),
-                    "timed-out transaction cannot be aborted yet"
-                ),
+                Err(_) => self.has_unaborted = true,
             }
         }
     }

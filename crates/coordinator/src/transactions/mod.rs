@@ -134,6 +134,8 @@ pub struct TransactionShard {
     held_due: VecDeque<(i64, String)>,
     /// An unused producer id for the next request that needs one.
     spare_id: Option<i64>,
+    /// The last check for timeouts has lacked a producer id.
+    has_unaborted: bool,
     outputs: Vec<Output<TransactionResponse>>,
     markers: Vec<Markers>,
     events: Vec<ShardEvent>,
@@ -155,6 +157,7 @@ impl TransactionShard {
             ongoing: BTreeSet::new(),
             held_due: VecDeque::new(),
             spare_id: None,
+            has_unaborted: false,
             outputs: Vec::new(),
             markers: Vec::new(),
             events: Vec::new(),
@@ -177,6 +180,11 @@ impl TransactionShard {
     /// [`TransactionShard::end`].
     pub fn wants_id(&self) -> bool {
         self.spare_id.is_none()
+    }
+
+    /// Whether a transaction has timed out in the last epoch of its producer id, and waits for a new id.
+    pub fn needs_id_for_timeout(&self) -> bool {
+        self.wants_id() && self.has_unaborted
     }
 
     pub fn supply_id(&mut self, id: i64) {
@@ -341,6 +349,34 @@ impl Shard for TransactionShard {
     fn on_transaction_end(&mut self, _producer_id: i64, _commit: bool, _before: Ticket) {}
 
     fn on_refused(&mut self, _ticket: Ticket, _code: ErrorCode) {}
+
+    /// A write that no request waits for cannot be repeated by a client, so it stays.
+    fn withdraw(&mut self, ticket: Ticket, now: Now) -> bool {
+        let Some(OnCommit::Transition { id, answers, .. }) = self.writes.get_mut(&ticket) else { return false };
+        let (id, answers) = (id.clone(), std::mem::take(answers));
+        if answers.is_empty() {
+            return false;
+        }
+        self.writes.remove(&ticket);
+        let code = ErrorCode::CoordinatorNotAvailable;
+        for (token, answer) in answers {
+            self.respond(
+                token,
+                match answer {
+                    TransactionResponse::Init(_) => TransactionResponse::Init(Err(code)),
+                    TransactionResponse::Added(_) => TransactionResponse::Added(code),
+                    TransactionResponse::Ended(_) => TransactionResponse::Ended(Err(code)),
+                },
+            );
+        }
+        self.entries.entry(id.clone()).and_modify(|entry| entry.is_changing = false);
+        self.release_held(&id, now);
+        // A new id has no record yet.
+        if self.entries.get(&id).is_some_and(|entry| entry.current.epoch < 0) {
+            self.entries.remove(&id);
+        }
+        true
+    }
 
     /// Completes the transactions that an earlier coordinator prepared.
     fn on_loaded(&mut self, (): &(), now: Now) {

@@ -45,6 +45,11 @@ impl TransactionShard {
         described
     }
 
+    /// Whether the id's last transaction uses transaction version 2.
+    pub fn has_epoch_per_transaction(&self, id: &str) -> bool {
+        self.entries.get(id).is_some_and(|entry| entry.current.has_epoch_per_transaction())
+    }
+
     /// Returns the transactional id, producer id, start time and timeout of each open transaction.
     pub fn open_transactions(&self) -> impl Iterator<Item = (&str, i64, i64, i32)> {
         let open = self.ongoing.iter().filter_map(|id| Some((id.as_str(), &self.entries.get(id)?.current)));
