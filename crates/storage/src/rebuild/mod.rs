@@ -74,6 +74,11 @@ impl Log {
         let is_compacted = scope.is_compacted || self.is_compacted();
         let span = if is_compacted { spans.last() } else { spans.get(scope.turn % spans.len().max(1)) };
         let mut offsets = span.expect("there is one").clone();
+        if is_compacted {
+            // Any gap may have had the tombstone or marker of a record that the source supplies.
+            self.dense_from = self.dense_from.min(self.next_offset);
+            offsets.end = offsets.end.max(self.dense_from);
+        }
         if offsets.end > self.active().base_offset {
             self.roll(self.next_offset, now)?;
             offsets.end = self.next_offset;
@@ -169,7 +174,8 @@ impl Log {
     pub fn is_rebuilt_by(&self, rebuild: &Rebuild) -> bool {
         let is_there =
             |old: &OldSegment| self.segments.contains_key(&old.offsets.start) || old.offsets.end <= self.log_start;
-        Arc::ptr_eq(&rebuild.generation, self.generation()) && rebuild.old.segments.iter().all(is_there)
+        let has_all_gaps = !rebuild.is_compacted || self.dense_from <= rebuild.offsets.end;
+        Arc::ptr_eq(&rebuild.generation, self.generation()) && has_all_gaps && rebuild.old.segments.iter().all(is_there)
     }
 
     /// See [`RebuildStep::MoreDamage`].

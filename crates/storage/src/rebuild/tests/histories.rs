@@ -208,7 +208,8 @@ impl Replica {
 
     /// The records that a `read_committed` consumer gets. Each transactional batch follows its producer's next marker.
     pub(super) fn committed(&mut self) -> Records {
-        let (mut committed, mut open, mut offset) = (Records::new(), BTreeMap::<i64, Records>::new(), 0);
+        let (mut committed, mut open, mut offset) =
+            (Records::new(), BTreeMap::<i64, Records>::new(), self.log.log_start_offset());
         while offset < self.log.end_offset() {
             for batch in Batches::new(&self.bytes_from(offset)).flatten() {
                 let (header, id) = (batch.header, batch.header.producer_id);

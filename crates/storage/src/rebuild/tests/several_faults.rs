@@ -75,6 +75,13 @@ impl Cluster {
         // One replica drops all tombstones and markers that it can.
         let end_ms = history.now().mono_ms;
         (0..4).for_each(|pass| history.replicas[0].compact_all(at(end_ms + pass * 2 * RETENTION_MS)));
+        // A new replica copies its gaps, also into the active segment.
+        if history.rng.bool() {
+            let mut copy = Replica::new(true);
+            copy.log.config.segment_bytes = 900;
+            copy.follow(&mut history.replicas[0]);
+            history.replicas[0] = copy;
+        }
         history.rng.shuffle(&mut history.replicas);
         Cluster { history, lagging, outcome: Outcome::default() }
     }
