@@ -88,6 +88,13 @@ groups:
           summary: "{{ $labels.instance }} has found offsets that no replica has"
           action: zwirn why names the partition and the offsets. See docs/repair.md.
 
+      - alert: KafkaRecordsInDoubt
+        expr: zwirn_repair_ranges_in_doubt_total > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} may hold deleted keys or aborted records again"
+          action: zwirn why names the partition and the offsets. See docs/repair.md.
+
       - alert: KafkaReplicasDiffer
         expr: zwirn_scrub_divergent_partitions > 0
         labels: {severity: critical}

@@ -21,6 +21,8 @@ tests:
         values: 0x10 1x10
       - series: zwirn_repair_ranges_lost_total{instance="a"}
         values: 0x10 1x10
+      - series: zwirn_repair_ranges_in_doubt_total{instance="a"}
+        values: 0x10 1x10
       - series: zwirn_scrub_divergent_partitions{instance="a"}
         values: 0x10 1x10
       - series: zwirn_scrub_read_errors_total{instance="a"}
@@ -47,6 +49,7 @@ tests:
           - {labels: '{alertname="KafkaCertificateEnds"}', value: 1}
           - {labels: '{alertname="KafkaDamageNotRepaired"}', value: 1}
           - {labels: '{alertname="KafkaRecordsLost"}', value: 1}
+          - {labels: '{alertname="KafkaRecordsInDoubt"}', value: 1}
           - {labels: '{alertname="KafkaReplicasDiffer"}', value: 1}
           - {labels: '{alertname="KafkaSegmentUnreadable"}', value: 1}
           - {labels: '{alertname="KafkaRecordsQuarantined"}', value: 1}

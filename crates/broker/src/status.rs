@@ -192,6 +192,7 @@ pub struct ScrubStatus {
     pub ranges_repaired: u64,
     /// Ranges of offsets that a rebuild has found on no replica.
     pub ranges_lost: u64,
+    pub ranges_in_doubt: u64,
     /// Ranges that wait for a repair.
     pub damaged_ranges: usize,
     /// Finished comparisons of a partition's replicas.

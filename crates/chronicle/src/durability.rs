@@ -15,6 +15,7 @@ impl EventKind {
             | EventKind::RangeRepaired { topic, partition, .. }
             | EventKind::RangeUnrepaired { topic, partition, .. }
             | EventKind::RecordsLost { topic, partition, .. }
+            | EventKind::RecordsInDoubt { topic, partition, .. }
             | EventKind::SegmentUnreadable { topic, partition, .. }
             | EventKind::ReplicasDiffer { topic, partition, .. }
             | EventKind::ReplicaDamaged { topic, partition, .. }

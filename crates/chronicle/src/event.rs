@@ -337,6 +337,8 @@ events! {
     SegmentUnreadable = 53 { topic: String, partition: i32, file: String, error: String }
     /// A rebuild has asked all replicas for these offsets, and none has them.
     RecordsLost = 59 { topic: String, partition: i32, first_offset: i64, last_offset: i64 }
+    /// A rebuild has combined damaged copies of a compacted log, which do not decide the records at these offsets.
+    RecordsInDoubt = 161 { topic: String, partition: i32, first_offset: i64, last_offset: i64 }
 
     /// The controller began to recreate the replicas of a broker that is gone.
     ReplacementStarted = 60 { broker: i32, gone_ms: i64, replicas: i64 }

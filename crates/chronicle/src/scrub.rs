@@ -24,6 +24,13 @@ pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> 
             ". Those records are lost unless compaction had removed them, and readers skip them. See docs/repair.md."
                 .to_owned(),
         ),
+        EventKind::RecordsInDoubt { first_offset, last_offset, .. } => (
+            format!(
+                "broker {node} may hold deleted keys or aborted records again at {} of ",
+                extent(*first_offset, *last_offset, 0)
+            ),
+            ", because no replica was complete when it rebuilt its log. See docs/repair.md.".to_owned(),
+        ),
         EventKind::SegmentUnreadable { file, error, .. } => (
             format!("broker {node} cannot verify its replica of "),
             format!(": reading {} failed with {}. Check the disk.", sanitize(file), sanitize(error)),

@@ -440,15 +440,24 @@ impl Replicas {
     }
 
     fn report_doubts(&mut self, key: PartitionKey, topic: &str, work: &Rebuild) {
-        let Some(offsets) = work.doubtful_offsets() else { return };
+        let repair = self.repairs.get(key);
+        let Some(offsets) = work.doubtful_offsets().filter(|offsets| offsets.end > repair.deleted_end) else { return };
+        let (partition, first_offset, last_offset) = (key.1, offsets.start.max(repair.deleted_end), offsets.end - 1);
         tracing::warn!(
             topic,
-            partition = key.1,
-            first_offset = offsets.start,
-            last_offset = offsets.end - 1,
+            partition,
+            first_offset,
+            last_offset,
             "no replica of the compacted log was complete, so these offsets may hold deleted keys or aborted records again. See docs/repair.md"
         );
-        self.repairs.get(key).is_imperfect = true;
+        repair.is_imperfect = true;
+        self.scrub.status.ranges_in_doubt += 1;
+        self.outcomes.push(Outcome::Event(EventKind::RecordsInDoubt {
+            topic: topic.to_owned(),
+            partition,
+            first_offset,
+            last_offset,
+        }));
     }
 
     /// The log has no damage left, or is gone.

@@ -136,6 +136,8 @@ fn scrub(page: &mut Page, scrub: &ScrubStatus) {
     page.counter("zwirn_scrub_ranges_repaired_total", help, scrub.ranges_repaired);
     let help = "Ranges of offsets that a rebuild has found on no replica.";
     page.counter("zwirn_repair_ranges_lost_total", help, scrub.ranges_lost);
+    let help = "Ranges of offsets in which a rebuild may have kept deleted keys or aborted records.";
+    page.counter("zwirn_repair_ranges_in_doubt_total", help, scrub.ranges_in_doubt);
     page.gauge("zwirn_scrub_damaged_ranges", "Damaged ranges that wait for a repair.", scrub.damaged_ranges);
     page.counter("zwirn_scrub_comparisons_total", "Finished comparisons of a partition's replicas.", scrub.comparisons);
     let help = "Partitions whose replicas had different committed records in this broker's last comparison.";

@@ -191,6 +191,9 @@ impl Log {
         // After such a failure the files no longer match this value.
         let failed = |error| io::Error::new(io::ErrorKind::InvalidData, format!("a rebuild did not finish: {error}"));
         let is_changed = self.replace_rebuilt_segments(rebuild, now).map_err(|error| self.failed(failed(error)))?;
+        if rebuild.is_compacted && is_changed {
+            self.watch_end_after_rebuild();
+        }
         if !rebuild.is_giving_up() && !rebuild.lost.is_empty() {
             // The snapshot at this roll keeps what the producer state knows about the lost batches.
             self.roll(self.next_offset, now)?;
