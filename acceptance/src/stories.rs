@@ -12,6 +12,7 @@ mod by_hand;
 mod compaction;
 mod consumer_groups;
 mod dev;
+mod disasters;
 mod disks;
 mod drain;
 mod faults;
@@ -117,6 +118,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story releases", false, releases::story),
     ("story scrub", false, scrub::story),
     ("story scrub-kafka", true, scrub::among_jvms),
+    ("story disasters", false, disasters::story),
     ("story verify", false, verify::story),
     ("story why", false, why::story),
 ];

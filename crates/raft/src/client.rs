@@ -7,6 +7,7 @@ use protocol::messages::{
 };
 use protocol::time::Now;
 
+use crate::control;
 use crate::effect::{Failure, Response};
 use crate::peers::RequestToken;
 use crate::quorum::Quorum;
@@ -62,7 +63,9 @@ impl Quorum {
             self.become_candidate(now);
             return PeerAction::Ready;
         }
-        if failure == Failure::Refused && matches!(self.role, Role::Candidate(_)) {
+        if failure == Failure::Refused && matches!(self.role, Role::Prospective(_)) && self.is_founding() {
+            self.on_founder_absent(from, now);
+        } else if failure == Failure::Refused && matches!(self.role, Role::Candidate(_)) {
             // A node that is down cannot grant its vote.
             self.count_vote(from, false, now);
         }
@@ -98,6 +101,7 @@ impl Quorum {
         // DIFFERS: a quorum member backs off after a response that told it nothing new, or that came from a different
         // voter than it addressed. Kafka retries at once, as fast as the network allows.
         if epoch < self.epoch || error == ErrorCode::UnknownLeaderEpoch {
+            leader.into_iter().for_each(|leader| self.on_outdated_leader(leader, epoch, now));
             return Some(PeerAction::BackOff);
         }
         let before = (self.epoch, self.role.name());
@@ -159,6 +163,9 @@ impl Quorum {
         if error != ErrorCode::None {
             return self.unexpected(error, "Vote");
         }
+        self.unanswered.entry(from).and_modify(|count| *count = count.saturating_sub(1));
+        // Only a voter with records rejects the PreVote of an empty one.
+        self.guards.has_seen_history |= !partition.vote_granted && matches!(self.role, Role::Prospective(_));
         self.count_vote(from, partition.vote_granted, now);
         PeerAction::Ready
     }
@@ -166,10 +173,13 @@ impl Quorum {
     /// A VoteResponse does not say whether it answers a PreVote. That is safe because a role change drops all pending
     /// requests.
     fn count_vote(&mut self, from: i32, granted: bool, now: Now) {
+        let (is_founding, may_stand) = (self.is_founding(), self.may_stand());
         match &mut self.role {
             Role::Prospective(prospective) => {
                 prospective.tally.record(from, granted);
-                if prospective.tally.is_granted() {
+                // Two voters with new disks must not overrule a third that has records.
+                let has_all = prospective.tally.unrecorded().all(|voter| prospective.absent.contains(&voter.id));
+                if prospective.tally.is_granted() && may_stand && (has_all || !is_founding) {
                     self.become_candidate(now);
                 } else if prospective.tally.is_rejected() {
                     self.on_pre_vote_lost(now);
@@ -185,6 +195,14 @@ impl Quorum {
             }
             _ => {}
         }
+    }
+
+    /// A voter that has not started yet does not delay a new cluster.
+    fn on_founder_absent(&mut self, id: i32, now: Now) {
+        if let Role::Prospective(prospective) = &mut self.role {
+            prospective.absent.insert(id);
+        }
+        self.count_vote(self.cfg.node_id, true, now);
     }
 
     fn on_begin_response(&mut self, response: &BeginQuorumEpochResponse<'_>, now: Now) -> PeerAction {
@@ -270,6 +288,7 @@ impl Quorum {
         match self.take_fetched(partition, now) {
             Ok(action) => {
                 if action == PeerAction::Ready {
+                    self.guards.on_contact(now);
                     self.on_fetch_success(now);
                 }
                 action
@@ -282,6 +301,9 @@ impl Quorum {
     }
 
     fn take_fetched(&mut self, partition: &fetch_response::PartitionData<'_>, now: Now) -> std::io::Result<PeerAction> {
+        if self.on_compared(partition) {
+            return Ok(PeerAction::Ready);
+        }
         let diverging = &partition.diverging_epoch;
         let snapshot = &partition.snapshot_id;
         if diverging.epoch >= 0 {
@@ -294,14 +316,23 @@ impl Quorum {
                 tracing::error!(%id, "the leader names an impossible snapshot");
                 return Ok(PeerAction::BackOff);
             }
+            if id.offset < self.memory.committed {
+                self.on_other_history(&format!("goes on from a snapshot at offset {}", id.offset));
+                return Ok(PeerAction::BackOff);
+            }
             self.begin_download(id)?;
             return Ok(PeerAction::Ready);
         }
         let records = partition.records.as_ref().map_or(&[][..], |records| records.bytes());
+        let fetched_from = self.log.end().offset;
         if !records.is_empty() && !self.append_as_follower(records, now)? {
             return Ok(PeerAction::BackOff);
         }
         self.on_follower_high_watermark(partition.high_watermark);
+        // The log is flushed before each fetch, so it has these records on disk.
+        if (0..=fetched_from).contains(&partition.high_watermark) && self.memory.gap.is_some() {
+            self.close_gap();
+        }
         Ok(PeerAction::Ready)
     }
 
@@ -318,12 +349,8 @@ impl Quorum {
     /// Truncates a log that has diverged from the leader's, to the last offset at which they may still match.
     fn truncate_diverged(&mut self, end: OffsetAndEpoch, now: Now) -> std::io::Result<PeerAction> {
         let to = self.log.common_end(end);
-        if to < self.committed {
-            // The leader lacks committed records. Truncating would lose them here too.
-            let committed = self.committed;
-            self.fail(format!(
-                "the leader asks to truncate the metadata log to {to}, below committed offset {committed}"
-            ));
+        if to < self.committed.max(self.memory.committed) {
+            self.on_other_history(&format!("differs from offset {to} on"));
             return Ok(PeerAction::BackOff);
         }
         self.log.truncate_to(to, now)?;
@@ -410,9 +437,16 @@ impl Quorum {
             tracing::error!(%id, position = partition.position, "the leader sent a snapshot chunk that was not requested");
             return PeerAction::BackOff;
         }
-        if let Err(error) = self.take_chunk(partition) {
-            self.fail(format!("cannot install a snapshot: {error}"));
-            return PeerAction::BackOff;
+        match self.take_chunk(partition) {
+            Ok(()) => {}
+            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                tracing::error!(%id, %error, "the leader has sent a damaged snapshot; this node asks again");
+                return PeerAction::Denied;
+            }
+            Err(error) => {
+                self.fail(format!("cannot install a snapshot: {error}"));
+                return PeerAction::BackOff;
+            }
         }
         self.on_fetch_success(now);
         PeerAction::Ready
@@ -427,6 +461,20 @@ impl Quorum {
             return Ok(());
         }
         if let Some(part) = follower.download.take() {
+            let copy_end = match part.read() {
+                Ok(bytes) => control::recovered_copy_end(&bytes),
+                Err(error) => {
+                    part.discard();
+                    return Err(error);
+                }
+            };
+            if let Some(end) =
+                copy_end.filter(|end| (end.saturating_add(1)..part.id().offset).contains(&self.memory.changed_end))
+            {
+                part.discard();
+                self.on_other_history(&format!("was recovered from a copy that ends at offset {end}"));
+                return Ok(());
+            }
             self.downloaded = Some(FrozenSnapshot { id: part.id(), size: part.size(), work: part.freeze()? });
         }
         Ok(())

@@ -9,6 +9,7 @@ use protocol::messages::{
 };
 use protocol::records::{Batch, BatchBuilder, BatchSpec, Batches, ControlRecordType, Scratch, control_key};
 use protocol::time::Now;
+use protocol::wire::UnknownTags;
 
 use crate::records::damaged;
 use crate::types::{Endpoint, Endpoints, KRaftVersions, ReplicaKey};
@@ -16,6 +17,8 @@ use crate::voters::{Voter, VoterHistory, VoterSet};
 
 /// Kafka writes LeaderChange in version 0, though the schema has 1.
 const VERSION: i16 = 0;
+/// Apache Kafka ignores this field of a snapshot's header.
+const RECOVERED_TAG: u32 = 0x5a57;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ControlRecord {
@@ -56,6 +59,15 @@ impl ControlRecord {
     pub fn snapshot_header(last_contained_log_timestamp: i64) -> Self {
         let message = SnapshotHeaderRecord { version: VERSION, last_contained_log_timestamp, ..Default::default() };
         Self::new(ControlRecordType::SnapshotHeader, &message)
+    }
+
+    /// The header of a snapshot that `zwirn metadata recover` has built from a copy which ends at `copy_end`.
+    pub fn recovered_snapshot_header(last_contained_log_timestamp: i64, copy_end: i64) -> Self {
+        let unknown_tags = UnknownTags::one(RECOVERED_TAG, &copy_end.to_be_bytes());
+        Self::new(
+            ControlRecordType::SnapshotHeader,
+            &SnapshotHeaderRecord { version: VERSION, last_contained_log_timestamp, unknown_tags },
+        )
     }
 
     pub fn snapshot_footer() -> Self {
@@ -156,8 +168,26 @@ fn replay_batch(
     Ok(())
 }
 
+pub fn is_snapshot_footer(batch: &Batch<'_>) -> bool {
+    let mut scratch = Scratch::default();
+    let last = batch.records(&mut scratch).into_iter().flatten().map_while(Result::ok).last();
+    batch.header.is_control()
+        && last.and_then(|record| ControlRecordType::parse(record.key?)) == Some(ControlRecordType::SnapshotFooter)
+}
+
 /// Returns the timestamp in a snapshot's header record.
 pub fn snapshot_timestamp(snapshot: &[u8]) -> io::Result<i64> {
+    Ok(snapshot_header(snapshot)?.last_contained_log_timestamp)
+}
+
+/// See [`ControlRecord::recovered_snapshot_header`].
+pub fn recovered_copy_end(snapshot: &[u8]) -> Option<i64> {
+    let header = snapshot_header(snapshot).ok()?;
+    let (_, value) = header.unknown_tags.iter().find(|(tag, _)| *tag == RECOVERED_TAG)?;
+    Some(i64::from_be_bytes(value.try_into().ok()?))
+}
+
+fn snapshot_header(snapshot: &[u8]) -> io::Result<SnapshotHeaderRecord> {
     let batch = Batch::parse(snapshot).map_err(damaged)?;
     batch.verify_crc().map_err(damaged)?;
     let mut scratch = Scratch::default();
@@ -168,6 +198,5 @@ pub fn snapshot_timestamp(snapshot: &[u8]) -> io::Result<i64> {
     if ControlRecordType::parse(first.key.unwrap_or_default()) != Some(ControlRecordType::SnapshotHeader) {
         return Err(not_a_snapshot());
     }
-    let header: SnapshotHeaderRecord = decode(first.value.unwrap_or_default())?;
-    Ok(header.last_contained_log_timestamp)
+    decode(first.value.unwrap_or_default())
 }

@@ -165,7 +165,7 @@ impl Quorum {
             match self.log.read(fetch.offset, self.log.end().offset, max_bytes) {
                 Ok(bytes) => records = bytes,
                 Err(error) => {
-                    tracing::error!(offset = fetch.offset, %error, "cannot read the metadata log for a fetch");
+                    self.log.on_damage(self.committed.max(fetch.offset + 1), &error);
                     return FetchResult::error(ErrorCode::UnknownServerError);
                 }
             }
@@ -290,7 +290,7 @@ impl Quorum {
     }
 
     fn snapshot_answer(
-        &self,
+        &mut self,
         partition: &fetch_snapshot_request::PartitionSnapshot,
         max_bytes: i32,
     ) -> fetch_snapshot_response::PartitionSnapshot<'static> {
@@ -308,6 +308,14 @@ impl Quorum {
         let Some(position) = u64::try_from(partition.position).ok().filter(|&at| at < size) else {
             return error(ErrorCode::PositionOutOfRange);
         };
+        // A damaged snapshot is not sent. The replica asks again, and is offered its replacement.
+        let is_replaced = self.log.damaged_end.is_some_and(|end| id.offset < end);
+        if position == 0
+            && (is_replaced
+                || self.log.snapshots.read(id).inspect_err(|e| self.log.on_damage(id.offset + 1, e)).is_err())
+        {
+            return error(ErrorCode::SnapshotNotFound);
+        }
         let len = usize::try_from(max_bytes).unwrap_or(0).min(BATCH_BYTES_MAX);
         match self.log.snapshots.read_chunk(id, position, len) {
             Ok(bytes) => fetch_snapshot_response::PartitionSnapshot {

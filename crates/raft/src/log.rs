@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use protocol::records::{Batches, set_base_offset, set_partition_leader_epoch};
+use protocol::records::{Batch, Batches, set_base_offset, set_partition_leader_epoch};
 use protocol::time::Now;
 use storage::disposal::{self, Deletion};
 use storage::quarantine::{self, Reason};
@@ -44,15 +44,23 @@ pub struct MetadataLog {
     pub snapshots: Snapshots,
     /// The offset up to which the running flush makes the log durable. Truncation lowers it.
     flushing: Option<i64>,
+    /// A batch or a snapshot below this offset is damaged, so the log should start at a newer snapshot.
+    pub damaged_end: Option<i64>,
 }
 
 impl MetadataLog {
     /// As in Kafka, the log starts at its first segment. It has no checkpoints, so all of it is verified unless
-    /// `evidence` allows less.
-    pub fn open(disk: DiskRef, dir: &Path, config: LogConfig, evidence: Evidence, now: Now) -> io::Result<Self> {
+    /// `evidence` allows less. A damaged log is cut at `intact_end`.
+    pub fn open(
+        disk: DiskRef,
+        dir: &Path,
+        config: LogConfig,
+        (evidence, intact_end): (Evidence, Option<i64>),
+        now: Now,
+    ) -> io::Result<Self> {
+        let evidence = intact_end.map_or(evidence, |_| Evidence::Unknown);
         let options =
             OpenOptions { topic_id: Some(METADATA_TOPIC_ID), evidence, recovery_point: 0, log_start_offset: -1, now };
-        disk.create_dir_all(dir)?;
         let quarantined = quarantine::list(&*disk, dir.parent().unwrap_or(dir))?;
         let mut log = Log::open(disk.clone(), dir, config, &options)?;
         log.exempt_from_scrub();
@@ -61,37 +69,52 @@ impl MetadataLog {
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         let snapshots = Snapshots::open(disk.clone(), dir, log.first_segment_base())?;
-        let mut out = Self { disk, log, recent: RecentBatches::default(), quarantined, snapshots, flushing: None };
-        out.resolve_damage(evidence, now)?;
+        let mut out = Self {
+            disk,
+            log,
+            recent: RecentBatches::default(),
+            quarantined,
+            snapshots,
+            flushing: None,
+            damaged_end: None,
+        };
+        out.end_at_damage(intact_end, now)?;
         // The node may have crashed between downloading a snapshot and truncating the log.
         out.restart_at_latest_snapshot(now)?;
         out.trim_quarantine()?;
         Ok(out)
     }
 
-    /// The metadata log cannot have holes. A snapshot may cover one; a power failure may have made one in the unflushed
-    /// tail.
-    fn resolve_damage(&mut self, evidence: Evidence, now: Now) -> io::Result<()> {
+    /// The metadata log cannot have holes. [`crate::salvage`] has decided that it may end at its first one.
+    fn end_at_damage(&mut self, intact_end: Option<i64>, now: Now) -> io::Result<()> {
         // The snapshots show where this log has to start.
         self.log.confirm_start(i64::MAX, now)?;
         self.log.check_against_metadata(i32::MAX);
-        let Some(damage) = self.log.damage().cloned() else { return Ok(()) };
-        if let Some(id) = self.snapshots.latest().filter(|id| id.offset >= damage.until) {
-            tracing::warn!(problem = damage.problem, snapshot = %id, "the metadata log is damaged before its latest snapshot, and now starts there");
-            self.log.set_log_start(id.offset, now)?;
-            self.snapshots.remove_before(id, self.delete_due_ms(now))?;
-        } else if evidence == Evidence::Unknown && damage.until < i64::MAX {
-            let end = self.log.contiguous_end(damage.from.max(self.log.first_segment_base()))?;
+        if let Some(intact_end) = intact_end {
+            let end = self.log.contiguous_end(self.log.first_segment_base())?.min(intact_end);
             self.log.prepare_truncation(end, Reason::Damaged, now)?.map_or(Ok(()), |work| work.run())?;
             self.log.truncate_to(end, Reason::Damaged, now)?;
-        } else {
-            // The next start looks at the files again, which the operator may have restored.
-            self.log.clear_damage()?;
-            self.log.flush_now()?;
-            let remedy = "Restore the file. If a majority of the voters is healthy, you can instead move the directory's segments and snapshots away";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{}. {remedy}", damage.problem)));
         }
         Ok(self.log.clear_damage()?)
+    }
+
+    /// Notes damage that a running node has met. Its state in memory is intact, and a new snapshot replaces the bytes.
+    pub fn on_damage(&mut self, end: i64, error: &io::Error) {
+        if self.damaged_end.is_none() {
+            tracing::error!(%error, "the metadata on disk cannot be read; this node writes a new snapshot. Check the disk");
+        }
+        self.damaged_end = self.damaged_end.max(Some(end));
+    }
+
+    /// Registers a snapshot of this node's state.
+    pub fn add_snapshot(&mut self, id: OffsetAndEpoch, size: u64, now: Now) -> io::Result<()> {
+        self.snapshots.add(id, size);
+        if self.damaged_end.is_some_and(|end| end <= id.offset) && self.snapshots.read(id).is_ok() {
+            self.damaged_end = None;
+            self.log.set_log_start(id.offset, now)?;
+            self.snapshots.remove_before(id, self.delete_due_ms(now))?;
+        }
+        Ok(())
     }
 
     fn trim_quarantine(&mut self) -> io::Result<()> {
@@ -121,6 +144,11 @@ impl MetadataLog {
     pub fn last_epoch(&self) -> i32 {
         let of_snapshot = || self.snapshots.latest().filter(|id| id.offset == self.log.end_offset());
         self.log.latest_epoch().or_else(|| of_snapshot().map(|id| id.epoch)).unwrap_or(0)
+    }
+
+    /// The epoch of the record at this offset, or -1 if only a snapshot has it.
+    pub fn epoch_at(&self, offset: i64) -> i32 {
+        self.log.epochs().epoch_at(offset).unwrap_or(-1)
     }
 
     /// The largest epoch not above `epoch`, and where it ends.
@@ -226,9 +254,18 @@ impl MetadataLog {
         }
         let bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
         let mut bytes = self.log.read(from, bytes_max, true, Some(to)).map_err(not_read)?.bytes()?;
-        let mut batches = Batches::new(&bytes);
-        let whole: usize = batches.by_ref().map_while(Result::ok).map(|batch| batch.bytes.len()).sum();
-        bytes.truncate(whole);
+        let mut next = None;
+        let is_intact = |batch: &Batch<'_>| {
+            let expected = next.replace(batch.header.next_offset());
+            batch.verify_crc().is_ok()
+                && expected.map_or(batch.header.base_offset <= from, |at| at == batch.header.base_offset)
+        };
+        let intact =
+            Batches::new(&bytes).map_while(Result::ok).take_while(is_intact).map(|batch| batch.bytes.len()).sum();
+        if intact == 0 && !bytes.is_empty() {
+            return Err(not_read(OutOfRange::Damaged));
+        }
+        bytes.truncate(intact);
         Ok(bytes)
     }
 
@@ -312,7 +349,14 @@ impl MetadataLog {
         for pair in ids.windows(2) {
             let &[(id, size), (next, _)] = pair else { break };
             let too_large = u64::try_from(cfg.retention_bytes).is_ok_and(|max| self.log.size_bytes() + total > max);
-            if !too_large && !self.is_too_old(id, cfg, now) {
+            // The bootstrap snapshot has no age of its own.
+            if !too_large && !self.is_too_old(if id == BOOTSTRAP_SNAPSHOT_ID { next } else { id }, cfg, now) {
+                break;
+            }
+            // The latest snapshot will be the only copy of what is deleted here.
+            let (latest, _) = ids[ids.len() - 1];
+            if !cleaned && let Err(error) = self.snapshots.read(latest) {
+                self.on_damage(latest.offset + 1, &error);
                 break;
             }
             // Only committed records may be deleted, and a snapshot covers only committed records.
@@ -326,7 +370,7 @@ impl MetadataLog {
 
     fn is_too_old(&self, id: OffsetAndEpoch, cfg: &QuorumConfig, now: Now) -> bool {
         let has_expired = |timestamp| now.wall_ms.saturating_sub(timestamp) > cfg.retention_ms;
-        cfg.retention_ms >= 0 && id != BOOTSTRAP_SNAPSHOT_ID && self.snapshots.timestamp(id).is_some_and(has_expired)
+        cfg.retention_ms >= 0 && self.snapshots.timestamp(id).is_some_and(has_expired)
     }
 }
 

@@ -8,16 +8,19 @@ use std::io;
 use std::path::Path;
 
 use protocol::time::Now;
-use storage::{DiskRef, LogConfig};
+use storage::{DiskRef, FlushWork, LogConfig};
 
 use crate::config::QuorumConfig;
 use crate::effect::{Effect, FetchToken, Request};
 use crate::election::{ElectionState, Tally};
 use crate::fetch::FetchWaiter;
+use crate::guards::Guards;
 use crate::leader::Progress;
 use crate::log::MetadataLog;
+use crate::memory::Memory;
 use crate::peers::{FIRST_BOOTSTRAP_ID, Peer, Peers};
 use crate::role::{Candidate, Evidence, Follower, Resigned, Role, Unattached};
+use crate::salvage;
 use crate::state_file::StateFile;
 use crate::state_machine::FrozenSnapshot;
 use crate::types::{Endpoint, Endpoints, LeaderAndEpoch, OffsetAndEpoch, ReplicaKey};
@@ -37,6 +40,7 @@ enum PendingWrite {
     Election(ElectionState),
     /// A downloaded snapshot and its size.
     Snapshot(OffsetAndEpoch, u64),
+    GapClosing,
 }
 
 /// A replica of the metadata log.
@@ -54,6 +58,10 @@ pub struct Quorum {
     pub(crate) committed: i64,
     pub(crate) log: MetadataLog,
     pub(crate) history: VoterHistory,
+    pub(crate) memory: Memory,
+    pub(crate) guards: Guards,
+    /// The number of unanswered vote requests to each voter, until the first leader is found.
+    pub(crate) unanswered: BTreeMap<i32, usize>,
     pub(crate) peers: Peers,
     pub(crate) waiters: BTreeMap<FetchToken, FetchWaiter>,
     /// The high watermark has advanced, so all waiting fetches must be answered.
@@ -75,6 +83,8 @@ pub struct Quorum {
     unwritten: Option<ElectionState>,
     /// A downloaded snapshot that must be made durable next.
     pub(crate) downloaded: Option<FrozenSnapshot>,
+    /// See [`Memory::close_gap`].
+    pub(crate) gap_closing: Option<FlushWork>,
     /// The write in progress and its start time.
     writing: Option<(PendingWrite, i64)>,
     failed: Option<String>,
@@ -96,7 +106,8 @@ impl Quorum {
         assert!(!cfg.directory_id.is_zero(), "the directory of the metadata log has an id");
         let static_voters = VoterSet::from_config(&cfg.listener_name, &cfg.static_voters);
         let mut history = VoterHistory::new(static_voters);
-        let mut log = MetadataLog::open(disk.clone(), metadata_dir, log_config, evidence, now)?;
+        let (intact_end, memory) = salvage::prepare(&disk, metadata_dir, &cfg, evidence, now)?;
+        let mut log = MetadataLog::open(disk.clone(), metadata_dir, log_config, (evidence, intact_end), now)?;
         log.load_history(&mut history, None)?;
         let state_file = StateFile::new(disk, metadata_dir);
         let election = state_file.read()?;
@@ -111,6 +122,9 @@ impl Quorum {
             committed: log.start_offset(),
             log,
             history,
+            memory,
+            guards: Guards::new(now),
+            unanswered: BTreeMap::new(),
             peers,
             waiters: BTreeMap::new(),
             wake_fetches: false,
@@ -125,6 +139,7 @@ impl Quorum {
             persisted: election.clone(),
             unwritten: None,
             downloaded: None,
+            gap_closing: None,
             writing: None,
             state_file,
             failed: None,
@@ -153,7 +168,7 @@ impl Quorum {
             let due = now.mono_ms + self.election_timeout();
             let resigned = Resigned { unacknowledged, preferred_successors: Vec::new(), election_due_ms: due };
             (election.epoch, Role::Resigned(resigned))
-        } else if election.voted_for(&own) && voters.is_voter(&own) {
+        } else if election.voted_for(&own) && self.may_stand() {
             let tally = Tally::new(voters, own.id);
             (election.epoch, Role::Candidate(Candidate { tally, election_due_ms: due }))
         } else {
@@ -172,7 +187,7 @@ impl Quorum {
         };
         self.set_role(epoch, role);
         let is_idle = matches!(self.role, Role::Unattached(_) | Role::Follower(_) | Role::Resigned(_));
-        if self.is_only_voter() && is_idle {
+        if self.is_only_voter() && self.may_vote() && is_idle {
             self.become_prospective(false, now);
         } else if let Role::Candidate(candidate) = &self.role
             && candidate.tally.is_granted()
@@ -204,7 +219,7 @@ impl Quorum {
 
     /// Returns a time between one and two election timeouts from now. An observer has no election deadline.
     pub(crate) fn election_due(&mut self, now: Now) -> i64 {
-        if !self.is_voter() {
+        if !self.may_stand() {
             return i64::MAX;
         }
         now.mono_ms + self.election_timeout()
@@ -214,7 +229,7 @@ impl Quorum {
     /// and the PreVote finds an existing one. Kafka waits a full election timeout, so a new cluster is idle for one or
     /// two seconds.
     fn first_election_due(&mut self, now: Now) -> i64 {
-        if !self.is_voter() {
+        if !self.may_stand() {
             return i64::MAX;
         }
         now.mono_ms + self.rng.i64(FIRST_ELECTION_MS)
@@ -360,7 +375,7 @@ impl Quorum {
     }
 
     fn follower_deadline(&self, follower: &Follower) -> i64 {
-        if !self.is_voter() {
+        if !self.may_stand() {
             let joins = self.wants_to_join() && self.peers.is_ready(follower.leader);
             return if joins { follower.update_voter_due_ms } else { i64::MAX };
         }
@@ -394,12 +409,18 @@ impl Quorum {
         self.flush();
         self.clean(now);
         self.notify_state_machine();
+        self.save_committed(now);
         if self.is_stopped {
             self.effects.push(Effect::ShutdownComplete);
         }
         if cfg!(debug_assertions) {
             self.check();
         }
+    }
+
+    pub(crate) fn save_committed(&mut self, now: Now) {
+        let durable_end = if self.needs_flush() { self.log.flushed() } else { i64::MAX };
+        self.memory.save(durable_end, |offset| self.log.epoch_at(offset), now.mono_ms, self.is_stopped);
     }
 
     /// Periodically deletes old snapshots and the log below them.
@@ -501,6 +522,8 @@ impl Quorum {
         let (writing, work) = if let Some(state) = self.unwritten.take() {
             let work = self.state_file.write(&state, self.history.voters(), self.history.kraft_version());
             (PendingWrite::Election(state), work)
+        } else if let Some(work) = self.gap_closing.take() {
+            (PendingWrite::GapClosing, work)
         } else if let Some(FrozenSnapshot { id, size, work }) = self.downloaded.take() {
             (PendingWrite::Snapshot(id, size), work)
         } else {
@@ -517,7 +540,7 @@ impl Quorum {
 
     /// Whether the owner may send a response now. Otherwise it must wait until the effects are released.
     pub fn may_answer(&self) -> bool {
-        !self.waits_for_disk() && self.unwritten.is_none()
+        !self.waits_for_disk() && self.unwritten.is_none() && self.gap_closing.is_none()
     }
 
     /// Called when the work of [`Effect::Write`] is done.
@@ -528,6 +551,11 @@ impl Quorum {
             (PendingWrite::Election(_), Err(error)) => {
                 let path = self.state_file.path().display().to_string();
                 return self.fail(format!("cannot write {path}: {error}"));
+            }
+            (PendingWrite::GapClosing, result) => {
+                if let Err(error) = result.and_then(|()| self.memory.on_gap_closed()) {
+                    return self.fail(format!("cannot write the metadata directory: {error}"));
+                }
             }
             (PendingWrite::Snapshot(id, size), result) => {
                 if let Err(error) = result.and_then(|()| self.install_snapshot(id, size, now)) {
@@ -565,6 +593,7 @@ impl Quorum {
     fn notify_state_machine(&mut self) {
         if let Some(high_watermark) = self.high_watermark().filter(|&hw| hw > self.committed) {
             self.committed = high_watermark;
+            self.memory.committed = self.memory.committed.max(high_watermark);
             self.log.on_high_watermark(high_watermark);
             self.effects.push(Effect::Committed { upto: high_watermark });
         }

@@ -8,6 +8,7 @@ use protocol::messages::{
     add_raft_voter_request, begin_quorum_epoch_request, end_quorum_epoch_request, fetch_request,
     fetch_snapshot_request, update_raft_voter_request, vote_request,
 };
+use protocol::records::BatchHeader;
 use protocol::wire::Str;
 
 use crate::quorum::Quorum;
@@ -118,6 +119,16 @@ pub fn fetch(q: &Quorum) -> FetchRequest<'static> {
         topics: vec![topic],
         ..Default::default()
     }
+}
+
+/// Asks for one batch that this node has. It is a consumer's fetch, so the leader does not take it for the end of a replica.
+pub fn fetch_batch(q: &Quorum, batch: &BatchHeader) -> FetchRequest<'static> {
+    let mut request = FetchRequest { max_wait_ms: 0, max_bytes: 1, ..fetch(q) };
+    request.replica_state.replica_id = -1;
+    for partition in request.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        (partition.fetch_offset, partition.last_fetched_epoch) = (batch.base_offset, batch.partition_leader_epoch);
+    }
+    request
 }
 
 pub fn fetch_snapshot(q: &Quorum, id: OffsetAndEpoch, position: u64) -> FetchSnapshotRequest<'static> {

@@ -58,6 +58,8 @@ pub struct Prospective {
     /// Set if a refused connection started this PreVote. At this time, the voters that still followed the leader are
     /// asked again.
     pub ask_again_due_ms: Option<i64>,
+    /// The voters that have refused the connection of a node which founds a cluster.
+    pub absent: BTreeSet<i32>,
 }
 
 /// The voter has voted for itself in a new epoch.

@@ -53,6 +53,7 @@ impl Quorum {
         if partition.last_offset < 0 || last_epoch < 0 || is_illegal_epoch {
             return self.vote_response(ctx, ErrorCode::InvalidRequest, false);
         }
+        self.guards.has_seen_history |= partition.last_offset > 0 && self.memory.gap.is_some();
         if let Some(error) = self.refuse_voter_request(partition.replica_id, epoch) {
             return self.vote_response(ctx, error, false);
         }
@@ -68,10 +69,13 @@ impl Quorum {
             pre_vote: partition.pre_vote,
             log_is_up_to_date: end >= self.log.end() || self.cfg.planted.vote_ignores_log,
         };
-        let granted = self.can_grant(&ballot, now);
+        let granted = self.may_vote() && self.can_grant(&ballot, now);
         if granted && ballot.pre_vote {
             self.delay_own_election(now);
         } else if granted {
+            if end.offset == 0 {
+                self.close_gap();
+            }
             self.give_vote(ballot.candidate, now);
         }
         tracing::info!(candidate = %ballot.candidate, epoch, pre_vote = ballot.pre_vote, granted, "vote");
@@ -98,7 +102,7 @@ impl Quorum {
     /// complete as ours.
     fn give_vote(&mut self, candidate: ReplicaKey, now: Now) {
         let due = now.mono_ms + self.election_timeout();
-        let is_voter = self.is_voter();
+        let is_voter = self.may_stand();
         let (voted, election_due_ms) = match &mut self.role {
             Role::Unattached(r) => (&mut r.voted, &mut r.election_due_ms),
             Role::Prospective(r) => (&mut r.voted, &mut r.election_due_ms),

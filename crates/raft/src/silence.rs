@@ -20,7 +20,7 @@ impl Quorum {
     /// Call this repeatedly while the node `id` does not answer probes. A voter starts an election, and an observer asks
     /// the other bootstrap servers who leads.
     pub fn on_leader_silent(&mut self, id: i32, now: Now) {
-        let (own, is_voter) = (self.cfg.node_id, self.is_voter());
+        let (own, is_voter) = (self.cfg.node_id, self.may_stand());
         let Role::Follower(follower) = &mut self.role else { return };
         let fetched_ms = follower.fetch_due_ms - self.cfg.fetch_timeout_ms;
         if follower.leader != id || now.mono_ms - fetched_ms < i64::from(self.cfg.fetch_max_wait_ms) + OVERDUE_MS {
@@ -53,7 +53,7 @@ impl Quorum {
     /// The endpoint of a silent leader, if this node is an observer and knows another one.
     pub(crate) fn avoided_endpoint(&self, now: Now) -> Option<Endpoint> {
         let is_silent = matches!(&self.role, Role::Follower(follower) if now.mono_ms < follower.silent_until_ms);
-        if !is_silent || self.is_voter() {
+        if !is_silent || self.may_stand() {
             return None;
         }
         self.leader_peer().map(|leader| leader.endpoint).filter(|endpoint| self.peers.has_bootstrap_besides(endpoint))

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
+use protocol::records::Batch;
 use storage::disposal::SideFiles;
 use storage::{DiskRef, FileRef, FlushWork, OpenMode};
 
@@ -20,6 +21,8 @@ pub const BOOTSTRAP_SNAPSHOT_ID: OffsetAndEpoch = OffsetAndEpoch::new(0, 0);
 const SUFFIX: &str = ".checkpoint";
 const PART_SUFFIX: &str = ".checkpoint.part";
 const DELETED_SUFFIX: &str = ".checkpoint.deleted";
+/// Neither Kafka nor Zwirn reads or deletes such a file.
+pub(crate) const DAMAGED_EXTENSION: &str = "checkpoint-damaged";
 /// The first batch of a snapshot holds the header and the voter set.
 const FIRST_BATCH_BYTES_MAX: usize = 64 << 10;
 
@@ -44,6 +47,31 @@ fn parse_name(name: &str) -> Option<(OffsetAndEpoch, FileKind)> {
     let epoch = stem.get(21..31)?.parse().ok()?;
     let separated = stem.get(20..21) == Some("-") && (stem.len() == 31 || kind == FileKind::Part);
     separated.then_some((OffsetAndEpoch { offset, epoch }, kind))
+}
+
+/// The id of a complete snapshot with this file name.
+pub fn id_of(name: &str) -> Option<OffsetAndEpoch> {
+    parse_name(name).filter(|(_, kind)| *kind == FileKind::Complete).map(|(id, _)| id)
+}
+
+/// Returns the batches of a snapshot that is intact from its header to its footer. An error completes a sentence about the file.
+// DIFFERS: Kafka loads a snapshot that ends before its footer, and sends its files to other nodes unchecked.
+pub fn verify(bytes: &[u8]) -> Result<Vec<Batch<'_>>, String> {
+    let (mut batches, mut at) = (Vec::<Batch<'_>>::new(), 0);
+    while at < bytes.len() {
+        let next = batches.last().map_or(0, |last| last.header.next_offset());
+        let batch = Batch::parse(&bytes[at..]).ok().filter(|b| b.verify_crc().is_ok() && b.header.base_offset == next);
+        batches.push(batch.ok_or_else(|| format!("is damaged or cut short at position {at}"))?);
+        at += batches[batches.len() - 1].bytes.len();
+    }
+    control::snapshot_timestamp(bytes).map_err(|_| "has no header".to_owned())?;
+    batches.last().is_some_and(control::is_snapshot_footer).then_some(batches).ok_or_else(|| "is cut short".to_owned())
+}
+
+fn read_verified(disk: &DiskRef, path: &Path) -> io::Result<Vec<u8>> {
+    let bytes = disk.read(path)?;
+    verify(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, format!("{} {why}", path.display())))?;
+    Ok(bytes)
 }
 
 pub fn file_name(id: OffsetAndEpoch) -> String {
@@ -122,7 +150,7 @@ impl Snapshots {
     }
 
     pub fn read(&self, id: OffsetAndEpoch) -> io::Result<Vec<u8>> {
-        self.disk.read(&self.path(id))
+        read_verified(&self.disk, &self.path(id))
     }
 
     /// Up to `len` bytes from `position`.
@@ -213,6 +241,10 @@ impl SnapshotPart {
         self.file.write_at(&mut [IoSlice::new(bytes)], self.size)?;
         self.size += bytes.len() as u64;
         Ok(())
+    }
+
+    pub fn read(&self) -> io::Result<Vec<u8>> {
+        read_verified(&self.disk, &self.path)
     }
 
     /// Ends the writing. The returned work makes the file durable under its final name.

@@ -171,6 +171,17 @@ impl Quorum {
         self.log.snapshots.latest()
     }
 
+    /// Whether a snapshot that ends at this offset would replace damaged bytes.
+    pub fn needs_snapshot(&self, offset: i64) -> bool {
+        self.log.damaged_end.is_some_and(|end| end <= offset)
+    }
+
+    /// The state machine has applied a record that matters, so this node must notice if a later leader lacks it.
+    pub fn on_state_changed(&mut self, now: Now) {
+        self.memory.changed_end = self.committed;
+        self.save_committed(now);
+    }
+
     /// Starts a snapshot of the state up to `id.offset` (exclusive). `id.epoch` and `last_timestamp` are those of the
     /// last included batch. Returns `None` if the snapshot exists or the log starts after it.
     pub fn begin_snapshot(
@@ -202,9 +213,11 @@ impl Quorum {
     }
 
     /// Registers a complete and durable snapshot. The log before it can then be deleted.
-    pub fn end_snapshot(&mut self, id: OffsetAndEpoch, size: u64) {
+    pub fn end_snapshot(&mut self, id: OffsetAndEpoch, size: u64, now: Now) {
         tracing::info!(%id, size, "snapshot written");
-        self.log.snapshots.add(id, size);
+        if let Err(error) = self.log.add_snapshot(id, size, now) {
+            self.fail(format!("cannot clean the metadata log: {error}"));
+        }
         self.history.truncate_old(id.offset);
     }
 
@@ -262,7 +275,7 @@ const RECORD_OVERHEAD_MAX: usize = 32;
 const SNAPSHOT_BATCH_BYTES: usize = BATCH_BYTES_MAX - 1024;
 
 impl SnapshotWriter {
-    fn new(part: SnapshotPart, head: &[ControlRecord], now: Now) -> io::Result<Self> {
+    pub(crate) fn new(part: SnapshotPart, head: &[ControlRecord], now: Now) -> io::Result<Self> {
         let mut writer = Self { part, offset_next: 0, pending: Vec::new(), pending_bytes: 0 };
         writer.put(control::batch(0, writer.part.id().epoch, head, now), head.len())?;
         Ok(writer)

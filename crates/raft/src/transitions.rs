@@ -1,5 +1,7 @@
 //! Role changes and each role's timed work (Kafka's `QuorumState` and the `poll…` methods of `KafkaRaftClient`).
 
+use std::collections::BTreeSet;
+
 use protocol::enums::kraft_version;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
@@ -12,7 +14,7 @@ use crate::peers::Peer;
 use crate::quorum::Quorum;
 use crate::requests;
 use crate::role::{Candidate, Evidence, Prospective, Resigned, Role, Unattached};
-use crate::types::{Endpoints, ReplicaKey};
+use crate::types::{Endpoint, Endpoints, ReplicaKey};
 
 /// Voters that lose the leader at the same moment start their elections this far apart, in id order, to avoid a split
 /// vote. The delay exceeds one round trip and two small fsyncs.
@@ -57,9 +59,12 @@ impl Quorum {
     }
 
     fn step_unattached(&mut self, now: Now) -> bool {
-        let Role::Unattached(unattached) = &self.role else { return false };
+        let may_stand = self.may_stand();
+        let Role::Unattached(unattached) = &mut self.role else { return false };
         let is_due = now.mono_ms >= unattached.election_due_ms;
-        if self.is_voter() {
+        if !may_stand {
+            unattached.election_due_ms = i64::MAX;
+        } else {
             if self.is_shutting_down() {
                 return false;
             }
@@ -73,10 +78,15 @@ impl Quorum {
     }
 
     fn step_prospective(&mut self, now: Now) -> bool {
-        let shutting_down = self.is_shutting_down();
+        let (shutting_down, may_stand) = (self.is_shutting_down(), self.may_stand());
         let Role::Prospective(prospective) = &mut self.role else { return false };
-        if !shutting_down && now.mono_ms >= prospective.election_due_ms {
-            self.on_pre_vote_lost(now);
+        if !may_stand || (!shutting_down && now.mono_ms >= prospective.election_due_ms) {
+            // A founder has waited in vain for the voters that it did not need.
+            if may_stand && prospective.tally.is_granted() {
+                self.become_candidate(now);
+            } else {
+                self.on_pre_vote_lost(now);
+            }
             return true;
         }
         if prospective.ask_again_due_ms.is_some_and(|due| due <= now.mono_ms) {
@@ -109,8 +119,28 @@ impl Quorum {
         }
         for voter in tally.unrecorded().collect::<Vec<ReplicaKey>>() {
             let request = |q: &Quorum| Request::Vote(requests::vote(q, voter, pre_vote));
-            self.send_to_voter(voter.id, request, now);
+            match self.other_address_of(voter.id) {
+                Some(endpoint) => self.send(Peer { id: voter.id, endpoint }, request(self), now),
+                None => self.send_to_voter(voter.id, request, now),
+            }
         }
+    }
+
+    /// Returns a bootstrap server at which to look for a voter that does not answer at its recorded address. A request names
+    /// its voter and directory, so no other node grants it.
+    // DIFFERS: Kafka looks for voters only at the addresses in the log, which no leader can update if a majority has moved.
+    fn other_address_of(&mut self, id: i32) -> Option<Endpoint> {
+        let (servers, listener) = (&self.cfg.bootstrap_servers, &self.cfg.listener_name);
+        let is_unlisted = self.history.voters().endpoint(id, listener).is_some_and(|known| !servers.contains(known));
+        let is_dynamic = self.history.kraft_version() >= kraft_version::DYNAMIC_VOTERS;
+        if !is_dynamic || !is_unlisted || self.high_watermark.is_some() || !self.peers.is_ready(id) {
+            return None;
+        }
+        let others: Vec<&Endpoint> =
+            servers.iter().filter(|server| Some(*server) != self.cfg.listeners.get(listener)).collect();
+        let unanswered = self.unanswered.entry(id).or_default();
+        *unanswered += 1;
+        others.get(((*unanswered - 1) % (others.len() + 1)).checked_sub(1)?).map(|endpoint| (*endpoint).clone())
     }
 
     /// Builds and sends a request if the voter is ready for one.
@@ -131,9 +161,9 @@ impl Quorum {
     }
 
     fn step_follower(&mut self, now: Now) -> bool {
-        let (is_voter, may_ask) = (self.is_voter(), self.may_acknowledge_log());
+        let (may_stand, may_ask) = (self.may_stand(), self.may_acknowledge_log());
         let Role::Follower(follower) = &mut self.role else { return false };
-        if is_voter {
+        if may_stand {
             let refused =
                 matches!(follower.evidence, Evidence::Refused { stand_due_ms } if stand_due_ms <= now.mono_ms);
             // A follower that cannot fetch because its own disk is busy must not blame the leader for the silence.
@@ -194,7 +224,7 @@ impl Quorum {
             let Role::Follower(follower) = &self.role else { return };
             let request = match &follower.download {
                 Some(part) => Request::FetchSnapshot(requests::fetch_snapshot(self, part.id(), part.size())),
-                None if self.may_acknowledge_log() => Request::Fetch(requests::fetch(self)),
+                None if self.may_acknowledge_log() => self.next_fetch(now),
                 None => return,
             };
             self.send(leader, request, now);
@@ -207,7 +237,7 @@ impl Quorum {
         }
         let avoided = self.avoided_endpoint(now);
         if let Some(peer) = self.peers.ready_bootstrap(avoided.as_ref(), &mut self.rng) {
-            let request = Request::Fetch(requests::fetch(self));
+            let request = self.next_fetch(now);
             self.send(peer, request, now);
         }
     }
@@ -279,7 +309,7 @@ impl Quorum {
         // The election timer keeps running. Otherwise a candidate with a stale log could keep all other voters from
         // starting an election.
         let election_due_ms = match &self.role {
-            _ if !self.is_voter() => i64::MAX,
+            _ if !self.may_stand() => i64::MAX,
             Role::Candidate(r) => r.election_due_ms,
             Role::Unattached(r) => r.election_due_ms,
             Role::Prospective(r) if !r.tally.is_rejected() => r.election_due_ms,
@@ -296,6 +326,7 @@ impl Quorum {
     pub(crate) fn become_follower(&mut self, epoch: i32, leader: i32, endpoints: Endpoints, now: Now) {
         assert_ne!(leader, self.cfg.node_id, "a follower of itself");
         let voted = if epoch == self.epoch { self.election_state().voted } else { None };
+        self.guards.has_seen_history = true;
         let follower = self.new_follower(leader, endpoints, voted, now);
         self.set_role(epoch, Role::Follower(follower));
     }
@@ -312,6 +343,7 @@ impl Quorum {
             tally: Tally::new(self.history.voters(), self.cfg.node_id),
             election_due_ms: now.mono_ms + self.election_timeout(),
             ask_again_due_ms: refused.then_some(now.mono_ms + ASK_AGAIN_MS),
+            absent: BTreeSet::new(),
         };
         let is_granted = prospective.tally.is_granted();
         self.set_role(self.epoch, Role::Prospective(prospective));
@@ -322,6 +354,9 @@ impl Quorum {
 
     pub(crate) fn become_candidate(&mut self, now: Now) {
         assert!(matches!(self.role, Role::Prospective(_)) && self.is_voter());
+        if self.log.end().offset == 0 {
+            self.close_gap();
+        }
         let tally = Tally::new(self.history.voters(), self.cfg.node_id);
         let is_granted = tally.is_granted();
         let election_due_ms = now.mono_ms + self.election_timeout();
@@ -335,6 +370,7 @@ impl Quorum {
         let Role::Candidate(candidate) = &self.role else { panic!("only a candidate becomes leader") };
         assert!(candidate.tally.is_granted());
         let granting: Vec<i32> = candidate.tally.granting().map(|key| key.id).collect();
+        self.close_gap();
         let start = self.log.end().offset;
         let (voters, kraft_version) = (self.history.voters(), self.history.kraft_version());
         let leader = Leader::new(self.own_voter(), voters, kraft_version, start, &self.cfg, now);
@@ -423,7 +459,7 @@ impl Quorum {
 
     pub(crate) fn on_connection_failed(&mut self, id: i32, refused: bool, now: Now) {
         let own = self.cfg.node_id;
-        let is_voter = self.is_voter();
+        let is_voter = self.may_stand();
         let Role::Follower(follower) = &mut self.role else { return };
         if follower.leader != id || !self.cfg.elect_on_refused {
             return;

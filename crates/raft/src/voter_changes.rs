@@ -124,6 +124,23 @@ impl Quorum {
             let message = format!("{key} is the last voter; a quorum needs at least one");
             return Err((ErrorCode::InvalidRequest, Some(message)));
         }
+        // DIFFERS: Kafka removes a voter even if the rest has no running majority, after which nothing can be committed or undone.
+        let is_live = |id: &i32| {
+            let fetched_ms = self
+                .replica(*id)
+                .filter(|progress| left.is_voter(&progress.key))
+                .and_then(|progress| progress.last_fetch)
+                .map(|at| at.mono_ms);
+            *id == self.cfg.node_id || fetched_ms.is_some_and(|ms| now.mono_ms - ms <= self.cfg.fetch_timeout_ms)
+        };
+        let silent: Vec<i32> = left.ids().filter(|id| !is_live(id)).collect();
+        if left.len() - silent.len() < left.majority() {
+            let message = format!(
+                "without node {}, the quorum would have no running majority; remove or start {silent:?} first",
+                key.id
+            );
+            return Err((ErrorCode::InvalidRequest, Some(message)));
+        }
         let offset = self.append_voters(&left, now);
         self.begin_change(token, Stage::Written { offset }, now);
         // The record may already be committed if the leader is now alone or has removed the voter that was lagging.

@@ -9,9 +9,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use crate::disk::Disk;
+use crate::log_dir::parse_partition_dir;
 use crate::scan::Summary;
 
 const PREFIX: &str = "quarantine.";
@@ -68,6 +70,15 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// The fields that all entries of one cut in this partition directory share.
+    pub(crate) fn template(dir: &Path, topic_id: Uuid, reason: Reason, now: Now) -> Entry {
+        let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let (topic, partition) =
+            parse_partition_dir(&name).map_or((name, 0), |(topic, partition, _)| (topic, partition));
+        let log_dir = dir.parent().unwrap_or(Path::new("/")).to_owned();
+        Entry { log_dir, topic, partition, topic_id, reason, summary: Summary::EMPTY, time_ms: now.wall_ms, bytes: 0 }
+    }
+
     pub fn path(&self) -> PathBuf {
         self.log_dir.join(self.file_name())
     }

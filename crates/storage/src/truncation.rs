@@ -10,10 +10,9 @@ use protocol::wire::Uuid;
 use crate::disposal::{Piece, TailCut};
 use crate::log::StorageError;
 use crate::quarantine::{Entry, Reason};
-use crate::scan::Summary;
 use crate::segment::{Segment, file_name};
 use crate::writes::Write;
-use crate::{FlushWork, Log, parse_partition_dir, txn_index};
+use crate::{FlushWork, Log, txn_index};
 
 /// An unflushed tail up to this size is copied without an fsync, so that an ordinary failover waits for none.
 const INLINE_BYTES_MAX: u64 = 8 << 20;
@@ -146,19 +145,7 @@ impl Log {
 
     /// The fields that all of this log's quarantine entries share.
     pub(crate) fn quarantine_template(&self, reason: Reason, now: Now) -> Entry {
-        let name = self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let (topic, partition) =
-            parse_partition_dir(&name).map_or((name, 0), |(topic, partition, _)| (topic, partition));
-        Entry {
-            log_dir: self.dir.parent().unwrap_or(Path::new("/")).to_owned(),
-            topic,
-            partition,
-            topic_id: self.topic_id.unwrap_or(Uuid::ZERO),
-            reason,
-            summary: Summary::EMPTY,
-            time_ms: now.wall_ms,
-            bytes: 0,
-        }
+        Entry::template(&self.dir, self.topic_id.unwrap_or(Uuid::ZERO), reason, now)
     }
 
     fn commit_truncation(&mut self, cut: &TailCut, (base, at): (i64, u32), offset: i64, now: Now) -> io::Result<()> {

@@ -34,6 +34,7 @@ mod jopt;
 mod leader_election;
 mod links;
 mod log_dirs;
+mod metadata_recovery;
 mod metadata_shell;
 mod moves;
 mod producer_perf;
@@ -304,6 +305,13 @@ pub const TOOLS: &[Tool] = &[
         "list, show, export, replay or purge records that replicas dropped",
         Argparse(&quarantine::PROGRAM),
         quarantine::main,
+    ),
+    tool(
+        "metadata",
+        "",
+        "recover the metadata after the controllers have lost it",
+        Argparse(&metadata_recovery::PROGRAM),
+        metadata_recovery::main,
     ),
     tool("verify", "", "check that all replicas hold the same records", Argparse(&verify::PROGRAM), verify::main),
     tool("can-stop", "", "check whether a node can be restarted now", Argparse(&can_stop::PROGRAM), can_stop::main),

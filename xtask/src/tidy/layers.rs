@@ -32,7 +32,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("tls", &["text"]),
     ("credentials", &["security", "text", "tls"]),
     ("server", &["protocol", "security", "storage", "metadata", "broker", "tls", "credentials"]),
-    ("tools", &["protocol", "security", "text", "storage", "metadata", "tls", "chronicle", "credentials"]),
+    ("tools", &["protocol", "security", "text", "storage", "metadata", "raft", "tls", "chronicle", "credentials"]),
     (
         "simulator",
         &[

@@ -28,7 +28,7 @@ impl Node {
         if !std::mem::take(&mut self.is_replay_due) {
             return;
         }
-        match self.quorum.replay(&mut self.image, &mut self.delta) {
+        match self.quorum.replay(&mut self.image, &mut self.delta, now) {
             Ok(()) => self.on_image_changed(now),
             Err(why) => self.fail(why),
         }

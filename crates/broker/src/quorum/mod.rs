@@ -113,7 +113,7 @@ impl MetadataQuorum {
             FlushOf::Log => self.raft.on_flushed(result, now),
             FlushOf::Vote => self.raft.on_written(result, now),
             FlushOf::Snapshot { id, size } => match result {
-                Ok(()) => self.raft.end_snapshot(id, size),
+                Ok(()) => self.raft.end_snapshot(id, size, now),
                 Err(error) => tracing::error!(%id, %error, "a metadata snapshot could not be written; the log is kept"),
             },
         }

@@ -27,6 +27,8 @@ pub(super) struct Replay {
     pub bootstrap: Vec<Vec<u8>>,
     bytes_since_snapshot: u64,
     snapshot_due_ms: i64,
+    /// A record other than a NoOp was applied since the quorum was last told.
+    has_changed: bool,
 }
 
 impl Replay {
@@ -40,6 +42,7 @@ impl Replay {
             bootstrap,
             bytes_since_snapshot: 0,
             snapshot_due_ms: i64::MAX,
+            has_changed: false,
         }
     }
 
@@ -62,10 +65,13 @@ struct Target<'a> {
 
 impl MetadataQuorum {
     /// Applies the committed records that are not in the image yet. An error stops the node.
-    pub fn replay(&mut self, image: &mut MetadataImage, delta: &mut MetadataDelta) -> Result<(), String> {
+    pub fn replay(&mut self, image: &mut MetadataImage, delta: &mut MetadataDelta, now: Now) -> Result<(), String> {
         let mut target = Target { image, delta, notes: Vec::new() };
         let replayed = self.replay_into(&mut target);
         self.outcomes.extend(std::mem::take(&mut target.notes).into_iter().map(Outcome::Event));
+        if std::mem::take(&mut self.replay.has_changed) {
+            self.raft.on_state_changed(now);
+        }
         replayed
     }
 
@@ -98,7 +104,8 @@ impl MetadataQuorum {
         let bytes_max = config.metadata_log_max_record_bytes_between_snapshots.max(1) as u64;
         let is_due = now.mono_ms >= replay.snapshot_due_ms && replay.bytes_since_snapshot > 0;
         let is_large = replay.bytes_since_snapshot >= bytes_max;
-        if !(is_due || is_large) || replay.in_transaction() || image.features.is_empty() {
+        let is_repair = replay.bytes_since_snapshot > 0 && self.raft.needs_snapshot(replay.next);
+        if !(is_due || is_large || is_repair) || replay.in_transaction() || image.features.is_empty() {
             return;
         }
         replay.bytes_since_snapshot = 0;
@@ -160,6 +167,7 @@ impl Replay {
     /// `place` is the record's offset and append time, or `None` for a snapshot record.
     fn record(&mut self, bytes: &[u8], place: Option<(i64, i64)>, target: &mut Target<'_>) -> Result<(), String> {
         let record = decode(bytes)?;
+        self.has_changed |= !matches!(record, MetadataRecord::NoOp(_));
         match (&record, &mut self.transaction) {
             (MetadataRecord::BeginTransaction(_), transaction) => *transaction = Some(Vec::new()),
             (MetadataRecord::AbortTransaction(_), transaction) => *transaction = None,

@@ -689,6 +689,7 @@ impl Cluster {
                 }
             }
         }
+        quorum.on_state_changed(self.now);
         let reached = app.next_offset.unwrap_or(0);
         if reached < upto {
             self.truth.violations.push(format!("node {id} reads to {reached}, though {upto} is committed"));
@@ -752,7 +753,7 @@ impl Cluster {
         writer.append(app.hash.to_be_bytes().to_vec(), now).expect("memory");
         let frozen = writer.finish(now).expect("memory");
         frozen.work.run().expect("memory");
-        quorum.end_snapshot(frozen.id, frozen.size);
+        quorum.end_snapshot(frozen.id, frozen.size, now);
         Some(at)
     }
 

@@ -1,6 +1,8 @@
-//! Seeded faults: crashes, power cuts, lost and delayed messages, network partitions, slow disks and snapshots at any
-//! time. No epoch may have two leaders, no committed record may change, and the quorum must recover when the faults
+//! Seeded faults: crashes, power cuts, lost and delayed messages, network partitions, slow, lost and damaged disks, and
+//! snapshots at any time. No epoch may have two leaders, no committed record may change, and the quorum must recover when the faults
 //! end.
+
+use storage::Disk;
 
 use super::cluster::Cluster;
 use crate::PlantedFaults;
@@ -48,7 +50,7 @@ fn inflict(c: &mut Cluster) {
     let ids: Vec<i32> = c.nodes.keys().copied().collect();
     let node = ids[c.rng.usize(..ids.len())];
     let other = ids[c.rng.usize(..ids.len())];
-    match c.rng.u32(0..12) {
+    match c.rng.u32(0..15) {
         0..=2 => c.kill(node, false),
         3..=4 => c.kill(node, true),
         5..=6 => {
@@ -63,6 +65,7 @@ fn inflict(c: &mut Cluster) {
         10 => {
             c.snapshot(node);
         }
+        11..=13 => damage_disk(c, node),
         _ => {
             // A rack loses power.
             for id in ids {
@@ -72,6 +75,29 @@ fn inflict(c: &mut Cluster) {
             }
         }
     }
+}
+
+/// Only one voter at a time has lost something, because the quorum waits for an operator otherwise.
+fn damage_disk(c: &mut Cluster, id: i32) {
+    let is_whole = |id: &i32| {
+        c.nodes[id].quorum.as_ref().is_some_and(|q| q.memory.gap.is_none() && q.may_answer() && q.log_end().offset > 0)
+    };
+    if !c.nodes.keys().all(is_whole) {
+        return;
+    }
+    let power = c.rng.bool();
+    c.kill(id, power);
+    let (logs, snapshots, disk) = (c.files(id, "log"), c.files(id, "checkpoint"), c.nodes[&id].disk.clone());
+    let (kind, rng) = (c.rng.u8(..4), &mut c.rng);
+    let Some(file) = rng.choice(if kind < 2 { logs } else { snapshots }) else { return disk.wipe() };
+    let bytes = disk.read(&file).expect("memory");
+    let at = rng.usize(..bytes.len());
+    match kind {
+        0 => disk.wipe(),
+        1 | 2 => disk.flip_bits(&file, at, 1 << rng.u8(..8)),
+        _ => disk.put(&file, &bytes[..at]),
+    }
+    c.trace.push(format!("damage of kind {kind} on node {id} at {at} of {} bytes of {}", bytes.len(), file.display()));
 }
 
 fn heal(c: &mut Cluster) {

@@ -1,6 +1,7 @@
 //! Tests of the quorum: scenarios with named nodes, seeded faults, and files recorded from Apache Kafka 4.3.1.
 
 mod cluster;
+mod damage;
 mod faults;
 mod scenarios;
 mod voter_changes;

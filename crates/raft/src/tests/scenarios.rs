@@ -163,6 +163,9 @@ fn pre_vote_protects_a_live_leader_from_a_refused_follower() {
     let mut c = Cluster::of(6, 3, 0);
     c.start_all();
     let leader = c.settle_leader(5_000);
+    // A follower defends its leader from its first fetch on.
+    let first = c.propose().expect("it leads");
+    assert!(c.run_until(1_000, |c| c.everyone_has_applied(first)));
     let epoch = c.quorum(leader).epoch();
     let follower = (1..=3).find(|&id| id != leader).expect("there are three");
     for _ in 0..10 {

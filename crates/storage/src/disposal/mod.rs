@@ -9,6 +9,7 @@
 //! - They swap in a rebuilt segment, after the quarantine has got the old one.
 //! - They change indexes, checkpoints and snapshots through [`SideFiles`], which refuses the paths of record data.
 
+mod head;
 mod leftovers;
 mod patch;
 mod side_files;
@@ -24,6 +25,7 @@ use crate::log_dir::{DirKind, hex, parse_partition_dir};
 use crate::quarantine::Entry;
 use crate::segment::{CLEANED, DELETED, FILE_SUFFIXES, REBUILT, REBUILT_SUFFIXES, SWAP, file_name};
 
+pub use head::{add_segment, quarantine_segments};
 pub(crate) use leftovers::finish_interrupted_work;
 pub use patch::{Patch, PatchResult};
 pub use side_files::SideFiles;

@@ -1,0 +1,137 @@
+//! Keeps a node with a forgetful disk from losing committed metadata (docs/disasters.md).
+//!
+//! - A voter that may lack records which it has acknowledged takes no part in elections until it has caught up with a leader.
+//! - A node that has been out of contact compares its last committed batch with the leader's before it fetches again. Offsets
+//!   and epochs cannot show the difference, because both repeat after a controller is formatted or restored.
+
+use protocol::messages::fetch_response::PartitionData;
+use protocol::records::{BatchHeader, Batches};
+use protocol::time::Now;
+
+use crate::effect::Request;
+use crate::memory::Gap;
+use crate::quorum::Quorum;
+use crate::requests;
+
+/// A node that cannot go on says so this often.
+const COMPLAINT_PERIOD_MS: i64 = 60_000;
+/// The first complaint comes after this time without a leader.
+const FIRST_COMPLAINT_MS: i64 = 15_000;
+
+pub(crate) struct Guards {
+    /// A peer has shown records, so an empty directory does not mean that the cluster is new.
+    pub has_seen_history: bool,
+    /// The time of the last fetch that has succeeded.
+    contact_ms: Option<i64>,
+    /// The fetch in flight asks for this batch.
+    comparing: Option<BatchHeader>,
+    complaint_due_ms: i64,
+}
+
+impl Guards {
+    pub fn new(now: Now) -> Guards {
+        Guards {
+            has_seen_history: false,
+            contact_ms: None,
+            comparing: None,
+            complaint_due_ms: now.mono_ms + FIRST_COMPLAINT_MS,
+        }
+    }
+
+    pub fn on_contact(&mut self, now: Now) {
+        (self.contact_ms, self.complaint_due_ms) = (Some(now.mono_ms), now.mono_ms + FIRST_COMPLAINT_MS);
+    }
+
+    fn should_complain(&mut self, now: Now) -> bool {
+        let is_due = now.mono_ms >= self.complaint_due_ms;
+        self.complaint_due_ms = if is_due { now.mono_ms + COMPLAINT_PERIOD_MS } else { self.complaint_due_ms };
+        is_due
+    }
+}
+
+impl Quorum {
+    /// Whether this node may grant votes, and stand if it is a voter.
+    // DIFFERS: a Kafka voter with a new disk votes at once, and can elect a voter that lacks committed records. Here it votes
+    // only in a cluster that has no records yet, until it has caught up with a leader.
+    pub(crate) fn may_vote(&self) -> bool {
+        match self.memory.gap {
+            None => true,
+            // Of two voters, each has all committed records.
+            Some(_) if self.history.voters().len() == 2 => true,
+            Some(Gap::Empty) => self.is_only_voter() || (self.log.end().offset == 0 && !self.guards.has_seen_history),
+            Some(Gap::Damage) => false,
+        }
+    }
+
+    pub(crate) fn may_stand(&self) -> bool {
+        self.is_voter() && self.may_vote()
+    }
+
+    /// Whether this voter has to hear from all others that can answer before it founds a cluster.
+    pub(crate) fn is_founding(&self) -> bool {
+        self.memory.gap == Some(Gap::Empty)
+    }
+
+    /// The node has caught up with a leader, or has voted in the election that founds the cluster.
+    pub(crate) fn close_gap(&mut self) {
+        if self.memory.gap.is_some() && self.log.end().offset > 0 {
+            tracing::info!(end = %self.log.end(), "this node has all committed metadata, and may vote");
+        }
+        self.gap_closing = self.gap_closing.take().or(self.memory.close_gap());
+    }
+
+    /// Builds the next fetch, which is the comparison if the leader may have been replaced unnoticed.
+    pub(crate) fn next_fetch(&mut self, now: Now) -> Request {
+        if !self.may_vote() && self.guards.should_complain(now) {
+            tracing::error!(
+                "this voter may have lost metadata, so it waits for a leader and does not vote. Start the other voters, or see docs/disasters.md"
+            );
+        }
+        let is_current = self.guards.contact_ms.is_some_and(|ms| now.mono_ms - ms <= self.cfg.fetch_timeout_ms);
+        let last = self.memory.committed - 1;
+        self.guards.comparing = None;
+        if !is_current && last >= self.log.start_offset() {
+            let bytes = self.log.read(last, self.log.end().offset, 1).unwrap_or_default();
+            self.guards.comparing = BatchHeader::parse(&bytes).ok();
+        }
+        Request::Fetch(
+            self.guards.comparing.map_or_else(|| requests::fetch(self), |batch| requests::fetch_batch(self, &batch)),
+        )
+    }
+
+    /// Returns true if the response answers a comparison, and so must not be appended. A leader that has deleted the batch
+    /// offers a snapshot, which shows nothing.
+    pub(crate) fn on_compared(&mut self, answer: &PartitionData<'_>) -> bool {
+        let Some(ours) = self.guards.comparing.take() else { return false };
+        let records = answer.records.as_ref().map_or(&[][..], |records| records.bytes());
+        let theirs = Batches::new(records).next().and_then(Result::ok).filter(|batch| batch.verify_crc().is_ok());
+        if answer.snapshot_id.end_offset < 0
+            && theirs.map_or(records.is_empty(), |theirs| theirs.header.crc != ours.crc)
+        {
+            self.on_other_history(&format!("has other records at offset {}", ours.base_offset));
+        }
+        true
+    }
+
+    /// `what` completes a sentence about the leader's log.
+    // DIFFERS: a Kafka node that has restarted follows any leader of its cluster id. It truncates committed metadata, or appends
+    // another history to its own, and then deletes the partitions that this history does not have.
+    pub(crate) fn on_other_history(&mut self, what: &str) {
+        let committed = self.memory.committed;
+        self.fail(format!(
+            "the active controller's metadata log {what}, but this node has committed records up to offset {committed}. The controllers have lost metadata, or were formatted or restored. This node has changed nothing. Run `zwirn metadata recover` with its copy; see docs/disasters.md"
+        ));
+    }
+
+    /// A peer has answered with a leader of an earlier epoch than this node's log.
+    pub(crate) fn on_outdated_leader(&mut self, leader: i32, epoch: i32, now: Now) {
+        if epoch < self.log.last_epoch() && self.guards.should_complain(now) {
+            tracing::error!(
+                leader,
+                epoch,
+                own_epoch = self.log.last_epoch(),
+                "the active controller has older metadata than this node, which does not follow it. It was formatted or restored; see docs/disasters.md"
+            );
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Disks that are lost, damaged or formatted. `faults.rs` combines the first two with crashes and partitions.
+
+use std::path::PathBuf;
+
+use storage::Disk;
+
+use super::cluster::Cluster;
+
+impl Cluster {
+    pub(super) fn files(&self, id: i32, extension: &str) -> Vec<PathBuf> {
+        let disk = &self.nodes[&id].disk;
+        let is_wanted = |path: &PathBuf| {
+            path.parent() == Some(&Cluster::path("")) && path.extension().is_some_and(|e| e == extension)
+        };
+        disk.paths()
+            .into_iter()
+            .filter(|path| is_wanted(path) && !disk.read(path).expect("memory").is_empty())
+            .collect()
+    }
+
+    fn commit_some(&mut self) -> i64 {
+        let last = (0..10).filter_map(|_| self.propose_many(2)).last().expect("a leader");
+        self.run_for(2_000);
+        last
+    }
+}
+
+fn started(seed: u64, voters: i32, observers: i32) -> (Cluster, i32) {
+    let mut c = Cluster::of(seed, voters, observers);
+    c.start_all();
+    let leader = c.settle_leader(5_000);
+    c.commit_some();
+    (c, leader)
+}
+
+fn wipe(c: &mut Cluster, id: i32) {
+    c.kill(id, true);
+    c.nodes[&id].disk.wipe();
+}
+
+#[test]
+fn a_voter_with_a_new_disk_does_not_elect_one_that_lags() {
+    let (mut c, leader) = started(1, 3, 0);
+    let [lagging, wiped] = (1..=3).filter(|id| *id != leader).collect::<Vec<_>>()[..] else { panic!("two others") };
+    c.kill(lagging, false);
+    let last = c.commit_some();
+    c.kill(leader, false);
+    wipe(&mut c, wiped);
+    for _ in 0..2 {
+        c.start(lagging);
+        c.start(wiped);
+        assert!(!c.run_until(20_000, |c| c.leader().is_some()));
+        [lagging, wiped].into_iter().for_each(|id| c.kill(id, true));
+    }
+    c.start_all();
+    assert!(c.run_until(10_000, |c| c.everyone_has_applied(last)));
+    // It has caught up, so its vote counts again.
+    c.run_for(2_000);
+    c.kill(c.leader().expect("one was elected"), false);
+    c.settle_leader(5_000);
+    c.expect_sound();
+}
+
+#[test]
+fn two_voters_with_new_disks_do_not_overrule_a_third_that_runs() {
+    for seed in 0..20 {
+        let (mut c, _) = started(seed, 3, 0);
+        [1, 2].into_iter().for_each(|id| wipe(&mut c, id));
+        c.run_for(5_000);
+        c.start_all();
+        assert!(!c.run_until(20_000, |c| c.leader().is_some()), "seed {seed}");
+    }
+}
+
+#[test]
+fn an_observer_does_not_follow_a_controller_that_was_formatted() {
+    for is_longer in [false, true] {
+        let (mut c, _) = started(2, 1, 1);
+        let end = c.quorum(2).log_end();
+        c.kill(2, false);
+        wipe(&mut c, 1);
+        c.start(1);
+        c.settle_leader(5_000);
+        (0..3).filter(|_| is_longer).for_each(|_| _ = c.commit_some());
+        c.truth.violations.clear();
+        let before = c.nodes[&2].disk.read(&c.files(2, "log")[0]).expect("memory");
+        c.start(2);
+        c.run_for(5_000);
+        let sentence = format!("this node has committed records up to offset {}", end.offset);
+        assert!(c.truth.violations.iter().any(|why| why.contains(&sentence)), "{:?}", c.truth.violations);
+        assert_eq!(c.nodes[&2].disk.read(&c.files(2, "log")[0]).expect("memory"), before);
+    }
+}
+
+#[test]
+fn the_only_voter_refuses_damage_unless_its_snapshot_covers_it() {
+    for is_covered in [false, true] {
+        let (mut c, _) = started(3, 1, 0);
+        is_covered.then(|| c.snapshot(1));
+        let last = c.commit_some();
+        c.kill(1, true);
+        let file = c.files(1, "log").remove(0);
+        c.nodes[&1].disk.flip_bits(&file, 300, 1);
+        let before = c.nodes[&1].disk.read(&file).expect("memory");
+        for _ in 0..2 {
+            c.start(1);
+            assert_eq!(c.run_until(2_000, |c| c.has_applied(1, last)), is_covered, "{:?}", c.truth.violations);
+            c.kill(1, true);
+        }
+        if is_covered {
+            c.expect_sound();
+        } else {
+            assert!(
+                c.truth
+                    .violations
+                    .iter()
+                    .all(|why| why.contains("0.log is damaged") && why.contains("zwirn metadata recover"))
+            );
+            assert_eq!(c.nodes[&1].disk.read(&file).expect("memory"), before);
+        }
+    }
+}
+
+#[test]
+fn a_leader_replaces_a_damaged_snapshot_instead_of_sending_it() {
+    let (mut c, leader) = started(4, 3, 1);
+    c.snapshot(leader).expect("a state to keep");
+    let file = c.files(leader, "checkpoint").remove(0);
+    c.nodes[&leader].disk.flip_bits(&file, 100, 1);
+    wipe(&mut c, 4);
+    c.start(4);
+    let last = c.commit_some();
+    assert!(!c.has_applied(4, 0) && c.quorum(leader).needs_snapshot(last));
+    c.snapshot(leader);
+    assert!(c.run_until(2_000, |c| c.everyone_has_applied(last)));
+    c.expect_sound();
+}

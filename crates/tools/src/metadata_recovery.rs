@@ -1,0 +1,240 @@
+//! `zwirn metadata recover`: builds a new quorum from the copies of the metadata that surviving nodes have (docs/disasters.md).
+
+use std::fs;
+use std::net::{TcpStream, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::config::NodeConfig;
+use metadata::{MetadataDelta, MetadataImage};
+use protocol::messages::MetadataRecord;
+use protocol::time::Now;
+use raft::{Endpoint, Endpoints, KRaftVersions, METADATA_TOPIC, MetadataCopy, ReplicaKey, Voter};
+use storage::real::RealDisk;
+use storage::{Disk, DiskRef, LogDir, MetaProperties, partition_dir};
+
+use crate::argparse::{Command, Parsed, Program, append, flag, required};
+use crate::random::random_uuid;
+use crate::terminal::{Terminal, timestamp, wall_ms};
+
+/// The copy may lack the last changes, so these counters continue far behind its values.
+const PARTITION_EPOCH_JUMP: i32 = 1_000;
+const PRODUCER_ID_JUMP: i64 = 1_000_000_000;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) const PROGRAM: Program = Program {
+    name: "metadata",
+    about: "Recovers a cluster's metadata after its controllers have lost it. See docs/disasters.md.",
+    examples: &["zwirn metadata recover --config controller.properties --from copies/broker-1 --from copies/broker-2"],
+    options: &[],
+    commands: &[Command {
+        name: "recover",
+        about: "Prepares a stopped controller to start from the newest copy of the metadata. It only prints its plan without --execute.",
+        options: &[
+            required("config", "c", "The controller's configuration file. Its directory must be formatted."),
+            append(
+                "from",
+                "",
+                "A node's metadata.log.dir, or a copy of its meta.properties and __cluster_metadata-0. May be repeated.",
+            ),
+            flag("execute", "", "Carries out the plan."),
+        ],
+        exclusive: &[],
+    }],
+};
+
+pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
+    let parsed = match PROGRAM.parse(args, terminal) {
+        Ok(parsed) if parsed.has("from") => parsed,
+        Ok(_) => return PROGRAM.refuse(args, "argument --from is required", terminal),
+        Err(code) => return code,
+    };
+    match recover(&parsed, terminal) {
+        Ok(()) => 0,
+        Err(message) => {
+            terminal.error(format_args!("metadata: error: {message}"));
+            1
+        }
+    }
+}
+
+fn recover(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
+    let path = parsed.get("config").unwrap_or_default();
+    let text = crate::files::read_node_properties(path).map_err(|error| format!("{path}: {error}"))?;
+    let config = crate::storage::parse(&text, path)?;
+    if !config.roles.controller {
+        return Err(format!("{path}: process.roles does not have the controller role"));
+    }
+    let disk: DiskRef = Arc::new(RealDisk);
+    let own = LogDir::open(disk.clone(), &config.metadata_log_dir).map_err(|error| error.to_string())?;
+    let read = |from: &String| {
+        Ok((from.clone(), read_copy(&disk, Path::new(from), &own.meta).map_err(|why| format!("{from}: {why}"))?))
+    };
+    let copies: Vec<(String, MetadataCopy)> = parsed.all("from").iter().map(read).collect::<Result<_, String>>()?;
+    copies.iter().for_each(|(from, copy)| terminal.line(format_args!("{from}: {}", describe(copy))));
+    let (from, newest) = choose(&copies)?;
+    let image = replay(newest).map_err(|why| format!("{from}: {why}"))?;
+    if newest.voters.is_none() && !config.controller_quorum_voters.iter().any(|(id, ..)| *id == config.node_id) {
+        return Err(format!("the quorum is static, so controller.quorum.voters in {path} must name this controller"));
+    }
+    if let Some(address) = running_controller(&config, newest) {
+        return Err(format!("a controller still answers at {address}. Stop all controllers first"));
+    }
+    print_plan(
+        &config,
+        (from, newest),
+        &image,
+        copies.iter().map(|(_, copy)| copy.committed).max().unwrap_or(0),
+        terminal,
+    );
+    if !parsed.has("execute") {
+        terminal.line("Nothing has changed. Add --execute to carry this out.");
+        return Ok(());
+    }
+    let old =
+        install(&disk, &own, &config, newest, image).map_err(|error| format!("{}: {error}", own.path.display()))?;
+    old.into_iter()
+        .for_each(|old| terminal.line(format_args!("The controller's earlier metadata is kept in {}.", old.display())));
+    terminal.line(match newest.voters {
+        Some(_) => "Done. Start this controller. Format the others anew, and add them with `zwirn metadata-quorum add-controller`.",
+        None => "Done. Run this command with the same copies on every other controller, then start them all.",
+    });
+    Ok(())
+}
+
+/// `from` is a log directory, or a metadata directory within one.
+fn read_copy(disk: &DiskRef, from: &Path, own: &MetaProperties) -> Result<MetadataCopy, String> {
+    let from = fs::canonicalize(from).map_err(|error| error.to_string())?;
+    let is_inner = from.file_name().is_some_and(|name| name.to_string_lossy().starts_with(METADATA_TOPIC));
+    let (log_dir, dir) = match from.parent().filter(|_| is_inner) {
+        Some(parent) => (parent, from.clone()),
+        None => (from.as_path(), from.join(partition_dir(METADATA_TOPIC, 0))),
+    };
+    let meta = MetaProperties::read(&**disk, log_dir).map_err(|error| error.to_string())?;
+    let theirs = meta.ok_or("there is no meta.properties, which shows the copy's cluster")?.cluster_id;
+    if theirs != own.cluster_id {
+        let (theirs, ours) = (theirs.unwrap_or_default(), own.cluster_id.clone().unwrap_or_default());
+        return Err(format!("the copy belongs to cluster {theirs}, but this controller is formatted for {ours}"));
+    }
+    MetadataCopy::read(disk, &dir).map_err(|error| format!("{}: {error}", dir.display()))
+}
+
+fn describe(copy: &MetadataCopy) -> String {
+    let end = match copy.end.offset {
+        0 => "no intact record".to_owned(),
+        offset => format!("intact up to offset {offset}, epoch {}, {} UTC", copy.end.epoch, timestamp(copy.timestamp)),
+    };
+    copy.problem.as_ref().map_or(end.clone(), |problem| format!("{end}; {problem}"))
+}
+
+/// The newest copy is the one that an election would choose. It must have all that the others know to be committed.
+fn choose(copies: &[(String, MetadataCopy)]) -> Result<(&str, &MetadataCopy), String> {
+    let (from, newest) = copies.iter().max_by_key(|(_, copy)| copy.end).expect("the option is required");
+    for (other, copy) in copies {
+        if let Some(offset) = newest.contradiction(copy) {
+            return Err(format!(
+                "{from} and {other} have different histories from offset {offset} on. Leave out the one that was formatted or restored"
+            ));
+        }
+    }
+    Ok((from, newest))
+}
+
+/// A metadata transaction that has not ended is left out.
+fn replay(copy: &MetadataCopy) -> Result<MetadataImage, String> {
+    let (mut image, mut held) = (MetadataImage::default(), None::<Vec<MetadataRecord<'_>>>);
+    for bytes in &copy.records {
+        let record =
+            MetadataRecord::decode(bytes).map_err(|error| format!("this release cannot read a record: {error}"))?;
+        let ready = match (record, &mut held) {
+            (MetadataRecord::BeginTransaction(_), held) => held.replace(Vec::new()).and(None),
+            (MetadataRecord::AbortTransaction(_), held) => held.take().and(None),
+            (MetadataRecord::EndTransaction(_), held) => held.take(),
+            (record, Some(held)) => {
+                held.push(record);
+                None
+            }
+            (record, None) => Some(vec![record]),
+        };
+        for record in ready.unwrap_or_default() {
+            image
+                .apply(&record, &mut MetadataDelta::default())
+                .map_err(|error| format!("a record does not apply: {error}"))?;
+        }
+    }
+    if image.features.is_empty() { Err("the newest copy holds no metadata".to_owned()) } else { Ok(image) }
+}
+
+/// A running controller could go on with the old quorum, beside the new one.
+fn running_controller(config: &NodeConfig, copy: &MetadataCopy) -> Option<String> {
+    let voters = config.controller_quorum_voters.iter().map(|(_, host, port)| (host.clone(), *port));
+    let recorded = copy.voters.iter().flat_map(|voters| voters.iter()).flat_map(|voter| voter.endpoints.iter());
+    let recorded = recorded.map(|(_, endpoint)| (endpoint.host.clone(), endpoint.port));
+    let mut all: Vec<_> = voters.chain(config.controller_quorum_bootstrap_servers.clone()).chain(recorded).collect();
+    all.sort();
+    all.dedup();
+    let answers = |(host, port): &(String, u16)| {
+        let mut addresses = (host.as_str(), *port).to_socket_addrs().into_iter().flatten();
+        addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
+    };
+    all.into_iter().find(answers).map(|(host, port)| format!("{host}:{port}"))
+}
+
+fn print_plan(
+    config: &NodeConfig,
+    (from, copy): (&str, &MetadataCopy),
+    image: &MetadataImage,
+    committed: i64,
+    terminal: &mut Terminal<'_>,
+) {
+    let partitions: usize = image.topics.values().map(|topic| topic.partitions.len()).sum();
+    let (node, brokers, topics) = (config.node_id, image.brokers.len(), image.topics.len());
+    terminal.line(format_args!(
+        "\nController {node} starts from {from}, with brokers: {brokers}, topics: {topics}, partitions: {partitions}."
+    ));
+    if copy.voters.is_some() {
+        terminal.line("It becomes the only voter.");
+    }
+    terminal.line(format_args!(
+        "Changes of the metadata after {} UTC are lost, if there were any.",
+        timestamp(copy.timestamp)
+    ));
+    if committed > copy.end.offset {
+        terminal.line(format_args!(
+            "There were: a damaged copy had committed changes up to offset {committed}. Look for a better copy first."
+        ));
+    }
+}
+
+/// Builds the new directory beside the old one and swaps them. Returns the old one's new path, if there was one.
+fn install(
+    disk: &DiskRef,
+    own: &LogDir,
+    config: &NodeConfig,
+    copy: &MetadataCopy,
+    mut image: MetadataImage,
+) -> std::io::Result<Option<PathBuf>> {
+    for partition in image.topics.values_mut().flat_map(|topic| topic.partitions.values_mut()) {
+        partition.leader_epoch = partition.leader_epoch.saturating_add(PARTITION_EPOCH_JUMP);
+        partition.partition_epoch = partition.partition_epoch.saturating_add(PARTITION_EPOCH_JUMP);
+    }
+    image.producer_ids_next = image.producer_ids_next.saturating_add(PRODUCER_ID_JUMP);
+    let mut endpoints = Endpoints::default();
+    for listener in &config.controller_advertised {
+        endpoints.insert(&listener.name, Endpoint::new(listener.host.clone(), listener.port));
+    }
+    let voter =
+        Voter { key: ReplicaKey::new(config.node_id, own.id), endpoints, kraft_versions: KRaftVersions::SUPPORTED };
+    // Neither Zwirn nor Kafka opens or deletes a directory with such a name.
+    let name = partition_dir(METADATA_TOPIC, 0);
+    let aside = || own.path.join(format!("{name}.{:032x}-stray", u128::from_be_bytes(random_uuid().0)));
+    let (new, live) = (aside(), own.path.join(&name));
+    disk.create_dir_all(&new)?;
+    let records = image.to_records().map_err(std::io::Error::other)?;
+    copy.write_successor(disk, &new, voter, records, Now { mono_ms: 0, wall_ms: wall_ms() })?;
+    let old = live.exists().then(aside);
+    old.iter().try_for_each(|old| fs::rename(&live, old))?;
+    fs::rename(&new, &live)?;
+    RealDisk.sync_dir(&own.path).map(|()| old)
+}
