@@ -53,9 +53,6 @@ impl Log {
                     break;
                 }
             }
-            if (header.base_offset > expected && !header.is_old()) || is_thinned(&header) {
-                self.dense_from = header.next_offset();
-            }
             if let Some(lost_end) = &mut self.lost_end {
                 lost_end.on_fetched(&header, expected);
             }

@@ -200,8 +200,6 @@ pub struct Log {
     pub(crate) gaps: Vec<Range<i64>>,
     /// The leader has sent a gap that the next batch confirmed, so the log was compacted at some time.
     pub(crate) has_copied_gap: bool,
-    /// No record at or above this offset is missing. Below it, even the active segment may have gaps that a leader has sent.
-    pub(crate) dense_from: i64,
     pub(crate) prepared_cut: Option<Arc<TailCut>>,
     /// Quarantine files that the next flush covers.
     pub(crate) unsynced_copies: Vec<PathBuf>,
@@ -691,7 +689,6 @@ impl Log {
             pending_replay: None,
             gaps: Vec::new(),
             has_copied_gap: false,
-            dense_from: 0,
             prepared_cut: None,
             unsynced_copies: Vec::new(),
             quarantined: Vec::new(),

@@ -50,8 +50,8 @@ impl Log {
         is_reset
     }
 
-    /// A rebuild has brought in records. If this log lags, the leader may drop their tombstones before it has fetched them.
-    pub(crate) fn watch_end_after_rebuild(&mut self) {
+    /// A rebuild brings in records. If this log lags, the leader may drop their tombstones before it has fetched them.
+    pub(crate) fn watch_for_gaps(&mut self) {
         let gaps = self.lost_end.take().and_then(|lost| lost.gaps);
         self.lost_end = Some(Box::new(LostEnd { written_after_ms: i64::MIN, gaps }));
     }

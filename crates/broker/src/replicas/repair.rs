@@ -158,7 +158,7 @@ impl Replicas {
         };
         repair.work.take_if(is_outdated).into_iter().for_each(|work| work.discard());
         if repair.work.is_none() {
-            let begun = log.begin_rebuild(&repair.scope, &quarantine, world.now);
+            let begun = log.begin_rebuild(&mut repair.scope, &quarantine, world.now);
             repair.begun_ms = world.now.mono_ms;
             repair.sources.on_new_pass();
             self.note_growth(key, world.now);
@@ -394,7 +394,7 @@ impl Replicas {
         }
         let before = repair.rebuilt.take().unwrap_or(offsets.clone());
         repair.rebuilt = Some(before.start.min(offsets.start)..before.end.max(offsets.end));
-        (repair.failures, repair.scope.cancellations) = (0, Cancellations::default());
+        (repair.failures, repair.scope.cancellations, repair.scope.log_end) = (0, Cancellations::default(), None);
         repair.sources.on_swapped_in();
         if work.is_giving_up() {
             self.report_losses(key, &topic, &work);

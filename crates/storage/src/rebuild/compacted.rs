@@ -13,12 +13,9 @@
 //!
 //! The last three rules depend on later offsets, so a pass that finds such records is repeated.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::records::{Batch, BatchHeader, RecordError, Scratch, retain};
-
-/// A moved batch is recognized if at most this many others lie between its two places.
-const UNSHARED_MAX: usize = 256;
 
 /// The records that an earlier pass has kept wrongly. They are dropped unless both logs have them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,8 +26,6 @@ pub struct Cancellations {
     has_source_holes: bool,
     /// The base offsets of the transactional batches whose marker may be lost.
     batches: BTreeSet<i64>,
-    /// The source's offset of each batch that a flipped bit has moved in one of the logs, with the lower of its two offsets.
-    moved: BTreeMap<i64, i64>,
 }
 
 pub(super) enum Choice {
@@ -57,9 +52,6 @@ pub(super) struct CompactedMerge {
     has_source_holes: bool,
     /// A batch was taken on the assumption that the source has no hole.
     relies_on_source: bool,
-    /// The checksums and offsets of the last batches that only the local log has, and of those that only the source has.
-    unshared: [VecDeque<(u32, i64)>; 2],
-    moved: BTreeMap<i64, i64>,
     open_local: OpenBatches,
     open_imported: OpenBatches,
 }
@@ -102,33 +94,12 @@ impl CompactedMerge {
             next.values_end = next.values_end.max(self.vanished_end);
         }
         next.has_source_holes |= self.has_source_holes && (self.relies_on_source || next != self.known);
-        next.moved.extend(&self.moved);
         next.batches.extend(&self.unmarked);
         (next != self.known).then_some(next)
     }
 
-    fn note_unshared(&mut self, header: &BatchHeader, is_source: bool) {
-        let offset = header.base_offset;
-        let is_copy = |(crc, other): &&(u32, i64)| *crc == header.crc && (other ^ offset).count_ones() == 1;
-        if let Some(&(_, earlier)) = self.unshared[usize::from(!is_source)].iter().find(is_copy) {
-            self.moved.insert(if is_source { offset } else { earlier }, earlier);
-        }
-        let own = &mut self.unshared[usize::from(is_source)];
-        own.push_back((header.crc, offset));
-        own.drain(..own.len().saturating_sub(UNSHARED_MAX));
-    }
-
     pub fn choose(&mut self, local: Option<&Batch<'_>>, source: Option<&Batch<'_>>) -> Result<Choice, RecordError> {
         let Some(header) = local.or(source).map(|batch| batch.header) else { return Ok(Choice::Neither) };
-        if local.is_none() || source.is_none() {
-            self.note_unshared(&header, source.is_some());
-        }
-        // The local copy of a moved batch stays, so that the comparison of the replicas still reports the flip.
-        if local.is_none()
-            && self.known.moved.get(&header.base_offset).is_some_and(|first| *first >= self.known.values_end)
-        {
-            return Ok(Choice::Neither);
-        }
         let is_source_whole = source.is_some() && !self.known.has_source_holes && !self.has_source_holes;
         if is_source_whole && (local.is_none() || header.base_offset < self.known.values_end) {
             self.relies_on_source = true;

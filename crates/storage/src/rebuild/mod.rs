@@ -53,6 +53,8 @@ pub struct RebuildScope {
     pub is_compacted: bool,
     /// See [`RebuildStep::CancelsRecords`].
     pub cancellations: Cancellations,
+    /// The log end when the first pass over a compacted log began. Later passes do not roll the log again.
+    pub log_end: Option<i64>,
     /// Separate damaged places take turns, so that one which has to wait delays no other.
     pub turn: usize,
 }
@@ -62,7 +64,7 @@ impl Log {
     /// while the segment with the damage is being sealed.
     pub fn begin_rebuild(
         &mut self,
-        scope: &RebuildScope,
+        scope: &mut RebuildScope,
         quarantine: &[Entry],
         now: Now,
     ) -> Result<Option<Box<Rebuild>>, StorageError> {
@@ -75,9 +77,11 @@ impl Log {
         let span = if is_compacted { spans.last() } else { spans.get(scope.turn % spans.len().max(1)) };
         let mut offsets = span.expect("there is one").clone();
         if is_compacted {
-            // Any gap may have had the tombstone or marker of a record that the source supplies.
-            self.dense_from = self.dense_from.min(self.next_offset);
-            offsets.end = offsets.end.max(self.dense_from);
+            // Any gap may have had the tombstone or marker of a record that the source supplies. That includes the gaps of the
+            // active segment, and those that a lagging replica has yet to fetch.
+            let log_end = scope.log_end.map_or(self.next_offset, |end| end.min(self.next_offset));
+            (scope.log_end, offsets.end) = (Some(log_end), offsets.end.max(log_end));
+            self.watch_for_gaps();
         }
         if offsets.end > self.active().base_offset {
             self.roll(self.next_offset, now)?;
@@ -174,8 +178,7 @@ impl Log {
     pub fn is_rebuilt_by(&self, rebuild: &Rebuild) -> bool {
         let is_there =
             |old: &OldSegment| self.segments.contains_key(&old.offsets.start) || old.offsets.end <= self.log_start;
-        let has_all_gaps = !rebuild.is_compacted || self.dense_from <= rebuild.offsets.end;
-        Arc::ptr_eq(&rebuild.generation, self.generation()) && has_all_gaps && rebuild.old.segments.iter().all(is_there)
+        Arc::ptr_eq(&rebuild.generation, self.generation()) && rebuild.old.segments.iter().all(is_there)
     }
 
     /// See [`RebuildStep::MoreDamage`].
@@ -192,7 +195,7 @@ impl Log {
         let failed = |error| io::Error::new(io::ErrorKind::InvalidData, format!("a rebuild did not finish: {error}"));
         let is_changed = self.replace_rebuilt_segments(rebuild, now).map_err(|error| self.failed(failed(error)))?;
         if rebuild.is_compacted && is_changed {
-            self.watch_end_after_rebuild();
+            self.watch_for_gaps();
         }
         if !rebuild.is_giving_up() && !rebuild.lost.is_empty() {
             // The snapshot at this roll keeps what the producer state knows about the lost batches.

@@ -116,7 +116,7 @@ impl Log {
         self.load_segments(&files, options)?;
         self.load_topic_id(options.topic_id)?;
         let (scanned_from, end) = self.recover_segments(options, &files)?;
-        (self.next_offset, self.dense_from) = (end, end);
+        self.next_offset = end;
         self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
         let stored_epochs = self.epochs.entries().to_vec();
         self.drop_contradicted_epochs()?;

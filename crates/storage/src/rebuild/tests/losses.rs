@@ -289,7 +289,8 @@ fn the_copy_of_a_move_fills_a_hole() {
     while future.end_offset() < 20 {
         future.append_as_follower(&copy.bytes_from(future.end_offset())[..], 0, at(0)).expect("it continues the log");
     }
-    let mut work = original.log.begin_rebuild(&RebuildScope::default(), &[], at(0)).expect("memory").expect("a hole");
+    let mut work =
+        original.log.begin_rebuild(&mut RebuildScope::default(), &[], at(0)).expect("memory").expect("a hole");
     work.add_copy(&future);
     work.set_input(RebuildInput::NoSource { until: i64::MAX, is_final: true });
     while work.run().expect("memory") != RebuildStep::Complete {}

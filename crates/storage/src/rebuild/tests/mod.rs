@@ -102,7 +102,7 @@ impl Replica {
     /// Runs rebuilds as a broker does until the log has no damage. A source that is down is `None`.
     fn swap_in_from(&mut self, sources: &[Option<&Log>], now: Now) -> Outcome {
         let (mut outcome, mut scope, mut selection) = <(Outcome, RebuildScope, SourceSelection)>::default();
-        'pass: while let Some(mut work) = self.log.begin_rebuild(&scope, &[], now).expect("memory") {
+        'pass: while let Some(mut work) = self.log.begin_rebuild(&mut scope, &[], now).expect("memory") {
             selection.on_new_pass();
             selection.begin_attempt((0..sources.len() as i32).collect());
             loop {
@@ -149,7 +149,7 @@ impl Replica {
             outcome.has_lost |= !work.lost_offsets().is_empty();
             outcome.doubts.extend(work.doubtful_offsets());
             self.log.swap_in_rebuild(&work, now).expect("memory");
-            scope.cancellations = Cancellations::default();
+            (scope.cancellations, scope.log_end) = (Cancellations::default(), None);
             selection.on_swapped_in();
         }
         outcome
@@ -362,7 +362,8 @@ fn a_limited_answer_ends_at_its_limit_and_at_the_next_hole() {
     damaged.restart(|disk| remove_segment(disk, &lost));
     // Nothing has noticed this flip in the fifth batch.
     damaged.disk.flip_bits(&first, 5 * batch_of(BatchSpec::default(), &[(0, Some(0))], at(0)).len() - 1, 1);
-    let mut work = damaged.log.begin_rebuild(&RebuildScope::default(), &[], at(0)).expect("memory").expect("damaged");
+    let mut work =
+        damaged.log.begin_rebuild(&mut RebuildScope::default(), &[], at(0)).expect("memory").expect("damaged");
     for (limit, expected) in [(3, 3), (25, 4), (25, hole_start)] {
         let answer = source.log.read_for_repair((0, 1 << 20), 30, &[]).run().expect("memory");
         work.limit_answer(limit);

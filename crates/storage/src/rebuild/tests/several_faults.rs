@@ -179,6 +179,16 @@ fn a_rebuild_reports_every_record_that_it_has_kept_wrongly() {
 }
 
 #[test]
+fn a_leader_compacts_again_after_its_rebuild() {
+    let mut cluster = Cluster::new(1, 2, false);
+    let [damaged, source] = &mut cluster.history.replicas[..] else { panic!("two replicas") };
+    let first = damaged.sealed_files().remove(0);
+    damaged.restart(|disk| remove_segment(disk, &first));
+    damaged.rebuild_from(&source.log, at(0));
+    assert!(damaged.log.cleanable(damaged.log.end_offset(), at(0)).expect("memory").is_some());
+}
+
+#[test]
 fn a_lagging_replica_fills_no_hole_while_another_one_is_down() {
     let mut cluster = Cluster::new(1, 1, true);
     let (damaged, lagging) = (&mut cluster.history.replicas[0], cluster.lagging.as_ref().map(|replica| &replica.log));
