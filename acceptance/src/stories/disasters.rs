@@ -48,7 +48,8 @@ fn lose_all_controllers(env: &Env, is_dynamic: bool) -> Result<(), String> {
     run("console-consumer --topic orders --group shop --from-beginning --max-messages 2", "")?.stdout_is("a\nb\n")?;
 
     cluster.kill(1)?;
-    recover(env, &cluster, 1, "--execute")?.code_is(1)?.has("Stop all controllers first")?;
+    let refusal = recover(env, &cluster, 1, "--execute")?.code_is(1)?;
+    expect(refusal.stderr.contains("Stop all controllers first"), || refusal.complaint("the command should refuse"))?;
     [2, 3].into_iter().try_for_each(|id| cluster.kill(id))?;
     cluster.stop(5, SOON)?;
     for id in CONTROLLERS {

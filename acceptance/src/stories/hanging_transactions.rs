@@ -1,5 +1,5 @@
-//! Creates a hanging transaction that no coordinator knows. The partition's Zwirn leader must abort it after asking
-//! both Zwirn and Apache Kafka coordinators.
+//! Creates a hanging transaction that no coordinator knows. The partition's Zwirn leader must report it after asking
+//! both Zwirn and Apache Kafka coordinators, and the documented command must end it.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
@@ -50,15 +50,20 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let committed = "--offset earliest --isolation-level read_committed --max-messages 1 --timeout-ms 1000";
     let committed: Vec<&str> = committed.split(' ').collect();
     let read = || env.zwirn(&[&args[..], &committed].concat()).map(|output| output.stdout);
-    let first = read()?;
+    wait_until(Duration::from_secs(60), "the leader's report", || {
+        cluster.wait_until_said("a hanging transaction blocks")
+    })?;
+    expect(read()?.is_empty(), || "the transaction should stay open".to_owned())?;
+    env.line(&format!(
+        "transactions --bootstrap-server {servers} abort --topic {TOPIC} --partition 0 --start-offset 0"
+    ))?
+    .good()?;
     let took = wait_until(Duration::from_secs(60), "the end of the hanging transaction", || {
         let said = read()?;
         expect(said.contains("behind"), || format!("read: {said:?}"))
     })?;
-    cluster.wait_until_said("a transaction that no coordinator knows is aborted")?;
-    let held = if first.is_empty() { "held up at first" } else { "was over before the first read" };
     notes.push(format!(
-        "a JVM among the coordinators; the record behind it {held}, read after {:.1} s",
+        "a JVM among the coordinators; the record behind it was read {:.1} s after the abort",
         took.as_secs_f64()
     ));
     cluster.done();

@@ -461,18 +461,16 @@ impl Quorum {
             return Ok(());
         }
         if let Some(part) = follower.download.take() {
-            let copy_end = match part.read() {
-                Ok(bytes) => control::recovered_copy_end(&bytes),
+            let skipped = match part.read() {
+                Ok(bytes) => control::skipped_offsets(&bytes),
                 Err(error) => {
                     part.discard();
                     return Err(error);
                 }
             };
-            if let Some(end) =
-                copy_end.filter(|end| (end.saturating_add(1)..part.id().offset).contains(&self.memory.changed_end))
-            {
+            if let Some(range) = skipped.iter().find(|range| range.contains(&(self.memory.changed_end - 1))) {
                 part.discard();
-                self.on_other_history(&format!("was recovered from a copy that ends at offset {end}"));
+                self.on_other_history(&format!("was recovered from a copy that ends at offset {}", range.start));
                 return Ok(());
             }
             self.downloaded = Some(FrozenSnapshot { id: part.id(), size: part.size(), work: part.freeze()? });

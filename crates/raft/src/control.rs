@@ -1,6 +1,7 @@
 //! The quorum's control records: leader changes, voter sets, and the header and footer of a snapshot.
 
 use std::io;
+use std::ops::Range;
 
 use protocol::codec::{Decode, Message, decode_all, encode_all};
 use protocol::messages::{
@@ -18,7 +19,7 @@ use crate::voters::{Voter, VoterHistory, VoterSet};
 /// Kafka writes LeaderChange in version 0, though the schema has 1.
 const VERSION: i16 = 0;
 /// Apache Kafka ignores this field of a snapshot's header.
-const RECOVERED_TAG: u32 = 0x5a57;
+const SKIPPED_TAG: u32 = 0x5a57;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ControlRecord {
@@ -56,14 +57,12 @@ impl ControlRecord {
         Self::new(ControlRecordType::KRaftVoters, &to_record(voters))
     }
 
-    pub fn snapshot_header(last_contained_log_timestamp: i64) -> Self {
-        let message = SnapshotHeaderRecord { version: VERSION, last_contained_log_timestamp, ..Default::default() };
-        Self::new(ControlRecordType::SnapshotHeader, &message)
-    }
-
-    /// The header of a snapshot that `zwirn metadata recover` has built from a copy which ends at `copy_end`.
-    pub fn recovered_snapshot_header(last_contained_log_timestamp: i64, copy_end: i64) -> Self {
-        let unknown_tags = UnknownTags::one(RECOVERED_TAG, &copy_end.to_be_bytes());
+    /// `skipped` has the offsets that recoveries have left out. A node with committed changes among them has another history.
+    pub fn snapshot_header(last_contained_log_timestamp: i64, skipped: &[Range<i64>]) -> Self {
+        let bytes: Vec<u8> =
+            skipped.iter().flat_map(|range| [range.start, range.end]).flat_map(i64::to_be_bytes).collect();
+        let unknown_tags =
+            if skipped.is_empty() { UnknownTags::default() } else { UnknownTags::one(SKIPPED_TAG, &bytes) };
         Self::new(
             ControlRecordType::SnapshotHeader,
             &SnapshotHeaderRecord { version: VERSION, last_contained_log_timestamp, unknown_tags },
@@ -180,11 +179,12 @@ pub fn snapshot_timestamp(snapshot: &[u8]) -> io::Result<i64> {
     Ok(snapshot_header(snapshot)?.last_contained_log_timestamp)
 }
 
-/// See [`ControlRecord::recovered_snapshot_header`].
-pub fn recovered_copy_end(snapshot: &[u8]) -> Option<i64> {
-    let header = snapshot_header(snapshot).ok()?;
-    let (_, value) = header.unknown_tags.iter().find(|(tag, _)| *tag == RECOVERED_TAG)?;
-    Some(i64::from_be_bytes(value.try_into().ok()?))
+/// See [`ControlRecord::snapshot_header`].
+pub fn skipped_offsets(snapshot: &[u8]) -> Vec<Range<i64>> {
+    let header = snapshot_header(snapshot).unwrap_or_default();
+    let value = header.unknown_tags.iter().find(|(tag, _)| *tag == SKIPPED_TAG).map_or(&[][..], |(_, value)| value);
+    let offsets: Vec<i64> = value.as_chunks().0.iter().copied().map(i64::from_be_bytes).collect();
+    offsets.as_chunks().0.iter().map(|[start, end]| *start..*end).collect()
 }
 
 fn snapshot_header(snapshot: &[u8]) -> io::Result<SnapshotHeaderRecord> {

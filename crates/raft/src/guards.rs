@@ -56,8 +56,13 @@ impl Quorum {
     pub(crate) fn may_vote(&self) -> bool {
         match self.memory.gap {
             None => true,
-            // Of two voters, each has all committed records.
-            Some(_) if self.history.voters().len() == 2 => true,
+            // Of two voters, each has all committed records. A shortened log may lack the addition of a third.
+            Some(gap)
+                if self.history.voters().len() == 2
+                    && (gap == Gap::Empty || self.history.voters_offset().is_none()) =>
+            {
+                true
+            }
             Some(Gap::Empty) => self.is_only_voter() || (self.log.end().offset == 0 && !self.guards.has_seen_history),
             Some(Gap::Damage) => false,
         }
@@ -119,7 +124,7 @@ impl Quorum {
     pub(crate) fn on_other_history(&mut self, what: &str) {
         let committed = self.memory.committed;
         self.fail(format!(
-            "the active controller's metadata log {what}, but this node has committed records up to offset {committed}. The controllers have lost metadata, or were formatted or restored. This node has changed nothing. Run `zwirn metadata recover` with its copy; see docs/disasters.md"
+            "the active controller's metadata log {what}, but this node has committed records up to offset {committed}. Either the controllers have lost metadata, or this node has followed controllers that had. It has changed nothing. See docs/disasters.md"
         ));
     }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use protocol::enums::kraft_version;
@@ -18,9 +19,12 @@ use crate::survey::Survey;
 use crate::types::OffsetAndEpoch;
 use crate::voters::{Voter, VoterHistory, VoterSet};
 
-/// The new quorum starts this far behind the copy, so that it repeats no offset or epoch of records that the copy lacks.
-const OFFSET_JUMP: i64 = 1_000_000;
-const EPOCH_JUMP: i32 = 1_000;
+/// A new quorum starts at a round offset and epoch, at least the margin beyond everything that is known. Runs on several
+/// controllers then agree, although their own copies differ.
+const OFFSET_STEP: u64 = 1_000_000_000;
+const OFFSET_MARGIN: i64 = 1_000_000;
+const EPOCH_STEP: u32 = 10_000;
+const EPOCH_MARGIN: i32 = 1_000;
 
 /// The intact part of one node's metadata.
 pub struct MetadataCopy {
@@ -35,6 +39,11 @@ pub struct MetadataCopy {
     pub records: Vec<Vec<u8>>,
     /// A static quorum has none.
     pub voters: Option<VoterSet>,
+    /// Whether the log has records behind the snapshot.
+    pub has_log: bool,
+    /// See [`Memory::changed_end`].
+    changed_end: i64,
+    skipped: Vec<Range<i64>>,
     /// The checksum of each batch by its offset.
     checksums: BTreeMap<i64, u32>,
 }
@@ -42,6 +51,7 @@ pub struct MetadataCopy {
 impl MetadataCopy {
     pub fn read(disk: &DiskRef, dir: &Path) -> io::Result<MetadataCopy> {
         let (mut records, mut checksums, mut timestamp) = (Vec::new(), BTreeMap::new(), 0);
+        let mut skipped = Vec::new();
         let mut history = VoterHistory::new(VoterSet::default());
         let survey = Survey::of(&**disk, dir, &mut |batch, survey, is_snapshot| {
             if survey.tail_damage.is_some() {
@@ -54,15 +64,22 @@ impl MetadataCopy {
                         (checksums.insert(batch.header.base_offset, batch.header.crc), batch.header.max_timestamp)
                 }
             }
+            if is_snapshot && batch.header.base_offset == 0 {
+                skipped = control::skipped_offsets(batch.bytes);
+            }
             if !is_snapshot || survey.snapshot != Some(BOOTSTRAP_SNAPSHOT_ID) {
                 records.extend(read_batches(batch.bytes)?.into_iter().flat_map(|batch| batch.records));
             }
             control::replay(batch.bytes, is_snapshot.then(|| survey.start() - 1), &mut history)
         })?;
+        let changed_end = Memory::read(disk.clone(), dir).changed_end;
         Ok(MetadataCopy {
             end: survey.end,
             timestamp,
-            committed: Memory::read(disk.clone(), dir).changed_end.max(survey.start()),
+            committed: changed_end.max(survey.start()),
+            has_log: !checksums.is_empty(),
+            changed_end,
+            skipped,
             problem: survey.loss(storage::Evidence::SameBoot),
             records,
             voters: (history.kraft_version() >= kraft_version::DYNAMIC_VOTERS).then(|| history.voters().clone()),
@@ -77,30 +94,40 @@ impl MetadataCopy {
             self.checksums.range(..=**offset).next_back().is_some_and(|ours| ours != (offset, crc))
         };
         let first = other.checksums.range(..committed_end).find(differs).map(|(offset, _)| *offset);
-        first.or((committed_end > self.end.offset).then_some(self.end.offset))
+        let skipped = self.skipped.iter().find(|range| range.contains(&(other.changed_end - 1)));
+        first.or(skipped.map(|range| range.start)).or((committed_end > self.end.offset).then_some(self.end.offset))
     }
 
-    /// The id of the snapshot that continues this copy.
-    pub fn successor(&self) -> OffsetAndEpoch {
-        OffsetAndEpoch::new(self.end.offset + OFFSET_JUMP, self.end.epoch.saturating_add(EPOCH_JUMP))
+    /// The id of the snapshot that continues this copy. It lies beyond `other_end`, which may belong to an earlier recovery.
+    pub fn successor(&self, other_end: OffsetAndEpoch) -> OffsetAndEpoch {
+        let offset = self.end.offset.max(other_end.offset).saturating_add(OFFSET_MARGIN).unsigned_abs();
+        let epoch = self.end.epoch.max(other_end.epoch).saturating_add(EPOCH_MARGIN).unsigned_abs();
+        let offset = i64::try_from(offset.next_multiple_of(OFFSET_STEP)).unwrap_or(i64::MAX);
+        OffsetAndEpoch::new(offset, i32::try_from(epoch.next_multiple_of(EPOCH_STEP)).unwrap_or(i32::MAX))
+    }
+
+    /// The number of recoveries that can lie between this copy and that snapshot, including the one that writes it.
+    pub fn recoveries_until(&self, successor: OffsetAndEpoch) -> i64 {
+        (successor.offset - self.end.offset).unsigned_abs().div_ceil(OFFSET_STEP) as i64
     }
 
     /// Writes that snapshot into an empty directory. In a dynamic quorum, `voter` becomes the only voter.
     pub fn write_successor(
         &self,
         disk: &DiskRef,
-        dir: &Path,
+        (dir, id): (&Path, OffsetAndEpoch),
         voter: Voter,
         records: Vec<Vec<u8>>,
         now: Now,
     ) -> io::Result<()> {
-        let mut head = vec![ControlRecord::recovered_snapshot_header(self.timestamp, self.end.offset)];
+        let skipped: Vec<Range<i64>> =
+            self.skipped.iter().cloned().chain(std::iter::once(self.end.offset..id.offset - 1)).collect();
+        let mut head = vec![ControlRecord::snapshot_header(self.timestamp, &skipped)];
         if self.voters.is_some() {
             head.push(ControlRecord::kraft_version(kraft_version::DYNAMIC_VOTERS));
             head.push(ControlRecord::voters(&VoterSet::new([voter])));
         }
-        let mut writer =
-            SnapshotWriter::new(Snapshots::open(disk.clone(), dir, 0)?.begin(self.successor())?, &head, now)?;
+        let mut writer = SnapshotWriter::new(Snapshots::open(disk.clone(), dir, 0)?.begin(id)?, &head, now)?;
         records.into_iter().try_for_each(|record| writer.append(record, now))?;
         writer.finish(now)?.work.run()
     }

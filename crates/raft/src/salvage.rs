@@ -49,7 +49,8 @@ pub(crate) fn prepare(
     let (end, committed) = (survey.end.offset, memory.committed);
     let shortened = || format!("{} ends at offset {end}, but was committed up to offset {committed}", dir.display());
     if let Some(problem) = survey.loss(evidence).or((committed > end).then(shortened)).filter(|_| cfg.can_be_voter) {
-        if is_alone()? {
+        // A dynamic quorum may have grown in the records that are lost.
+        if is_alone()? && cfg.bootstrap_servers.len() < 2 {
             let remedy = "No other voter has these records. Restore the file, or run `zwirn metadata recover` with a broker's copy; see docs/disasters.md";
             return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{problem}. {remedy}")));
         }

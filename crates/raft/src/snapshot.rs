@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use protocol::records::Batch;
@@ -86,6 +87,8 @@ pub struct Snapshots {
     complete: BTreeMap<OffsetAndEpoch, u64>,
     /// The timestamp of each snapshot whose header is readable, so that retention does not wait for the disk.
     timestamps: BTreeMap<OffsetAndEpoch, i64>,
+    /// The offsets that recoveries have left out. Each snapshot passes them on to the next.
+    pub skipped: Vec<Range<i64>>,
     deleted: Vec<(i64, PathBuf)>,
     part_next: u64,
 }
@@ -94,7 +97,15 @@ impl Snapshots {
     /// Removes what is partial, deleted, or older than the log, and lists the rest.
     pub fn open(disk: DiskRef, dir: &Path, log_start_offset: i64) -> io::Result<Self> {
         let (complete, timestamps) = (BTreeMap::new(), BTreeMap::new());
-        let mut out = Self { disk, dir: dir.to_owned(), complete, timestamps, deleted: Vec::new(), part_next: 0 };
+        let mut out = Self {
+            disk,
+            dir: dir.to_owned(),
+            complete,
+            timestamps,
+            skipped: Vec::new(),
+            deleted: Vec::new(),
+            part_next: 0,
+        };
         let mut unneeded = Vec::new();
         for entry in out.disk.read_dir(dir)? {
             let Some((id, kind)) = parse_name(&entry.name) else { continue };
@@ -175,8 +186,14 @@ impl Snapshots {
     /// Registers a snapshot whose file is frozen.
     pub fn add(&mut self, id: OffsetAndEpoch, size: u64) {
         self.complete.insert(id, size);
-        match self.read_chunk(id, 0, FIRST_BATCH_BYTES_MAX).and_then(|head| control::snapshot_timestamp(&head)) {
-            Ok(timestamp) => _ = self.timestamps.insert(id, timestamp),
+        let head = self.read_chunk(id, 0, FIRST_BATCH_BYTES_MAX);
+        match head.and_then(|head| Ok((control::snapshot_timestamp(&head)?, control::skipped_offsets(&head)))) {
+            Ok((timestamp, skipped)) => {
+                self.timestamps.insert(id, timestamp);
+                if self.latest() == Some(id) {
+                    self.skipped = skipped;
+                }
+            }
             Err(error) => tracing::warn!(
                 snapshot = %id, %error,
                 "the snapshot's header cannot be read, so only metadata.max.retention.bytes can delete it"

@@ -146,7 +146,8 @@ impl Survey {
     ) -> io::Result<()> {
         let SegmentFile { base, path, len } = self.segments[index].clone();
         let (mut scanner, mut at) = (Scanner::new(disk.open(&path, OpenMode::Read)?, len), 0);
-        if base != walk.next {
+        // A roll that has failed leaves an empty segment, and further batches may have gone to the one before.
+        if base != walk.next && (len > 0 || base > walk.next) {
             let problem = format!("{} does not continue the metadata at offset {}", path.display(), walk.next);
             let damage = TailDamage { problem, is_short: false, is_unwritten: index > 0 && base > walk.next };
             self.on_resumed(walk.pending.take().unwrap_or(damage), base);

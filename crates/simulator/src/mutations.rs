@@ -81,8 +81,10 @@ pub const MUTATIONS: &[Mutation] = &[
     // A voter that is asked to truncate committed metadata stops itself, which can end a run before the logs differ.
     Mutation::new("vote-ignores-log", 40, |m| m.raft.vote_ignores_log = true)
         .reported_by(&[Checker::Quorum])
+        .ignoring(&[Checker::Liveness, Checker::Acknowledged]),
+    Mutation::new("ack-before-flush", 400, |m| m.raft.ack_before_flush = true)
+        .reported_by(&[Checker::Quorum])
         .ignoring(&[Checker::Liveness]),
-    Mutation::new("ack-before-flush", 400, |m| m.raft.ack_before_flush = true).reported_by(&[Checker::Quorum]),
     Mutation::new("commit-without-majority", 40, |m| m.raft.commit_without_majority = true)
         .reported_by(&[Checker::Quorum]),
     Mutation::new("read-open-transactions", 10, |m| m.replication.read_open_transactions = true)

@@ -590,7 +590,10 @@ impl World {
             Effect::Run { id: work_id, work } => self.start_work(id, incarnation, work_id, work),
             Effect::Stopped => self.kill(id),
             Effect::Fatal { message } => {
-                self.checkers.violation(Checker::Liveness, format!("node {id} stopped with a fatal error: {message}"));
+                // A node stops before it applies a second history, so the quorum's checker would not see that.
+                let checker =
+                    if message.contains("has committed records") { Checker::Quorum } else { Checker::Liveness };
+                self.checkers.violation(checker, format!("node {id} stopped with a fatal error: {message}"));
                 self.kill(id);
             }
         }

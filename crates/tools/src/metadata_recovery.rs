@@ -19,7 +19,7 @@ use crate::random::random_uuid;
 use crate::terminal::{Terminal, timestamp, wall_ms};
 
 /// The copy may lack the last changes, so these counters continue far behind its values.
-const PARTITION_EPOCH_JUMP: i32 = 1_000;
+const PARTITION_EPOCH_JUMP: i64 = 1_000;
 const PRODUCER_ID_JUMP: i64 = 1_000_000_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -97,7 +97,7 @@ fn recover(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     old.into_iter()
         .for_each(|old| terminal.line(format_args!("The controller's earlier metadata is kept in {}.", old.display())));
     terminal.line(match newest.voters {
-        Some(_) => "Done. Start this controller. Format the others anew, and add them with `zwirn metadata-quorum add-controller`.",
+        Some(_) => "Done. Start this controller. On each other one, move only __cluster_metadata-0 away, start it, and add it with `zwirn metadata-quorum add-controller`.",
         None => "Done. Run this command with the same copies on every other controller, then start them all.",
     });
     Ok(())
@@ -134,7 +134,7 @@ fn choose(copies: &[(String, MetadataCopy)]) -> Result<(&str, &MetadataCopy), St
     for (other, copy) in copies {
         if let Some(offset) = newest.contradiction(copy) {
             return Err(format!(
-                "{from} and {other} have different histories from offset {offset} on. Leave out the one that was formatted or restored"
+                "{from} and {other} have different histories from offset {offset} on. Leave out the one whose changes you give up"
             ));
         }
     }
@@ -215,11 +215,17 @@ fn install(
     copy: &MetadataCopy,
     mut image: MetadataImage,
 ) -> std::io::Result<Option<PathBuf>> {
+    // This controller may have run after an earlier recovery, whose values must not repeat either.
+    let name = partition_dir(METADATA_TOPIC, 0);
+    let earlier = MetadataCopy::read(disk, &own.path.join(&name)).ok().filter(|earlier| earlier.has_log);
+    let id = copy.successor(earlier.map(|earlier| earlier.end).unwrap_or_default());
+    let recoveries = copy.recoveries_until(id);
+    let epoch_jump = i32::try_from(recoveries.saturating_mul(PARTITION_EPOCH_JUMP)).unwrap_or(i32::MAX);
     for partition in image.topics.values_mut().flat_map(|topic| topic.partitions.values_mut()) {
-        partition.leader_epoch = partition.leader_epoch.saturating_add(PARTITION_EPOCH_JUMP);
-        partition.partition_epoch = partition.partition_epoch.saturating_add(PARTITION_EPOCH_JUMP);
+        partition.leader_epoch = partition.leader_epoch.saturating_add(epoch_jump);
+        partition.partition_epoch = partition.partition_epoch.saturating_add(epoch_jump);
     }
-    image.producer_ids_next = image.producer_ids_next.saturating_add(PRODUCER_ID_JUMP);
+    image.producer_ids_next = image.producer_ids_next.saturating_add(recoveries.saturating_mul(PRODUCER_ID_JUMP));
     let mut endpoints = Endpoints::default();
     for listener in &config.controller_advertised {
         endpoints.insert(&listener.name, Endpoint::new(listener.host.clone(), listener.port));
@@ -227,12 +233,11 @@ fn install(
     let voter =
         Voter { key: ReplicaKey::new(config.node_id, own.id), endpoints, kraft_versions: KRaftVersions::SUPPORTED };
     // Neither Zwirn nor Kafka opens or deletes a directory with such a name.
-    let name = partition_dir(METADATA_TOPIC, 0);
     let aside = || own.path.join(format!("{name}.{:032x}-stray", u128::from_be_bytes(random_uuid().0)));
     let (new, live) = (aside(), own.path.join(&name));
     disk.create_dir_all(&new)?;
     let records = image.to_records().map_err(std::io::Error::other)?;
-    copy.write_successor(disk, &new, voter, records, Now { mono_ms: 0, wall_ms: wall_ms() })?;
+    copy.write_successor(disk, (&new, id), voter, records, Now { mono_ms: 0, wall_ms: wall_ms() })?;
     let old = live.exists().then(aside);
     old.iter().try_for_each(|old| fs::rename(&live, old))?;
     fs::rename(&new, &live)?;

@@ -57,7 +57,6 @@ struct OpenTransaction {
     first_offset: i64,
     last_offset: i64,
     coordinator_epoch: i32,
-    last_timestamp: i64,
     began_under_this_leader: bool,
 }
 
@@ -192,7 +191,6 @@ impl Coordinators {
                     first_offset,
                     last_offset: entry.batches.back().map_or(-1, |batch| batch.last_offset),
                     coordinator_epoch: entry.coordinator_epoch,
-                    last_timestamp: entry.last_timestamp,
                     began_under_this_leader: partition.leader_epoch_start().is_some_and(|start| start <= first_offset),
                 };
                 let suspect = known.remove(&(key, id)).filter(|suspect| suspect.transaction == transaction);
@@ -354,14 +352,8 @@ impl Coordinators {
             if suspect.rounds < ROUNDS {
                 continue;
             }
-            let OpenTransaction { epoch, first_offset, last_timestamp, began_under_this_leader, .. } =
-                suspect.transaction;
-            let age_ms = world.now.wall_ms.saturating_sub(last_timestamp);
-            let may_have_expired = age_ms >= world.config.transactional_id_expiration_ms;
-            match outcome(
-                LogEvidence { epoch, began_under_this_leader, may_have_expired },
-                round.states.get(id).copied(),
-            ) {
+            let OpenTransaction { epoch, first_offset, began_under_this_leader, .. } = suspect.transaction;
+            match outcome(LogEvidence { epoch, began_under_this_leader }, round.states.get(id).copied()) {
                 Some(commit) => found.push((topic.name.clone(), key.1, *id, suspect.transaction, commit)),
                 None if std::mem::replace(&mut suspect.is_reported, true) => {
                     (suspect.rounds, suspect.since_ms) = (0, next_check_ms)

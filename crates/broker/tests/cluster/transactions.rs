@@ -474,13 +474,6 @@ impl Cluster {
     }
 }
 
-fn forget_transactions(disk: &MemDisk) {
-    for partition in 0..3 {
-        let dir = format!("/data/__transaction_state-{partition}");
-        disk.remove_dir_all(Path::new(&dir)).expect("a memory disk forgets what it is told to");
-    }
-}
-
 #[test]
 fn a_transaction_that_no_coordinator_knows_is_aborted_and_one_that_is_known_is_not() {
     let mut cluster = Cluster::new(3);
@@ -497,23 +490,25 @@ fn a_transaction_that_no_coordinator_knows_is_aborted_and_one_that_is_known_is_n
     assert_eq!(cluster.end("x", &mut p, true), ErrorCode::None);
     cluster.run_until_committed(topic, &["a", "b"]);
 
-    assert_eq!(cluster.write("x", &mut p, topic, "c"), ErrorCode::None);
-    let off = format!("{SHORT}zwirn.transaction.orphans.abort.enable=false\n");
-    cluster.restart_with(&off, forget_transactions);
-    cluster.run(120_000);
-    let leader = cluster.leader(topic);
-    assert_eq!(cluster.produce(leader, topic, "d").0, ErrorCode::None);
-    assert_eq!(cluster.committed(topic), ["a", "b"], "nobody ends it");
+    // The leader has seen the whole transaction, so the log cannot have lost its marker.
+    let (mut expected, off) = (vec!["a", "b"], format!("{SHORT}zwirn.transaction.orphans.abort.enable=false\n"));
+    for settings in [SHORT, &off] {
+        cluster.restart_with(settings, |_| {});
+        cluster.run(5_000);
+        let mut p = cluster.init("x", 5_000);
+        assert_eq!(cluster.write("x", &mut p, topic, "c"), ErrorCode::None);
+        cluster.delete_topic(1, "__transaction_state");
+        cluster.run(500);
+        cluster.init("y", 5_000);
+        cluster.produce_somewhere((topic, 0), "d");
+        cluster.run(60_000);
+        expected.extend((settings == SHORT).then_some("d"));
+        assert_eq!(cluster.committed(topic), expected);
+    }
+    // A new leader cannot tell what has become of it.
     cluster.restart_with(SHORT, |_| {});
-    cluster.run_until_committed(topic, &["a", "b"]);
     cluster.run(60_000);
-    cluster.run_until_committed(topic, &["a", "b", "d"]);
-    // The producer does not know of the abort and cannot continue the transaction.
-    assert_ne!(cluster.end("x", &mut p, true), ErrorCode::None);
-    let mut next = cluster.init("x", 5_000);
-    assert_eq!(cluster.write("x", &mut next, topic, "e"), ErrorCode::None);
-    assert_eq!(cluster.end("x", &mut next, true), ErrorCode::None);
-    cluster.run_until_committed(topic, &["a", "b", "d", "e"]);
+    assert_eq!(cluster.committed(topic), expected);
 }
 
 #[test]

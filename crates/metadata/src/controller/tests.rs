@@ -608,6 +608,8 @@ fn partitions_are_added_and_topics_deleted() {
         let entry = &result.response.results[0];
         (ErrorCode::from_i16(entry.error_code), entry.error_message.as_deref().unwrap_or("").to_owned())
     };
+    cluster.create("__consumer_offsets", 1, 2, &[]);
+    assert_eq!(add(&mut cluster, "__consumer_offsets", 4).0, ErrorCode::InvalidTopicException);
     assert_eq!(add(&mut cluster, "t", 4).0, ErrorCode::None);
     assert!(cluster.committed.topic("t").unwrap().partitions.values().all(|p| p.replicas.len() == 2));
     let fewer = "The topic t currently has 4 partition(s); 2 would not be an increase.".to_owned();

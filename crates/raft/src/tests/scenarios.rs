@@ -12,12 +12,16 @@ use crate::{AppendError, OffsetAndEpoch, requests, state_file};
 
 /// A dynamic quorum as `kafka-storage format --initial-controllers` leaves it.
 pub(super) fn format_dynamic(cluster: &mut Cluster, voters: &[i32]) {
+    format_dynamic_at(cluster, voters, endpoint);
+}
+
+pub(super) fn format_dynamic_at(cluster: &mut Cluster, voters: &[i32], endpoint: fn(i32) -> crate::Endpoint) {
     let set = VoterSet::new(voters.iter().map(|&id| Voter {
         key: ReplicaKey::new(id, directory_id(id)),
         endpoints: Endpoints::one(LISTENER, endpoint(id)),
         kraft_versions: KRaftVersions::SUPPORTED,
     }));
-    let head = [ControlRecord::snapshot_header(0), ControlRecord::kraft_version(1), ControlRecord::voters(&set)];
+    let head = [ControlRecord::snapshot_header(0, &[]), ControlRecord::kraft_version(1), ControlRecord::voters(&set)];
     let mut bytes = control::batch(0, 0, &head, cluster.now);
     bytes.extend(control::batch(3, 0, &[ControlRecord::snapshot_footer()], cluster.now));
     for id in voters {
@@ -303,6 +307,7 @@ fn old_snapshots_and_their_log_are_deleted_and_lagging_replicas_still_catch_up()
 #[test]
 fn snapshots_expire_by_their_header_timestamp_across_a_restart() {
     let mut c = Cluster::of(11, 1, 0);
+    format_dynamic(&mut c, &[1]);
     c.nodes.get_mut(&1).expect("the only node").cfg.retention_ms = 200_000;
     let snapshots = |c: &Cluster| c.nodes[&1].disk.files_with(dir(), ".checkpoint").len();
     for _ in 0..3 {
@@ -315,7 +320,7 @@ fn snapshots_expire_by_their_header_timestamp_across_a_restart() {
         c.run_for(100);
     }
     c.run_for(130_000);
-    assert_eq!(snapshots(&c), 3);
+    assert_eq!(snapshots(&c), 4);
     c.run_for(130_000);
     assert_eq!(snapshots(&c), 1);
     c.expect_sound();

@@ -2,8 +2,8 @@
 
 use protocol::error::ErrorCode;
 
-use super::cluster::{Cluster, config, directory_id};
-use super::scenarios::format_dynamic;
+use super::cluster::{Cluster, LISTENER, config, directory_id, endpoint};
+use super::scenarios::{format_dynamic, format_dynamic_at};
 use crate::types::ReplicaKey;
 
 fn key(id: i32) -> ReplicaKey {
@@ -68,6 +68,29 @@ fn a_removed_leader_serves_until_its_removal_is_committed() {
     c.run_for(20_000);
     assert!(!c.quorum(leader).is_leader(), "and never stands for election");
     assert_eq!(c.remove_voter(leader, key(next)), Some(ErrorCode::NotLeaderOrFollower));
+    c.expect_sound();
+}
+
+#[test]
+fn a_running_voter_is_not_removed_before_a_dead_one() {
+    let mut c = dynamic(40, 3, 3);
+    let leader = c.leader().expect("settled");
+    let [dead, running] = (1..=3).filter(|&id| id != leader).collect::<Vec<_>>()[..] else { panic!("two others") };
+    c.kill(dead, false);
+    c.run_for(3_000);
+    assert_eq!([running, leader].map(|id| c.remove_voter(leader, key(id))), [Some(ErrorCode::InvalidRequest); 2]);
+    assert_eq!([dead, running].map(|id| c.remove_voter(leader, key(id))), [Some(ErrorCode::None); 2]);
+}
+
+#[test]
+fn a_quorum_forms_again_at_the_addresses_of_its_bootstrap_servers() {
+    let mut c = Cluster::new(39);
+    (1..=3).for_each(|id| c.add(config(id, true, &[], &[1, 2, 3])));
+    format_dynamic_at(&mut c, &[1, 2, 3], |id| endpoint(id + 10));
+    c.start_all();
+    c.settle_leader(30_000);
+    let has_moved = |c: &Cluster| (1..=3).all(|id| c.quorum(1).voters().endpoint(id, LISTENER) == Some(&endpoint(id)));
+    assert!(c.run_until(20_000, has_moved));
     c.expect_sound();
 }
 
