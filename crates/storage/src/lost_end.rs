@@ -67,7 +67,8 @@ impl Log {
         };
         // A running rebuild does not know this hole, and would remove it.
         self.invalidate_checks();
-        let problem = format!("{} had lost its end, which the leader has compacted since", self.dir.display());
+        let problem =
+            format!("{} has fetched offsets whose tombstones the leader may have dropped", self.dir.display());
         self.add_hole(hole, problem);
         true
     }
