@@ -80,8 +80,9 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::new("vote-not-persisted", 200, |m| m.raft.vote_not_persisted = true).reported_by(&[Checker::Leaders]),
     // A voter that is asked to truncate committed metadata stops itself, which can end a run before the logs differ.
     Mutation::new("vote-ignores-log", 40, |m| m.raft.vote_ignores_log = true)
+        .in_runs(|plan| !plan.has_records)
         .reported_by(&[Checker::Quorum])
-        .ignoring(&[Checker::Liveness, Checker::Acknowledged]),
+        .ignoring(&[Checker::Liveness]),
     Mutation::new("ack-before-flush", 400, |m| m.raft.ack_before_flush = true)
         .reported_by(&[Checker::Quorum])
         .ignoring(&[Checker::Liveness]),

@@ -32,7 +32,7 @@ pub(crate) const PROGRAM: Program = Program {
         name: "recover",
         about: "Prepares a stopped controller to start from the newest copy of the metadata. It only prints its plan without --execute.",
         options: &[
-            required("config", "c", "The controller's configuration file. Its directory must be formatted."),
+            required("config", "-c", "The controller's configuration file. Its directory must be formatted."),
             append(
                 "from",
                 "",
