@@ -75,6 +75,8 @@ fn lose_all_controllers(env: &Env, is_dynamic: bool) -> Result<(), String> {
     wait_until(SOON, "a new topic", || {
         run("topics --create --if-not-exists --topic later --replica-assignment 4:5", "").map(drop)
     })?;
+    // The recovered ISR still lists broker 5, whose old session a Kafka controller lets expire first.
+    cluster.wait_for_brokers(2)?;
     cluster.wait_for_isr("orders", 2, SOON)?;
     run("console-producer --topic orders --sync", "c\n")?;
     run("console-consumer --topic orders --group shop --max-messages 1", "")?.stdout_is("c\n")?;
