@@ -10,8 +10,7 @@ use replication::PartitionKey;
 /// The longest topic name (`Topic.validate`).
 const TOPIC_NAME_MAX: usize = 249;
 
-/// Topics that only the broker itself writes.
-pub(crate) const INTERNAL_TOPICS: [&str; 3] = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC, SHARE_STATE_TOPIC];
+pub(crate) use metadata::INTERNAL_TOPICS;
 
 /// Returns the internal topic of a FindCoordinator key type.
 pub(crate) fn coordinator_topic(key_type: i8) -> Option<&'static str> {

@@ -18,3 +18,6 @@ pub use controller::{
 };
 pub use features::MetadataVersion;
 pub use image::{ConfigResource, MetadataDelta, MetadataImage, NO_LEADER, ReplayError};
+
+/// The coordinators keep their state in these topics.
+pub const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];

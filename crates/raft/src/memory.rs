@@ -1,4 +1,5 @@
-//! What a node remembers about its own log, so that it notices when that log or the leader's has lost committed records.
+//! A node records how far its log is committed and whether it is still catching up. It can then notice that its own log or
+//! the leader's has lost committed records.
 //!
 //! Two small files beside the log keep this. Apache Kafka ignores both.
 

@@ -56,7 +56,6 @@ pub fn id_of(name: &str) -> Option<OffsetAndEpoch> {
 }
 
 /// Returns the batches of a snapshot that is intact from its header to its footer. An error completes a sentence about the file.
-// DIFFERS: Kafka loads a snapshot that ends before its footer, and sends its files to other nodes unchecked.
 pub fn verify(bytes: &[u8]) -> Result<Vec<Batch<'_>>, String> {
     let (mut batches, mut at) = (Vec::<Batch<'_>>::new(), 0);
     while at < bytes.len() {

@@ -124,7 +124,7 @@ impl Quorum {
             let message = format!("{key} is the last voter; a quorum needs at least one");
             return Err((ErrorCode::InvalidRequest, Some(message)));
         }
-        // DIFFERS: Kafka removes a voter even if the rest has no running majority, after which nothing can be committed or undone.
+        // DIFFERS: a removal is refused if the rest has no running majority, because nothing could be committed or undone after it.
         let is_live = |id: &i32| {
             let fetched_ms = self
                 .replica(*id)

@@ -17,7 +17,7 @@ pub(super) struct CoordinatorState {
     pub has_own_epoch: bool,
 }
 
-/// What the partition's leader knows about a transaction that no coordinator lists.
+/// The partition leader's own evidence about a transaction that no coordinator lists.
 #[derive(Clone, Copy)]
 pub(super) struct LogEvidence {
     pub epoch: i16,

@@ -11,8 +11,6 @@ use super::partition_change::default_directory;
 use super::placement::{Placer, usable_brokers};
 use super::{ApiError, Controller, ControllerResult, MutationQuota, RECORDS_MAX_PER_OPERATION, Record, outcome, own};
 
-const COORDINATOR_TOPICS: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];
-
 impl Controller {
     /// Returns the replicas of each new partition, or the reason why they cannot be placed.
     pub(super) fn place(&mut self, partitions: usize, replication_factor: i32) -> Result<Vec<Vec<i32>>, String> {
@@ -162,7 +160,7 @@ impl Controller {
             return Err(ApiError::new(ErrorCode::InvalidPartitions, why));
         }
         // DIFFERS: Kafka adds partitions to a coordinator's topic, after which most groups and producers lose their state.
-        if COORDINATOR_TOPICS.contains(&topic.name.as_str()) {
+        if crate::INTERNAL_TOPICS.contains(&topic.name.as_str()) {
             let why = format!(
                 "{} cannot get more partitions, because their number decides where its state is stored.",
                 topic.name
