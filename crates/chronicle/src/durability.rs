@@ -41,6 +41,11 @@ pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> 
         EventKind::Quarantined { topic, reason, first_offset, last_offset, bytes, .. } => {
             let cause = match reason.as_str() {
                 "lost-by-leader" => "the leader lacks records that were committed".to_owned(),
+                "expired-by-leader" => {
+                    "the leader's retention has deleted them, and this broker's would keep them, so compare their \
+                     clocks and retention settings"
+                        .to_owned()
+                }
                 "damaged" => "the log was damaged".to_owned(),
                 other => sanitize(other),
             };

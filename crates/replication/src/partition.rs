@@ -5,7 +5,7 @@ use protocol::time::Now;
 
 use storage::quarantine::Reason;
 use storage::rebuild::Rebuild;
-use storage::{AppendError, AppendInfo, AppendOrigin, EpochEnd, Guard, Log, Payload, StorageError};
+use storage::{AppendError, AppendInfo, AppendOrigin, EpochEnd, Guard, LeaderStart, Log, Payload, StorageError};
 
 use crate::PartitionKey;
 use crate::isr::PendingIsr;
@@ -87,7 +87,7 @@ pub struct Partition {
     pub(crate) high_watermark: i64,
     /// The offsets in the leader's last response. A follower's own follow them as the records are written.
     leader_high_watermark: i64,
-    leader_log_start: i64,
+    leader_log_start: LeaderStart,
     pub(crate) state: PartitionState,
     pub(crate) role: Role,
     pub(crate) settings: Settings,
@@ -120,7 +120,7 @@ impl Partition {
             log,
             high_watermark,
             leader_high_watermark: -1,
-            leader_log_start: -1,
+            leader_log_start: LeaderStart::requested(-1),
             state,
             role: Role::Idle,
             settings,
@@ -215,7 +215,7 @@ impl Partition {
         let is_newer = new.partition_epoch > self.state.partition_epoch;
         let before = std::mem::replace(&mut self.state, new);
         if !same_epoch {
-            (self.leader_high_watermark, self.leader_log_start) = (-1, -1);
+            (self.leader_high_watermark, self.leader_log_start) = (-1, LeaderStart::requested(-1));
         }
         if self.state.leader == Some(self.local) {
             match &mut self.role {
@@ -354,7 +354,7 @@ impl Partition {
         fetch_offset: i64,
         records: impl Into<Payload<'a>>,
         leader_high_watermark: i64,
-        leader_log_start: i64,
+        leader_log_start: LeaderStart,
         epoch_at_fetch: i32,
         now: Now,
     ) -> Result<FollowerAppend, AppendError> {
@@ -374,8 +374,11 @@ impl Partition {
     }
 
     fn follow_log_start(&mut self, now: Now) -> Result<bool, StorageError> {
-        let moves = (self.log.log_start_offset() + 1..=self.high_watermark).contains(&self.leader_log_start);
-        if moves { self.log.set_log_start(self.leader_log_start, now).map(|()| true) } else { Ok(false) }
+        if !(self.log.log_start_offset() + 1..=self.high_watermark).contains(&self.leader_log_start.offset) {
+            return Ok(false);
+        }
+        let is_lagging = self.log.end_offset() < self.leader_high_watermark;
+        self.log.follow_start(self.leader_log_start, is_lagging, now).map(|()| true)
     }
 
     /// Rule 3: a follower's high watermark is the lower of the leader's and its own written end, and

@@ -70,7 +70,14 @@ fn fetch(leader: &mut Partition, follower: &mut Partition, id: i32, broker_epoch
     let bytes = read.plan.map(|plan| plan.bytes().expect("a memory disk")).unwrap_or_default();
     let epoch = follower.leader_epoch();
     follower
-        .append_as_follower(ask.offset, &bytes, read.high_watermark, read.log_start, epoch, now)
+        .append_as_follower(
+            ask.offset,
+            &bytes,
+            read.high_watermark,
+            storage::LeaderStart::requested(read.log_start),
+            epoch,
+            now,
+        )
         .expect("what the leader sends follows");
     leader.check();
     follower.check();

@@ -97,6 +97,7 @@ impl DiskThreads {
             | Job::ColdReads(_)
             | Job::Scrub(_)
             | Job::ReadForRepair(_)
+            | Job::QuarantineKept(_)
             | Job::Digest(_)
             | Job::Merge(_) => ("reader", |disk| &disk.readers),
             _ => ("flusher", |disk| &disk.flushers),

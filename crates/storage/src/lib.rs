@@ -17,6 +17,7 @@ mod epochs;
 mod flush;
 mod follower;
 mod index;
+mod leader_start;
 mod log;
 mod log_dir;
 mod lost_end;
@@ -52,6 +53,7 @@ pub use damage::{Damage, concerns_one_file};
 pub use disk::{DirEntry, Disk, DiskFile, DiskRef, FileRef, NameFilter, OpenMode};
 pub use epochs::{EpochEnd, EpochEntry, LeaderEpochs};
 pub use flush::FlushWork;
+pub use leader_start::LeaderStart;
 pub use log::{AppendError, AppendInfo, AppendOrigin, Log, OutOfRange, ReadPlan, StorageError, TimestampOffset};
 pub use log_dir::{
     Checkpoints, DirError, DirKind, LogDir, META_PROPERTIES, MetaProperties, future_dir, logs_in, parse_partition_dir,

@@ -193,6 +193,10 @@ pub struct Log {
     pub(crate) has_lost_records: bool,
     pub(crate) ends_before_recovery_point: bool,
     pub(crate) lost_end: Option<Box<crate::lost_end::LostEnd>>,
+    /// See [`Log::requested_start`].
+    pub(crate) requested_start: Option<i64>,
+    /// The directory has `.kept` segments for which no work was handed out yet.
+    pub(crate) has_kept_segments: bool,
     /// Recovery has found `.deleted` segments for the [unconfirmed offsets](Log::unconfirmed_offsets).
     pub(crate) has_deletion_leftovers: bool,
     pub(crate) pending_replay: Option<PendingReplay>,
@@ -685,6 +689,8 @@ impl Log {
             has_lost_records: false,
             ends_before_recovery_point: false,
             lost_end: None,
+            requested_start: None,
+            has_kept_segments: false,
             has_deletion_leftovers: false,
             pending_replay: None,
             gaps: Vec::new(),

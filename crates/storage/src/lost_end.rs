@@ -50,6 +50,11 @@ impl Log {
         is_reset
     }
 
+    /// Whether the log may still turn out to need a rebuild once it has caught up.
+    pub fn is_refetching(&self) -> bool {
+        self.lost_end.as_ref().is_some_and(|lost| lost.written_after_ms > i64::MIN || lost.gaps.is_some())
+    }
+
     /// A rebuild brings in records. If this log lags, the leader may drop their tombstones before it has fetched them.
     pub(crate) fn watch_for_gaps(&mut self) {
         let gaps = self.lost_end.take().and_then(|lost| lost.gaps);

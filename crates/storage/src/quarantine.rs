@@ -33,10 +33,13 @@ pub enum Reason {
     LostByLeader,
     /// The bytes are damaged, or follow damage or a hole.
     Damaged,
+    /// The leader's retention has deleted these records, and this replica's would have kept them.
+    ExpiredByLeader,
 }
 
 impl Reason {
-    pub const ALL: [Reason; 4] = [Reason::Diverged, Reason::TornWrite, Reason::LostByLeader, Reason::Damaged];
+    pub const ALL: [Reason; 5] =
+        [Reason::Diverged, Reason::TornWrite, Reason::LostByLeader, Reason::Damaged, Reason::ExpiredByLeader];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -44,6 +47,7 @@ impl Reason {
             Reason::TornWrite => "torn-write",
             Reason::LostByLeader => "lost-by-leader",
             Reason::Damaged => "damaged",
+            Reason::ExpiredByLeader => "expired-by-leader",
         }
     }
 

@@ -30,6 +30,7 @@ impl Log {
             self.add_damage(damage);
         }
         self.lost_end = original.lost_end.take();
+        original.requested_start().into_iter().for_each(|offset| self.set_requested_start(offset));
         original.pending_replay.take().into_iter().for_each(|pending| self.note_stale_producers(pending.repaired));
         self.sync_in_background().map_err(|e| self.failed(e))
     }

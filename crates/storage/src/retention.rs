@@ -11,7 +11,7 @@ use crate::disposal::{self, Deletion, SideFiles};
 use crate::log::StorageError;
 use crate::scan::Scanner;
 use crate::segment::{Segment, TimeSource, base_of};
-use crate::{ColdRead, Log};
+use crate::{ColdRead, LeaderStart, Log};
 
 /// Reads the largest timestamp of a segment from its batches.
 pub struct AgeCheck {
@@ -71,13 +71,18 @@ impl Log {
     /// Hides the records below `offset` from readers, and deletes the segments that hold no others.
     pub fn set_log_start(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
         let offset = offset.min(self.next_offset);
+        self.note_new_start(LeaderStart::requested(offset));
         if offset > self.log_start {
             self.delete_below(offset, Deletion::BelowLogStart, now)?;
         }
         Ok(())
     }
 
-    fn retention_cutoff_ms(&self, now: Now) -> Option<i64> {
+    pub(crate) fn size_limit(&self) -> Option<u64> {
+        u64::try_from(self.config.retention_bytes).ok().filter(|_| self.config.delete)
+    }
+
+    pub(crate) fn retention_cutoff_ms(&self, now: Now) -> Option<i64> {
         (self.config.delete && self.config.retention_ms >= 0)
             .then(|| now.wall_ms.saturating_sub(self.config.retention_ms))
     }
@@ -103,7 +108,7 @@ impl Log {
         now: Now,
     ) -> Result<bool, StorageError> {
         let cutoff_ms = self.retention_cutoff_ms(now);
-        let limit = u64::try_from(self.config.retention_bytes).ok().filter(|_| self.config.delete);
+        let limit = self.size_limit();
         let (end, oldest) = (self.next_offset, self.first_segment_base());
         // If the whole active segment has expired, it is rolled so that it can be deleted too.
         let active = self.active();
@@ -130,13 +135,15 @@ impl Log {
         }
         if base > oldest {
             let segments = self.segments.range(..base).count();
-            self.delete_below(base.max(self.log_start), Deletion::Retention, now)?;
+            let offset = base.max(self.log_start);
+            self.note_new_start(LeaderStart { offset, requested: -1 });
+            self.delete_below(offset, Deletion::Retention, now)?;
             tracing::info!(dir = %self.dir.display(), segments, log_start = self.log_start, "retention deleted segments");
         }
         Ok(base > oldest)
     }
 
-    fn delete_below(&mut self, offset: i64, reason: Deletion, now: Now) -> Result<(), StorageError> {
+    pub(crate) fn delete_below(&mut self, offset: i64, reason: Deletion, now: Now) -> Result<(), StorageError> {
         self.log_start = offset;
         // The epochs change first. Recovery takes segments that are missing above their start for a loss.
         self.epochs.truncate_from_start(offset).map_err(|e| self.failed(e))?;
@@ -156,10 +163,14 @@ impl Log {
                 self.unwritten.deletion = Some((reason, now));
                 break;
             }
+            let is_kept = self.keeps_first_segment(now);
             let (base, mut segment) = self.segments.pop_first().expect("two segments");
             self.size -= u64::from(segment.size);
             self.dir_is_dirty = true;
             segment.close_later()?;
+            if is_kept {
+                self.keep_segment(base)?;
+            }
             let pending = disposal::delete_segment(&*self.disk, &self.dir, base, reason)?;
             self.pending_deletions.extend(pending.map(|file| (now.mono_ms + self.config.file_delete_delay_ms, file)));
         }

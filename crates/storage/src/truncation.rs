@@ -12,7 +12,7 @@ use crate::log::StorageError;
 use crate::quarantine::{Entry, Reason};
 use crate::segment::{Segment, file_name};
 use crate::writes::Write;
-use crate::{FlushWork, Log, txn_index};
+use crate::{FlushWork, LeaderStart, Log, txn_index};
 
 /// An unflushed tail up to this size is copied without an fsync, so that an ordinary failover waits for none.
 const INLINE_BYTES_MAX: u64 = 8 << 20;
@@ -21,8 +21,8 @@ const INLINE_BYTES_MAX: u64 = 8 << 20;
 pub enum Truncation {
     /// See [`Log::truncate_to`].
     To(i64, Reason),
-    /// See [`Log::truncate_fully_and_start_at`].
-    StartOver(i64),
+    /// The leader's log starts behind this log's end.
+    StartOver(LeaderStart),
 }
 
 /// A log that a worker truncates. Its owner has an empty stand-in meanwhile, which it must not use.
@@ -45,7 +45,10 @@ impl TruncationWork {
                 Ok(None) => log.truncate_to(offset, reason, now).map(|()| None),
                 other => other,
             },
-            Truncation::StartOver(offset) => log.truncate_fully_and_start_at(offset, now).map(|()| None),
+            Truncation::StartOver(start) => log
+                .write_directly(|log| log.follow_start(start, true, now))
+                .and_then(|()| log.truncate_fully_and_start_at(start.offset, now))
+                .map(|()| None),
         };
     }
 }

@@ -92,6 +92,7 @@ pub enum Job {
     Rebuild(Box<Rebuild>),
     /// Reads batches for another replica's repair.
     ReadForRepair(Box<SourceRead>),
+    QuarantineKept(Box<storage::disposal::KeptSegments>),
     /// One step of the replay after a repair.
     Replay(Box<ProducerReplay>),
     /// Derives the SCRAM credential of a delegation token.
@@ -114,6 +115,7 @@ pub enum Output {
     Patch(Box<PatchResult>),
     Rebuild(Box<Rebuild>, io::Result<RebuildStep>),
     ReadForRepair(io::Result<Box<SourceAnswer>>),
+    Quarantined(Vec<storage::quarantine::Entry>),
     Replay(Box<ProducerReplay>, io::Result<ReplayStep>),
     Credential(Box<(CredentialWork, Credential)>),
     ScramProof(Box<Answered>),
@@ -139,6 +141,7 @@ impl Job {
             Job::Patch(patch) => Some(patch.path()),
             Job::Rebuild(work) => Some(work.path()),
             Job::ReadForRepair(read) => Some(read.path()),
+            Job::QuarantineKept(work) => Some(work.path()),
             Job::Replay(replay) => Some(replay.path()),
             _ => None,
         }
@@ -177,6 +180,7 @@ impl Job {
                 let step = work.run();
                 Output::Rebuild(work, step)
             }
+            Job::QuarantineKept(work) => Output::Quarantined(work.run()),
             Job::ReadForRepair(read) => Output::ReadForRepair(read.run().map(Box::new)),
             Job::Replay(mut replay) => {
                 let step = replay.run();

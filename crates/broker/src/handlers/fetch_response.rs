@@ -83,6 +83,7 @@ fn partition_data(partition_index: i32, read: PartitionRead, isolation: Isolatio
         aborted_transactions: (isolation == Isolation::Committed).then(|| aborted.collect()),
         preferred_read_replica: read.preferred_replica.unwrap_or(-1),
         records: Some(read.records),
+        unknown_tags: read.tags,
         ..Default::default()
     }
 }

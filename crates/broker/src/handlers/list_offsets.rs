@@ -57,7 +57,10 @@ pub(crate) fn handle(
                     (replicas, &searched),
                 ),
             };
-            partitions.push(part(id, call.version(), outcome));
+            let asks_start = request.replica_id >= 0 && p.timestamp == list_offsets_timestamp::EARLIEST;
+            let key = asks_start.then(|| call.world.image.partition_key(&topic.name, id)).flatten();
+            let unknown_tags = key.map(|key| replicas.log_start_tags(key)).unwrap_or_default();
+            partitions.push(ListOffsetsPartitionResponse { unknown_tags, ..part(id, call.version(), outcome) });
         }
         topics.push(ListOffsetsTopicResponse {
             name: topic.name.clone().into_owned().into(),

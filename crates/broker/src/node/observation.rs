@@ -153,7 +153,7 @@ impl Node {
     /// Returns `None` until the quorum's leader has answered; the driver asks again after the next turn.
     pub fn can_stop(&mut self, now: Now) -> Option<Verdict> {
         self.schedule.require_full_turn();
-        match self.stop_check.poll(self.registration.damaged_peers(), &world!(self, now)) {
+        match self.stop_check.poll(self.replicas.damaged_peers(), &world!(self, now)) {
             Progress::Done(verdict) => return Some(verdict),
             Progress::Ask(request) => {
                 self.send_to_controller(ControllerRequest::DescribeQuorum, Outgoing::new(request), now)

@@ -144,9 +144,7 @@ impl Registration {
         lifecycle.on_heartbeat(response, now);
         if response.error_code == 0 {
             self.outcomes.push(Outcome::Evacuations(Evacuation::decode_all(&response.unknown_tags, now)));
-            let peers = DamagedPeers::decode(&response.unknown_tags);
-            replicas.set_reports_ignored(peers.is_none());
-            self.damaged_peers = peers.unwrap_or_default();
+            replicas.set_damaged_peers(DamagedPeers::decode(&response.unknown_tags));
         }
         if before != State::Running && lifecycle.state == State::Running {
             // Scripts written for Kafka wait for this exact text.

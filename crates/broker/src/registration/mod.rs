@@ -9,7 +9,6 @@ mod controller;
 pub mod lifecycle;
 
 use metadata::config::NodeConfig;
-use metadata::controller::DamagedPeers;
 use protocol::codec::decode_all;
 use protocol::wire::{DecodeError, Uuid};
 
@@ -64,7 +63,6 @@ pub(crate) struct Registration {
     cluster_id: String,
     broker: Option<Lifecycle>,
     controller: Option<ControllerRegistration>,
-    damaged_peers: DamagedPeers,
     /// The pending actions for [`Registration::take_outcomes`].
     outcomes: Vec<Outcome>,
 }
@@ -75,7 +73,6 @@ impl Registration {
             cluster_id,
             broker: config.roles.broker.then(|| Lifecycle::new(config, incarnation)),
             controller: config.roles.controller.then(|| ControllerRegistration::new(incarnation)),
-            damaged_peers: DamagedPeers::default(),
             outcomes: Vec::new(),
         }
     }
@@ -84,11 +81,6 @@ impl Registration {
     pub fn broker(&self) -> Option<BrokerState> {
         let of = |l: &Lifecycle| BrokerState { state: l.state, epoch: l.broker_epoch, heard_ms: l.heard_ms };
         self.broker.as_ref().map(of)
-    }
-
-    /// The damaged replicas of this broker's partitions, as of the last heartbeat response.
-    pub fn damaged_peers(&self) -> &DamagedPeers {
-        &self.damaged_peers
     }
 
     pub fn broker_mut(&mut self) -> Option<&mut Lifecycle> {

@@ -206,7 +206,7 @@ impl Replicas {
     }
 
     /// Records whether the active controller acts on replica reports, as its last heartbeat response shows.
-    pub fn set_reports_ignored(&mut self, are_ignored: bool) {
+    pub(super) fn set_reports_ignored(&mut self, are_ignored: bool) {
         self.space.are_reports_ignored = are_ignored;
     }
 

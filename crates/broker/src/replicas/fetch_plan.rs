@@ -147,7 +147,7 @@ impl Replicas {
                 Some(replica) if self.pacer.holds_fetch(&replica.partition, (wait.reader, entry.offset), world) => {
                     Action::Throttle
                 }
-                Some(replica) => match nearer_replica(&replica.partition, &entry, wait, world) {
+                Some(replica) => match self.nearer_replica(&replica.partition, &entry, wait, world) {
                     Some(id) => Action::Redirect(id),
                     None => read_action(&replica.partition, &entry, wait, world),
                 },
@@ -162,6 +162,23 @@ impl Replicas {
             partitions.sort_by_key(|part| world.image.partition(part.key.0, part.key.1).is_none());
         }
         FetchPlan { partitions, is_urgent: has_missing || has_refusal }
+    }
+
+    /// Returns an undamaged replica in the consumer's rack, unless this broker is in that rack.
+    fn nearer_replica(
+        &self,
+        partition: &Partition,
+        entry: &SessionEntry,
+        wait: &FetchWait,
+        world: &World<'_>,
+    ) -> Option<i32> {
+        let rack = wait.rack.as_deref()?;
+        let is_near = |id| world.image.brokers.get(&id).is_some_and(|b| !b.fenced && b.rack.as_deref() == Some(rack));
+        let is_damaged = |id| self.damaged_peers().0.contains(&(partition.key, id));
+        if is_near(world.config.node_id) && !is_damaged(world.config.node_id) {
+            return None;
+        }
+        partition.nearest_follower(entry.offset, |id| is_near(id) && !is_damaged(id))
     }
 
     fn is_throttled(&self, replica: &Replica, reader: Reader) -> bool {
@@ -232,13 +249,6 @@ fn read_action(partition: &Partition, entry: &SessionEntry, wait: &FetchWait, wo
     }
     let request = read_request(entry, wait.isolation, entry.bytes_max, false);
     if partition.is_cold(&request, wait.reader, world.now) { Action::Cold } else { Action::Read }
-}
-
-/// Returns a replica in the consumer's rack, unless this broker is in that rack.
-fn nearer_replica(partition: &Partition, entry: &SessionEntry, wait: &FetchWait, world: &World<'_>) -> Option<i32> {
-    let rack = wait.rack.as_deref()?;
-    let is_near = |id| world.image.brokers.get(&id).is_some_and(|b| !b.fenced && b.rack.as_deref() == Some(rack));
-    if is_near(world.config.node_id) { None } else { partition.nearest_follower(entry.offset, is_near) }
 }
 
 pub(super) fn read_request(

@@ -5,10 +5,10 @@ use protocol::enums::list_offsets_timestamp;
 use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
-use protocol::wire::Records;
+use protocol::wire::{Records, UnknownTags};
 use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend, Limits, PartitionKey};
 use storage::quarantine::Reason;
-use storage::{AppendError, EpochEnd, Payload, Truncation};
+use storage::{AppendError, EpochEnd, LeaderStart, Payload, Truncation};
 
 use super::pacing::Chunk;
 use super::throttles::RECHECK_MS;
@@ -21,8 +21,23 @@ const METADATA_BACKOFF_MS: i64 = 20;
 const REFUSED_BACKOFF_MS: i64 = 50;
 /// A follower whose disk is behind drops the fetched records and asks again after this time.
 const CONGESTION_BACKOFF_MS: i64 = 50;
+/// A partition in a Fetch or ListOffsets response to a follower has the leader's requested start in this tagged field, if that is
+/// below its log start.
+const REQUESTED_START_TAG: u32 = chronicle::TAG + 11;
+
+fn leader_start(offset: i64, tags: &UnknownTags) -> LeaderStart {
+    let field = tags.iter().find(|(tag, _)| *tag == REQUESTED_START_TAG).and_then(|(_, bytes)| bytes.first_chunk());
+    LeaderStart { offset, requested: field.map_or(offset, |bytes| i64::from_be_bytes(*bytes)) }
+}
 
 impl Replicas {
+    /// Returns the tagged fields for a follower that is about to learn of a higher log start.
+    pub fn log_start_tags(&self, key: PartitionKey) -> UnknownTags {
+        let log = self.get(key).map(|partition| partition.log());
+        let requested = log.and_then(|log| log.requested_start().filter(|offset| *offset < log.log_start_offset()));
+        requested.map(|offset| UnknownTags::one(REQUESTED_START_TAG, &offset.to_be_bytes())).unwrap_or_default()
+    }
+
     pub(super) fn drive_fetchers(&mut self, world: &World<'_>) {
         self.fetch_due(world);
         self.fetchers.retain(|_, fetcher| !fetcher.is_empty() || fetcher.is_in_flight());
@@ -177,7 +192,7 @@ impl Replicas {
             asked.offset,
             records,
             data.high_watermark,
-            data.log_start_offset,
+            leader_start(data.log_start_offset, &data.unknown_tags),
             asked.leader_epoch,
             world.now,
         );
@@ -321,7 +336,7 @@ impl Replicas {
             self.ask_offset(leader, key, false, world);
         } else if part.offset > end {
             tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_start = part.offset, "the leader's log starts after the local log end; restarting the log at that offset");
-            self.truncate(key, Truncation::StartOver(part.offset), world);
+            self.truncate(key, Truncation::StartOver(leader_start(part.offset, &part.unknown_tags)), world);
         } else {
             self.resume_fetching(leader, key);
         }

@@ -116,6 +116,7 @@ pub(crate) enum Task {
     /// Another replica waits for these batches.
     ReadForRepair(ReplyTo, PartitionKey),
     Replay(PartitionKey),
+    QuarantineKept,
 }
 
 /// The subject of a flush.
@@ -475,6 +476,7 @@ impl Replicas {
             (Task::ReadForRepair(reply, key), Output::ReadForRepair(answer)) => {
                 self.on_read_for_repair(reply, key, answer.map(|answer| *answer), world)
             }
+            (Task::QuarantineKept, Output::Quarantined(entries)) => self.on_kept_segments_moved(entries, world),
             (Task::Replay(key), Output::Replay(replay, step)) => self.on_replay_step(key, replay, step, world),
             _ => unreachable!("the driver returns the output of the job that it was given"),
         }

@@ -15,7 +15,8 @@ use storage::disposal::{self, Deletion};
 use storage::quarantine::{self, Entry, Reason};
 use storage::{Log, ReadWork};
 
-use super::{Outcome, Replicas, World};
+use super::{Outcome, Replicas, Task, World};
+use crate::effect::Job;
 use crate::gateway::ReplyTo;
 use crate::settings;
 use crate::status::QuarantineStatus;
@@ -33,6 +34,8 @@ pub(super) struct Ledger {
     evictions: BTreeMap<Reason, u64>,
     /// The earliest time at which each directory may evict for free space again.
     reclaim_ms: BTreeMap<usize, i64>,
+    /// A worker moves a log's kept segments here. It reads them in full, so only one runs at a time.
+    is_moving_segments: bool,
 }
 
 impl Ledger {
@@ -47,7 +50,8 @@ impl Ledger {
 /// The order of the fields is the order of eviction.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct EvictionCandidate {
-    /// The replica is still catching up, so the entry may hold records that it will never get back.
+    /// The entry would still be in the log by this broker's retention. Or the replica is still catching up, so the entry may
+    /// hold records that it will never get back.
     is_protected: bool,
     is_serious: bool,
     /// No log has these records any more, whereas a repair has copied those of most damaged entries again.
@@ -104,6 +108,23 @@ impl Replicas {
         }
     }
 
+    fn move_kept_segments(&mut self, world: &World<'_>) {
+        if self.quarantine.is_moving_segments {
+            return;
+        }
+        let work = self.all.values_mut().find_map(|replica| replica.partition.log_mut().take_kept_segments(world.now));
+        self.quarantine.is_moving_segments = work.is_some();
+        self.outcomes.extend(work.map(|work| Outcome::Run(Task::QuarantineKept, Job::QuarantineKept(work))));
+    }
+
+    pub(super) fn on_kept_segments_moved(&mut self, entries: Vec<Entry>, world: &World<'_>) {
+        self.quarantine.is_moving_segments = false;
+        self.on_quarantined(entries, world);
+        if self.is_published {
+            self.move_kept_segments(world);
+        }
+    }
+
     fn add_to_ledger(&mut self, entry: Entry, is_new: bool, world: &World<'_>) {
         let Some(dir) = self.directory_of_path(&entry.log_dir).filter(|_| entry.topic != METADATA_TOPIC) else {
             return;
@@ -148,10 +169,14 @@ impl Replicas {
         })
     }
 
-    /// Returns −1 if this broker has no replica of the entry's partition, or a damaged one: a lost segment moves the
-    /// log start although no user asked for that.
+    /// The offset below which an entry's records count as deleted. It is −1 if this broker has no replica of the entry's
+    /// partition, or a damaged one: a lost segment moves the log start although no user asked for that.
     fn local_log_start(&self, entry: &Entry, world: &World<'_>) -> i64 {
-        self.intact_log(partition_key(entry, world)).map_or(-1, Log::log_start_offset)
+        let log = self.intact_log(partition_key(entry, world));
+        match entry.reason {
+            Reason::ExpiredByLeader => log.and_then(Log::requested_start).unwrap_or(-1),
+            _ => log.map_or(-1, Log::log_start_offset),
+        }
     }
 
     fn intact_log(&self, key: PartitionKey) -> Option<&Log> {
@@ -175,7 +200,7 @@ impl Replicas {
         let at = position.min(entry.bytes);
         let len = (entry.bytes - at).min(len.min(PAGE_BYTES).into()) as usize;
         let work = ReadWork { disk: self.disk.clone(), path: entry.path(), at, len };
-        self.outcomes.push(Outcome::Run(super::Task::ReadQuarantine(reply), crate::effect::Job::Read(work)));
+        self.outcomes.push(Outcome::Run(Task::ReadQuarantine(reply), Job::Read(work)));
     }
 
     pub fn delete_quarantined(&mut self, id: i64, reason: Deletion) -> Option<Entry> {
@@ -202,6 +227,7 @@ impl Replicas {
 
     /// Applies topic deletion, retention, the log start offset and the size limit.
     pub(super) fn maintain_quarantine(&mut self, world: &World<'_>) {
+        self.move_kept_segments(world);
         let mut retentions = BTreeMap::new();
         let expired = self.ledger(0).filter_map(|(id, entry)| Some((id, self.expiry(entry, &mut retentions, world)?)));
         for (id, reason) in expired.collect::<Vec<_>>() {
@@ -218,7 +244,8 @@ impl Replicas {
     /// it would if the records were still in the log; otherwise the log start would pass them and delete their entry.
     pub(super) fn first_unexpired_in_quarantine(&self, world: &World<'_>) -> BTreeMap<PartitionKey, i64> {
         let (mut retentions, mut offsets) = (BTreeMap::new(), BTreeMap::new());
-        for (_, entry) in self.ledger(0).filter(|(_, entry)| !entry.reason.is_routine()) {
+        let is_held = |entry: &Entry| !entry.reason.is_routine() && entry.reason != Reason::ExpiredByLeader;
+        for (_, entry) in self.ledger(0).filter(|(_, entry)| is_held(entry)) {
             let first = entry.summary.first_offset;
             if first >= 0 && self.expiry(entry, &mut retentions, world).is_none() {
                 let offset = offsets.entry(partition_key(entry, world)).or_insert(first);
@@ -283,7 +310,8 @@ impl Replicas {
         let in_dir = self.quarantine.entries.iter().filter(|(_, (index, _))| *index == dir);
         let mut candidates: Vec<EvictionCandidate> = in_dir
             .map(|(id, (_, entry))| EvictionCandidate {
-                is_protected: !entry.reason.is_routine() && self.is_catching_up(partition_key(entry, world), world),
+                is_protected: entry.reason == Reason::ExpiredByLeader
+                    || (!entry.reason.is_routine() && self.is_catching_up(partition_key(entry, world), world)),
                 is_serious: !entry.reason.is_routine(),
                 is_only_copy: entry.reason == quarantine::Reason::LostByLeader,
                 time_ms: entry.time_ms,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::FetchTopic;
-use protocol::wire::{Records, Uuid};
+use protocol::wire::{Records, UnknownTags, Uuid};
 use replication::{PartitionKey, ReadFailure, ReadResult, Reader, RecordSource, SessionEntry};
 use security::acl::{Operation, ResourceType};
 use storage::{COPY_BYTES_MAX, LoadedRecords, ReadPlan, StorageError};
@@ -31,6 +31,7 @@ pub(crate) struct PartitionRead {
     pub state: ReadResult,
     pub records: Records<'static>,
     pub preferred_replica: Option<i32>,
+    pub tags: UnknownTags,
     /// The throttle or the response size limit has held back some records.
     has_more: bool,
 }
@@ -122,7 +123,9 @@ impl Replicas {
         }
         self.pacer.on_sent(&replica.partition, (wait.reader, entry.offset), records.len(), world);
         let preferred_replica = if let Action::Redirect(id) = action { Some(id) } else { None };
-        Ok(PartitionRead { state, records, preferred_replica, has_more })
+        let moves_start = entry.log_start < state.log_start && matches!(wait.reader, Reader::Follower { .. });
+        let tags = if moves_start { self.log_start_tags(key) } else { UnknownTags::default() };
+        Ok(PartitionRead { state, records, preferred_replica, tags, has_more })
     }
 
     #[cold]

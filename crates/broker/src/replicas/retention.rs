@@ -101,6 +101,8 @@ impl Replicas {
             }
         }
         self.touched.extend(&changed);
+        // The leader needs each follower's log start for DeleteRecords and for rack-aware reads.
+        changed.iter().for_each(|key| self.sync_fetcher(*key, world));
         self.handle_failures(failed, world);
         // The next segment may have expired too.
         self.retain_later(&changed, world);

@@ -99,3 +99,80 @@ fn retention_frees_the_disk_of_a_full_follower() {
     cluster.run(15_000);
     assert!(cluster.segment_bytes(follower).is_empty());
 }
+
+/// Topic `t` has the offsets 0 to 9 on all three brokers, and a user has deleted the first three. Returns the leader.
+fn with_deleted_records(configs: &[(&'static str, &'static str)]) -> (Cluster, Uuid, i32) {
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, RETENTION);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 3, &[&[("internal.segment.bytes", "150")], configs].concat());
+    cluster.run(500);
+    (0..10).for_each(|number| _ = cluster.produce_somewhere((topic, 0), &number.to_string()));
+    let leader = cluster.leader(topic);
+    assert_eq!(cluster.delete_records(leader, "t", 3).0, ErrorCode::None);
+    (cluster, topic, leader)
+}
+
+impl Cluster {
+    fn expired_by_leader(&self, id: i32) -> Vec<i64> {
+        let entries = storage::quarantine::list(&self.members[&id].disk, Path::new("/data")).expect("a directory");
+        assert!(entries.iter().all(|entry| entry.reason == storage::quarantine::Reason::ExpiredByLeader));
+        entries.iter().flat_map(|entry| entry.summary.first_offset..=entry.summary.last_offset).collect()
+    }
+
+    /// Restarts a broker with a retention of one second in its file.
+    fn shorten_retention(&mut self, id: i32) {
+        self.kill(id);
+        let text = properties(id, 3, &["/data"]) + RETENTION + "log.retention.ms=1000\n";
+        let (config, _) = NodeConfig::from_text(&text, "test.properties", &[]).expect("valid configuration");
+        self.members.get_mut(&id).expect("a member").config = Arc::new(config);
+        self.start(id);
+        self.run(15_000);
+    }
+}
+
+/// The broker deletes its own copy as a follower, restarts, and leads later. One follower has all records by then, and the other
+/// one is down and lacks the last.
+#[test]
+fn followers_keep_the_records_that_only_their_leader_has_expired() {
+    let (mut cluster, topic, leader) = with_deleted_records(&[]);
+    let [_, wrong, lagging] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
+    cluster.shorten_retention(wrong);
+    assert_eq!([leader, wrong, lagging].map(|id| cluster.log_start(id)), [3, 10, 3]);
+    cluster.kill(lagging);
+    cluster.run(12_000);
+    cluster.produce_somewhere((topic, 0), "10");
+    cluster.run(5_000);
+    cluster.restart_changed(&[wrong], |_, _| {});
+    cluster.run(15_000);
+    cluster.restart_changed(&[leader], |_, _| {});
+    cluster.run(15_000);
+    assert_eq!(cluster.leader(topic), wrong);
+    cluster.start(lagging);
+    cluster.run(20_000);
+    assert_eq!([leader, wrong, lagging].map(|id| cluster.log_start(id)), [11; 3]);
+    assert_eq!(cluster.expired_by_leader(leader), Vec::from_iter(2..11));
+    assert_eq!(cluster.expired_by_leader(lagging), Vec::from_iter(2..10));
+    assert_eq!(cluster.partition(topic, 0).isr.len(), 3);
+
+    // The entries go once a user deletes records behind them.
+    cluster.produce_somewhere((topic, 0), "11");
+    assert_eq!(cluster.delete_records(wrong, "t", 12).0, ErrorCode::None);
+    cluster.run(12_000);
+    assert_eq!([leader, lagging].map(|id| cluster.expired_by_leader(id).len()), [0, 0]);
+}
+
+#[test]
+fn followers_keep_nothing_that_a_topics_retention_or_a_user_has_deleted() {
+    for configs in [[("retention.ms", "20000")], [("retention.bytes", "300")]] {
+        let (mut cluster, topic, leader) = with_deleted_records(&configs);
+        let absent = leader % 3 + 1;
+        cluster.kill(absent);
+        cluster.run(30_000);
+        assert!(cluster.log_start(leader) > 3);
+        (10..20).for_each(|number| _ = cluster.produce_somewhere((topic, 0), &number.to_string()));
+        assert_eq!(cluster.delete_records(leader, "t", 19).0, ErrorCode::None);
+        cluster.start(absent);
+        cluster.run(12_000);
+        assert_eq!([1, 2, 3].map(|id| (cluster.log_start(id), cluster.expired_by_leader(id).len())), [(19, 0); 3]);
+    }
+}

@@ -37,3 +37,22 @@ fn a_consumer_reads_from_the_replica_in_its_rack() {
     let (preferred, bytes) = cluster.fetch_from(cluster.leader(topic), topic, rack(near), 0);
     assert!(preferred == -1 && bytes > 0, "{preferred}, {bytes} bytes");
 }
+
+/// The third replica is down, so the hole that the other two share stays.
+#[test]
+fn a_consumer_is_not_sent_to_a_damaged_replica() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 3, &[("internal.segment.bytes", "150")]);
+    cluster.run(500);
+    (0..10).for_each(|number| _ = cluster.produce_somewhere((topic, 0), &number.to_string()));
+    cluster.kill(3);
+    cluster.run(12_000);
+    let segment = Path::new("/data/t-0/00000000000000000002.log");
+    cluster.restart_changed(&[1, 2], |_, disk| disk.remove_file(segment).expect("it exists"));
+    cluster.run(20_000);
+    let leader = cluster.leader(topic);
+    assert_eq!(cluster.partition(topic, 0).isr.len(), 2);
+    let (preferred, bytes) = cluster.fetch_from(leader, topic, if leader == 1 { "rack2" } else { "rack1" }, 4);
+    assert!(preferred == -1 && bytes > 0, "{preferred}, {bytes} bytes");
+}

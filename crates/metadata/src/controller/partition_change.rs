@@ -112,7 +112,8 @@ impl<'a> PartitionChange<'a> {
     /// Rule 23: whether a removing replica may have the only intact copy of a record. It may even if it is down, out of sync
     /// or damaged, until its broker is unregistered. A remaining replica may be damaged until its broker has reported.
     fn would_drop_intact_copy(&self, remaining_isr: &[i32]) -> bool {
-        let is_intact = |r: &i32| self.reports.is_none_or(|reports| reports.is_known(*r)) && !self.is_damaged(*r);
+        let is_intact =
+            |r: &i32| self.reports.is_none_or(|reports| !reports.is_undecided(*r, self.key())) && !self.is_damaged(*r);
         !remaining_isr.iter().any(is_intact) && self.removing.iter().any(|r| self.image.brokers.contains_key(r))
     }
 

@@ -162,7 +162,7 @@ impl Controller {
     /// Rule 23: whether a replica has to stay, because a remaining one is damaged and no other can repair it. As at the end
     /// of a reassignment, the replica may be down, out of sync or damaged itself.
     fn may_have_only_copy(&self, key: (Uuid, i32), partition: &Partition, replica: i32, remaining: &[i32]) -> bool {
-        let is_unreported = |r: &i32| partition.isr.contains(r) && !self.reports.is_known(*r);
+        let is_unreported = |r: &i32| partition.isr.contains(r) && self.reports.is_undecided(*r, key);
         let may_be_damaged = |r: &i32| self.reports.is_damaged(*r, key) || is_unreported(r);
         let is_intact = |r: &i32| partition.isr.contains(r) && !may_be_damaged(r);
         let is_any_damaged = remaining.iter().any(may_be_damaged);

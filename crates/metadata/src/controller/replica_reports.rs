@@ -33,6 +33,8 @@ pub enum Impairment {
     FullDisk = 2,
     /// The log lacks records and has to be rebuilt.
     DamagedLog = 3,
+    /// A compacted log fetches its lost end again, and may need a rebuild afterwards. This matters only for reassignments.
+    Refetching = 4,
 }
 
 impl Impairment {
@@ -145,6 +147,11 @@ impl ReplicaReports {
         self.has(broker, key, Impairment::DamagedLog) || self.has(broker, key, Impairment::DamagedRanges)
     }
 
+    /// Whether the replica has not reported yet, or may be about to report damage.
+    pub fn is_undecided(&self, broker: i32, key: PartitionKey) -> bool {
+        !self.is_known(broker) || self.has(broker, key, Impairment::Refetching)
+    }
+
     /// Elections prefer the replica with the least result.
     pub fn worst(&self, broker: i32, key: PartitionKey) -> Option<Impairment> {
         Impairment::WORST_FIRST.into_iter().find(|impairment| self.has(broker, key, *impairment))
@@ -162,7 +169,8 @@ impl Controller {
         }
         let check = |(key, code): (PartitionKey, i32)| {
             self.image.partition(key.0, key.1).filter(|p| p.replicas.contains(&broker))?;
-            Some((key, Impairment::WORST_FIRST.into_iter().find(|known| *known as i32 == code)?))
+            let mut known = Impairment::WORST_FIRST.into_iter().chain([Impairment::Refetching]);
+            Some((key, known.find(|known| *known as i32 == code)?))
         };
         let report = ReplicaReport(entries(&request.unknown_tags).into_iter().flatten().filter_map(check).collect());
         self.reports.store(broker, report, request.want_fence)
@@ -174,7 +182,11 @@ impl Controller {
             return tags;
         }
         let damaged = self.reports.brokers.iter().flat_map(|(broker, stored)| {
-            let entries = stored.report.0.iter().filter(|(_, impairment)| *impairment != Impairment::FullDisk);
+            let entries = stored
+                .report
+                .0
+                .iter()
+                .filter(|(_, kind)| matches!(kind, Impairment::DamagedRanges | Impairment::DamagedLog));
             entries.map(|(key, _)| (*key, *broker))
         });
         let is_hosted = |key: &PartitionKey| {

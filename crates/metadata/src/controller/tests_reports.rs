@@ -126,7 +126,7 @@ fn a_damaged_replica_leads_only_if_no_other_can() {
 
 #[test]
 fn a_reassignment_keeps_the_other_replica_until_the_repair() {
-    for damage in [DamagedRanges, DamagedLog] {
+    for damage in [DamagedRanges, DamagedLog, Impairment::Refetching] {
         let (mut cluster, [stays, leaves]) = with_topic(true, "1");
         cluster.impair(stays, Some(damage));
         cluster.reassign("t", Some(&[stays]));

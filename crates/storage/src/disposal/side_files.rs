@@ -8,7 +8,9 @@ use crate::disk::{Disk, FileRef, NameFilter, OpenMode, unless_missing};
 use crate::quarantine;
 
 fn holds_records(name: &[u8]) -> bool {
-    [".log", ".log.swap", ".log.deleted", quarantine::SUFFIX].iter().any(|suffix| name.ends_with(suffix.as_bytes()))
+    [".log", ".log.swap", ".log.deleted", ".log.kept", quarantine::SUFFIX]
+        .iter()
+        .any(|suffix| name.ends_with(suffix.as_bytes()))
 }
 
 fn permit_for(path: &Path) -> Permit {

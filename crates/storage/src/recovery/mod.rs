@@ -22,6 +22,7 @@ use crate::damage::{DAMAGE_FILE, Hole, HoleKind};
 use crate::disk::{DirEntry, DiskRef};
 use crate::disposal::{self, SideFiles};
 use crate::epochs::LeaderEpochs;
+use crate::leader_start::REQUESTED_START_FILE;
 use crate::log::StorageError;
 use crate::rebuild::REPLAY_FILE;
 use crate::segment::{Segment, base_of};
@@ -110,6 +111,10 @@ impl Log {
         if files.iter().any(|file| file.name == DAMAGE_FILE) {
             self.load_damage();
         }
+        if files.iter().any(|file| file.name == REQUESTED_START_FILE) {
+            self.load_requested_start();
+        }
+        self.has_kept_segments = files.iter().any(|file| disposal::is_kept_segment(&file.name));
         if files.iter().any(|file| file.name == REPLAY_FILE) {
             self.load_pending_replay();
         }

@@ -45,7 +45,11 @@ pub(crate) const PROGRAM: Program = Program {
         value("partition", "", "Selects the entries of this partition."),
         value("broker", "", "Selects the entries on this broker."),
         append("entry", "", "Selects an entry by the id that list prints. May be repeated."),
-        append("reason", "", "Selects by reason: diverged, torn-write, lost-by-leader or damaged. May be repeated."),
+        append(
+            "reason",
+            "",
+            "Selects by reason: diverged, torn-write, lost-by-leader, damaged or expired-by-leader. May be repeated.",
+        ),
     ],
     commands: &[
         command("list", "Lists the entries of all brokers.", &[flag("json", "", "Prints one JSON object per entry.")]),
@@ -143,6 +147,11 @@ fn log_start(entries: &[EntryInfo], live: Option<&LivePartition<'_>>) -> i64 {
     live.map(|live| live.offsets.start).or(entries.iter().map(|entry| entry.log_start).max()).unwrap_or(0)
 }
 
+/// The offset below which an entry's records count as deleted. No user has asked for what the leader has expired early.
+fn deleted_end(entry: &EntryInfo, log_start: i64) -> i64 {
+    if entry.reason == storage::quarantine::Reason::ExpiredByLeader.name() { entry.log_start } else { log_start }
+}
+
 fn failure(entry: &EntryInfo, error: impl std::fmt::Display) -> String {
     format!("entry {} on broker {}: {error}", output::id(entry), entry.broker)
 }
@@ -156,7 +165,8 @@ fn show(parsed: &Parsed, brokers: &Brokers, entries: &[EntryInfo], terminal: &mu
         let log_start = log_start(entries, live.as_ref());
         let mut transactions = Transactions::new(entries, &open_file);
         for entry in entries {
-            match output::show(entry, open_file(entry), log_start, &mut transactions, terminal.out) {
+            match output::show(entry, open_file(entry), deleted_end(entry, log_start), &mut transactions, terminal.out)
+            {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
                 result => result.map_err(|error| failure(entry, error))?,
             }

@@ -10,7 +10,7 @@ use protocol::records::{BatchHeader, Record, Scratch};
 use super::output::count;
 use super::remote::{Brokers, LivePartition};
 use super::salvage::{BatchId, EntryReader, Piece, Transactions, TxnState, batch_id};
-use super::{by_partition, failure, log_start};
+use super::{by_partition, deleted_end, failure, log_start};
 use crate::argparse::Parsed;
 use crate::client::producer::{self, Config, Producer};
 use crate::client::{Client, ClientError, Topics};
@@ -137,7 +137,8 @@ impl Replay<'_> {
             visited: BTreeSet::new(),
         };
         entries.iter().try_for_each(|entry| {
-            self.entry(entry, brokers, log_start, &mut filter).map_err(|error| failure(entry, error))
+            self.entry(entry, brokers, deleted_end(entry, log_start), &mut filter)
+                .map_err(|error| failure(entry, error))
         })
     }
 

@@ -1,0 +1,113 @@
+//! A follower takes over its leader's log start, and keeps the segments whose deletion nothing explains.
+//!
+//! DIFFERS: A Kafka follower deletes whatever lies below its leader's log start, so one broker with a wrong clock or a shorter
+//! retention deletes the records on all replicas. Here a follower quarantines the segments that neither delete-records nor its own
+//! retention would delete.
+
+use std::io;
+
+use protocol::time::Now;
+
+use crate::Log;
+use crate::disposal::{Deletion, KeptSegments};
+use crate::log::StorageError;
+use crate::quarantine::Reason;
+
+/// This file has the [requested start](Log::requested_start) as a decimal number. Apache Kafka ignores it.
+pub(crate) const REQUESTED_START_FILE: &str = "zwirn-requested-start";
+/// A leader's clock may be this far ahead.
+const CLOCK_SKEW_MS: i64 = 60_000;
+
+/// A leader's log start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaderStart {
+    pub offset: i64,
+    /// Users have deleted the records below this offset, and the leader's retention has deleted the others.
+    pub requested: i64,
+}
+
+impl LeaderStart {
+    /// A start for which no follower keeps anything.
+    pub const fn requested(offset: i64) -> LeaderStart {
+        LeaderStart { offset, requested: offset }
+    }
+}
+
+impl Log {
+    /// The offset up to which delete-records has moved the log start. It is `None` until retention moves the start too.
+    #[inline]
+    pub fn requested_start(&self) -> Option<i64> {
+        self.requested_start.map(|requested| requested.min(self.log_start))
+    }
+
+    /// Call this before the log start moves.
+    pub(crate) fn note_new_start(&mut self, start: LeaderStart) {
+        let requested = self.requested_start().unwrap_or(self.log_start).max(start.requested.min(start.offset));
+        if self.requested_start.is_some() || requested < start.offset {
+            self.set_requested_start(requested);
+        }
+    }
+
+    pub(crate) fn set_requested_start(&mut self, offset: i64) {
+        if self.requested_start.replace(offset) != Some(offset) {
+            // A disk that cannot take this change reports that with its next write.
+            let _ = self.disk.replace_later(&self.dir.join(REQUESTED_START_FILE), format!("{offset}\n").into_bytes());
+        }
+    }
+
+    /// An unreadable file explains no deletion.
+    pub(crate) fn load_requested_start(&mut self) {
+        let bytes = self.disk.read_head(&self.dir.join(REQUESTED_START_FILE), 32).unwrap_or_default();
+        self.requested_start = Some(String::from_utf8_lossy(&bytes).trim().parse().unwrap_or(0));
+    }
+
+    /// Moves the log start to the leader's, or to the log end if that is lower. `is_lagging` says that the leader's log is
+    /// longer, so that this log's size does not show whether `retention.bytes` was reached.
+    pub fn follow_start(&mut self, start: LeaderStart, is_lagging: bool, now: Now) -> Result<(), StorageError> {
+        let may_be_full = is_lagging && self.size_limit().is_some();
+        self.note_new_start(if may_be_full { LeaderStart::requested(start.offset) } else { start });
+        let offset = start.offset.min(self.next_offset);
+        if offset <= self.log_start {
+            return Ok(());
+        }
+        // Hidden records are judged now. The retention may be longer again by the time of the next roll.
+        if start.requested < offset && offset > self.active().base_offset && self.active().size > 0 {
+            self.roll(self.next_offset, now)?;
+        }
+        self.delete_below(offset, Deletion::BelowLogStart, now)
+    }
+
+    /// Whether the first segment, which lies below the log start, may have records that this replica's retention would keep. If
+    /// its age is not in memory, the worker decides.
+    pub(crate) fn keeps_first_segment(&mut self, now: Now) -> bool {
+        let base = self.first_segment_base();
+        let is_requested = self.requested_start().is_none_or(|requested| self.segment_end(base) <= requested);
+        let (cutoff_ms, limit, size) = (self.lenient_cutoff_ms(now), self.size_limit(), self.size);
+        let segment = self.segments.get_mut(&base).expect("the first segment");
+        // The leader also counts the records that it has not sent yet.
+        let is_surplus = limit.is_some_and(|limit| size - u64::from(segment.size) >= limit / 2);
+        let latest_ms = if segment.knows_largest_timestamp() { segment.latest_ms() } else { segment.modified_ms };
+        !(is_requested || is_surplus || segment.size == 0 || latest_ms < cutoff_ms)
+    }
+
+    fn lenient_cutoff_ms(&self, now: Now) -> i64 {
+        self.retention_cutoff_ms(now).map_or(i64::MIN, |ms| ms.saturating_add(CLOCK_SKEW_MS))
+    }
+
+    /// Returns the work that moves kept segments to the quarantine, if this log has set any aside since the last call.
+    pub fn take_kept_segments(&mut self, now: Now) -> Option<Box<KeptSegments>> {
+        std::mem::take(&mut self.has_kept_segments).then(|| {
+            Box::new(KeptSegments {
+                disk: self.disk.clone(),
+                dir: self.dir.clone(),
+                template: self.quarantine_template(Reason::ExpiredByLeader, now),
+                cutoff_ms: self.lenient_cutoff_ms(now),
+            })
+        })
+    }
+
+    pub(crate) fn keep_segment(&mut self, base: i64) -> io::Result<()> {
+        self.has_kept_segments = true;
+        crate::disposal::keep_segment(&*self.disk, &self.dir, base)
+    }
+}
